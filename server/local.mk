@@ -535,6 +535,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_approval.h \
 	server/store/store_audit.c \
 	server/store/store_backup.c \
+	server/store/store_backup_count.c \
 	server/store/store_bytes.h \
 	server/store/store_certificate.c \
 	server/store/store_certificate.h \
@@ -543,8 +544,10 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_counts.c \
 	server/store/store_destruction.c \
 	server/store/store_destruction.h \
+	server/store/store_digest.c \
 	server/store/store_erasure.c \
 	server/store/store_fingerprint.c \
+	server/store/store_helpers.c \
 	server/store/store_identity.c \
 	server/store/store_identity.h \
 	server/store/store_index.c \
@@ -561,6 +564,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_pin.c \
 	server/store/store_policy.c \
 	server/store/store_policy.h \
+	server/store/store_preview.c \
 	server/store/store_quota.c \
 	server/store/store_record.c \
 	server/store/store_restore.c \
@@ -575,6 +579,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_table.c \
 	server/store/store_table.h \
 	server/store/store_token.c \
+	server/store/store_token_change.c \
 	server/store/store_tree.c \
 	server/store/store_tree.h \
 	server/store/store_version.c \

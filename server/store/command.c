@@ -19,8 +19,6 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 
-#include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -130,22 +128,6 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
     return KM_OK;
 }
 
-bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
-{
-    va_list args;
-
-    outcome->error.rv = rv;
-    va_start(args, format);
-    vsnprintf(outcome->error.reason, sizeof(outcome->error.reason), format, args);
-    va_end(args);
-    return false;
-}
-
-void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN])
-{
-    memcpy(outcome->ids[outcome->n_ids++], id, KM_ID_LEN);
-}
-
 static Kml__Result *result_new(const struct km_outcome *outcome)
 {
     Kml__Result *result = km_xcalloc(sizeof(*result));
@@ -233,6 +215,17 @@ static void set_time(struct km_state *state, uint64_t time_ms)
         cluster.restored_ms = time_ms;
         km_cluster_put(state, &cluster);
     }
+}
+
+bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
+{
+    (void)ret;
+    if (body->session_half_age_ms > 0)
+        km_client_expire_session_halves(state, body->session_half_age_ms);
+
+    km_erasure_continue(state);
+    km_series_continue_activation(state);
+    return true;
 }
 
 /* False if the command has no secret that the state lacks, and removes none except through

@@ -60,6 +60,9 @@ uint32_t km_mac_generation(const struct km_state *state);
 /* Drops all offers and reports, so that no key that was generated until now becomes current. */
 void km_master_key_cancel_rotation(struct km_state *state);
 
+/* Stops later backups from relying on the master key in an earlier one. */
+void km_backup_forget_master_key(struct km_state *state);
+
 /* Refuses and returns false unless `generation` is the current one. */
 bool km_expect_mac_generation(const struct km_state *state, uint32_t generation,
                               struct km_outcome *ret);

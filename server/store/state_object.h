@@ -102,10 +102,13 @@ void km_record_release(struct km_state *state, struct km_record *record);
 /* Drops the records with this id that km_store_take_removed has not returned yet. */
 void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
-/* --- store_index.c --- */
-
 /* The key of the CKA_ID and CKA_LABEL indexes. A search still compares the values themselves. */
 uint64_t km_name_hash(const uint8_t *data, size_t len);
+
+/* The order of km_state.objects. */
+int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
+
+/* --- store_index.c --- */
 
 /* Returns the record with this id (borrowed), or NULL if there is none or its token was erased. */
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
@@ -136,9 +139,6 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
                             const struct km_record *record, CK_ATTRIBUTE_TYPE type,
                             struct km_record *const *pending, size_t n_pending);
-
-/* The order of km_state.objects. */
-int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b);
 
 /* --- store_fingerprint.c --- */
 
@@ -213,13 +213,15 @@ void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinary
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);
 
-/* --- store_backup.c --- */
+/* --- store_backup_count.c --- */
 
 /* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that is not backed up. */
 void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
 
-/* Stops later backups from relying on the master key in an earlier one. */
-void km_backup_forget_master_key(struct km_state *state);
+/* Begins to count those keys again after a backup; see km_store_continue_recount. */
+void km_backup_begin_recount(struct km_state *state);
+
+/* --- store_backup.c --- */
 
 /* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
 void km_backup_limit_time(struct km_state *state);

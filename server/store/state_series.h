@@ -8,7 +8,7 @@
 
 #include "server/store/state_object.h"
 
-/* --- store_series.c, store_version.c --- */
+/* --- store_series.c --- */
 
 /* Returns the series with this id (borrowed until it changes), or NULL. */
 const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len);
@@ -16,15 +16,35 @@ const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *i
 /* True if the object `id` belongs to the current version of a series. */
 bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
+/* Returns the entry of the table USED_NUMBERS for the name of `series` (borrowed), or NULL. */
+const Kml__Series *km_series_used_numbers(const struct km_state *state, const Kml__Series *series);
+
+/* As km_secret_state_name, given the km_name_hash of the secret's name. */
+struct km_state_name km_secret_state_name_of_hash(const char *token_label, uint64_t label_hash);
+
+/* Returns the state name of the series `id`, of which `record` (or NULL) is a version. */
+struct km_state_name km_whole_key_state_name(const struct km_token_state *token,
+                                             ProtobufCBinaryData id,
+                                             const struct km_record *record);
+
+/* Returns a copy that can be edited, and that km_series_put frees. */
+Kml__Series *km_series_copy(const Kml__Series *series);
+
+/* Stores `series`, or removes it if it lists no object, and frees the argument. */
+void km_series_put(struct km_state *state, Kml__Series *series);
+
+/* Removes destroyed objects from their series, if they have one, and removes a series that has no
+ * objects left. */
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n);
+
+/* Removes the whole series of the object `id`, if it has one. Returns its number of versions. */
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* --- store_version.c --- */
+
 /* Returns true if `n` new records can be added as `version`; else refuses. */
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret);
-
-/* Records a change of a whole key's state: in is_suspended, and in a state entry of `token`. A
- * version that is restored later gets `status` if it was made before now, and is suspended
- * otherwise. */
-void km_series_set_status(struct km_state *state, struct km_token_state *token,
-                          ProtobufCBinaryData id, Kml__KeyStatus status);
 
 /* Checks that the new `records` of `body` fit into their series, which need not exist. */
 bool km_series_check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
@@ -42,13 +62,6 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
 /* Adds the version that km_series_check_version has accepted. */
 void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
                            struct km_record *const *records, size_t n);
-
-/* Removes destroyed objects from their series, if they have one, and removes a series that has no
- * objects left. */
-void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n);
-
-/* Removes the whole series of the object `id`, if it has one. Returns its number of versions. */
-size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
 /* Begins to activate the versions that have waited until they are backed up. */
 void km_series_note_backup(struct km_state *state);

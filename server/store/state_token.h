@@ -38,6 +38,12 @@ struct km_token_state *km_token_find(const struct km_state *state, const uint8_t
 const struct km_token_state *km_token_next(const struct km_state *state,
                                            const struct km_token_state *token);
 
+/* Indexes a new token, which the state then owns. The caller saves it. */
+void km_token_add(struct km_state *state, struct km_token_state *token);
+
+/* Removes and frees a token that has no objects. */
+void km_token_drop(struct km_state *state, struct km_token_state *token);
+
 /* Writes the token to its table. Every change of a field of kml.Token must end with this call. */
 void km_token_save(struct km_state *state, struct km_token_state *token);
 

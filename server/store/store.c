@@ -294,54 +294,6 @@ uint64_t km_store_free_slot(const struct km_store *store)
     return atomic_load_explicit(&store->next_slot, memory_order_relaxed);
 }
 
-bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_token *ret)
-{
-    pthread_rwlock_rdlock(&store->lock);
-    const struct km_token_state *token = km_token_find(store->state, id, KM_ID_LEN);
-    if (token) {
-        *ret = token->token;
-        if (store->state->cluster->history.len == KM_HISTORY_LEN)
-            memcpy(ret->history, store->state->cluster->history.data, KM_HISTORY_LEN);
-    }
-
-    pthread_rwlock_unlock(&store->lock);
-    return token != NULL;
-}
-
-struct copies {
-    struct km_token *tokens;
-    size_t n;
-};
-
-static void copy_token(void *arg, struct km_tree_node *node)
-{
-    struct copies *copies = arg;
-    copies->tokens[copies->n++] = KM_TREE_OF(node, struct km_token_state, by_slot)->token;
-}
-
-enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_t *ret_n)
-{
-    struct copies copies = {NULL, 0};
-    enum km_err err = KM_OK;
-
-    pthread_rwlock_rdlock(&store->lock);
-    if (store->state->n_tokens) {
-        copies.tokens = calloc(store->state->n_tokens, sizeof(*copies.tokens));
-        if (copies.tokens)
-            km_tree_each(store->state->slots, copy_token, &copies);
-        else
-            err = KM_ERR_NOMEM;
-    }
-
-    pthread_rwlock_unlock(&store->lock);
-    if (err)
-        return err;
-
-    *ret = copies.tokens;
-    *ret_n = copies.n;
-    return KM_OK;
-}
-
 enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number,
                             const char *identity, const uint8_t hash[32], Kml__Result **ret)
 {

@@ -6,105 +6,18 @@
  * - it or an earlier backup includes its master key, or an operator can have a plain copy;
  * - spare HSMs have the key sets that it needs. Until then, it waits in pending_backup.
  *
- * The number of keys that are not backed up is derived from the objects, so it is in neither the
- * snapshot nor the digest. The km_store_ functions take the store's lock; the others run on the
- * event loop thread under it.
+ * The km_store_ functions take the store's lock; the others run on the event loop thread under it.
  */
 #include "server/store/state_cluster.h"
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 
-#include <string.h>
 #include <sys/param.h>
-
-#define RECOUNT_STEPS 2048
 
 static uint64_t index_of(const Kml__BackupRecord *backup)
 {
     return backup ? backup->index : 0;
 }
-
-static bool is_backed_up(const struct km_state *state, const struct km_object *object)
-{
-    return km_object_created_index(object) <= index_of(state->cluster->last_backup);
-}
-
-bool km_store_is_backed_up(struct km_store *store, const struct km_object *object)
-{
-    pthread_rwlock_rdlock(&store->lock);
-    bool is_covered = is_backed_up(store->state, object);
-    pthread_rwlock_unlock(&store->lock);
-    return is_covered;
-}
-
-/* --- counting the keys that are not backed up --- */
-
-static bool needs_backup(const struct km_state *state, const struct km_record *record)
-{
-    bool is_key = record->object.class == CKO_PRIVATE_KEY || record->object.class == CKO_SECRET_KEY;
-    bool is_sealed_data = record->object.class == CKO_DATA && record->object.seal_len > 0;
-
-    return (is_key || is_sealed_data) && !is_backed_up(state, &record->object);
-}
-
-void km_backup_count(struct km_state *state, const struct km_record *record, int delta)
-{
-    struct km_recount *recount = &state->recount;
-
-    if (!needs_backup(state, record))
-        return;
-
-    state->keys_since_backup += (uint64_t)delta;
-    if (recount->is_running && memcmp(record->object.id, recount->next, KM_ID_LEN) < 0)
-        recount->n += (uint64_t)delta;
-}
-
-static void continue_recount(struct km_state *state)
-{
-    struct km_recount *recount = &state->recount;
-    struct km_record probe = {.object = {.version = 0}};
-
-    memcpy(probe.object.id, recount->next, KM_ID_LEN);
-    struct km_tree_node *node =
-        km_tree_above(state->objects, &probe.by_id, true /* is_inclusive */, km_record_cmp_id);
-
-    for (size_t i = 0; node && i < RECOUNT_STEPS; i++) {
-        recount->n += needs_backup(state, KM_TREE_OF(node, struct km_record, by_id));
-        node = km_tree_above(state->objects, node, false /* is_inclusive */, km_record_cmp_id);
-    }
-
-    const struct km_record *next = KM_TREE_OF(node, struct km_record, by_id);
-
-    recount->is_running = next != NULL;
-    if (next)
-        memcpy(recount->next, next->object.id, KM_ID_LEN);
-    else
-        state->keys_since_backup = recount->n;
-}
-
-static void begin_recount(struct km_state *state)
-{
-    state->recount = (struct km_recount){0};
-    continue_recount(state);
-}
-
-bool km_store_continue_recount(struct km_store *store)
-{
-    /* Look first, because a waiting writer would hold up all readers. */
-    pthread_rwlock_rdlock(&store->lock);
-    bool is_running = store->state->recount.is_running;
-    pthread_rwlock_unlock(&store->lock);
-    if (!is_running)
-        return false;
-
-    pthread_rwlock_wrlock(&store->lock);
-    if (store->state->recount.is_running)
-        continue_recount(store->state);
-    pthread_rwlock_unlock(&store->lock);
-    return true;
-}
-
-/* --- recording backups and spare HSMs --- */
 
 /* Returns the log index of the newest backup whose master key would outlast the servers. */
 static uint64_t keyed_index(const Kml__ClusterState *cluster)
@@ -164,7 +77,7 @@ static void put_backups(struct km_state *state, Kml__ClusterState cluster)
 
     km_cluster_put(state, &cluster);
     if (state->keys_since_backup > 0)
-        begin_recount(state);
+        km_backup_begin_recount(state);
     km_series_note_backup(state);
 }
 
@@ -211,14 +124,6 @@ bool km_apply_key_set_spare(struct km_state *state, const Kml__KeySetSpare *body
     }
 
     return km_refuse(ret, CKR_ARGUMENTS_BAD, "the cluster has no such key set");
-}
-
-void km_backup_forget_master_key(struct km_state *state)
-{
-    Kml__ClusterState cluster = *state->cluster;
-
-    cluster.key_backup = NULL;
-    km_cluster_put(state, &cluster);
 }
 
 void km_backup_limit_time(struct km_state *state)

@@ -2,12 +2,9 @@
  *
  * The cluster-wide record (kml.ClusterState). It is small and rarely changes, so commands
  * replace it as a whole under the write lock, and readers on any thread get copies. Also the
- * commands for the feature level and the time.
+ * commands for the feature level and for automatic promotion.
  */
-#include "server/store/state_client.h"
 #include "server/store/state_cluster.h"
-#include "server/store/state_series.h"
-#include "server/store/state_token.h"
 
 #include <stdlib.h>
 
@@ -90,16 +87,5 @@ bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *bod
     if (body->level < state->feature_level)
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the feature level cannot be lowered");
     state->feature_level = body->level;
-    return true;
-}
-
-bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
-{
-    (void)ret;
-    if (body->session_half_age_ms > 0)
-        km_client_expire_session_halves(state, body->session_half_age_ms);
-
-    km_erasure_continue(state);
-    km_series_continue_activation(state);
     return true;
 }

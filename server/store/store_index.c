@@ -11,7 +11,6 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"
-#include "common/util/sha256.h"
 #include "common/wire/message.h"
 
 #include <assert.h>
@@ -23,25 +22,12 @@
 #define FIND_BATCH 64             /* candidates fetched per acquisition of the lock */
 #define LABEL_CANDIDATES_MAX 2048 /* bounds the work on the event loop */
 
-uint64_t km_name_hash(const uint8_t *data, size_t len)
-{
-    uint8_t digest[KM_DIGEST_LEN];
-
-    km_sha256(data, len, digest);
-    return km_attr_get_u64(digest);
-}
-
 /* --- indexes --- */
 
 static int cmp_ids(const struct km_record *a, const struct km_record *b)
 {
     /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): it misreads KM_TREE_OF */
     return memcmp(a->object.id, b->object.id, KM_ID_LEN);
-}
-
-int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
-{
-    return cmp_ids(KM_TREE_OF(a, struct km_record, by_id), KM_TREE_OF(b, struct km_record, by_id));
 }
 
 static int cmp_class(const struct km_tree_node *a, const struct km_tree_node *b)

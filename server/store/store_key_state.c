@@ -6,6 +6,9 @@
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 #include "server/store/state_token.h"
+#include "server/store/store_series.h"
+
+#include <sys/param.h>
 
 #define ACTIVE KML__KEY_STATUS__STATE__ACTIVE
 #define SUSPENDED KML__KEY_STATUS__STATE__SUSPENDED
@@ -143,6 +146,64 @@ static bool retires_current(const struct km_state *state, const struct km_token_
     return km_series_is_current(state, body->retired_id.data);
 }
 
+/* --- whole keys --- */
+
+static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
+{
+    if (a->state != b->state)
+        return a->state > b->state;
+    return !a->may_process && b->may_process;
+}
+
+/* Records the state of a whole key. A recorded revocation is never replaced by a less strict state,
+ * whereas a recorded suspension is replaced by any state. */
+static void update_state_entry(struct km_state *state, struct km_token_state *token,
+                               struct km_state_name name, Kml__KeyStatus status)
+{
+    const Kml__KeyStatus old = km_state_entry_get(state, token, name);
+
+    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED && is_stricter(&old, &status)) {
+        /* Treat the right to process as for existing versions: a suspension withholds it until the
+         * key is resumed, and a revocation withdraws it. */
+        bool had_right = old.may_process || old.is_processing_suspended;
+        bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
+        bool is_suspension = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
+
+        status = old;
+        status.may_process = had_right && may_process;
+        status.is_processing_suspended = had_right && !may_process && is_suspension;
+        km_state_entry_put(state, token, name, &status);
+        return;
+    }
+
+    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED)
+        status.since_ms = MAX(status.since_ms, old.since_ms);
+
+    km_state_entry_put(state, token, name, &status);
+}
+
+/* Records a change of a whole key's state: in is_suspended, and in a state entry of `token`. A
+ * version that is restored later gets `status` if it was made before now, and is suspended
+ * otherwise. */
+static void change_whole_key(struct km_state *state, struct km_token_state *token,
+                             ProtobufCBinaryData id, Kml__KeyStatus status)
+{
+    const Kml__Series *old = km_series_find(state, id.data, id.len);
+    const Kml__SeriesVersion *last = old ? km_series_last(old) : NULL;
+    const struct km_record *record =
+        last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
+
+    status.since_ms = state->time_ms;
+    update_state_entry(state, token, km_whole_key_state_name(token, id, record), status);
+    if (!old)
+        return;
+
+    Kml__Series *series = km_series_copy(old);
+
+    series->is_suspended = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
+    km_series_put(state, series);
+}
+
 /* --- the command --- */
 
 static bool is_well_formed(const Kml__KeyState *body)
@@ -227,7 +288,7 @@ bool km_apply_key_state(struct km_state *state, const Kml__KeyState *body, struc
     for (size_t i = 0; series && i < series->n_versions; i++)
         change_version(state, token, series->versions[i], body);
     if (body->series.len > 0)
-        km_series_set_status(state, token, body->series, *body->status);
+        change_whole_key(state, token, body->series, *body->status);
 
     km_token_note_change(state, token);
     return true;

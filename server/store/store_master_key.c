@@ -86,6 +86,14 @@ void km_master_key_cancel_rotation(struct km_state *state)
         put_keys(state, &keys);
 }
 
+void km_backup_forget_master_key(struct km_state *state)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    cluster.key_backup = NULL;
+    km_cluster_put(state, &cluster);
+}
+
 bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyReport *body,
                                 struct km_outcome *ret)
 {

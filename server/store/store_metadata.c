@@ -11,6 +11,7 @@
 #include "common/wire/message.h"
 #include "server/store/store_bytes.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -155,6 +156,46 @@ struct km_charge km_record_charge(const struct km_record *record)
     }
 
     return charge;
+}
+
+/* --- the names of key states --- */
+
+static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "km_state_name.id holds either");
+
+struct km_state_name km_state_name_of(struct km_fingerprint fingerprint, const uint8_t *id)
+{
+    struct km_state_name name = {0};
+
+    if (fingerprint.len > 0) {
+        name.kind = KM_STATE_OF_FINGERPRINT;
+        memcpy(name.id, fingerprint.data, sizeof(name.id));
+    } else if (id) {
+        name.kind = KM_STATE_OF_OBJECT;
+        memcpy(name.id, id, sizeof(name.id));
+    }
+
+    return name;
+}
+
+struct km_state_name km_state_name_from(ProtobufCBinaryData field)
+{
+    struct km_state_name name = {0};
+
+    if (field.len == sizeof(name))
+        memcpy(&name, field.data, sizeof(name));
+    return name;
+}
+
+ProtobufCBinaryData km_state_name_bytes(const struct km_state_name *name)
+{
+    return km_bytes(name, name->kind ? sizeof(*name) : 0);
+}
+
+struct km_fingerprint km_state_name_fingerprint(struct km_state_name name)
+{
+    if (name.kind != KM_STATE_OF_FINGERPRINT)
+        return (struct km_fingerprint){.len = 0};
+    return km_fingerprint_from(km_bytes(name.id, sizeof(name.id)));
 }
 
 /* --- checks --- */

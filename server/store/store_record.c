@@ -6,6 +6,8 @@
  */
 #include "server/store/state_object.h"
 
+#include "common/util/sha256.h"
+#include "common/wire/message.h"
 #include "server/store/store_bytes.h"
 
 #include <assert.h>
@@ -23,6 +25,14 @@ enum {
     CREATED_INDEX_LEN = 1 + 8, /* tag and value */
     TAG_MAX = 1 + 10
 };
+
+uint64_t km_name_hash(const uint8_t *data, size_t len)
+{
+    uint8_t digest[KM_DIGEST_LEN];
+
+    km_sha256(data, len, digest);
+    return km_attr_get_u64(digest);
+}
 
 static void index_attr(struct km_record *record, const struct km_stored_attr *attr)
 {
@@ -90,6 +100,15 @@ static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len
 
     atomic_init(&record->refs, 1);
     atomic_init(&record->is_removed, false);
+    return record;
+}
+
+Kml__Object km_object_record(const struct km_object *object)
+{
+    Kml__Object record = KML__OBJECT__INIT;
+
+    record.metadata = km_bytes(object->metadata, object->metadata_len);
+    record.seal = km_bytes(object->seal, object->seal_len);
     return record;
 }
 
@@ -222,6 +241,13 @@ void km_object_unref(const struct km_object *object)
 bool km_object_is_removed(const struct km_object *object)
 {
     return atomic_load(&record_of(object)->is_removed);
+}
+
+int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): it misreads KM_TREE_OF */
+    return memcmp(KM_TREE_OF(a, struct km_record, by_id)->object.id,
+                  KM_TREE_OF(b, struct km_record, by_id)->object.id, KM_ID_LEN);
 }
 
 /* Several versions of one object can wait in the queue. */

@@ -1,12 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the tables of series. The km_store_ functions take the store's read lock.
+ * The tables of series, and the removal of objects from them. Invariant: an object has a link
+ * exactly if a version lists it, and every series lists at least one object. See store_state.h for
+ * the locking rules.
  */
 #include "server/store/store_series.h"
 
+#include "common/util/sha256.h"
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 
+#include <endian.h>
+#include <stdlib.h>
 #include <string.h>
 
 const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len)
@@ -53,6 +58,15 @@ bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_
 {
     return version->mode == KML__SERIES__MODE__TRANSPARENT &&
            memcmp(id, version->series, KM_ID_LEN) == 0;
+}
+
+bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+    return series && series->current == link->number;
 }
 
 /* Returns the series that has this id or contains the object with this id, or NULL. */
@@ -143,4 +157,170 @@ const struct km_object *km_store_version_object(struct km_store *store, const ui
     pthread_rwlock_unlock(&store->lock);
 
     return record ? &record->object : NULL;
+}
+
+/* --- the names of state entries --- */
+
+struct km_state_name km_series_state_name(const uint8_t id[KM_ID_LEN])
+{
+    struct km_state_name name = {.kind = KM_STATE_OF_SERIES};
+
+    memcpy(name.id, id, KM_ID_LEN);
+    return name;
+}
+
+/* The hash covers the token's label and not its id, so that it outlasts the token. */
+struct km_state_name km_secret_state_name_of_hash(const char *token_label, uint64_t label_hash)
+{
+    uint64_t name = htobe64(label_hash);
+    uint8_t input[KM_DIGEST_LEN + sizeof(name)];
+    uint8_t digest[KM_DIGEST_LEN];
+
+    km_sha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
+    memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
+    km_sha256(input, sizeof(input), digest);
+    return km_series_state_name(digest);
+}
+
+struct km_state_name km_secret_state_name(const char *token_label, ProtobufCBinaryData name)
+{
+    return km_secret_state_name_of_hash(token_label, km_name_hash(name.data, name.len));
+}
+
+struct km_state_name km_whole_key_state_name(const struct km_token_state *token,
+                                             ProtobufCBinaryData id, const struct km_record *record)
+{
+    if (record && record->object.class == CKO_DATA)
+        return km_secret_state_name_of_hash(token->token.label, record->label_hash);
+    return km_series_state_name(id.data);
+}
+
+/* --- changing a series --- */
+
+Kml__Series *km_series_copy(const Kml__Series *series)
+{
+    size_t len = kml__series__get_packed_size(series);
+    uint8_t *packed = km_xcalloc(len + 1);
+
+    kml__series__pack(series, packed);
+
+    Kml__Series *copy = kml__series__unpack(&km_xallocator, len, packed);
+    free(packed);
+    return copy;
+}
+
+const Kml__Series *km_series_used_numbers(const struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData hash = series->name_hash;
+
+    return hash.len > 0 ? km_table_get(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len) : NULL;
+}
+
+static void remove_series(struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData hash = series->name_hash;
+    const Kml__Series *used = km_series_used_numbers(state, series);
+    Kml__Series numbers = KML__SERIES__INIT;
+
+    numbers.newest = series->newest;
+    numbers.newest_index = series->newest_index;
+    if (hash.len > 0 && (!used || used->newest < numbers.newest))
+        km_table_put(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len, &numbers.base);
+
+    km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
+}
+
+void km_series_put(struct km_state *state, Kml__Series *series)
+{
+    if (km_series_count(series) > 0)
+        km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
+    else
+        remove_series(state, series);
+
+    kml__series__free_unpacked(series, &km_xallocator);
+}
+
+/* --- destruction --- */
+
+static void forget_oldest_destroyed(Kml__Series *series)
+{
+    size_t i = 0;
+
+    while (series->versions[i]->n_ids > 0)
+        i++;
+
+    protobuf_c_message_free_unpacked(&series->versions[i]->base, &km_xallocator);
+    series->n_versions--;
+    memmove(&series->versions[i], &series->versions[i + 1],
+            (series->n_versions - i) * sizeof(*series->versions));
+}
+
+static void unlist_object(Kml__SeriesVersion *version, ProtobufCBinaryData id)
+{
+    for (size_t i = 0; version && i < version->n_ids; i++) {
+        if (km_bytes_cmp(version->ids[i], id) != 0)
+            continue;
+
+        free(version->ids[i].data);
+        version->ids[i] = version->ids[--version->n_ids];
+        return;
+    }
+}
+
+/* Removes those of the `n` objects that belong to `old`. Storing a long series is slow, so that is
+ * done once. */
+static void remove_from_series(struct km_state *state, const Kml__Series *old,
+                               const ProtobufCBinaryData *ids, size_t n)
+{
+    Kml__Series *series = km_series_copy(old);
+
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+
+        if (!link || km_bytes_cmp(link->series, series->id) != 0)
+            continue;
+
+        unlist_object(km_series_version(series, link->number), ids[i]);
+        km_table_remove(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+    }
+
+    for (size_t n_destroyed = series->n_versions - km_series_count(series);
+         n_destroyed > KM_DESTROYED_VERSIONS_MAX; n_destroyed--)
+        forget_oldest_destroyed(series);
+
+    km_series_put(state, series);
+}
+
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n)
+{
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+        const Kml__Series *series =
+            link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+        if (series)
+            remove_from_series(state, series, ids + i, n - i);
+    }
+}
+
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+    if (!series)
+        return 0;
+
+    size_t n_versions = series->n_versions;
+
+    for (size_t i = 0; i < n_versions; i++)
+        for (size_t j = 0; j < series->versions[i]->n_ids; j++)
+            km_table_remove(state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
+                            series->versions[i]->ids[j].len);
+
+    remove_series(state, series);
+    return n_versions;
 }

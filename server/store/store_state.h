@@ -68,7 +68,7 @@ struct km_state {
     struct km_tree_node *erased; /* token instances that still have objects (store_erasure.c) */
     struct km_tree_node *counts; /* derived (store_counts.c) */
     uint64_t object_bytes;       /* of all identities */
-    uint64_t keys_since_backup;  /* derived from the objects (store_backup.c) */
+    uint64_t keys_since_backup;  /* derived from the objects (store_backup_count.c) */
     struct km_recount recount;
     const Kml__Command *command;  /* the one being applied, else NULL */
     struct km_tree_node *removed; /* queue for km_store_take_removed */
@@ -96,7 +96,7 @@ struct km_outcome {
     struct km_trial *trial;           /* if set, the handler returns before it changes anything */
 };
 
-/* --- store_state.c: memory, lifetime, digest --- */
+/* --- store_helpers.c --- */
 
 /* Allocates `size` zeroed bytes, which the caller frees with free. Aborts on failure. */
 void *km_xcalloc(size_t size);
@@ -111,11 +111,31 @@ char *km_xstrdup(const char *text);
  * input. It is compatible with the default allocator. */
 extern ProtobufCAllocator km_xallocator;
 
+/* True if `message` or a message inside it has fields that this program does not know. */
+bool km_has_unknown_fields(const ProtobufCMessage *message);
+
+/* Orders byte strings by length, then by content; the result is like that of memcmp. */
+int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
+
+/* True if `text` has 1 to `len_max` bytes. */
+bool km_text_fits(const char *text, size_t len_max);
+
+/* Refuses the command with `rv` and a formatted reason, and returns false. */
+bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+/* Appends an id to the result. There is room for KM_OBJECTS_PER_COMMAND. */
+void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
+
+/* --- store_state.c --- */
+
 /* Returns an empty state, or NULL if out of memory. */
 struct km_state *km_state_new(void);
 
 /* Frees a state and releases its references to objects. Accepts NULL. */
 void km_state_free(struct km_state *state);
+
+/* --- store_digest.c --- */
 
 /* Computes the digest of the whole state. */
 void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN]);
@@ -131,15 +151,6 @@ struct km_sum km_hash_end(struct km_state *state);
 /* Add `term` to `sum`, or subtract it, modulo 2^256. */
 void km_sum_add(struct km_sum *sum, const struct km_sum *term);
 void km_sum_sub(struct km_sum *sum, const struct km_sum *term);
-
-/* True if `message` or a message inside it has fields that this program does not know. */
-bool km_has_unknown_fields(const ProtobufCMessage *message);
-
-/* Orders byte strings by length, then by content; the result is like that of memcmp. */
-int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
-
-/* True if `text` has 1 to `len_max` bytes. */
-bool km_text_fits(const char *text, size_t len_max);
 
 /* --- store_table.c --- */
 
@@ -200,13 +211,6 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
 /* Applies a command that km_command_decode returned. The caller frees `*ret`. */
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
                       Kml__Result **ret);
-
-/* Refuses the command with `rv` and a formatted reason, and returns false. */
-bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-
-/* Appends an id to the result. There is room for KM_OBJECTS_PER_COMMAND. */
-void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);
 
 /* --- store_snapshot.c, store_restore.c --- */
 

@@ -16,54 +16,10 @@
 #include "server/store/state_object.h"
 #include "server/store/state_token.h"
 
-#include "common/wire/message.h"
-
 #include <assert.h>
 #include <endian.h>
 #include <string.h>
 #include <sys/param.h>
-
-static_assert(KM_ID_LEN == KM_FINGERPRINT_LEN, "km_state_name.id holds either");
-
-/* --- names --- */
-
-struct km_state_name km_state_name_of(struct km_fingerprint fingerprint, const uint8_t *id)
-{
-    struct km_state_name name = {0};
-
-    if (fingerprint.len > 0) {
-        name.kind = KM_STATE_OF_FINGERPRINT;
-        memcpy(name.id, fingerprint.data, sizeof(name.id));
-    } else if (id) {
-        name.kind = KM_STATE_OF_OBJECT;
-        memcpy(name.id, id, sizeof(name.id));
-    }
-
-    return name;
-}
-
-struct km_state_name km_state_name_from(ProtobufCBinaryData field)
-{
-    struct km_state_name name = {0};
-
-    if (field.len == sizeof(name))
-        memcpy(&name, field.data, sizeof(name));
-    return name;
-}
-
-ProtobufCBinaryData km_state_name_bytes(const struct km_state_name *name)
-{
-    return km_bytes(name, name->kind ? sizeof(*name) : 0);
-}
-
-struct km_fingerprint km_state_name_fingerprint(struct km_state_name name)
-{
-    if (name.kind != KM_STATE_OF_FINGERPRINT)
-        return (struct km_fingerprint){.len = 0};
-    return km_fingerprint_from(km_bytes(name.id, sizeof(name.id)));
-}
-
-/* --- entries --- */
 
 bool km_status_is_valid(const Kml__KeyStatus *status)
 {

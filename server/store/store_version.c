@@ -1,22 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Adds, promotes, restores and removes the versions of a series. Invariant: an object has a link
- * exactly if a version lists it, and every series lists at least one object. Event loop thread,
- * under the store's write lock.
+ * Adds, promotes and restores the versions of a series. Event loop thread, under the store's write
+ * lock.
  *
  * Databases know a key only by its name and number, so a secret that reuses a name continues the
  * numbers of the deleted one. Names with the same short hash share an entry, which bounds the
  * table.
  */
-#include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/store/store_series.h"
 #include "server/store/state_object.h"
 #include "server/store/state_series.h"
 #include "server/store/state_token.h"
 
-#include <endian.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -27,50 +23,6 @@
 #define GAP_UNIT 1000u
 #define GAP_CHOICES 1000u
 #define NUMBER_MAX (INT32_MAX - GAP_UNIT * (GAP_CHOICES + 2))
-
-/* Returns a copy that can be edited, and that put_series frees. */
-static Kml__Series *copy_series(const Kml__Series *series)
-{
-    size_t len = kml__series__get_packed_size(series);
-    uint8_t *packed = km_xcalloc(len + 1);
-
-    kml__series__pack(series, packed);
-
-    Kml__Series *copy = kml__series__unpack(&km_xallocator, len, packed);
-    free(packed);
-    return copy;
-}
-
-static const Kml__Series *find_used_numbers(const struct km_state *state, const Kml__Series *series)
-{
-    ProtobufCBinaryData hash = series->name_hash;
-
-    return hash.len > 0 ? km_table_get(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len) : NULL;
-}
-
-static void remove_series(struct km_state *state, const Kml__Series *series)
-{
-    ProtobufCBinaryData hash = series->name_hash;
-    const Kml__Series *used = find_used_numbers(state, series);
-    Kml__Series numbers = KML__SERIES__INIT;
-
-    numbers.newest = series->newest;
-    numbers.newest_index = series->newest_index;
-    if (hash.len > 0 && (!used || used->newest < numbers.newest))
-        km_table_put(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len, &numbers.base);
-
-    km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
-}
-
-static void put_series(struct km_state *state, Kml__Series *series)
-{
-    if (km_series_count(series) > 0)
-        km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
-    else
-        remove_series(state, series);
-
-    kml__series__free_unpacked(series, &km_xallocator);
-}
 
 static ProtobufCBinaryData copy_bytes(const void *data, size_t len)
 {
@@ -120,15 +72,6 @@ static bool is_active(const struct km_state *state, const Kml__SeriesVersion *ve
     return version->n_ids > 0;
 }
 
-bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN])
-{
-    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-    const Kml__Series *series =
-        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
-
-    return series && series->current == link->number;
-}
-
 /* Searches have other results now, so clients must drop what they have cached of the token. */
 static void note_change(struct km_state *state, const Kml__Series *series)
 {
@@ -173,94 +116,6 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
         return false;
 
     return is_in_token(records[n - 1], records[0]->object.token);
-}
-
-struct km_state_name km_series_state_name(const uint8_t id[KM_ID_LEN])
-{
-    struct km_state_name name = {.kind = KM_STATE_OF_SERIES};
-
-    memcpy(name.id, id, KM_ID_LEN);
-    return name;
-}
-
-/* The hash covers the token's label and not its id, so that it outlasts the token. */
-static struct km_state_name hash_secret_name(const char *token_label, uint64_t label_hash)
-{
-    uint64_t name = htobe64(label_hash);
-    uint8_t input[KM_DIGEST_LEN + sizeof(name)];
-    uint8_t digest[KM_DIGEST_LEN];
-
-    km_sha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
-    memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
-    km_sha256(input, sizeof(input), digest);
-    return km_series_state_name(digest);
-}
-
-struct km_state_name km_secret_state_name(const char *token_label, ProtobufCBinaryData name)
-{
-    return hash_secret_name(token_label, km_name_hash(name.data, name.len));
-}
-
-/* Returns the state name of the series `id`, of which `record` (or NULL) is a version. */
-static struct km_state_name whole_key_name(const struct km_token_state *token,
-                                           ProtobufCBinaryData id, const struct km_record *record)
-{
-    if (record && record->object.class == CKO_DATA)
-        return hash_secret_name(token->token.label, record->label_hash);
-    return km_series_state_name(id.data);
-}
-
-static bool is_stricter(const Kml__KeyStatus *a, const Kml__KeyStatus *b)
-{
-    if (a->state != b->state)
-        return a->state > b->state;
-    return !a->may_process && b->may_process;
-}
-
-/* Records the state of a whole key. A recorded revocation is never replaced by a less strict state,
- * whereas a recorded suspension is replaced by any state. */
-static void update_state_entry(struct km_state *state, struct km_token_state *token,
-                               struct km_state_name name, Kml__KeyStatus status)
-{
-    const Kml__KeyStatus old = km_state_entry_get(state, token, name);
-
-    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED && is_stricter(&old, &status)) {
-        /* Treat the right to process as for existing versions: a suspension withholds it until the
-         * key is resumed, and a revocation withdraws it. */
-        bool had_right = old.may_process || old.is_processing_suspended;
-        bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
-        bool is_suspension = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
-
-        status = old;
-        status.may_process = had_right && may_process;
-        status.is_processing_suspended = had_right && !may_process && is_suspension;
-        km_state_entry_put(state, token, name, &status);
-        return;
-    }
-
-    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED)
-        status.since_ms = MAX(status.since_ms, old.since_ms);
-
-    km_state_entry_put(state, token, name, &status);
-}
-
-void km_series_set_status(struct km_state *state, struct km_token_state *token,
-                          ProtobufCBinaryData id, Kml__KeyStatus status)
-{
-    const Kml__Series *old = km_series_find(state, id.data, id.len);
-    const Kml__SeriesVersion *last = old ? km_series_last(old) : NULL;
-    const struct km_record *record =
-        last ? km_record_find(state, last->ids[0].data, last->ids[0].len) : NULL;
-
-    status.since_ms = state->time_ms;
-    update_state_entry(state, token, whole_key_name(token, id, record), status);
-    if (!old)
-        return;
-
-    Kml__Series *series = copy_series(old);
-
-    series->is_suspended = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
-    put_series(state, series);
 }
 
 /* True if the key or its current version is suspended. `first` is as in kml.NewVersion. */
@@ -335,7 +190,7 @@ static uint32_t next_number(const struct km_state *state, const Kml__Series *ser
 
     /* One history can restore a single key many times, so vary that gap with the log index. A
      * secret may have had higher numbers than its backup knows. */
-    const Kml__Series *used = find_used_numbers(state, series);
+    const Kml__Series *used = km_series_used_numbers(state, series);
     uint64_t choice = history.data[0] * 256u + history.data[1];
     uint32_t newest = series->newest;
 
@@ -393,11 +248,11 @@ static void continue_numbers(const struct km_state *state, Kml__Series *series,
                              const struct km_record *secret)
 {
     const char *label = km_token_find(state, secret->object.token, KM_ID_LEN)->token.label;
-    const struct km_state_name name = hash_secret_name(label, secret->label_hash);
+    const struct km_state_name name = km_secret_state_name_of_hash(label, secret->label_hash);
 
     series->name_hash = copy_bytes(name.id, NAME_HASH_LEN);
 
-    const Kml__Series *used = find_used_numbers(state, series);
+    const Kml__Series *used = km_series_used_numbers(state, series);
     if (used) {
         series->newest = used->newest;
         series->newest_index = used->newest_index;
@@ -412,7 +267,7 @@ static Kml__Series *new_series(ProtobufCBinaryData id, Kml__Series__Mode mode,
     empty.id = id;
     empty.token = km_bytes(record->object.token, KM_ID_LEN);
     empty.mode = mode;
-    return copy_series(&empty);
+    return km_series_copy(&empty);
 }
 
 static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *body,
@@ -443,7 +298,7 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
                            struct km_record *const *records, size_t n)
 {
     const Kml__Series *old = km_series_find(state, body->series.data, body->series.len);
-    Kml__Series *series = old ? copy_series(old) : begin_series(state, body, records[0]);
+    Kml__Series *series = old ? km_series_copy(old) : begin_series(state, body, records[0]);
     Kml__SeriesVersion *version = append_version(state, series, body->creator);
     bool is_first = series->current == 0;
 
@@ -455,7 +310,7 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
     if (is_first || (!version->awaits_backup && !needs_promotion(series, version)))
         make_current(series, version);
 
-    put_series(state, series);
+    km_series_put(state, series);
 }
 
 bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote *body,
@@ -482,11 +337,11 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the current version is suspended or revoked; ask an officer");
 
-    Kml__Series *series = copy_series(old);
+    Kml__Series *series = km_series_copy(old);
 
     make_current(series, km_series_version(series, body->number));
     note_change(state, series);
-    put_series(state, series);
+    km_series_put(state, series);
     return true;
 }
 
@@ -577,7 +432,7 @@ Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_to
 {
     const Kml__VersionPlace *place = restoration->place;
     Kml__KeyStatus whole =
-        km_state_entry_get(state, token, whole_key_name(token, place->series, record));
+        km_state_entry_get(state, token, km_whole_key_state_name(token, place->series, record));
     Kml__KeyStatus status = KML__KEY_STATUS__INIT;
 
     /* The result applies to all keys with this value, so neither a public key nor a mere doubt may
@@ -664,9 +519,9 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
         return;
 
     /* A second public key of one version stays outside the series, as a copy does. */
-    Kml__Series *series = old ? copy_series(old) : restore_series(state, place, record);
+    Kml__Series *series = old ? km_series_copy(old) : restore_series(state, place, record);
     if (is_linked(state, record) || !has_room(state, series, place->number, &record->object)) {
-        put_series(state, series);
+        km_series_put(state, series);
         return;
     }
 
@@ -691,7 +546,7 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
         version->ids[version->n_ids - 1] = first;
     }
 
-    put_series(state, series);
+    km_series_put(state, series);
 }
 
 /* --- backups --- */
@@ -735,7 +590,7 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
     if (!has_change)
         return true;
 
-    Kml__Series *series = copy_series(old);
+    Kml__Series *series = km_series_copy(old);
 
     for (size_t i = 0; i < series->n_versions; i++) {
         Kml__SeriesVersion *version = series->versions[i];
@@ -757,7 +612,7 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
     }
 
     note_change(walk->state, series);
-    put_series(walk->state, series);
+    km_series_put(walk->state, series);
     return true;
 }
 
@@ -784,89 +639,4 @@ void km_series_note_backup(struct km_state *state)
 
     put_cursor(state, (ProtobufCBinaryData){0});
     km_series_continue_activation(state);
-}
-
-/* --- destruction --- */
-
-static void forget_oldest_destroyed(Kml__Series *series)
-{
-    size_t i = 0;
-
-    while (series->versions[i]->n_ids > 0)
-        i++;
-
-    protobuf_c_message_free_unpacked(&series->versions[i]->base, &km_xallocator);
-    series->n_versions--;
-    memmove(&series->versions[i], &series->versions[i + 1],
-            (series->n_versions - i) * sizeof(*series->versions));
-}
-
-static void unlist_object(Kml__SeriesVersion *version, ProtobufCBinaryData id)
-{
-    for (size_t i = 0; version && i < version->n_ids; i++) {
-        if (km_bytes_cmp(version->ids[i], id) != 0)
-            continue;
-
-        free(version->ids[i].data);
-        version->ids[i] = version->ids[--version->n_ids];
-        return;
-    }
-}
-
-/* Removes those of the `n` objects that belong to `old`. Storing a long series is slow, so that is
- * done once. */
-static void remove_from_series(struct km_state *state, const Kml__Series *old,
-                               const ProtobufCBinaryData *ids, size_t n)
-{
-    Kml__Series *series = copy_series(old);
-
-    for (size_t i = 0; i < n; i++) {
-        const Kml__VersionLink *link =
-            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
-
-        if (!link || km_bytes_cmp(link->series, series->id) != 0)
-            continue;
-
-        unlist_object(km_series_version(series, link->number), ids[i]);
-        km_table_remove(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
-    }
-
-    for (size_t n_destroyed = series->n_versions - km_series_count(series);
-         n_destroyed > KM_DESTROYED_VERSIONS_MAX; n_destroyed--)
-        forget_oldest_destroyed(series);
-
-    put_series(state, series);
-}
-
-void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n)
-{
-    for (size_t i = 0; i < n; i++) {
-        const Kml__VersionLink *link =
-            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
-        const Kml__Series *series =
-            link ? km_series_find(state, link->series.data, link->series.len) : NULL;
-
-        if (series)
-            remove_from_series(state, series, ids + i, n - i);
-    }
-}
-
-size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN])
-{
-    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-    const Kml__Series *series =
-        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
-
-    if (!series)
-        return 0;
-
-    size_t n_versions = series->n_versions;
-
-    for (size_t i = 0; i < n_versions; i++)
-        for (size_t j = 0; j < series->versions[i]->n_ids; j++)
-            km_table_remove(state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
-                            series->versions[i]->ids[j].len);
-
-    remove_series(state, series);
-    return n_versions;
 }

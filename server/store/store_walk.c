@@ -4,21 +4,10 @@
  */
 #include "server/store/store.h"
 
-#include "common/wire/message.h"
-
 #include <stdlib.h>
 #include <string.h>
 
 #define PAGE_OBJECTS 64
-
-Kml__Object km_object_record(const struct km_object *object)
-{
-    Kml__Object record = KML__OBJECT__INIT;
-
-    record.metadata = km_bytes(object->metadata, object->metadata_len);
-    record.seal = km_bytes(object->seal, object->seal_len);
-    return record;
-}
 
 static bool walk_token_from(struct km_store *store, const uint8_t token[KM_ID_LEN],
                             struct km_walk_position *position, km_visit_fn *visit, void *arg)
