@@ -520,70 +520,70 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/recovery/contents.h \
 	server/recovery/known_servers.c \
 	server/recovery/known_servers.h \
-	server/store/command.c \
+	server/store/cluster/audit.c \
+	server/store/cluster/cluster.c \
+	server/store/cluster/cluster.h \
+	server/store/cluster/keyset.c \
+	server/store/cluster/master_key.c \
+	server/store/cluster/members.c \
+	server/store/cluster/settings.c \
 	server/store/command.def \
-	server/store/state_client.h \
-	server/store/state_cluster.h \
-	server/store/state_object.h \
-	server/store/state_series.h \
-	server/store/state_token.h \
-	server/store/store.c \
+	server/store/governance/alerts.c \
+	server/store/governance/approval.c \
+	server/store/governance/identity.c \
+	server/store/governance/invitation.c \
+	server/store/governance/policy.c \
+	server/store/keys/backup.c \
+	server/store/keys/certificate.c \
+	server/store/keys/destruction.c \
+	server/store/keys/erasure.c \
+	server/store/keys/key_state.c \
+	server/store/keys/keys.h \
+	server/store/keys/last_use.c \
+	server/store/keys/object.c \
+	server/store/keys/pin.c \
+	server/store/keys/quota.c \
+	server/store/keys/series.c \
+	server/store/keys/token_change.c \
+	server/store/keys/version.c \
+	server/store/machine/command.c \
+	server/store/machine/preview.c \
+	server/store/machine/restore.c \
+	server/store/machine/snapshot.c \
+	server/store/machine/store.c \
+	server/store/state/backup_count.c \
+	server/store/state/bytes.h \
+	server/store/state/client.c \
+	server/store/state/client.h \
+	server/store/state/counts.c \
+	server/store/state/digest.c \
+	server/store/state/fingerprint.c \
+	server/store/state/helpers.c \
+	server/store/state/index.c \
+	server/store/state/metadata.c \
+	server/store/state/object.h \
+	server/store/state/record.c \
+	server/store/state/state.c \
+	server/store/state/state.h \
+	server/store/state/state_entry.c \
+	server/store/state/table.c \
+	server/store/state/token.c \
+	server/store/state/token.h \
+	server/store/state/tree.c \
+	server/store/state/tree.h \
+	server/store/state/walk.c \
 	server/store/store.h \
-	server/store/store_alerts.c \
 	server/store/store_alerts.h \
-	server/store/store_approval.c \
 	server/store/store_approval.h \
-	server/store/store_audit.c \
-	server/store/store_backup.c \
-	server/store/store_backup_count.c \
-	server/store/store_bytes.h \
-	server/store/store_certificate.c \
 	server/store/store_certificate.h \
-	server/store/store_client.c \
-	server/store/store_cluster.c \
-	server/store/store_counts.c \
-	server/store/store_destruction.c \
 	server/store/store_destruction.h \
-	server/store/store_digest.c \
-	server/store/store_erasure.c \
-	server/store/store_fingerprint.c \
-	server/store/store_helpers.c \
-	server/store/store_identity.c \
 	server/store/store_identity.h \
-	server/store/store_index.c \
-	server/store/store_invitation.c \
-	server/store/store_key_state.c \
-	server/store/store_keyset.c \
-	server/store/store_last_use.c \
 	server/store/store_last_use.h \
-	server/store/store_master_key.c \
-	server/store/store_members.c \
 	server/store/store_members.h \
-	server/store/store_metadata.c \
-	server/store/store_object.c \
-	server/store/store_pin.c \
-	server/store/store_policy.c \
 	server/store/store_policy.h \
-	server/store/store_preview.c \
-	server/store/store_quota.c \
-	server/store/store_record.c \
-	server/store/store_restore.c \
-	server/store/store_series.c \
 	server/store/store_series.h \
-	server/store/store_settings.c \
 	server/store/store_settings.h \
-	server/store/store_snapshot.c \
-	server/store/store_state.c \
-	server/store/store_state.h \
-	server/store/store_state_entry.c \
-	server/store/store_table.c \
 	server/store/store_table.h \
-	server/store/store_token.c \
-	server/store/store_token_change.c \
-	server/store/store_tree.c \
-	server/store/store_tree.h \
-	server/store/store_version.c \
-	server/store/store_walk.c \
 	server/store/tables.def \
 	server/util/fair_share.c \
 	server/util/fair_share.h \

@@ -236,7 +236,7 @@ bool km_store_continue_recount(struct km_store *store);
 /* The remedy if a key is not backed up. */
 #define KM_BACKUP_REMEDY "run `keymoot backup create`, and follow any warning that it prints"
 
-/* What is backed up, as store_backup.c defines it. An index is that of a backup's state in the log,
+/* What is backed up, as keys/backup.c defines it. An index is that of a backup's state in the log,
  * or 0 if there is no such backup. Times are UTC. */
 struct km_backup_status {
     uint64_t n_keys_missing; /* keys and secrets that are not backed up */
@@ -474,8 +474,8 @@ struct km_trial {
     Kml__KeyStatus__State states[KM_OBJECTS_PER_COMMAND]; /* of the objects that it restores */
 };
 
-/* True if the store would now apply `command`. Changes nothing. Only the commands that command.c
- * lists in has_trial are examined, and all others pass. */
+/* True if the store would now apply `command`. Changes nothing. Only the commands that
+ * machine/command.c lists in has_trial are examined, and all others pass. */
 bool km_store_try(struct km_store *store, const Kml__Command *command, struct km_trial *ret);
 
 /* A token that contains a given key, or has suspended or revoked it. */

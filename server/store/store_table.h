@@ -2,7 +2,7 @@
  *
  * Replicated tables that map byte strings to protobuf messages; tables.def lists them. Entries are
  * ordered by the length of their keys, and then by their bytes. The commands that write to a table
- * must limit its size. These functions read; store_state.h has those for commands. Any thread.
+ * must limit its size. These functions read; state/state.h has those for commands. Any thread.
  */
 #ifndef KM_STORE_STORE_TABLE_H
 #define KM_STORE_STORE_TABLE_H

@@ -12,7 +12,7 @@
 #include "server/store/store_last_use.h"
 #include "server/store/store_policy.h"
 #include "server/store/store_series.h"
-#include "server/store/store_tree.h"
+#include "server/store/state/tree.h"
 
 #include <pthread.h>
 

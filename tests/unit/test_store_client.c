@@ -4,7 +4,7 @@
  * retry is refused, and an expired or evicted session can no longer make changes.
  */
 #include "tests/unit/store_fixture.h"
-#include "server/store/state_client.h"
+#include "server/store/state/client.h"
 
 #include <malloc.h>
 #include <stdlib.h>

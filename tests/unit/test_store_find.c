@@ -5,7 +5,7 @@
  * pairs.
  */
 #include "tests/unit/store_fixture.h"
-#include "server/store/store_state.h"
+#include "server/store/state/state.h"
 
 #include <malloc.h>
 #include <stdlib.h>

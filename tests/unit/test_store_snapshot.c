@@ -5,8 +5,8 @@
  */
 #include "tests/unit/store_fixture.h"
 
-#include "server/store/state_object.h"
-#include "server/store/store_state.h"
+#include "server/store/state/object.h"
+#include "server/store/state/state.h"
 
 #include <stdio.h>
 #include <stdlib.h>

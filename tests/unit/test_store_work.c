@@ -7,7 +7,7 @@
 
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
-#include "server/store/store_tree.h"
+#include "server/store/state/tree.h"
 
 #include <pthread.h>
 #include <stdio.h>

@@ -1,0 +1,236 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The HSM key sets in kml.ClusterState. Invariant: every stored HSM key is sealed under a set
+ * that is listed and not retired, so a retired set can be destroyed without losing a key.
+ * Commands run on the event loop thread; readers on any thread.
+ */
+#include "server/store/cluster/cluster.h"
+#include "server/store/state/object.h"
+
+#include "server/object/hsm_seal_format.h"
+#include "server/object/keyset_list.h"
+
+#include <inttypes.h>
+#include <string.h>
+
+static bool decode_set(const Kml__KeySet *set, struct km_keyset_info *ret)
+{
+    if (!set || set->check_values.len != sizeof(ret->checks))
+        return false;
+
+    *ret = (struct km_keyset_info){
+        .number = set->number, .is_retired = set->is_retired, .has_spare = set->has_spare};
+    memcpy(ret->checks, set->check_values.data, sizeof(ret->checks));
+    return true;
+}
+
+static void list_sets(const struct km_state *state, struct km_keyset_list *ret)
+{
+    const Kml__ClusterState *cluster = state->cluster;
+
+    ret->mode = (int)cluster->hsm_mode;
+    ret->n = 0;
+
+    for (size_t i = 0; i < cluster->n_key_sets && ret->n < KM_KEYSETS_MAX; i++)
+        if (decode_set(cluster->key_sets[i], &ret->sets[ret->n]))
+            ret->n++;
+}
+
+static void count_records(const struct km_state *state, struct km_keyset_list *list)
+{
+    for (size_t i = 0; i < list->n; i++) {
+        uint32_t number = list->sets[i].number;
+
+        list->sets[i].records = km_count(state, KM_COUNT_KEY_SET_SEALS, &number, sizeof(number));
+    }
+}
+
+static uint64_t count_records_below(const struct km_state *state, uint64_t number)
+{
+    struct km_keyset_list list;
+    uint64_t count = 0;
+
+    list_sets(state, &list);
+    count_records(state, &list);
+
+    for (size_t i = 0; i < list.n && list.sets[i].number < number; i++)
+        count += list.sets[i].records;
+    return count;
+}
+
+static uint32_t current_number(const Kml__ClusterState *cluster)
+{
+    return cluster->n_key_sets > 0 ? cluster->key_sets[cluster->n_key_sets - 1]->number : 0;
+}
+
+bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryData *data)
+{
+    struct km_keyset_list list;
+
+    Kmh__Seal *seal = km_hsm_seal_decode(data->data, data->len, &km_xallocator);
+
+    if (!seal)
+        return true;
+
+    list_sets(state, &list);
+    const struct km_keyset_info *set = km_keyset_list_find(&list, seal->set);
+    bool is_listed = set && !set->is_retired && seal->set_id.len == KM_KEYSET_CHECK_LEN &&
+                     km_keyset_has_key(set, KM_KR_MAC, seal->set_id.data);
+
+    kmh__seal__free_unpacked(seal, NULL);
+    return is_listed;
+}
+
+/* --- commands --- */
+
+bool km_apply_key_set_add(struct km_state *state, const Kml__KeySetAdd *body,
+                          struct km_outcome *ret)
+{
+    Kml__ClusterState cluster = *state->cluster;
+    Kml__KeySet *sets[KM_KEYSETS_MAX];
+    struct km_keyset_info info;
+
+    if (!decode_set(body->set, &info) || info.is_retired || info.number <= body->expect_current ||
+        body->hsm_mode > KM_HSM_NATIVE || !km_keyset_is_complete(&info, (int)body->hsm_mode))
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "malformed key set");
+    if (body->expect_current != current_number(&cluster))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the current key set has changed");
+    if (cluster.n_key_sets > 0 && body->hsm_mode != cluster.hsm_mode)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the HSM mode cannot change");
+
+    if (cluster.n_key_sets == KM_KEYSETS_MAX && cluster.key_sets[0]->is_retired) {
+        cluster.key_sets++;
+        cluster.n_key_sets--;
+    }
+
+    if (cluster.n_key_sets >= KM_KEYSETS_MAX)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "too many key sets; run keymoot hsm retire");
+
+    Kml__KeySet added = *body->set;
+    added.index = state->index;
+    added.has_spare = false;
+
+    for (size_t i = 0; i < cluster.n_key_sets; i++)
+        sets[i] = cluster.key_sets[i];
+    sets[cluster.n_key_sets++] = &added;
+
+    cluster.key_sets = sets;
+    cluster.hsm_mode = body->hsm_mode;
+    km_cluster_put(state, &cluster);
+    return true;
+}
+
+static bool backup_needs_only(const Kml__BackupRecord *backup, const Kml__KeySet *set)
+{
+    if (!backup || backup->index < set->index)
+        return false;
+
+    for (size_t i = 0; i < backup->n_key_sets; i++)
+        if (backup->key_sets[i] != set->number)
+            return false;
+
+    return true;
+}
+
+static bool may_retire(const struct km_state *state, uint32_t current, struct km_error *error)
+{
+    const Kml__ClusterState *cluster = state->cluster;
+
+    if (current == 0 || current != current_number(cluster)) {
+        km_error_set(error, "key set %u is not the current one; see keymoot hsm status", current);
+        return false;
+    }
+
+    uint64_t left = count_records_below(state, current);
+    if (left > 0) {
+        km_error_set(error,
+                     "%" PRIu64 " keys still need an older key set than %u; see keymoot hsm status",
+                     left, current);
+        return false;
+    }
+
+    const Kml__KeySet *set = cluster->key_sets[cluster->n_key_sets - 1];
+    if (backup_needs_only(cluster->last_backup, set))
+        return true;
+
+    if (backup_needs_only(cluster->pending_backup, set))
+        km_error_set(error, "no spare HSM is known to have key set %u; " KM_SPARE_REMEDY, current);
+    else
+        km_error_set(
+            error,
+            "there is no backup since all keys moved to key set %u; run keymoot backup create "
+            "--master-key FILE first",
+            current);
+    return false;
+}
+
+bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *body,
+                             struct km_outcome *ret)
+{
+    struct km_error cause = {0};
+
+    if (!may_retire(state, body->current, &cause))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "%s", cause.reason);
+
+    for (size_t i = 0; i + 1 < state->cluster->n_key_sets; i++)
+        state->cluster->key_sets[i]->is_retired = true;
+    km_cluster_put(state, state->cluster);
+    return true;
+}
+
+bool km_apply_key_set_reset(struct km_state *state, const Kml__KeySetReset *body,
+                            struct km_outcome *ret)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    (void)body;
+    if (count_records_below(state, UINT64_MAX) > 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "stored keys need the key sets; see keymoot key list");
+
+    cluster.n_key_sets = 0;
+    cluster.hsm_mode = 0;
+    km_cluster_put(state, &cluster);
+    return true;
+}
+
+/* --- readers --- */
+
+void km_store_keysets(struct km_store *store, struct km_keyset_list *ret)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    list_sets(store->state, ret);
+    pthread_rwlock_unlock(&store->lock);
+}
+
+void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    list_sets(store->state, ret);
+    count_records(store->state, ret);
+    pthread_rwlock_unlock(&store->lock);
+}
+
+uint64_t km_store_count_hsm_only_keys(struct km_store *store)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    uint64_t n = km_count(store->state, KM_COUNT_HSM_ONLY_KEYS, "", 0);
+    pthread_rwlock_unlock(&store->lock);
+    return n;
+}
+
+bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_listed = km_state_has_keyset_of(store->state, seal);
+    pthread_rwlock_unlock(&store->lock);
+    return is_listed;
+}
+
+bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_error *error)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_allowed = may_retire(store->state, current, error);
+    pthread_rwlock_unlock(&store->lock);
+    return is_allowed;
+}

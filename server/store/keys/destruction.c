@@ -1,0 +1,265 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The commands that destroy objects, at once or after a waiting period. Invariant: every entry of
+ * the table DESTRUCTIONS has an object. Outages and clock jumps do not count toward the waiting
+ * period, because nobody could cancel during them. See state/state.h for the locking rules.
+ */
+#include "server/store/store_destruction.h"
+
+#include "server/store/state/object.h"
+#include "server/store/keys/keys.h"
+#include "server/store/state/token.h"
+
+#include <string.h>
+
+static const Kml__Destruction *find(const struct km_state *state, ProtobufCBinaryData id)
+{
+    return km_table_get(state, KM_TABLE_DESTRUCTIONS, id.data, id.len);
+}
+
+bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
+                                 size_t n)
+{
+    for (size_t i = 0; i < n; i++)
+        if (find(state, ids[i]))
+            return true;
+
+    return false;
+}
+
+/* The sum of the time's jumps, modulo 2^64. Each stored erase_ms is relative to it, so that a jump
+ * changes only one entry. */
+static uint64_t shift_ms(const struct km_state *state)
+{
+    const Kml__Destruction *shift = km_table_get(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0);
+
+    return shift ? shift->erase_ms : 0;
+}
+
+static uint64_t due_ms(const struct km_state *state, const Kml__Destruction *destruction)
+{
+    if (destruction->is_on_hold)
+        return KM_ERASE_ON_HOLD_MS;
+    return destruction->erase_ms + shift_ms(state);
+}
+
+static bool is_due(const struct km_state *state, const Kml__Destruction *destruction,
+                   uint64_t now_ms)
+{
+    return !destruction->is_on_hold && due_ms(state, destruction) <= now_ms;
+}
+
+uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__Destruction *destruction = km_table_get(state, KM_TABLE_DESTRUCTIONS, id, KM_ID_LEN);
+
+    return destruction ? due_ms(state, destruction) : 0;
+}
+
+Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[KM_ID_LEN])
+{
+    Kml__Destruction destruction = KML__DESTRUCTION__INIT;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__Destruction *stored =
+        km_table_get(store->state, KM_TABLE_DESTRUCTIONS, id, KM_ID_LEN);
+    if (stored) {
+        destruction = *stored;
+        destruction.erase_ms = due_ms(store->state, stored);
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return destruction;
+}
+
+struct survey {
+    const struct km_store *store;
+    uint64_t now_ms;
+    uint8_t (*ids)[KM_ID_LEN];
+    size_t max;
+    size_t n;
+};
+
+static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct survey *survey = arg;
+    const Kml__Destruction *destruction = value;
+
+    if (is_due(survey->store->state, destruction, survey->now_ms) && key.len == KM_ID_LEN)
+        memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
+    return survey->n < survey->max;
+}
+
+size_t km_store_due_destructions(struct km_store *store, uint64_t now_ms, uint8_t ret[][KM_ID_LEN],
+                                 size_t max)
+{
+    struct survey survey = {.store = store, .now_ms = now_ms, .ids = ret, .max = max};
+
+    km_store_table_each(store, KM_TABLE_DESTRUCTIONS, note_if_due, &survey);
+    return survey.n;
+}
+
+/* --- commands --- */
+
+/* Returns the token if it contains all `n` objects; else refuses and returns NULL. */
+static struct km_token_state *expect_objects(const struct km_state *state,
+                                             ProtobufCBinaryData token_id,
+                                             const ProtobufCBinaryData *ids, size_t n,
+                                             struct km_outcome *ret)
+{
+    struct km_token_state *token = km_token_find(state, token_id.data, token_id.len);
+    bool is_found = token && n > 0;
+
+    for (size_t i = 0; i < n && is_found; i++) {
+        const struct km_record *record = km_record_find(state, ids[i].data, ids[i].len);
+
+        is_found = record && memcmp(record->object.token, token->token.id, KM_ID_LEN) == 0;
+    }
+
+    if (is_found)
+        return token;
+
+    km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
+    return NULL;
+}
+
+static void note_changes(struct km_state *state, struct km_token_state *token,
+                         const ProtobufCBinaryData *ids, size_t n, struct km_outcome *ret)
+{
+    km_token_note_change(state, token);
+    for (size_t i = 0; i < n && i < KM_OBJECTS_PER_COMMAND; i++)
+        km_outcome_add_id(ret, ids[i].data);
+}
+
+static void erase(struct km_state *state, struct km_token_state *token,
+                  const ProtobufCBinaryData *ids, size_t n)
+{
+    km_series_remove_objects(state, ids, n);
+
+    for (size_t i = 0; i < n; i++) {
+        struct km_record *record = km_record_find(state, ids[i].data, ids[i].len);
+        if (!record) /* it is listed twice */
+            continue;
+
+        km_table_remove(state, KM_TABLE_DESTRUCTIONS, ids[i].data, ids[i].len);
+        km_table_remove(state, KM_TABLE_LAST_USES, ids[i].data, ids[i].len);
+        km_record_drop(state, token, record);
+    }
+}
+
+/* A wait that has begun keeps its end. One that is on hold begins again. */
+static void schedule(struct km_state *state, const Kml__ObjectDestroy *body, ProtobufCBinaryData id)
+{
+    const Kml__Destruction *old = find(state, id);
+    Kml__Destruction destruction = KML__DESTRUCTION__INIT;
+
+    destruction.wait_ms = body->wait_ms;
+    destruction.erase_ms = state->time_ms + body->wait_ms - shift_ms(state);
+    if (old && !old->is_on_hold)
+        destruction = *old;
+
+    destruction.is_by_officer = body->is_by_officer || (old && old->is_by_officer);
+    km_table_put(state, KM_TABLE_DESTRUCTIONS, id.data, id.len, &destruction.base);
+}
+
+/* The proposer has chosen the objects by the versions that their key had then. */
+static bool has_expected_versions(const struct km_state *state, const Kml__ObjectDestroy *body)
+{
+    const Kml__Series *series = km_series_find(state, body->series.data, body->series.len);
+
+    if (!series)
+        return body->expect_newest == 0;
+    return series->newest == body->expect_newest && series->current == body->expect_current;
+}
+
+bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *body,
+                             struct km_outcome *ret)
+{
+    struct km_token_state *token = expect_objects(state, body->token, body->ids, body->n_ids, ret);
+
+    if (!token)
+        return false;
+    if (!has_expected_versions(state, body))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the key was rotated concurrently");
+    if (body->wait_ms == 0 && km_destruction_is_scheduled(state, body->ids, body->n_ids))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "a waiting period began concurrently");
+
+    if (body->wait_ms == 0)
+        erase(state, token, body->ids, body->n_ids);
+    for (size_t i = 0; i < body->n_ids && body->wait_ms > 0; i++)
+        schedule(state, body, body->ids[i]);
+
+    note_changes(state, token, body->ids, body->n_ids, ret);
+    return true;
+}
+
+bool km_apply_destruction_cancel(struct km_state *state, const Kml__DestructionCancel *body,
+                                 struct km_outcome *ret)
+{
+    struct km_token_state *token = expect_objects(state, body->token, body->ids, body->n_ids, ret);
+    if (!token)
+        return false;
+
+    for (size_t i = 0; i < body->n_ids; i++) {
+        const Kml__Destruction *destruction = find(state, body->ids[i]);
+
+        if (destruction && destruction->is_by_officer && !body->is_by_officer)
+            return km_refuse(ret, CKR_FUNCTION_REJECTED, "an officer destroyed the key meanwhile");
+    }
+
+    for (size_t i = 0; i < body->n_ids; i++)
+        km_table_remove(state, KM_TABLE_DESTRUCTIONS, body->ids[i].data, body->ids[i].len);
+
+    note_changes(state, token, body->ids, body->n_ids, ret);
+    return true;
+}
+
+bool km_apply_destruction_finish(struct km_state *state, const Kml__DestructionFinish *body,
+                                 struct km_outcome *ret)
+{
+    struct km_token_state *token = expect_objects(state, body->token, body->ids, body->n_ids, ret);
+    if (!token)
+        return false;
+
+    for (size_t i = 0; i < body->n_ids; i++) {
+        const Kml__Destruction *destruction = find(state, body->ids[i]);
+
+        if (!destruction || !is_due(state, destruction, state->time_ms))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "the destruction was canceled or is not due");
+    }
+
+    erase(state, token, body->ids, body->n_ids);
+    note_changes(state, token, body->ids, body->n_ids, ret);
+    return true;
+}
+
+/* --- time --- */
+
+void km_destructions_note_time(struct km_state *state, uint64_t time_ms)
+{
+    bool is_small_step =
+        time_ms >= state->time_ms && time_ms - state->time_ms <= KM_TIME_STEP_MAX_MS;
+    Kml__Destruction shift = KML__DESTRUCTION__INIT;
+
+    if (is_small_step || state->tables[KM_TABLE_DESTRUCTIONS].n == 0)
+        return;
+
+    shift.erase_ms = shift_ms(state) + time_ms - state->time_ms;
+    km_table_put(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0, &shift.base);
+}
+
+static bool hold(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct km_state *state = arg;
+    Kml__Destruction destruction = *(const Kml__Destruction *)value;
+
+    destruction.is_on_hold = true;
+    km_table_put(state, KM_TABLE_DESTRUCTIONS, key.data, key.len, &destruction.base);
+    return true;
+}
+
+void km_destructions_hold(struct km_state *state)
+{
+    km_table_each(state, KM_TABLE_DESTRUCTIONS, hold, state);
+}

@@ -1,0 +1,162 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Erases a token in bounded steps. The erasing command moves the token's indexes to a holder in
+ * km_state.erased, after which no lookup finds their objects. That command and the following Tick
+ * commands free the objects. Until then they stay in snapshots, and count against the quotas.
+ *
+ * Invariant: between commands, each holder has objects and an entry in the table ERASURES. See
+ * state/state.h for the locking rules.
+ */
+#include "server/store/state/object.h"
+#include "server/store/keys/keys.h"
+#include "server/store/state/token.h"
+
+#include "common/wire/message.h"
+
+#include <endian.h>
+#include <string.h>
+
+#define BYTES_PER_STEP 4096 /* removing an object hashes it, so a large one counts as several */
+
+struct erasure_key {
+    uint8_t token[KM_ID_LEN];
+    uint64_t instance; /* big-endian */
+};
+
+static struct erasure_key key_of(const struct km_token_state *token)
+{
+    struct erasure_key key = {.instance = htobe64(token->token.instance)};
+
+    memcpy(key.token, token->token.id, KM_ID_LEN);
+    return key;
+}
+
+static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    struct erasure_key left = key_of(KM_TREE_OF(a, struct km_token_state, by_id));
+    struct erasure_key right = key_of(KM_TREE_OF(b, struct km_token_state, by_id));
+
+    return memcmp(&left, &right, sizeof(left));
+}
+
+static struct km_token_state *find_holder(const struct km_state *state,
+                                          const uint8_t token[KM_ID_LEN], uint64_t instance)
+{
+    struct km_token_state probe = {.token.instance = instance};
+
+    memcpy(probe.token.id, token, KM_ID_LEN);
+    return KM_TREE_OF(km_tree_find(state->erased, &probe.by_id, cmp_holder), struct km_token_state,
+                      by_id);
+}
+
+struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
+                                             uint64_t instance)
+{
+    struct km_token_state *holder = find_holder(state, token, instance);
+    if (holder)
+        return holder;
+
+    holder = km_xcalloc(sizeof(*holder));
+    memcpy(holder->token.id, token, KM_ID_LEN);
+    holder->token.instance = instance;
+    km_tree_insert(&state->erased, &holder->by_id, cmp_holder);
+    return holder;
+}
+
+/* The order of `classes` differs after a restore, but all servers must free the same objects. */
+static struct km_record *first_record(const struct km_token_state *holder)
+{
+    const struct km_class_index *lowest = &holder->classes[0];
+
+    for (size_t i = 1; i < holder->n_classes; i++)
+        if (holder->classes[i].class < lowest->class)
+            lowest = &holder->classes[i];
+    return KM_TREE_OF(km_tree_first(lowest->objects), struct km_record, by_class);
+}
+
+static void free_some_objects(struct km_state *state, struct km_token_state *holder)
+{
+    for (size_t steps = 0; steps < KM_STEPS_PER_COMMAND && holder->n_classes > 0; steps++) {
+        struct km_record *record = first_record(holder);
+
+        steps += record->len / BYTES_PER_STEP + km_series_erase(state, record->object.id);
+        km_table_remove(state, KM_TABLE_DESTRUCTIONS, record->object.id, KM_ID_LEN);
+        km_table_remove(state, KM_TABLE_LAST_USES, record->object.id, KM_ID_LEN);
+        km_record_drop(state, holder, record);
+    }
+
+    if (holder->n_classes > 0)
+        return;
+
+    struct erasure_key key = key_of(holder);
+
+    km_table_remove(state, KM_TABLE_ERASURES, &key, sizeof(key));
+    km_tree_remove(&state->erased, &holder->by_id, cmp_holder);
+    km_token_free(holder);
+}
+
+void km_erasure_continue(struct km_state *state)
+{
+    if (state->erased)
+        free_some_objects(state,
+                          KM_TREE_OF(km_tree_first(state->erased), struct km_token_state, by_id));
+}
+
+static void move_objects(struct km_token_state *to, struct km_token_state *from)
+{
+    to->classes = from->classes;
+    to->n_classes = from->n_classes;
+    to->by_cka_id = from->by_cka_id;
+    to->by_label = from->by_label;
+    to->by_fingerprint = from->by_fingerprint;
+    to->token.objects = from->token.objects;
+
+    from->classes = NULL;
+    from->n_classes = 0;
+    from->by_cka_id = NULL;
+    from->by_label = NULL;
+    from->by_fingerprint = NULL;
+    from->token.objects = 0;
+}
+
+void km_token_clear(struct km_state *state, struct km_token_state *token)
+{
+    struct km_token_state *holder =
+        km_erasure_get_or_add(state, token->token.id, token->token.instance);
+    struct erasure_key key = key_of(token);
+    Kml__Token entry = KML__TOKEN__INIT;
+
+    km_pin_attempts_clear(state, token->token.id);
+
+    entry.id = km_bytes(token->token.id, KM_ID_LEN);
+    entry.label = token->token.label;
+    km_table_put(state, KM_TABLE_ERASURES, &key, sizeof(key), &entry.base);
+
+    move_objects(holder, token);
+    free_some_objects(state, holder);
+}
+
+struct search {
+    const struct km_token *token;
+    bool is_found;
+};
+
+static bool match_erasure(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct search *search = arg;
+    const Kml__Token *erased = value;
+    const ProtobufCBinaryData id = km_bytes(search->token->id, KM_ID_LEN);
+
+    (void)key;
+    search->is_found = km_bytes_cmp(erased->id, id) == 0 ||
+                       km_token_label_equal(erased->label, search->token->label);
+    return !search->is_found;
+}
+
+bool km_erasure_is_pending(const struct km_state *state, const struct km_token *token)
+{
+    struct search search = {.token = token};
+
+    km_table_each(state, KM_TABLE_ERASURES, match_erasure, &search);
+    return search.is_found;
+}

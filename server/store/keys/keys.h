@@ -1,0 +1,88 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The versions and the scheduled destructions of keys and secrets.
+ * Private to server/store; see state/state.h for the locking rules.
+ */
+#ifndef KM_STORE_KEYS_KEYS_H
+#define KM_STORE_KEYS_KEYS_H
+
+#include "server/store/state/object.h"
+
+/* --- series.c --- */
+
+/* Returns the series with this id (borrowed until it changes), or NULL. */
+const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len);
+
+/* True if the object `id` belongs to the current version of a series. */
+bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* Returns the entry of the table USED_NUMBERS for the name of `series` (borrowed), or NULL. */
+const Kml__Series *km_series_used_numbers(const struct km_state *state, const Kml__Series *series);
+
+/* As km_secret_state_name, given the km_name_hash of the secret's name. */
+struct km_state_name km_secret_state_name_of_hash(const char *token_label, uint64_t label_hash);
+
+/* Returns the state name of the series `id`, of which `record` (or NULL) is a version. */
+struct km_state_name km_whole_key_state_name(const struct km_token_state *token,
+                                             ProtobufCBinaryData id,
+                                             const struct km_record *record);
+
+/* Returns a copy that can be edited, and that km_series_put frees. */
+Kml__Series *km_series_copy(const Kml__Series *series);
+
+/* Stores `series`, or removes it if it lists no object, and frees the argument. */
+void km_series_put(struct km_state *state, Kml__Series *series);
+
+/* Removes destroyed objects from their series, if they have one, and removes a series that has no
+ * objects left. */
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n);
+
+/* Removes the whole series of the object `id`, if it has one. Returns its number of versions. */
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* --- version.c --- */
+
+/* Returns true if `n` new records can be added as `version`; else refuses. */
+bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
+                             struct km_record *const *records, size_t n, struct km_outcome *ret);
+
+/* Checks that the new `records` of `body` fit into their series, which need not exist. */
+bool km_series_check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
+                                  struct km_record *const *records, struct km_outcome *ret);
+
+/* Returns the state that changes of the whole key would have given the version `record`, had it not
+ * been destroyed before them. */
+Kml__KeyStatus km_series_status(const struct km_state *state, const struct km_token_state *token,
+                                const struct km_record *record,
+                                const Kml__Restoration *restoration);
+
+/* Puts an object that was just restored into its series, unless it needs none. */
+void km_series_restore(struct km_state *state, const Kml__Restoration *restoration);
+
+/* Adds the version that km_series_check_version has accepted. */
+void km_series_add_version(struct km_state *state, const Kml__NewVersion *version,
+                           struct km_record *const *records, size_t n);
+
+/* Begins to activate the versions that have waited until they are backed up. */
+void km_series_note_backup(struct km_state *state);
+
+/* Continues km_series_note_backup, if that has not reached the last series yet. */
+void km_series_continue_activation(struct km_state *state);
+
+/* --- destruction.c --- */
+
+/* True if one of the `n` objects waits to be erased. */
+bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
+                                 size_t n);
+
+/* Returns the erase_ms of km_store_destruction. */
+uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
+
+/* Call this before the cluster time becomes `time_ms`. If that is a jump, or the first time after a
+ * restore, it moves the scheduled destructions along. */
+void km_destructions_note_time(struct km_state *state, uint64_t time_ms);
+
+/* Stops all waiting periods. The objects stay disabled. */
+void km_destructions_hold(struct km_state *state);
+
+#endif

@@ -1,0 +1,367 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The commands that create and replace objects. All checks precede the first change, so a command
+ * with several objects is atomic. Event loop thread, under the store's write lock.
+ */
+#include "server/store/cluster/cluster.h"
+#include "server/store/state/object.h"
+#include "server/store/keys/keys.h"
+#include "server/store/state/token.h"
+
+#include "common/wire/message.h"
+
+#include <assert.h>
+#include <string.h>
+
+/* Returns the record's token if its instance is `instance`; else refuses and returns NULL. */
+static struct km_token_state *expect_token_of(const struct km_state *state,
+                                              const struct km_record *record, uint64_t instance,
+                                              struct km_outcome *ret)
+{
+    const ProtobufCBinaryData id = km_bytes(record->object.token, KM_ID_LEN);
+    return km_expect_token(state, &id, instance, ret);
+}
+
+static bool expect_key_set(const struct km_state *state, const Kml__Object *object,
+                           struct km_outcome *ret)
+{
+    if (!km_state_has_keyset_of(state, &object->seal))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the key is sealed under a retired or unknown HSM key set");
+    return true;
+}
+
+struct creation {
+    struct km_record *records[KM_OBJECTS_PER_COMMAND];
+    struct km_token_state *tokens[KM_OBJECTS_PER_COMMAND];
+    size_t n;
+    bool is_restore;
+};
+
+static bool is_new(const struct km_state *state, const struct creation *creation,
+                   const struct km_record *record)
+{
+    for (size_t i = 0; i + 1 < creation->n; i++)
+        if (memcmp(creation->records[i]->object.id, record->object.id, KM_ID_LEN) == 0)
+            return false;
+
+    /* An object of an erased token occupies its id until it is freed. */
+    return !km_tree_find(state->objects, &record->by_id, km_record_cmp_id);
+}
+
+static bool create_prepare(const struct km_state *state, const Kml__Object *object,
+                           struct creation *creation, struct km_outcome *ret)
+{
+    struct km_record *record;
+    struct km_error cause = {0};
+    uint64_t instance;
+
+    if (!expect_key_set(state, object, ret))
+        return false;
+    if (!km_expect_master_key(state, object, ret))
+        return false;
+    if (km_record_new(object, &record, &instance, &cause) != KM_OK)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
+
+    creation->records[creation->n++] = record;
+    km_record_set_created(record, state->index);
+    if (record->object.version != 1 && !creation->is_restore)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "a new object must have version 1");
+    if (!is_new(state, creation, record))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object id is already in use");
+
+    creation->tokens[creation->n - 1] = expect_token_of(state, record, instance, ret);
+    return creation->tokens[creation->n - 1] != NULL;
+}
+
+static void object_changed(struct km_state *state, struct km_token_state *token, const uint8_t *id,
+                           struct km_outcome *ret)
+{
+    km_token_note_change(state, token);
+    km_outcome_add_id(ret, id);
+}
+
+static bool is_active(const struct km_state *state, const ProtobufCBinaryData *id)
+{
+    const struct km_record *record = km_record_find(state, id->data, id->len);
+    return record &&
+           km_key_state(state, &record->object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
+}
+
+static bool check_adoption(const struct km_state *state, const struct creation *creation,
+                           struct km_outcome *ret)
+{
+    for (size_t i = 0; i < creation->n; i++) {
+        struct km_key_location location;
+
+        if (km_state_locate_key(state, creation->records[i]->object.state_name, &location))
+            return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                             "the key was adopted, imported or revoked concurrently");
+    }
+
+    return true;
+}
+
+static bool is_name_used(const struct km_state *state, const struct creation *creation,
+                         CK_ATTRIBUTE_TYPE type)
+{
+    for (size_t i = 0; i < creation->n; i++)
+        if (km_record_name_is_used(state, creation->tokens[i], creation->records[i], type,
+                                   creation->records, i))
+            return true;
+
+    return false;
+}
+
+static bool check_label(const struct km_state *state, const struct creation *creation,
+                        struct km_outcome *ret)
+{
+    if (is_name_used(state, creation, CKA_LABEL))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the token already has a key with this label; choose another label, or "
+                         "see `keymoot key list`; if that key is scheduled for destruction, "
+                         "`keymoot key destroy --cancel` restores it");
+
+    return true;
+}
+
+static bool check_id(const struct km_state *state, const struct creation *creation,
+                     struct km_outcome *ret)
+{
+    if (is_name_used(state, creation, CKA_ID))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the token already has a key with this CKA_ID; choose another id");
+    return true;
+}
+
+/* --- objects from a backup --- */
+
+static bool check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
+                               const struct creation *creation, struct km_outcome *ret)
+{
+    if (body->n_restorations != creation->n || body->new_version)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command's restorations are malformed");
+    if (km_erasure_is_pending(state, &creation->tokens[0]->token))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the token's former objects are still being erased; try again");
+
+    /* Compare each object only with the stored ones, because versions share their names. */
+    for (size_t i = 0; i < creation->n; i++) {
+        const struct creation one = {{creation->records[i]}, {creation->tokens[i]}, .n = 1};
+
+        if (body->restorations[i]->needs_unused_label && is_name_used(state, &one, CKA_LABEL))
+            return km_refuse(
+                ret, CKR_ACTION_PROHIBITED,
+                "another key has this label now; restore the key alone, with --new-label");
+        if (body->restorations[i]->needs_unused_id && is_name_used(state, &one, CKA_ID))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "another key has this CKA_ID now; to have both keys, first remove "
+                             "`unique` from the token's classes in the policy");
+    }
+
+    return km_series_check_restorations(state, body, creation->records, ret);
+}
+
+/* Returns the state in which an object returns. The backup's state counts too, because a cluster
+ * that was itself restored may have lost a revocation. */
+static Kml__KeyStatus restored_status(const struct km_state *state,
+                                      const struct km_token_state *token,
+                                      const struct km_record *record, const Kml__Restoration *from)
+{
+    const Kml__KeyStatus known = km_state_entry_get(state, token, record->object.state_name);
+    Kml__KeyStatus status = km_status_tighten(known, km_series_status(state, token, record, from));
+
+    /* If the token still has the key, that shows whether a suspension has ended since. */
+    if (from->status && (from->status->state > KML__KEY_STATUS__STATE__SUSPENDED ||
+                         !km_fingerprint_has_copy(token, &record->object)))
+        status = km_status_tighten(status, *from->status);
+    return status;
+}
+
+/* --- commands --- */
+
+bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *body,
+                             struct km_outcome *ret)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    if (body->index > state->index)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the creation fence is beyond the end of the log");
+
+    if (body->index > cluster.creation_fence) {
+        cluster.creation_fence = body->index;
+        km_cluster_put(state, &cluster);
+    }
+
+    return true;
+}
+
+bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body,
+                            struct km_outcome *ret)
+{
+    struct creation creation = {.is_restore = body->n_restorations > 0};
+    bool is_valid = true;
+
+    if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no objects, or too many");
+    if (body->mark_index > 0 && body->mark_index <= state->cluster->creation_fence)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "orphans were removed from an HSM while the key was being created");
+
+    /* Otherwise the copy of a revoked key would be active. */
+    if (body->source.len > 0 && !is_active(state, &body->source))
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the key was suspended, revoked or destroyed while it was being copied");
+
+    for (size_t i = 0; i < body->n_objects && is_valid; i++)
+        is_valid = create_prepare(state, body->objects[i], &creation, ret);
+    if (is_valid && body->is_adoption)
+        is_valid = check_adoption(state, &creation, ret);
+    if (is_valid && creation.is_restore)
+        is_valid = check_restorations(state, body, &creation, ret);
+    if (is_valid && body->needs_unused_label)
+        is_valid = check_label(state, &creation, ret);
+    if (is_valid && (body->needs_unused_label || body->needs_unused_id))
+        is_valid = check_id(state, &creation, ret);
+    if (is_valid && body->new_version)
+        is_valid =
+            km_series_check_version(state, body->new_version, creation.records, creation.n, ret);
+    if (is_valid)
+        is_valid = km_quota_allows_objects(state, creation.records, creation.n, NULL, ret);
+
+    /* This is the last step that can fail. */
+    if (is_valid && body->revocation)
+        is_valid = km_apply_key_state(state, body->revocation, ret);
+
+    for (size_t i = 0; is_valid && ret->trial && i < body->n_restorations; i++)
+        ret->trial->states[i] =
+            restored_status(state, creation.tokens[i], creation.records[i], body->restorations[i])
+                .state;
+
+    if (!is_valid || ret->trial) {
+        for (size_t i = 0; i < creation.n; i++)
+            km_object_unref(&creation.records[i]->object);
+        return is_valid;
+    }
+
+    for (size_t i = 0; i < creation.n; i++) {
+        if (creation.is_restore) {
+            const Kml__KeyStatus status = restored_status(
+                state, creation.tokens[i], creation.records[i], body->restorations[i]);
+
+            km_state_entry_put(state, creation.tokens[i], creation.records[i]->object.state_name,
+                               &status);
+        }
+
+        km_record_add(state, creation.tokens[i], creation.records[i]);
+        object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
+        if (creation.is_restore)
+            km_series_restore(state, body->restorations[i]);
+    }
+
+    /* The objects return with their former ids, so a used approval could match them again. */
+    if (creation.is_restore || body->is_adoption)
+        km_approvals_end_used(state, "" /* target */);
+
+    if (body->new_version)
+        km_series_add_version(state, body->new_version, creation.records, creation.n);
+
+    /* A native key that is adopted again keeps its former id. Replaying its earlier destruction
+     * must not delete it from the HSM. */
+    if (body->is_adoption)
+        km_record_cancel_removal(state, creation.records[0]->object.id);
+
+    ret->session_half = body->session_half;
+    return true;
+}
+
+/* Checks that `object` is a valid successor of `old`. */
+static bool replace_check(const struct km_object *old, const struct km_object *object,
+                          uint64_t expect_version, struct km_outcome *ret)
+{
+    if (old->version != expect_version || object->version != expect_version + 1)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object was changed concurrently");
+    if (memcmp(old->token, object->token, KM_ID_LEN) != 0)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the object belongs to another token");
+    if (old->class != object->class || old->key_type != object->key_type)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                         "the class and key type of an object cannot change");
+
+    /* Under another name, a key would escape its revocation, even one that is still in progress. */
+    if (memcmp(&old->state_name, &object->state_name, sizeof(old->state_name)) != 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED, "the fingerprint of a key cannot change");
+
+    return true;
+}
+
+/* A client that enlarges an object is charged for all of it from then on; otherwise it could use up
+ * the quota of the object's creator. Other changes pass even if a quota is full. May replace
+ * `*record`. */
+static bool charge_replacement(struct km_state *state, const struct km_record *old,
+                               struct km_record **record, struct km_outcome *ret)
+{
+    const Kml__Origin *origin = state->command->origin;
+    struct km_charge before = km_record_charge(old);
+    struct km_charge after = km_record_charge(*record);
+    bool is_enlarged = origin && after.bytes > before.bytes;
+
+    ProtobufCBinaryData identity = before.identity;
+
+    if (is_enlarged)
+        identity = km_text_bytes(origin->identity);
+
+    if (km_bytes_cmp(identity, after.identity) != 0) {
+        struct km_record *charged = km_record_charged_to(*record, identity);
+        km_object_unref(&(*record)->object);
+        *record = charged;
+    }
+
+    return !is_enlarged || km_quota_allows_objects(state, record, 1, old, ret);
+}
+
+bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body,
+                             struct km_outcome *ret)
+{
+    struct km_record *record = NULL;
+    struct km_token_state *token = NULL;
+    struct km_error cause = {0};
+    uint64_t instance;
+
+    if (!body->object)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no object");
+    if (!expect_key_set(state, body->object, ret))
+        return false;
+    if (!km_expect_master_key(state, body->object, ret))
+        return false;
+    if (km_record_new(body->object, &record, &instance, &cause) != KM_OK)
+        return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
+
+    struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
+    const ProtobufCBinaryData id = km_bytes(record->object.id, KM_ID_LEN);
+
+    /* The servers still reseal an object that waits to be erased. */
+    if (!old)
+        km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
+    else if (state->command->origin && km_destruction_is_scheduled(state, &id, 1))
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "the object was destroyed concurrently");
+    else if (record->is_kmip && !old->is_kmip &&
+             km_table_get(state, KM_TABLE_VERSION_LINKS, id.data, id.len))
+        km_refuse(ret, CKR_ACTION_PROHIBITED,
+                  "the key has been rotated, and KMIP clients know no versions; create a new key");
+    else if (replace_check(&old->object, &record->object, body->expect_version, ret))
+        token = expect_token_of(state, record, instance, ret);
+
+    const struct creation renamed = {.records = {record}, .tokens = {token}, .n = 1};
+    if (!token || (body->needs_unused_id && !check_id(state, &renamed, ret)) ||
+        (body->needs_unused_label && !check_label(state, &renamed, ret)) ||
+        !charge_replacement(state, old, &record, ret)) {
+        km_object_unref(&record->object);
+        return false;
+    }
+
+    km_record_set_created(record, old->created_index);
+    km_record_drop(state, token, old);
+    km_record_add(state, token, record);
+    object_changed(state, token, record->object.id, ret);
+    return true;
+}

@@ -1,0 +1,326 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The tables of series, and the removal of objects from them. Invariant: an object has a link
+ * exactly if a version lists it, and every series lists at least one object. See state/state.h for
+ * the locking rules.
+ */
+#include "server/store/store_series.h"
+
+#include "common/util/sha256.h"
+#include "server/store/state/object.h"
+#include "server/store/keys/keys.h"
+
+#include <endian.h>
+#include <stdlib.h>
+#include <string.h>
+
+const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *id, size_t id_len)
+{
+    return km_table_get(state, KM_TABLE_SERIES, id, id_len);
+}
+
+Kml__SeriesVersion *km_series_version(const Kml__Series *series, uint32_t number)
+{
+    for (size_t i = series->n_versions; i-- > 0;)
+        if (series->versions[i]->number == number)
+            return series->versions[i];
+    return NULL;
+}
+
+const Kml__SeriesVersion *km_series_last(const Kml__Series *series)
+{
+    for (size_t i = series->n_versions; i-- > 0;)
+        if (series->versions[i]->n_ids > 0)
+            return series->versions[i];
+    return NULL;
+}
+
+size_t km_series_limit(Kml__Series__Mode mode)
+{
+    return mode == KML__SERIES__MODE__TRANSPARENT ? KM_TRANSPARENT_VERSIONS_MAX : KM_VERSIONS_MAX;
+}
+
+size_t km_series_count(const Kml__Series *series)
+{
+    size_t n = 0;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        n += series->versions[i]->n_ids > 0;
+    return n;
+}
+
+bool km_version_is_current(const struct km_version *version)
+{
+    return version->number == version->current;
+}
+
+bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_ID_LEN])
+{
+    return version->mode == KML__SERIES__MODE__TRANSPARENT &&
+           memcmp(id, version->series, KM_ID_LEN) == 0;
+}
+
+bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+    return series && series->current == link->number;
+}
+
+/* Returns the series that has this id or contains the object with this id, or NULL. */
+static const Kml__Series *series_of(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+
+    if (link)
+        return km_series_find(state, link->series.data, link->series.len);
+    return km_series_find(state, id, KM_ID_LEN);
+}
+
+struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN])
+{
+    struct km_version ret = {.number = 1, .current = 1};
+
+    memcpy(ret.series, id, KM_ID_LEN);
+
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__VersionLink *link =
+        km_table_get(store->state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series = link ? series_of(store->state, id) : NULL;
+    const Kml__SeriesVersion *version = series ? km_series_version(series, link->number) : NULL;
+
+    if (version && series->id.len == KM_ID_LEN) {
+        memcpy(ret.series, series->id.data, KM_ID_LEN);
+        ret.number = version->number;
+        ret.current = series->current;
+        ret.first_name = km_state_name_from(series->first_name);
+        ret.mode = series->mode;
+        ret.is_prepared = version->is_prepared;
+        ret.awaits_backup = version->awaits_backup;
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return ret;
+}
+
+/* The series of an erased token stay in the table until their objects are freed. */
+static bool has_objects(void *arg, ProtobufCBinaryData key, const void *series)
+{
+    const struct km_store *store = arg;
+    const Kml__SeriesVersion *last = km_series_last(series);
+
+    (void)key;
+    return last && km_record_find(store->state, last->ids[0].data, last->ids[0].len);
+}
+
+Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN])
+{
+    struct km_version version = km_store_version_of(store, id);
+
+    if (!km_store_table_peek(store, KM_TABLE_SERIES, version.series, KM_ID_LEN, has_objects, store))
+        return NULL;
+
+    return km_store_table_get(store, KM_TABLE_SERIES, version.series, KM_ID_LEN);
+}
+
+static struct km_record *find_version_record(const struct km_state *state,
+                                             const uint8_t id[KM_ID_LEN], uint32_t number)
+{
+    struct km_record *named = km_record_find(state, id, KM_ID_LEN);
+    const Kml__Series *series = series_of(state, id);
+
+    if (!series)
+        return number == 1 ? named : NULL;
+
+    const Kml__SeriesVersion *version = km_series_version(series, number);
+    bool wants_public = named && named->object.class == CKO_PUBLIC_KEY;
+
+    for (size_t i = 0; version && i < version->n_ids; i++) {
+        struct km_record *record = km_record_find(state, version->ids[i].data, version->ids[i].len);
+
+        if (record && (record->object.class == CKO_PUBLIC_KEY) == wants_public)
+            return record;
+    }
+
+    return NULL;
+}
+
+const struct km_object *km_store_version_object(struct km_store *store, const uint8_t id[KM_ID_LEN],
+                                                uint32_t number)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    struct km_record *record = find_version_record(store->state, id, number);
+    if (record)
+        atomic_fetch_add(&record->refs, 1);
+    pthread_rwlock_unlock(&store->lock);
+
+    return record ? &record->object : NULL;
+}
+
+/* --- the names of state entries --- */
+
+struct km_state_name km_series_state_name(const uint8_t id[KM_ID_LEN])
+{
+    struct km_state_name name = {.kind = KM_STATE_OF_SERIES};
+
+    memcpy(name.id, id, KM_ID_LEN);
+    return name;
+}
+
+/* The hash covers the token's label and not its id, so that it outlasts the token. */
+struct km_state_name km_secret_state_name_of_hash(const char *token_label, uint64_t label_hash)
+{
+    uint64_t name = htobe64(label_hash);
+    uint8_t input[KM_DIGEST_LEN + sizeof(name)];
+    uint8_t digest[KM_DIGEST_LEN];
+
+    km_sha256((const uint8_t *)token_label, km_token_label_len(token_label), input);
+    memcpy(input + KM_DIGEST_LEN, &name, sizeof(name));
+    km_sha256(input, sizeof(input), digest);
+    return km_series_state_name(digest);
+}
+
+struct km_state_name km_secret_state_name(const char *token_label, ProtobufCBinaryData name)
+{
+    return km_secret_state_name_of_hash(token_label, km_name_hash(name.data, name.len));
+}
+
+struct km_state_name km_whole_key_state_name(const struct km_token_state *token,
+                                             ProtobufCBinaryData id, const struct km_record *record)
+{
+    if (record && record->object.class == CKO_DATA)
+        return km_secret_state_name_of_hash(token->token.label, record->label_hash);
+    return km_series_state_name(id.data);
+}
+
+/* --- changing a series --- */
+
+Kml__Series *km_series_copy(const Kml__Series *series)
+{
+    size_t len = kml__series__get_packed_size(series);
+    uint8_t *packed = km_xcalloc(len + 1);
+
+    kml__series__pack(series, packed);
+
+    Kml__Series *copy = kml__series__unpack(&km_xallocator, len, packed);
+    free(packed);
+    return copy;
+}
+
+const Kml__Series *km_series_used_numbers(const struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData hash = series->name_hash;
+
+    return hash.len > 0 ? km_table_get(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len) : NULL;
+}
+
+static void remove_series(struct km_state *state, const Kml__Series *series)
+{
+    ProtobufCBinaryData hash = series->name_hash;
+    const Kml__Series *used = km_series_used_numbers(state, series);
+    Kml__Series numbers = KML__SERIES__INIT;
+
+    numbers.newest = series->newest;
+    numbers.newest_index = series->newest_index;
+    if (hash.len > 0 && (!used || used->newest < numbers.newest))
+        km_table_put(state, KM_TABLE_USED_NUMBERS, hash.data, hash.len, &numbers.base);
+
+    km_table_remove(state, KM_TABLE_SERIES, series->id.data, series->id.len);
+}
+
+void km_series_put(struct km_state *state, Kml__Series *series)
+{
+    if (km_series_count(series) > 0)
+        km_table_put(state, KM_TABLE_SERIES, series->id.data, series->id.len, &series->base);
+    else
+        remove_series(state, series);
+
+    kml__series__free_unpacked(series, &km_xallocator);
+}
+
+/* --- destruction --- */
+
+static void forget_oldest_destroyed(Kml__Series *series)
+{
+    size_t i = 0;
+
+    while (series->versions[i]->n_ids > 0)
+        i++;
+
+    protobuf_c_message_free_unpacked(&series->versions[i]->base, &km_xallocator);
+    series->n_versions--;
+    memmove(&series->versions[i], &series->versions[i + 1],
+            (series->n_versions - i) * sizeof(*series->versions));
+}
+
+static void unlist_object(Kml__SeriesVersion *version, ProtobufCBinaryData id)
+{
+    for (size_t i = 0; version && i < version->n_ids; i++) {
+        if (km_bytes_cmp(version->ids[i], id) != 0)
+            continue;
+
+        free(version->ids[i].data);
+        version->ids[i] = version->ids[--version->n_ids];
+        return;
+    }
+}
+
+/* Removes those of the `n` objects that belong to `old`. Storing a long series is slow, so that is
+ * done once. */
+static void remove_from_series(struct km_state *state, const Kml__Series *old,
+                               const ProtobufCBinaryData *ids, size_t n)
+{
+    Kml__Series *series = km_series_copy(old);
+
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+
+        if (!link || km_bytes_cmp(link->series, series->id) != 0)
+            continue;
+
+        unlist_object(km_series_version(series, link->number), ids[i]);
+        km_table_remove(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+    }
+
+    for (size_t n_destroyed = series->n_versions - km_series_count(series);
+         n_destroyed > KM_DESTROYED_VERSIONS_MAX; n_destroyed--)
+        forget_oldest_destroyed(series);
+
+    km_series_put(state, series);
+}
+
+void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n)
+{
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
+        const Kml__Series *series =
+            link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+        if (series)
+            remove_from_series(state, series, ids + i, n - i);
+    }
+}
+
+size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+
+    if (!series)
+        return 0;
+
+    size_t n_versions = series->n_versions;
+
+    for (size_t i = 0; i < n_versions; i++)
+        for (size_t j = 0; j < series->versions[i]->n_ids; j++)
+            km_table_remove(state, KM_TABLE_VERSION_LINKS, series->versions[i]->ids[j].data,
+                            series->versions[i]->ids[j].len);
+
+    remove_series(state, series);
+    return n_versions;
+}

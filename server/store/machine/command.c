@@ -1,0 +1,359 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decodes and applies log commands. Applying a command advances the cluster time, filters out
+ * retries, and runs the handler from command.def. The outcome depends only on the state and the
+ * command. A handler validates before it modifies, so a refused command changes only the time
+ * and the client's session.
+ *
+ * Handlers cannot fail. Only km_command_decode can find that a command cannot be applied, and it
+ * also runs before a command is proposed, so such a command never enters the log.
+ *
+ * Commands are applied on the event loop thread, under the store's write lock.
+ */
+#include "common/wire/message.h"
+#include "server/store/state/client.h"
+#include "server/store/cluster/cluster.h"
+#include "server/store/state/object.h"
+#include "server/store/keys/keys.h"
+
+#include "common/util/array.h"
+#include "common/util/clock.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define KM_COMMAND(NAME, member, type, level)                                     \
+    static bool run_##member(struct km_state *state, const Kml__Command *command, \
+                             struct km_outcome *ret)                              \
+    {                                                                             \
+        return km_apply_##member(state, command->member, ret);                    \
+    }
+#include "server/store/command.def"
+#undef KM_COMMAND
+
+struct row {
+    Kml__Command__BodyCase body;
+    uint32_t level;
+    bool (*run)(struct km_state *state, const Kml__Command *command, struct km_outcome *ret);
+};
+
+static const struct row rows[] = {
+#define KM_COMMAND(NAME, member, type, level) {KML__COMMAND__BODY_##NAME, level, run_##member},
+#include "server/store/command.def"
+#undef KM_COMMAND
+};
+
+static const struct row *row_of(const Kml__Command *command)
+{
+    for (size_t i = 0; i < KM_COUNT(rows); i++)
+        if (rows[i].body == command->body_case)
+            return &rows[i];
+    return NULL;
+}
+
+uint32_t km_command_level(const Kml__Command *command)
+{
+    const struct row *row = row_of(command);
+
+    return row ? row->level : UINT32_MAX;
+}
+
+static bool object_has_unknown(const Kml__Object *object)
+{
+    if (object->charged_to.len > 0 || object->created_index != 0) /* defined in snapshots only */
+        return true;
+
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&km_xallocator, object->metadata.len, object->metadata.data);
+    if (!metadata)
+        return false; /* the handler refuses it */
+
+    bool has_unknown = km_has_unknown_fields(&metadata->base);
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
+    return has_unknown;
+}
+
+static bool any_object_has_unknown(const Kml__Command *command)
+{
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE)
+        return command->object_replace->object &&
+               object_has_unknown(command->object_replace->object);
+
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
+        for (size_t i = 0; i < command->object_create->n_objects; i++)
+            if (object_has_unknown(command->object_create->objects[i]))
+                return true;
+
+    return false;
+}
+
+/* Checks that this program understands the command, and that `feature_level` permits it. */
+static enum km_err check_command(const Kml__Command *command, uint32_t feature_level,
+                                 struct km_error *error)
+{
+    if (command->version != KM_LOG_VERSION)
+        return km_fail(error, KM_ERR_VERSION, "unknown format version");
+    if (km_has_unknown_fields(&command->base))
+        return km_fail(error, KM_ERR_VERSION, "unknown kind of command, or unknown field");
+    if (any_object_has_unknown(command))
+        return km_fail(error, KM_ERR_VERSION, "unknown field in an object");
+    if (!row_of(command))
+        return km_fail(error, KM_ERR_CORRUPT, "empty command");
+    if (km_command_level(command) > feature_level)
+        return km_fail(error, KM_ERR_VERSION, "command above the cluster's feature level");
+    if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
+        command->feature_level->level > KM_FEATURE_LEVEL)
+        return km_fail(error, KM_ERR_VERSION, "unknown feature level");
+
+    return KM_OK;
+}
+
+enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
+                              Kml__Command **ret, struct km_error *error)
+{
+    if (len > KM_COMMAND_MAX)
+        return km_fail(error, KM_ERR_CORRUPT, "command too large");
+
+    Kml__Command *command = kml__command__unpack(&km_xallocator, len, data);
+    if (!command)
+        return km_fail(error, KM_ERR_CORRUPT, "malformed command");
+
+    enum km_err err = check_command(command, feature_level, error);
+    if (err) {
+        kml__command__free_unpacked(command, &km_xallocator);
+        return err;
+    }
+
+    *ret = command;
+    return KM_OK;
+}
+
+static Kml__Result *result_new(const struct km_outcome *outcome)
+{
+    Kml__Result *result = km_xcalloc(sizeof(*result));
+
+    kml__result__init(result);
+    result->rv = outcome->error.rv;
+    result->session = outcome->session;
+    result->failed = outcome->failed;
+    if (outcome->error.reason[0] != '\0')
+        result->reason = km_xstrdup(outcome->error.reason);
+    if (outcome->n_ids)
+        result->ids = km_xcalloc(outcome->n_ids * sizeof(result->ids[0]));
+
+    for (; result->n_ids < outcome->n_ids; result->n_ids++) {
+        ProtobufCBinaryData *id = &result->ids[result->n_ids];
+        id->data = km_xcalloc(KM_ID_LEN);
+        id->len = KM_ID_LEN;
+        memcpy(id->data, outcome->ids[result->n_ids], KM_ID_LEN);
+    }
+
+    if (outcome->session_half.len > 0) {
+        result->session_half.data = km_xcalloc(outcome->session_half.len);
+        result->session_half.len = outcome->session_half.len;
+        memcpy(result->session_half.data, outcome->session_half.data, outcome->session_half.len);
+    }
+
+    return result;
+}
+
+static void cache_result(struct km_state *state, const Kml__Origin *origin,
+                         const Kml__Result *result)
+{
+    struct km_client_session *client = km_client_find(state, origin->session);
+    if (!client) /* the command evicted its own session */
+        return;
+
+    km_client_cache_result(state, client, origin->number, origin->hash.data, result);
+    km_client_trim(state, origin->identity);
+}
+
+/* Returns true, with the result in `*ret`, if the request is a retry or must be refused. */
+static bool answer_without_executing(struct km_state *state, const Kml__Origin *origin,
+                                     Kml__Result **ret)
+{
+    struct km_client_result *first = NULL;
+    struct km_outcome refusal = {.error.rv = CKR_DEVICE_ERROR};
+    struct km_client_session *client = km_client_find(state, origin->session);
+
+    if (client && strcmp(client->group->identity, origin->identity) == 0)
+        km_client_touch(state, client, origin->acked);
+
+    enum km_request_status status =
+        km_client_classify(state, origin->session, origin->number, origin->identity,
+                           origin->hash.data, origin->hash.len, &first, &refusal.error);
+    if (status == KM_CLIENT_DONE) {
+        *ret = kml__result__unpack(&km_xallocator, first->len, first->packed);
+        return true;
+    }
+
+    /* The conflict replaces any other refusal: a hash under an old key differs from a retry's. */
+    if (km_expect_mac_generation(state, origin->mac_generation, &refusal) &&
+        status == KM_CLIENT_NEW)
+        return false;
+
+    *ret = result_new(&refusal);
+    return true;
+}
+
+/* Clocks differ slightly, so a small step back is ignored. A large one corrects a clock that ran
+ * ahead; ignoring that would stop all expiry until the real time had caught up. */
+static void set_time(struct km_state *state, uint64_t time_ms)
+{
+    if (time_ms >= state->time_ms) {
+        km_destructions_note_time(state, time_ms);
+        state->time_ms = time_ms;
+    } else if (time_ms != 0 && state->time_ms - time_ms > KM_CLOCK_TOLERANCE_MS) {
+        km_destructions_note_time(state, time_ms);
+        state->time_ms = time_ms;
+        km_client_rewind(state);
+    }
+
+    if (time_ms != 0 && state->cluster->restored_index > 0 && state->cluster->restored_ms == 0) {
+        Kml__ClusterState cluster = *state->cluster;
+
+        cluster.restored_ms = time_ms;
+        km_cluster_put(state, &cluster);
+    }
+}
+
+bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outcome *ret)
+{
+    (void)ret;
+    if (body->session_half_age_ms > 0)
+        km_client_expire_session_halves(state, body->session_half_age_ms);
+
+    km_erasure_continue(state);
+    km_series_continue_activation(state);
+    return true;
+}
+
+/* False if the command has no secret that the state lacks, and removes none except through
+ * km_record_drop. Even a refused or repeated command leaves its content in the log. */
+static bool may_leave_secrets(const Kml__Command *command, bool has_succeeded)
+{
+    switch (command->body_case) {
+    case KML__COMMAND__BODY_OBJECT_CREATE:
+        return !has_succeeded || command->object_create->session_half.len > 0;
+    case KML__COMMAND__BODY_ALERT_CLEAR:
+    case KML__COMMAND__BODY_ALERT_RAISE:
+    case KML__COMMAND__BODY_APPROVAL_REQUEST:
+    case KML__COMMAND__BODY_APPROVAL_USE:
+    case KML__COMMAND__BODY_APPROVAL_VOTE:
+    case KML__COMMAND__BODY_AUDIT_HEAD:
+    case KML__COMMAND__BODY_AUTO_PROMOTE:
+    case KML__COMMAND__BODY_BACKUP_RECORD:
+    case KML__COMMAND__BODY_CLIENT_REGISTER:
+    case KML__COMMAND__BODY_CREATION_FENCE:
+    case KML__COMMAND__BODY_DESTRUCTION_CANCEL:
+    case KML__COMMAND__BODY_FEATURE_LEVEL:
+    case KML__COMMAND__BODY_HISTORY_BEGIN:
+    case KML__COMMAND__BODY_IDENTITY_ENROLL:
+    case KML__COMMAND__BODY_IDENTITY_INVITE:
+    case KML__COMMAND__BODY_IDENTITY_REVOKE:
+    case KML__COMMAND__BODY_IDENTITY_SEEN:
+    case KML__COMMAND__BODY_KEY_SET_SPARE:
+    case KML__COMMAND__BODY_KEY_STATE:
+    case KML__COMMAND__BODY_LEASE_SETTLED:
+    case KML__COMMAND__BODY_MASTER_KEY_REPORT:
+    case KML__COMMAND__BODY_OBJECTS_USED:
+    case KML__COMMAND__BODY_OBJECT_DESTROY:
+    case KML__COMMAND__BODY_PIN_ATTEMPT:
+    case KML__COMMAND__BODY_POLICY_CHANGE:
+    case KML__COMMAND__BODY_SERVER_BIND:
+    case KML__COMMAND__BODY_SERVER_CLAIM:
+    case KML__COMMAND__BODY_SERVER_INVITE:
+    case KML__COMMAND__BODY_SERVER_MOVE:
+    case KML__COMMAND__BODY_SERVER_NOTICE:
+    case KML__COMMAND__BODY_SETTINGS_CHANGE:
+    case KML__COMMAND__BODY_TICK:
+    case KML__COMMAND__BODY_TOKEN_SET:
+    case KML__COMMAND__BODY_TOKEN_UNLOCK:
+    case KML__COMMAND__BODY_VERSION_PROMOTE:
+        return false;
+    default:
+        return true;
+    }
+}
+
+/* Returns false if the command was refused or is a retry. */
+static bool execute(struct km_state *state, const Kml__Command *command, Kml__Result **ret)
+{
+    struct km_outcome outcome = {.error.rv = CKR_OK};
+
+    set_time(state, command->time_ms);
+    if (command->time_ms != 0)
+        km_backup_limit_time(state);
+    km_client_expire(state);
+    if (command->origin && answer_without_executing(state, command->origin, ret))
+        return false;
+
+    state->command = command;
+    if (km_identity_check_actor(state, &outcome))
+        row_of(command)->run(state, command, &outcome);
+    state->command = NULL;
+
+    *ret = result_new(&outcome);
+    if (outcome.session_half.len > 0)
+        (*ret)->session_half_ms = state->time_ms;
+
+    /* CKR_FUNCTION_REJECTED is a conflict with a concurrent change. It has no effect and is not
+     * cached, so that the request can be proposed again against the new state. */
+    if (command->origin && outcome.error.rv != CKR_FUNCTION_REJECTED)
+        cache_result(state, command->origin, *ret);
+    return outcome.error.rv == CKR_OK;
+}
+
+/* True if the handler honors km_outcome.trial. The other commands of dry runs are refused only if
+ * another change overtakes them. */
+static bool has_trial(const Kml__Command *command)
+{
+    switch (command->body_case) {
+    case KML__COMMAND__BODY_APPROVAL_VOTE:
+    case KML__COMMAND__BODY_IDENTITY_REVOKE:
+    case KML__COMMAND__BODY_KEY_STATE:
+    case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
+    case KML__COMMAND__BODY_OBJECT_CREATE:
+        return true;
+    default:
+        return false;
+    }
+}
+
+bool km_store_try(struct km_store *store, const Kml__Command *command, struct km_trial *ret)
+{
+    struct km_outcome outcome = {.trial = ret};
+
+    *ret = (struct km_trial){0};
+    if (!has_trial(command))
+        return true;
+
+    /* Other readers share the state, so set the command and the time in a shallow copy. */
+    pthread_rwlock_rdlock(&store->lock);
+    struct km_state view = *store->state;
+    view.command = command;
+    view.time_ms = command->time_ms;
+    bool is_accepted = row_of(command)->run(&view, command, &outcome);
+    pthread_rwlock_unlock(&store->lock);
+
+    ret->error = outcome.error;
+    return is_accepted;
+}
+
+void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
+                      Kml__Result **ret)
+{
+    state->index = index;
+
+    bool has_succeeded = execute(state, command, ret);
+    if (may_leave_secrets(command, has_succeeded))
+        state->obsolete_index = index;
+}
+
+Kml__Command km_command_of(ProtobufCMessage *body)
+{
+    Kml__Command command = KML__COMMAND__INIT;
+
+    km_message_select(&command.base, body);
+    return command;
+}

@@ -1,0 +1,406 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decodes a snapshot into a new state. Objects and sessions must be in key order and are validated
+ * as if they came from a command, and the resulting digest must equal the one in the snapshot.
+ * Unknown fields are an error, since dropping them would make this server diverge. The live state
+ * is not touched, so no lock is needed.
+ */
+#include "server/store/state/bytes.h"
+#include "server/store/state/client.h"
+#include "server/store/cluster/cluster.h"
+#include "server/store/state/object.h"
+#include "server/store/state/token.h"
+#include "server/util/thread.h"
+
+#include <malloc.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define PARSING_THREADS 4
+#define MANY_OBJECTS 4096 /* a smaller snapshot needs no further thread */
+
+struct reader {
+    struct km_state *state;
+    struct km_addition *objects; /* not yet in the state */
+    size_t n_objects;
+    size_t objects_max;
+    uint64_t session;
+    uint64_t last_field;
+    uint8_t digest[KM_DIGEST_LEN];
+    bool has_digest;
+};
+
+/* Unpacks one message. Returns KM_ERR_VERSION if it has unknown fields. */
+static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
+                          size_t len, ProtobufCMessage **ret)
+{
+    ProtobufCMessage *message = protobuf_c_message_unpack(descriptor, &km_xallocator, len, data);
+
+    if (!message)
+        return KM_ERR_CORRUPT;
+    if (km_has_unknown_fields(message)) {
+        protobuf_c_message_free_unpacked(message, &km_xallocator);
+        return KM_ERR_VERSION;
+    }
+
+    *ret = message;
+    return KM_OK;
+}
+
+static void take_record(struct reader *r, struct km_record *record)
+{
+    if (r->n_objects == r->objects_max) {
+        r->objects_max = 2 * r->objects_max + 1;
+        r->objects = km_xrealloc(r->objects, r->objects_max * sizeof(*r->objects));
+    }
+
+    r->objects[r->n_objects++] = (struct km_addition){.record = record};
+}
+
+static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
+{
+    ProtobufCMessage *message;
+    enum km_err err = unpack(&kml__object__descriptor, data, len, &message);
+
+    if (err)
+        return err;
+
+    take_record(r, km_record_alloc((const Kml__Object *)message));
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
+    return KM_OK;
+}
+
+/* The objects that one thread validates or hashes. */
+struct slice {
+    struct km_addition *at;
+    struct km_addition *end;
+    pthread_t thread;
+    bool has_thread;
+    struct km_sum sum;
+    enum km_err err;
+};
+
+static void *parse_slice(void *arg)
+{
+    struct slice *slice = arg;
+    enum km_err err = KM_OK;
+
+    for (struct km_addition *at = slice->at; at < slice->end && !err; at++)
+        err = km_record_parse(at->record, &at->instance, NULL);
+
+    slice->err = err;
+    return NULL;
+}
+
+static void *hash_slice(void *arg)
+{
+    struct slice *slice = arg;
+    struct km_state *scratch = km_state_new();
+
+    if (!scratch) {
+        slice->err = KM_ERR_NOMEM;
+        return NULL;
+    }
+
+    for (struct km_addition *at = slice->at; at < slice->end; at++)
+        km_record_add_hash(scratch, at->record);
+
+    slice->sum = scratch->sum;
+    km_state_free(scratch);
+    return NULL;
+}
+
+static void start_slices(struct reader *r, struct slice *slices, size_t n, void *(*run)(void *))
+{
+    for (size_t i = 0; i < n; i++) {
+        struct slice *slice = &slices[i];
+
+        *slice = (struct slice){.at = r->objects + r->n_objects * i / n,
+                                .end = r->objects + r->n_objects * (i + 1) / n};
+        if (r->n_objects >= MANY_OBJECTS)
+            slice->has_thread = km_thread_start(&slice->thread, NULL, "km-restore", run, slice);
+        if (!slice->has_thread)
+            run(slice);
+    }
+}
+
+static enum km_err finish_slices(struct reader *r, struct slice *slices, size_t n)
+{
+    enum km_err err = KM_OK;
+
+    for (size_t i = 0; i < n; i++) {
+        if (slices[i].has_thread)
+            pthread_join(slices[i].thread, NULL);
+
+        km_sum_add(&r->state->sum, &slices[i].sum);
+        if (!err)
+            err = slices[i].err;
+    }
+
+    return err;
+}
+
+/* Moves all records to the state, or none. */
+static enum km_err add_objects(struct reader *r)
+{
+    struct slice slices[PARSING_THREADS];
+
+    start_slices(r, slices, PARSING_THREADS, parse_slice);
+    enum km_err err = finish_slices(r, slices, PARSING_THREADS);
+    if (err)
+        return err;
+
+    for (struct km_addition *at = r->objects; at < r->objects + r->n_objects; at++) {
+        const struct km_object *object = &at->record->object;
+
+        at->token = km_token_find(r->state, object->token, KM_ID_LEN);
+        if (at->token && at->token->token.instance < at->instance)
+            return KM_ERR_CORRUPT;
+        if (at > r->objects && memcmp(object->id, at[-1].record->object.id, KM_ID_LEN) <= 0)
+            return KM_ERR_CORRUPT;
+
+        if (!at->token || at->token->token.instance != at->instance)
+            at->token = km_erasure_get_or_add(r->state, object->token, at->instance);
+    }
+
+    /* Hashing takes about as long as indexing, which reorders its list. */
+    size_t size = r->n_objects * sizeof(*r->objects);
+    struct km_addition *copy = memcpy(km_xrealloc(NULL, size), r->objects, size);
+
+    start_slices(r, slices, 1, hash_slice);
+    km_records_add(r->state, copy, r->n_objects);
+    free(copy);
+    return finish_slices(r, slices, 1);
+}
+
+static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
+{
+    ProtobufCMessage *message;
+    enum km_err err = unpack(&kml__client__descriptor, data, len, &message);
+
+    if (err)
+        return err;
+
+    const Kml__Client *from = (const Kml__Client *)message;
+    err = KM_ERR_CORRUPT;
+    if (from->session > r->session && km_client_restore(r->state, from)) {
+        r->session = from->session;
+        err = KM_OK;
+    }
+
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
+    return err;
+}
+
+static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t len)
+{
+    ProtobufCMessage *message;
+
+    enum km_err err = unpack(&kml__cluster_state__descriptor, data, len, &message);
+
+    if (err)
+        return err;
+
+    const Kml__ClusterState *cluster = (const Kml__ClusterState *)message;
+    if (cluster->settings && km_settings_problem(cluster->settings))
+        err = KM_ERR_CORRUPT;
+    else
+        km_cluster_put(r->state, cluster);
+
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
+    return err;
+}
+
+/* Checks a new entry of a table whose readers rely on its form, and indexes a token. */
+static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                         const void *value)
+{
+    switch (table) {
+    case KM_TABLE_TOKENS:
+        return km_token_restore(state, key, value);
+    case KM_TABLE_PIN_ATTEMPTS:
+        return km_pin_attempts_are_valid(key, value);
+    case KM_TABLE_STATE_ENTRIES:
+        return key.len == sizeof(struct km_state_entry_key) && key.data[KM_ENTRY_SET_LEN] != 0 &&
+               km_status_is_valid(value);
+    case KM_TABLE_AUDIT_HEADS:
+        return ((const Kml__AuditHead *)value)->hash.len == KM_DIGEST_LEN &&
+               state->tables[table].n <= KM_AUDIT_HEADS_MAX;
+    default:
+        return true;
+    }
+}
+
+static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, size_t len)
+{
+    ProtobufCMessage *message;
+    enum km_err err = unpack(&kml__table_entry__descriptor, data, len, &message);
+
+    if (err)
+        return err;
+
+    const Kml__TableEntry *entry = (const Kml__TableEntry *)message;
+    enum km_table table;
+    const void *value;
+
+    err = km_tables_restore(r->state, entry, &table, &value);
+    if (!err && !accept_entry(r->state, table, entry->key, value))
+        err = KM_ERR_CORRUPT;
+
+    protobuf_c_message_free_unpacked(message, &km_xallocator);
+    return err;
+}
+
+static enum km_err restore_digest(struct reader *r, const uint8_t *data, size_t len)
+{
+    if (len != KM_DIGEST_LEN)
+        return KM_ERR_CORRUPT;
+
+    memcpy(r->digest, data, len);
+    r->has_digest = true;
+    return KM_OK;
+}
+
+static enum km_err restore_scalar(struct reader *r, uint64_t field, uint64_t value)
+{
+    switch ((enum km_snapshot_field)field) {
+    case KM_SNAPSHOT_VERSION_FIELD:
+        return value == KM_SNAPSHOT_VERSION ? KM_OK : KM_ERR_VERSION;
+    case KM_SNAPSHOT_INDEX:
+        r->state->index = value;
+        return KM_OK;
+    case KM_SNAPSHOT_TIME_MS:
+        r->state->time_ms = value;
+        return KM_OK;
+    case KM_SNAPSHOT_FEATURE:
+        r->state->feature_level = (uint32_t)value;
+        return value <= KM_FEATURE_LEVEL ? KM_OK : KM_ERR_VERSION;
+    case KM_SNAPSHOT_NEXT_SLOT:
+        r->state->next_slot = value;
+        return KM_OK;
+    default:
+        return KM_ERR_CORRUPT;
+    }
+}
+
+static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_t *data, size_t len)
+{
+    switch ((enum km_snapshot_field)field) {
+    case KM_SNAPSHOT_OBJECTS:
+        return restore_object(r, data, len);
+    case KM_SNAPSHOT_CLIENTS:
+        return restore_client(r, data, len);
+    case KM_SNAPSHOT_DIGEST:
+        return restore_digest(r, data, len);
+    case KM_SNAPSHOT_CLUSTER:
+        return restore_cluster(r, data, len);
+    case KM_SNAPSHOT_ENTRIES:
+        return restore_table_entry(r, data, len);
+    case KM_SNAPSHOT_BACKUP_TAGS: /* they are no part of the state */
+        return KM_OK;
+    default:
+        return KM_ERR_CORRUPT;
+    }
+}
+
+/* Fields must be in ascending order, starting with the version. Only repeated fields may occur
+ * more than once. */
+static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_t *end)
+{
+    while (at < end) {
+        uint64_t tag;
+        uint64_t value;
+        enum km_err err;
+        if (!km_varint_read(&at, end, &tag) || !km_varint_read(&at, end, &value))
+            return KM_ERR_CORRUPT;
+
+        uint64_t field = tag >> 3;
+        if (field > KM_SNAPSHOT_BACKUP_TAGS)
+            return KM_ERR_VERSION;
+
+        bool is_list = field >= KM_SNAPSHOT_ENTRIES && field <= KM_SNAPSHOT_CLIENTS;
+        if ((r->last_field == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < r->last_field ||
+            (field == r->last_field && !is_list))
+            return KM_ERR_CORRUPT;
+
+        r->last_field = field;
+        if ((tag & 7) == KM_WIRE_VARINT) {
+            err = restore_scalar(r, field, value);
+        } else {
+            if ((tag & 7) != KM_WIRE_BYTES || value > (uint64_t)(end - at))
+                return KM_ERR_CORRUPT;
+
+            err = restore_record(r, field, at, (size_t)value);
+            at += value;
+        }
+
+        if (err)
+            return err;
+    }
+
+    return KM_OK;
+}
+
+static enum km_err read_parts(struct reader *r, const struct km_snapshot_part *parts, size_t n)
+{
+    const uint8_t *first = parts[0].base;
+    const uint8_t *last = parts[n - 1].base;
+
+    enum km_err err = read_fields(r, first + sizeof(km_snapshot_magic), first + parts[0].len);
+    for (size_t i = 1; i + 1 < n; i++)
+        take_record(r, km_record_borrow(km_record_of_part(&parts[i])));
+
+    if (!err && n > 1)
+        err = read_fields(r, last, last + parts[n - 1].len);
+    if (!err && !r->has_digest)
+        return KM_ERR_CORRUPT;
+    return err;
+}
+
+enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
+                               struct km_state **ret)
+{
+    struct reader r = {.state = NULL};
+    uint8_t digest[KM_DIGEST_LEN];
+    enum km_err err = KM_ERR_CORRUPT;
+
+    if (parts[0].len < sizeof(km_snapshot_magic) ||
+        memcmp(parts[0].base, km_snapshot_magic, sizeof(km_snapshot_magic)) != 0)
+        return KM_ERR_CORRUPT;
+
+    r.state = km_state_new();
+    if (!r.state)
+        return KM_ERR_NOMEM;
+
+    r.state->next_slot = 0; /* the protobuf default, if the field is absent */
+    r.state->feature_level = 0;
+    err = read_parts(&r, parts, n);
+
+    /* Add the objects last, because counting them needs the record of the last backup. */
+    if (!err && r.n_objects > 0)
+        err = add_objects(&r);
+    for (size_t i = r.state->n_objects; i < r.n_objects; i++)
+        km_object_unref(&r.objects[i].record->object);
+
+    free(r.objects);
+    if (r.n_objects >= MANY_OBJECTS)
+        malloc_trim(0); /* or the heap would keep the memory for sorting */
+
+    if (!err && r.state->feature_level < KM_FEATURE_LEVEL_MIN)
+        err = KM_ERR_VERSION;
+    if (err)
+        goto out;
+
+    km_state_digest(r.state, digest);
+    err = KM_ERR_CORRUPT;
+    if (memcmp(digest, r.digest, sizeof(digest)) != 0 || r.state->next_slot == 0)
+        goto out;
+
+    *ret = r.state;
+    r.state = NULL;
+    err = KM_OK;
+
+out:
+    km_state_free(r.state);
+    return err;
+}

@@ -1,0 +1,134 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Counts of objects and table entries, so that no command has to visit them all. The counts are
+ * derived, and are therefore in neither the snapshot nor the digest. See state.h for the
+ * locking rules.
+ */
+#include "common/wire/message.h"
+#include "server/object/builtin_seal_format.h"
+#include "server/object/hsm_seal_format.h"
+#include "server/store/state/object.h"
+
+#include <assert.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* Exists while `n` is not 0. */
+struct count {
+    struct km_tree_node node;
+    enum km_count kind;
+    ProtobufCBinaryData key; /* points to `bytes` */
+    int64_t n;
+    uint8_t bytes[];
+};
+
+static int cmp_count(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    const struct count *left = KM_TREE_OF(a, struct count, node);
+    const struct count *right = KM_TREE_OF(b, struct count, node);
+
+    if (left->kind != right->kind)
+        return (int)left->kind - (int)right->kind;
+    return km_bytes_cmp(left->key, right->key);
+}
+
+static struct count *find(const struct km_state *state, enum km_count kind, const void *key,
+                          size_t key_len)
+{
+    const struct count probe = {.kind = kind, .key = {key_len, (uint8_t *)key}};
+
+    return KM_TREE_OF(km_tree_find(state->counts, &probe.node, cmp_count), struct count, node);
+}
+
+uint64_t km_count(const struct km_state *state, enum km_count kind, const void *key, size_t key_len)
+{
+    const struct count *count = find(state, kind, key, key_len);
+
+    return count ? (uint64_t)count->n : 0;
+}
+
+static void add(struct km_state *state, enum km_count kind, const void *key, size_t key_len,
+                int64_t delta)
+{
+    struct count *count = find(state, kind, key, key_len);
+
+    if (!count) {
+        count = km_xcalloc(sizeof(*count) + key_len);
+        count->kind = kind;
+        count->key = km_bytes(count->bytes, key_len);
+        if (key_len > 0)
+            memcpy(count->bytes, key, key_len);
+        km_tree_insert(&state->counts, &count->node, cmp_count);
+    }
+
+    count->n += delta;
+    assert(count->n >= 0);
+
+    if (count->n == 0) {
+        km_tree_remove(&state->counts, &count->node, cmp_count);
+        free(count);
+    }
+}
+
+void km_count_record(struct km_state *state, const struct km_record *record, int delta)
+{
+    const struct km_object *object = &record->object;
+    const struct km_charge charge = km_record_charge(record);
+    int64_t bytes = delta * (int64_t)charge.bytes;
+
+    add(state, KM_COUNT_OBJECTS, charge.identity.data, charge.identity.len, delta);
+    add(state, KM_COUNT_OBJECT_BYTES, charge.identity.data, charge.identity.len, bytes);
+    state->object_bytes += (uint64_t)bytes;
+    km_backup_count(state, record, delta);
+
+    const uint8_t *check = km_seal_master_check(object->seal, object->seal_len);
+    if (check) {
+        add(state, KM_COUNT_BUILTIN_SEALS, "", 0, delta);
+        add(state, KM_COUNT_MASTER_KEY_SEALS, check, KM_MASTER_CHECK_LEN, delta);
+    }
+
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
+    if (seal) {
+        add(state, KM_COUNT_KEY_SET_SEALS, &(uint32_t){seal->set}, sizeof(uint32_t), delta);
+        if (seal->form != KMH__SEAL__FORM__RFC5649)
+            add(state, KM_COUNT_HSM_ONLY_KEYS, "", 0, delta);
+        kmh__seal__free_unpacked(seal, NULL);
+    }
+}
+
+static const char *revoker_of(const Kml__Identity *record)
+{
+    const Kml__IdentityRevocation *revocation = record->revocation;
+
+    for (size_t i = 0; i < record->n_keys && !revocation; i++)
+        revocation = record->keys[i]->revocation;
+    if (!revocation)
+        revocation = record->suspension;
+    if (!revocation)
+        revocation = record->jwt_revocation;
+    return revocation ? revocation->by : "";
+}
+
+void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
+                    const void *value, int delta)
+{
+    if (table == KM_TABLE_IDENTITIES) {
+        const char *revoker = revoker_of(value);
+
+        add(state, KM_COUNT_IDENTITIES, revoker, strlen(revoker), delta);
+    } else if (table == KM_TABLE_STATE_ENTRIES && key.len >= KM_ENTRY_SET_LEN) {
+        /* A damaged snapshot can have a shorter key. It is refused after the entry is added. */
+        add(state, KM_COUNT_STATE_ENTRIES, key.data, KM_ENTRY_SET_LEN, delta);
+    }
+}
+
+static void free_count(void *arg, struct km_tree_node *node)
+{
+    (void)arg;
+    free(KM_TREE_OF(node, struct count, node));
+}
+
+void km_counts_free(struct km_state *state)
+{
+    km_tree_drain(&state->counts, free_count, NULL);
+}

@@ -1,0 +1,300 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Records of objects, which are immutable and reference-counted, and the queue of removed records.
+ * A record holds its object in snapshot format, so that a snapshot need not copy it. See
+ * state.h for the locking rules.
+ */
+#include "server/store/state/object.h"
+
+#include "common/util/sha256.h"
+#include "common/wire/message.h"
+#include "server/store/state/bytes.h"
+
+#include <assert.h>
+#include <endian.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+/* Field numbers from object.proto, and lengths of their encodings */
+enum {
+    OBJECT_METADATA = 1,
+    OBJECT_SEAL = 2,
+    OBJECT_CHARGED_TO = 4,
+    OBJECT_CREATED_INDEX = 5,
+    CREATED_INDEX_LEN = 1 + 8, /* tag and value */
+    TAG_MAX = 1 + 10
+};
+
+uint64_t km_name_hash(const uint8_t *data, size_t len)
+{
+    uint8_t digest[KM_DIGEST_LEN];
+
+    km_sha256(data, len, digest);
+    return km_attr_get_u64(digest);
+}
+
+static void index_attr(struct km_record *record, const struct km_stored_attr *attr)
+{
+    if (attr->type == CKA_ID) {
+        record->has_cka_id = true;
+        record->cka_id_hash = km_name_hash(attr->value.data, attr->value.len);
+    } else if (attr->type == CKA_LABEL) {
+        record->has_label = true;
+        record->label_hash = km_name_hash(attr->value.data, attr->value.len);
+    } else if (attr->type == CKA_KEYMOOT_KMIP) {
+        record->is_kmip = true;
+    } else if (attr->type == CKA_KEYMOOT_REVOCATION && attr->value.len > 0) {
+        record->revocation = MIN(attr->value.data[0], KML__KEY_STATUS__STATE__COMPROMISED);
+    }
+}
+
+/* Writes the tag and length of a field of `len` bytes. Returns the number of bytes written. */
+static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
+{
+    size_t n = km_varint_write(out, field << 3 | KM_WIRE_BYTES);
+    return n + km_varint_write(out + n, len);
+}
+
+/* Allocates a record and serializes the object into it in snapshot format. The caller sets the
+ * remaining fields. */
+static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len,
+                                    const uint8_t *seal, size_t seal_len,
+                                    ProtobufCBinaryData charged_to)
+{
+    uint8_t charged_tag[TAG_MAX];
+    uint8_t before[TAG_MAX];
+    uint8_t inner[TAG_MAX];
+    uint8_t between[TAG_MAX];
+    size_t metadata_at = put_field(inner, OBJECT_METADATA, metadata_len);
+    size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
+    size_t charged_at =
+        charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
+    size_t len = metadata_at + metadata_len + seal_at + seal_len + charged_at + charged_to.len +
+                 CREATED_INDEX_LEN;
+    size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
+    struct km_record *record = km_xcalloc(sizeof(*record) + at + len);
+
+    record->len = at + len;
+    memcpy(record->bytes, before, at);
+    memcpy(record->bytes + at, inner, metadata_at);
+    record->object.metadata = record->bytes + at + metadata_at;
+    if (metadata_len)
+        memcpy(record->bytes + at + metadata_at, metadata, metadata_len);
+    record->object.metadata_len = metadata_len;
+    at += metadata_at + metadata_len;
+    record->object.seal = record->bytes + at + seal_at;
+    record->object.seal_len = seal_len;
+    if (seal_len) {
+        memcpy(record->bytes + at, between, seal_at);
+        memcpy(record->bytes + at + seal_at, seal, seal_len);
+    }
+
+    at += seal_at + seal_len;
+    if (charged_to.len) {
+        memcpy(record->bytes + at, charged_tag, charged_at);
+        record->charged_to.data =
+            memcpy(record->bytes + at + charged_at, charged_to.data, charged_to.len);
+        record->charged_to.len = charged_to.len;
+    }
+
+    atomic_init(&record->refs, 1);
+    atomic_init(&record->is_removed, false);
+    return record;
+}
+
+Kml__Object km_object_record(const struct km_object *object)
+{
+    Kml__Object record = KML__OBJECT__INIT;
+
+    record.metadata = km_bytes(object->metadata, object->metadata_len);
+    record.seal = km_bytes(object->seal, object->seal_len);
+    return record;
+}
+
+uint64_t km_object_created_index(const struct km_object *object)
+{
+    return ((const struct km_record *)object)->created_index;
+}
+
+void km_record_set_created(struct km_record *record, uint64_t index)
+{
+    uint8_t *field = record->bytes + record->len - CREATED_INDEX_LEN;
+    uint64_t value = htole64(index);
+
+    field += km_varint_write(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
+    assert(field + sizeof(value) == record->bytes + record->len);
+    memcpy(field, &value, sizeof(value));
+    record->created_index = index;
+}
+
+struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBinaryData identity)
+{
+    const struct km_object *from = &old->object;
+    struct km_record *record =
+        new_record(from->metadata, from->metadata_len, from->seal, from->seal_len, identity);
+    struct km_object *object = &record->object;
+
+    memcpy(object->id, from->id, KM_ID_LEN);
+    memcpy(object->token, from->token, KM_ID_LEN);
+    object->version = from->version;
+    object->class = from->class;
+    object->key_type = from->key_type;
+    object->is_private = from->is_private;
+    object->fingerprint = from->fingerprint;
+    object->state_name = from->state_name;
+    record->has_cka_id = old->has_cka_id;
+    record->has_label = old->has_label;
+    record->is_kmip = old->is_kmip;
+    record->revocation = old->revocation;
+    record->cka_id_hash = old->cka_id_hash;
+    record->label_hash = old->label_hash;
+    km_record_set_created(record, old->created_index);
+    return record;
+}
+
+struct km_record *km_record_borrow(const struct km_record *old)
+{
+    struct km_record *record = km_xcalloc(sizeof(*record));
+
+    record->object = old->object;
+    record->created_index = old->created_index;
+    record->charged_to = old->charged_to;
+    atomic_init(&record->refs, 1);
+    return record;
+}
+
+const struct km_record *km_record_of_part(const struct km_snapshot_part *part)
+{
+    return (struct km_record *)((char *)part->base - offsetof(struct km_record, bytes));
+}
+
+struct km_record *km_record_alloc(const Kml__Object *from)
+{
+    struct km_record *record = new_record(from->metadata.data, from->metadata.len, from->seal.data,
+                                          from->seal.len, from->charged_to);
+
+    km_record_set_created(record, from->created_index);
+    return record;
+}
+
+enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
+                            struct km_error *error)
+{
+    struct km_stored_metadata stored;
+
+    enum km_err err =
+        km_metadata_read_stored(km_object_record(&record->object).metadata, &stored, error);
+    Kml__Metadata *metadata = stored.fields;
+    if (!err && metadata->is_session)
+        err = km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
+    if (err)
+        goto out;
+
+    memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
+    memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
+    record->object.version = metadata->version;
+    record->object.class = metadata->class_;
+    record->object.key_type = metadata->key_type;
+    record->object.is_private = metadata->is_private;
+    record->object.fingerprint =
+        km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
+    record->object.state_name = km_state_name_of(record->object.fingerprint, record->object.id);
+
+    for (size_t i = 0; i < stored.n_attrs; i++)
+        index_attr(record, &stored.attrs[i]);
+    *ret_instance = metadata->token_instance;
+
+out:
+    kml__metadata__free_unpacked(metadata, &km_xallocator);
+    return err;
+}
+
+enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
+                          struct km_error *error)
+{
+    struct km_record *record = km_record_alloc(from);
+
+    enum km_err err = km_record_parse(record, ret_instance, error);
+    if (err)
+        free(record);
+    else
+        *ret = record;
+    return err;
+}
+
+static struct km_record *record_of(const struct km_object *object)
+{
+    return (struct km_record *)((char *)(size_t)object - offsetof(struct km_record, object));
+}
+
+void km_object_unref(const struct km_object *object)
+{
+    if (!object)
+        return;
+
+    struct km_record *record = record_of(object);
+    if (atomic_fetch_sub_explicit(&record->refs, 1, memory_order_acq_rel) == 1)
+        free(record);
+}
+
+bool km_object_is_removed(const struct km_object *object)
+{
+    return atomic_load(&record_of(object)->is_removed);
+}
+
+int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): it misreads KM_TREE_OF */
+    return memcmp(KM_TREE_OF(a, struct km_record, by_id)->object.id,
+                  KM_TREE_OF(b, struct km_record, by_id)->object.id, KM_ID_LEN);
+}
+
+/* Several versions of one object can wait in the queue. */
+static int cmp_removed(const struct km_tree_node *a, const struct km_tree_node *b)
+{
+    int order = km_record_cmp_id(a, b);
+    if (order)
+        return order;
+
+    return ((uintptr_t)a > (uintptr_t)b) - ((uintptr_t)a < (uintptr_t)b);
+}
+
+void km_record_release(struct km_state *state, struct km_record *record)
+{
+    atomic_store(&record->is_removed, true);
+    if (!state->tracks_removed || record->object.seal_len == 0) {
+        km_object_unref(&record->object);
+        return;
+    }
+
+    km_tree_insert(&state->removed, &record->by_id, cmp_removed);
+}
+
+size_t km_store_take_removed(struct km_store *store, const struct km_object **ret, size_t max)
+{
+    size_t n = 0;
+
+    pthread_rwlock_wrlock(&store->lock);
+    for (; n < max && store->state->removed; n++) {
+        struct km_tree_node *node = km_tree_first(store->state->removed);
+
+        km_tree_remove(&store->state->removed, node, cmp_removed);
+        ret[n] = &KM_TREE_OF(node, struct km_record, by_id)->object;
+    }
+
+    pthread_rwlock_unlock(&store->lock);
+    return n;
+}
+
+void km_record_cancel_removal(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    struct km_record probe = {.object = {.version = 0}};
+    struct km_tree_node *node;
+
+    memcpy(probe.object.id, id, KM_ID_LEN);
+    while ((node = km_tree_find(state->removed, &probe.by_id, km_record_cmp_id))) {
+        km_tree_remove(&state->removed, node, cmp_removed);
+        km_object_unref(&KM_TREE_OF(node, struct km_record, by_id)->object);
+    }
+}
