@@ -7,7 +7,6 @@
 #include "server/object/builtin_seal_format.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/state/object.h"
-#include "server/store/state/token.h"
 
 #include <inttypes.h>
 

@@ -6,9 +6,9 @@
  */
 #include "server/store/store_approval.h"
 
-#include "server/store/store_policy.h"
-#include "server/store/cluster/cluster.h"
+#include "server/store/governance/governance.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_policy.h"
 
 #include <endian.h>
 #include <string.h>

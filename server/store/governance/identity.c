@@ -9,6 +9,7 @@
 
 #include "common/wire/message.h"
 #include "server/store/cluster/cluster.h"
+#include "server/store/governance/governance.h"
 #include "server/store/state/object.h"
 
 #include <stdlib.h>

@@ -3,8 +3,8 @@
  * Command handlers for the table of invited servers. Event loop thread, under the store's write
  * lock.
  */
+#include "server/store/governance/governance.h"
 #include "server/store/store_members.h"
-#include "server/store/cluster/cluster.h"
 
 #include <openssl/sha.h>
 #include <string.h>

@@ -5,7 +5,7 @@
  */
 #include "server/store/store_policy.h"
 
-#include "server/store/cluster/cluster.h"
+#include "server/store/governance/governance.h"
 
 #include <endian.h>
 #include <inttypes.h>

@@ -9,7 +9,6 @@
  * The km_store_ functions take the store's lock; the others run on the event loop thread under it.
  */
 #include "server/store/cluster/cluster.h"
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
 
 #include <sys/param.h>

@@ -6,9 +6,7 @@
  */
 #include "server/store/store_destruction.h"
 
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
-#include "server/store/state/token.h"
 
 #include <string.h>
 

@@ -7,9 +7,7 @@
  * Invariant: between commands, each holder has objects and an entry in the table ERASURES. See
  * state/state.h for the locking rules.
  */
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
-#include "server/store/state/token.h"
 
 #include "common/wire/message.h"
 

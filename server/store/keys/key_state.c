@@ -3,9 +3,7 @@
  * Reads the states of keys, and applies the command that suspends, resumes and revokes them. All
  * checks precede the first change, so a command is atomic. See state/state.h for the locking rules.
  */
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
-#include "server/store/state/token.h"
 #include "server/store/store_series.h"
 
 #include <sys/param.h>

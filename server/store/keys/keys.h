@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The versions and the scheduled destructions of keys and secrets.
+ * PINs, quotas, and the versions, states, backups and destruction of keys and secrets.
  * Private to server/store; see state/state.h for the locking rules.
  */
 #ifndef KM_STORE_KEYS_KEYS_H
@@ -84,5 +84,61 @@ void km_destructions_note_time(struct km_state *state, uint64_t time_ms);
 
 /* Stops all waiting periods. The objects stay disabled. */
 void km_destructions_hold(struct km_state *state);
+
+/* --- pin.c --- */
+
+/* Stores a new verifier of KM_VERIFIER_LEN bytes, made with the current MAC keys. */
+void km_verifier_set(const struct km_state *state, struct km_stored_verifier *verifier,
+                     ProtobufCBinaryData value);
+
+/* Removes the failed attempts of all identities at both PINs. */
+void km_pin_attempts_clear(struct km_state *state, const uint8_t token[KM_ID_LEN]);
+
+/* True if this entry of a snapshot is well-formed. */
+bool km_pin_attempts_are_valid(ProtobufCBinaryData key, const Kml__Attempts *attempts);
+
+/* --- erasure.c --- */
+
+/* Removes all objects and PIN attempts. State entries remain, since the keys may still exist in an
+ * HSM. The caller then drops the token or increments its instance. */
+void km_token_clear(struct km_state *state, struct km_token_state *token);
+
+/* Returns the holder (borrowed) of the objects of an erased token instance, adding it if needed. */
+struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
+                                             uint64_t instance);
+
+/* True if objects remain of an erased token that had the id or the label of `token`. */
+bool km_erasure_is_pending(const struct km_state *state, const struct km_token *token);
+
+/* Frees the next objects of erased tokens, if there are any. */
+void km_erasure_continue(struct km_state *state);
+
+/* --- key_state.c --- */
+
+/* km_store_key_state for a caller that holds the lock. */
+struct km_key_state km_key_state(const struct km_state *state, const struct km_object *object);
+
+/* --- quota.c --- */
+
+/* Returns true if the current command's quota allows `owner` another token, which `officer` ("":
+ * none) creates; else refuses. */
+bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
+                           struct km_outcome *ret);
+
+/* Returns true if the current command's quota allows `body` to give the token a state entry for
+ * `name`; else refuses. */
+bool km_quota_allows_state_entry(const struct km_state *state, const struct km_token_state *token,
+                                 struct km_state_name name, const Kml__KeyState *body,
+                                 struct km_outcome *ret);
+
+/* Returns true if the current command's quota allows storing `n` records in place of `old` (may
+ * be NULL); else refuses. Leaves the state unchanged. */
+bool km_quota_allows_objects(const struct km_state *state, struct km_record *const *records,
+                             size_t n, const struct km_record *old, struct km_outcome *ret);
+
+/* --- backup.c --- */
+
+/* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
+void km_backup_limit_time(struct km_state *state);
 
 #endif

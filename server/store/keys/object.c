@@ -4,9 +4,8 @@
  * with several objects is atomic. Event loop thread, under the store's write lock.
  */
 #include "server/store/cluster/cluster.h"
-#include "server/store/state/object.h"
+#include "server/store/governance/governance.h"
 #include "server/store/keys/keys.h"
-#include "server/store/state/token.h"
 
 #include "common/wire/message.h"
 

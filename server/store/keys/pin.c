@@ -4,7 +4,7 @@
  * a salted HMAC under a key that only back ends hold. See state/state.h for the locking rules.
  */
 #include "server/store/cluster/cluster.h"
-#include "server/store/state/token.h"
+#include "server/store/keys/keys.h"
 
 #include "common/wire/message.h"
 

@@ -4,8 +4,7 @@
  * checked when it is applied, so they are exact even with concurrent requests on several
  * servers. Event loop thread, under the store's write lock.
  */
-#include "server/store/state/object.h"
-#include "server/store/state/token.h"
+#include "server/store/keys/keys.h"
 
 #include <inttypes.h>
 #include <string.h>

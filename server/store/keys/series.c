@@ -7,7 +7,6 @@
 #include "server/store/store_series.h"
 
 #include "common/util/sha256.h"
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
 
 #include <endian.h>

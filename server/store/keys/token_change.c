@@ -3,8 +3,7 @@
  * The commands that create, reinitialize, change and delete tokens. Event loop thread, under the
  * store's write lock.
  */
-#include "server/store/state/object.h"
-#include "server/store/state/token.h"
+#include "server/store/keys/keys.h"
 
 #include <assert.h>
 #include <string.h>

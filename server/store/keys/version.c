@@ -8,10 +8,8 @@
  * table.
  */
 #include "common/wire/message.h"
-#include "server/store/store_series.h"
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
-#include "server/store/state/token.h"
+#include "server/store/store_series.h"
 
 #include <string.h>
 #include <sys/param.h>

@@ -11,10 +11,11 @@
  * Commands are applied on the event loop thread, under the store's write lock.
  */
 #include "common/wire/message.h"
-#include "server/store/state/client.h"
 #include "server/store/cluster/cluster.h"
-#include "server/store/state/object.h"
+#include "server/store/governance/governance.h"
 #include "server/store/keys/keys.h"
+#include "server/store/machine/machine.h"
+#include "server/store/state/client.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"

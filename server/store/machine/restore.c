@@ -5,11 +5,11 @@
  * Unknown fields are an error, since dropping them would make this server diverge. The live state
  * is not touched, so no lock is needed.
  */
+#include "server/store/cluster/cluster.h"
+#include "server/store/keys/keys.h"
+#include "server/store/machine/machine.h"
 #include "server/store/state/bytes.h"
 #include "server/store/state/client.h"
-#include "server/store/cluster/cluster.h"
-#include "server/store/state/object.h"
-#include "server/store/state/token.h"
 #include "server/util/thread.h"
 
 #include <malloc.h>

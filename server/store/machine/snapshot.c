@@ -6,6 +6,7 @@
  * states yield equal bytes. Runs on the event loop thread or under the read lock.
  */
 #include "common/wire/message.h"
+#include "server/store/machine/machine.h"
 #include "server/store/state/bytes.h"
 #include "server/store/state/client.h"
 #include "server/store/state/object.h"

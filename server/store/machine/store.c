@@ -7,11 +7,10 @@
  * Invariant: `index` is published after the change that it identifies, so a reader that has seen
  * an index also sees all changes up to it.
  */
-#include "server/store/state/client.h"
 #include "server/store/cluster/cluster.h"
-#include "server/store/state/object.h"
 #include "server/store/keys/keys.h"
-#include "server/store/state/token.h"
+#include "server/store/machine/machine.h"
+#include "server/store/state/client.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -9,7 +9,6 @@
  * under the read lock.
  */
 #include "server/store/state/object.h"
-#include "server/store/state/token.h"
 
 #include <string.h>
 

@@ -7,7 +7,6 @@
  * the event loop thread under the write lock. Searches run on any thread.
  */
 #include "server/store/state/object.h"
-#include "server/store/state/token.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"

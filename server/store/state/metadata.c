@@ -4,12 +4,12 @@
  * canonical (unpacking and packing it yields the same bytes), so it can be scanned without being
  * unpacked. Any thread.
  */
-#include "server/store/state/object.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/store/state/bytes.h"
+#include "server/store/state/object.h"
 
 #include <assert.h>
 #include <stdlib.h>

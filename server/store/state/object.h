@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Objects: their records, indexes, quotas and counts.
+ * Objects: their records, indexes and counts.
  * Private to server/store; see state.h for the locking rules.
  */
 #ifndef KM_STORE_STATE_OBJECT_H
@@ -163,29 +163,6 @@ const struct km_record *km_fingerprint_public_key(const struct km_token_state *t
 bool km_state_locate_key(const struct km_state *state, struct km_state_name name,
                          struct km_key_location *ret);
 
-/* --- keys/key_state.c --- */
-
-/* km_store_key_state for a caller that holds the lock. */
-struct km_key_state km_key_state(const struct km_state *state, const struct km_object *object);
-
-/* --- keys/quota.c --- */
-
-/* Returns true if the current command's quota allows `owner` another token, which `officer` ("":
- * none) creates; else refuses. */
-bool km_quota_allows_token(const struct km_state *state, const char *owner, const char *officer,
-                           struct km_outcome *ret);
-
-/* Returns true if the current command's quota allows `body` to give the token a state entry for
- * `name`; else refuses. */
-bool km_quota_allows_state_entry(const struct km_state *state, const struct km_token_state *token,
-                                 struct km_state_name name, const Kml__KeyState *body,
-                                 struct km_outcome *ret);
-
-/* Returns true if the current command's quota allows storing `n` records in place of `old` (may
- * be NULL); else refuses. Leaves the state unchanged. */
-bool km_quota_allows_objects(const struct km_state *state, struct km_record *const *records,
-                             size_t n, const struct km_record *old, struct km_outcome *ret);
-
 /* --- counts.c --- */
 
 /* What is counted, and by which key. */
@@ -220,10 +197,5 @@ void km_backup_count(struct km_state *state, const struct km_record *record, int
 
 /* Begins to count those keys again after a backup; see km_store_continue_recount. */
 void km_backup_begin_recount(struct km_state *state);
-
-/* --- keys/backup.c --- */
-
-/* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
-void km_backup_limit_time(struct km_state *state);
 
 #endif

@@ -4,11 +4,11 @@
  * A record holds its object in snapshot format, so that a snapshot need not copy it. See
  * state.h for the locking rules.
  */
-#include "server/store/state/object.h"
 
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
 #include "server/store/state/bytes.h"
+#include "server/store/state/object.h"
 
 #include <assert.h>
 #include <endian.h>

@@ -4,7 +4,6 @@
  */
 #include "server/store/state/client.h"
 #include "server/store/state/object.h"
-#include "server/store/state/token.h"
 
 #include <openssl/evp.h>
 #include <stdlib.h>

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store's state, its digest and its tables. The headers state_*.h declare the parts that are
- * built on these. All are private to server/store. Unless noted otherwise, a function that changes
- * the state needs the write lock, and any other the read lock.
+ * The store's state, its digest and its tables. The other headers of this directory declare the
+ * indexes that are built on these. All are private to server/store. Unless noted otherwise, a
+ * function that changes the state needs the write lock, and any other the read lock.
  *
  * The state machine aborts when it runs out of memory (km_xcalloc). A server that skipped a
  * change would diverge from the others permanently.
@@ -194,7 +194,7 @@ enum km_err km_tables_restore(struct km_state *state, const Kml__TableEntry *ent
 /* Frees all entries without updating the digest. */
 void km_tables_free(struct km_state *state);
 
-/* --- machine/command.c, and the handlers --- */
+/* --- the handlers of commands --- */
 
 /* One handler per row of command.def. It returns false if it refused the command, with the
  * reason in `ret`. It cannot fail in any other way. */
@@ -203,27 +203,7 @@ void km_tables_free(struct km_state *state);
 #include "server/store/command.def"
 #undef KM_COMMAND
 
-/* Decodes a packed command and checks that it can be applied at `feature_level` or any later
- * one. The caller frees `*ret`. Needs no lock. Errors: as km_store_check. */
-enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_level,
-                              Kml__Command **ret, struct km_error *error) KM_CHECKED;
-
-/* Applies a command that km_command_decode returned. The caller frees `*ret`. */
-void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
-                      Kml__Result **ret);
-
-/* --- machine/snapshot.c, machine/restore.c --- */
-
-/* Implements km_store_snapshot_parts. Errors: KM_ERR_NOMEM. */
-enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret,
-                               size_t *ret_n) KM_CHECKED;
-
-/* Builds a new state, which the caller frees, from a whole snapshot in one part, or from the parts
- * of km_snapshot_encode, whose objects it borrows. Errors: as km_store_restore. */
-enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
-                               struct km_state **ret) KM_CHECKED;
-
-/* --- machine/store.c --- */
+/* --- the state and its lock --- */
 
 struct km_store {
     pthread_rwlock_t lock; /* prefers writers, so that readers cannot starve the event loop */

@@ -14,7 +14,6 @@
  * Modified on the event loop thread under the store's write lock; looked up under the read lock.
  */
 #include "server/store/state/object.h"
-#include "server/store/state/token.h"
 
 #include <assert.h>
 #include <endian.h>

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tokens, with their PINs and state entries.
+ * Tokens and their state entries.
  * Private to server/store; see state.h for the locking rules.
  */
 #ifndef KM_STORE_STATE_TOKEN_H
@@ -59,34 +59,6 @@ void km_token_free(struct km_token_state *token);
 /* Returns the token `id` if its instance is `instance`; else refuses and returns NULL. */
 struct km_token_state *km_expect_token(const struct km_state *state, const ProtobufCBinaryData *id,
                                        uint64_t instance, struct km_outcome *ret);
-
-/* --- keys/pin.c --- */
-
-/* Stores a new verifier of KM_VERIFIER_LEN bytes, made with the current MAC keys. */
-void km_verifier_set(const struct km_state *state, struct km_stored_verifier *verifier,
-                     ProtobufCBinaryData value);
-
-/* Removes the failed attempts of all identities at both PINs. */
-void km_pin_attempts_clear(struct km_state *state, const uint8_t token[KM_ID_LEN]);
-
-/* True if this entry of a snapshot is well-formed. */
-bool km_pin_attempts_are_valid(ProtobufCBinaryData key, const Kml__Attempts *attempts);
-
-/* --- keys/erasure.c --- */
-
-/* Removes all objects and PIN attempts. State entries remain, since the keys may still exist in an
- * HSM. The caller then drops the token or increments its instance. */
-void km_token_clear(struct km_state *state, struct km_token_state *token);
-
-/* Returns the holder (borrowed) of the objects of an erased token instance, adding it if needed. */
-struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
-                                             uint64_t instance);
-
-/* True if objects remain of an erased token that had the id or the label of `token`. */
-bool km_erasure_is_pending(const struct km_state *state, const struct km_token *token);
-
-/* Frees the next objects of erased tokens, if there are any. */
-void km_erasure_continue(struct km_state *state);
 
 /* --- state_entry.c --- */
 
