@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks of the source, the documents and the tarball."""
 
+import graphlib
 import os
 import re
+import subprocess
 
 import pytest
 
@@ -12,6 +14,25 @@ from fixture.environment import BUILD, SOURCE
 @pytest.mark.parametrize("script", ["dependencies", "libraft-internals", "type-names"])
 def test_structure(run_suite, script):
     run_suite(f"tests/source/{script}")
+
+
+def symbols(source, option):
+    """The global symbols that nm lists with `option` for the object file of `source`."""
+    command = ["nm", "--extern-only", "--just-symbols", option, BUILD / source.with_suffix(".o")]
+    return subprocess.check_output(command, text=True).split()
+
+
+def test_the_files_of_the_store_do_not_call_each_other_in_a_cycle():
+    """The includes cannot show this, because the parts implement the same public headers."""
+    sources = [path.relative_to(SOURCE) for path in SOURCE.glob("server/store/*/*.c")]
+    definers = {name: source for source in sources for name in symbols(source, "--defined-only")}
+    callees = {
+        source: {definers[name] for name in symbols(source, "--undefined-only") if name in definers}
+        for source in sources
+    }
+
+    assert any(callees.values())
+    graphlib.TopologicalSorter(callees).prepare()  # raises an error that lists a cycle
 
 
 def test_every_template_for_an_hsm_passes_through_the_quirks():
