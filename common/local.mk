@@ -107,6 +107,7 @@ common_libkmtools_la_SOURCES = \
 	common/util/result.h \
 	common/util/terminal.c \
 	common/util/terminal.h \
+	common/util/try.h \
 	common/util/wait.c \
 	common/util/wait.h
 

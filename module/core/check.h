@@ -6,6 +6,7 @@
 #define KM_MODULE_CORE_CHECK_H
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 /* Returns `rv` unless `condition` holds. */
 #define KM_REQUIRE(condition, rv) \
@@ -18,14 +19,6 @@
  * explain. */
 #define KM_REFUSAL(rv, format, ...) \
     (km_log(KM_LOG_WARN, "refused with 0x%lx: " format, rv, ##__VA_ARGS__), rv)
-
-/* Returns the result of `call` unless it is CKR_OK. */
-#define KM_TRY(call)           \
-    do {                       \
-        CK_RV try_rv = (call); \
-        if (try_rv != CKR_OK)  \
-            return try_rv;     \
-    } while (0)
 
 /* Checks a buffer from the application: the pointer may be NULL only if the length is 0. */
 #define KM_REQUIRE_BYTES(pointer, len) KM_REQUIRE((pointer) || (len) == 0, CKR_ARGUMENTS_BAD)
