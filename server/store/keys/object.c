@@ -48,7 +48,7 @@ static bool is_new(const struct km_state *state, const struct creation *creation
     return !km_tree_find(state->objects, &record->by_id, km_record_cmp_id);
 }
 
-static bool create_prepare(const struct km_state *state, const Kml__Object *object,
+static bool prepare_object(const struct km_state *state, const Kml__Object *object,
                            struct creation *creation, struct km_outcome *ret)
 {
     struct km_record *record;
@@ -195,11 +195,33 @@ bool km_apply_creation_fence(struct km_state *state, const Kml__CreationFence *b
     return true;
 }
 
+/* Makes and checks the records. The caller owns those in `creation`, also after a refusal. */
+static bool prepare_creation(const struct km_state *state, const Kml__ObjectCreate *body,
+                             struct creation *creation, struct km_outcome *ret)
+{
+    for (size_t i = 0; i < body->n_objects; i++)
+        if (!prepare_object(state, body->objects[i], creation, ret))
+            return false;
+
+    if (body->is_adoption && !check_adoption(state, creation, ret))
+        return false;
+    if (creation->is_restore && !check_restorations(state, body, creation, ret))
+        return false;
+    if (body->needs_unused_label && !check_label(state, creation, ret))
+        return false;
+    if ((body->needs_unused_label || body->needs_unused_id) && !check_id(state, creation, ret))
+        return false;
+    if (body->new_version &&
+        !km_series_check_version(state, body->new_version, creation->records, creation->n, ret))
+        return false;
+
+    return km_quota_allows_objects(state, creation->records, creation->n, NULL, ret);
+}
+
 bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body,
                             struct km_outcome *ret)
 {
     struct creation creation = {.is_restore = body->n_restorations > 0};
-    bool is_valid = true;
 
     if (body->n_objects == 0 || body->n_objects > KM_OBJECTS_PER_COMMAND)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no objects, or too many");
@@ -212,25 +234,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         return km_refuse(ret, CKR_FUNCTION_REJECTED,
                          "the key was suspended, revoked or destroyed while it was being copied");
 
-    for (size_t i = 0; i < body->n_objects && is_valid; i++)
-        is_valid = create_prepare(state, body->objects[i], &creation, ret);
-    if (is_valid && body->is_adoption)
-        is_valid = check_adoption(state, &creation, ret);
-    if (is_valid && creation.is_restore)
-        is_valid = check_restorations(state, body, &creation, ret);
-    if (is_valid && body->needs_unused_label)
-        is_valid = check_label(state, &creation, ret);
-    if (is_valid && (body->needs_unused_label || body->needs_unused_id))
-        is_valid = check_id(state, &creation, ret);
-    if (is_valid && body->new_version)
-        is_valid =
-            km_series_check_version(state, body->new_version, creation.records, creation.n, ret);
-    if (is_valid)
-        is_valid = km_quota_allows_objects(state, creation.records, creation.n, NULL, ret);
-
-    /* This is the last step that can fail. */
-    if (is_valid && body->revocation)
-        is_valid = km_apply_key_state(state, body->revocation, ret);
+    /* The revocation is the last step that can fail. */
+    bool is_valid = prepare_creation(state, body, &creation, ret) &&
+                    (!body->revocation || km_apply_key_state(state, body->revocation, ret));
 
     for (size_t i = 0; is_valid && ret->trial && i < body->n_restorations; i++)
         ret->trial->states[i] =

@@ -5,6 +5,7 @@
  * Unknown fields are an error, since dropping them would make this server diverge. The live state
  * is not touched, so no lock is needed.
  */
+#include "common/util/try.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/keys/keys.h"
 #include "server/store/machine/machine.h"
@@ -30,20 +31,22 @@ struct reader {
     bool has_digest;
 };
 
-/* Unpacks one message. Returns KM_ERR_VERSION if it has unknown fields. */
+static void free_message(ProtobufCMessage **message)
+{
+    protobuf_c_message_free_unpacked(*message, &km_xallocator);
+}
+
+/* Unpacks one message, which the caller frees, also after a failure. Returns KM_ERR_VERSION if it
+ * has unknown fields. */
 static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
                           size_t len, ProtobufCMessage **ret)
 {
-    ProtobufCMessage *message = protobuf_c_message_unpack(descriptor, &km_xallocator, len, data);
+    *ret = protobuf_c_message_unpack(descriptor, &km_xallocator, len, data);
 
-    if (!message)
+    if (!*ret)
         return KM_ERR_CORRUPT;
-    if (km_has_unknown_fields(message)) {
-        protobuf_c_message_free_unpacked(message, &km_xallocator);
+    if (km_has_unknown_fields(*ret))
         return KM_ERR_VERSION;
-    }
-
-    *ret = message;
     return KM_OK;
 }
 
@@ -59,14 +62,10 @@ static void take_record(struct reader *r, struct km_record *record)
 
 static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
 {
-    ProtobufCMessage *message;
-    enum km_err err = unpack(&kml__object__descriptor, data, len, &message);
+    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
 
-    if (err)
-        return err;
-
+    KM_TRY(unpack(&kml__object__descriptor, data, len, &message));
     take_record(r, km_record_alloc((const Kml__Object *)message));
-    protobuf_c_message_free_unpacked(message, &km_xallocator);
     return KM_OK;
 }
 
@@ -146,9 +145,7 @@ static enum km_err add_objects(struct reader *r)
     struct slice slices[PARSING_THREADS];
 
     start_slices(r, slices, PARSING_THREADS, parse_slice);
-    enum km_err err = finish_slices(r, slices, PARSING_THREADS);
-    if (err)
-        return err;
+    KM_TRY(finish_slices(r, slices, PARSING_THREADS));
 
     for (struct km_addition *at = r->objects; at < r->objects + r->n_objects; at++) {
         const struct km_object *object = &at->record->object;
@@ -175,40 +172,30 @@ static enum km_err add_objects(struct reader *r)
 
 static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
 {
-    ProtobufCMessage *message;
-    enum km_err err = unpack(&kml__client__descriptor, data, len, &message);
+    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
 
-    if (err)
-        return err;
+    KM_TRY(unpack(&kml__client__descriptor, data, len, &message));
 
     const Kml__Client *from = (const Kml__Client *)message;
-    err = KM_ERR_CORRUPT;
-    if (from->session > r->session && km_client_restore(r->state, from)) {
-        r->session = from->session;
-        err = KM_OK;
-    }
+    if (from->session <= r->session || !km_client_restore(r->state, from))
+        return KM_ERR_CORRUPT;
 
-    protobuf_c_message_free_unpacked(message, &km_xallocator);
-    return err;
+    r->session = from->session;
+    return KM_OK;
 }
 
 static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t len)
 {
-    ProtobufCMessage *message;
+    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
 
-    enum km_err err = unpack(&kml__cluster_state__descriptor, data, len, &message);
-
-    if (err)
-        return err;
+    KM_TRY(unpack(&kml__cluster_state__descriptor, data, len, &message));
 
     const Kml__ClusterState *cluster = (const Kml__ClusterState *)message;
     if (cluster->settings && km_settings_problem(cluster->settings))
-        err = KM_ERR_CORRUPT;
-    else
-        km_cluster_put(r->state, cluster);
+        return KM_ERR_CORRUPT;
 
-    protobuf_c_message_free_unpacked(message, &km_xallocator);
-    return err;
+    km_cluster_put(r->state, cluster);
+    return KM_OK;
 }
 
 /* Checks a new entry of a table whose readers rely on its form, and indexes a token. */
@@ -233,22 +220,18 @@ static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCB
 
 static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, size_t len)
 {
-    ProtobufCMessage *message;
-    enum km_err err = unpack(&kml__table_entry__descriptor, data, len, &message);
+    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
 
-    if (err)
-        return err;
+    KM_TRY(unpack(&kml__table_entry__descriptor, data, len, &message));
 
     const Kml__TableEntry *entry = (const Kml__TableEntry *)message;
     enum km_table table;
     const void *value;
 
-    err = km_tables_restore(r->state, entry, &table, &value);
-    if (!err && !accept_entry(r->state, table, entry->key, value))
-        err = KM_ERR_CORRUPT;
-
-    protobuf_c_message_free_unpacked(message, &km_xallocator);
-    return err;
+    KM_TRY(km_tables_restore(r->state, entry, &table, &value));
+    if (!accept_entry(r->state, table, entry->key, value))
+        return KM_ERR_CORRUPT;
+    return KM_OK;
 }
 
 static enum km_err restore_digest(struct reader *r, const uint8_t *data, size_t len)
@@ -310,7 +293,7 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
     while (at < end) {
         uint64_t tag;
         uint64_t value;
-        enum km_err err;
+
         if (!km_varint_read(&at, end, &tag) || !km_varint_read(&at, end, &value))
             return KM_ERR_CORRUPT;
 
@@ -325,17 +308,14 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
 
         r->last_field = field;
         if ((tag & 7) == KM_WIRE_VARINT) {
-            err = restore_scalar(r, field, value);
+            KM_TRY(restore_scalar(r, field, value));
         } else {
             if ((tag & 7) != KM_WIRE_BYTES || value > (uint64_t)(end - at))
                 return KM_ERR_CORRUPT;
 
-            err = restore_record(r, field, at, (size_t)value);
+            KM_TRY(restore_record(r, field, at, (size_t)value));
             at += value;
         }
-
-        if (err)
-            return err;
     }
 
     return KM_OK;
@@ -346,23 +326,41 @@ static enum km_err read_parts(struct reader *r, const struct km_snapshot_part *p
     const uint8_t *first = parts[0].base;
     const uint8_t *last = parts[n - 1].base;
 
-    enum km_err err = read_fields(r, first + sizeof(km_snapshot_magic), first + parts[0].len);
+    KM_TRY(read_fields(r, first + sizeof(km_snapshot_magic), first + parts[0].len));
     for (size_t i = 1; i + 1 < n; i++)
         take_record(r, km_record_borrow(km_record_of_part(&parts[i])));
+    if (n > 1)
+        KM_TRY(read_fields(r, last, last + parts[n - 1].len));
 
-    if (!err && n > 1)
-        err = read_fields(r, last, last + parts[n - 1].len);
-    if (!err && !r->has_digest)
+    if (!r->has_digest)
         return KM_ERR_CORRUPT;
-    return err;
+    return KM_OK;
+}
+
+static enum km_err read_state(struct reader *r, const struct km_snapshot_part *parts, size_t n)
+{
+    uint8_t digest[KM_DIGEST_LEN];
+
+    r->state->next_slot = 0; /* the protobuf default, if the field is absent */
+    r->state->feature_level = 0;
+    KM_TRY(read_parts(r, parts, n));
+
+    /* Add the objects last, because counting them needs the record of the last backup. */
+    if (r->n_objects > 0)
+        KM_TRY(add_objects(r));
+    if (r->state->feature_level < KM_FEATURE_LEVEL_MIN)
+        return KM_ERR_VERSION;
+
+    km_state_digest(r->state, digest);
+    if (memcmp(digest, r->digest, sizeof(digest)) != 0 || r->state->next_slot == 0)
+        return KM_ERR_CORRUPT;
+    return KM_OK;
 }
 
 enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
                                struct km_state **ret)
 {
     struct reader r = {.state = NULL};
-    uint8_t digest[KM_DIGEST_LEN];
-    enum km_err err = KM_ERR_CORRUPT;
 
     if (parts[0].len < sizeof(km_snapshot_magic) ||
         memcmp(parts[0].base, km_snapshot_magic, sizeof(km_snapshot_magic)) != 0)
@@ -372,13 +370,8 @@ enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
     if (!r.state)
         return KM_ERR_NOMEM;
 
-    r.state->next_slot = 0; /* the protobuf default, if the field is absent */
-    r.state->feature_level = 0;
-    err = read_parts(&r, parts, n);
+    enum km_err err = read_state(&r, parts, n);
 
-    /* Add the objects last, because counting them needs the record of the last backup. */
-    if (!err && r.n_objects > 0)
-        err = add_objects(&r);
     for (size_t i = r.state->n_objects; i < r.n_objects; i++)
         km_object_unref(&r.objects[i].record->object);
 
@@ -386,21 +379,9 @@ enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
     if (r.n_objects >= MANY_OBJECTS)
         malloc_trim(0); /* or the heap would keep the memory for sorting */
 
-    if (!err && r.state->feature_level < KM_FEATURE_LEVEL_MIN)
-        err = KM_ERR_VERSION;
     if (err)
-        goto out;
-
-    km_state_digest(r.state, digest);
-    err = KM_ERR_CORRUPT;
-    if (memcmp(digest, r.digest, sizeof(digest)) != 0 || r.state->next_slot == 0)
-        goto out;
-
-    *ret = r.state;
-    r.state = NULL;
-    err = KM_OK;
-
-out:
-    km_state_free(r.state);
+        km_state_free(r.state);
+    else
+        *ret = r.state;
     return err;
 }

@@ -7,6 +7,7 @@
  * Invariant: `index` is published after the change that it identifies, so a reader that has seen
  * an index also sees all changes up to it.
  */
+#include "common/util/try.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/keys/keys.h"
 #include "server/store/machine/machine.h"
@@ -81,10 +82,7 @@ enum km_err km_store_check(const struct km_store *store, const uint8_t *data, si
 {
     Kml__Command *command = NULL;
 
-    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, error);
-
-    if (err)
-        return err;
+    KM_TRY(km_command_decode(data, len, km_store_feature_level(store), &command, error));
 
     kml__command__free_unpacked(command, &km_xallocator);
     return KM_OK;
@@ -98,9 +96,7 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
     if (index <= store->state->index)
         return KM_ERR_CORRUPT;
 
-    enum km_err err = km_command_decode(data, len, km_store_feature_level(store), &command, NULL);
-    if (err)
-        return err;
+    KM_TRY(km_command_decode(data, len, km_store_feature_level(store), &command, NULL));
 
     pthread_rwlock_wrlock(&store->lock);
     km_command_apply(store->state, index, command, ret);
@@ -155,8 +151,9 @@ enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret
 {
     struct km_snapshot_part *parts;
     size_t n;
-    enum km_err err = km_store_snapshot_parts(store, &parts, &n);
-    return err ? err : join(parts, n, ret, ret_len);
+
+    KM_TRY(km_store_snapshot_parts(store, &parts, &n));
+    return join(parts, n, ret, ret_len);
 }
 
 void km_store_end_history(struct km_store *store, bool is_recovery)
@@ -183,10 +180,8 @@ static enum km_err restore_parts(struct km_store *store, const struct km_snapsho
                                  size_t n)
 {
     struct km_state *state;
-    enum km_err err = km_snapshot_decode(parts, n, &state);
 
-    if (err)
-        return err;
+    KM_TRY(km_snapshot_decode(parts, n, &state));
 
     pthread_rwlock_wrlock(&store->lock);
     struct km_state *old = store->state;
@@ -223,8 +218,10 @@ enum km_err km_store_snapshot_view(struct km_store *store, struct km_store *view
     enum km_err err = km_snapshot_encode(store->state, &parts, &n);
     pthread_rwlock_unlock(&store->lock);
 
-    if (!err)
-        err = restore_parts(view, parts, n);
+    if (err)
+        return err;
+
+    err = restore_parts(view, parts, n);
     if (err) {
         km_snapshot_parts_free(parts, n);
         return err;

@@ -4,9 +4,9 @@
  * canonical (unpacking and packing it yields the same bytes), so it can be scanned without being
  * unpacked. Any thread.
  */
-
 #include "common/pkcs11/attr.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/state/bytes.h"
 #include "server/store/state/object.h"
@@ -326,17 +326,16 @@ static enum km_err read_stored(ProtobufCBinaryData packed, uint8_t *rest,
     memcpy(rest + head_len, tail.at, len - head_len);
     ret->fields = kml__metadata__unpack(allocator, len, rest);
 
-    enum km_err err = check_fields(ret->fields, error);
-    if (!err)
-        err = check_attrs(ret, error);
+    KM_TRY(check_fields(ret->fields, error));
+    KM_TRY(check_attrs(ret, error));
 
     bool is_in_order = tail.at == tail.end || *tail.at >> 3 > METADATA_ATTRS;
-    if (!err && !(is_in_order && ret->fields->n_attrs == 0 &&
-                  kml__metadata__get_packed_size(ret->fields) == len &&
-                  memcmp(again, rest, kml__metadata__pack(ret->fields, again)) == 0))
-        err = km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
+    if (!is_in_order || ret->fields->n_attrs != 0 ||
+        kml__metadata__get_packed_size(ret->fields) != len ||
+        memcmp(again, rest, kml__metadata__pack(ret->fields, again)) != 0)
+        return km_fail(error, KM_ERR_CORRUPT, "object metadata is not in canonical form");
 
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,

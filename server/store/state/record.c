@@ -4,8 +4,8 @@
  * A record holds its object in snapshot format, so that a snapshot need not copy it. See
  * state.h for the locking rules.
  */
-
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/state/bytes.h"
 #include "server/store/state/object.h"
@@ -178,18 +178,22 @@ struct km_record *km_record_alloc(const Kml__Object *from)
     return record;
 }
 
+static void free_fields(struct km_stored_metadata *stored)
+{
+    kml__metadata__free_unpacked(stored->fields, &km_xallocator);
+}
+
 enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
                             struct km_error *error)
 {
-    struct km_stored_metadata stored;
+    KM_CLEANUP(free_fields) struct km_stored_metadata stored;
 
-    enum km_err err =
-        km_metadata_read_stored(km_object_record(&record->object).metadata, &stored, error);
-    Kml__Metadata *metadata = stored.fields;
-    if (!err && metadata->is_session)
-        err = km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
-    if (err)
-        goto out;
+    stored.fields = NULL; /* an initializer would also clear the large array */
+    KM_TRY(km_metadata_read_stored(km_object_record(&record->object).metadata, &stored, error));
+
+    const Kml__Metadata *metadata = stored.fields;
+    if (metadata->is_session)
+        return km_fail(error, KM_ERR_CORRUPT, "session objects cannot be stored");
 
     memcpy(record->object.id, metadata->id.data, KM_ID_LEN);
     memcpy(record->object.token, metadata->token.data, KM_ID_LEN);
@@ -204,10 +208,7 @@ enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
     for (size_t i = 0; i < stored.n_attrs; i++)
         index_attr(record, &stored.attrs[i]);
     *ret_instance = metadata->token_instance;
-
-out:
-    kml__metadata__free_unpacked(metadata, &km_xallocator);
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
