@@ -92,7 +92,7 @@ static bool start_member(struct km_call *member, const ProtobufCBinaryData *mess
 
     bool is_batchable = member->out.concurrency > 0;
     return (flow == KM_FLOW_NEEDS_WORKER && is_batchable) ||
-           (flow == KM_FLOW_NEEDS_BLOCKING && member->is_confirming);
+           (flow == KM_FLOW_NEEDS_BLOCKING && member->sync.is_confirming);
 }
 
 static enum km_flow execute_batch(struct km_call *call)
@@ -120,11 +120,11 @@ static enum km_flow execute_batch(struct km_call *call)
 
         batch->members[i] = member;
         bool is_ready = start_member(member, &in->messages[i]);
-        if (is_ready && !member->is_confirming && km_use_is_quick(member))
+        if (is_ready && !member->sync.is_confirming && km_use_is_quick(member))
             quick[n_quick++] = member;
         else if (is_ready && call->request)
             pending[n_pending++] = member;
-        else if (is_ready && member->is_confirming) /* a caller in this process has no pools */
+        else if (is_ready && member->sync.is_confirming) /* a caller in this process has no pools */
             finish_member(member);
         else if (member->packed_len == 0) /* the client will send it alone */
             km_rate_limit_refund(member);
@@ -140,7 +140,7 @@ static enum km_flow execute_batch(struct km_call *call)
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {
         pending[i]->batch = batch;
-        km_call_submit(pending[i], pending[i]->is_confirming ? KM_CONTEXT_BLOCKING
+        km_call_submit(pending[i], pending[i]->sync.is_confirming ? KM_CONTEXT_BLOCKING
                                                              : km_call_worker_context(pending[i]));
     }
 

@@ -113,7 +113,7 @@ bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 /* `what` names the request in a denial. */
 static enum km_flow check_role(struct km_call *call, const char *what)
 {
-    struct km_policy_request request = {.operation = call->operation, .is_preliminary = true};
+    struct km_policy_request request = {.operation = call->parsed.operation, .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);
     struct km_error error = {0};
 
@@ -152,10 +152,10 @@ static enum km_flow authenticate(struct km_call *call)
 
     /* A revoked key must not raise alerts, which could block its successor. */
     KM_STEP(km_caller_authenticate(call));
-    call->has_valid_certificate = !identity->is_anonymous;
+    call->access.has_valid_certificate = !identity->is_anonymous;
 
     KM_STEP(check_role(call, call->row->name));
-    call->is_authenticated = true;
+    call->access.is_authenticated = true;
     return KM_FLOW_CONTINUE;
 }
 
@@ -168,24 +168,24 @@ static enum km_flow validate(struct km_call *call)
     if (call->row->functions->parse)
         KM_STEP(call->row->functions->parse(call));
 
-    CK_FLAGS function = km_operation_function(call->operation);
+    CK_FLAGS function = km_operation_function(call->parsed.operation);
     if (function == 0)
         return KM_FLOW_CONTINUE;
 
-    call->mech = call->param ? km_mech(call->param->type) : NULL;
-    if (!call->mech || !(call->mech->flags & function))
+    call->parsed.mech = call->parsed.param ? km_mech(call->parsed.param->type) : NULL;
+    if (!call->parsed.mech || !(call->parsed.mech->flags & function))
         return km_call_rv(call, CKR_MECHANISM_INVALID,
                           "the mechanism is unknown or does not support this operation");
 
     struct km_error error = {0};
-    CK_RV rv = km_mech_check_param(call->mech, function, call->param, &error);
-    if (rv == CKR_OK && call->use)
-        rv = km_mech_check_use(call->mech, call->use, &error);
+    CK_RV rv = km_mech_check_param(call->parsed.mech, function, call->parsed.param, &error);
+    if (rv == CKR_OK && call->parsed.use)
+        rv = km_mech_check_use(call->parsed.mech, call->parsed.use, &error);
     if (rv != CKR_OK)
         return km_call_rv(call, rv, error.reason);
 
-    if (call->param->other)
-        km_call_name_key(call, KM_KEY_OTHER, call->param->other, CKR_KEY_HANDLE_INVALID);
+    if (call->parsed.param->other)
+        km_call_name_key(call, KM_KEY_OTHER, call->parsed.param->other, CKR_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
 
@@ -194,7 +194,7 @@ static enum km_flow validate(struct km_call *call)
 /* With the wrong master key, correct PINs would count as failures and new keys would be lost. */
 static enum km_flow check_master_key(struct km_call *call)
 {
-    if (call->needs_no_master_key ||
+    if (call->parsed.needs_no_master_key ||
         km_master_keys_update(call->service->master_keys, &call->error))
         return KM_FLOW_CONTINUE;
 
@@ -205,11 +205,11 @@ static enum km_flow check_master_key(struct km_call *call)
 static enum km_flow check_health(struct km_call *call)
 {
     /* Without a lease, the audit log has not been compared with the committed head either. */
-    if (call->is_audited && !(call->row->flags & KM_ROW_NO_LEASE) &&
+    if (call->parsed.is_audited && !(call->row->flags & KM_ROW_NO_LEASE) &&
         !km_audit_admits(call->service->audit, km_call_audit_priority(call), &call->error))
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
 
-    if (call->is_audited && !call->needs_no_master_key) {
+    if (call->parsed.is_audited && !call->parsed.needs_no_master_key) {
         if (km_service_is_operational(call->service, &call->error))
             return KM_FLOW_CONTINUE;
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
@@ -247,7 +247,7 @@ static enum km_flow synchronize(struct km_call *call)
     KM_STEP(check_health(call));
 
     bool will_block =
-        kind != KM_KIND_USE || (call->is_audited && km_audit_is_synchronous(service->audit));
+        kind != KM_KIND_USE || (call->parsed.is_audited && km_audit_is_synchronous(service->audit));
     if (will_block && call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
@@ -260,11 +260,11 @@ static enum km_flow synchronize(struct km_call *call)
     if (is_administrative || call->must_catch_up || (lacks_index && kind != KM_KIND_USE)) {
         KM_STEP(catch_up(call));
     } else {
-        call->is_behind = lacks_index || kind == KM_KIND_LOOKUP;
-        call->may_be_stale = !(call->row->flags & KM_ROW_NO_LEASE);
+        call->sync.is_behind = lacks_index || kind == KM_KIND_LOOKUP;
+        call->sync.may_be_stale = !(call->row->flags & KM_ROW_NO_LEASE);
     }
 
-    call->mac_generation = km_store_mac_generation(service->store);
+    call->sync.mac_generation = km_store_mac_generation(service->store);
     return check_master_key(call);
 }
 
@@ -275,7 +275,7 @@ static enum km_flow resolve_token(struct km_call *call)
     if (call->row->flags & KM_ROW_TOKEN)
         KM_STEP(km_resolve_token(call));
 
-    if (!call->has_token || !call->token.is_strict)
+    if (!call->resolved.has_token || !call->resolved.token.is_strict)
         return KM_FLOW_CONTINUE;
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING; /* the recheck will block */
@@ -286,16 +286,16 @@ static enum km_flow resolve_token(struct km_call *call)
 /* The cost of a key derivation depends on the lengths of the new keys. */
 static enum km_flow check_work(struct km_call *call)
 {
-    size_t output_len = call->data_len;
+    size_t output_len = call->prepared.data_len;
     struct km_error error = {0};
 
-    for (size_t i = 0; i < call->n_drafts; i++) {
-        CK_ULONG len = km_metadata_ulong(call->drafts[i], CKA_VALUE_LEN, 0);
+    for (size_t i = 0; i < call->prepared.n_drafts; i++) {
+        CK_ULONG len = km_metadata_ulong(call->prepared.drafts[i], CKA_VALUE_LEN, 0);
 
         output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
     }
 
-    CK_RV rv = km_mech_check_work(call->mech, call->param, output_len, &error);
+    CK_RV rv = km_mech_check_work(call->parsed.mech, call->parsed.param, output_len, &error);
     return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, rv, error.reason);
 }
 
@@ -331,10 +331,10 @@ static enum km_flow resolve(struct km_call *call)
     if (call->row->functions->prepare)
         KM_STEP(call->row->functions->prepare(call));
     KM_STEP(km_confine_outdated_keys(call));
-    if (call->operation != call->row->operation)
-        KM_STEP(check_role(call, km_operation_name(call->operation)));
+    if (call->parsed.operation != call->row->operation)
+        KM_STEP(check_role(call, km_operation_name(call->parsed.operation)));
 
-    return call->mech ? check_work(call) : KM_FLOW_CONTINUE;
+    return call->parsed.mech ? check_work(call) : KM_FLOW_CONTINUE;
 }
 
 /* --- authorize --- */
@@ -342,14 +342,14 @@ static enum km_flow resolve(struct km_call *call)
 /* CKA_ALWAYS_AUTHENTICATE (PKCS#11 v3.2 5.6.8). Only a CryptoRequest can carry the PIN. */
 static enum km_flow verify_context_pin(struct km_call *call)
 {
-    if (!call->use || call->use->context_pin.len == 0)
+    if (!call->parsed.use || call->parsed.use->context_pin.len == 0)
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN,
                           "the key has CKA_ALWAYS_AUTHENTICATE and requires the PIN for each use");
 
     /* A PIN attempt can write audit records before the limit stage. */
     KM_STEP(km_rate_limit_check_audit_share(call));
 
-    const Kmw__CryptoRequest *use = call->use;
+    const Kmw__CryptoRequest *use = call->parsed.use;
     return km_pin_verify(call, CKU_USER, &use->context_pin, use->generation);
 }
 
@@ -361,7 +361,7 @@ static void consult_report_only_policy(struct km_call *call)
 
     struct km_decision decision = km_authorize_under(call, call->policies->report_only);
     if (decision.rv != CKR_OK)
-        call->would_deny = decision.rule;
+        call->access.would_deny = decision.rule;
 }
 
 static enum km_flow authorize(struct km_call *call)
@@ -372,7 +372,7 @@ static enum km_flow authorize(struct km_call *call)
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
 
-    call->allowing_rule = decision.rule;
+    call->access.allowing_rule = decision.rule;
     consult_report_only_policy(call);
     return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
 }
@@ -383,7 +383,7 @@ static enum km_flow check_deadline(struct km_call *call)
 {
     /* Refuse a key use that has waited for half of its timeout. In a long queue, each would
      * otherwise start just before its client gives up. */
-    bool is_too_late = call->use && call->in->timeout_ms > 0 &&
+    bool is_too_late = call->parsed.use && call->in->timeout_ms > 0 &&
                        km_now_ms() - call->received_ms > call->in->timeout_ms / 2;
 
     if (!is_too_late && km_call_may_wait(call))
@@ -397,7 +397,7 @@ static enum km_flow run_stages(struct km_call *call)
 {
     km_rate_limit_refund(call);
     km_call_reset(call);
-    call->start_index = km_store_index(call->service->store);
+    call->sync.start_index = km_store_index(call->service->store);
 
     KM_STEP(km_call_load_policy(call));
     KM_STEP(authenticate(call));
@@ -414,22 +414,22 @@ static enum km_flow run_stages(struct km_call *call)
 
     /* Each server counts by itself, and must refuse an excess cheaply. */
     if (km_rate_limit_charge(call) != KM_FLOW_CONTINUE) {
-        call->may_be_stale = false;
+        call->sync.may_be_stale = false;
         return KM_FLOW_REPLY;
     }
 
     KM_STEP(km_approval_require(call));
 
-    call->is_executed = true;
+    call->outcome.is_executed = true;
     return call->row->functions->execute(call);
 }
 
 /* A refusal may be due to the entries that the store lacks, such as a new master key. */
 static bool needs_newer_store(const struct km_call *call)
 {
-    bool is_refused = !call->is_executed && call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
+    bool is_refused = !call->outcome.is_executed && call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
 
-    return call->is_behind && (is_refused || call->must_catch_up);
+    return call->sync.is_behind && (is_refused || call->must_catch_up);
 }
 
 /* Only a call that has had no effect can be decided again. Handlers of changes also refuse by the
@@ -438,10 +438,10 @@ static bool is_doubtful_refusal(const struct km_call *call)
 {
     if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER || call->out.rv == CKR_OK)
         return false;
-    if (!call->may_be_stale || call->is_confirmed || call->is_proposed || call->has_used_key)
+    if (!call->sync.may_be_stale || call->is_confirmed || call->outcome.is_proposed || call->outcome.has_used_key)
         return false;
 
-    return !call->is_executed || call->row->kind == KM_KIND_CHANGE;
+    return !call->outcome.is_executed || call->row->kind == KM_KIND_CHANGE;
 }
 
 enum km_flow km_pipeline_run(struct km_call *call)
@@ -453,7 +453,7 @@ enum km_flow km_pipeline_run(struct km_call *call)
 
     for (int attempt = 1;; attempt++) {
         bool may_retry = (call->row->flags & KM_ROW_RERUNS) && attempt < CONFLICT_ATTEMPTS_MAX;
-        enum km_flow flow = call->is_confirming ? KM_FLOW_REPLY : run_stages(call);
+        enum km_flow flow = call->sync.is_confirming ? KM_FLOW_REPLY : run_stages(call);
 
         if (flow != KM_FLOW_REPLY)
             return flow;
@@ -462,7 +462,7 @@ enum km_flow km_pipeline_run(struct km_call *call)
             call->must_catch_up = true;
         else if (is_doubtful_refusal(call))
             KM_STEP(km_call_confirm_refusal(call));
-        else if (!may_retry || !call->is_conflict)
+        else if (!may_retry || !call->outcome.is_conflict)
             return flow;
     }
 }
@@ -473,7 +473,7 @@ enum km_flow km_pipeline_run(struct km_call *call)
  * change cannot be withheld. */
 static bool needs_recheck(const struct km_call *call)
 {
-    if (!call->is_executed || call->is_committed || (call->row->flags & KM_ROW_NO_LEASE))
+    if (!call->outcome.is_executed || call->outcome.is_committed || (call->row->flags & KM_ROW_NO_LEASE))
         return false;
     return call->out.verdict == KMW__REPLY__VERDICT__ANSWER &&
            (call->out.rv == CKR_OK || km_call_uses_secrets(call));
@@ -485,15 +485,15 @@ static void audit(struct km_call *call, bool is_withheld)
 {
     /* A key use is recorded even if it fails. Only refusals are rate-limited. */
     bool is_mandatory =
-        is_withheld || call->is_proposed || (call->is_executed && km_call_uses_secrets(call));
+        is_withheld || call->outcome.is_proposed || (call->outcome.is_executed && km_call_uses_secrets(call));
 
     enum km_err err = km_call_audit_outcome(call, is_mandatory);
-    if (!err || !call->is_audited)
+    if (!err || !call->parsed.is_audited)
         return;
 
     /* No result is sent without an audit record. The server that answers the retry of a change
      * audits it. */
-    if (call->is_committed)
+    if (call->outcome.is_committed)
         km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED,
                         "done, but this server cannot write its audit log");
     else if (needs_recheck(call))
@@ -508,12 +508,12 @@ static void note_last_use(const struct km_call *call)
         return;
 
     /* A rotation has a mechanism, but only to generate the new version. */
-    if (km_operation_action(call->operation) == KM_ACTION_ROTATE)
+    if (km_operation_action(call->parsed.operation) == KM_ACTION_ROTATE)
         return;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++)
-        if (call->keys[role] && call->keys[role]->stored)
-            km_usage_note_object(call->service, call->identity->who, call->keys[role]->stored->id);
+        if (call->resolved.keys[role] && call->resolved.keys[role]->stored)
+            km_usage_note_object(call->service, call->identity->who, call->resolved.keys[role]->stored->id);
 }
 
 /* Requests that the client will retry have a rate limit of their own, because an election causes
@@ -547,20 +547,20 @@ void km_pipeline_finish(struct km_call *call)
         km_recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 
-    if (km_call_was_deferred(call) || call->is_pending || km_call_is_dry_run(call))
+    if (km_call_was_deferred(call) || call->access.is_pending || km_call_is_dry_run(call))
         km_rate_limit_refund(call);
     km_alerts_observe(call);
     note_last_use(call);
     log_failure(call);
 
-    if (call->approval_rule && call->out.rv == CKR_OK) {
-        km_error_set(&call->error, "the change needs approval (rule %s)", call->approval_rule);
+    if (call->access.approval_rule && call->out.rv == CKR_OK) {
+        km_error_set(&call->error, "the change needs approval (rule %s)", call->access.approval_rule);
         call->out.reason = call->error.reason;
     }
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
-    if (call->has_token && km_store_token(service->store, call->token.id, &call->token))
-        call->out.token_version = call->token.version + call->policies->version;
+    if (call->resolved.has_token && km_store_token(service->store, call->resolved.token.id, &call->resolved.token))
+        call->out.token_version = call->resolved.token.version + call->policies->version;
 
     call->out.version = KM_WIRE_VERSION;
     call->out.index = km_store_index(service->store);

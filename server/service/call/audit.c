@@ -33,8 +33,8 @@ struct record {
 
 static void add_arg(struct km_call *call, struct km_audit_arg arg)
 {
-    assert(call->n_args < KM_CALL_ARGS_MAX);
-    call->args[call->n_args++] = arg;
+    assert(call->audit.n_args < KM_CALL_ARGS_MAX);
+    call->audit.args[call->audit.n_args++] = arg;
 }
 
 void km_call_audit_number(struct km_call *call, const char *name, uint64_t value)
@@ -63,7 +63,7 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call)
         return KM_AUDIT_APPLICATION;
 
     /* These changes also need registrations, which have no action, and votes. */
-    enum km_action action = km_operation_action(call->operation);
+    enum km_action action = km_operation_action(call->parsed.operation);
     bool is_emergency = action == KM_ACTION_SUSPEND || action == KM_ACTION_POLICY ||
                         action == KM_ACTION_REVOKE_IDENTITY || action == KM_ACTION_REVOKE_OFFICER ||
                         action == KM_ACTION_NONE || (call->row->flags & KM_ROW_URGENT);
@@ -100,7 +100,7 @@ static void add_object(struct record *record, const char *role, const ProtobufCB
 /* Returns the metadata of the object `id` if the policy hid it from the caller, or NULL. */
 static const Kml__Metadata *hidden_object(const struct km_call *call, const ProtobufCBinaryData *id)
 {
-    const Kml__Metadata *object = call->hidden_object;
+    const Kml__Metadata *object = call->audit.hidden_object;
 
     if (!object || id->len != KM_ID_LEN || memcmp(object->id.data, id->data, KM_ID_LEN) != 0)
         return NULL;
@@ -114,24 +114,25 @@ static void add_named_keys(struct record *record, const struct km_call *call)
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
         const Kml__Metadata *key =
-            call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
+            call->resolved.keys[role] ? call->resolved.keys[role]->policy_object.metadata : NULL;
 
         if (key)
-            add_object(record, roles[role], &key->id, key, call->changes);
-        else if (call->named[role].key)
-            add_object(record, roles[role], &call->named[role].key->id,
-                       hidden_object(call, &call->named[role].key->id), NULL);
+            add_object(record, roles[role], &key->id, key, call->prepared.changes);
+        else if (call->parsed.named[role].key)
+            add_object(record, roles[role], &call->parsed.named[role].key->id,
+                       hidden_object(call, &call->parsed.named[role].key->id), NULL);
     }
 
-    for (size_t i = 0; i < call->n_listed; i++) {
-        const ProtobufCBinaryData *id = &call->listed_ids[i];
-        const Kml__Metadata *key = call->listed ? call->listed[i].policy_object.metadata : NULL;
+    for (size_t i = 0; i < call->parsed.n_listed; i++) {
+        const ProtobufCBinaryData *id = &call->parsed.listed_ids[i];
+        const Kml__Metadata *key =
+            call->resolved.listed ? call->resolved.listed[i].policy_object.metadata : NULL;
 
         add_object(record, "key", id, key ? key : hidden_object(call, id), NULL);
     }
 
-    if (record->event.n_objects == 0 && call->hidden_object)
-        add_object(record, "key", &call->hidden_object->id, call->hidden_object, NULL);
+    if (record->event.n_objects == 0 && call->audit.hidden_object)
+        add_object(record, "key", &call->audit.hidden_object->id, call->audit.hidden_object, NULL);
 }
 
 static bool has_object(const struct record *record, const ProtobufCBinaryData *id)
@@ -149,10 +150,10 @@ static void add_effects(struct record *record, const struct km_call *call)
     uint64_t actions = 0;
     uint64_t required = 0;
 
-    for (size_t i = 0; i < call->n_queries; i++) {
-        actions |= KM_ACTION_BIT(call->queries[i].action);
-        if (!call->queries[i].is_implied)
-            required |= KM_ACTION_BIT(call->queries[i].action);
+    for (size_t i = 0; i < call->access.n_queries; i++) {
+        actions |= KM_ACTION_BIT(call->access.queries[i].action);
+        if (!call->access.queries[i].is_implied)
+            required |= KM_ACTION_BIT(call->access.queries[i].action);
     }
 
     record->event.actions = km_actions_text(actions, record->actions);
@@ -160,9 +161,9 @@ static void add_effects(struct record *record, const struct km_call *call)
         record->args[record->event.n_args++] = (struct km_audit_arg){
             .name = "implied", .text = km_actions_text(actions & ~required, record->implied)};
 
-    for (size_t i = 0; i < call->effects->n && record->event.n_objects < KM_OBJECTS_PER_COMMAND;
-         i++) {
-        const struct km_effect *effect = &call->effects->items[i];
+    for (size_t i = 0;
+         i < call->access.effects->n && record->event.n_objects < KM_OBJECTS_PER_COMMAND; i++) {
+        const struct km_effect *effect = &call->access.effects->items[i];
         const char *role = record->event.n_objects == 0 ? "key" : "other";
 
         if (effect->object && !effect->is_implied && !has_object(record, &effect->metadata->id))
@@ -174,18 +175,20 @@ static void add_effects(struct record *record, const struct km_call *call)
  * attempt created. */
 static void add_new_objects(struct record *record, const struct km_call *call)
 {
-    bool creates = call->n_drafts > 0 || call->is_replay;
+    bool creates = call->prepared.n_drafts > 0 || call->outcome.is_replay;
 
-    if (!creates || call->changes)
+    if (!creates || call->prepared.changes)
         return;
 
     if (call->out.result_case == KMW__REPLY__RESULT_OBJECTS) {
         for (size_t i = 0; i < call->out.objects->n_objects && i < KM_DRAFTS_MAX; i++)
             add_object(record, "new", &call->out.objects->objects[i]->id,
-                       i < call->n_drafts ? call->drafts[i] : NULL, call->templates[i]);
-    } else if (call->is_proposed) {
-        for (size_t i = 0; i < call->n_drafts; i++)
-            add_object(record, "new", &call->drafts[i]->id, call->drafts[i], call->templates[i]);
+                       i < call->prepared.n_drafts ? call->prepared.drafts[i] : NULL,
+                       call->prepared.templates[i]);
+    } else if (call->outcome.is_proposed) {
+        for (size_t i = 0; i < call->prepared.n_drafts; i++)
+            add_object(record, "new", &call->prepared.drafts[i]->id, call->prepared.drafts[i],
+                       call->prepared.templates[i]);
     }
 }
 
@@ -202,8 +205,8 @@ static void describe(const struct km_call *call, struct record *ret)
         .address = call->identity->address,
         .operation = "malformed",
         .objects = ret->objects,
-        .args = memcpy(ret->args, call->args, call->n_args * sizeof(*call->args)),
-        .n_args = call->n_args,
+        .args = memcpy(ret->args, call->audit.args, call->audit.n_args * sizeof(*call->audit.args)),
+        .n_args = call->audit.n_args,
         .has_policy_version = call->policies != NULL,
         .policy_version = call->policies ? call->policies->version : 0,
         .priority = km_call_audit_priority(call),
@@ -212,28 +215,29 @@ static void describe(const struct km_call *call, struct record *ret)
         return;
 
     event->operation =
-        call->is_authenticated ? km_operation_name(call->operation) : call->row->name;
+        call->access.is_authenticated ? km_operation_name(call->parsed.operation) : call->row->name;
     event->request_id = call->in->id;
-    event->token_label = call->has_token || call->is_token_hidden ? call->token.label : NULL;
+    event->token_label =
+        call->resolved.has_token || call->audit.is_token_hidden ? call->resolved.token.label : NULL;
     event->on_behalf_of = call->in->on_behalf_of;
     event->program = call->in->program;
     event->uid = call->in->uid;
 
-    if (call->has_token || call->is_token_hidden)
-        event->token = call->token.id;
+    if (call->resolved.has_token || call->audit.is_token_hidden)
+        event->token = call->resolved.token.id;
     else if ((call->row->flags & KM_ROW_TOKEN) && call->in->token.len == KM_ID_LEN)
         event->token = call->in->token.data;
-    if (call->has_ticket)
+    if (call->resolved.has_ticket)
         event->user = km_call_is_so(call) ? "so" : "user";
-    if (call->mech)
-        event->mechanism = call->mech->name;
+    if (call->parsed.mech)
+        event->mechanism = call->parsed.mech->name;
     if (call->row->kind == KM_KIND_CHANGE && call->in->change) {
         event->session = call->in->change->session;
         event->number = call->in->change->number;
     }
 
     add_named_keys(ret, call);
-    if (call->effects)
+    if (call->access.effects)
         add_effects(ret, call);
     add_new_objects(ret, call);
 }
@@ -288,8 +292,8 @@ static bool add_copies(struct record *record, const struct km_call *call, struct
     struct km_copy_cursor cursor = {0};
     const struct km_object *copy;
 
-    while (
-        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+    while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
+                                      &cursor))) {
         km_object_unref(copy);
         if (!add_changed(record, "copy", km_bytes(cursor.id, KM_ID_LEN)))
             return false;
@@ -372,7 +376,7 @@ enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *co
     if (km_call_is_dry_run(call))
         return end_dry_run(call, command);
 
-    call->is_proposed = true;
+    call->outcome.is_proposed = true;
     describe(call, &record);
     if (command)
         describe_command(&record, call, command);
@@ -391,14 +395,15 @@ static enum km_audit_budget budget_of(const struct km_call *call)
     char rule[KM_NAME_MAX + 1];
 
     /* Rate limits count neither replays, dry runs nor all requests that are not audited. */
-    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK && !call->rule)
-        return call->is_replay || !call->is_audited || km_call_is_dry_run(call) ||
-                       km_operation_action(call->operation) == KM_ACTION_AUDIT
+    if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK &&
+        !call->access.rule)
+        return call->outcome.is_replay || !call->parsed.is_audited || km_call_is_dry_run(call) ||
+                       km_operation_action(call->parsed.operation) == KM_ACTION_AUDIT
                    ? KM_AUDIT_BUDGET_READS
                    : KM_AUDIT_BUDGET_NONE;
 
     /* A request can be refused for another reason before the block is checked. */
-    if (!call->has_valid_certificate || km_caller_is_blocked(call, rule))
+    if (!call->access.has_valid_certificate || km_caller_is_blocked(call, rule))
         return KM_AUDIT_BUDGET_BARRED;
 
     return KM_AUDIT_BUDGET_REFUSALS;
@@ -407,8 +412,8 @@ static enum km_audit_budget budget_of(const struct km_call *call)
 /* Changes, exports and administration always have records of their own. */
 static bool may_summarize(const struct km_call *call)
 {
-    return call->identity->role == KM_ROLE_CLIENT && !call->is_proposed && !call->reads_secret &&
-           !call->keys[KM_KEY_TARGET];
+    return call->identity->role == KM_ROLE_CLIENT && !call->outcome.is_proposed &&
+           !call->prepared.reads_secret && !call->resolved.keys[KM_KEY_TARGET];
 }
 
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
@@ -422,11 +427,12 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     struct record record;
     struct km_audit_event *event = &record.event;
 
-    if (!call->is_audited && !call->rule && !call->would_deny && call->is_authenticated)
+    if (!call->parsed.is_audited && !call->access.rule && !call->access.would_deny &&
+        call->access.is_authenticated)
         return KM_OK;
 
     /* Anyone on the network could fill the log otherwise. */
-    if (call->identity->is_anonymous && !call->rule)
+    if (call->identity->is_anonymous && !call->access.rule)
         return KM_OK;
 
     describe(call, &record);
@@ -441,9 +447,9 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
 
     event->outcome = km_call_is_dry_run(call) ? "dry_run" : outcomes[call->out.verdict];
     event->rv = call->out.rv;
-    event->rule = call->rule ? call->rule : call->allowing_rule;
-    event->is_denied = call->rule != NULL;
-    event->would_deny = call->would_deny;
+    event->rule = call->access.rule ? call->access.rule : call->access.allowing_rule;
+    event->is_denied = call->access.rule != NULL;
+    event->would_deny = call->access.would_deny;
     event->reason = call->error.reason;
     event->budget = is_mandatory ? KM_AUDIT_BUDGET_NONE : budget_of(call);
     event->may_summarize = may_summarize(call);

@@ -39,14 +39,21 @@ void km_call_free(struct km_call *call)
 
 void km_call_reset(struct km_call *call)
 {
-    size_t start = offsetof(struct km_call, operation);
-
     km_call_clean(call);
-    memset((char *)call + start, 0, offsetof(struct km_call, out) - start);
+
+    call->policies = NULL;
+    call->policy = NULL;
+    call->parsed = (struct km_call_parsed){0};
+    call->sync = (struct km_call_sync_state){0};
+    call->resolved = (struct km_call_resolved){0};
+    call->prepared = (struct km_call_prepared){0};
+    call->access = (struct km_call_access){0};
+    call->outcome = (struct km_call_outcome){0};
+    call->audit = (struct km_call_audit){0};
     kmw__reply__init(&call->out);
 
-    call->operation = call->row->operation;
-    call->is_audited = call->row->flags & KM_ROW_AUDITED;
+    call->parsed.operation = call->row->operation;
+    call->parsed.is_audited = call->row->flags & KM_ROW_AUDITED;
 }
 
 /* --- deadline --- */
@@ -71,12 +78,12 @@ unsigned km_call_left_ms(const struct km_call *call)
 
 bool km_call_is_user(const struct km_call *call)
 {
-    return call->has_ticket && call->ticket.user_type == CKU_USER;
+    return call->resolved.has_ticket && call->resolved.ticket.user_type == CKU_USER;
 }
 
 bool km_call_is_so(const struct km_call *call)
 {
-    return call->has_ticket && call->ticket.user_type == CKU_SO;
+    return call->resolved.has_ticket && call->resolved.ticket.user_type == CKU_SO;
 }
 
 bool km_call_is_dry_run(const struct km_call *call)
@@ -115,13 +122,13 @@ enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, stru
 
 bool km_call_uses_secrets(const struct km_call *call)
 {
-    return call->keys[KM_KEY_MAIN] && (call->mech || call->reads_secret);
+    return call->resolved.keys[KM_KEY_MAIN] && (call->parsed.mech || call->prepared.reads_secret);
 }
 
 bool km_call_has_hsm_key(const struct km_call *call)
 {
     for (size_t i = 0; i < KM_KEY_ROLES; i++)
-        if (call->keys[i] && km_seal_is_hsm(&call->keys[i]->record.seal))
+        if (call->resolved.keys[i] && km_seal_is_hsm(&call->resolved.keys[i]->record.seal))
             return true;
     return false;
 }
@@ -146,8 +153,8 @@ void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Ke
     if (role == KM_KEY_MAIN && key && key->secret[0] != '\0')
         km_call_audit_text(call, "secret", key->secret);
 
-    call->named[role].key = key;
-    call->named[role].invalid = invalid;
+    call->parsed.named[role].key = key;
+    call->parsed.named[role].invalid = invalid;
 }
 
 enum km_flow km_call_load_policy(struct km_call *call)
@@ -172,8 +179,8 @@ struct km_query km_call_query(const struct km_call *call, enum km_action action,
     return (struct km_query){
         .who = call->identity->who,
         .action = action,
-        .token = call->has_token ? call->token.label : NULL,
-        .is_owner = call->has_token && strcmp(call->token.owner, call->identity->uri) == 0,
+        .token = call->resolved.has_token ? call->resolved.token.label : NULL,
+        .is_owner = call->resolved.has_token && strcmp(call->resolved.token.owner, call->identity->uri) == 0,
         .class = class,
         .address = call->identity->address,
         .now_ms = km_replica_time_ms(call->service->replica),
@@ -187,9 +194,9 @@ void km_call_complete_request(const struct km_call *call, struct km_policy_reque
     request->identity = call->identity;
     request->is_self =
         self && call->identity->role == KM_ROLE_SERVER && strcmp(call->identity->name, self) == 0;
-    if (!request->token && call->has_token)
-        request->token = &call->token;
-    if (call->has_ticket)
+    if (!request->token && call->resolved.has_token)
+        request->token = &call->resolved.token;
+    if (call->resolved.has_ticket)
         request->login = km_call_is_so(call) ? KM_LOGIN_SO : KM_LOGIN_USER;
 }
 
@@ -201,14 +208,14 @@ struct km_decision km_call_decide(const struct km_call *call, struct km_policy_r
 
 void km_call_consult_report_only(struct km_call *call, struct km_policy_request *request)
 {
-    if (!call->policies->report_only || call->would_deny)
+    if (!call->policies->report_only || call->access.would_deny)
         return;
 
     km_call_complete_request(call, request);
     struct km_decision decision = km_policy_decide(call->policies->report_only, request,
                                                    km_replica_time_ms(call->service->replica));
     if (decision.rv != CKR_OK)
-        call->would_deny = decision.rule;
+        call->access.would_deny = decision.rule;
 }
 
 bool km_call_may(const struct km_call *call, enum km_operation_type operation,

@@ -48,8 +48,113 @@ struct km_named_key {
 
 typedef enum km_flow km_step_fn(struct km_call *call);
 
+/* The parts of a call, in the order of the stages in pipeline.c that fill them. */
+
+/* Set by the validate stage and the operation's `parse` function. `prepare` may refine it. */
+struct km_call_parsed {
+    enum km_operation_type operation;
+    const Kmw__Mechanism *param;
+    const struct km_mech *mech;
+    const Kmw__CryptoRequest *use; /* the data and the PIN of a key use, or NULL */
+    const char *label;             /* the new label of a token */
+    struct km_named_key named[KM_KEY_ROLES];
+    ProtobufCBinaryData *listed_ids; /* instead of `named`: objects to authorize one by one */
+    size_t n_listed;
+    bool is_audited;
+    bool needs_no_master_key;
+    bool wants_unused_label;    /* the new object must not share its label */
+    bool needs_current_version; /* no other version of a named secret may stand in */
+    bool takes_public_key;      /* the main key may be sent as a template */
+    bool asks_for_export;       /* even if it is refused before its effects are known */
+};
+
+/* Set by the synchronize stage, and by sync.h. */
+struct km_call_sync_state {
+    uint64_t start_index;    /* of the store, before the first stage */
+    uint32_t mac_generation; /* of the outcome's `hash`, and of new PIN verifiers */
+    bool is_behind;          /* the store may lack entries that the answer depends on */
+    bool may_be_stale;       /* a refusal would rest on state that the leader may have changed */
+    bool is_confirming;      /* the refusal in `out` waits for the leader */
+};
+
+/* Looked up and verified by the resolve stage. */
+struct km_call_resolved {
+    bool has_token;
+    struct km_token token;
+    bool has_ticket;         /* the login is valid */
+    struct km_ticket ticket; /* authentic, but perhaps no longer valid; zeroed if there is none */
+    const struct km_resolved_object *keys[KM_KEY_ROLES];
+    const struct km_resolved_object *listed;
+    size_t decoded_bytes; /* see km_call_charge_decoding */
+
+    /* The versions of the main key that remain to be tried, itself first; see version_select.h: */
+    const struct km_resolved_object *candidates;
+    size_t n_candidates;
+    size_t n_tried; /* the candidates before those */
+};
+
+/* Set by the operation's `prepare` function, through draft.h. */
+struct km_call_prepared {
+    Kml__Metadata *drafts[KM_DRAFTS_MAX];
+    const Kmw__Template *templates[KM_DRAFTS_MAX]; /* the source of each draft, or NULL */
+    size_t n_drafts;
+    Kml__Attr **secrets; /* to be sealed with the first draft */
+    size_t n_secrets;
+    const Kml__ObjectCreate *create_command; /* further fields of the drafts' command, or NULL */
+    const Kmw__Template *changes; /* the draft is the main key with these changes, or NULL */
+    bool reads_secret; /* it reads or copies the main key's secret, without a mechanism */
+    size_t data_len;   /* bytes of a derived data object; 0: the mechanism's default */
+    void *extra;       /* whatever else `execute` needs, in the call's memory */
+};
+
+/* Set by the stages that admit a request: authenticate, authorize, limit and approve. */
+struct km_call_access {
+    bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
+    bool is_authenticated;
+    char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */
+    const struct km_effects *effects; /* also if the request is denied */
+    struct km_query *queries;         /* the distinct queries of the effects under `policy` */
+    size_t n_queries;
+    const char *allowing_rule; /* the policy's rule that allowed the request, or NULL */
+    const char *rule;          /* the rule that denied it, at any stage, or NULL */
+    const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
+    size_t n_limits_charged;   /* the policy's rate limits that km_rate_limit_charge has passed */
+    const char *approval_rule; /* in a dry run: the rule that would demand votes, or NULL */
+    bool is_pending;           /* refused until its approval has enough votes */
+};
+
+/* Set by the execute stage, or when an earlier result of the request is found. */
+struct km_call_outcome {
+    uint8_t hash[32];  /* identifies the content of a change */
+    bool is_executed;  /* the handler was called */
+    bool has_used_key; /* a back end has computed with it, even if the result is withheld */
+    CK_RV backend_rv;  /* that result */
+    bool is_proposed;  /* the audit log has a "proposed" record */
+    bool is_committed; /* the requested change has been made */
+    bool is_replay;    /* an earlier request made the change */
+    bool is_conflict;  /* the change lost a race and did nothing */
+};
+
+/* Noted by any stage for the audit record and the alerts. The reply does not show it. */
+struct km_call_audit {
+    struct km_audit_arg args[KM_CALL_ARGS_MAX];
+    size_t n_args;
+    bool is_token_hidden; /* `token` is resolved, but the policy does not let the caller see it */
+    const Kml__Metadata *hidden_object; /* likewise, or NULL */
+    bool is_denied_by_omission;         /* alerts count this as a denial */
+};
+
+/* See progress.h. */
+struct km_call_progress {
+    bool is_tracked;
+    LIST_ENTRY(km_call) link;
+    int64_t polled_ms;
+    int64_t retry_until_ms;
+};
+
 /* All times are from km_now_ms. */
 struct km_call {
+    /* These are kept when the stages run again: */
     struct km_work work; /* first, so that the executor's pointer to it is one to the call */
     struct km_service *service;
     const struct km_op_row *row;       /* NULL: the request could not be decoded */
@@ -63,97 +168,23 @@ struct km_call {
     int64_t deadline_ms;
     enum km_exec_context context;
     km_step_fn *continuation; /* where the next thread resumes; NULL: at the first stage */
-
-    /* See progress.h: */
-    bool is_tracked;
-    LIST_ENTRY(km_call) tracked;
-    int64_t polled_ms;
-    int64_t retry_until_ms;
+    struct km_call_progress progress;
     bool must_catch_up; /* the lease alone has not sufficed for an answer */
     bool is_confirmed;  /* it has caught up with the leader after a refusal; see sync.h */
 
-    /* km_call_reset clears everything from here to `out`. */
-
-    /* Set by the operation's `parse` function: */
-    enum km_operation_type operation;
-    const Kmw__Mechanism *param;
-    const Kmw__CryptoRequest *use; /* the data and the PIN of a key use, or NULL */
-    const char *label;             /* the new label of a token */
-    struct km_named_key named[KM_KEY_ROLES];
-    ProtobufCBinaryData
-        *listed_ids; /* instead of `named`: objects that are authorized one by one */
-    size_t n_listed;
-    struct km_audit_arg args[KM_CALL_ARGS_MAX];
-    size_t n_args;
-    bool is_audited;
-    bool needs_no_master_key;
-    bool wants_unused_label;    /* the new object must not share its label */
-    bool needs_current_version; /* no other version of a named secret may stand in */
-    bool takes_public_key;      /* the main key may be sent as a template */
-    bool asks_for_export;       /* even if it is refused before its effects are known */
-
-    /* Verified by the pipeline: */
+    /* km_call_reset clears these: */
     const struct km_policies *policies; /* set before the first stage; see km_call_load_policy */
     const struct km_policy *policy;     /* policies->enforced */
-    const struct km_mech *mech;
-    bool has_token;
-    struct km_token token;
-    bool has_ticket;         /* the login is valid */
-    struct km_ticket ticket; /* authentic, but perhaps no longer valid; zeroed if there is none */
-    const struct km_resolved_object *keys[KM_KEY_ROLES];
-    const struct km_resolved_object *listed;
-
-    /* The versions of the main key that remain to be tried, itself first; see version_select.h: */
-    const struct km_resolved_object *candidates;
-    size_t n_candidates;
-    size_t n_tried; /* the candidates before those */
-
-    /* Set by the operation's `prepare` function, through draft.h: */
-    Kml__Metadata *drafts[KM_DRAFTS_MAX];
-    const Kmw__Template *templates[KM_DRAFTS_MAX]; /* the source of each draft, or NULL */
-    size_t n_drafts;
-    Kml__Attr **secrets; /* to be sealed with the first draft */
-    size_t n_secrets;
-    const Kml__ObjectCreate *create_command; /* further fields of the drafts' command, or NULL */
-    const Kmw__Template *changes; /* the draft is the main key with these changes, or NULL */
-    bool reads_secret; /* it reads or copies the main key's secret, without a mechanism */
-    size_t data_len;   /* bytes of a derived data object; 0: the mechanism's default */
-    void *prepared;    /* whatever else `execute` needs, in the call's memory */
-
-    /* Set by the authorize stage: */
-    const struct km_effects *effects; /* also if the request is denied */
-    struct km_query *queries;         /* the distinct queries of the effects under `policy` */
-    size_t n_queries;
-    const char *allowing_rule; /* the policy's rule that allowed the request, or NULL */
-    const char *would_deny; /* the rule of the policy in report-only mode that denies it, or NULL */
-
-    /* Progress: */
-    uint32_t mac_generation;             /* of `hash`, and of new PIN verifiers */
-    uint8_t hash[32];                    /* identifies the content of a change */
-    const char *rule;                    /* the policy rule that denied the request */
-    char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */
-    bool is_token_hidden; /* `token` is set, but the policy does not let the caller see it */
-    const Kml__Metadata *hidden_object; /* likewise, or NULL */
-    bool is_denied_by_omission;         /* alerts count a denial that the reply does not show */
-    size_t decoded_bytes;               /* see km_call_charge_decoding */
-    size_t n_limits_charged;    /* the policy's rate limits that km_rate_limit_charge has passed */
-    bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
-    bool is_authenticated;
-    bool is_behind;            /* the store may lack entries that the answer depends on */
-    bool may_be_stale;         /* a refusal would rest on state that the leader may have changed */
-    bool is_confirming;        /* the refusal in `out` waits for the leader */
-    uint64_t start_index;      /* of the store, before the first stage */
-    const char *approval_rule; /* in a dry run: the rule that would demand votes, or NULL */
-    bool is_pending;           /* refused until its approval has enough votes */
-    bool is_executed;          /* the handler was called */
-    bool has_used_key;         /* a back end has computed with it, even if the result is withheld */
-    CK_RV backend_rv;          /* that result */
-    bool is_proposed;          /* the audit log has a "proposed" record */
-    bool is_committed;         /* the requested change has been made */
-    bool is_replay;            /* an earlier request made the change */
-    bool is_conflict;          /* the change lost a race and did nothing */
-
+    struct km_call_parsed parsed;
+    struct km_call_sync_state sync;
+    struct km_call_resolved resolved;
+    struct km_call_prepared prepared;
+    struct km_call_access access;
+    struct km_call_outcome outcome;
+    struct km_call_audit audit;
     Kmw__Reply out;
+
+    /* The memory of the call and of its reply: */
     struct km_error error; /* holds out.reason */
     struct km_cleanup *cleanups;
     uint8_t *packed; /* `out`, encoded in the arena */
@@ -227,8 +258,8 @@ void km_call_complete_request(const struct km_call *call, struct km_policy_reque
 /* Completes `request` and asks the policy in force. */
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request);
 
-/* Sets call->would_deny if the policy in report-only mode denies `request`, which is completed as
- * by km_call_decide. */
+/* Sets call->access.would_deny if the policy in report-only mode denies `request`, which is
+ * completed as by km_call_decide. */
 void km_call_consult_report_only(struct km_call *call, struct km_policy_request *request);
 
 /* True if the policy allows `operation` on `object` (NULL: none). For filtering lists. */

@@ -107,7 +107,7 @@ enum km_flow km_caller_check_standing(struct km_call *call)
         if (!has_lease) /* the store may lack the resumption */
             return km_call_no_lease(call);
 
-        call->may_be_stale = true;
+        call->sync.may_be_stale = true;
         return km_caller_deny_suspended(call);
 
     case KM_STANDING_INVITED:
@@ -156,7 +156,7 @@ enum km_flow km_caller_check(struct km_call *call)
 
 bool km_caller_is_unlisted(const struct km_call *call)
 {
-    return !call->has_valid_certificate && !call->identity->is_workload &&
+    return !call->access.has_valid_certificate && !call->identity->is_workload &&
            standing_of(call->service, call->identity) == KM_STANDING_UNKNOWN;
 }
 

@@ -109,14 +109,14 @@ bool km_call_own_object(struct km_call *call, const struct km_object *object)
 
 bool km_call_is_large(const struct km_call *call)
 {
-    return call->decoded_bytes > LARGE_READ_BYTES;
+    return call->resolved.decoded_bytes > LARGE_READ_BYTES;
 }
 
 enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
 {
     bool was_large = km_call_is_large(call);
 
-    call->decoded_bytes += len;
+    call->resolved.decoded_bytes += len;
     if (was_large || !km_call_is_large(call))
         return KM_FLOW_CONTINUE;
 
@@ -141,9 +141,9 @@ void km_call_clean(struct km_call *call)
         clean(call, cleanup->kind, cleanup->data, cleanup->len);
     call->cleanups = NULL;
 
-    km_secret_attrs_free(call->secrets, call->n_secrets);
-    call->secrets = NULL;
-    call->n_secrets = 0;
+    km_secret_attrs_free(call->prepared.secrets, call->prepared.n_secrets);
+    call->prepared.secrets = NULL;
+    call->prepared.n_secrets = 0;
 }
 
 enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],

@@ -35,7 +35,7 @@ bool km_call_own_shared_metadata(struct km_call *call, struct km_shared_metadata
 /* Takes a reference to a stored object. */
 bool km_call_own_object(struct km_call *call, const struct km_object *object);
 
-/* Releases everything that the call took, and call->secrets. The arena is not affected. */
+/* Releases everything that the call took, and call->prepared.secrets. The arena is not affected. */
 void km_call_clean(struct km_call *call);
 
 /* As km_store_series, but the call owns `*ret`. Errors: out of memory. */

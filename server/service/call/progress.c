@@ -61,11 +61,11 @@ void km_progress_track(struct km_call *call)
     if (call->in->progress_id == 0 || !km_request_may_be_slow(call->in))
         return;
 
-    call->is_tracked = true;
-    call->polled_ms = call->received_ms;
+    call->progress.is_tracked = true;
+    call->progress.polled_ms = call->received_ms;
 
     pthread_mutex_lock(&progress->lock);
-    LIST_INSERT_HEAD(&progress->calls, call, tracked);
+    LIST_INSERT_HEAD(&progress->calls, call, progress.link);
     pthread_mutex_unlock(&progress->lock);
 }
 
@@ -73,13 +73,13 @@ void km_progress_untrack(struct km_call *call)
 {
     struct km_progress *progress = call->service->progress;
 
-    if (!call->is_tracked)
+    if (!call->progress.is_tracked)
         return;
 
     pthread_mutex_lock(&progress->lock);
-    LIST_REMOVE(call, tracked);
+    LIST_REMOVE(call, progress.link);
     pthread_mutex_unlock(&progress->lock);
-    call->is_tracked = false;
+    call->progress.is_tracked = false;
 }
 
 /* --- deadlines --- */
@@ -93,7 +93,7 @@ static int64_t client_timeout_ms(const struct km_call *call)
 static bool has_expired(const struct km_call *call, int64_t now)
 {
     return call->service->progress->is_canceled || now - call->received_ms > KM_PROGRESS_MAX_MS ||
-           now - call->polled_ms > MIN(client_timeout_ms(call), SILENCE_MAX_MS);
+           now - call->progress.polled_ms > MIN(client_timeout_ms(call), SILENCE_MAX_MS);
 }
 
 bool km_call_is_abandoned(const struct km_call *call)
@@ -102,7 +102,7 @@ bool km_call_is_abandoned(const struct km_call *call)
 
     /* After one attempt times out, a client retries for at least as long again, and a retry
      * would get the result. */
-    if (!call->is_tracked)
+    if (!call->progress.is_tracked)
         return call->in->timeout_ms > 0 &&
                km_now_ms() - call->received_ms > 2 * client_timeout_ms(call);
 
@@ -114,7 +114,7 @@ bool km_call_is_abandoned(const struct km_call *call)
 
 bool km_call_may_wait(struct km_call *call)
 {
-    if (!call->is_tracked)
+    if (!call->progress.is_tracked)
         return km_now_ms() < call->deadline_ms;
 
     km_call_renew_deadline(call);
@@ -125,14 +125,14 @@ void km_call_end_preparation(struct km_call *call)
 {
     int64_t now = km_now_ms();
 
-    if (call->is_tracked && now - call->received_ms >= SLOW_PREPARATION_MS)
-        call->retry_until_ms = now + RETRY_MS;
+    if (call->progress.is_tracked && now - call->received_ms >= SLOW_PREPARATION_MS)
+        call->progress.retry_until_ms = now + RETRY_MS;
     km_call_renew_deadline(call);
 }
 
 bool km_call_should_retry(struct km_call *call)
 {
-    if (km_now_ms() >= call->retry_until_ms)
+    if (km_now_ms() >= call->progress.retry_until_ms)
         return false;
 
     usleep(RETRY_PAUSE_US);
@@ -162,14 +162,14 @@ enum km_flow km_progress_poll(struct km_call *poll)
     pthread_mutex_lock(&progress->lock);
     int64_t now = km_now_ms();
     for (struct km_call *call = LIST_FIRST(&progress->calls); call;
-         call = LIST_NEXT(call, tracked)) {
+         call = LIST_NEXT(call, progress.link)) {
         if (call->in->progress_id != poll->in->progress->id ||
             strcmp(call->identity->uri, poll->identity->uri) != 0)
             continue;
         if (has_expired(call, now) || !can_deliver(call))
             continue;
 
-        call->polled_ms = now;
+        call->progress.polled_ms = now;
         is_running = true;
     }
 

@@ -55,14 +55,14 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
 
 enum km_flow km_call_conflict(struct km_call *call, const char *reason)
 {
-    call->is_conflict = true;
+    call->outcome.is_conflict = true;
     return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, reason);
 }
 
 bool km_call_was_deferred(const struct km_call *call)
 {
     /* Even a withheld result tells the caller something, such as that a tag was wrong. */
-    if (call->has_used_key)
+    if (call->outcome.has_used_key)
         return false;
 
     return call->out.verdict == KMW__REPLY__VERDICT__BUSY ||
@@ -131,7 +131,7 @@ enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decisi
     if (decision->advice)
         km_error_set(&error, "%s; %s", error.reason, decision->advice);
 
-    call->rule = decision->rule;
+    call->access.rule = decision->rule;
     call->out.is_policy_denial = decision->is_by_policy;
     return km_call_rv(call, decision->rv, error.reason);
 }
@@ -139,7 +139,7 @@ enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decisi
 static bool has_session_key(const struct km_call *call)
 {
     for (size_t i = 0; i < KM_KEY_ROLES; i++)
-        if (call->keys[i] && !call->keys[i]->stored)
+        if (call->resolved.keys[i] && !call->resolved.keys[i]->stored)
             return true;
     return false;
 }
@@ -208,10 +208,10 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 {
     CK_RV rv = error ? error->rv : CKR_OK;
 
-    if (call->is_executed && km_call_uses_secrets(call) &&
+    if (call->outcome.is_executed && km_call_uses_secrets(call) &&
         (result == KM_BE_OK || result == KM_BE_ARG)) {
-        call->has_used_key = true;
-        call->backend_rv = rv;
+        call->outcome.has_used_key = true;
+        call->outcome.backend_rv = rv;
     }
 
     switch (result) {

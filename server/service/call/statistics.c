@@ -101,9 +101,9 @@ static enum outcome outcome_of(const struct km_call *call)
 {
     if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER)
         return RETRY;
-    if (call->out.rv == CKR_OK && !call->is_denied_by_omission)
+    if (call->out.rv == CKR_OK && !call->audit.is_denied_by_omission)
         return SUCCESS;
-    return call->rule ? DENIED : ERROR;
+    return call->access.rule ? DENIED : ERROR;
 }
 
 static void count_duration(struct op_counters *counters, int64_t duration_us)
@@ -122,30 +122,30 @@ static void count_by_name(struct km_statistics *statistics, const struct km_call
 {
     unsigned use = 0;
 
-    while (use < N_KEY_USES && key_uses[use] != km_operation_action(call->operation))
+    while (use < N_KEY_USES && key_uses[use] != km_operation_action(call->parsed.operation))
         use++;
 
     unsigned index = use * N_OUTCOMES + outcome;
 
-    if (call->has_token) {
-        char label[sizeof(call->token.label)] = "";
+    if (call->resolved.has_token) {
+        char label[sizeof(call->resolved.token.label)] = "";
 
-        memcpy(label, call->token.label, km_token_label_len(call->token.label));
-        km_named_counters_add(statistics->tokens, label, call->token.owner, index, now_ms);
+        memcpy(label, call->resolved.token.label, km_token_label_len(call->resolved.token.label));
+        km_named_counters_add(statistics->tokens, label, call->resolved.token.owner, index, now_ms);
     }
 
     /* A revoked certificate must not keep a name in the table. */
-    const char *who = call->has_valid_certificate ? call->identity->who : NULL;
+    const char *who = call->access.has_valid_certificate ? call->identity->who : NULL;
     km_named_counters_add(statistics->identities, who, NULL /* owner */, index, now_ms);
 
     if (outcome == DENIED)
-        km_named_counters_add(statistics->denying_rules, call->rule, NULL /* owner */, 0, now_ms);
+        km_named_counters_add(statistics->denying_rules, call->access.rule, NULL /* owner */, 0, now_ms);
 }
 
 static bool has_added_version(const struct km_call *call)
 {
-    return call->is_committed && !call->is_replay && call->n_drafts > 0 &&
-           km_operation_action(call->operation) == KM_ACTION_ROTATE;
+    return call->outcome.is_committed && !call->outcome.is_replay && call->prepared.n_drafts > 0 &&
+           km_operation_action(call->parsed.operation) == KM_ACTION_ROTATE;
 }
 
 void km_statistics_count(struct km_statistics *statistics, const struct km_call *call, unsigned op)
@@ -161,7 +161,7 @@ void km_statistics_count(struct km_statistics *statistics, const struct km_call 
         count_by_name(statistics, call, outcome, now_us / 1000);
 
     /* A key can be probed through either, so the alert "failed-decryptions" counts both too. */
-    enum km_action action = km_operation_action(call->operation);
+    enum km_action action = km_operation_action(call->parsed.operation);
     if (action == KM_ACTION_DECRYPT || action == KM_ACTION_UNWRAP)
         add(&statistics->decryptions[outcome], 1);
 

@@ -48,7 +48,7 @@ enum km_flow km_call_sync(struct km_call *call)
 
 enum km_flow km_call_require_current(struct km_call *call)
 {
-    if (call->row->kind != KM_KIND_LOOKUP || !call->is_behind)
+    if (call->row->kind != KM_KIND_LOOKUP || !call->sync.is_behind)
         return KM_FLOW_CONTINUE;
 
     call->must_catch_up = true;
@@ -61,10 +61,10 @@ enum km_flow km_call_require_current(struct km_call *call)
 static bool is_covered_by_lease(const struct km_call *call)
 {
     for (size_t i = 0; i < KM_KEY_ROLES; i++)
-        if (call->keys[i] && call->keys[i]->policy_object.version.awaits_backup)
+        if (call->resolved.keys[i] && call->resolved.keys[i]->policy_object.version.awaits_backup)
             return false;
 
-    return !call->in->change && !(call->use && call->use->rewrap);
+    return !call->in->change && !(call->parsed.use && call->parsed.use->rewrap);
 }
 
 static bool has_newer_state(const struct km_call *call)
@@ -72,15 +72,15 @@ static bool has_newer_state(const struct km_call *call)
     struct km_service *service = call->service;
     struct km_token token;
 
-    if (km_store_index(service->store) == call->start_index)
+    if (km_store_index(service->store) == call->sync.start_index)
         return false;
-    if (!km_call_is_large(call) || !call->has_token)
+    if (!km_call_is_large(call) || !call->resolved.has_token)
         return true;
 
     /* Some entry arrives during any slow call, and each repetition would lose its place to another
      * large call. So repeat those only after a change of their token or the policy. */
-    return !km_store_token(service->store, call->token.id, &token) ||
-           token.version != call->token.version ||
+    return !km_store_token(service->store, call->resolved.token.id, &token) ||
+           token.version != call->resolved.token.version ||
            !km_policy_cache_is_current(service->policy_cache, call->policies);
 }
 
@@ -90,7 +90,7 @@ enum km_flow km_call_confirm_refusal(struct km_call *call)
     enum km_err err = KM_ERR_NOT_LEADER;
 
     /* Keep the refusal while the call waits, so that it is audited however the wait ends. */
-    call->is_confirming = true;
+    call->sync.is_confirming = true;
     call->out.is_unconfirmed = is_covered_by_lease(call);
 
     /* Concurrent waits share one message to the leader, so refusals cannot flood it. */
@@ -106,14 +106,14 @@ enum km_flow km_call_confirm_refusal(struct km_call *call)
     KM_STEP(sync_result(call, err, "confirming a refusal with the leader"));
 
     call->is_confirmed = true;
-    call->is_confirming = false;
+    call->sync.is_confirming = false;
     call->out.is_unconfirmed = false;
     return has_newer_state(call) ? KM_FLOW_CONTINUE : KM_FLOW_REPLY;
 }
 
 enum km_flow km_call_confirm(struct km_call *call)
 {
-    if (!call->has_token || !call->token.is_strict)
+    if (!call->resolved.has_token || !call->resolved.token.is_strict)
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_call_require_quorum(call));

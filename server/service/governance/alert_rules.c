@@ -38,16 +38,16 @@ static bool can_be_blocked(const struct km_identity *identity)
 
 enum km_flow km_alerts_check_block(struct km_call *call)
 {
-    if ((call->row->flags & KM_ROW_HAS_MEMBERS) || !km_caller_is_blocked(call, call->blocking_rule))
+    if ((call->row->flags & KM_ROW_HAS_MEMBERS) || !km_caller_is_blocked(call, call->access.blocking_rule))
         return KM_FLOW_CONTINUE;
 
     struct km_error error = {0};
     km_error_set(&error,
                  "alert rule %s has blocked this identity; an officer must run `keymoot alerts "
                  "clear`",
-                 call->blocking_rule);
+                 call->access.blocking_rule);
 
-    call->rule = call->blocking_rule;
+    call->access.rule = call->access.blocking_rule;
     call->out.is_policy_denial = true;
     return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
 }
@@ -57,27 +57,27 @@ enum km_flow km_alerts_check_block(struct km_call *call)
 /* True for a denial by the policy or because of the role. */
 static bool is_denial(const struct km_call *call)
 {
-    return (call->out.is_policy_denial && !call->is_pending) || call->out.is_wrong_role ||
-           call->is_denied_by_omission;
+    return (call->out.is_policy_denial && !call->access.is_pending) || call->out.is_wrong_role ||
+           call->audit.is_denied_by_omission;
 }
 
 /* Returns the token that the request is about, even if the policy hides it, or NULL. */
 static const struct km_token *token_of(const struct km_call *call)
 {
-    return call->has_token || call->is_token_hidden ? &call->token : NULL;
+    return call->resolved.has_token || call->audit.is_token_hidden ? &call->resolved.token : NULL;
 }
 
 /* Likewise for the object. */
 static const Kml__Metadata *object_of(const struct km_call *call, bool prefers_target)
 {
-    const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *object = call->resolved.keys[KM_KEY_MAIN];
 
-    if (call->hidden_object)
-        return call->hidden_object;
-    if (prefers_target && call->keys[KM_KEY_TARGET])
-        object = call->keys[KM_KEY_TARGET];
-    if (!object && call->listed && call->n_listed > 0)
-        object = &call->listed[0];
+    if (call->audit.hidden_object)
+        return call->audit.hidden_object;
+    if (prefers_target && call->resolved.keys[KM_KEY_TARGET])
+        object = call->resolved.keys[KM_KEY_TARGET];
+    if (!object && call->resolved.listed && call->parsed.n_listed > 0)
+        object = &call->resolved.listed[0];
 
     return object ? object->policy_object.metadata : NULL;
 }
@@ -102,11 +102,11 @@ static bool selects_as(const struct km_alert_rule *rule, const struct km_call *c
 
 static bool selects_request(const struct km_alert_rule *rule, const struct km_call *call)
 {
-    if (call->n_queries == 0)
-        return selects_as(rule, call, km_operation_action(call->operation));
+    if (call->access.n_queries == 0)
+        return selects_as(rule, call, km_operation_action(call->parsed.operation));
 
-    for (size_t i = 0; i < call->n_queries; i++)
-        if (km_selector_matches(&rule->selector, &call->queries[i]))
+    for (size_t i = 0; i < call->access.n_queries; i++)
+        if (km_selector_matches(&rule->selector, &call->access.queries[i]))
             return true;
     return false;
 }
@@ -114,7 +114,7 @@ static bool selects_request(const struct km_alert_rule *rule, const struct km_ca
 /* Leaves out requests that need no action, such as searches, unless they were denied. */
 static bool selects_action(const struct km_alert_rule *rule, const struct km_call *call)
 {
-    return (call->n_queries > 0 || is_denial(call)) && selects_request(rule, call);
+    return (call->access.n_queries > 0 || is_denial(call)) && selects_request(rule, call);
 }
 
 /* A rule that names no action also counts the audited requests that need no action. */
@@ -123,7 +123,7 @@ static bool selects_for_rate(const struct km_alert_rule *rule, const struct km_c
     if (selects_action(rule, call))
         return true;
 
-    return call->n_queries == 0 && call->is_audited && !call->is_replay &&
+    return call->access.n_queries == 0 && call->parsed.is_audited && !call->outcome.is_replay &&
            selects_as(rule, call, KM_ACTION_NONE);
 }
 
@@ -134,8 +134,8 @@ static bool selects_export(const struct km_alert_rule *rule, const struct km_cal
     const Kml__Metadata *object = object_of(call, true /* prefers_target */);
     bool is_key = object && km_metadata_is_secret_or_private_key(object);
 
-    for (size_t i = 0; i < call->n_queries; i++) {
-        const struct km_query *query = &call->queries[i];
+    for (size_t i = 0; i < call->access.n_queries; i++) {
+        const struct km_query *query = &call->access.queries[i];
         bool is_routine = !is_denial(call) && (query->is_routine || !is_key);
 
         if (query->action == KM_ACTION_EXPORT && !is_routine &&
@@ -144,22 +144,22 @@ static bool selects_export(const struct km_alert_rule *rule, const struct km_cal
     }
 
     /* An attempt to read a hidden or sensitive key has no export among its effects, but counts. */
-    bool is_sensitive = !call->mech && is_key && km_lineage_is_protected(object);
-    bool is_hidden = call->n_queries == 0 && is_denial(call);
+    bool is_sensitive = !call->parsed.mech && is_key && km_lineage_is_protected(object);
+    bool is_hidden = call->access.n_queries == 0 && is_denial(call);
 
-    return call->asks_for_export && (is_sensitive || is_hidden) &&
+    return call->parsed.asks_for_export && (is_sensitive || is_hidden) &&
            selects_as(rule, call, KM_ACTION_EXPORT);
 }
 
 static bool is_failed_decryption(const struct km_call *call)
 {
-    switch (call->backend_rv != CKR_OK ? call->backend_rv : call->out.rv) {
+    switch (call->outcome.backend_rv != CKR_OK ? call->outcome.backend_rv : call->out.rv) {
     case CKR_ENCRYPTED_DATA_INVALID:
     case CKR_ENCRYPTED_DATA_LEN_RANGE:
     case CKR_AEAD_DECRYPT_FAILED:
     case CKR_WRAPPED_KEY_INVALID:
     case CKR_WRAPPED_KEY_LEN_RANGE:
-        return !call->is_replay;
+        return !call->outcome.is_replay;
     default:
         return false;
     }
@@ -190,7 +190,7 @@ static struct km_alert_event event_of(const struct km_alert_rule *rule, const st
         .kind = rule->kind,
         .blocks = rule->blocks && can_be_blocked(call->identity),
         .time_ms = km_replica_time_ms(call->service->replica),
-        .operation = km_operation_name(call->operation),
+        .operation = km_operation_name(call->parsed.operation),
         .has_token = token != NULL,
     };
 
@@ -261,7 +261,7 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
         break;
 
     case KM_ALERT_RATE:
-        if (!call->is_pending && !km_call_is_dry_run(call) && selects_for_rate(rule, call))
+        if (!call->access.is_pending && !km_call_is_dry_run(call) && selects_for_rate(rule, call))
             count_event(rule, call);
         break;
 
@@ -284,8 +284,8 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
 
 void km_alerts_observe(struct km_call *call)
 {
-    if (!call->has_valid_certificate || call->identity->role == KM_ROLE_SERVER ||
-        call->blocking_rule[0] != '\0' || call->policy->n_alerts == 0)
+    if (!call->access.has_valid_certificate || call->identity->role == KM_ROLE_SERVER ||
+        call->access.blocking_rule[0] != '\0' || call->policy->n_alerts == 0)
         return;
 
     /* Whoever holds an invitation for the identity's name can make these requests. */
@@ -295,7 +295,7 @@ void km_alerts_observe(struct km_call *call)
     /* A request that will be sent again counts then. Without a lease, the rules and the known
      * networks may be out of date; a key was used with one. */
     if (km_call_was_deferred(call) ||
-        (!call->has_used_key && !km_replica_has_lease(call->service->replica)))
+        (!call->outcome.has_used_key && !km_replica_has_lease(call->service->replica)))
         return;
 
     for (size_t i = 0; i < call->policy->n_alerts; i++)

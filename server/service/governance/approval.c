@@ -31,8 +31,8 @@ enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 
     snprintf(text, ID_SIZE, "%016" PRIx64, id);
 
-    if (call->n_args > 0 && strcmp(call->args[call->n_args - 1].name, "approval") == 0)
-        call->n_args--;
+    if (call->audit.n_args > 0 && strcmp(call->audit.args[call->audit.n_args - 1].name, "approval") == 0)
+        call->audit.n_args--;
     km_call_audit_text(call, "approval", text);
     return KM_FLOW_CONTINUE;
 }
@@ -40,11 +40,11 @@ enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 /* The code that the request's PKCS#11 function has for a forbidden action. */
 static CK_RV refusal_rv(const struct km_call *call)
 {
-    if (call->keys[KM_KEY_TARGET])
+    if (call->resolved.keys[KM_KEY_TARGET])
         return CKR_KEY_NOT_WRAPPABLE;
 
-    for (size_t i = 0; i < call->n_queries; i++)
-        if (call->queries[i].action == KM_ACTION_EXPORT)
+    for (size_t i = 0; i < call->access.n_queries; i++)
+        if (call->access.queries[i].action == KM_ACTION_EXPORT)
             return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     return CKR_ACTION_PROHIBITED;
@@ -128,7 +128,7 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
                  id, km_quorum_count(call, rule, approval), km_quorum_need(call, rule, approval),
                  id);
 
-    call->is_pending = true;
+    call->access.is_pending = true;
     return refuse(call, rule->id, error.reason, advice);
 }
 
@@ -157,10 +157,10 @@ static Kml__Approval *find_approval(struct km_call *call, const struct km_subjec
 /* False for a read, and for a derivation or unwrapping that makes only session keys. */
 static bool is_numbered_change(const struct km_call *call)
 {
-    bool writes = call->n_drafts == 0;
+    bool writes = call->prepared.n_drafts == 0;
 
-    for (size_t i = 0; i < call->n_drafts; i++)
-        writes |= !call->drafts[i]->is_session;
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        writes |= !call->prepared.drafts[i]->is_session;
     return writes && call->row->kind == KM_KIND_CHANGE;
 }
 
@@ -173,7 +173,7 @@ enum km_flow km_approval_require(struct km_call *call)
         return KM_FLOW_CONTINUE;
 
     if (km_call_is_dry_run(call)) {
-        call->approval_rule = subject->approval.rules[0];
+        call->access.approval_rule = subject->approval.rules[0];
         return KM_FLOW_CONTINUE;
     }
 

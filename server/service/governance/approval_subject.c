@@ -74,21 +74,21 @@ void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t gene
 void km_subject_describe_arguments(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
-    const char *operation = km_operation_name(call->operation);
+    const char *operation = km_operation_name(call->parsed.operation);
 
     /* Lists show only the first line, so it names the token or else the first argument. */
-    if (call->has_token)
-        km_subject_say(subject, "%s in token '%s'", operation, call->token.label);
-    else if (call->n_args > 0 && call->args[0].text)
-        km_subject_say(subject, "%s (%s: %s)", operation, call->args[0].name, call->args[0].text);
+    if (call->resolved.has_token)
+        km_subject_say(subject, "%s in token '%s'", operation, call->resolved.token.label);
+    else if (call->audit.n_args > 0 && call->audit.args[0].text)
+        km_subject_say(subject, "%s (%s: %s)", operation, call->audit.args[0].name, call->audit.args[0].text);
     else
         km_subject_say(subject, "%s", operation);
 
-    if (call->keys[KM_KEY_MAIN])
-        km_subject_add_object(subject, "", call->keys[KM_KEY_MAIN]);
+    if (call->resolved.keys[KM_KEY_MAIN])
+        km_subject_add_object(subject, "", call->resolved.keys[KM_KEY_MAIN]);
 
-    for (size_t i = 0; i < call->n_args; i++) {
-        const struct km_audit_arg *arg = &call->args[i];
+    for (size_t i = 0; i < call->audit.n_args; i++) {
+        const struct km_audit_arg *arg = &call->audit.args[i];
 
         if (arg->text)
             km_subject_say(subject, "%s: %s", arg->name, arg->text);
@@ -121,7 +121,7 @@ static void bind_request(struct km_subject *subject)
     const struct km_call *call = subject->call;
     const char *type = subject->request->descriptor->name;
     const uint64_t versions[] = {htobe64(call->policies->version),
-                                 htobe64(call->has_token ? call->token.instance : 0)};
+                                 htobe64(call->resolved.has_token ? call->resolved.token.instance : 0)};
     size_t len = protobuf_c_message_get_packed_size(subject->request);
 
     uint8_t *fields = km_call_alloc(subject->call, len + 1, 1);
@@ -136,14 +136,14 @@ static void bind_request(struct km_subject *subject)
     km_subject_bind(subject, call->identity->uri, strlen(call->identity->uri));
     km_subject_bind(subject, call->identity->tls_key, KM_TLS_KEY_LEN);
     km_subject_bind(subject, call->in->on_behalf_of, strlen(call->in->on_behalf_of));
-    km_subject_bind(subject, call->token.id, call->has_token ? KM_ID_LEN : 0);
+    km_subject_bind(subject, call->resolved.token.id, call->resolved.has_token ? KM_ID_LEN : 0);
     km_subject_bind(subject, versions, sizeof(versions));
 }
 
 static bool applies_to(const struct km_approval_rule *rule, const struct km_call *call)
 {
-    for (size_t i = 0; i < call->n_queries; i++)
-        if (km_approval_rule_matches(rule, &call->queries[i]))
+    for (size_t i = 0; i < call->access.n_queries; i++)
+        if (km_approval_rule_matches(rule, &call->access.queries[i]))
             return true;
 
     return false;

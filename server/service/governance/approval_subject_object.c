@@ -57,7 +57,7 @@ void km_subject_bind_object(struct km_subject *subject, const struct km_resolved
 void km_subject_say_object(struct km_subject *subject, const char *role,
                            const Kml__Metadata *object, struct km_fingerprint fingerprint)
 {
-    const char *class = km_class_name_of(subject->call->policy, &subject->call->token, object);
+    const char *class = km_class_name_of(subject->call->policy, &subject->call->resolved.token, object);
     char name[KM_SUBJECT_NAME_SIZE];
     char id[KM_HEX_SIZE(KM_ID_LEN)];
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
@@ -90,7 +90,7 @@ void km_subject_summarize(struct km_subject *subject, const char *verb,
 
     km_subject_say(subject, "%s %s in token '%s'", verb,
                    km_subject_object_name(object->policy_object.metadata, name),
-                   subject->call->token.label);
+                   subject->call->resolved.token.label);
     km_subject_add_object(subject, "", object);
 }
 
@@ -125,7 +125,7 @@ static uint64_t find_original(const struct km_call *call, struct km_fingerprint 
     uint64_t index = UINT64_MAX;
 
     while (
-        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        (copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor))) {
         if (km_object_created_index(copy) < index)
             index = km_object_created_index(copy);
         km_object_unref(copy);
@@ -145,7 +145,7 @@ bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fi
     bool has_shown = false;
 
     while (
-        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        (copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor))) {
         /* Always show the original, so that a client cannot hide it among harmless labels. */
         bool is_original = km_object_created_index(copy) == original;
         if (is_original)

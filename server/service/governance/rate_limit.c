@@ -39,7 +39,7 @@ static bool is_exempt(const struct km_call *call, const struct km_query *query)
  * a registration or the use of a session key. */
 static bool is_audited_without_query(const struct km_call *call)
 {
-    return call->is_audited && call->n_queries == 0 && call->identity->role != KM_ROLE_SERVER;
+    return call->parsed.is_audited && call->access.n_queries == 0 && call->identity->role != KM_ROLE_SERVER;
 }
 
 static bool applies_to(const struct km_rate_limit *limit, const struct km_call *call)
@@ -52,9 +52,9 @@ static bool applies_to(const struct km_rate_limit *limit, const struct km_call *
                km_selector_matches_any_action(&limit->selector, &query);
     }
 
-    for (size_t i = 0; i < call->n_queries; i++)
-        if (!is_exempt(call, &call->queries[i]) &&
-            km_selector_matches(&limit->selector, &call->queries[i]))
+    for (size_t i = 0; i < call->access.n_queries; i++)
+        if (!is_exempt(call, &call->access.queries[i]) &&
+            km_selector_matches(&limit->selector, &call->access.queries[i]))
             return true;
     return false;
 }
@@ -75,7 +75,7 @@ static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit
                  limit->count, km_duration_text(limit->period_ms, period), limit->id);
 
     call->service->n_rate_limited++;
-    call->rule = limit->id;
+    call->access.rule = limit->id;
     call->out.is_policy_denial = true;
     return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
 }
@@ -132,7 +132,7 @@ static enum km_flow limit_unauthorized(struct km_call *call)
         .is_by_policy = true,
     };
 
-    if (!is_audited_without_query(call) || call->has_token ||
+    if (!is_audited_without_query(call) || call->resolved.has_token ||
         km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK ||
         is_allowed_anything(call))
         return KM_FLOW_CONTINUE;
@@ -147,7 +147,7 @@ static enum km_flow limit_emergencies(struct km_call *call)
                                  DAY_MS};
     struct km_error error = {0};
 
-    if (!call->is_audited || call->identity->role != KM_ROLE_OPERATOR ||
+    if (!call->parsed.is_audited || call->identity->role != KM_ROLE_OPERATOR ||
         (call->row->flags & KM_ROW_NO_LEASE) ||
         km_audit_admits(call->service->audit, KM_AUDIT_ADMINISTRATION, &error) ||
         km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
@@ -160,10 +160,10 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
 {
     const struct km_rate rate = {call->identity->who, "audit share", REQUESTS_BEYOND_SHARE_PER_DAY,
                                  DAY_MS};
-    bool proposes_nothing = (call->use && call->use->context_pin.len == 0) ||
-                            call->operation == KM_OPERATION_IDENTITY_EXCHANGE;
+    bool proposes_nothing = (call->parsed.use && call->parsed.use->context_pin.len == 0) ||
+                            call->parsed.operation == KM_OPERATION_IDENTITY_EXCHANGE;
 
-    if (!call->is_audited || call->identity->role == KM_ROLE_SERVER ||
+    if (!call->parsed.is_audited || call->identity->role == KM_ROLE_SERVER ||
         !km_audit_is_over_share(call->service->audit, call->identity->uri, call->in->on_behalf_of,
                                 proposes_nothing))
         return KM_FLOW_CONTINUE;
@@ -176,7 +176,7 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
         return KM_FLOW_CONTINUE;
 
     call->service->n_rate_limited++;
-    call->rule = "audit-share";
+    call->access.rule = "audit-share";
     call->out.is_policy_denial = true;
     return km_call_rv(call, CKR_FUNCTION_FAILED,
                       "this identity has written its share of the audit log; try again later, or "
@@ -191,8 +191,8 @@ enum km_flow km_rate_limit_charge(struct km_call *call)
     KM_STEP(limit_emergencies(call));
     KM_STEP(km_rate_limit_check_audit_share(call));
 
-    for (; call->n_limits_charged < policy->n_rate_limits; call->n_limits_charged++) {
-        const struct km_rate_limit *limit = &policy->rate_limits[call->n_limits_charged];
+    for (; call->access.n_limits_charged < policy->n_rate_limits; call->access.n_limits_charged++) {
+        const struct km_rate_limit *limit = &policy->rate_limits[call->access.n_limits_charged];
         struct km_rate rate = rate_of(limit, call);
 
         if (!applies_to(limit, call))
@@ -214,8 +214,8 @@ enum km_flow km_rate_limit_charge(struct km_call *call)
 
 void km_rate_limit_refund(struct km_call *call)
 {
-    while (call->n_limits_charged > 0) {
-        const struct km_rate_limit *limit = &call->policy->rate_limits[--call->n_limits_charged];
+    while (call->access.n_limits_charged > 0) {
+        const struct km_rate_limit *limit = &call->policy->rate_limits[--call->access.n_limits_charged];
         struct km_rate rate = rate_of(limit, call);
 
         if (applies_to(limit, call))

@@ -29,20 +29,20 @@ static bool is_same_access(const struct km_query *a, const struct km_query *b)
 
 static void add_query(struct km_call *call, const struct km_query *query)
 {
-    for (size_t i = 0; i < call->n_queries; i++)
-        if (is_same_access(&call->queries[i], query))
+    for (size_t i = 0; i < call->access.n_queries; i++)
+        if (is_same_access(&call->access.queries[i], query))
             return;
 
-    call->queries[call->n_queries++] = *query;
+    call->access.queries[call->access.n_queries++] = *query;
 }
 
 static enum km_flow list_queries(struct km_call *call)
 {
-    const struct km_effects *effects = call->effects;
+    const struct km_effects *effects = call->access.effects;
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
 
-    call->queries = km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->queries));
-    KM_CHECK_MEMORY(call, call->queries);
+    call->access.queries = km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->access.queries));
+    KM_CHECK_MEMORY(call, call->access.queries);
 
     for (size_t i = 0; i < effects->n; i++) {
         struct km_query queries[KM_QUERIES_PER_EFFECT];
@@ -64,17 +64,17 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
     KM_CHECK_MEMORY(call, request && effects);
 
     *request = (struct km_policy_request){
-        .operation = call->operation,
-        .label = call->label,
-        .mech = call->mech,
-        .param = call->param,
-        .data_len = call->use ? call->use->data.len : 0,
-        .key = facts_of(call->keys[KM_KEY_MAIN]),
-        .other = facts_of(call->keys[KM_KEY_OTHER]),
-        .target = facts_of(call->keys[KM_KEY_TARGET]),
-        .drafts = call->drafts,
-        .n_drafts = call->n_drafts,
-        .changes = call->changes,
+        .operation = call->parsed.operation,
+        .label = call->parsed.label,
+        .mech = call->parsed.mech,
+        .param = call->parsed.param,
+        .data_len = call->parsed.use ? call->parsed.use->data.len : 0,
+        .key = facts_of(call->resolved.keys[KM_KEY_MAIN]),
+        .other = facts_of(call->resolved.keys[KM_KEY_OTHER]),
+        .target = facts_of(call->resolved.keys[KM_KEY_TARGET]),
+        .drafts = call->prepared.drafts,
+        .n_drafts = call->prepared.n_drafts,
+        .changes = call->prepared.changes,
         .effects = effects,
     };
     km_call_complete_request(call, request);
@@ -84,13 +84,13 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
     if (effects->has_failed)
         return km_call_no_memory(call);
 
-    call->effects = effects;
+    call->access.effects = effects;
     return list_queries(call);
 }
 
 struct km_decision km_authorize_under(const struct km_call *call, const struct km_policy *policy)
 {
-    return km_policy_decide(policy, call->effects->request,
+    return km_policy_decide(policy, call->access.effects->request,
                             km_replica_time_ms(call->service->replica));
 }
 
@@ -113,7 +113,7 @@ static size_t size_of(const Kml__Metadata *key)
 static enum km_flow check_imported_version(struct km_call *call, const Kml__Metadata *version)
 {
     struct km_state_name name = km_state_name_of(km_fingerprint_of_metadata(version), NULL);
-    Kml__KeyStatus status = km_store_status(call->service->store, call->token.id, name);
+    Kml__KeyStatus status = km_store_status(call->service->store, call->resolved.token.id, name);
 
     /* A state outlasts its object, and would disable the key that gets this version. */
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
@@ -121,7 +121,7 @@ static enum km_flow check_imported_version(struct km_call *call, const Kml__Meta
                           "the token has suspended or revoked this value; import another one");
 
     /* Generated versions, also the replacement of a compromised one, inherit the size. */
-    const Kml__Metadata *current = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *current = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
     if (size_of(version) == size_of(current) &&
         km_metadata_param_set(version) != km_metadata_param_set(current))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -146,7 +146,7 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
         call, km_fingerprint_of(metadata->class_, record->metadata.data, record->metadata.len),
         &duplicate));
 
-    struct km_policy_request request = *call->effects->request;
+    struct km_policy_request request = *call->access.effects->request;
     struct km_decision decision;
 
     request.made = metadata;
@@ -156,7 +156,7 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
     decision = km_call_decide(call, &request);
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
-    if (call->operation == KM_OPERATION_VERSION_IMPORT)
+    if (call->parsed.operation == KM_OPERATION_VERSION_IMPORT)
         KM_STEP(check_imported_version(call, metadata));
 
     km_call_consult_report_only(call, &request);
@@ -165,14 +165,14 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
 
 enum km_flow km_authorize_records(struct km_call *call, const Kml__Object *records)
 {
-    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *source = call->resolved.keys[KM_KEY_MAIN];
 
     /* A change, and a copy of a token key, were decided in full on their drafts. */
-    if (call->changes || (call->reads_secret && source->stored))
+    if (call->prepared.changes || (call->prepared.reads_secret && source->stored))
         return KM_FLOW_CONTINUE;
 
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (km_metadata_is_secret_or_private_key(call->drafts[i]))
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (km_metadata_is_secret_or_private_key(call->prepared.drafts[i]))
             KM_STEP(authorize_record(call, &records[i]));
 
     return KM_FLOW_CONTINUE;

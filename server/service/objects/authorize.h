@@ -7,7 +7,7 @@
 
 #include "server/service/call/call.h"
 
-/* Sets call->effects and call->queries for a prepared call. Errors: out of memory. */
+/* Sets call->access.effects and call->access.queries for a prepared call. Errors: out of memory. */
 enum km_flow km_authorize_list_effects(struct km_call *call);
 
 /* Decides the call's effects under `policy`, which need not be the policy in force. Changes

@@ -47,8 +47,8 @@ static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint
     data[0] = 'C';
     for (size_t i = 0; i < sizeof(op_case); i++)
         data[1 + i] = (uint8_t)(op_case >> (8 * i));
-    if (call->has_token)
-        memcpy(data + 1 + sizeof(op_case), call->token.id, KM_ID_LEN);
+    if (call->resolved.has_token)
+        memcpy(data + 1 + sizeof(op_case), call->resolved.token.id, KM_ID_LEN);
 
     protobuf_c_message_pack(op, data + header_len);
     if (ticket_len > 0)
@@ -70,7 +70,7 @@ static enum km_flow reply_with_result(struct km_call *call, const Kml__Result *r
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return call->row->functions->reply ? call->row->functions->reply(call, result)
                                        : km_call_done(call);
 }
@@ -106,12 +106,12 @@ enum km_flow km_change_replay(struct km_call *call)
         return km_call_rv(call, CKR_FUNCTION_REJECTED,
                           "this change's session belongs to another history");
 
-    KM_STEP(hash_request(call, call->mac_generation, call->hash));
+    KM_STEP(hash_request(call, call->sync.mac_generation, call->outcome.hash));
 
-    enum km_err err = find_result(call, call->hash, &result);
+    enum km_err err = find_result(call, call->outcome.hash, &result);
     if (err == KM_ERR_DENIED) { /* the session may be newer than this store */
         KM_STEP(km_call_sync(call));
-        err = find_result(call, call->hash, &result);
+        err = find_result(call, call->outcome.hash, &result);
     }
 
     /* The first attempt may have been hashed under another master key. */
@@ -133,7 +133,7 @@ enum km_flow km_change_replay(struct km_call *call)
     if (err || !km_call_own_message(call, &result->base))
         return km_call_err(call, err ? err : KM_ERR_NOMEM, "looking up the change");
 
-    call->is_replay = true;
+    call->outcome.is_replay = true;
     km_call_audit_number(call, "replay", 1);
 
     /* The server that proposed the change may have crashed before the other leases expired. */
@@ -236,7 +236,7 @@ enum km_flow km_change_run(struct km_call *call, Kml__Command *command)
     if (result->rv != CKR_OK)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return km_call_done(call);
 }
 
@@ -286,7 +286,7 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
 
     /* The store would refuse the command, but its MACs under the old key would be in the log. */
     if (flow == KM_FLOW_CONTINUE &&
-        call->mac_generation != km_store_mac_generation(call->service->store))
+        call->sync.mac_generation != km_store_mac_generation(call->service->store))
         return km_call_conflict(call, "the master key changed during the request");
 
     return flow;
@@ -311,8 +311,8 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
         origin.session = call->in->change->session;
         origin.number = call->in->change->number;
         origin.acked = call->in->change->acked;
-        origin.hash = km_bytes(call->hash, sizeof(call->hash));
-        origin.mac_generation = call->mac_generation;
+        origin.hash = km_bytes(call->outcome.hash, sizeof(call->outcome.hash));
+        origin.mac_generation = call->sync.mac_generation;
         origin.identity = (char *)call->identity->uri;
         numbered.origin = &origin;
     }

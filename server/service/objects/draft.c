@@ -138,9 +138,9 @@ static bool is_temporary(const struct km_resolved_object *key)
 /* An unwrapped key may be one that the rules cover, whichever key unwraps it. */
 static Kml__Metadata__Scope scope_of(const struct km_call *call, const Kml__Metadata *draft)
 {
-    if (!draft->is_session || call->operation == KM_OPERATION_UNWRAP)
+    if (!draft->is_session || call->parsed.operation == KM_OPERATION_UNWRAP)
         return KML__METADATA__SCOPE__FULL;
-    if (is_temporary(call->keys[KM_KEY_MAIN]) && is_temporary(call->keys[KM_KEY_OTHER]))
+    if (is_temporary(call->resolved.keys[KM_KEY_MAIN]) && is_temporary(call->resolved.keys[KM_KEY_OTHER]))
         return KML__METADATA__SCOPE__TEMPORARY;
 
     return KML__METADATA__SCOPE__DERIVED;
@@ -154,24 +154,24 @@ static enum km_err classify_new(const struct km_call *call, Kml__Metadata *draft
 
     for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++) {
         const Kml__Metadata *source =
-            call->keys[role] ? call->keys[role]->policy_object.metadata : NULL;
+            call->resolved.keys[role] ? call->resolved.keys[role]->policy_object.metadata : NULL;
 
-        if (source && km_class_of(call->policy, &call->token, source))
+        if (source && km_class_of(call->policy, &call->resolved.token, source))
             return km_class_inherit(source, draft);
     }
 
-    return km_class_assign(call->policy, &call->token, draft);
+    return km_class_assign(call->policy, &call->resolved.token, draft);
 }
 
 /* A copy or a new version is the same key, so it keeps even the absence of a class. */
 static enum km_err classify_changed(const struct km_call *call, Kml__Metadata *draft)
 {
-    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *source = call->resolved.keys[KM_KEY_MAIN];
 
     if (!draft->is_session)
         draft->scope = KML__METADATA__SCOPE__FULL;
     if (is_temporary(source))
-        return km_class_assign(call->policy, &call->token, draft);
+        return km_class_assign(call->policy, &call->resolved.token, draft);
 
     return km_class_inherit(source->policy_object.metadata, draft);
 }
@@ -214,9 +214,9 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
 {
     KM_CHECK_MEMORY(call, km_call_own_message(call, &metadata->base));
 
-    assert(call->n_drafts < KM_DRAFTS_MAX);
-    call->templates[call->n_drafts] = template;
-    call->drafts[call->n_drafts++] = metadata;
+    assert(call->prepared.n_drafts < KM_DRAFTS_MAX);
+    call->prepared.templates[call->prepared.n_drafts] = template;
+    call->prepared.drafts[call->prepared.n_drafts++] = metadata;
 
     /* Ask the back end for the fingerprint by which copies of a secret key are recognized. */
     if (metadata->class_ == CKO_SECRET_KEY && metadata->secret_id.len == 0 &&
@@ -230,35 +230,35 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
 /* Binds a new object to the call's token, identity, login and keys. */
 static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 {
-    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
     const char *owner = call->identity->uri;
 
     /* A scheduled rotation counts against the same quota as the previous version. */
     if (key && km_identity_is_system(call->identity))
         owner = key->policy_object.metadata->owner;
 
-    KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, call->token.id, KM_ID_LEN)));
+    KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, call->resolved.token.id, KM_ID_LEN)));
     KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, owner)));
-    metadata->token_instance = call->token.instance;
+    metadata->token_instance = call->resolved.token.instance;
     metadata->created_ms = km_store_time_ms(call->service->store);
 
     if (metadata->is_session) {
-        metadata->login_epoch = metadata->is_private ? call->ticket.epoch : 0;
+        metadata->login_epoch = metadata->is_private ? call->resolved.ticket.epoch : 0;
         KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history,
-                                                     call->token.history, KM_HISTORY_LEN)));
+                                                     call->resolved.token.history, KM_HISTORY_LEN)));
     }
 
-    KM_STEP(add_ancestors(call, metadata, call->keys[KM_KEY_MAIN]));
-    return add_ancestors(call, metadata, call->keys[KM_KEY_OTHER]);
+    KM_STEP(add_ancestors(call, metadata, call->resolved.keys[KM_KEY_MAIN]));
+    return add_ancestors(call, metadata, call->resolved.keys[KM_KEY_OTHER]);
 }
 
 static bool creates_unseparated_keys(const struct km_call *call)
 {
     for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++)
-        if (call->keys[role] && km_separation_binds(call->keys[role]->policy_object.metadata))
+        if (call->resolved.keys[role] && km_separation_binds(call->resolved.keys[role]->policy_object.metadata))
             return false;
 
-    return km_policy_token_settings(call->policy, call->token.label).separation ==
+    return km_policy_token_settings(call->policy, call->resolved.token.label).separation ==
            KM_SEPARATION_OFF;
 }
 
@@ -270,16 +270,16 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
     Kml__Metadata *metadata = NULL;
     struct km_error error = {0};
 
-    assert(call->n_secrets == 0);
-    CK_RV rv = km_template_new(or_empty(template), phase, call->mech, class, km_call_is_so(call),
-                               &metadata, &call->secrets, &call->n_secrets, &error);
+    assert(call->prepared.n_secrets == 0);
+    CK_RV rv = km_template_new(or_empty(template), phase, call->parsed.mech, class, km_call_is_so(call),
+                               &metadata, &call->prepared.secrets, &call->prepared.n_secrets, &error);
     if (rv != CKR_OK)
         return km_call_fail(call, &error);
 
     KM_STEP(append(call, metadata, template));
 
     const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
-    if (phase != KM_PHASE_CREATE && (call->n_secrets > 0 || (value && value->len > 0)))
+    if (phase != KM_PHASE_CREATE && (call->prepared.n_secrets > 0 || (value && value->len > 0)))
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_VALUE is the result of this operation and cannot be given");
 
@@ -301,7 +301,7 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           enum km_template_phase phase, CK_OBJECT_CLASS class)
 {
-    return draft_new(call, template, phase, class, km_call_backend_for(call, call->token.label));
+    return draft_new(call, template, phase, class, km_call_backend_for(call, call->resolved.token.label));
 }
 
 enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
@@ -316,13 +316,13 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
 
     /* A readable key is never in an HSM, but its class may make its successor sensitive. */
     if (!km_lineage_is_protected(previous))
-        backend = km_call_backend_for(call, call->token.label);
+        backend = km_call_backend_for(call, call->resolved.token.label);
 
-    bool is_imported = call->operation == KM_OPERATION_VERSION_IMPORT;
+    bool is_imported = call->parsed.operation == KM_OPERATION_VERSION_IMPORT;
     KM_STEP(draft_new(call, template, is_imported ? KM_PHASE_CREATE : KM_PHASE_GENERATE, class,
                       backend));
 
-    Kml__Metadata *draft = call->drafts[call->n_drafts - 1];
+    Kml__Metadata *draft = call->prepared.drafts[call->prepared.n_drafts - 1];
 
     km_lineage_inherit_limits(previous, draft);
     return check_memory(call, km_class_inherit(previous, draft));
@@ -336,7 +336,7 @@ static enum km_flow share_label(struct km_call *call, Kml__Metadata *public_key,
     const ProtobufCBinaryData *label = km_metadata_value(private_key, CKA_LABEL);
 
     if (!label || (own && own->len > 0) ||
-        !km_class_requires_unique(call->policy, &call->token, private_key))
+        !km_class_requires_unique(call->policy, &call->resolved.token, private_key))
         return KM_FLOW_CONTINUE;
 
     return check_memory(call, km_metadata_put(public_key, CKA_LABEL, label->data, label->len));
@@ -344,10 +344,10 @@ static enum km_flow share_label(struct km_call *call, Kml__Metadata *public_key,
 
 enum km_flow km_drafts_pair(struct km_call *call)
 {
-    km_lineage_pair(call->drafts[0], call->drafts[1]);
-    KM_STEP(check_memory(call, km_class_pair(call->drafts[0], call->drafts[1])));
-    KM_STEP(share_label(call, call->drafts[0], call->drafts[1]));
-    return check_memory(call, km_lineage_share_template(call->drafts[0], call->drafts[1]));
+    km_lineage_pair(call->prepared.drafts[0], call->prepared.drafts[1]);
+    KM_STEP(check_memory(call, km_class_pair(call->prepared.drafts[0], call->prepared.drafts[1])));
+    KM_STEP(share_label(call, call->prepared.drafts[0], call->prepared.drafts[1]));
+    return check_memory(call, km_lineage_share_template(call->prepared.drafts[0], call->prepared.drafts[1]));
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
@@ -383,7 +383,7 @@ static enum km_flow read_data_len(struct km_call *call, const ProtobufCBinaryDat
     if (value->len != 8 || km_attr_get_u64(value->data) > KM_ATTR_VALUE_MAX)
         return km_call_rv(call, CKR_ATTRIBUTE_VALUE_INVALID, "CKA_VALUE_LEN has a malformed value");
 
-    call->data_len = km_attr_get_u64(value->data);
+    call->prepared.data_len = km_attr_get_u64(value->data);
     return KM_FLOW_CONTINUE;
 }
 
@@ -391,14 +391,14 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
                             Kml__Metadata *metadata)
 {
     enum km_separation_mode mode =
-        km_policy_token_settings(call->policy, call->token.label).separation;
-    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
-    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+        km_policy_token_settings(call->policy, call->resolved.token.label).separation;
+    const Kml__Metadata *source = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
+    const struct km_resolved_object *other = call->resolved.keys[KM_KEY_OTHER];
 
-    if (call->operation != KM_OPERATION_UNWRAP)
+    if (call->parsed.operation != KM_OPERATION_UNWRAP)
         return check_memory(call, km_lineage_inherit(mode, source,
                                                      other ? other->policy_object.metadata : NULL,
-                                                     call->mech, metadata));
+                                                     call->parsed.mech, metadata));
 
     /* Where the policy requires a sensitive key, that is the default. */
     if (km_lineage_unwraps_sensitive(mode, source) &&
@@ -432,11 +432,11 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
 
     /* The second key counts as well: HKDF-Extract with it as the salt computes what HKDF-Expand
      * would. */
-    KM_STEP(impose(call, call->keys[KM_KEY_MAIN], imposed, merged));
-    KM_STEP(impose(call, call->keys[KM_KEY_OTHER], imposed, merged));
+    KM_STEP(impose(call, call->resolved.keys[KM_KEY_MAIN], imposed, merged));
+    KM_STEP(impose(call, call->resolved.keys[KM_KEY_OTHER], imposed, merged));
 
     KM_STEP(km_draft_new(call, merged, phase, class));
-    return inherit(call, template, call->drafts[call->n_drafts - 1]);
+    return inherit(call, template, call->prepared.drafts[call->prepared.n_drafts - 1]);
 }
 
 typedef CK_RV change_fn(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
@@ -448,7 +448,7 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     Kml__Metadata *metadata = NULL;
     struct km_error error = {0};
 
-    CK_RV rv = change(call->keys[KM_KEY_MAIN]->policy_object.metadata, or_empty(template),
+    CK_RV rv = change(call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata, or_empty(template),
                       km_call_is_so(call), &metadata, &error);
 
     if (rv != CKR_OK)
@@ -457,30 +457,30 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     KM_STEP(append(call, metadata, template));
     KM_STEP(check_memory(call, classify_changed(call, metadata)));
 
-    if (km_template_take_secrets(metadata, &call->secrets, &call->n_secrets) != CKR_OK)
+    if (km_template_take_secrets(metadata, &call->prepared.secrets, &call->prepared.n_secrets) != CKR_OK)
         return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
 {
-    const Kml__Metadata *source = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *source = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
 
     KM_STEP(draft_changed(call, km_template_copy, template));
-    KM_STEP(bind_to_call(call, call->drafts[0]));
-    call->drafts[0]->is_restored = false;
-    call->drafts[0]->backup_ms = 0;
+    KM_STEP(bind_to_call(call, call->prepared.drafts[0]));
+    call->prepared.drafts[0]->is_restored = false;
+    call->prepared.drafts[0]->backup_ms = 0;
 
     /* Otherwise copying a key would postpone its rotation. */
     if (km_metadata_is_secret_or_private_key(source))
-        call->drafts[0]->created_ms = source->created_ms;
+        call->prepared.drafts[0]->created_ms = source->created_ms;
     return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template)
 {
     KM_STEP(draft_changed(call, km_template_set, template));
-    call->changes = or_empty(template);
+    call->prepared.changes = or_empty(template);
     return KM_FLOW_CONTINUE;
 }
 
@@ -492,7 +492,7 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
     bool is_owned = true;
 
     KM_STEP(km_call_backend(call, result, error));
-    for (size_t i = 0; i < call->n_drafts; i++) {
+    for (size_t i = 0; i < call->prepared.n_drafts; i++) {
         is_owned &= km_call_own(call, records[i].metadata.data, records[i].metadata.len);
         is_owned &= km_call_own(call, records[i].seal.data, records[i].seal.len);
     }
@@ -503,20 +503,20 @@ enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result r
 static bool needs_unused_label(const struct km_call *call)
 {
     /* The versions of a key share its label. */
-    if (call->create_command && call->create_command->new_version)
+    if (call->prepared.create_command && call->prepared.create_command->new_version)
         return false;
 
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (km_class_requires_unique(call->policy, &call->token, call->drafts[i]))
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[i]))
             return true;
 
     /* An officer must not add a key that applications would take for one of theirs. */
     if (call->identity->role == KM_ROLE_OFFICER)
-        return call->operation == KM_OPERATION_GENERATE ||
-               call->operation == KM_OPERATION_GENERATE_PAIR;
+        return call->parsed.operation == KM_OPERATION_GENERATE ||
+               call->parsed.operation == KM_OPERATION_GENERATE_PAIR;
 
     /* Without a login, a refusal would reveal the labels of private keys. */
-    return call->wants_unused_label && call->drafts[call->n_drafts - 1]->is_private;
+    return call->parsed.wants_unused_label && call->prepared.drafts[call->prepared.n_drafts - 1]->is_private;
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
@@ -525,37 +525,37 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = km_command_of(&body.base);
 
-    if (call->create_command)
-        body = *call->create_command;
+    if (call->prepared.create_command)
+        body = *call->prepared.create_command;
 
     /* The session half of a key pair is stored in the command's result, so that a retry gets the
      * same pair. */
     body.objects = stored;
 
-    for (size_t i = 0; i < call->n_drafts; i++) {
-        if (call->drafts[i]->is_session)
+    for (size_t i = 0; i < call->prepared.n_drafts; i++) {
+        if (call->prepared.drafts[i]->is_session)
             KM_STEP(km_call_encode(call, &records[i].base, &body.session_half));
         else
             stored[body.n_objects++] = &records[i];
 
         /* A new version has a random id, or that of its key. */
         if (!body.new_version &&
-            km_class_needs_unused_id(call->policy, &call->token, NULL, call->drafts[i]))
+            km_class_needs_unused_id(call->policy, &call->resolved.token, NULL, call->prepared.drafts[i]))
             body.needs_unused_id = true;
 
-        if (body.mark_index == 0 && call->drafts[i]->mark && km_hsm_is_native(&records[i]))
-            body.mark_index = call->drafts[i]->mark->index;
+        if (body.mark_index == 0 && call->prepared.drafts[i]->mark && km_hsm_is_native(&records[i]))
+            body.mark_index = call->prepared.drafts[i]->mark->index;
     }
 
-    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
-    if (call->operation == KM_OPERATION_OBJECT_COPY && source->stored)
+    const struct km_resolved_object *source = call->resolved.keys[KM_KEY_MAIN];
+    if (call->parsed.operation == KM_OPERATION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
 
     body.needs_unused_label = needs_unused_label(call);
 
     enum km_flow flow = km_change_commit(call, &command);
     bool has_passed = call->out.result_case == KMW__REPLY__RESULT_DONE;
-    if (call->operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) || !has_passed)
+    if (call->parsed.operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) || !has_passed)
         return flow;
 
     /* Only the client can see that the objects of several dry runs would collide. */
@@ -564,7 +564,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     call->out.objects->needs_unused_id = body.needs_unused_label || body.needs_unused_id;
 
     /* An import must not find this out by trying, which would raise an alert. */
-    const struct km_policy_object object = {.metadata = call->drafts[0]};
+    const struct km_policy_object object = {.metadata = call->prepared.drafts[0]};
     call->out.objects->is_unreadable = object.metadata->class_ == CKO_DATA &&
                                        km_metadata_has_sealed_value(object.metadata) &&
                                        !km_call_may(call, KM_OPERATION_OBJECT_EXPORT, &object);
@@ -578,8 +578,8 @@ static void discard(struct km_call *call, Kml__Object *records)
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
 
     body.objects = stored;
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (!call->drafts[i]->is_session)
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (!call->prepared.drafts[i]->is_session)
             stored[body.n_objects++] = &records[i];
 
     km_hsm_discard_uncommitted(call->service, &body, NULL, 0);
@@ -592,15 +592,15 @@ enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records)
         return KM_FLOW_REPLY;
     }
 
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (!call->drafts[i]->is_session)
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (!call->prepared.drafts[i]->is_session)
             return commit(call, records);
 
     km_call_end_preparation(call);
     km_call_await_lease(call); /* for the recheck */
 
-    KM_STEP(km_reply_objects(call, call->n_drafts));
-    for (size_t i = 0; i < call->n_drafts; i++)
-        KM_STEP(km_reply_session_object(call, call->drafts[i], &records[i]));
+    KM_STEP(km_reply_objects(call, call->prepared.n_drafts));
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        KM_STEP(km_reply_session_object(call, call->prepared.drafts[i], &records[i]));
     return km_call_rv(call, CKR_OK, NULL);
 }

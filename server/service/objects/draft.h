@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Drafts: the metadata of the objects that a request would create or change. An operation's
- * `prepare` function appends them to call->drafts, so that the policy sees them before any key is
- * used. The call owns them. A NULL template is an empty one. Errors: those of template.h.
+ * `prepare` function appends them to call->prepared.drafts, so that the policy sees them before any
+ * key is used. The call owns them. A NULL template is an empty one. Errors: those of template.h.
  */
 #ifndef KM_SERVICE_OBJECTS_DRAFT_H
 #define KM_SERVICE_OBJECTS_DRAFT_H
@@ -21,7 +21,7 @@ void km_draft_template_add(Kmw__Template *template, CK_ATTRIBUTE_TYPE type,
                            const ProtobufCBinaryData *value);
 
 /* Drafts a new object of `class` (ignored where the template names it) for the call's mechanism.
- * The secret attributes of an import go to call->secrets. */
+ * The secret attributes of an import go to call->prepared.secrets. */
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           enum km_template_phase phase, CK_OBJECT_CLASS class);
 
@@ -43,7 +43,7 @@ enum km_flow km_draft_from_keys(struct km_call *call, const Kmw__Template *templ
                                 CK_OBJECT_CLASS class);
 
 /* Drafts a copy of the call's object. A private data value that must be sealed goes to
- * call->secrets. PKCS#11 v3.2 5.7.2. */
+ * call->prepared.secrets. PKCS#11 v3.2 5.7.2. */
 enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template);
 
 /* As km_draft_copy, for the next version of the call's object. PKCS#11 v3.2 5.7.6. */

@@ -155,8 +155,8 @@ static enum km_flow choose_mechanism(struct km_call *call, const Kml__Metadata *
 
     kmw__mechanism__init(param);
     param->type = mech->type;
-    call->param = param;
-    call->mech = mech;
+    call->parsed.param = param;
+    call->parsed.mech = mech;
     return KM_FLOW_CONTINUE;
 }
 
@@ -185,7 +185,7 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
                               struct km_resolved_object *ret_public)
 {
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
-    const struct km_key_class *class = km_class_of(call->policy, &call->token, key);
+    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, key);
     bool is_pair = key->class_ == CKO_PRIVATE_KEY;
     Kmw__Template *template = NULL;
 
@@ -207,7 +207,7 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
     /* The back end refuses a private key that does not match this attribute. */
     if (imported && is_pair)
         km_draft_template_add(template, CKA_PUBLIC_KEY_INFO,
-                              km_metadata_value(call->drafts[0], CKA_PUBLIC_KEY_INFO));
+                              km_metadata_value(call->prepared.drafts[0], CKA_PUBLIC_KEY_INFO));
 
     KM_STEP(km_draft_successor(call, template, key->class_, key));
     if (is_pair)
@@ -217,9 +217,9 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
         return KM_FLOW_CONTINUE;
 
     /* Object ids are random. */
-    const ProtobufCBinaryData *id = &call->drafts[call->n_drafts - 1]->id;
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (km_metadata_put(call->drafts[i], CKA_ID, id->data, id->len) != KM_OK)
+    const ProtobufCBinaryData *id = &call->prepared.drafts[call->prepared.n_drafts - 1]->id;
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (km_metadata_put(call->prepared.drafts[i], CKA_ID, id->data, id->len) != KM_OK)
             return km_call_no_memory(call);
 
     return KM_FLOW_CONTINUE;

@@ -54,8 +54,8 @@ static bool has_sample(const struct km_call *call, const struct km_effects *effe
 
         if (effect->action == action && effect->object && !effect->is_routine &&
             (effect->object->erase_ms == 0) == (object->erase_ms == 0) &&
-            treats_alike(call->policy, &call->token, effect->metadata, object->metadata) &&
-            treats_alike(call->policies->report_only, &call->token, effect->metadata,
+            treats_alike(call->policy, &call->resolved.token, effect->metadata, object->metadata) &&
+            treats_alike(call->policies->report_only, &call->resolved.token, effect->metadata,
                          object->metadata))
             return true;
     }
@@ -137,8 +137,8 @@ static bool covers_state_change(const struct km_effects *effects, const Kml__Key
 /* Back ends make records only from the call's drafts. */
 static bool covers_drafts(const struct km_call *call)
 {
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (!call->drafts[i]->is_session && !covers_ids(call->effects, &call->drafts[i]->id, 1))
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (!call->prepared.drafts[i]->is_session && !covers_ids(call->access.effects, &call->prepared.drafts[i]->id, 1))
             return false;
 
     return true;
@@ -146,20 +146,20 @@ static bool covers_drafts(const struct km_call *call)
 
 static bool covers_creation(const struct km_call *call, const Kml__ObjectCreate *body)
 {
-    if (body->revocation && !covers_state_change(call->effects, body->revocation))
+    if (body->revocation && !covers_state_change(call->access.effects, body->revocation))
         return false;
 
     for (size_t i = 0; i < body->n_restorations; i++)
-        if (!covers_ids(call->effects, &body->restorations[i]->id, 1))
+        if (!covers_ids(call->access.effects, &body->restorations[i]->id, 1))
             return false;
 
     return covers_drafts(call) ||
-           (body->new_version && covers_series(call->effects, body->new_version->series.data));
+           (body->new_version && covers_series(call->access.effects, body->new_version->series.data));
 }
 
 static bool covers_command(const struct km_call *call, const Kml__Command *command)
 {
-    const struct km_effects *effects = call->effects;
+    const struct km_effects *effects = call->access.effects;
 
     switch (command->body_case) {
     case KML__COMMAND__BODY_OBJECT_CREATE:
@@ -182,7 +182,7 @@ static bool covers_command(const struct km_call *call, const Kml__Command *comma
 
 enum km_flow km_effects_check_command(struct km_call *call, const Kml__Command *command)
 {
-    assert(call->effects);
+    assert(call->access.effects);
 
     /* Servers are not subject to the rules. `hsm adopt` learns its objects only from the HSM. */
     if (call->identity->role == KM_ROLE_SERVER || covers_command(call, command))

@@ -18,8 +18,8 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
 {
     struct km_backend *backend = call->service->backend;
 
-    *ret = *call->param;
-    if (!call->param->generate_iv)
+    *ret = *call->parsed.param;
+    if (!call->parsed.param->generate_iv)
         return KM_FLOW_CONTINUE;
 
     ret->iv.data = km_call_alloc(call, MAX(ret->iv.len, KM_HSM_IV_LEN), 1);
@@ -33,7 +33,7 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret)
 enum km_flow km_iv_reply(struct km_call *call, const Kmw__Mechanism *param, uint8_t *data,
                          size_t len)
 {
-    if (!call->param->generate_iv)
+    if (!call->parsed.param->generate_iv)
         return km_reply_bytes(call, data, len);
 
     uint8_t *both = realloc(data, param->iv.len + len);

@@ -26,7 +26,7 @@ static bool should_check_again(struct km_call *call)
 {
     if (km_call_should_retry(call))
         return true;
-    return call->is_tracked && km_call_may_wait(call) &&
+    return call->progress.is_tracked && km_call_may_wait(call) &&
            km_peer_check_load(call->service->peer_checker, 0).n_busy > 0;
 }
 

@@ -137,7 +137,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
 static enum km_flow put_compliance(struct km_call *call, const struct km_object *object,
                                    const Kml__Metadata *metadata, Kmw__KeyInfo *info)
 {
-    const struct km_key_class *class = km_class_of(call->policy, &call->token, metadata);
+    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, metadata);
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
     struct km_error violation = {0};
     struct km_error cause = {0};
@@ -169,7 +169,7 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
 {
     info->class_ = object->class;
     info->key_type = object->key_type;
-    info->key_class = (char *)km_class_name_of(call->policy, &call->token, metadata);
+    info->key_class = (char *)km_class_name_of(call->policy, &call->resolved.token, metadata);
     info->algorithm = (char *)km_algorithm_name_of(metadata);
 
     KM_STEP(copy_bytes(call, object->id, KM_ID_LEN, &info->id));
@@ -239,8 +239,8 @@ static enum km_flow put_certificate(struct km_call *call, const struct km_object
 
     /* A client could rename a certificate of its own class so that it fits another class's key. */
     if (key.stored && km_call_may(call, KM_OPERATION_OBJECT_SEE, &key.policy_object) &&
-        km_class_of(call->policy, &call->token, metadata) ==
-            km_class_of(call->policy, &call->token, key.policy_object.metadata))
+        km_class_of(call->policy, &call->resolved.token, metadata) ==
+            km_class_of(call->policy, &call->resolved.token, key.policy_object.metadata))
         KM_STEP(put_version(call, &key.policy_object.version, info));
 
     return copy_attr(call, metadata, CKA_VALUE, KM_ATTR_VALUE_MAX, &info->certificate);

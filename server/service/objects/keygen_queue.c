@@ -73,23 +73,23 @@ void km_keygen_queue_free(struct km_keygen_queue *queue)
 
 static bool uses_hsm(const struct km_call *call)
 {
-    return call->mech->scheme != KM_MS_PBKDF2 &&
-           strcmp(call->drafts[call->n_drafts - 1]->backend, "hsm") == 0;
+    return call->parsed.mech->scheme != KM_MS_PBKDF2 &&
+           strcmp(call->prepared.drafts[call->prepared.n_drafts - 1]->backend, "hsm") == 0;
 }
 
 /* The caller holds the lock. Returns NULL if the table is full, or for RSA, whose generation
  * time is random. */
 static struct kind *kind_of(struct km_keygen_queue *queue, const struct km_call *call)
 {
-    const struct km_param_set *param_set = km_metadata_param_set(call->drafts[0]);
+    const struct km_param_set *param_set = km_metadata_param_set(call->prepared.drafts[0]);
 
-    if (call->mech->key_type == CKK_RSA)
+    if (call->parsed.mech->key_type == CKK_RSA)
         return NULL;
 
     for (struct kind *kind = queue->kinds; kind < queue->kinds + KINDS_MAX; kind++) {
         if (!kind->mech)
-            *kind = (struct kind){.mech = call->mech, .param_set = param_set};
-        if (kind->mech == call->mech && kind->param_set == param_set)
+            *kind = (struct kind){.mech = call->parsed.mech, .param_set = param_set};
+        if (kind->mech == call->parsed.mech && kind->param_set == param_set)
             return kind;
     }
 

@@ -60,7 +60,7 @@ static bool is_unrestricted(const struct km_call *call, enum km_operation_type o
         .operation = operation,
         .mech = mech,
         .param = mech ? &no_param : NULL,
-        .key = &call->keys[KM_KEY_MAIN]->policy_object,
+        .key = &call->resolved.keys[KM_KEY_MAIN]->policy_object,
     };
     struct km_effects effects;
 
@@ -88,13 +88,13 @@ static bool is_unrestricted(const struct km_call *call, enum km_operation_type o
 
 Kmw__LocalUse km_local_use_decide(const struct km_call *call, uint64_t type)
 {
-    const Kml__Metadata *key = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *key = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
     const struct km_mech *mech = km_mech(type);
     Kmw__LocalUse use = KMW__LOCAL_USE__INIT;
 
     if (!mech || !(mech->flags & CKF_ENCRYPT))
         return use;
-    if (!key->is_session || key->class_ != CKO_SECRET_KEY || call->token.is_strict)
+    if (!key->is_session || key->class_ != CKO_SECRET_KEY || call->resolved.token.is_strict)
         return use;
     if (!is_unrestricted(call, KM_OPERATION_OBJECT_EXPORT, NULL))
         return use;
@@ -103,7 +103,7 @@ Kmw__LocalUse km_local_use_decide(const struct km_call *call, uint64_t type)
     use.may_decrypt = is_unrestricted(call, KM_OPERATION_DECRYPT, mech);
     if (use.may_encrypt || use.may_decrypt)
         use.lifetime_ms =
-            (uint32_t)km_policy_token_settings(call->policy, call->token.label).local_use_ms;
+            (uint32_t)km_policy_token_settings(call->policy, call->resolved.token.label).local_use_ms;
 
     return use;
 }

@@ -45,12 +45,12 @@ enum km_flow km_omission_report(struct km_call *call, const struct km_omission *
         return KM_FLOW_CONTINUE;
 
     /* An alert can block the caller, so count only a request that has certainly failed. */
-    call->rule = omission->rule;
-    call->is_denied_by_omission = is_wanted && is_empty;
+    call->access.rule = omission->rule;
+    call->audit.is_denied_by_omission = is_wanted && is_empty;
 
     if (omission->token) {
-        call->token = *omission->token;
-        call->is_token_hidden = true;
+        call->resolved.token = *omission->token;
+        call->audit.is_token_hidden = true;
         return KM_FLOW_CONTINUE;
     }
 

@@ -15,7 +15,7 @@
 static enum km_flow recheck_policy(struct km_call *call)
 {
     if (km_policy_cache_is_current(call->service->policy_cache, call->policies) ||
-        (call->row->kind == KM_KIND_BLOCKING && call->is_proposed))
+        (call->row->kind == KM_KIND_BLOCKING && call->outcome.is_proposed))
         return KM_FLOW_CONTINUE;
 
     return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
@@ -27,7 +27,7 @@ enum km_flow km_recheck_locally(struct km_call *call)
 {
     bool has_lease = km_replica_has_lease(call->service->replica);
 
-    if (call->has_token)
+    if (call->resolved.has_token)
         KM_STEP(km_recheck_login(call));
     if (!has_lease)
         return km_call_no_lease(call);

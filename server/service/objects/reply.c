@@ -171,8 +171,8 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 
     kmw__crypto_reply__init(out);
     out->data = km_bytes(data, len);
-    if (call->keys[KM_KEY_MAIN])
-        out->key_version = call->keys[KM_KEY_MAIN]->policy_object.version.number;
+    if (call->resolved.keys[KM_KEY_MAIN])
+        out->key_version = call->resolved.keys[KM_KEY_MAIN]->policy_object.version.number;
 
     return km_call_reply(call, &out->base);
 }

@@ -47,17 +47,17 @@ enum km_flow km_resolve_token(struct km_call *call)
 
     for (bool is_synced = false;; is_synced = true) {
         struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
-                                            .token = &call->token};
+                                            .token = &call->resolved.token};
         struct km_decision decision = {.rv = CKR_TOKEN_NOT_PRESENT};
 
-        if (km_store_token(store, id->data, &call->token))
+        if (km_store_token(store, id->data, &call->resolved.token))
             decision = km_call_decide(call, &request);
         if (decision.rv == CKR_OK)
             break;
 
         /* Token ids are random, so only a caller that once saw the token learns the rule. */
         if (is_synced && decision.rule) {
-            call->is_token_hidden = true;
+            call->audit.is_token_hidden = true;
             KM_STEP(resolve_hidden_key(call));
             decision.rv = CKR_TOKEN_NOT_PRESENT;
             return km_call_deny(call, &decision);
@@ -70,7 +70,7 @@ enum km_flow km_resolve_token(struct km_call *call)
         KM_STEP(km_call_sync(call));
     }
 
-    call->has_token = true;
+    call->resolved.has_token = true;
     return KM_FLOW_CONTINUE;
 }
 
@@ -92,33 +92,33 @@ static bool claims_waiver(const struct km_call *call)
 
 static enum km_flow resolve_waiver(struct km_call *call, struct km_error *error)
 {
-    call->has_ticket = km_resolve_is_pin_waived(call, &call->token);
-    if (!call->has_ticket) {
+    call->resolved.has_ticket = km_resolve_is_pin_waived(call, &call->resolved.token);
+    if (!call->resolved.has_ticket) {
         km_error_set(error, "the policy does not waive this token's PIN for this certificate; log "
                             "in with the PIN, or ask an officer to check without_pin");
         return KM_FLOW_CONTINUE;
     }
 
     /* Replicas share a name, so the certificate's key keeps their private session objects apart. */
-    call->ticket = (struct km_ticket){.user_type = CKU_USER, .instance = call->token.instance};
-    memcpy(&call->ticket.epoch, call->identity->tls_key, sizeof(call->ticket.epoch));
+    call->resolved.ticket = (struct km_ticket){.user_type = CKU_USER, .instance = call->resolved.token.instance};
+    memcpy(&call->resolved.ticket.epoch, call->identity->tls_key, sizeof(call->resolved.ticket.epoch));
     return KM_FLOW_CONTINUE;
 }
 
 static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
 {
-    return km_ticket_is_valid(&call->ticket, &call->token, call->identity->uri, ret_is_ahead,
+    return km_ticket_is_valid(&call->resolved.ticket, &call->resolved.token, call->identity->uri, ret_is_ahead,
                               error);
 }
 
 static bool has_login_expired(const struct km_call *call, struct km_error *error)
 {
     uint64_t max_age_ms =
-        km_policy_token_settings(call->policy, call->token.label).login_max_age_ms;
+        km_policy_token_settings(call->policy, call->resolved.token.label).login_max_age_ms;
     char max_age[KM_DURATION_TEXT_MAX];
 
     if (max_age_ms == 0 ||
-        km_replica_time_ms(call->service->replica) < call->ticket.issued_ms + max_age_ms)
+        km_replica_time_ms(call->service->replica) < call->resolved.ticket.issued_ms + max_age_ms)
         return false;
 
     km_error_set(error, "the login is older than the policy's login_max_age of %s; log in again",
@@ -136,13 +136,13 @@ static enum km_err verify_ticket(struct km_call *call)
 
     if (km_ticket_cache_has(service->ticket_cache, version, data->data, data->len))
         return KM_OK;
-    if (call->ticket.mac_generation > km_store_mac_generation(service->store))
+    if (call->resolved.ticket.mac_generation > km_store_mac_generation(service->store))
         return KM_ERR_DENIED;
     if (!km_master_keys_update(service->master_keys, NULL)) /* the store may just have caught up */
         return KM_ERR_CLOSED;
 
     enum km_err err =
-        km_ticket_verify(service->backend, &call->ticket, data->data, data->len, &call->token);
+        km_ticket_verify(service->backend, &call->resolved.ticket, data->data, data->len, &call->resolved.token);
     if (!err)
         km_ticket_cache_add(service->ticket_cache, version, data->data, data->len);
     return err;
@@ -159,13 +159,13 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
     if (claims_waiver(call))
         return resolve_waiver(call, error);
 
-    if (!km_ticket_decode(data->data, data->len, &call->ticket)) {
+    if (!km_ticket_decode(data->data, data->len, &call->resolved.ticket)) {
         km_error_set(error, "%s", forged);
         return KM_FLOW_CONTINUE;
     }
 
     if ((!is_ticket_valid(call, &is_ahead, NULL) && is_ahead) ||
-        call->ticket.mac_generation > call->mac_generation) {
+        call->resolved.ticket.mac_generation > call->sync.mac_generation) {
         KM_STEP(km_call_sync(call));
         KM_STEP(km_resolve_token(call));
     }
@@ -179,7 +179,7 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
     else if (err)
         return km_call_err(call, err, "verifying the ticket");
 
-    call->has_ticket = !err && !has_login_expired(call, error);
+    call->resolved.has_ticket = !err && !has_login_expired(call, error);
     return KM_FLOW_CONTINUE;
 }
 
@@ -189,15 +189,15 @@ static bool is_still_logged_in(const struct km_call *call)
     bool is_ahead;
 
     if (claims_waiver(call))
-        return call->ticket.instance == call->token.instance;
+        return call->resolved.ticket.instance == call->resolved.token.instance;
     return is_ticket_valid(call, &is_ahead, NULL);
 }
 
 enum km_flow km_recheck_login(struct km_call *call)
 {
-    if (!km_store_token(call->service->store, call->token.id, &call->token))
+    if (!km_store_token(call->service->store, call->resolved.token.id, &call->resolved.token))
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
-    if (call->has_ticket && !is_still_logged_in(call))
+    if (call->resolved.has_ticket && !is_still_logged_in(call))
         return km_call_login_ended(call, "the login ended during the request");
 
     return KM_FLOW_CONTINUE;
@@ -309,7 +309,7 @@ static const struct km_object *find_in_token(struct km_call *call, const Protobu
     const struct km_object *object = version > 0 ? km_store_version_object(store, id->data, version)
                                                  : km_store_object(store, id->data);
 
-    if (object && memcmp(object->token, call->token.id, KM_ID_LEN) == 0)
+    if (object && memcmp(object->token, call->resolved.token.id, KM_ID_LEN) == 0)
         return object;
 
     km_object_unref(object);
@@ -324,14 +324,14 @@ enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *obj
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_resolve_stored(call, object, &resolved));
-    call->hidden_object = resolved.policy_object.metadata;
+    call->audit.hidden_object = resolved.policy_object.metadata;
     return KM_FLOW_CONTINUE;
 }
 
 /* Finds the key that a request names in a hidden token. */
 static enum km_flow resolve_hidden_key(struct km_call *call)
 {
-    const Kmw__Key *key = call->named[KM_KEY_MAIN].key;
+    const Kmw__Key *key = call->parsed.named[KM_KEY_MAIN].key;
 
     return km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL);
 }
@@ -357,14 +357,14 @@ static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *
         /* The module would drop a handle that is called invalid, but the rules may allow the object
          * again, for example at another hour. */
         if (decision.is_by_policy) {
-            call->hidden_object = ret->policy_object.metadata;
+            call->audit.hidden_object = ret->policy_object.metadata;
             return km_call_deny(call, &decision);
         }
 
-        call->rule = decision.rule;
+        call->access.rule = decision.rule;
     }
 
-    if (call->n_listed > 0) /* only administrators list keys, and they do not log in */
+    if (call->parsed.n_listed > 0) /* only administrators list keys, and they do not log in */
         return km_call_rv(call, invalid,
                           "the token has no such object; name the key by its fingerprint");
     if (version > 0)
@@ -380,9 +380,9 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
     struct km_copy_cursor secret = {.skips_public_keys = true};
     struct km_copy_cursor any = {0};
 
-    const struct km_object *found = km_store_next_copy(store, call->token.id, fingerprint, &secret);
+    const struct km_object *found = km_store_next_copy(store, call->resolved.token.id, fingerprint, &secret);
     if (!found)
-        found = km_store_next_copy(store, call->token.id, fingerprint, &any);
+        found = km_store_next_copy(store, call->resolved.token.id, fingerprint, &any);
 
     *ret = (struct km_resolved_object){0};
     return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;
@@ -401,10 +401,10 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
     if (key->stored->class != CKO_PRIVATE_KEY)
         return KM_FLOW_CONTINUE;
 
-    bool is_label_unique = km_class_requires_unique(call->policy, &call->token, private_key);
+    bool is_label_unique = km_class_requires_unique(call->policy, &call->resolved.token, private_key);
 
     for (; n < COPIES_EXAMINED_MAX; n++) {
-        const struct km_object *next = km_store_next_copy(call->service->store, call->token.id,
+        const struct km_object *next = km_store_next_copy(call->service->store, call->resolved.token.id,
                                                           key->stored->fingerprint, &cursor);
         if (!next)
             break;
@@ -434,7 +434,7 @@ enum km_flow km_resolve_certified_key(struct km_call *call, ProtobufCBinaryData 
                                       struct km_resolved_object *ret)
 {
     const struct km_object *key =
-        km_store_certificate_key(call->service->store, call->token.id, metadata);
+        km_store_certificate_key(call->service->store, call->resolved.token.id, metadata);
 
     *ret = (struct km_resolved_object){0};
     return key ? km_resolve_stored(call, key, ret) : KM_FLOW_CONTINUE;
@@ -447,7 +447,7 @@ static enum km_flow compute_tag(struct km_call *call, const ProtobufCBinaryData 
                                 uint8_t ret[TAG_LEN])
 {
     struct km_backend *backend = call->service->backend;
-    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *source = call->resolved.keys[KM_KEY_MAIN];
 
     /* What is made from an outdated object is no more trustworthy, and ends with it. */
     uint32_t generation = source && source->is_outdated ? source->tag_generation : KM_MAC_CURRENT;
@@ -471,16 +471,16 @@ enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *o
 
 static const char *session_fault(const struct km_call *call, const Kml__Metadata *metadata)
 {
-    if (memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0 ||
-        metadata->token_instance != call->token.instance)
+    if (memcmp(metadata->token.data, call->resolved.token.id, KM_ID_LEN) != 0 ||
+        metadata->token_instance != call->resolved.token.instance)
         return "the session object belongs to another token, or to one that was initialized again";
     if (metadata->session_history.len != KM_HISTORY_LEN ||
-        memcmp(metadata->session_history.data, call->token.history, KM_HISTORY_LEN) != 0)
+        memcmp(metadata->session_history.data, call->resolved.token.history, KM_HISTORY_LEN) != 0)
         return "the cluster was restored after the session object was made";
     if (strcmp(metadata->owner, call->identity->uri) != 0)
         return "the session object belongs to another identity";
     if (metadata->is_private &&
-        (!km_call_is_user(call) || metadata->login_epoch != call->ticket.epoch))
+        (!km_call_is_user(call) || metadata->login_epoch != call->resolved.ticket.epoch))
         return "the session object belongs to another login";
 
     return NULL;
@@ -506,7 +506,7 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
 static bool is_fingerprint_active(const struct km_call *call, struct km_fingerprint fingerprint)
 {
     const Kml__KeyStatus status =
-        km_store_status(call->service->store, call->token.id, km_state_name_of(fingerprint, NULL));
+        km_store_status(call->service->store, call->resolved.token.id, km_state_name_of(fingerprint, NULL));
 
     return status.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
@@ -620,9 +620,9 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
 static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
                                 struct km_resolved_object *ret)
 {
-    const Kmw__Key *key = call->named[role].key;
-    CK_RV invalid = call->named[role].invalid;
-    bool takes_public_key = role == KM_KEY_MAIN && call->takes_public_key;
+    const Kmw__Key *key = call->parsed.named[role].key;
+    CK_RV invalid = call->parsed.named[role].invalid;
+    bool takes_public_key = role == KM_KEY_MAIN && call->parsed.takes_public_key;
 
     if (!key)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no object");
@@ -644,22 +644,22 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
 enum km_flow km_resolve_keys(struct km_call *call)
 {
     struct km_resolved_object *objects =
-        km_call_alloc(call, call->n_listed + KM_KEY_ROLES, sizeof(*objects));
+        km_call_alloc(call, call->parsed.n_listed + KM_KEY_ROLES, sizeof(*objects));
 
     KM_CHECK_MEMORY(call, objects);
 
-    for (size_t i = 0; i < call->n_listed; i++)
-        KM_STEP(resolve_id(call, &call->listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID, &objects[i]));
-    call->listed = objects;
+    for (size_t i = 0; i < call->parsed.n_listed; i++)
+        KM_STEP(resolve_id(call, &call->parsed.listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID, &objects[i]));
+    call->resolved.listed = objects;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        struct km_resolved_object *object = &objects[call->n_listed + role];
+        struct km_resolved_object *object = &objects[call->parsed.n_listed + role];
 
-        if (call->named[role].invalid == CKR_OK) /* not named */
+        if (call->parsed.named[role].invalid == CKR_OK) /* not named */
             continue;
 
         KM_STEP(resolve_key(call, role, object));
-        call->keys[role] = object;
+        call->resolved.keys[role] = object;
     }
 
     return KM_FLOW_CONTINUE;
@@ -672,12 +672,12 @@ enum km_flow km_confine_outdated_keys(struct km_call *call)
 
     /* Even a second outdated key is unsafe: a forger can put an old tag on a new session key. */
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        has_outdated |= call->keys[role] && call->keys[role]->is_outdated;
-        n_objects += call->keys[role] != NULL;
+        has_outdated |= call->resolved.keys[role] && call->resolved.keys[role]->is_outdated;
+        n_objects += call->resolved.keys[role] != NULL;
     }
 
-    for (size_t i = 0; i < call->n_drafts; i++)
-        n_objects += !call->drafts[i]->is_session;
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        n_objects += !call->prepared.drafts[i]->is_session;
 
     if (!has_outdated || n_objects == 1)
         return KM_FLOW_CONTINUE;
@@ -718,9 +718,9 @@ enum km_flow km_recheck_keys(struct km_call *call)
     struct km_backend *backend = call->service->backend;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        const struct km_resolved_object *key = call->keys[role];
+        const struct km_resolved_object *key = call->resolved.keys[role];
 
-        if (!key || recheck_key(call, key, call->named[role].invalid) == KM_FLOW_CONTINUE)
+        if (!key || recheck_key(call, key, call->parsed.named[role].invalid) == KM_FLOW_CONTINUE)
             continue;
 
         /* The back end may have cached this session key after its ancestor was evicted. */

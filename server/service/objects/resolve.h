@@ -9,31 +9,33 @@
 
 #include "server/service/call/call.h"
 
-/* Reads the request's token into call->token. Errors: CKR_TOKEN_NOT_PRESENT, also for a token that
- * the identity may not see. */
+/* Reads the request's token into call->resolved.token. Errors: CKR_TOKEN_NOT_PRESENT, also for a
+ * token that the identity may not see. */
 enum km_flow km_resolve_token(struct km_call *call);
 
 /* True if the policy waives the user PIN of `token` for the caller's certificate. */
 bool km_resolve_is_pin_waived(const struct km_call *call, const struct km_token *token);
 
-/* Verifies the request's ticket, if any, into call->ticket. An invalid one leaves the call without
- * a login and sets the reason in `error`, which is otherwise untouched. */
+/* Verifies the request's ticket, if any, into call->resolved.ticket. An invalid one leaves the call
+ * without a login and sets the reason in `error`, which is otherwise untouched. */
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error);
 
-/* Resolves every key that the operation named into call->keys and call->listed. Errors: the CK_RV
- * given to km_call_name_key for a key that is missing, forged, expired or not visible. */
+/* Resolves every key that the operation named into call->resolved.keys and call->resolved.listed.
+ * Errors: the CK_RV given to km_call_name_key for a key that is missing, forged, expired or not
+ * visible. */
 enum km_flow km_resolve_keys(struct km_call *call);
 
 /* Whoever has a replaced master key can forge session objects with any value and attributes. This
  * refuses a call that has such an object and either a second key or a new token object. Requires
- * call->drafts. Errors: CKR_FUNCTION_REJECTED. */
+ * call->prepared.drafts. Errors: CKR_FUNCTION_REJECTED. */
 enum km_flow km_confine_outdated_keys(struct km_call *call);
 
-/* Reads call->token again and checks the login against it. Errors: CKR_USER_NOT_LOGGED_IN. */
+/* Reads call->resolved.token again and checks the login against it. Errors:
+ * CKR_USER_NOT_LOGGED_IN. */
 enum km_flow km_recheck_login(struct km_call *call);
 
-/* Checks that call->keys are unchanged. Errors: as km_resolve_keys; BUSY for a key that has
- * changed. */
+/* Checks that call->resolved.keys are unchanged. Errors: as km_resolve_keys; BUSY for a key that
+ * has changed. */
 enum km_flow km_recheck_keys(struct km_call *call);
 
 /* Describes `object`, whose decoded `metadata` the result borrows. */

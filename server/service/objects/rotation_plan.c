@@ -58,7 +58,7 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
     if (!ret->model.stored)
         ret->model = ret->current;
 
-    ret->class = km_class_of(call->policy, &call->token, ret->model.policy_object.metadata);
+    ret->class = km_class_of(call->policy, &call->resolved.token, ret->model.policy_object.metadata);
     return KM_FLOW_CONTINUE;
 }
 
@@ -76,7 +76,7 @@ static const char *refusal_of(const struct km_call *call, const struct km_rotati
         return km_versioned_refusal(key);
 
     /* Every version of such a key acts with the lineage of the first, which was generated. */
-    if (call->operation == KM_OPERATION_VERSION_IMPORT)
+    if (call->parsed.operation == KM_OPERATION_VERSION_IMPORT)
         return "an imported version would pass for one that has never left the cluster";
 
     const char *refusal = km_transparent_refusal(key);
@@ -133,7 +133,7 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
     }
 
     /* Later versions inherit the limits of an imported one, even if they are generated. */
-    if (call->operation == KM_OPERATION_VERSION_IMPORT && km_lineage_is_kek(key)) {
+    if (call->parsed.operation == KM_OPERATION_VERSION_IMPORT && km_lineage_is_kek(key)) {
         km_error_set(error, "with an imported version, this key-encryption key could no longer "
                             "protect sensitive keys; import the value as a new key");
         return false;

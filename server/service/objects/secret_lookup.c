@@ -26,7 +26,7 @@ static enum km_flow derive_id(struct km_call *call, const char *name, uint8_t re
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the name of a secret must be 1 to 255 bytes of printable UTF-8");
 
-    memcpy(input, call->token.id, KM_ID_LEN);
+    memcpy(input, call->resolved.token.id, KM_ID_LEN);
     memcpy(input + KM_ID_LEN, name, len);
     km_sha256(input, KM_ID_LEN + len, digest);
 
@@ -69,7 +69,7 @@ static uint32_t select_version(const struct km_call *call, const Kmw__Key *key,
     if (key->version > 0)
         return key->version;
 
-    return call->needs_current_version ? secret->current : secret->last_existing;
+    return call->parsed.needs_current_version ? secret->current : secret->last_existing;
 }
 
 enum km_flow km_named_secret_require_visible(struct km_call *call,
@@ -86,9 +86,9 @@ enum km_flow km_named_secret_require_visible(struct km_call *call,
         return KM_FLOW_CONTINUE;
 
     /* Names can be guessed, so the reply does not tell a hidden secret from a missing one. */
-    call->rule = decision.rule;
-    call->hidden_object = version->policy_object.metadata;
-    call->is_denied_by_omission = decision.is_by_policy;
+    call->access.rule = decision.rule;
+    call->audit.hidden_object = version->policy_object.metadata;
+    call->audit.is_denied_by_omission = decision.is_by_policy;
     return refuse_missing(call, invalid);
 }
 

@@ -21,7 +21,7 @@
 
 static void audit_version(struct km_call *call)
 {
-    const struct km_version *version = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const struct km_version *version = &call->resolved.keys[KM_KEY_MAIN]->policy_object.version;
 
     if (version->mode != KML__SERIES__MODE__NONE)
         km_call_audit_number(call, "key_version", version->number);
@@ -34,7 +34,7 @@ static void audit_version(struct km_call *call)
 static enum km_flow resolve_number(struct km_call *call, uint32_t number,
                                    struct km_resolved_object *ret)
 {
-    const struct km_policy_object *handle = &call->keys[KM_KEY_MAIN]->policy_object;
+    const struct km_policy_object *handle = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
 
     KM_STEP(km_resolve_with_handle(call, handle, number, ret));
 
@@ -46,17 +46,17 @@ static enum km_flow resolve_number(struct km_call *call, uint32_t number,
 /* Replaces a version that the request names with its handle, whose attributes apply to it. */
 static enum km_flow select_handle(struct km_call *call)
 {
-    const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const struct km_version *named = &call->resolved.keys[KM_KEY_MAIN]->policy_object.version;
     struct km_resolved_object *handle = km_call_alloc(call, 1, sizeof(*handle));
 
     KM_CHECK_MEMORY(call, handle);
 
     const struct km_object *object = km_store_object(call->service->store, named->series);
     if (!object)
-        return km_call_rv(call, call->named[KM_KEY_MAIN].invalid, "the key was destroyed");
+        return km_call_rv(call, call->parsed.named[KM_KEY_MAIN].invalid, "the key was destroyed");
 
     KM_STEP(km_resolve_stored(call, object, handle));
-    call->keys[KM_KEY_MAIN] = handle;
+    call->resolved.keys[KM_KEY_MAIN] = handle;
     return KM_FLOW_CONTINUE;
 }
 
@@ -68,10 +68,10 @@ static enum km_flow select_one(struct km_call *call, uint32_t number)
 
     KM_STEP(resolve_number(call, number, version));
     if (!version->stored)
-        return km_call_rv(call, call->named[KM_KEY_MAIN].invalid,
+        return km_call_rv(call, call->parsed.named[KM_KEY_MAIN].invalid,
                           "the key's version was destroyed; see `keymoot key show`");
 
-    call->keys[KM_KEY_MAIN] = version;
+    call->resolved.keys[KM_KEY_MAIN] = version;
     return KM_FLOW_CONTINUE;
 }
 
@@ -79,7 +79,7 @@ static enum km_flow select_one(struct km_call *call, uint32_t number)
 static enum km_flow find_candidates(struct km_call *call, const struct km_resolved_object **ret,
                                     size_t *ret_n)
 {
-    const struct km_version *named = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const struct km_version *named = &call->resolved.keys[KM_KEY_MAIN]->policy_object.version;
     const Kml__Series *series;
 
     KM_STEP(km_call_series(call, named->series, &series));
@@ -104,28 +104,28 @@ static enum km_flow find_candidates(struct km_call *call, const struct km_resolv
 
 static enum km_flow select_candidates(struct km_call *call)
 {
-    KM_STEP(find_candidates(call, &call->candidates, &call->n_candidates));
+    KM_STEP(find_candidates(call, &call->resolved.candidates, &call->resolved.n_candidates));
 
     /* The policy then refuses the request because of the current version's state. */
-    if (call->n_candidates == 0)
-        return select_one(call, call->keys[KM_KEY_MAIN]->policy_object.version.current);
+    if (call->resolved.n_candidates == 0)
+        return select_one(call, call->resolved.keys[KM_KEY_MAIN]->policy_object.version.current);
 
-    call->keys[KM_KEY_MAIN] = call->candidates;
+    call->resolved.keys[KM_KEY_MAIN] = call->resolved.candidates;
     return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow select_version(struct km_call *call)
 {
-    const Kmw__Key *named = call->named[KM_KEY_MAIN].key;
-    const struct km_policy_object *key = &call->keys[KM_KEY_MAIN]->policy_object;
+    const Kmw__Key *named = call->parsed.named[KM_KEY_MAIN].key;
+    const struct km_policy_object *key = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
     bool processes =
-        call->operation == KM_OPERATION_DECRYPT || call->operation == KM_OPERATION_UNWRAP;
+        call->parsed.operation == KM_OPERATION_DECRYPT || call->parsed.operation == KM_OPERATION_UNWRAP;
 
     /* Another server may already have applied the key's first rotation. */
     if (key->version.mode == KML__SERIES__MODE__NONE && named->version == 0 && processes &&
         !km_transparent_refusal(key->metadata)) {
-        call->candidates = call->keys[KM_KEY_MAIN];
-        call->n_candidates = 1;
+        call->resolved.candidates = call->resolved.keys[KM_KEY_MAIN];
+        call->resolved.n_candidates = 1;
     }
 
     /* The policy refuses a version that is named by the id of its own object. */
@@ -139,7 +139,7 @@ static enum km_flow select_version(struct km_call *call)
 
     if (!processes)
         return select_one(call, key->version.current);
-    if (km_transparent_has_short_tag(call->mech, call->param))
+    if (km_transparent_has_short_tag(call->parsed.mech, call->parsed.param))
         return KM_FLOW_CONTINUE; /* only version 1 can have made it */
 
     return select_candidates(call);
@@ -148,7 +148,7 @@ static enum km_flow select_version(struct km_call *call)
 enum km_flow km_version_select(struct km_call *call)
 {
     KM_STEP(select_version(call));
-    if (call->n_candidates == 0)
+    if (call->resolved.n_candidates == 0)
         audit_version(call);
 
     return KM_FLOW_CONTINUE;
@@ -174,18 +174,18 @@ static bool is_mismatch(enum km_backend_result result, const struct km_error *er
 bool km_version_try_next(struct km_call *call, enum km_backend_result result,
                          struct km_error *error)
 {
-    if (call->n_candidates < 2 || !is_mismatch(result, error))
+    if (call->resolved.n_candidates < 2 || !is_mismatch(result, error))
         return false;
 
-    call->keys[KM_KEY_MAIN] = ++call->candidates;
-    call->n_candidates--;
-    call->n_tried++;
+    call->resolved.keys[KM_KEY_MAIN] = ++call->resolved.candidates;
+    call->resolved.n_candidates--;
+    call->resolved.n_tried++;
     *error = (struct km_error){0};
 
     /* An unwrapped session key depends on the state of the version that unwraps it. */
-    if (call->n_drafts > 0 && call->drafts[0]->is_session) {
-        assert(call->drafts[0]->n_ancestors == 1);
-        memcpy(call->drafts[0]->ancestors[0].data, call->candidates->stored->id, KM_ID_LEN);
+    if (call->prepared.n_drafts > 0 && call->prepared.drafts[0]->is_session) {
+        assert(call->prepared.drafts[0]->n_ancestors == 1);
+        memcpy(call->prepared.drafts[0]->ancestors[0].data, call->resolved.candidates->stored->id, KM_ID_LEN);
     }
 
     return true;
@@ -195,18 +195,18 @@ bool km_version_try_next(struct km_call *call, enum km_backend_result result,
  * or that has been enabled since. */
 static enum km_flow confirm_failure(struct km_call *call)
 {
-    const struct km_version *tried = &call->keys[KM_KEY_MAIN]->policy_object.version;
+    const struct km_version *tried = &call->resolved.keys[KM_KEY_MAIN]->policy_object.version;
     const struct km_resolved_object *usable = NULL;
     size_t n_usable = 0;
 
     call->continuation = confirm_failure;
     KM_STEP(km_call_sync(call));
 
-    if (km_store_index(call->service->store) == call->start_index)
+    if (km_store_index(call->service->store) == call->sync.start_index)
         return KM_FLOW_REPLY;
 
     KM_STEP(find_candidates(call, &usable, &n_usable));
-    if (n_usable > call->n_tried + 1 ||
+    if (n_usable > call->resolved.n_tried + 1 ||
         km_store_version_of(call->service->store, tried->series).current != tried->current)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key's versions changed during the request");
@@ -216,13 +216,13 @@ static enum km_flow confirm_failure(struct km_call *call)
 enum km_flow km_version_conclude(struct km_call *call, enum km_backend_result result,
                                  const struct km_error *error)
 {
-    if (call->n_candidates > 0 && result == KM_BE_OK)
+    if (call->resolved.n_candidates > 0 && result == KM_BE_OK)
         audit_version(call);
-    if (call->n_candidates == 0 || !is_mismatch(result, error))
+    if (call->resolved.n_candidates == 0 || !is_mismatch(result, error))
         return km_call_backend(call, result, error);
 
     (void)km_call_backend(call, result, error);
-    if (km_transparent_is_rotated(&call->keys[KM_KEY_MAIN]->policy_object))
+    if (km_transparent_is_rotated(&call->resolved.keys[KM_KEY_MAIN]->policy_object))
         (void)km_call_rv(
             call, error->rv,
             "no usable version of the key fits: the data is damaged, or was made with "

@@ -4,7 +4,7 @@
  * these functions change nothing. An operation that processes protected data does this:
  *
  *     do
- *         result = the back end's operation with call->keys[KM_KEY_MAIN];
+ *         result = the back end's operation with call->resolved.keys[KM_KEY_MAIN];
  *     while (km_version_try_next(call, result, &error));
  *
  *     KM_STEP(km_version_conclude(call, result, &error));
@@ -15,9 +15,9 @@
 #include "server/backend/backend.h"
 #include "server/service/call/call.h"
 
-/* Sets call->keys[KM_KEY_MAIN] to the version to use or to try first, and call->candidates to the
- * versions to try. An operation calls this in its `prepare` function, before it drafts anything.
- * Errors: as km_resolve_keys. */
+/* Sets call->resolved.keys[KM_KEY_MAIN] to the version to use or to try first, and
+ * call->resolved.candidates to the versions to try. An operation calls this in its `prepare`
+ * function, before it drafts anything. Errors: as km_resolve_keys. */
 enum km_flow km_version_select(struct km_call *call);
 
 /* If the back end's `result` and `error` mean that the version does not fit, and there is another

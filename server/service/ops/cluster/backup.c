@@ -213,7 +213,7 @@ static enum km_err take_snapshot(struct km_call *call, struct copy *copy,
     uint8_t key[KM_BACKUP_TAG_KEY_LEN];
     enum km_err err = KM_ERR_NOMEM;
 
-    if (km_backup_tag_key(call->service->backend, call->mac_generation, key) != KM_BE_OK)
+    if (km_backup_tag_key(call->service->backend, call->sync.mac_generation, key) != KM_BE_OK)
         return KM_ERR_CLOSED;
 
     struct km_store *view = km_store_new();
@@ -221,7 +221,7 @@ static enum km_err take_snapshot(struct km_call *call, struct copy *copy,
         err = km_store_snapshot_view(call->service->store, view, &copy->parts, &copy->n_parts);
 
     /* The tags must be under the snapshot's master key. */
-    if (!err && call->mac_generation != km_store_mac_generation(call->service->store))
+    if (!err && call->sync.mac_generation != km_store_mac_generation(call->service->store))
         err = KM_ERR_CLOSED;
     if (!err)
         err = km_contents_summarize(view, ret_summary);
@@ -247,7 +247,7 @@ static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__Back
 {
     /* A copy that needed no approval must be encrypted. Go by the effect that was authorized,
      * because the policy may have changed since. */
-    bool is_encrypted = call->effects->items[0].is_routine;
+    bool is_encrypted = call->access.effects->items[0].is_routine;
 
     enum km_err err = take_snapshot(call, copy, &out->summary);
     if (!err && is_encrypted) {
@@ -512,7 +512,7 @@ static enum km_flow execute_backup_done(struct km_call *call)
     const Kmw__BackupDone *in = call->in->backup_done;
 
     KM_STEP(in->spare_key_set[0] != '\0' ? record_spare(call) : record_backup(call));
-    call->is_committed = true;
+    call->outcome.is_committed = true;
 
     /* The leader's answer can arrive before this server has applied the command. */
     KM_STEP(km_call_sync(call));

@@ -115,7 +115,7 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
         add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
 
     KM_STEP(km_draft_new(call, template, has_secret ? KM_PHASE_ADOPT : KM_PHASE_CREATE, class));
-    if (call->drafts[call->n_drafts - 1]->class_ != class || call->n_secrets > 0)
+    if (call->prepared.drafts[call->prepared.n_drafts - 1]->class_ != class || call->prepared.n_secrets > 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
 
     return KM_FLOW_CONTINUE;
@@ -126,7 +126,7 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
 static enum km_flow authorize_drafts(struct km_call *call)
 {
     struct km_policy_request request = {
-        .operation = call->operation, .drafts = call->drafts, .n_drafts = call->n_drafts};
+        .operation = call->parsed.operation, .drafts = call->prepared.drafts, .n_drafts = call->prepared.n_drafts};
     struct km_decision decision = km_call_decide(call, &request);
 
     return decision.rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_deny(call, &decision);
@@ -151,14 +151,14 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     KM_STEP(draft_described(call, description->object, in->object->class_));
     if (in->object->class_ == CKO_PRIVATE_KEY) {
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
-        if (km_class_pair(call->drafts[1], call->drafts[0]) != KM_OK)
+        if (km_class_pair(call->prepared.drafts[1], call->prepared.drafts[0]) != KM_OK)
             return km_call_no_memory(call);
     }
 
     /* A recovered native key gets its former object id back, by which `hsm orphans` recognizes
      * it. */
     if (kind != KMW__HSM_OBJECT__KIND__FOREIGN &&
-        km_metadata_set_id(call->drafts[0], in->object->id.data) != KM_OK)
+        km_metadata_set_id(call->prepared.drafts[0], in->object->id.data) != KM_OK)
         return km_call_no_memory(call);
 
     return description->locator ? km_call_encode(call, &description->locator->base, ret_locator)
@@ -181,7 +181,7 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
         if (km_metadata_find(metadata, types[i]))
             template[n++] = (Kml__Attr *)km_metadata_find(metadata, types[i]);
 
-    size_t n_found = km_store_find(call->service->store, call->token.id, template, n,
+    size_t n_found = km_store_find(call->service->store, call->resolved.token.id, template, n,
                                    true /* with_private */, NULL, &found, 1, &has_more);
     km_object_unref(found);
     return n_found > 0;
@@ -198,7 +198,7 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
                              &location))
         return KM_FLOW_CONTINUE;
 
-    if (location.is_revoked || memcmp(location.token.id, call->token.id, KM_ID_LEN) != 0 ||
+    if (location.is_revoked || memcmp(location.token.id, call->resolved.token.id, KM_ID_LEN) != 0 ||
         !has_adopted_record(call, location.id)) {
         km_fail_rv(&error, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
                    location.is_revoked ? "is suspended or revoked in" : "already belongs to",
@@ -229,10 +229,10 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     KM_CHECK_MEMORY(call, fingerprint && text);
 
     KM_STEP(km_call_local_hsm_result(
-        call, km_hsm_adopt(hsm, call->drafts[0], locator, &records[0], &error), &error));
+        call, km_hsm_adopt(hsm, call->prepared.drafts[0], locator, &records[0], &error), &error));
     KM_STEP(km_call_take_records(call, KM_BE_OK, records, NULL));
 
-    *fingerprint = km_fingerprint_of(call->drafts[0]->class_, records[0].metadata.data,
+    *fingerprint = km_fingerprint_of(call->prepared.drafts[0]->class_, records[0].metadata.data,
                                      records[0].metadata.len);
     if (fingerprint->len == 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED,
@@ -288,19 +288,19 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     const Kml__Result *result = NULL;
 
     /* The public key may be left from an earlier adoption. */
-    if (call->n_drafts == 2 && token_has(call, call->drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
-        call->n_drafts = 1;
+    if (call->prepared.n_drafts == 2 && token_has(call, call->prepared.drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
+        call->prepared.n_drafts = 1;
 
-    for (size_t i = 0; i < call->n_drafts; i++)
-        if (!km_metadata_is_secret_or_private_key(call->drafts[i]))
-            KM_STEP(km_call_encode(call, &call->drafts[i]->base, &records[i].metadata));
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (!km_metadata_is_secret_or_private_key(call->prepared.drafts[i]))
+            KM_STEP(km_call_encode(call, &call->prepared.drafts[i]->base, &records[i].metadata));
 
     body.objects = objects;
-    body.n_objects = call->n_drafts;
+    body.n_objects = call->prepared.n_drafts;
     body.is_adoption = true;
-    body.needs_unused_label = km_class_requires_unique(call->policy, &call->token, call->drafts[0]);
+    body.needs_unused_label = km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]);
     body.needs_unused_id =
-        km_class_needs_unused_id(call->policy, &call->token, NULL, call->drafts[0]);
+        km_class_needs_unused_id(call->policy, &call->resolved.token, NULL, call->prepared.drafts[0]);
     if (km_call_is_dry_run(call))
         return km_call_try(call, &command, &(struct km_trial){0});
 
@@ -311,7 +311,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return KM_FLOW_CONTINUE;
 }
 
@@ -323,7 +323,7 @@ static enum km_flow execute_adopt(struct km_call *call)
 
     KM_STEP(draft_objects(call, &locator));
 
-    const Kml__Metadata *metadata = call->drafts[0];
+    const Kml__Metadata *metadata = call->prepared.drafts[0];
 
     Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
     KM_CHECK_MEMORY(call, out);

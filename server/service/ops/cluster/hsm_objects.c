@@ -157,7 +157,7 @@ static enum km_flow execute_remove(struct km_call *call)
 
     KM_STEP(km_call_local_hsm_result(
         call, km_hsm_remove(km_router_hsm(call->service->backend), object, &error), &error));
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return km_call_done(call);
 }
 

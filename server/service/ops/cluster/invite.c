@@ -292,7 +292,7 @@ static enum km_flow add(struct km_call *call, struct join *join)
         if (err)
             return km_call_member_result(call, err, "adding the server");
 
-        call->is_committed = true;
+        call->outcome.is_committed = true;
         return reply_pending(call, "added as a standby", "");
     }
 

@@ -92,7 +92,7 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
 {
     KM_STEP(km_change_require(call, command));
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return km_call_done(call);
 }
 
@@ -149,7 +149,7 @@ static enum km_flow destroy_retired(struct km_call *call)
     if (km_hsm_retire(hsm, &listed, &error) != KM_BE_OK)
         return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return km_call_done(call);
 }
 

@@ -141,18 +141,18 @@ static enum km_flow parse_change(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the request needs a known step and a check value of 16 bytes");
 
-    call->operation = operations[in->step];
+    call->parsed.operation = operations[in->step];
 
     /* A server that has lost the current key must not block the rotation to a key that it has. */
-    call->needs_no_master_key = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
+    call->parsed.needs_no_master_key = call->parsed.operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
     return km_call_audit_hex(call, "master_key", in->check);
 }
 
 static enum km_flow prepare_change(struct km_call *call)
 {
-    call->prepared = copy_state(call);
-    KM_CHECK_MEMORY(call, call->prepared);
+    call->prepared.extra = copy_state(call);
+    KM_CHECK_MEMORY(call, call->prepared.extra);
     return KM_FLOW_CONTINUE;
 }
 
@@ -160,7 +160,7 @@ static enum km_flow prepare_change(struct km_call *call)
 static void effects_of_change(struct km_call *call, struct km_effects *effects)
 {
     const Kmw__MasterKeyChange *in = call->in->master_key_change;
-    const Kml__MasterKeyState *state = call->prepared;
+    const Kml__MasterKeyState *state = call->prepared.extra;
     bool is_repeated =
         in->step == KMW__MASTER_KEY_CHANGE__STEP__SWITCH && km_bytes_equal(in->check, state->check);
 
@@ -172,7 +172,7 @@ static void effects_of_change(struct km_call *call, struct km_effects *effects)
 static void describe_change(struct km_subject *subject)
 {
     static const Kmw__MasterKeyChange any_step = KMW__MASTER_KEY_CHANGE__INIT;
-    const Kml__MasterKeyState *state = subject->call->prepared;
+    const Kml__MasterKeyState *state = subject->call->prepared.extra;
     char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
 
     subject->request = &any_step.base;
@@ -180,7 +180,7 @@ static void describe_change(struct km_subject *subject)
     strcpy(subject->target, "master key");
 
     km_hex_encode(state->check.data, state->check.len, check, sizeof(check));
-    if (subject->call->operation == KM_OPERATION_MASTER_KEY_RETIRE)
+    if (subject->call->parsed.operation == KM_OPERATION_MASTER_KEY_RETIRE)
         km_subject_say(subject, "permanently retire the master keys before %s", check);
     else
         km_subject_say(subject, "replace the master key %s", check);
@@ -196,7 +196,7 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return km_call_done(call);
 }
 
@@ -341,7 +341,7 @@ static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state
     out->check = km_bytes(state.envelopes.data, KM_MASTER_CHECK_LEN); /* the first field */
 
     enum km_flow flow = commit_state(call, &state);
-    if (call->is_committed) {
+    if (call->outcome.is_committed) {
         call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
         call->out.master_key_status = out;
     }
@@ -448,7 +448,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->operation == KM_OPERATION_MASTER_KEY_PREPARE ? prepare_key(call, state, check)
+    return call->parsed.operation == KM_OPERATION_MASTER_KEY_PREPARE ? prepare_key(call, state, check)
                                                               : switch_key(call, state, check);
 }
 
@@ -456,7 +456,7 @@ static enum km_flow execute_change(struct km_call *call)
 {
     /* Keeps one request from reporting a key that another is about to replace. */
     static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-    bool prepares = call->operation == KM_OPERATION_MASTER_KEY_PREPARE;
+    bool prepares = call->parsed.operation == KM_OPERATION_MASTER_KEY_PREPARE;
 
     if (km_call_is_dry_run(call) &&
         call->in->master_key_change->step != KMW__MASTER_KEY_CHANGE__STEP__RETIRE)

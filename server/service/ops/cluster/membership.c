@@ -28,7 +28,7 @@ enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const 
 {
     switch (err) {
     case KM_OK:
-        call->is_committed = true;
+        call->outcome.is_committed = true;
         return km_call_done(call);
     case KM_ERR_EXISTS:
         return km_call_rv(call, CKR_ARGUMENTS_BAD,

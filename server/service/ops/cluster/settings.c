@@ -161,7 +161,7 @@ static enum km_flow execute_set(struct km_call *call)
     body.leader_zone = in->leader_zone;
 
     enum km_flow flow = km_change_run(call, &command);
-    if (call->is_committed)
+    if (call->outcome.is_committed)
         call->out.cluster_settings = km_call_settings(call);
     if (call->out.cluster_settings)
         call->out.result_case = KMW__REPLY__RESULT_CLUSTER_SETTINGS;

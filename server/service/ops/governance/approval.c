@@ -286,7 +286,7 @@ static enum km_flow execute_vote(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no approval");
 
     body.id = voted_id(call);
-    body.rejects = call->operation == KM_OPERATION_APPROVAL_REJECT;
+    body.rejects = call->parsed.operation == KM_OPERATION_APPROVAL_REJECT;
     KM_STEP(select_approvals(call, body.id, &selection));
     KM_STEP(check_voter(call, selection.approvals[0], body.rejects));
 
@@ -296,7 +296,7 @@ static enum km_flow execute_vote(struct km_call *call)
 
     KM_STEP(km_change_require(call, &command));
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return reply_approvals(call, body.id);
 }
 

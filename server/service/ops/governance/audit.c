@@ -301,9 +301,9 @@ static void record_read(struct km_call *call)
     if (km_recent_reads_has(recent, call->identity, call->in->audit_read))
         return;
 
-    call->is_audited = true;
+    call->parsed.is_audited = true;
     enum km_err err = km_call_audit_outcome(call, false /* is_mandatory */);
-    call->is_audited = false;
+    call->parsed.is_audited = false;
 
     if (err)
         km_log(KM_LOG_WARN,

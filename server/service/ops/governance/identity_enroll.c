@@ -199,7 +199,7 @@ static enum km_flow execute_enroll(struct km_call *call)
     audit_certificate(call, issued);
     KM_STEP(km_change_require(call, &command));
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     return km_call_reply(call, &issued->reply.base);
 }
 
@@ -283,7 +283,7 @@ static enum km_flow parse_exchange(struct km_call *call)
     /* Only refusals with a rule are audited, and so only JWTs that an issuer has signed. */
     if (err == KM_ERR_DENIED) {
         KM_STEP(assume_identity(call, &workload));
-        call->rule = "issuers";
+        call->access.rule = "issuers";
     }
 
     return km_call_rv(call, CKR_FUNCTION_REJECTED, error.reason);

@@ -59,7 +59,7 @@ static enum km_flow parse_revoke(struct km_call *call)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "this would suspend your own identity; ask another officer");
 
-    call->operation = operations[in->kind][target.role == KM_ROLE_OFFICER];
+    call->parsed.operation = operations[in->kind][target.role == KM_ROLE_OFFICER];
 
     km_call_audit_text(call, "target", in->who);
     km_call_audit_text(call, "reason", in->reason);
@@ -121,7 +121,7 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
                           "this would revoke your own certificate; use another officer's, or get a "
                           "new one and revoke only the old key (--fingerprint)");
 
-    if (call->operation != KM_OPERATION_OFFICER_REVOKE ||
+    if (call->parsed.operation != KM_OPERATION_OFFICER_REVOKE ||
         call->in->identity_revoke->allows_lockout || !km_call_is_changeable(call, call->policy))
         return KM_FLOW_CONTINUE;
 
@@ -146,7 +146,7 @@ static enum km_flow prepare_revoke(struct km_call *call)
 {
     Kml__IdentityRevoke unused = KML__IDENTITY_REVOKE__INIT;
 
-    return km_call_may(call, call->operation, NULL) ? check_lockout(call, &unused)
+    return km_call_may(call, call->parsed.operation, NULL) ? check_lockout(call, &unused)
                                                     : KM_FLOW_CONTINUE;
 }
 
@@ -159,7 +159,7 @@ static void effects_of_revoke(struct km_call *call, struct km_effects *effects)
     km_effects_add_step(effects, in->kind != SUSPEND && in->kind != JWTS);
 }
 
-/* Sets call->prepared to the suspension that the request would end. */
+/* Sets call->prepared.extra to the suspension that the request would end. */
 static enum km_flow find_suspension(struct km_call *call)
 {
     const char *who = call->in->identity_revoke->who;
@@ -174,7 +174,7 @@ static enum km_flow find_suspension(struct km_call *call)
             "this identity is not suspended; `keymoot identity list` shows its state");
     }
 
-    call->prepared = record->suspension;
+    call->prepared.extra = record->suspension;
     return KM_FLOW_CONTINUE;
 }
 
@@ -226,7 +226,7 @@ static void exclude_target(struct km_subject *subject)
     for (size_t i = 0; i < call->policy->n_approvals; i++) {
         const struct km_approval_rule *rule = &call->policy->approvals[i];
 
-        if (km_approval_rule_matches(rule, &call->queries[0]) &&
+        if (km_approval_rule_matches(rule, &call->access.queries[0]) &&
             km_quorum_voters(call, rule, approval) < km_quorum_need(call, rule, approval))
             subject->refusal = "too few other approvers remain to revoke this officer; first apply "
                                "a policy that pins another, or if that gets too few votes, use "
@@ -241,12 +241,12 @@ static void describe_revoke(struct km_subject *subject)
 
     km_subject_describe_arguments(subject);
     if (in->kind == RESUME)
-        describe_suspension(subject, call->prepared);
+        describe_suspension(subject, call->prepared.extra);
     else if (in->key.len == 0 && !is_caller_suspended(call))
         subject->advice = "meanwhile, `keymoot identity suspend` needs no votes";
 
     /* An approver keeps the vote on a former key, which cannot vote itself. */
-    if (call->operation == KM_OPERATION_OFFICER_REVOKE &&
+    if (call->parsed.operation == KM_OPERATION_OFFICER_REVOKE &&
         covers(in, in->who, km_policy_pinned_key(call->policy, in->who)))
         exclude_target(subject);
 }

@@ -117,7 +117,7 @@ static enum km_flow parse_apply(struct km_call *call)
     km_sha256(in->text.data, in->text.len, hash);
 
     if (in->is_report_only)
-        call->operation = KM_OPERATION_POLICY_REPORT_ONLY;
+        call->parsed.operation = KM_OPERATION_POLICY_REPORT_ONLY;
     km_call_audit_number(call, "replaces", in->expect_version);
     km_call_audit_text(call, "sha256", km_hex_encode(hash, sizeof(hash), hex, hex_size));
     km_call_audit_text(call, "comment", in->comment);

@@ -54,9 +54,9 @@ static Kml__Destruction destruction_of(const struct km_call *call, const uint8_t
  * private key, because any client can relabel it without a PIN. */
 static enum km_flow select_object(struct km_call *call, const uint8_t id[KM_ID_LEN])
 {
-    struct plan *plan = call->prepared;
+    struct plan *plan = call->prepared.extra;
     const struct km_object *object = km_store_object(call->service->store, id);
-    bool names_public_key = call->keys[KM_KEY_MAIN]->stored->class == CKO_PUBLIC_KEY;
+    bool names_public_key = call->resolved.keys[KM_KEY_MAIN]->stored->class == CKO_PUBLIC_KEY;
 
     if (object && (object->class == CKO_PUBLIC_KEY || !names_public_key))
         return km_resolve_stored(call, object, &plan->objects[plan->n_objects++]);
@@ -72,7 +72,7 @@ static bool has_private_copy(const struct km_call *call, const struct km_object 
     const struct km_object *copy;
     bool is_found = false;
 
-    while (!is_found && (copy = km_store_next_copy(call->service->store, call->token.id,
+    while (!is_found && (copy = km_store_next_copy(call->service->store, call->resolved.token.id,
                                                    key->fingerprint, &cursor))) {
         is_found = copy->class == CKO_PRIVATE_KEY && memcmp(copy->id, key->id, KM_ID_LEN) != 0 &&
                    destruction_of(call, copy->id).erase_ms == 0;
@@ -180,13 +180,13 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
      * version is what keeps clients from promoting another one, so they must not remove it. */
     bool is_disabled = series && named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
 
-    if (call->operation == KM_OPERATION_OBJECT_DESTROY && !is_transparent && !is_secret &&
+    if (call->parsed.operation == KM_OPERATION_OBJECT_DESTROY && !is_transparent && !is_secret &&
         !(is_disabled && named->policy_object.version.number == series->current))
         return select_object(call, named->stored->id);
     if (!series)
         return select_unrotated_key(call, named);
 
-    if (call->operation == KM_OPERATION_OBJECT_DESTROY)
+    if (call->parsed.operation == KM_OPERATION_OBJECT_DESTROY)
         plan->is_whole_key = km_transparent_is_handle(&named->policy_object);
     else
         plan->is_whole_key = call->in->key_destroy->key->version == 0;
@@ -213,12 +213,12 @@ struct certificates {
  * But if the key has versions, it would appear beside that of the current one. */
 static bool takes_certificates(const struct km_call *call, const struct km_resolved_object *key)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
 
     if (is_cancellation(call) || !km_version_is_current(&key->policy_object.version))
         return true;
 
-    return (call->operation != KM_OPERATION_OBJECT_DESTROY || plan->newest > 1) &&
+    return (call->parsed.operation != KM_OPERATION_OBJECT_DESTROY || plan->newest > 1) &&
            !has_private_copy(call, key->stored);
 }
 
@@ -226,7 +226,7 @@ static void note_certificate(void *arg, const struct km_object *certificate,
                              const struct km_object *key)
 {
     struct certificates *found = arg;
-    const struct plan *plan = found->call->prepared;
+    const struct plan *plan = found->call->prepared.extra;
 
     for (size_t i = 0; i < plan->n_objects; i++) {
         if (found->n == CERTIFICATES_MAX || found->bytes >= CERTIFICATE_BYTES_MAX)
@@ -244,11 +244,11 @@ static void note_certificate(void *arg, const struct km_object *certificate,
 static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
 {
     const struct km_key_class *class =
-        km_class_of(call->policy, &call->token, plan->named->policy_object.metadata);
+        km_class_of(call->policy, &call->resolved.token, plan->named->policy_object.metadata);
     struct certificates found = {.call = call};
 
     if (plan->named->stored->class == CKO_PRIVATE_KEY)
-        km_store_each_certificate(call->service->store, call->token.id, note_certificate, &found);
+        km_store_each_certificate(call->service->store, call->resolved.token.id, note_certificate, &found);
 
     for (size_t i = 0; i < found.n; i++) {
         const struct km_object *object = km_store_object(call->service->store, found.ids[i]);
@@ -259,7 +259,7 @@ static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
         KM_STEP(km_resolve_stored(call, object, &certificate));
 
         const Kml__Metadata *metadata = certificate.policy_object.metadata;
-        if (km_class_of(call->policy, &call->token, metadata) == class &&
+        if (km_class_of(call->policy, &call->resolved.token, metadata) == class &&
             (km_metadata_bool(metadata, CKA_DESTROYABLE, true) || is_cancellation(call) ||
              call->identity->role == KM_ROLE_OFFICER))
             plan->objects[plan->n_objects++] = certificate;
@@ -274,13 +274,13 @@ static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
  * period by now. */
 static uint64_t longest_wait_ms(const struct km_call *call)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     uint64_t longest_ms = 0;
 
     for (size_t i = 0; i < plan->n_objects; i++) {
         const struct km_resolved_object *object = &plan->objects[i];
         uint64_t begun_ms = destruction_of(call, object->stored->id).wait_ms;
-        uint64_t class_ms = km_class_destruction_wait_ms(call->policy, &call->token,
+        uint64_t class_ms = km_class_destruction_wait_ms(call->policy, &call->resolved.token,
                                                          object->policy_object.metadata);
 
         if (begun_ms > longest_ms)
@@ -306,7 +306,7 @@ static bool would_change(const struct km_call *call, const struct km_resolved_ob
 /* The command names only objects that it changes, because only those need an approval. */
 static void keep_changed_objects(struct km_call *call)
 {
-    struct plan *plan = call->prepared;
+    struct plan *plan = call->prepared.extra;
     size_t n = 0;
 
     for (size_t i = 0; i < plan->n_objects; i++)
@@ -318,7 +318,7 @@ static void keep_changed_objects(struct km_call *call)
 
 static enum km_flow prepare(struct km_call *call)
 {
-    const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *named = call->resolved.keys[KM_KEY_MAIN];
     struct plan *plan = km_call_alloc(call, 1, sizeof(*plan));
     const Kml__Series *series;
 
@@ -329,7 +329,7 @@ static enum km_flow prepare(struct km_call *call)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the key was rotated during the request");
 
-    call->prepared = plan;
+    call->prepared.extra = plan;
     plan->named = named;
     plan->newest = series ? series->newest : 0;
     plan->current = series ? series->current : 0;
@@ -348,14 +348,14 @@ static enum km_flow prepare(struct km_call *call)
 
 static void effects_of_destruction(struct km_call *call, struct km_effects *effects)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     struct km_effect effect = {
-        .action = km_operation_action(call->operation),
+        .action = km_operation_action(call->parsed.operation),
         .object = &plan->named->policy_object,
 
         /* A client cancels with the action to destroy, but that destroys nothing. */
         .is_routine =
-            plan->n_objects == 0 || call->operation == KM_OPERATION_DESTRUCTION_CANCEL_OWN,
+            plan->n_objects == 0 || call->parsed.operation == KM_OPERATION_DESTRUCTION_CANCEL_OWN,
     };
 
     if (plan->n_objects == 0)
@@ -372,7 +372,7 @@ static void effects_of_destruction(struct km_call *call, struct km_effects *effe
 static void describe_objects(struct km_subject *subject, const char *verb)
 {
     const struct km_call *call = subject->call;
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     const struct km_policy_object *named = &plan->named->policy_object;
     bool has_versions = named->version.mode != KML__SERIES__MODE__NONE;
     char name[KM_SUBJECT_NAME_SIZE];
@@ -385,7 +385,7 @@ static void describe_objects(struct km_subject *subject, const char *verb)
 
     subject->is_commenting = call->identity->role != KM_ROLE_CLIENT;
     km_subject_say(subject, "%s %s%s in token '%s'", verb, scope,
-                   km_subject_object_name(named->metadata, name), call->token.label);
+                   km_subject_object_name(named->metadata, name), call->resolved.token.label);
 
     for (size_t i = 0; i < plan->n_objects; i++) {
         const struct km_resolved_object *object = &plan->objects[i];
@@ -412,7 +412,7 @@ static void describe_objects(struct km_subject *subject, const char *verb)
 
 static void describe(struct km_subject *subject)
 {
-    const struct plan *plan = subject->call->prepared;
+    const struct plan *plan = subject->call->prepared.extra;
     char wait[KM_DURATION_TEXT_MAX];
 
     if (is_cancellation(subject->call)) {
@@ -434,7 +434,7 @@ static void describe(struct km_subject *subject)
 
 static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     ProtobufCBinaryData *ids = km_call_alloc(call, plan->n_objects, sizeof(*ids));
 
     KM_CHECK_MEMORY(call, ids);
@@ -450,7 +450,7 @@ static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
  * servers had applied it. */
 static enum km_flow reply_unchanged(struct km_call *call)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     ProtobufCBinaryData id = plan->named->policy_object.metadata->id;
 
     KM_STEP(km_change_await_revocations(call));
@@ -461,7 +461,7 @@ static enum km_flow reply_unchanged(struct km_call *call)
 
 static enum km_flow execute_destroy(struct km_call *call)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     const uint8_t *series = plan->named->policy_object.version.series;
     Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
     Kml__Command command = km_command_of(&body.base);
@@ -471,7 +471,7 @@ static enum km_flow execute_destroy(struct km_call *call)
 
     KM_STEP(list_ids(call, &body.ids));
     body.n_ids = plan->n_objects;
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.wait_ms = plan->wait_ms;
     body.is_by_officer = is_officer(call);
     body.series = km_bytes(series, KM_ID_LEN);
@@ -483,7 +483,7 @@ static enum km_flow execute_destroy(struct km_call *call)
 
 static enum km_flow execute_cancel(struct km_call *call)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     Kml__DestructionCancel body = KML__DESTRUCTION_CANCEL__INIT;
     Kml__Command command = km_command_of(&body.base);
 
@@ -495,7 +495,7 @@ static enum km_flow execute_cancel(struct km_call *call)
 
     KM_STEP(list_ids(call, &body.ids));
     body.n_ids = plan->n_objects;
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.is_by_officer = is_officer(call);
 
     return km_change_commit(call, &command);
@@ -525,7 +525,7 @@ static enum km_flow parse_key(struct km_call *call)
     const Kmw__KeyDestroy *in = call->in->key_destroy;
 
     if (in->cancels)
-        call->operation = is_officer(call) ? KM_OPERATION_DESTRUCTION_CANCEL
+        call->parsed.operation = is_officer(call) ? KM_OPERATION_DESTRUCTION_CANCEL
                                            : KM_OPERATION_DESTRUCTION_CANCEL_OWN;
     if (in->key && in->key->sealed.len > 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");

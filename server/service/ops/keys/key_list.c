@@ -32,7 +32,7 @@ static const struct {
 static enum km_flow choose_operation(struct km_call *call)
 {
     if (call->identity->role != KM_ROLE_CLIENT)
-        call->operation = KM_OPERATION_KEY_INSPECT;
+        call->parsed.operation = KM_OPERATION_KEY_INSPECT;
     return KM_FLOW_CONTINUE;
 }
 
@@ -128,7 +128,7 @@ static enum km_flow put_version(struct km_call *call, const Kml__Series *series,
                                 const Kml__SeriesVersion *version, Kmw__KeyShowReply *out)
 {
     const struct km_object *object = km_store_version_object(
-        call->service->store, call->keys[KM_KEY_MAIN]->stored->id, version->number);
+        call->service->store, call->resolved.keys[KM_KEY_MAIN]->stored->id, version->number);
     Kmw__KeyInfo *info = NULL;
 
     enum km_flow flow = object ? km_describe_object(call, object, &info)
@@ -147,7 +147,7 @@ static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
 {
     const Kml__Series *series;
 
-    KM_STEP(km_call_series(call, call->keys[KM_KEY_MAIN]->stored->id, &series));
+    KM_STEP(km_call_series(call, call->resolved.keys[KM_KEY_MAIN]->stored->id, &series));
     if (!series) {
         out->versions = &out->key;
         out->n_versions = 1;
@@ -165,9 +165,9 @@ static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
 
 static enum km_flow execute_show(struct km_call *call)
 {
-    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
     const Kml__Metadata *metadata = key->policy_object.metadata;
-    const struct km_key_class *class = km_class_of(call->policy, &call->token, metadata);
+    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, metadata);
     Kmw__KeyShowReply *out = km_call_alloc(call, 1, sizeof(*out));
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
@@ -184,7 +184,7 @@ static enum km_flow execute_show(struct km_call *call)
         KM_STEP(km_explain_rotation(call, key->stored, problem));
     out->rotation_problem = problem->reason;
 
-    out->destruction_wait_ms = km_class_destruction_wait_ms(call->policy, &call->token, metadata);
+    out->destruction_wait_ms = km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata);
     if (class)
         put_class(class, out);
     KM_STEP(put_usages(call, metadata, out));

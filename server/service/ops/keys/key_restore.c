@@ -26,7 +26,7 @@
 #define NEW_ID_LEN 16
 #define HOLDERS_MAX 64 /* of one label or CKA_ID, that are examined */
 
-/* call->prepared is an array of these, one for each object of the request. */
+/* call->prepared.extra is an array of these, one for each object of the request. */
 struct item {
     Kml__BackupObject *source;
     Kml__Metadata *metadata; /* as the object returns */
@@ -109,7 +109,7 @@ static enum km_flow check_tag(struct km_call *call, const struct item *item)
 
 static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, struct item *ret)
 {
-    const char *label = call->token.label;
+    const char *label = call->resolved.token.label;
     Kml__BackupObject *source = km_message_decode(&kml__backup_object__descriptor,
                                                   &call->arena.allocator, packed.data, packed.len);
 
@@ -205,8 +205,8 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
         return refuse(call, item, "keeps its name; leave out --new-label");
 
     const struct km_key_class *class =
-        km_policy_classify(call->policy, call->token.label, wanted.data, wanted.len);
-    if (class && class != km_class_of(call->policy, &call->token, item->metadata))
+        km_policy_classify(call->policy, call->resolved.token.label, wanted.data, wanted.len);
+    if (class && class != km_class_of(call->policy, &call->resolved.token, item->metadata))
         return refuse(call, item,
                       "cannot have a label of another class; choose another --new-label");
 
@@ -253,7 +253,7 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     /* A label finds only the certificate of a key's current version. */
     struct km_store *store = call->service->store;
     const struct km_object *key = km_store_certificate_key(
-        store, call->token.id, km_bytes(stored->metadata, stored->metadata_len));
+        store, call->resolved.token.id, km_bytes(stored->metadata, stored->metadata_len));
     bool has_versions = key && km_store_version_of(store, key->id).mode != KML__SERIES__MODE__NONE;
 
     km_object_unref(key);
@@ -274,7 +274,7 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
         is_issuer(item))
         return false;
 
-    size_t n = km_store_find(call->service->store, call->token.id, &name, 1,
+    size_t n = km_store_find(call->service->store, call->resolved.token.id, &name, 1,
                              true /* with_private */, NULL, found, HOLDERS_MAX, &has_more);
     for (size_t i = 0; i < n; i++) {
         Kml__Metadata *holder =
@@ -319,11 +319,11 @@ static enum km_flow draft(struct km_call *call, struct item *item)
     Kml__Metadata *metadata = item->metadata;
 
     item->is_missing = !exists(call, metadata->id);
-    item->is_from_erased_token = metadata->token_instance != call->token.instance ||
-                                 memcmp(metadata->token.data, call->token.id, KM_ID_LEN) != 0;
+    item->is_from_erased_token = metadata->token_instance != call->resolved.token.instance ||
+                                 memcmp(metadata->token.data, call->resolved.token.id, KM_ID_LEN) != 0;
 
-    memcpy(metadata->token.data, call->token.id, KM_ID_LEN);
-    metadata->token_instance = call->token.instance;
+    memcpy(metadata->token.data, call->resolved.token.id, KM_ID_LEN);
+    metadata->token_instance = call->resolved.token.instance;
     metadata->is_restored = true;
     metadata->backup_ms = call->in->key_restore->new_label[0] == '\0' ? item->source->time_ms : 0;
 
@@ -382,13 +382,13 @@ static enum km_flow prepare_restore(struct km_call *call)
     }
 
     km_call_audit_number(call, "backup_time_ms", items[0].source->time_ms);
-    call->prepared = items;
+    call->prepared.extra = items;
     return KM_FLOW_CONTINUE;
 }
 
 static void effects_of_restore(struct km_call *call, struct km_effects *effects)
 {
-    const struct item *items = call->prepared;
+    const struct item *items = call->prepared.extra;
 
     for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
         bool is_routine = !items[i].is_missing;
@@ -414,7 +414,7 @@ static bool is_revoked_elsewhere(const struct km_call *call, const struct item *
 
     return item->is_from_erased_token &&
            km_store_locate_key(call->service->store, name, &location) && location.is_revoked &&
-           memcmp(location.token.id, call->token.id, KM_ID_LEN) != 0;
+           memcmp(location.token.id, call->resolved.token.id, KM_ID_LEN) != 0;
 }
 
 /* The store checks the call's own token when it applies the command. */
@@ -428,7 +428,7 @@ static bool is_whole_key_revoked_elsewhere(const struct km_call *call, const str
             return true;
 
     if (label && km_metadata_is_named_secret(item->metadata))
-        return is_revoked_elsewhere(call, item, km_secret_state_name(call->token.label, *label));
+        return is_revoked_elsewhere(call, item, km_secret_state_name(call->resolved.token.label, *label));
     return is_revoked_elsewhere(call, item, km_series_state_name(place->series.data));
 }
 
@@ -485,9 +485,9 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
     if (!item->has_relatives) {
         restoration->needs_unused_label =
             (item->is_label_free && is_key(metadata)) ||
-            km_class_requires_unique(call->policy, &call->token, metadata);
+            km_class_requires_unique(call->policy, &call->resolved.token, metadata);
         restoration->needs_unused_id =
-            km_class_needs_unused_id(call->policy, &call->token, NULL, metadata);
+            km_class_needs_unused_id(call->policy, &call->resolved.token, NULL, metadata);
     }
 
     body->restorations[body->n_restorations++] = restoration;
@@ -496,7 +496,7 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
 static enum km_flow build_command(struct km_call *call)
 {
     const size_t n = call->in->key_restore->n_objects;
-    struct item *items = call->prepared;
+    struct item *items = call->prepared.extra;
     Kml__ObjectCreate *body = km_call_alloc(call, 1, sizeof(*body));
     Kml__Object **records = km_call_alloc(call, n, sizeof(*records));
     Kml__Restoration **restorations = km_call_alloc(call, n, sizeof(*restorations));
@@ -529,7 +529,7 @@ static enum km_flow build_command(struct km_call *call)
         add_restoration(call, item, body);
     }
 
-    call->create_command = body;
+    call->prepared.create_command = body;
     return KM_FLOW_CONTINUE;
 }
 
@@ -539,14 +539,14 @@ static enum km_flow check_restore(struct km_call *call)
     struct km_trial trial;
 
     KM_STEP(build_command(call));
-    if (call->create_command->n_objects == 0 || call->in->key_restore->is_continuation)
+    if (call->prepared.create_command->n_objects == 0 || call->in->key_restore->is_continuation)
         return KM_FLOW_CONTINUE;
 
-    Kml__ObjectCreate body = *call->create_command;
+    Kml__ObjectCreate body = *call->prepared.create_command;
     const Kml__Command command = km_command_of(&body.base);
     KM_STEP(km_call_try(call, &command, &trial));
 
-    struct item *items = call->prepared;
+    struct item *items = call->prepared.extra;
     for (size_t i = 0, at = 0; i < call->in->key_restore->n_objects; i++)
         if (items[i].is_missing)
             items[i].state = trial.states[at++];
@@ -557,13 +557,13 @@ static void describe_restore(struct km_subject *subject)
 {
     static const Kmw__KeyRestore no_fields = KMW__KEY_RESTORE__INIT;
     const struct km_call *call = subject->call;
-    const struct item *items = call->prepared;
+    const struct item *items = call->prepared.extra;
     bool has_new_token = false;
     char date[KM_UTC_TEXT_MAX];
     char text[64];
 
     km_subject_say(subject, "restore objects to token '%s' from the backup of %s",
-                   call->token.label, km_utc_format(items[0].source->time_ms, date));
+                   call->resolved.token.label, km_utc_format(items[0].source->time_ms, date));
 
     /* Bind the tags instead of the request, whose seals differ in each run with --reseal. */
     subject->request = &no_fields.base;
@@ -585,7 +585,7 @@ static void describe_restore(struct km_subject *subject)
 
     if (has_new_token)
         km_subject_say(subject, "their token was erased; this one has other PINs and belongs to %s",
-                       call->token.owner);
+                       call->resolved.token.owner);
 }
 
 /* --- execute --- */
@@ -637,11 +637,11 @@ static enum km_flow report_missing(struct km_call *call, const struct item *item
 
 static enum km_flow execute_restore(struct km_call *call)
 {
-    Kml__ObjectCreate body = *call->create_command;
+    Kml__ObjectCreate body = *call->prepared.create_command;
     Kml__Command command = KML__COMMAND__INIT;
 
     if (km_call_is_dry_run(call))
-        return report_missing(call, call->prepared, call->in->key_restore->n_objects);
+        return report_missing(call, call->prepared.extra, call->in->key_restore->n_objects);
 
     command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
     command.object_create = &body;

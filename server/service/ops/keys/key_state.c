@@ -49,7 +49,7 @@ static enum km_flow parse_state(struct km_call *call)
     if ((unsigned)in->state >= KM_COUNT(operations))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "unknown key state");
 
-    call->operation = operations[in->state];
+    call->parsed.operation = operations[in->state];
     km_call_audit_number(call, "may_process", in->may_process);
 
     if (in->fingerprint.len > 0)
@@ -58,15 +58,15 @@ static enum km_flow parse_state(struct km_call *call)
     if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
 
-    call->listed_ids = in->ids;
-    call->n_listed = in->n_ids;
+    call->parsed.listed_ids = in->ids;
+    call->parsed.n_listed = in->n_ids;
     return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow add_key(struct km_call *call, struct km_state_name name,
                             const struct km_object *object)
 {
-    struct km_state_plan *plan = call->prepared;
+    struct km_state_plan *plan = call->prepared.extra;
     struct km_resolved_object *holder = &plan->holders[plan->n_holders];
 
     for (size_t i = 0; i < plan->n_keys; i++)
@@ -76,7 +76,7 @@ static enum km_flow add_key(struct km_call *call, struct km_state_name name,
     assert(plan->n_keys < KM_COUNT(plan->keys));
     plan->keys[plan->n_keys++] = (struct km_planned_key){
         .name = name,
-        .status = km_store_status(call->service->store, call->token.id, name),
+        .status = km_store_status(call->service->store, call->resolved.token.id, name),
         .object = object,
     };
 
@@ -121,25 +121,25 @@ Kml__KeyStatus km_key_state_wanted(const struct km_call *call)
 
 static enum km_flow prepare_state(struct km_call *call)
 {
-    struct km_state_plan *plan = call->prepared = km_call_alloc(call, 1, sizeof(*plan));
+    struct km_state_plan *plan = call->prepared.extra = km_call_alloc(call, 1, sizeof(*plan));
     KM_CHECK_MEMORY(call, plan);
 
     KM_STEP(km_call_sync(call));
     KM_STEP(km_key_state_select_versions(call));
 
-    plan->holders = km_call_alloc(call, call->n_listed + 1, sizeof(*plan->holders));
+    plan->holders = km_call_alloc(call, call->parsed.n_listed + 1, sizeof(*plan->holders));
     KM_CHECK_MEMORY(call, plan->holders);
 
-    if (call->n_listed == 0) {
+    if (call->parsed.n_listed == 0) {
         plan->fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
         KM_STEP(add_key(call, km_state_name_of(plan->fingerprint, NULL), NULL));
     }
 
-    for (size_t i = 0; i < call->n_listed; i++) {
-        if (!is_key(call->listed[i].stored->class) &&
-            !km_metadata_is_named_secret(call->listed[i].policy_object.metadata))
+    for (size_t i = 0; i < call->parsed.n_listed; i++) {
+        if (!is_key(call->resolved.listed[i].stored->class) &&
+            !km_metadata_is_named_secret(call->resolved.listed[i].policy_object.metadata))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
-        KM_STEP(add_key(call, call->listed[i].stored->state_name, call->listed[i].stored));
+        KM_STEP(add_key(call, call->resolved.listed[i].stored->state_name, call->resolved.listed[i].stored));
     }
 
     if (plan->series)
@@ -148,8 +148,8 @@ static enum km_flow prepare_state(struct km_call *call)
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
 
     if (only_allows_processing(plan, wanted))
-        call->operation = KM_OPERATION_KEY_RESUME;
-    for (size_t i = 0; i < plan->n_keys && call->operation == KM_OPERATION_KEY_RESUME; i++)
+        call->parsed.operation = KM_OPERATION_KEY_RESUME;
+    for (size_t i = 0; i < plan->n_keys && call->parsed.operation == KM_OPERATION_KEY_RESUME; i++)
         plan->resumes_key |= lifts_restriction(plan->keys[i].status, wanted);
 
     return KM_FLOW_CONTINUE;
@@ -177,7 +177,7 @@ static enum km_flow add_copies_to_page(struct km_call *call, struct km_fingerpri
     const struct km_object *key;
 
     while (!page->has_more &&
-           (key = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor)))
+           (key = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor)))
         KM_STEP(add_to_page(call, key, page));
     return KM_FLOW_CONTINUE;
 }
@@ -247,15 +247,15 @@ static enum km_flow disable_unrotated(struct km_call *call, Kml__Command command
 
 static enum km_flow execute_state(struct km_call *call)
 {
-    const struct km_state_plan *plan = call->prepared;
+    const struct km_state_plan *plan = call->prepared.extra;
     ProtobufCBinaryData names[KM_OBJECTS_PER_COMMAND];
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = km_key_state_wanted(call);
     Kml__Command command = km_command_of(&body.base);
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
-    if (call->operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
-        const struct km_resolved_object *key = call->n_listed > 0 ? call->listed : plan->holders;
+    if (call->parsed.operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
+        const struct km_resolved_object *key = call->parsed.n_listed > 0 ? call->resolved.listed : plan->holders;
 
         if (key->stored && km_metadata_find(key->policy_object.metadata, CKA_KEYMOOT_REVOCATION))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -269,9 +269,9 @@ static enum km_flow execute_state(struct km_call *call)
     for (size_t i = 0; i < plan->n_keys; i++)
         names[i] = km_state_name_bytes(&plan->keys[i].name);
 
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.status = &status;
-    body.is_resumption = call->operation == KM_OPERATION_KEY_RESUME;
+    body.is_resumption = call->parsed.operation == KM_OPERATION_KEY_RESUME;
     body.names = names;
     body.n_names = plan->n_keys;
 

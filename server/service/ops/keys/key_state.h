@@ -14,9 +14,9 @@ struct km_planned_key {
     const struct km_object *object; /* one of the copies; NULL if a fingerprint names the key */
 };
 
-/* What `prepare` has selected besides call->listed. It is call->prepared. */
+/* What `prepare` has selected besides call->resolved.listed. It is call->prepared.extra. */
 struct km_state_plan {
-    struct km_fingerprint fingerprint;  /* selects the keys; empty if call->listed does */
+    struct km_fingerprint fingerprint;  /* selects the keys; empty if call->resolved.listed does */
     const Kml__Series *series;          /* the change applies to all these versions, or NULL */
     struct km_resolved_object *holders; /* for each fingerprint, see km_resolve_fingerprint */
     size_t n_holders;
@@ -46,12 +46,12 @@ bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersio
  * it was never rotated. Errors: out of memory. */
 enum km_flow km_key_state_find_series(struct km_call *call, const Kml__Series **ret);
 
-/* For a key that has versions, sets call->listed to the version that the request selects. If it
- * selects all, that is the newest, and plan->series is set too. Errors:
+/* For a key that has versions, sets call->resolved.listed to the version that the request selects.
+ * If it selects all, that is the newest, and plan->series is set too. Errors:
  * CKR_OBJECT_HANDLE_INVALID (no such version), CKR_ARGUMENTS_BAD. */
 enum km_flow km_key_state_select_versions(struct km_call *call);
 
-/* Sets call->operation and plan->resumes_key for a change of plan->series. Errors:
+/* Sets call->parsed.operation and plan->resumes_key for a change of plan->series. Errors:
  * CKR_ACTION_PROHIBITED. */
 enum km_flow km_key_state_prepare_versions(struct km_call *call);
 

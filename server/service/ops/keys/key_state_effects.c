@@ -31,7 +31,7 @@ static void add_copies(struct km_call *call, struct km_effects *effects, enum km
     /* Skip public keys: a client could import one into a class whose rules stop the officer. */
     struct km_copy_cursor cursor = {.skips_public_keys = true};
     while (
-        (copy = km_store_next_copy(call->service->store, call->token.id, fingerprint, &cursor))) {
+        (copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor))) {
         km_effects_add_sample(call, effects, action, copy);
         km_object_unref(copy);
     }
@@ -63,11 +63,11 @@ static void add_keys(const struct km_state_plan *plan, struct km_effects *effect
 
 void km_effects_of_key_state(struct km_call *call, struct km_effects *effects)
 {
-    const struct km_state_plan *plan = call->prepared;
-    enum km_action action = km_operation_action(call->operation);
+    const struct km_state_plan *plan = call->prepared.extra;
+    enum km_action action = km_operation_action(call->parsed.operation);
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
 
-    add_keys(plan, effects, call->listed, call->n_listed);
+    add_keys(plan, effects, call->resolved.listed, call->parsed.n_listed);
     add_keys(plan, effects, plan->holders, plan->n_holders);
     if (effects->n == 0)
         km_effects_add(effects, (struct km_effect){.action = action,
@@ -157,9 +157,9 @@ static void bind_keys(struct km_subject *subject, const struct km_state_plan *pl
 
 static const char *verb_of_state_change(const struct km_call *call)
 {
-    if (call->operation == KM_OPERATION_KEY_DEACTIVATE)
+    if (call->parsed.operation == KM_OPERATION_KEY_DEACTIVATE)
         return "permanently retire";
-    if (call->operation == KM_OPERATION_KEY_REVOKE)
+    if (call->parsed.operation == KM_OPERATION_KEY_REVOKE)
         return "permanently revoke";
 
     return km_key_state_wanted(call).may_process ? "partly resume" : "resume";
@@ -200,10 +200,10 @@ static void bind_replacement(struct km_subject *subject, const Kml__Series *seri
  * client's versions only if a resumption lifts their restrictions. */
 static void describe_all_versions(struct km_subject *subject)
 {
-    const struct km_state_plan *plan = subject->call->prepared;
+    const struct km_state_plan *plan = subject->call->prepared.extra;
     const struct km_call *call = subject->call;
     const Kml__Series *series = plan->series;
-    const struct km_resolved_object *newest = &call->listed[call->n_listed - 1];
+    const struct km_resolved_object *newest = &call->resolved.listed[call->parsed.n_listed - 1];
     const Kml__Metadata *metadata = newest->policy_object.metadata;
 
     km_subject_say(subject, "this applies to all %zu versions of the key, and to their copies",
@@ -232,7 +232,7 @@ static void describe_all_versions(struct km_subject *subject)
 
 void km_key_state_describe(struct km_subject *subject)
 {
-    const struct km_state_plan *plan = subject->call->prepared;
+    const struct km_state_plan *plan = subject->call->prepared.extra;
     const struct km_call *call = subject->call;
     const struct km_fingerprint fingerprint = plan->fingerprint;
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
@@ -240,7 +240,7 @@ void km_key_state_describe(struct km_subject *subject)
     subject->is_commenting = true;
     km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
     km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
-                   *hex ? "key " : "keys", hex, call->token.label);
+                   *hex ? "key " : "keys", hex, call->resolved.token.label);
 
     if (km_key_state_wanted(call).may_process)
         km_subject_say(subject, "the key may then %s",

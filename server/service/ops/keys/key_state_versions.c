@@ -23,7 +23,7 @@ static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN
     KM_STEP(km_call_series(call, id, &series));
 
     bool is_found = series && series->token.len == KM_ID_LEN &&
-                    memcmp(series->token.data, call->token.id, KM_ID_LEN) == 0;
+                    memcmp(series->token.data, call->resolved.token.id, KM_ID_LEN) == 0;
     *ret = is_found ? series : NULL;
     return KM_FLOW_CONTINUE;
 }
@@ -50,7 +50,7 @@ static enum km_flow find_by_fingerprint(struct km_call *call, const Kml__Series 
     uint64_t oldest_index = UINT64_MAX;
     uint8_t oldest[KM_ID_LEN];
 
-    while ((key = km_store_next_copy(store, call->token.id, fingerprint, &cursor))) {
+    while ((key = km_store_next_copy(store, call->resolved.token.id, fingerprint, &cursor))) {
         uint64_t index = version_index(store, key->id);
 
         if (index < oldest_index) {
@@ -95,15 +95,15 @@ static enum km_flow list_version(struct km_call *call, const Kml__SeriesVersion 
         KM_STEP(km_resolve_stored(call, key, &objects[i]));
     }
 
-    call->listed = objects;
-    call->listed_ids = version->ids;
-    call->n_listed = version->n_ids;
+    call->resolved.listed = objects;
+    call->parsed.listed_ids = version->ids;
+    call->parsed.n_listed = version->n_ids;
     return KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_key_state_select_versions(struct km_call *call)
 {
-    struct km_state_plan *plan = call->prepared;
+    struct km_state_plan *plan = call->prepared.extra;
     uint32_t number = call->in->key_state->version;
     const Kml__SeriesVersion *version = NULL;
     const Kml__Series *series;
@@ -121,8 +121,8 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
                           "the key has no such version; see `keymoot key show`, or name a "
                           "destroyed version with the --fingerprint from the audit log");
 
-    for (size_t i = 0; i < call->n_listed; i++)
-        if (memcmp(call->listed[i].policy_object.version.series, series->id.data, KM_ID_LEN) != 0)
+    for (size_t i = 0; i < call->parsed.n_listed; i++)
+        if (memcmp(call->resolved.listed[i].policy_object.version.series, series->id.data, KM_ID_LEN) != 0)
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
                               "a key that has versions must be the only key of the request");
 
@@ -153,7 +153,7 @@ bool km_key_state_of_version(const struct km_call *call, const Kml__SeriesVersio
 
 enum km_flow km_key_state_prepare_versions(struct km_call *call)
 {
-    struct km_state_plan *plan = call->prepared;
+    struct km_state_plan *plan = call->prepared.extra;
     const Kml__Series *series = plan->series;
     const Kml__KeyStatus wanted = km_key_state_wanted(call);
     const Kml__KeyStatus *newest = &plan->keys[0].status;
@@ -175,8 +175,8 @@ enum km_flow km_key_state_prepare_versions(struct km_call *call)
     /* As for a single key, adding may_process to the present state is a resumption. */
     if (wanted.may_process && !restricts_any && newest->state == wanted.state &&
         !newest->may_process)
-        call->operation = KM_OPERATION_KEY_RESUME;
-    if (call->operation != KM_OPERATION_KEY_RESUME)
+        call->parsed.operation = KM_OPERATION_KEY_RESUME;
+    if (call->parsed.operation != KM_OPERATION_KEY_RESUME)
         return KM_FLOW_CONTINUE;
 
     plan->resumes_key = series->is_suspended && wanted.state == ACTIVE;

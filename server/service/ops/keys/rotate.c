@@ -65,10 +65,10 @@ static bool is_refused(const struct plan *plan)
 /* The first step of each `prepare` function. */
 static enum km_flow new_plan(struct km_call *call, struct plan **ret)
 {
-    if (!call->keys[KM_KEY_MAIN]->stored)
+    if (!call->resolved.keys[KM_KEY_MAIN]->stored)
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "session keys have no versions");
 
-    call->prepared = *ret = km_call_alloc(call, 1, sizeof(**ret));
+    call->prepared.extra = *ret = km_call_alloc(call, 1, sizeof(**ret));
     KM_CHECK_MEMORY(call, *ret);
 
     return km_call_sync(call);
@@ -98,7 +98,7 @@ static void build_revocation(const struct km_call *call, struct plan *plan)
     plan->revoked_name = km_state_name_bytes(&plan->revoked.stored->state_name);
 
     kml__key_state__init(body);
-    body->token = km_bytes(call->token.id, KM_ID_LEN);
+    body->token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body->status = &plan->status;
     body->names = &plan->revoked_name;
     body->n_names = 1;
@@ -106,7 +106,7 @@ static void build_revocation(const struct km_call *call, struct plan *plan)
 
 static void effects_of_revocation(struct km_call *call, struct km_effects *effects)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
     const struct km_policy_object *key = &plan->revoked.policy_object;
     const struct km_effect effect = {
         .action = KM_ACTION_REVOKE,
@@ -121,11 +121,11 @@ static void effects_of_revocation(struct km_call *call, struct km_effects *effec
 
 static void describe_revocation(struct km_subject *subject)
 {
-    const struct plan *plan = subject->call->prepared;
+    const struct plan *plan = subject->call->prepared.extra;
     const struct km_resolved_object *key = &plan->revoked;
     char name[KM_SUBJECT_NAME_SIZE];
     const Kml__Metadata *metadata = key->policy_object.metadata;
-    bool is_replaced = subject->call->operation == KM_OPERATION_KEY_REPLACE;
+    bool is_replaced = subject->call->parsed.operation == KM_OPERATION_KEY_REPLACE;
 
     /* A replacement also adds a version, which it must do only once. */
     if (is_replaced)
@@ -137,7 +137,7 @@ static void describe_revocation(struct km_subject *subject)
     subject->is_commenting = true;
     km_subject_say(subject, "permanently %s version %u of %s in token '%s'",
                    is_replaced ? "revoke" : "retire", key->policy_object.version.number,
-                   km_subject_object_name(metadata, name), subject->call->token.label);
+                   km_subject_object_name(metadata, name), subject->call->resolved.token.label);
     km_subject_say_object(subject, "", metadata, key->stored->fingerprint);
     km_subject_list_copies(subject, key->stored->fingerprint, key->stored->id);
     km_subject_end_list(subject, "copies");
@@ -157,10 +157,10 @@ static enum km_flow parse_rotate(struct km_call *call)
     if (in->imported && (in->key || in->compromised_version > 0))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "imported excludes key and compromised_version");
     if (in->imported)
-        call->operation = KM_OPERATION_VERSION_IMPORT;
+        call->parsed.operation = KM_OPERATION_VERSION_IMPORT;
 
     if (in->compromised_version > 0) {
-        call->operation = KM_OPERATION_KEY_REPLACE;
+        call->parsed.operation = KM_OPERATION_KEY_REPLACE;
         km_call_audit_number(call, "compromised_version", in->compromised_version);
     }
 
@@ -220,8 +220,8 @@ static enum km_flow prepare_rotate(struct km_call *call)
     struct plan *plan = NULL;
 
     KM_STEP(new_plan(call, &plan));
-    KM_STEP(km_rotation_read(call, call->keys[KM_KEY_MAIN], &plan->rotation));
-    call->keys[KM_KEY_MAIN] = &plan->rotation.model;
+    KM_STEP(km_rotation_read(call, call->resolved.keys[KM_KEY_MAIN], &plan->rotation));
+    call->resolved.keys[KM_KEY_MAIN] = &plan->rotation.model;
     if (in->compromised_version > 0)
         KM_STEP(find_compromised(call, plan, in->compromised_version));
 
@@ -259,7 +259,7 @@ static enum km_flow prepare_rotate(struct km_call *call)
 
 static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
 {
-    const struct plan *plan = call->prepared;
+    const struct plan *plan = call->prepared.extra;
 
     km_effects_add(effects, (struct km_effect){.action = KM_ACTION_ROTATE,
                                                .object = effects->request->key,
@@ -272,7 +272,7 @@ static void effects_of_rotate(struct km_call *call, struct km_effects *effects)
 
 static void describe_rotate(struct km_subject *subject)
 {
-    if (subject->call->operation == KM_OPERATION_KEY_REPLACE)
+    if (subject->call->parsed.operation == KM_OPERATION_KEY_REPLACE)
         describe_revocation(subject);
     else
         km_subject_describe_arguments(subject);
@@ -360,21 +360,21 @@ static enum km_flow import_drafts(struct km_call *call)
     struct km_backend *backend = call->service->backend;
     Kml__Object records[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
     struct km_error error = {0};
-    size_t last = call->n_drafts - 1;
+    size_t last = call->prepared.n_drafts - 1;
 
-    enum km_backend_result result = backend->ops->import(backend, call->drafts[last], call->secrets,
-                                                         call->n_secrets, &records[last], &error);
+    enum km_backend_result result = backend->ops->import(backend, call->prepared.drafts[last], call->prepared.secrets,
+                                                         call->prepared.n_secrets, &records[last], &error);
     KM_STEP(km_call_take_records(call, result, records, &error));
 
     /* A public key has no seal. */
     if (last > 0)
-        KM_STEP(km_call_encode(call, &call->drafts[0]->base, &records[0].metadata));
+        KM_STEP(km_call_encode(call, &call->prepared.drafts[0]->base, &records[0].metadata));
     return km_drafts_publish(call, records);
 }
 
 static enum km_flow execute_rotate(struct km_call *call)
 {
-    struct plan *plan = call->prepared;
+    struct plan *plan = call->prepared.extra;
 
     if (is_refused(plan))
         return refuse(call, plan->refusal.reason);
@@ -392,7 +392,7 @@ static enum km_flow execute_rotate(struct km_call *call)
         return km_call_audit_proposal(call, &revocation);
     }
 
-    call->create_command = &plan->creation;
+    call->prepared.create_command = &plan->creation;
     if (call->in->key_rotate->imported)
         return import_drafts(call);
     return km_generate_drafts(call);
@@ -406,7 +406,7 @@ KM_DEFINE_OP(km_op_key_rotate, effects_of_rotate, .parse = parse_rotate, .prepar
 /* Resolves the selected version into `*ret`, and makes it the call's key. */
 static enum km_flow select_version(struct km_call *call, struct km_resolved_object *ret)
 {
-    const struct km_resolved_object *named = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *named = call->resolved.keys[KM_KEY_MAIN];
     uint32_t number = named->policy_object.version.number;
 
     KM_STEP(km_resolve_version(call, named->policy_object.version.series, number, ret));
@@ -416,7 +416,7 @@ static enum km_flow select_version(struct km_call *call, struct km_resolved_obje
         return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
                           "the object is not a secret key or a private key");
 
-    call->keys[KM_KEY_MAIN] = ret;
+    call->resolved.keys[KM_KEY_MAIN] = ret;
     km_call_audit_number(call, "key_version", number);
     return KM_FLOW_CONTINUE;
 }
@@ -437,7 +437,7 @@ static enum km_flow prepare_promote(struct km_call *call)
 
 static enum km_flow execute_promote(struct km_call *call)
 {
-    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
     Kml__VersionPromote body = KML__VERSION_PROMOTE__INIT;
     Kml__Command command = km_command_of(&body.base);
 
@@ -496,7 +496,7 @@ static enum km_flow prepare_retire(struct km_call *call)
 
 static enum km_flow execute_retire(struct km_call *call)
 {
-    struct plan *plan = call->prepared;
+    struct plan *plan = call->prepared.extra;
     Kml__Command command = KML__COMMAND__INIT;
 
     if (is_refused(plan))

@@ -151,13 +151,13 @@ static enum km_flow draft_data_object(struct km_call *call)
 
     enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
 
-    call->templates[0] = NULL; /* its values do not outlive this function */
+    call->prepared.templates[0] = NULL; /* its values do not outlive this function */
     return flow;
 }
 
 static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat *format)
 {
-    Kml__Metadata *draft = call->drafts[0];
+    Kml__Metadata *draft = call->prepared.drafts[0];
     ProtobufCBinaryData value = call->in->secret_put->value;
     bool has_fields = call->in->secret_put->has_fields;
     bool is_deleted = has_fields && value.len == strlen(KM_SECRET_NO_FIELDS) &&
@@ -190,11 +190,11 @@ static enum km_flow prepare_put(struct km_call *call)
 
     /* The draft gets the class of this key. */
     if (put->previous.stored) {
-        call->keys[KM_KEY_MAIN] = &put->previous;
-        call->operation = KM_OPERATION_SECRET_UPDATE;
+        call->resolved.keys[KM_KEY_MAIN] = &put->previous;
+        call->parsed.operation = KM_OPERATION_SECRET_UPDATE;
     }
 
-    call->prepared = put;
+    call->prepared.extra = put;
     KM_STEP(draft_data_object(call));
     return mark_as_secret(call, put->format);
 }
@@ -202,8 +202,8 @@ static enum km_flow prepare_put(struct km_call *call)
 /* True if the caller supplies the value, or a new format, which could be short enough to guess. */
 static bool chooses_value(const struct km_call *call)
 {
-    const struct km_resolved_object *previous = call->keys[KM_KEY_MAIN];
-    const ProtobufCBinaryData *format = km_metadata_value(call->drafts[0], CKA_KEYMOOT_FORMAT);
+    const struct km_resolved_object *previous = call->resolved.keys[KM_KEY_MAIN];
+    const ProtobufCBinaryData *format = km_metadata_value(call->prepared.drafts[0], CKA_KEYMOOT_FORMAT);
 
     return !previous || !format ||
            !km_attr_is(km_metadata_find(previous->policy_object.metadata, CKA_KEYMOOT_FORMAT),
@@ -248,14 +248,14 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
         KM_STEP(km_named_secret_generate(call, format, &value.value));
 
     enum km_backend_result result =
-        backend->ops->import(backend, call->drafts[0], secrets, 1, ret, &error);
+        backend->ops->import(backend, call->prepared.drafts[0], secrets, 1, ret, &error);
     return km_call_take_records(call, result, ret, &error);
 }
 
 static enum km_flow execute_put(struct km_call *call)
 {
-    struct put *put = call->prepared;
-    const struct km_key_class *class = km_class_of(call->policy, &call->token, call->drafts[0]);
+    struct put *put = call->prepared.extra;
+    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, call->prepared.drafts[0]);
     Kml__Object record = KML__OBJECT__INIT;
     Kml__Object *records[] = {&record};
     Kml__NewVersion version = KML__NEW_VERSION__INIT;

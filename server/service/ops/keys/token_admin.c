@@ -23,7 +23,7 @@ static enum km_flow parse_client(struct km_call *call, const char *who, struct k
 /* The officer has confirmed the request for the contents that the token had then. */
 static enum km_flow check_instance(struct km_call *call, uint64_t instance)
 {
-    if (call->token.instance != instance)
+    if (call->resolved.token.instance != instance)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the token was initialized again after it was shown; repeat the command");
     return KM_FLOW_CONTINUE;
@@ -89,18 +89,18 @@ static enum km_flow prepare_delete(struct km_call *call)
     const Kmw__TokenDelete *in = call->in->token_delete;
 
     KM_STEP(km_call_sync(call));
-    call->has_token = in->token.len == KM_ID_LEN &&
-                      km_store_token(call->service->store, in->token.data, &call->token);
+    call->resolved.has_token = in->token.len == KM_ID_LEN &&
+                      km_store_token(call->service->store, in->token.data, &call->resolved.token);
 
-    if (!call->has_token) {
+    if (!call->resolved.has_token) {
         KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token");
     }
 
-    km_call_audit_number(call, "destroyed_objects", call->token.objects);
+    km_call_audit_number(call, "destroyed_objects", call->resolved.token.objects);
     KM_STEP(check_instance(call, in->instance));
 
-    if (in->version != 0 && in->version != call->token.version)
+    if (in->version != 0 && in->version != call->resolved.token.version)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the token or its objects changed after it was shown, so nothing was "
                           "deleted; stop its applications, and repeat the command");
@@ -123,7 +123,7 @@ static enum km_flow execute_delete(struct km_call *call)
 
     body.token = call->in->token_delete->token;
     body.expect_instance = call->in->token_delete->instance;
-    body.expect_version = call->token.version;
+    body.expect_version = call->resolved.token.version;
     return km_change_commit(call, &command);
 }
 
@@ -154,7 +154,7 @@ static enum km_flow execute_unlock(struct km_call *call)
     if (who[0] != '\0')
         KM_STEP(parse_client(call, who, &identity));
 
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.identity = identity.uri;
     return km_change_commit(call, &command);
 }

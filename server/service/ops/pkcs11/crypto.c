@@ -24,7 +24,7 @@
 static enum km_flow begin_use(struct km_call *call, Kmw__Mechanism *param, struct km_key_use *ret)
 {
     *ret = (struct km_key_use){
-        .object = &call->keys[KM_KEY_MAIN]->record, .mech = call->mech, .request = *call->in->use};
+        .object = &call->resolved.keys[KM_KEY_MAIN]->record, .mech = call->parsed.mech, .request = *call->in->use};
     ret->request.mechanism = param;
 
     /* Only the service needs these, so they do not go to another process. */
@@ -56,7 +56,7 @@ static enum km_flow use_key(struct km_call *call)
     KM_STEP(begin_use(call, &param, &use));
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     do
-        use.result = backend->ops->use(backend, &call->keys[KM_KEY_MAIN]->record, use.mech,
+        use.result = backend->ops->use(backend, &call->resolved.keys[KM_KEY_MAIN]->record, use.mech,
                                        &use.request, &use.data, &use.len, &use.error);
     while (km_version_try_next(call, use.result, &use.error));
     km_hsm_session_release(call, n_sessions);
@@ -89,10 +89,10 @@ void km_batch_use_keys(struct km_call *const *calls, size_t n)
 static enum km_cost_class cost_of(const struct km_call *call)
 {
     /* Trying versions may take many operations and then wait for the leader. */
-    if (call->n_candidates > 0)
+    if (call->resolved.n_candidates > 0)
         return KM_COST_HIGH;
 
-    return km_mech_cost_class(call->mech, call->keys[KM_KEY_MAIN]->policy_object.metadata,
+    return km_mech_cost_class(call->parsed.mech, call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata,
                               call->in->use);
 }
 
@@ -112,7 +112,7 @@ static bool is_batchable(const struct km_call *call)
 
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     return hsm && km_hsm_is_software(hsm) &&
-           !km_hsm_may_be_slow(&call->keys[KM_KEY_MAIN]->record, call->mech);
+           !km_hsm_may_be_slow(&call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech);
 }
 
 static enum km_flow parse_use(struct km_call *call)
@@ -132,9 +132,9 @@ static enum km_flow parse_use(struct km_call *call)
     if (use->rewrap && use->operation != KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "only an encryption can be part of a rewrap");
 
-    call->operation = operations[use->operation];
-    call->use = use;
-    call->param = use->mechanism;
+    call->parsed.operation = operations[use->operation];
+    call->parsed.use = use;
+    call->parsed.param = use->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, use->key, CKR_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
@@ -142,14 +142,14 @@ static enum km_flow parse_use(struct km_call *call)
 /* Keeps existing data from moving to a key that a restore would not bring back. */
 static enum km_flow check_rewrap(struct km_call *call)
 {
-    const struct km_resolved_object *key = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
     uint32_t version = key->policy_object.version.number;
 
-    if (!call->use->rewrap)
+    if (!call->parsed.use->rewrap)
         return KM_FLOW_CONTINUE;
     if (!key->stored)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a rewrap needs a token key");
-    if (version == call->use->rewrap->from_version ||
+    if (version == call->parsed.use->rewrap->from_version ||
         km_store_is_backed_up(call->service->store, key->stored))
         return KM_FLOW_CONTINUE;
 

@@ -10,7 +10,7 @@ static enum km_flow parse_derive(struct km_call *call)
 {
     const Kmw__KeyDerive *in = call->in->key_derive;
 
-    call->param = in->mechanism;
+    call->parsed.param = in->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, in->base_key, CKR_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
@@ -19,8 +19,8 @@ static enum km_flow prepare_derive(struct km_call *call)
 {
     const Kmw__KeyDerive *in = call->in->key_derive;
     bool derives_several =
-        call->mech->param == KM_MP_SP800 || call->mech->param == KM_MP_SP800_FEEDBACK;
-    CK_OBJECT_CLASS class = call->mech->type == CKM_HKDF_DATA ? CKO_DATA : CKO_SECRET_KEY;
+        call->parsed.mech->param == KM_MP_SP800 || call->parsed.mech->param == KM_MP_SP800_FEEDBACK;
+    CK_OBJECT_CLASS class = call->parsed.mech->type == CKM_HKDF_DATA ? CKO_DATA : CKO_SECRET_KEY;
 
     if (in->n_templates == 0 || in->n_templates > (derives_several ? KM_DRAFTS_MAX : 1))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
@@ -29,7 +29,7 @@ static enum km_flow prepare_derive(struct km_call *call)
     for (size_t i = 0; i < in->n_templates; i++) {
         KM_STEP(km_draft_from_keys(call, in->templates[i], CKA_DERIVE_TEMPLATE, KM_PHASE_DERIVE,
                                    class));
-        if (call->drafts[i]->is_session != call->drafts[0]->is_session)
+        if (call->prepared.drafts[i]->is_session != call->prepared.drafts[0]->is_session)
             return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                               "all derived keys must have the same CKA_TOKEN");
     }
@@ -40,8 +40,8 @@ static enum km_flow prepare_derive(struct km_call *call)
 /* No later request with a derived session key needs approval, so all that it allows counts now. */
 static bool makes_readable_session_key(const struct km_call *call)
 {
-    for (size_t i = 0; i < call->n_drafts; i++) {
-        const Kml__Metadata *result = call->drafts[i];
+    for (size_t i = 0; i < call->prepared.n_drafts; i++) {
+        const Kml__Metadata *result = call->prepared.drafts[i];
 
         if (result->is_session && (km_metadata_bool(result, CKA_EXTRACTABLE, true) ||
                                    km_metadata_bool(result, CKA_DERIVE, false)))
@@ -55,7 +55,7 @@ static bool makes_readable_session_key(const struct km_call *call)
 static void add_export(const struct km_call *call, struct km_effects *effects,
                        const struct km_policy_object *base)
 {
-    bool reveals_base = km_lineage_reveals_base(call->mech, effects->request->key->metadata);
+    bool reveals_base = km_lineage_reveals_base(call->parsed.mech, effects->request->key->metadata);
     bool is_secret_key = base->metadata->class_ == CKO_SECRET_KEY;
     const struct km_effect effect = {
         .action = KM_ACTION_EXPORT,
@@ -83,34 +83,34 @@ static void effects_of_derive(struct km_call *call, struct km_effects *effects)
 static void describe_derive(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
-    const struct km_resolved_object *base = call->keys[KM_KEY_MAIN];
-    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
-    bool reveals_base = km_lineage_reveals_base(call->mech, base->policy_object.metadata);
+    const struct km_resolved_object *base = call->resolved.keys[KM_KEY_MAIN];
+    const struct km_resolved_object *other = call->resolved.keys[KM_KEY_OTHER];
+    bool reveals_base = km_lineage_reveals_base(call->parsed.mech, base->policy_object.metadata);
 
     km_subject_summarize(
         subject, reveals_base ? "derive a key that reveals" : "reveal keys derived from", base);
     if (other)
         km_subject_add_object(subject, "and ", other);
 
-    km_subject_say(subject, "mechanism %s", call->mech->name);
+    km_subject_say(subject, "mechanism %s", call->parsed.mech->name);
 }
 
 static enum km_flow execute_derive(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
-    const struct km_resolved_object *other = call->keys[KM_KEY_OTHER];
+    const struct km_resolved_object *other = call->resolved.keys[KM_KEY_OTHER];
     const struct km_derivation derivation = {
-        .base = &call->keys[KM_KEY_MAIN]->record,
+        .base = &call->resolved.keys[KM_KEY_MAIN]->record,
         .other = other ? &other->record : NULL,
-        .mech = call->mech,
-        .param = call->param,
-        .data_len = call->data_len,
+        .mech = call->parsed.mech,
+        .param = call->parsed.param,
+        .data_len = call->prepared.data_len,
     };
     Kml__Object records[KM_DRAFTS_MAX];
     struct km_error error = {0};
 
     enum km_backend_result result =
-        backend->ops->derive(backend, &derivation, call->drafts, call->n_drafts, records, &error);
+        backend->ops->derive(backend, &derivation, call->prepared.drafts, call->prepared.n_drafts, records, &error);
 
     KM_STEP(km_call_take_records(call, result, records, &error));
     return km_drafts_publish(call, records);

@@ -11,8 +11,8 @@ static enum km_flow parse_encapsulate(struct km_call *call)
 {
     const Kmw__KeyEncapsulate *in = call->in->key_encapsulate;
 
-    call->param = in->mechanism;
-    call->takes_public_key = true;
+    call->parsed.param = in->mechanism;
+    call->parsed.takes_public_key = true;
     km_call_name_key(call, KM_KEY_MAIN, in->public_key, CKR_KEY_HANDLE_INVALID);
 
     /* Checking a client's public key takes too long for a network thread. */
@@ -25,7 +25,7 @@ static enum km_flow prepare_encapsulate(struct km_call *call)
 
     KM_STEP(km_draft_from_keys(call, template, CKA_ENCAPSULATE_TEMPLATE, KM_PHASE_DERIVE,
                                CKO_SECRET_KEY));
-    if (!call->drafts[0]->is_session)
+    if (!call->prepared.drafts[0]->is_session)
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "encapsulation makes a session key; copy it to the token");
 
@@ -40,7 +40,7 @@ static enum km_flow encapsulate(struct km_call *call)
     struct km_error error = {0};
 
     enum km_backend_result result = backend->ops->encapsulate(
-        backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param, call->drafts[0],
+        backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param, call->prepared.drafts[0],
         &record, &ciphertext.data, &ciphertext.len, &error);
     bool has_ciphertext = km_call_own(call, ciphertext.data, ciphertext.len);
 
@@ -48,7 +48,7 @@ static enum km_flow encapsulate(struct km_call *call)
     KM_CHECK_MEMORY(call, has_ciphertext);
 
     KM_STEP(km_reply_objects(call, 1));
-    KM_STEP(km_reply_session_object(call, call->drafts[0], &record));
+    KM_STEP(km_reply_session_object(call, call->prepared.drafts[0], &record));
     call->out.objects->ciphertext = ciphertext;
     return km_call_rv(call, CKR_OK, NULL);
 }
@@ -65,7 +65,7 @@ static enum km_flow parse_decapsulate(struct km_call *call)
 {
     const Kmw__KeyDecapsulate *in = call->in->key_decapsulate;
 
-    call->param = in->mechanism;
+    call->parsed.param = in->mechanism;
     km_call_name_key(call, KM_KEY_MAIN, in->private_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
@@ -101,8 +101,8 @@ static enum km_flow execute_decapsulate(struct km_call *call)
     size_t n_sessions;
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     enum km_backend_result result = backend->ops->decapsulate(
-        backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
-        &call->in->key_decapsulate->ciphertext, call->drafts[0], &record, &error);
+        backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param,
+        &call->in->key_decapsulate->ciphertext, call->prepared.drafts[0], &record, &error);
     km_hsm_session_release(call, n_sessions);
 
     KM_STEP(km_call_take_records(call, result, &record, &error));

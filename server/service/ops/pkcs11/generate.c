@@ -22,15 +22,15 @@ static enum km_backend_result call_backend(struct km_call *call, Kml__Object *re
                                            struct km_error *error)
 {
     struct km_backend *backend = call->service->backend;
-    const struct km_derivation from_password = {.mech = call->mech, .param = call->param};
-    Kml__Metadata **drafts = call->drafts;
+    const struct km_derivation from_password = {.mech = call->parsed.mech, .param = call->parsed.param};
+    Kml__Metadata **drafts = call->prepared.drafts;
 
-    if (call->mech->scheme == KM_MS_PBKDF2)
+    if (call->parsed.mech->scheme == KM_MS_PBKDF2)
         return backend->ops->derive(backend, &from_password, drafts, 1, records, error);
-    if (call->n_drafts == 1)
-        return backend->ops->generate(backend, call->mech, NULL, drafts[0], NULL, records, error);
+    if (call->prepared.n_drafts == 1)
+        return backend->ops->generate(backend, call->parsed.mech, NULL, drafts[0], NULL, records, error);
 
-    return backend->ops->generate(backend, call->mech, drafts[0], drafts[1], &records[0],
+    return backend->ops->generate(backend, call->parsed.mech, drafts[0], drafts[1], &records[0],
                                   &records[1], error);
 }
 
@@ -69,8 +69,8 @@ enum km_flow km_generate_drafts(struct km_call *call)
 
 static enum km_flow parse_generate(struct km_call *call)
 {
-    call->param = call->in->key_generate->mechanism;
-    call->wants_unused_label = call->in->key_generate->needs_unused_label;
+    call->parsed.param = call->in->key_generate->mechanism;
+    call->parsed.wants_unused_label = call->in->key_generate->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 
@@ -79,8 +79,8 @@ static enum km_flow prepare_generate(struct km_call *call)
     KM_STEP(
         km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY));
 
-    Kml__Metadata *draft = call->drafts[0];
-    if (km_transparent_limit(km_class_of(call->policy, &call->token, draft), draft) != KM_OK)
+    Kml__Metadata *draft = call->prepared.drafts[0];
+    if (km_transparent_limit(km_class_of(call->policy, &call->resolved.token, draft), draft) != KM_OK)
         return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }
@@ -90,8 +90,8 @@ KM_DEFINE_OP(km_op_key_generate, km_effects_of_creation, .parse = parse_generate
 
 static enum km_flow parse_pair(struct km_call *call)
 {
-    call->param = call->in->key_pair_generate->mechanism;
-    call->wants_unused_label = call->in->key_pair_generate->needs_unused_label;
+    call->parsed.param = call->in->key_pair_generate->mechanism;
+    call->parsed.wants_unused_label = call->in->key_pair_generate->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 

@@ -19,7 +19,7 @@
 static enum km_err prove_pin(struct km_call *call, uint64_t user_type,
                              const ProtobufCBinaryData *pin, struct km_pin_proof *ret)
 {
-    return km_pin_prove(call->service->backend, &call->token, user_type, pin->data, pin->len, ret);
+    return km_pin_prove(call->service->backend, &call->resolved.token, user_type, pin->data, pin->len, ret);
 }
 
 static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
@@ -28,7 +28,7 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
     Kml__Command command = km_command_of(&body.base);
 
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.user_type = attempt->user_type;
     body.identity = (char *)call->identity->uri;
     body.attempt = km_bytes(attempt->attempt, KM_ATTEMPT_LEN);
@@ -56,7 +56,7 @@ static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *f
         km_log(KM_LOG_WARN,
                "login: the %s PIN of token '%s' is locked for %s after %d failed attempts; see "
                "`keymoot token unlock` (request %016" PRIx64 ")",
-               failure->user_type == CKU_SO ? "SO" : "user", call->token.label, call->identity->who,
+               failure->user_type == CKU_SO ? "SO" : "user", call->resolved.token.label, call->identity->who,
                KM_PIN_TRIES, call->in->id);
 
     failure->is_pending = false;
@@ -79,7 +79,7 @@ static void reset_failures(struct km_call *call, struct km_pin_failure *attempt)
 
 static bool is_counted(struct km_call *call, const struct km_pin_failure *failure)
 {
-    return km_store_pin_counted(call->service->store, call->token.id, failure->user_type,
+    return km_store_pin_counted(call->service->store, call->resolved.token.id, failure->user_type,
                                 call->identity->uri, failure->attempt) > 0;
 }
 
@@ -87,7 +87,7 @@ static uint32_t failures_of(struct km_call *call, uint64_t user_type)
 {
     uint8_t last[KM_ATTEMPT_LEN];
 
-    return km_store_pin_failed(call->service->store, call->token.id, user_type, call->identity->uri,
+    return km_store_pin_failed(call->service->store, call->resolved.token.id, user_type, call->identity->uri,
                                last);
 }
 
@@ -101,11 +101,11 @@ static enum km_flow refuse_if_locked(struct km_call *call, uint64_t user_type)
                       "run `keymoot token unlock`");
 }
 
-/* Brings the failure count and call->token up to date for a comparison. */
+/* Brings the failure count and call->resolved.token up to date for a comparison. */
 static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, uint64_t generation,
                                     struct km_pin_failure *failure)
 {
-    uint64_t instance = call->token.instance;
+    uint64_t instance = call->resolved.token.instance;
     const Kml__Result *result = NULL;
 
     if (failure->is_pending)
@@ -113,17 +113,17 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
 
     /* The PIN may just have been unlocked, or set for the first time. */
     if (failures_of(call, user_type) >= KM_PIN_TRIES ||
-        (user_type == CKU_USER && !call->token.has_user_pin))
+        (user_type == CKU_USER && !call->resolved.token.has_user_pin))
         KM_STEP(km_call_sync(call));
 
-    if (!km_store_token(call->service->store, call->token.id, &call->token) ||
-        call->token.instance != instance)
+    if (!km_store_token(call->service->store, call->resolved.token.id, &call->resolved.token) ||
+        call->resolved.token.instance != instance)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "the token was initialized or deleted during the request");
-    if (user_type == CKU_USER && !call->token.has_user_pin)
+    if (user_type == CKU_USER && !call->resolved.token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
 
-    uint64_t current = km_pin_binding_of(&call->token, user_type).generation;
+    uint64_t current = km_pin_binding_of(&call->resolved.token, user_type).generation;
     if (generation > current)
         return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
                                "this server does not know the newest PIN yet");
@@ -146,7 +146,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     KM_STEP(refuse_if_locked(call, user_type));
 
     struct km_service *service = call->service;
-    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->resolved.token, user_type);
     struct km_pin_proof proof = {0};
 
     *failure = (struct km_pin_failure){
@@ -194,13 +194,13 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
         return KM_FLOW_NEEDS_BLOCKING;
 
     enum km_err err =
-        km_pin_lock(locks, call->identity->uri, call->token.id, call->deadline_ms, &failure);
+        km_pin_lock(locks, call->identity->uri, call->resolved.token.id, call->deadline_ms, &failure);
     if (err)
         return km_call_err(call, err, "waiting for another PIN attempt of this identity");
 
     enum km_flow flow = try_pin(call, user_type, pin, generation, &failure);
 
-    km_pin_unlock(locks, call->identity->uri, call->token.id, &failure);
+    km_pin_unlock(locks, call->identity->uri, call->resolved.token.id, &failure);
     return flow;
 }
 
@@ -222,13 +222,13 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
 
     KM_CHECK_MEMORY(call, out && data);
 
-    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->resolved.token, user_type);
     memcpy(ticket.token, pin_id.token, KM_ID_LEN);
     ticket.instance = pin_id.instance;
     ticket.generation = pin_id.generation;
     ticket.user_type = user_type;
     ticket.mac_generation = km_store_mac_generation(call->service->store);
-    memcpy(ticket.history, call->token.history, KM_HISTORY_LEN);
+    memcpy(ticket.history, call->resolved.token.history, KM_HISTORY_LEN);
     strcpy(ticket.identity, call->identity->uri);
 
     enum km_err err = km_ticket_issue(call->service->backend, &ticket, proof, data, &len);
@@ -250,7 +250,7 @@ enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)
 static enum km_flow parse_login(struct km_call *call)
 {
     if (call->in->login->user_type == CKU_SO)
-        call->operation = KM_OPERATION_LOGIN_SO;
+        call->parsed.operation = KM_OPERATION_LOGIN_SO;
     return km_pin_check_user_type(call, call->in->login->user_type);
 }
 
@@ -277,17 +277,17 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
     Kml__Command command = km_command_of(&body.base);
     uint8_t verifier[32];
-    struct km_pin_binding pin_id = km_pin_binding_of(&call->token, user_type);
+    struct km_pin_binding pin_id = km_pin_binding_of(&call->resolved.token, user_type);
 
     body.expect_instance = pin_id.instance;
     body.expect_generation = pin_id.generation++;
 
-    enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation, &pin_id,
+    enum km_err err = km_pin_verifier(call->service->backend, call->sync.mac_generation, &pin_id,
                                       pin->data, pin->len, verifier);
     if (err)
         return km_call_err(call, err, "changing the PIN");
 
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.user_type = user_type;
     body.verifier = km_bytes(verifier, sizeof(verifier));
     return km_change_commit(call, &command);
@@ -323,7 +323,7 @@ static enum km_flow parse_pin_init(struct km_call *call)
 static void effects_of_pin_init(struct km_call *call, struct km_effects *effects)
 {
     km_effects_add_operation(effects);
-    if (call->token.has_user_pin)
+    if (call->resolved.token.has_user_pin)
         km_effects_add(effects,
                        (struct km_effect){.action = KM_ACTION_RESET_PIN, .is_implied = true});
 }
@@ -331,7 +331,7 @@ static void effects_of_pin_init(struct km_call *call, struct km_effects *effects
 static void describe_pin_init(struct km_subject *subject)
 {
     km_subject_say(subject, "replace the user PIN of token '%s', as its SO",
-                   subject->call->token.label);
+                   subject->call->resolved.token.label);
 }
 
 static enum km_flow execute_pin_init(struct km_call *call)
@@ -365,13 +365,13 @@ static enum km_flow execute_pin_set(struct km_call *call)
 static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *result)
 {
     const Kmw__PinSet *in = call->in->pin_set;
-    struct km_ticket next = call->ticket;
+    struct km_ticket next = call->resolved.ticket;
     struct km_pin_proof proof;
     bool is_ahead;
 
     (void)result;
     if (next.user_type != in->user_type ||
-        !km_store_token(call->service->store, call->token.id, &call->token))
+        !km_store_token(call->service->store, call->resolved.token.id, &call->resolved.token))
         return km_call_done(call);
 
     enum km_err err = prove_pin(call, in->user_type, &in->new_pin, &proof);
@@ -380,7 +380,7 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
 
     next.generation++;
     if (!proof.is_right ||
-        !km_ticket_is_valid(&next, &call->token, call->identity->uri, &is_ahead, NULL))
+        !km_ticket_is_valid(&next, &call->resolved.token, call->identity->uri, &is_ahead, NULL))
         return km_call_done(call);
 
     return reply_ticket(call, next.user_type, &proof, next.issued_ms);

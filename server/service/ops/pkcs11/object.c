@@ -34,15 +34,15 @@ static struct km_backend *backend_for_import(const struct km_call *call)
 static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 {
     struct km_backend *backend = call->service->backend;
-    const struct km_resolved_object *source = call->keys[KM_KEY_MAIN];
-    Kml__Metadata *metadata = call->drafts[0];
+    const struct km_resolved_object *source = call->resolved.keys[KM_KEY_MAIN];
+    Kml__Metadata *metadata = call->prepared.drafts[0];
     bool is_value_cleared = metadata->class_ == CKO_DATA && km_metadata_find(metadata, CKA_VALUE);
     struct km_error error = {0};
 
-    if (call->n_secrets > 0) {
+    if (call->prepared.n_secrets > 0) {
         struct km_backend *importer = backend_for_import(call);
         enum km_backend_result result =
-            importer->ops->import(importer, metadata, call->secrets, call->n_secrets, ret, &error);
+            importer->ops->import(importer, metadata, call->prepared.secrets, call->prepared.n_secrets, ret, &error);
         return km_call_take_records(call, result, ret, &error);
     }
 
@@ -60,29 +60,29 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 /* True if the call's draft gives the attribute a new value. */
 static bool is_changed(const struct km_call *call, CK_ATTRIBUTE_TYPE type)
 {
-    const Kml__Metadata *old = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *old = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
 
-    return km_metadata_find(call->drafts[0], type) &&
-           !km_metadata_same_value(call->drafts[0], old, type);
+    return km_metadata_find(call->prepared.drafts[0], type) &&
+           !km_metadata_same_value(call->prepared.drafts[0], old, type);
 }
 
 /* Commits `record` in the place of the token object that the request names. */
 static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record)
 {
-    const struct km_resolved_object *old = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *old = call->resolved.keys[KM_KEY_MAIN];
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
     Kml__Command command = km_command_of(&body.base);
 
     body.object = record;
     body.expect_version = old->stored->version;
-    body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->token,
-                                                    old->policy_object.metadata, call->drafts[0]);
+    body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->resolved.token,
+                                                    old->policy_object.metadata, call->prepared.drafts[0]);
 
     /* Without a login, a refusal would reveal the labels of private keys. */
     body.needs_unused_label =
-        call->wants_unused_label && km_call_is_user(call) && is_changed(call, CKA_LABEL);
-    body.skips_lease_wait = call->changes && call->changes->n_attrs == 1 &&
-                            call->changes->attrs[0]->type == CKA_KEYMOOT_KMIP;
+        call->parsed.wants_unused_label && km_call_is_user(call) && is_changed(call, CKA_LABEL);
+    body.skips_lease_wait = call->prepared.changes && call->prepared.changes->n_attrs == 1 &&
+                            call->prepared.changes->attrs[0]->type == CKA_KEYMOOT_KMIP;
     return km_change_commit(call, &command);
 }
 
@@ -113,7 +113,7 @@ static enum km_flow draft_renewal(struct km_call *call, Kml__Metadata *draft)
 {
     static const CK_ATTRIBUTE_TYPE kept[] = {CKA_UNIQUE_ID, CKA_LABEL, CKA_PRIVATE, CKA_COPYABLE,
                                              CKA_DESTROYABLE};
-    const Kml__Metadata *old = call->keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *old = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
 
     if (!km_call_is_user(call))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to renew a certificate");
@@ -149,7 +149,7 @@ static enum km_flow parse_create(struct km_call *call)
         km_call_name_key(call, KM_KEY_MAIN, call->in->object_create->renews,
                          CKR_OBJECT_HANDLE_INVALID);
 
-    call->wants_unused_label = call->in->object_create->needs_unused_label;
+    call->parsed.wants_unused_label = call->in->object_create->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 
@@ -158,13 +158,13 @@ static enum km_flow prepare_create(struct km_call *call)
     KM_STEP(km_draft_new(call, call->in->object_create->template_, KM_PHASE_CREATE, CKO_DATA));
 
     /* A session object is never proposed, so nothing would stop its creation. */
-    if (km_call_is_dry_run(call) && call->drafts[0]->is_session)
+    if (km_call_is_dry_run(call) && call->prepared.drafts[0]->is_session)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a dry run is only for a token object");
 
     if (is_renewal(call))
-        return draft_renewal(call, call->drafts[0]);
-    if (call->drafts[0]->class_ == CKO_CERTIFICATE)
-        return classify_certificate(call, call->drafts[0]);
+        return draft_renewal(call, call->prepared.drafts[0]);
+    if (call->prepared.drafts[0]->class_ == CKO_CERTIFICATE)
+        return classify_certificate(call, call->prepared.drafts[0]);
     return KM_FLOW_CONTINUE;
 }
 
@@ -195,7 +195,7 @@ static enum km_flow parse_copy(struct km_call *call)
 
 static enum km_flow prepare_copy(struct km_call *call)
 {
-    call->reads_secret = true;
+    call->prepared.reads_secret = true;
     return km_draft_copy(call, call->in->object_copy->template_);
 }
 
@@ -207,7 +207,7 @@ KM_DEFINE_OP(km_op_object_copy, km_effects_of_creation, .parse = parse_copy,
 static enum km_flow parse_set(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_set->key, CKR_OBJECT_HANDLE_INVALID);
-    call->wants_unused_label = call->in->object_set->needs_unused_label;
+    call->parsed.wants_unused_label = call->in->object_set->needs_unused_label;
     return KM_FLOW_CONTINUE;
 }
 
@@ -216,7 +216,7 @@ static enum km_flow parse_set(struct km_call *call)
  */
 static enum km_flow check_version(struct km_call *call, uint64_t expected)
 {
-    const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *object = call->resolved.keys[KM_KEY_MAIN];
 
     if (expected == 0 || expected == object->policy_object.metadata->version)
         return KM_FLOW_CONTINUE;
@@ -233,7 +233,7 @@ static enum km_flow check_version(struct km_call *call, uint64_t expected)
 
 static const char *revocation_name(const struct km_call *call)
 {
-    CK_ULONG state = km_metadata_ulong(call->drafts[0], CKA_KEYMOOT_REVOCATION, 0);
+    CK_ULONG state = km_metadata_ulong(call->prepared.drafts[0], CKA_KEYMOOT_REVOCATION, 0);
 
     return state == KMW__KEY_STATE__KEY_COMPROMISED ? "compromised" : "deactivated";
 }
@@ -245,7 +245,7 @@ static enum km_flow prepare_set(struct km_call *call)
 
     if (is_changed(call, CKA_KEYMOOT_REVOCATION))
         km_call_audit_text(call, "revocation", revocation_name(call));
-    if (km_metadata_find(call->drafts[0], CKA_KEYMOOT_KMIP) && !km_call_is_user(call))
+    if (km_metadata_find(call->prepared.drafts[0], CKA_KEYMOOT_KMIP) && !km_call_is_user(call))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to change a KMIP key");
     return KM_FLOW_CONTINUE;
 }
@@ -280,7 +280,7 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
         return;
 
     km_effects_add_operation(effects);
-    if (is_permanent(object->metadata, call->changes))
+    if (is_permanent(object->metadata, call->prepared.changes))
         km_effects_add(
             effects,
             (struct km_effect){.action = KM_ACTION_DESTROY, .object = object, .is_implied = true});
@@ -290,9 +290,9 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
 
 static void describe_set(struct km_subject *subject)
 {
-    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *object = subject->call->resolved.keys[KM_KEY_MAIN];
     const Kml__Metadata *metadata = object->policy_object.metadata;
-    const Kmw__Template *changes = subject->call->changes;
+    const Kmw__Template *changes = subject->call->prepared.changes;
 
     km_subject_allow_repetition(subject);
     km_subject_summarize(subject, "permanently change", object);
@@ -328,7 +328,7 @@ static enum km_flow execute_set(struct km_call *call)
     Kml__Object record = KML__OBJECT__INIT;
 
     KM_STEP(make_record(call, &record));
-    if (!call->keys[KM_KEY_MAIN]->stored)
+    if (!call->resolved.keys[KM_KEY_MAIN]->stored)
         return km_drafts_publish(call, &record);
 
     return commit_replacement(call, &record);
@@ -348,17 +348,17 @@ static enum km_flow parse_get(struct km_call *call)
                           "with_secrets and local_use_mechanism exclude each other");
 
     km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
-    call->needs_current_version = true;
-    call->asks_for_export = in->with_secrets;
-    call->is_audited = in->with_secrets || in->local_use_mechanism != 0;
+    call->parsed.needs_current_version = true;
+    call->parsed.asks_for_export = in->with_secrets;
+    call->parsed.is_audited = in->with_secrets || in->local_use_mechanism != 0;
     return KM_FLOW_CONTINUE;
 }
 
 /* An alert that blocks the caller waits for no lease, and a value cannot be taken back. */
 static enum km_flow make_export(struct km_call *call)
 {
-    call->operation = KM_OPERATION_OBJECT_EXPORT;
-    call->reads_secret = true;
+    call->parsed.operation = KM_OPERATION_OBJECT_EXPORT;
+    call->prepared.reads_secret = true;
     return km_call_require_current(call);
 }
 
@@ -372,7 +372,7 @@ static enum km_flow prepare_local_use(struct km_call *call)
 {
     uint32_t lifetime_ms = local_use_of(call).lifetime_ms;
 
-    call->is_audited = lifetime_ms > 0;
+    call->parsed.is_audited = lifetime_ms > 0;
     if (lifetime_ms > 0) {
         KM_STEP(make_export(call));
         km_call_audit_number(call, "local_use_ms", lifetime_ms);
@@ -395,7 +395,7 @@ static enum km_flow reply_local_use(struct km_call *call)
 /* A request for a sensitive key's secrets still gets the other attributes (PKCS#11 v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
-    const struct km_policy_object *object = &call->keys[KM_KEY_MAIN]->policy_object;
+    const struct km_policy_object *object = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
 
     if (call->in->object_get->local_use_mechanism != 0)
         return prepare_local_use(call);
@@ -410,13 +410,13 @@ static enum km_flow prepare_get(struct km_call *call)
 
 static void effects_of_get(struct km_call *call, struct km_effects *effects)
 {
-    if (km_metadata_has_sealed_value(call->keys[KM_KEY_MAIN]->policy_object.metadata))
+    if (km_metadata_has_sealed_value(call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata))
         km_effects_add_operation(effects);
 }
 
 static void describe_get(struct km_subject *subject)
 {
-    const struct km_resolved_object *object = subject->call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *object = subject->call->resolved.keys[KM_KEY_MAIN];
 
     km_subject_summarize(subject, "read the value of", object);
     if (object->policy_object.version.mode != KML__SERIES__MODE__NONE)
@@ -427,10 +427,10 @@ static enum km_flow execute_get(struct km_call *call)
 {
     struct km_error error = {0};
     struct km_backend *backend = call->service->backend;
-    const struct km_resolved_object *object = call->keys[KM_KEY_MAIN];
+    const struct km_resolved_object *object = call->resolved.keys[KM_KEY_MAIN];
     Kmw__Template *secrets = NULL;
 
-    if (call->reads_secret && object->record.seal.len > 0) {
+    if (call->prepared.reads_secret && object->record.seal.len > 0) {
         struct km_secret packed = KM_SECRET_EMPTY;
 
         KM_STEP(km_call_backend(

@@ -268,7 +268,7 @@ static enum km_flow execute_register(struct km_call *call)
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
-    call->is_committed = true;
+    call->outcome.is_committed = true;
     km_call_audit_number(call, "session", result->session);
 
     kmw__client_register_reply__init(out);
@@ -301,8 +301,8 @@ void km_effects_of_erasure(struct km_call *call, struct km_effects *effects)
     struct erasure erasure = {call, effects};
 
     km_effects_add_operation(effects);
-    if (call->has_token)
-        km_store_walk_token(call->service->store, call->token.id, add_erased_object, &erasure);
+    if (call->resolved.has_token)
+        km_store_walk_token(call->service->store, call->resolved.token.id, add_erased_object, &erasure);
 }
 
 static bool list_erased_object(void *subject, const struct km_object *object)
@@ -318,13 +318,13 @@ void km_token_describe_erasure(struct km_subject *subject)
 
     km_subject_allow_repetition(subject);
     km_subject_say(subject, "%s token '%s' and destroy all its objects",
-                   call->label ? "reinitialize" : "delete", call->token.label);
-    if (call->label)
-        km_subject_say(subject, "the new label is '%s'", call->label);
+                   call->parsed.label ? "reinitialize" : "delete", call->resolved.token.label);
+    if (call->parsed.label)
+        km_subject_say(subject, "the new label is '%s'", call->parsed.label);
 
     /* Leave labels out of the digest, or a client could keep an officer from acting. */
     subject->is_commenting = true;
-    km_store_walk_token(call->service->store, call->token.id, list_erased_object, subject);
+    km_store_walk_token(call->service->store, call->resolved.token.id, list_erased_object, subject);
     km_subject_end_list(subject, "objects");
 }
 
@@ -339,7 +339,7 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
 
-    enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation, pin_id,
+    enum km_err err = km_pin_verifier(call->service->backend, call->sync.mac_generation, pin_id,
                                       so_pin->data, so_pin->len, verifier);
     if (err)
         return km_call_err(call, err, "initializing the token");
@@ -347,7 +347,7 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     so.verifier = km_bytes(verifier, sizeof(verifier));
     so.generation = pin_id->generation;
     body->so = &so;
-    body->label = (char *)call->label;
+    body->label = (char *)call->parsed.label;
     command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
     command.token_init = body;
     return km_change_commit(call, &command);
@@ -365,7 +365,7 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
         return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
 
     if (user_pin) {
-        enum km_err err = km_pin_verifier(call->service->backend, call->mac_generation,
+        enum km_err err = km_pin_verifier(call->service->backend, call->sync.mac_generation,
                                           &(struct km_pin_binding){id, 1, CKU_USER, 1},
                                           user_pin->data, user_pin->len, user_verifier);
         if (err)
@@ -387,18 +387,18 @@ static enum km_flow init_again(struct km_call *call)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
 
-    body.expect_version = call->token.version; /* km_pin_verify reads the token again */
+    body.expect_version = call->resolved.token.version; /* km_pin_verify reads the token again */
     KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, 0));
-    km_call_audit_number(call, "destroyed_objects", call->token.objects);
+    km_call_audit_number(call, "destroyed_objects", call->resolved.token.objects);
 
-    body.id = km_bytes(call->token.id, KM_ID_LEN);
-    body.serial = call->token.serial;
-    body.owner = call->token.owner;
-    body.expect_instance = call->token.instance;
-    body.slot = call->token.slot;
+    body.id = km_bytes(call->resolved.token.id, KM_ID_LEN);
+    body.serial = call->resolved.token.serial;
+    body.owner = call->resolved.token.owner;
+    body.expect_instance = call->resolved.token.instance;
+    body.slot = call->resolved.token.slot;
 
-    const struct km_pin_binding pin_id = {call->token.id, call->token.instance + 1, CKU_SO,
-                                          call->token.so_generation + 1};
+    const struct km_pin_binding pin_id = {call->resolved.token.id, call->resolved.token.instance + 1, CKU_SO,
+                                          call->resolved.token.so_generation + 1};
     return commit_init(call, &body, &pin_id, &call->in->token_init->so_pin);
 }
 
@@ -408,7 +408,7 @@ enum km_flow km_token_parse_label(struct km_call *call, char *label)
     for (size_t len = strlen(label); len > 0 && label[len - 1] == ' '; len--)
         label[len - 1] = '\0';
 
-    call->label = label;
+    call->parsed.label = label;
     km_call_audit_text(call, "label", label);
 
     if (strlen(label) > LABEL_MAX)
@@ -446,8 +446,8 @@ static enum km_flow prepare_init(struct km_call *call)
 
         if (tokens[i].slot == slot &&
             km_omission_check(call, &omission, &request, true /* is_named */)) {
-            call->token = tokens[i];
-            call->has_token = true;
+            call->resolved.token = tokens[i];
+            call->resolved.has_token = true;
             return KM_FLOW_CONTINUE;
         }
     }
@@ -456,14 +456,14 @@ static enum km_flow prepare_init(struct km_call *call)
     if (slot != km_store_free_slot(call->service->store))
         return km_call_rv(call, CKR_SLOT_ID_INVALID, "no such slot for this identity");
 
-    call->operation = KM_OPERATION_TOKEN_CREATE;
+    call->parsed.operation = KM_OPERATION_TOKEN_CREATE;
     return KM_FLOW_CONTINUE;
 }
 
 static void effects_of_init(struct km_call *call, struct km_effects *effects)
 {
     km_effects_of_erasure(call, effects);
-    if (call->has_token && !km_token_label_equal(call->token.label, call->label))
+    if (call->resolved.has_token && !km_token_label_equal(call->resolved.token.label, call->parsed.label))
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_CREATE_TOKEN});
 }
 
@@ -471,7 +471,7 @@ static enum km_flow execute_init(struct km_call *call)
 {
     const Kmw__TokenInit *in = call->in->token_init;
 
-    if (call->operation != KM_OPERATION_TOKEN_CREATE)
+    if (call->parsed.operation != KM_OPERATION_TOKEN_CREATE)
         return init_again(call);
 
     return km_token_create(call, in->slot, call->identity->uri, &in->so_pin, NULL /* user_pin */);
@@ -487,16 +487,16 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
     if (result->n_ids != 1 || result->ids[0].len != KM_ID_LEN)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
 
-    call->has_token = km_store_token(call->service->store, result->ids[0].data, &call->token);
-    if (!call->has_token)
+    call->resolved.has_token = km_store_token(call->service->store, result->ids[0].data, &call->resolved.token);
+    if (!call->resolved.has_token)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
                           "the change was made, but the token has been deleted since");
-    if (call->is_replay && !is_visible(call, &call->token))
+    if (call->outcome.is_replay && !is_visible(call, &call->resolved.token))
         return km_call_rv(
             call, CKR_TOKEN_NOT_PRESENT,
             "the change was made, but this identity no longer has access to the token");
 
-    put_info(call, &call->token, info);
+    put_info(call, &call->resolved.token, info);
     kmw__token_init_reply__init(out);
     out->token = info;
     return km_call_reply(call, &out->base);
@@ -520,8 +520,8 @@ static enum km_flow execute_set(struct km_call *call)
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
     Kml__Command command = km_command_of(&body.base);
 
-    body.token = km_bytes(call->token.id, KM_ID_LEN);
-    body.expect_instance = call->token.instance;
+    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
+    body.expect_instance = call->resolved.token.instance;
     body.is_strict = in->is_strict;
     return km_change_commit(call, &command);
 }

@@ -9,13 +9,13 @@
 #include "server/service/call/op_table.h"
 #include "server/store/log.pb-c.h"
 
-/* Removes the padding from `label`, a field of the request, checks it, and makes it call->label.
- * Errors: CKR_ARGUMENTS_BAD. */
+/* Removes the padding from `label`, a field of the request, checks it, and makes it
+ * call->parsed.label. Errors: CKR_ARGUMENTS_BAD. */
 enum km_flow km_token_parse_label(struct km_call *call, char *label);
 
-/* Creates a token with the label call->label for the identity `owner` (a URI), and replies. `slot`
- * must be the free slot, or 0 for whichever that is. `user_pin` may be NULL. Blocks. Errors: as
- * km_change_commit. */
+/* Creates a token with the label call->parsed.label for the identity `owner` (a URI), and replies.
+ * `slot` must be the free slot, or 0 for whichever that is. `user_pin` may be NULL. Blocks. Errors:
+ * as km_change_commit. */
 enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *owner,
                              const ProtobufCBinaryData *so_pin,
                              const ProtobufCBinaryData *user_pin);

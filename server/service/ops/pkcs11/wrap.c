@@ -13,9 +13,9 @@ static enum km_flow parse_wrap(struct km_call *call)
 {
     const Kmw__KeyWrap *in = call->in->key_wrap;
 
-    call->param = in->mechanism;
-    call->takes_public_key = true;
-    call->asks_for_export = true;
+    call->parsed.param = in->mechanism;
+    call->parsed.takes_public_key = true;
+    call->parsed.asks_for_export = true;
     km_call_name_key(call, KM_KEY_MAIN, in->wrapping_key, CKR_WRAPPING_KEY_HANDLE_INVALID);
     km_call_name_key(call, KM_KEY_TARGET, in->key, CKR_KEY_HANDLE_INVALID);
 
@@ -34,21 +34,21 @@ static void describe_wrap(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
 
-    km_subject_summarize(subject, "export a wrapped copy of", call->keys[KM_KEY_TARGET]);
-    km_subject_add_object(subject, "wrapped under ", call->keys[KM_KEY_MAIN]);
-    km_subject_say(subject, "mechanism %s", call->mech->name);
+    km_subject_summarize(subject, "export a wrapped copy of", call->resolved.keys[KM_KEY_TARGET]);
+    km_subject_add_object(subject, "wrapped under ", call->resolved.keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", call->parsed.mech->name);
 
-    for (size_t i = 0; i < call->effects->n; i++)
-        if (call->effects->items[i].action == KM_ACTION_EXPORT &&
-            call->effects->items[i].is_implied)
+    for (size_t i = 0; i < call->access.effects->n; i++)
+        if (call->access.effects->items[i].action == KM_ACTION_EXPORT &&
+            call->access.effects->items[i].is_implied)
             km_subject_say(subject, "this can reveal other keys that the wrapping key protects");
 }
 
 static enum km_flow wrap_key(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
-    const Kml__Object *wrapping_key = &call->keys[KM_KEY_MAIN]->record;
-    const Kml__Object *key = &call->keys[KM_KEY_TARGET]->record;
+    const Kml__Object *wrapping_key = &call->resolved.keys[KM_KEY_MAIN]->record;
+    const Kml__Object *key = &call->resolved.keys[KM_KEY_TARGET]->record;
     uint8_t *data = NULL;
     size_t len = 0;
     struct km_error error = {0};
@@ -57,7 +57,7 @@ static enum km_flow wrap_key(struct km_call *call)
     KM_STEP(km_iv_generate(call, &param));
 
     enum km_backend_result result =
-        backend->ops->wrap(backend, wrapping_key, key, call->mech, &param, &data, &len, &error);
+        backend->ops->wrap(backend, wrapping_key, key, call->parsed.mech, &param, &data, &len, &error);
 
     KM_STEP(km_call_backend(call, result, &error));
     return km_iv_reply(call, &param, data, len);
@@ -75,8 +75,8 @@ static enum km_flow parse_unwrap(struct km_call *call)
 {
     const Kmw__KeyUnwrap *in = call->in->key_unwrap;
 
-    call->param = in->mechanism;
-    call->wants_unused_label = in->needs_unused_label;
+    call->parsed.param = in->mechanism;
+    call->parsed.wants_unused_label = in->needs_unused_label;
     km_call_name_key(call, KM_KEY_MAIN, in->unwrapping_key, CKR_UNWRAPPING_KEY_HANDLE_INVALID);
     return KM_FLOW_CONTINUE;
 }
@@ -100,15 +100,15 @@ static void effects_of_unwrap(struct km_call *call, struct km_effects *effects)
     /* The result is not temporary, and a refusal tells whether the token has the same key. */
     if (key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
         km_effects_add(effects,
-                       (struct km_effect){.action = KM_ACTION_UNWRAP, .metadata = call->drafts[0]});
+                       (struct km_effect){.action = KM_ACTION_UNWRAP, .metadata = call->prepared.drafts[0]});
 
     km_effects_add_drafts(effects);
 }
 
 static void describe_unwrap(struct km_subject *subject)
 {
-    km_subject_summarize(subject, "reveal keys wrapped under", subject->call->keys[KM_KEY_MAIN]);
-    km_subject_say(subject, "mechanism %s", subject->call->mech->name);
+    km_subject_summarize(subject, "reveal keys wrapped under", subject->call->resolved.keys[KM_KEY_MAIN]);
+    km_subject_say(subject, "mechanism %s", subject->call->parsed.mech->name);
 }
 
 static enum km_flow execute_unwrap(struct km_call *call)
@@ -122,8 +122,8 @@ static enum km_flow execute_unwrap(struct km_call *call)
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     do
         result =
-            backend->ops->unwrap(backend, &call->keys[KM_KEY_MAIN]->record, call->mech, call->param,
-                                 &call->in->key_unwrap->wrapped, call->drafts[0], &record, &error);
+            backend->ops->unwrap(backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param,
+                                 &call->in->key_unwrap->wrapped, call->prepared.drafts[0], &record, &error);
     while (km_version_try_next(call, result, &error));
     km_hsm_session_release(call, n_sessions);
 
