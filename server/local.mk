@@ -1,11 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-# keymootd. Most of it is a library, so that the tests link the same code.
+# keymootd and keymoot-keys. Most of their code is a library, so that the tests link the same code.
 if SERVER
-sbin_PROGRAMS += keymootd
+sbin_PROGRAMS += keymootd keymoot-keys
 endif
 keymootd_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(RAFT_LIBS) $(UV_LIBS) \
 	$(NNG_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(SQLITE_LIBS) $(SYSTEMD_LIBS)
+EXTRA_keymootd_DEPENDENCIES = keymoot-keys$(EXEEXT)
 EXTRA_DIST += conf/server.conf
+
+# The key process, which keymootd finds in its own directory. It loads only the libraries it calls.
+keymoot_keys_SOURCES = server/backend/builtin/key_main.c
+keymoot_keys_LDFLAGS = $(AM_LDFLAGS) -Wl,--as-needed
+keymoot_keys_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
 
 keymootd_SOURCES = \
 	server/main.c \

@@ -4,9 +4,7 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
-#include "server/backend/builtin/key_child.h"
 #include "server/backend/pkcs11/child/child.h"
-#include "server/backend/process/channel.h"
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 #include "server/config/service_user.h"
@@ -418,8 +416,6 @@ int main(int argc, char **argv)
     int child = km_hsm_child(argv);
     if (child >= 0)
         return child;
-    if (argc > 1 && !strcmp(argv[1], KM_KEY_CHILD))
-        km_key_child_main();
     if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
         return km_storage_main(argv[2], argv[3]);
     if (argc == 3 && !strcmp(argv[1], KM_RESTART_OPTION))

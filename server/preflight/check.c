@@ -9,6 +9,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "server/backend/process/child_spawn.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
 #include "server/preflight/ports.h"
@@ -168,6 +169,18 @@ static void check_sandbox(const struct km_server_conf *conf, struct report *repo
 
 /* --- the checks --- */
 
+/* This is not in the table, which a running server repeats with its old code after an upgrade. */
+static void check_key_program(struct report *report)
+{
+    struct km_error error = {0};
+    int fd;
+
+    if (km_key_program_open(&fd, &error) == KM_OK)
+        close(fd);
+    else
+        add_error(report, "libraries", &error, "install it");
+}
+
 static void run_checks(const struct km_server_conf *conf, struct report *report)
 {
     struct km_preflight preflight = {.conf = conf};
@@ -226,6 +239,9 @@ int km_check_main(const char *path, const char *user, bool is_json)
 
     if (km_log_open("keymootd", "none", KM_LOG_ERROR) != KM_OK)
         return EXIT_FAILURE;
+
+    /* The server's user may run another copy of keymootd, and have no access to this one. */
+    check_key_program(&report);
 
     enum km_err err = become_user(path, user, &error);
     if (err == KM_ERR_DENIED)

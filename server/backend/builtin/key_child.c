@@ -1,21 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The key process. It enters its sandbox, gets the master key's files from the monitor, and serves
- * each channel that the network process opens on a thread of its own. It keeps no state that a new
- * process could not rebuild.
+ * The requests of the key process. It serves each channel that the network process opens on a
+ * thread of its own, and keeps no state that a new process could not rebuild.
  */
 #include "server/backend/builtin/key_child.h"
 
-#include "server/backend/builtin/builtin.h"
 #include "server/backend/process/guard.h"
 #include "server/backend/process/messages.h"
-#include "server/backend/process/monitor.h"
-#include "server/backend/process/sandbox.h"
 #include "server/object/metadata.h"
 
 #include <poll.h>
 #include <stdlib.h>
-#include <unistd.h>
 
 #define MAC_LEN 32
 
@@ -177,7 +172,7 @@ void km_key_reply_fini(struct km_key_reply *reply)
         km_object_clear(&reply->objects[i]);
 }
 
-/* --- the process --- */
+/* --- serving a channel --- */
 
 /* The network process cancels a request by closing its channel. */
 static bool is_closed(const void *arg)
@@ -212,7 +207,7 @@ static enum km_err serve_batch(struct km_backend *builtin, struct km_ipc_channel
     return err;
 }
 
-static void serve(void *builtin, struct km_ipc_channel *channel)
+void km_key_child_serve(void *builtin, struct km_ipc_channel *channel)
 {
     ProtobufCMessage *batch;
     enum km_err err = KM_OK;
@@ -222,34 +217,4 @@ static void serve(void *builtin, struct km_ipc_channel *channel)
         err = serve_batch(builtin, channel, (Kmh__Batch *)batch);
         protobuf_c_message_free_unpacked(batch, NULL);
     }
-}
-
-void km_key_child_main(void)
-{
-    ProtobufCMessage *first;
-    struct km_backend *builtin = NULL;
-    struct km_ipc_channel control;
-    struct km_error error = {0};
-    Kmh__Reply reply = KMH__REPLY__INIT;
-
-    km_ipc_init(&control, KM_CHILD_FD);
-    if (km_ipc_receive(&control, &kmh__request__descriptor, &first) != KM_OK)
-        _exit(EXIT_FAILURE);
-
-    const Kmh__Conf *conf = ((Kmh__Request *)first)->conf;
-    if (!conf || conf->n_master_keys != KM_KEY_FILES)
-        _exit(EXIT_FAILURE);
-
-    km_monitor_attach(KM_CHILD_FD + 1);
-    km_sandbox_enter_key_process();
-
-    reply.err = km_builtin_open_files(conf->cluster, conf->master_keys, &builtin, &error);
-    reply.reason = error.reason;
-    if (km_ipc_send(&control, &reply.base) != KM_OK || reply.err)
-        _exit(EXIT_FAILURE);
-
-    km_ipc_listen(KM_CHILD_FD, serve, builtin);
-
-    /* Threads may still use OpenSSL, so its exit handler must not run. */
-    _exit(EXIT_SUCCESS);
 }

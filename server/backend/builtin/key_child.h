@@ -7,6 +7,7 @@
 #define KM_BACKEND_BUILTIN_KEY_CHILD_H
 
 #include "server/backend/backend.h"
+#include "server/backend/process/channel.h"
 #include "server/backend/process/hsm.pb-c.h"
 
 #define KM_KEY_REPLY_OBJECTS_MAX 16 /* that one request can create */
@@ -27,7 +28,7 @@ void km_key_child_execute(struct km_backend *builtin, Kmh__Request *request,
 /* Wipes and frees what `reply` owns. */
 void km_key_reply_fini(struct km_key_reply *reply);
 
-/* The main function of `keymootd --key-child`. */
-_Noreturn void km_key_child_main(void);
+/* Executes the requests on `channel` with the back end `builtin`, until the channel is closed. */
+void km_key_child_serve(void *builtin, struct km_ipc_channel *channel);
 
 #endif

@@ -4,8 +4,8 @@
  * over a SOCK_SEQPACKET socket pair. One thread uses each end at a time, and requests and replies
  * alternate.
  *
- * A child is started as `PROGRAM --hsm-child N` or `PROGRAM --key-child N`, with N channels from
- * descriptor 3 on. The first is the control channel, whose first message is the configuration.
+ * A child is started as `keymootd --hsm-child N` or `keymoot-keys --key-child N`, with N channels
+ * from descriptor 3 on. The first is the control channel, whose first message is the configuration.
  */
 #ifndef KM_BACKEND_PROCESS_CHANNEL_H
 #define KM_BACKEND_PROCESS_CHANNEL_H
@@ -18,6 +18,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#define KM_KEY_PROGRAM "keymoot-keys"
 #define KM_HSM_CHILD "--hsm-child"
 #define KM_KEY_CHILD "--key-child"
 #define KM_CHILD_FD 3

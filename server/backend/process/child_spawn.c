@@ -10,19 +10,31 @@
 #include "server/backend/process/monitor.h"
 #include "common/wire/message.h"
 
+#include <config.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <libgen.h>
 #include <poll.h>
 #include <signal.h>
 #include <spawn.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
+#define OWN_PROGRAM "/proc/self/exe"
 #define VARIABLES_MAX 64
 #define END_MS 500 /* for C_Finalize */
+#define TEST_MS 60000
+
+struct program {
+    const char *name;
+    const char *option;
+    const char *path; /* NULL: execute `fd` */
+    int fd;
+};
 
 /* An operator's environment may hold secrets. The library gets other variables from env.NAME in
  * [hsm]. */
@@ -88,11 +100,13 @@ static void set_signal_mask(posix_spawnattr_t *attr)
     posix_spawnattr_setflags(attr, POSIX_SPAWN_SETSIGMASK);
 }
 
-static int execute(const char *program, const char *option, const int *fds, unsigned n_fds,
-                   pid_t *ret_pid)
+/* `fds` has room for one more descriptor. */
+static int execute(const struct program *program, int *fds, unsigned n_fds, pid_t *ret_pid)
 {
     char number[16];
-    char *argv[] = {(char *)"keymootd", (char *)option, number, NULL};
+    char inherited[32];
+    const char *path = program->path;
+    char *argv[] = {(char *)program->name, (char *)program->option, number, NULL};
     char *variables[VARIABLES_MAX + 1] = {NULL};
     size_t n_variables = 0;
     posix_spawn_file_actions_t actions;
@@ -103,25 +117,30 @@ static int execute(const char *program, const char *option, const int *fds, unsi
         if (is_inherited(*variable))
             variables[n_variables++] = *variable;
 
+    /* posix_spawn takes only a path, and resolves it after the other descriptors are closed. */
+    if (!path) {
+        snprintf(inherited, sizeof(inherited), "/proc/self/fd/%u", KM_CHILD_FD + n_fds);
+        path = inherited;
+        fds[n_fds++] = program->fd;
+    }
+
     posix_spawnattr_init(&attr);
     set_signal_mask(&attr);
     posix_spawn_file_actions_init(&actions);
     int rc = add_descriptors(&actions, fds, n_fds);
     if (rc == 0)
-        rc = posix_spawn(ret_pid, program ? program : "/proc/self/exe", &actions, &attr, argv,
-                         variables);
+        rc = posix_spawn(ret_pid, path, &actions, &attr, argv, variables);
 
     posix_spawnattr_destroy(&attr);
     posix_spawn_file_actions_destroy(&actions);
     return rc;
 }
 
-int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
-                   struct km_ipc_channel *ret_channels, struct km_child *ret)
+static int spawn(const struct program *program, Kmh__Conf *conf, unsigned n,
+                 struct km_ipc_channel *ret_channels, struct km_child *ret)
 {
-    const char *option = conf->n_master_keys > 0 ? KM_KEY_CHILD : KM_HSM_CHILD;
     Kmh__Request first = KMH__REQUEST__INIT;
-    int child_fds[KM_CHILD_CHANNELS_MAX] = {0};
+    int child_fds[KM_CHILD_CHANNELS_MAX + 1] = {0};
     unsigned n_open = 0;
     int pair[2];
 
@@ -131,7 +150,7 @@ int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
     }
 
     *ret = (struct km_child){0};
-    int rc = n_open == n ? execute(program, option, child_fds, n, &ret->pid) : errno;
+    int rc = n_open == n ? execute(program, child_fds, n, &ret->pid) : errno;
     for (unsigned i = 0; i < n_open; i++)
         close(child_fds[i]);
 
@@ -144,6 +163,84 @@ int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
     for (unsigned i = 0; i < n_open && rc != 0; i++)
         km_ipc_fini(&ret_channels[i]);
     return rc;
+}
+
+int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
+                   struct km_ipc_channel *ret_channels, struct km_child *ret)
+{
+    const struct program hsm = {"keymootd", KM_HSM_CHILD, .path = program ? program : OWN_PROGRAM};
+
+    return spawn(&hsm, conf, n, ret_channels, ret);
+}
+
+int km_child_spawn_keys(int program_fd, Kmh__Conf *conf, unsigned n,
+                        struct km_ipc_channel *ret_channels, struct km_child *ret)
+{
+    const struct program keys = {KM_KEY_PROGRAM, KM_KEY_CHILD, .fd = program_fd};
+
+    conf->release = PACKAGE_VERSION;
+    return spawn(&keys, conf, n, ret_channels, ret);
+}
+
+const char *km_key_program_path(char ret[PATH_MAX])
+{
+    char self[PATH_MAX] = "";
+
+    if (readlink(OWN_PROGRAM, self, sizeof(self) - 1) < 0)
+        return strcpy(ret, OWN_PROGRAM); /* opening it reports the cause */
+
+    snprintf(ret, PATH_MAX, "%s/" KM_KEY_PROGRAM, dirname(self));
+    return ret;
+}
+
+/* Starts a key process without a master key, which only replies and exits. */
+static enum km_err test_key_program(int fd, struct km_error *error)
+{
+    Kmh__Conf conf = KMH__CONF__INIT;
+    struct km_ipc_channel channel;
+    struct km_child child;
+    ProtobufCMessage *message = NULL;
+
+    int rc = km_child_spawn_keys(fd, &conf, 1, &channel, &child);
+    if (rc == EAGAIN) /* the caller's next step reports the limit of processes, with its remedy */
+        return KM_OK;
+    if (rc != 0)
+        return km_fail(error, KM_ERR_IO, "%s", strerror(rc));
+
+    km_ipc_set_timeout(&channel, TEST_MS);
+    enum km_err err = km_ipc_receive(&channel, &kmh__reply__descriptor, &message);
+    km_child_end(&child, channel.fd);
+    km_ipc_fini(&channel);
+    if (err)
+        return km_fail(error, KM_ERR_IO, "it does not answer");
+
+    Kmh__Reply *reply = (Kmh__Reply *)message;
+    if (reply->err)
+        err = km_fail(error, KM_ERR_IO, "%s", reply->reason);
+
+    kmh__reply__free_unpacked(reply, NULL);
+    return err;
+}
+
+enum km_err km_key_program_open(int *ret_fd, struct km_error *error)
+{
+    struct km_error cause = {0};
+    char path[PATH_MAX];
+
+    int fd = open(km_key_program_path(path), O_PATH | O_CLOEXEC);
+    if (fd < 0) {
+        km_error_set(&cause, "%s", strerror(errno));
+    } else if (test_key_program(fd, &cause) == KM_OK) {
+        *ret_fd = fd;
+        return KM_OK;
+    } else {
+        close(fd);
+    }
+
+    return km_fail(error, KM_ERR_IO,
+                   "cannot run %s: %s; install " KM_KEY_PROGRAM " " PACKAGE_VERSION
+                   " in the same directory as keymootd",
+                   path, cause.reason);
 }
 
 /* Returns the status in the monitor's reply, or -1 with errno. */

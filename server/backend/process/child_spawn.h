@@ -9,6 +9,7 @@
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/hsm.h"
 
+#include <limits.h>
 #include <sys/types.h>
 
 #define KM_CHILD_CHANNELS_MAX (KM_HSM_SESSIONS_MAX + 1)
@@ -27,12 +28,23 @@ enum km_child_action {
     KM_CHILD_REAP, /* waits for its exit */
 };
 
-/* Executes `program` (NULL: this program) as the child that `conf` describes, and sends it `conf`
- * on the first of `n` channels, which the caller closes. The child inherits only those, standard
- * output and error, and a minimal environment. It is killed when the calling thread ends; see
- * km_sandbox_delay_kill. Returns 0 or an errno value. */
+/* Executes `program` (NULL: this program) as the HSM process, and sends it `conf` on the first of
+ * `n` channels, which the caller closes. The child inherits only those, standard output and error,
+ * and a minimal environment. It is killed when the calling thread ends; see km_sandbox_delay_kill.
+ * Returns 0 or an errno value. */
 int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
                    struct km_ipc_channel *ret_channels, struct km_child *ret);
+
+/* As km_child_spawn, for the key process. `program_fd` is from km_key_program_open. */
+int km_child_spawn_keys(int program_fd, Kmh__Conf *conf, unsigned n,
+                        struct km_ipc_channel *ret_channels, struct km_child *ret);
+
+/* Returns `ret` with the path of the key process's executable, which is beside this program. */
+const char *km_key_program_path(char ret[PATH_MAX]);
+
+/* Opens that executable, and tests that it runs and is of this release. The descriptor, which the
+ * caller closes, keeps referring to this code after an upgrade. Errors: KM_ERR_IO. */
+enum km_err km_key_program_open(int *ret_fd, struct km_error *error) KM_CHECKED;
 
 /* As km_child_spawn, but the monitor starts the HSM process or the key process with its own copy of
  * the configuration. */

@@ -27,6 +27,7 @@
 #define ADDRESS_TEXT_SIZE 64
 
 static const struct km_monitor_conf *conf;
+static int key_program_fd = -1;
 
 static Kmh__MonitorCall *next_call(struct km_ipc_channel *channel)
 {
@@ -243,7 +244,7 @@ static int spawn_key_process(struct km_ipc_channel channels[2], struct km_child 
     settings.master_keys = (char **)conf->master_keys;
     settings.n_master_keys = KM_KEY_FILES;
 
-    int rc = km_child_spawn(NULL, &settings, 2, channels, ret);
+    int rc = km_child_spawn_keys(key_program_fd, &settings, 2, channels, ret);
     if (rc != 0)
         return rc;
 
@@ -330,6 +331,10 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     sigset_t signals;
     int pair[2];
 
+    enum km_err err = km_key_program_open(&key_program_fd, error);
+    if (err)
+        return err;
+
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
         return km_fail(error, KM_ERR_IO, "cannot start the monitor process: %s", strerror(errno));
 
@@ -347,6 +352,7 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     }
 
     km_thread_restore_signals(&signals);
+    close(key_program_fd);
     close(pair[1]);
     if (pid < 0) {
         close(pair[0]);

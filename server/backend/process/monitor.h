@@ -29,7 +29,7 @@ struct km_monitor_conf {
 };
 
 /* Forks the monitor, which ends with this process, and calls km_monitor_attach. Call it before this
- * process has threads or secrets. Errors: KM_ERR_IO. */
+ * process has threads or secrets. Errors: KM_ERR_IO, also from km_key_program_open. */
 enum km_err km_monitor_start(const struct km_monitor_conf *conf, struct km_error *error) KM_CHECKED;
 
 /* Makes km_open, km_getaddrinfo, km_storage_key_get, km_tls_key_read and km_child_request use the

@@ -8,6 +8,7 @@
 #define _GNU_SOURCE /* O_PATH */
 #include "server/backend/process/sandbox.h"
 
+#include "server/backend/process/child_spawn.h"
 #include "server/backend/secret_source.h"
 
 #include <dirent.h>
@@ -323,7 +324,9 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
     /* Operators type backup shares at terminals. */
     static const char *const terminals[] = {"/dev/tty", "/dev/pts", "/dev/console", NULL};
     char program[PATH_MAX];
-    const char *const programs[] = {realpath("/proc/self/exe", program), NULL};
+    char key_program[PATH_MAX];
+    const char *const programs[] = {km_key_program_path(key_program),
+                                    realpath("/proc/self/exe", program), NULL};
 
     struct rules *rules = calloc(1, sizeof(*rules));
 

@@ -428,6 +428,7 @@ class AsRoot(BootstrapTest):
         self.owner = pwd.getpwnam(self.user)
         self.cluster.directory.chmod(0o755)
         self.program = shutil.copy(BUILD / "keymootd", self.cluster.directory)
+        shutil.copy(BUILD / "keymoot-keys", self.cluster.directory)
 
     def as_user(self, *command):
         ids = [f"--reuid={self.owner.pw_uid}", f"--regid={self.owner.pw_gid}", "--clear-groups"]

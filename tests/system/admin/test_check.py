@@ -175,6 +175,7 @@ class Check(ClusterTest):
         # USER may have no access to the build directory.
         programs = self.public_directory()
         keymootd = shutil.copy(BUILD / "keymootd", programs)
+        shutil.copy(BUILD / "keymoot-keys", programs)
         shell(f"cp -a {self.cluster.directory} intact", programs)
 
         host, port = self.server.address
@@ -225,6 +226,27 @@ class Check(ClusterTest):
             process = subprocess.run(launcher + command, capture_output=True, timeout=TIMEOUT_S)
             self.assertGreater(process.returncode, 0, command)
             self.assertIn(b"libjose.so.0: file too short; install libjose", process.stderr)
+
+    def test_a_missing_or_mismatched_key_program_is_reported_with_a_remedy(self):
+        self.cluster.stop()
+        self.server.copy_programs(self.cluster.directory / "bin")
+        program = self.server.program.with_name("keymoot-keys")
+        release = subprocess.check_output([self.server.program, "--version"], text=True).split()[1]
+        other = "9" * len(release)
+
+        def assert_refused(cause):
+            start = [self.server.program, "--config", self.server.config]
+            for command in start, [*start, "--check"]:
+                process = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+                self.assertGreater(process.returncode, 0, command)
+                self.assertIn(f"{program}: {cause}; install keymoot-keys {release}", process.stderr)
+
+        program.write_bytes(program.read_bytes().replace(release.encode(), other.encode()))
+        assert_refused(f"its release is {other}")
+        program.chmod(0o644)
+        assert_refused("Permission denied")
+        program.unlink()
+        assert_refused("No such file or directory")
 
     def test_a_wrong_master_key_is_found_beside_a_running_server_and_after_a_crash(self):
         self.cluster.new_token()

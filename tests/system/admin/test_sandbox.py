@@ -83,7 +83,10 @@ class Sandbox(ClusterTest):
 
     def test_the_server_confines_the_library(self):
         later = self.root / "pki/created-later"
+        self.server.copy_programs(self.root / "bin")
+        programs = "bin/keymootd", "bin/keymoot-keys"
         attempts = [*ALLOWED, *FORBIDDEN, f"cat {later}"]
+        attempts += [attempt.format(path) for path in programs for attempt in CHANGES]
         fake_hsm.install(self.server, on_generate=script(attempts))
         self.cluster.start()
         user = self.cluster.new_token()

@@ -177,7 +177,8 @@ def test_an_ordinary_user_needs_only_the_script_and_the_programs():
         copy.chmod(0o755)
         for root, name in [
             *((SOURCE, name) for name in ("README.md", "contrib/quickstart")),
-            *((BUILD, name) for name in ("keymoot", "keymootd", ".libs/keymoot-pkcs11.so")),
+            *((BUILD, name) for name in ("keymoot", "keymootd", "keymoot-keys")),
+            (BUILD, ".libs/keymoot-pkcs11.so"),
         ]:
             (copy / name).parent.mkdir(exist_ok=True)
             (copy / name).parent.chmod(0o755)

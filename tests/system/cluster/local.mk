@@ -53,8 +53,9 @@ check-faults: test-programs
 # The newer server of the upgrade test. Nothing is released yet, so it is this source with the next
 # feature level. Only the files that use the level are compiled again, and replace the library's.
 check_DATA += tests/system/cluster/keymootd-next
-CLEANFILES += tests/system/cluster/keymootd-next
+CLEANFILES += tests/system/cluster/keymootd-next tests/system/cluster/keymoot-keys
 tests/system/cluster/keymootd-next: keymootd$(EXEEXT)
 	$(AM_V_CCLD)mkdir -p $(@D) && $(LINK) $(DEFS) $(AM_CPPFLAGS) -DKM_FEATURE_LEVEL=2 \
 		$$(grep -rlw --include='*.c' KM_FEATURE_LEVEL $(srcdir)/server) \
 		$(keymootd_OBJECTS) $(keymootd_LDADD) $(LIBS)
+	@ln -sf ../../../keymoot-keys $(@D)

@@ -31,7 +31,7 @@ mkdir -m 1777 /mnt/dev/shm
 mount --bind /mnt/dev /dev
 
 install $build/keymoot /usr/bin
-install $build/keymootd /usr/sbin
+install $build/keymootd $build/keymoot-keys /usr/sbin
 install -Dt /usr/lib/keymoot $build/.libs/keymoot-pkcs11.so
 install -t /usr/lib/keymoot $source/contrib/systemd/{scheduled-backup,ship-audit-log}
 install -Dt /usr/share/doc/keymoot/examples -m 644 $source/conf/backup.conf

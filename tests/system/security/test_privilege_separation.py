@@ -71,6 +71,15 @@ class Memory(SeparationTest):
         for kind in "keys", "hsm":
             self.assertNotIn("libjose", Path(f"/proc/{self.server.pid_of(kind)}/maps").read_text())
 
+    @pytest.mark.no_sanitizer
+    def test_the_key_process_maps_at_most_eight_libraries(self):
+        self.start()
+        maps = Path(f"/proc/{self.server.pid_of('keys')}/maps").read_text()
+        libraries = set(re.findall(r"([^/]+)\.so\b", maps))
+
+        self.assertIn("libcrypto", libraries)
+        self.assertLessEqual(len(libraries), 8, libraries)
+
     def test_only_the_key_process_has_keys(self):
         self.start()
         texts = [master_key.key_file(self.server).read_text(), master_key.rotate(self.cluster)]
@@ -228,6 +237,20 @@ class KeyProcess(SeparationTest):
                 self.kill_key_process(number)
                 wait_for_more()
         self.assertIn("the key process has ended; starting a new one", self.server.log())
+
+    def test_after_an_upgrade_a_new_process_has_the_code_of_the_running_server(self):
+        self.cluster.stop()
+        self.server.copy_programs(self.cluster.directory / "bin")
+        self.cluster.start()
+        self.user = self.user.clone()
+
+        for program in self.server.program.parent.iterdir():
+            program.unlink()
+            shutil.copy("/bin/false", program)
+
+        self.kill_key_process()
+        self.assert_key_works()
+        master_key.rotate(self.cluster)  # which needs the check that a restart would work
 
     def test_a_new_process_with_a_wrong_key_counts_no_pin_as_wrong(self):
         path = master_key.key_file(self.server)
