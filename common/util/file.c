@@ -80,6 +80,88 @@ bool km_file_write_all(int fd, const void *data, size_t len)
     return true;
 }
 
+/* Opens `name` relative to the directory of `edit`, and makes it that directory. */
+static bool enter_directory(struct km_file_edit *edit, const char *name)
+{
+    int fd = openat(edit->dir_fd, name, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+
+    if (fd < 0)
+        return false;
+
+    close(edit->dir_fd);
+    edit->dir_fd = fd;
+    return true;
+}
+
+/* Replaces the first `len` bytes of `path` by the target of the link `fd`. */
+static bool expand_link(int fd, char path[PATH_MAX], size_t len)
+{
+    char target[PATH_MAX];
+    size_t rest_size = strlen(path + len) + 1;
+
+    ssize_t n = readlinkat(fd, "", target, sizeof(target));
+    if (n < 0)
+        return false;
+
+    errno = ENAMETOOLONG;
+    if ((size_t)n + rest_size > PATH_MAX)
+        return false;
+
+    memmove(path + n, path + len, rest_size);
+    memcpy(path, target, (size_t)n);
+    return true;
+}
+
+/* Sets the directory and the name of the file that the path leads to, which need not exist. Each
+ * component is opened before it is examined, so that it cannot be exchanged in between.
+ * `*link_owner` becomes the owner of the links that are not root's, or -1 if there are several.
+ * Returns false with errno set. */
+static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
+{
+    char rest[PATH_MAX];
+
+    errno = ENAMETOOLONG;
+    if (snprintf(rest, sizeof(rest), "%s", edit->path) >= PATH_MAX)
+        return false;
+
+    edit->dir_fd = open(rest[0] == '/' ? "/" : ".", O_PATH | O_DIRECTORY | O_CLOEXEC);
+    for (int n_links = 0; n_links <= LINKS_MAX;) {
+        size_t len = strcspn(rest, "/");
+        struct stat st;
+
+        errno = ENAMETOOLONG;
+        if (len > NAME_MAX)
+            return false;
+        snprintf(edit->name, sizeof(edit->name), "%.*s", (int)len, rest);
+
+        int fd = openat(edit->dir_fd, edit->name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+        bool is_link = fd >= 0 && fstat(fd, &st) == 0 && S_ISLNK(st.st_mode);
+        bool is_expanded = is_link && expand_link(fd, rest, len);
+        if (fd >= 0)
+            close(fd);
+
+        if (is_link && !is_expanded)
+            return false;
+        if (is_link && st.st_uid != 0)
+            *link_owner = *link_owner == 0 || *link_owner == st.st_uid ? st.st_uid : (uid_t)-1;
+        if (is_link) {
+            n_links++;
+            continue;
+        }
+
+        if (rest[len] == '\0')
+            return true;
+        if (!enter_directory(edit, len > 0 ? edit->name : "/"))
+            return false;
+
+        len += strspn(rest + len, "/");
+        memmove(rest, rest + len, strlen(rest + len) + 1);
+    }
+
+    errno = ELOOP;
+    return false;
+}
+
 static bool copy_permissions(int fd, int from)
 {
     uint8_t acl[ACL_MAX];
@@ -306,88 +388,6 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
     enum km_err err = read_open_file(fd, path, len_max, ret, ret_len, error);
     close(fd);
     return err;
-}
-
-/* Opens `name` relative to the directory of `edit`, and makes it that directory. */
-static bool enter_directory(struct km_file_edit *edit, const char *name)
-{
-    int fd = openat(edit->dir_fd, name, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-
-    if (fd < 0)
-        return false;
-
-    close(edit->dir_fd);
-    edit->dir_fd = fd;
-    return true;
-}
-
-/* Replaces the first `len` bytes of `path` by the target of the link `fd`. */
-static bool expand_link(int fd, char path[PATH_MAX], size_t len)
-{
-    char target[PATH_MAX];
-    size_t rest_size = strlen(path + len) + 1;
-
-    ssize_t n = readlinkat(fd, "", target, sizeof(target));
-    if (n < 0)
-        return false;
-
-    errno = ENAMETOOLONG;
-    if ((size_t)n + rest_size > PATH_MAX)
-        return false;
-
-    memmove(path + n, path + len, rest_size);
-    memcpy(path, target, (size_t)n);
-    return true;
-}
-
-/* Sets the directory and the name of the file that the path leads to, which need not exist. Each
- * component is opened before it is examined, so that it cannot be exchanged in between.
- * `*link_owner` becomes the owner of the links that are not root's, or -1 if there are several.
- * Returns false with errno set. */
-static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
-{
-    char rest[PATH_MAX];
-
-    errno = ENAMETOOLONG;
-    if (snprintf(rest, sizeof(rest), "%s", edit->path) >= PATH_MAX)
-        return false;
-
-    edit->dir_fd = open(rest[0] == '/' ? "/" : ".", O_PATH | O_DIRECTORY | O_CLOEXEC);
-    for (int n_links = 0; n_links <= LINKS_MAX;) {
-        size_t len = strcspn(rest, "/");
-        struct stat st;
-
-        errno = ENAMETOOLONG;
-        if (len > NAME_MAX)
-            return false;
-        snprintf(edit->name, sizeof(edit->name), "%.*s", (int)len, rest);
-
-        int fd = openat(edit->dir_fd, edit->name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
-        bool is_link = fd >= 0 && fstat(fd, &st) == 0 && S_ISLNK(st.st_mode);
-        bool is_expanded = is_link && expand_link(fd, rest, len);
-        if (fd >= 0)
-            close(fd);
-
-        if (is_link && !is_expanded)
-            return false;
-        if (is_link && st.st_uid != 0)
-            *link_owner = *link_owner == 0 || *link_owner == st.st_uid ? st.st_uid : (uid_t)-1;
-        if (is_link) {
-            n_links++;
-            continue;
-        }
-
-        if (rest[len] == '\0')
-            return true;
-        if (!enter_directory(edit, len > 0 ? edit->name : "/"))
-            return false;
-
-        len += strspn(rest + len, "/");
-        memmove(rest, rest + len, strlen(rest + len) + 1);
-    }
-
-    errno = ELOOP;
-    return false;
 }
 
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
