@@ -116,7 +116,7 @@ enum cli_exit cli_secret_get(void)
         {"field", KM_OPT_TEXT, &wanted.field, "FIELD",
          .help = "read only this field of a secret that has fields"},
         {"out", KM_OPT_OUTPUT, &wanted.out, "FILE",
-         .help = "create or replace this file, with mode 0600 (default: standard output)"},
+         .help = "write this file, with mode 0600 and the same owner (default: standard output)"},
         {0},
     };
     const struct cli_usage usage = {

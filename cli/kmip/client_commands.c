@@ -182,7 +182,7 @@ static void prepare_files(X509 *ca)
                                     files[i].path));
 }
 
-static void write_file(const char *path, mode_t mode, BIO *pem, enum km_file_policy policy)
+static void write_file(const char *path, mode_t mode, BIO *pem)
 {
     const ProtobufCBinaryData content = identity_bio_bytes(pem);
     struct km_error error = {0};
@@ -191,7 +191,7 @@ static void write_file(const char *path, mode_t mode, BIO *pem, enum km_file_pol
         return;
 
     if (km_directory_create(job.out, &error) != KM_OK ||
-        km_file_write(path, mode, content.data, content.len, policy, &error) != KM_OK)
+        km_file_write(path, mode, content.data, content.len, KM_FILE_CREATE, &error) != KM_OK)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
 }
 
@@ -200,7 +200,8 @@ static void admit(struct login *login)
     char label[KMIP_CLIENT_LABEL_SIZE];
     struct key_template template;
 
-    write_file(job.pending, 0600, files[COMBINED_FILE].pem, KM_FILE_REPLACE);
+    unlink(job.pending);
+    write_file(job.pending, 0600, files[COMBINED_FILE].pem);
 
     kmip_client_label(job.name, label);
     key_template_init(&template);
@@ -308,7 +309,7 @@ enum cli_exit cli_kmip_add(void)
         admit(login);
 
     for (size_t i = 0; i < KM_COUNT(files); i++)
-        write_file(files[i].path, files[i].mode, files[i].pem, KM_FILE_CREATE);
+        write_file(files[i].path, files[i].mode, files[i].pem);
 
     print_added();
     if (!job.renews)

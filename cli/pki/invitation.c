@@ -121,7 +121,8 @@ static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PK
         pem && PEM_write_bio_PKCS8PrivateKey(pem, *ret, cipher, NULL, 0, NULL, passphrase) == 1);
 
     ProtobufCBinaryData text = identity_bio_bytes(pem);
-    err = km_file_write(path, 0600, text.data, text.len, KM_FILE_REPLACE, error);
+    err = km_file_write_pending(path, NULL /* replaced */, 0600, text.data, text.len,
+                                KM_FILE_REPLACE, error);
     BIO_free(pem);
     return err;
 }
@@ -170,7 +171,8 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
     km_result_set("file=%s", is_to_stdout(draft) ? "" : draft->out);
     if (!is_to_stdout(draft)) {
         enum km_err err =
-            km_file_write(draft->pending, 0600, text.data, text.len, KM_FILE_REPLACE, error);
+            km_file_write_pending(draft->pending, draft->is_forced ? draft->out : NULL, 0600,
+                                  text.data, text.len, KM_FILE_REPLACE, error);
 
         /* The approval is used up, so keep the .pending file if another program created the --out
          * file during --wait. */

@@ -6,6 +6,7 @@
 #include "cli/pki/pki.h"
 
 #include "cli/core/cli.h"
+#include "cli/pki/identity.h"
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -15,6 +16,7 @@
 #include <string.h>
 #include <sys/stat.h>
 #include <time.h>
+#include <unistd.h>
 
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error)
@@ -255,10 +257,21 @@ enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *
     bool has_pending = km_file_exists(pending);
 
     enum km_err err = pki_pair_check(paths, is_forced, error);
+    if (err)
+        return err;
+
+    BIO *pem = identity_certificate_pem(cert);
+    ProtobufCBinaryData text = identity_bio_bytes(pem);
+
+    err = km_file_write_pending(pending, paths->cert, 0644, text.data, text.len,
+                                replace_if(has_pending), error);
+    BIO_free(pem);
+
+    /* Without --force, the owner of a leftover key must not get the new one. */
+    if (!err && has_key && !is_forced)
+        unlink(paths->key);
     if (!err)
-        err = km_pem_write_cert(pending, cert, replace_if(has_pending), error);
-    if (!err)
-        err = km_pem_write_key(paths->key, key, replace_if(has_key), error);
+        err = km_pem_write_key(paths->key, key, replace_if(has_key && is_forced), error);
     if (!err && km_file_rename(pending, paths->cert, error) != KM_OK)
         err = km_fail(error, KM_ERR_IO, "%s; run the command again", error->reason);
     return err;

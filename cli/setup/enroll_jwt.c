@@ -118,11 +118,12 @@ static bool has_other_ca(const struct job *job)
     return km_file_exists(job->ca_path) && !setup_file_equals(job->ca_path, job->ca);
 }
 
-static enum cli_exit write_file(const char *path, ProtobufCBinaryData content)
+static enum cli_exit write_file(const char *path, const char *replaced, ProtobufCBinaryData content)
 {
     struct km_error error = {0};
 
-    if (km_file_write(path, 0644, content.data, content.len, KM_FILE_REPLACE, &error) != KM_OK)
+    if (km_file_write_pending(path, replaced, 0644, content.data, content.len, KM_FILE_REPLACE,
+                              &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
     return CLI_OK;
 }
@@ -144,7 +145,7 @@ static enum cli_exit write_pending_conf(const struct job *job, const char *ca, c
         cli_check_allocation(BIO_printf(text, "%s = " SERVER_LIST_NO_ZONE " %s\n",
                                         job->servers[i].name, job->servers[i].address) > 0);
 
-    enum cli_exit code = write_file(job->pending, identity_bio_bytes(text));
+    enum cli_exit code = write_file(job->pending, job->config, identity_bio_bytes(text));
     BIO_free(text);
     return code;
 }
@@ -159,7 +160,7 @@ static enum cli_exit configure(struct job *job, const char *ca, const char *zone
         code = workload_renew(job->pending, true /* is_forced */, &job->identity);
 
     if (code == CLI_OK && !setup_file_equals(job->ca_path, job->ca))
-        code = write_file(job->ca_path, job->ca);
+        code = write_file(job->ca_path, job->ca_path, job->ca);
     if (code == CLI_OK)
         code = write_pending_conf(job, "ca.crt", zone);
     if (code == CLI_OK && km_file_rename(job->pending, job->config, &error) != KM_OK)

@@ -9,6 +9,7 @@
 #include "common/util/file.h"
 
 #include "common/util/hex.h"
+#include "common/util/log.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -80,14 +81,36 @@ bool km_file_write_all(int fd, const void *data, size_t len)
     return true;
 }
 
+/* Who has a say in where a path leads. */
+struct trail {
+    uid_t link_owner; /* of the links that are not root's; -1 if there are several */
+    bool is_planted;  /* is_planted holds for a component */
+    struct stat file; /* zeros if the file does not exist */
+};
+
+/* True if `fd` is another user's entry in a shared directory such as /tmp, where anyone can take a
+ * name first. */
+static bool is_planted(int dir_fd, int fd)
+{
+    struct stat directory;
+    struct stat entry;
+
+    if (fstat(dir_fd, &directory) != 0 || fstat(fd, &entry) != 0)
+        return true;
+    if (entry.st_uid == 0 || entry.st_uid == geteuid() || entry.st_uid == directory.st_uid)
+        return false;
+    return directory.st_mode & (S_IWGRP | S_IWOTH);
+}
+
 /* Opens `name` relative to the directory of `edit`, and makes it that directory. */
-static bool enter_directory(struct km_file_edit *edit, const char *name)
+static bool enter_directory(struct km_file_edit *edit, const char *name, struct trail *trail)
 {
     int fd = openat(edit->dir_fd, name, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
 
     if (fd < 0)
         return false;
 
+    trail->is_planted |= is_planted(edit->dir_fd, fd);
     close(edit->dir_fd);
     edit->dir_fd = fd;
     return true;
@@ -113,11 +136,11 @@ static bool expand_link(int fd, char path[PATH_MAX], size_t len)
 }
 
 /* Sets the directory and the name of the file that the path leads to, which need not exist. Each
- * component is opened before it is examined, so that it cannot be exchanged in between.
- * `*link_owner` becomes the owner of the links that are not root's, or -1 if there are several.
- * Returns false with errno set. */
-static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
+ * component is opened before it is examined, so that it cannot be exchanged in between. `trail`
+ * starts as zeros. Returns false with errno set. */
+static bool resolve(struct km_file_edit *edit, struct trail *trail)
 {
+    uid_t *link_owner = &trail->link_owner;
     char rest[PATH_MAX];
 
     errno = ENAMETOOLONG;
@@ -127,7 +150,7 @@ static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
     edit->dir_fd = open(rest[0] == '/' ? "/" : ".", O_PATH | O_DIRECTORY | O_CLOEXEC);
     for (int n_links = 0; n_links <= LINKS_MAX;) {
         size_t len = strcspn(rest, "/");
-        struct stat st;
+        struct stat st = {0};
 
         errno = ENAMETOOLONG;
         if (len > NAME_MAX)
@@ -137,8 +160,10 @@ static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
         int fd = openat(edit->dir_fd, edit->name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
         bool is_link = fd >= 0 && fstat(fd, &st) == 0 && S_ISLNK(st.st_mode);
         bool is_expanded = is_link && expand_link(fd, rest, len);
-        if (fd >= 0)
+        if (fd >= 0) {
+            trail->is_planted |= is_planted(edit->dir_fd, fd);
             close(fd);
+        }
 
         if (is_link && !is_expanded)
             return false;
@@ -149,9 +174,10 @@ static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
             continue;
         }
 
+        trail->file = st;
         if (rest[len] == '\0')
             return true;
-        if (!enter_directory(edit, len > 0 ? edit->name : "/"))
+        if (!enter_directory(edit, len > 0 ? edit->name : "/", trail))
             return false;
 
         len += strspn(rest + len, "/");
@@ -162,12 +188,51 @@ static bool resolve(struct km_file_edit *edit, uid_t *link_owner)
     return false;
 }
 
+/* The unit of keymootd forbids fchown, so it is called only if there is something to change. */
+static bool copy_owner(int fd, const struct stat *from)
+{
+    struct stat st;
+
+    if (fstat(fd, &st) == 0 && st.st_uid == from->st_uid && st.st_gid == from->st_gid)
+        return true;
+    return fchown(fd, from->st_uid, from->st_gid) == 0;
+}
+
+/* Gives `fd` the owner and group of the regular file `path`, if there is one. */
+static void keep_owner(int fd, const char *path)
+{
+    char absolute[PATH_MAX];
+    struct km_file_edit found = {.path = absolute, .dir_fd = -1, .fd = -1};
+    struct trail trail = {0};
+    struct stat old;
+    struct stat own;
+
+    if (lstat(path, &old) != 0 || !S_ISREG(old.st_mode) || fstat(fd, &own) != 0)
+        return;
+
+    /* The current directory may have been planted too. */
+    bool is_trusted = km_path_absolute(path, absolute) && resolve(&found, &trail) &&
+                      S_ISREG(trail.file.st_mode) && !trail.is_planted;
+    km_file_edit_end(&found);
+
+    bool is_permitted = geteuid() == 0 || (old.st_uid == own.st_uid && group_member(old.st_gid));
+    if (is_trusted && is_permitted && copy_owner(fd, &trail.file))
+        return;
+
+    /* Root loses no access. */
+    if (old.st_uid != own.st_uid && old.st_uid != 0)
+        km_log(KM_LOG_WARN, "%s will no longer belong to user %u: %s", path, (unsigned)old.st_uid,
+               is_trusted ? "this user cannot give files away; run chown as root"
+                          : "its path leads through a shared directory; use one that only its "
+                            "owner can write");
+}
+
 static bool copy_permissions(int fd, int from)
 {
     uint8_t acl[ACL_MAX];
     struct stat st;
 
-    if (fstat(from, &st) != 0 || fchown(fd, st.st_uid, st.st_gid) != 0)
+    if (fstat(from, &st) != 0 || !copy_owner(fd, &st))
         return false;
 
     /* The new file may have inherited an ACL from its directory. */
@@ -211,7 +276,11 @@ static enum km_err open_draft(struct km_file_draft *draft, const char *path, con
 enum km_err km_file_draft_open(struct km_file_draft *draft, const char *path,
                                enum km_file_policy policy, struct km_error *error)
 {
-    return open_draft(draft, path, path, policy, error);
+    enum km_err err = open_draft(draft, path, path, policy, error);
+
+    if (!err && policy == KM_FILE_REPLACE)
+        keep_owner(draft->fd, path);
+    return err;
 }
 
 static bool link_unnamed(int fd, const char *path)
@@ -283,30 +352,43 @@ void km_file_draft_close(struct km_file_draft *draft)
     draft->temporary[0] = '\0';
 }
 
-/* `original` is the file whose permissions the new one gets if it exists, or NULL. */
-static enum km_err write_file(const char *path, mode_t mode, const struct km_file_edit *original,
-                              const void *data, size_t len, enum km_file_policy policy,
-                              struct km_error *error)
+/* Writes, commits and closes the draft. */
+static enum km_err complete_draft(struct km_file_draft *draft, mode_t mode, const void *data,
+                                  size_t len, struct km_error *error)
 {
-    const char *name = original ? original->path : path;
-    struct km_file_draft draft;
-    enum km_err err = open_draft(&draft, path, name, policy, error);
+    enum km_err err;
 
-    if (!err && original && original->fd >= 0 && !copy_permissions(draft.fd, original->fd))
-        err = fail("keep the owner and permissions of", name, error);
-    if (!err && !km_file_write_all(draft.fd, data, len))
-        err = fail("write", name, error);
-    if (!err)
-        err = km_file_draft_commit(&draft, mode, error);
+    if (km_file_write_all(draft->fd, data, len))
+        err = km_file_draft_commit(draft, mode, error);
+    else
+        err = fail("write", draft->name, error);
 
-    km_file_draft_close(&draft);
+    km_file_draft_close(draft);
     return err;
+}
+
+enum km_err km_file_write_pending(const char *pending, const char *replaced, mode_t mode,
+                                  const void *data, size_t len, enum km_file_policy policy,
+                                  struct km_error *error)
+{
+    struct km_file_draft draft;
+
+    enum km_err err = open_draft(&draft, pending, pending, policy, error);
+    if (err)
+        return err;
+
+    if (replaced)
+        keep_owner(draft.fd, replaced);
+    return complete_draft(&draft, mode, data, len, error);
 }
 
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error)
 {
-    return write_file(path, mode, NULL /* original */, data, len, policy, error);
+    struct km_file_draft draft;
+
+    enum km_err err = km_file_draft_open(&draft, path, policy, error);
+    return err ? err : complete_draft(&draft, mode, data, len, error);
 }
 
 ssize_t km_file_read_all(int fd, void *data, size_t len)
@@ -393,18 +475,18 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
                                uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
-    uid_t link_owner = 0;
+    struct trail trail = {0};
     struct stat st;
 
     *edit = (struct km_file_edit){.path = path, .dir_fd = -1, .fd = -1};
-    if (!resolve(edit, &link_owner))
+    if (!resolve(edit, &trail))
         return fail("read", path, error);
 
     edit->fd = openat(edit->dir_fd, edit->name, READ_FLAGS | O_NOFOLLOW);
     enum km_err err = edit->fd < 0 ? fail_to_open(path, error) : KM_OK;
 
-    if (geteuid() == 0 && link_owner != 0 &&
-        (fstat(err ? edit->dir_fd : edit->fd, &st) != 0 || st.st_uid != link_owner))
+    if (geteuid() == 0 && trail.link_owner != 0 &&
+        (fstat(err ? edit->dir_fd : edit->fd, &st) != 0 || st.st_uid != trail.link_owner))
         return km_fail(error, KM_ERR_DENIED,
                        "cannot use %s: a user's symbolic link leads to a file that is not that "
                        "user's; remove the link, or name its target",
@@ -413,22 +495,36 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
     return err ? err : read_open_file(edit->fd, path, len_max, ret, ret_len, error);
 }
 
-enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,
-                                size_t len, struct km_error *error)
+static enum km_err write_edit(const struct km_file_edit *edit, mode_t mode, const void *data,
+                              size_t len, enum km_file_policy policy, struct km_error *error)
 {
+    struct km_file_draft draft;
     char path[PATH_MAX];
 
     snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
-    return write_file(path, mode, edit, data, len, KM_FILE_CREATE, error);
+    enum km_err err = open_draft(&draft, path, edit->path, policy, error);
+    if (err)
+        return err;
+
+    if (edit->fd >= 0 && !copy_permissions(draft.fd, edit->fd)) {
+        err = fail("keep the owner and permissions of", edit->path, error);
+        km_file_draft_close(&draft);
+        return err;
+    }
+
+    return complete_draft(&draft, mode, data, len, error);
+}
+
+enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,
+                                size_t len, struct km_error *error)
+{
+    return write_edit(edit, mode, data, len, KM_FILE_CREATE, error);
 }
 
 enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
                                 struct km_error *error)
 {
-    char path[PATH_MAX];
-
-    snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
-    return write_file(path, PRIVATE_MODE, edit, data, len, KM_FILE_REPLACE, error);
+    return write_edit(edit, PRIVATE_MODE, data, len, KM_FILE_REPLACE, error);
 }
 
 void km_file_edit_end(struct km_file_edit *edit)

@@ -14,6 +14,9 @@
 #include <stdint.h>
 #include <sys/types.h>
 
+/* A replaced regular file keeps its owner and group. It becomes the caller's instead, with a
+ * warning in the log, if the caller may not give files away, or if another user could have
+ * planted the file or a part of its path in a shared directory such as /tmp. */
 enum km_file_policy {
     KM_FILE_CREATE,  /* fail if the file exists */
     KM_FILE_REPLACE, /* replace an existing file */
@@ -23,6 +26,12 @@ enum km_file_policy {
  * complete; after success it is durable. Errors: KM_ERR_EXISTS, KM_ERR_IO. */
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error) KM_CHECKED;
+
+/* As km_file_write, for a file that holds unfinished work. The owner of an earlier `pending` is
+ * ignored. It gets that of `replaced` instead, which it is going to be renamed to, or NULL. */
+enum km_err km_file_write_pending(const char *pending, const char *replaced, mode_t mode,
+                                  const void *data, size_t len, enum km_file_policy policy,
+                                  struct km_error *error) KM_CHECKED;
 
 /* A file that is written piece by piece and gets its name when it is complete. */
 struct km_file_draft {

@@ -5,10 +5,13 @@ import base64
 import json
 import os
 
+import pytest
+
 from fixture.bootstrap import CALLER, BootstrapTest, place
 from fixture.enrollment import read_invitation, succeeded
 from fixture.remedy import advised
 
+NOBODY = 65534
 AS_UNIT = ["sh", "-c", 'SYSTEMD_EXEC_PID=$$ exec "$@"', "sh"]
 INVITE = "identity invite client/web --context prod-officer --force"
 
@@ -48,6 +51,27 @@ class Contexts(BootstrapTest):
         self.a.stop()
         self.assertEqual(self.whoami("--context prod-auditor")[0], "auditor/admin")
         self.assertEqual(self.attempt("status --context prod-auditor --timeout 1").returncode, 3)
+
+    @pytest.mark.root
+    def test_files_keep_their_owner_only_if_they_are_replaced_with_force(self):
+        self.log_in_to("a")
+        self.create()
+        invite = "identity invite client/web --context prod-officer --out out"
+        issue = "pki issue client/web --ca-dir pki --out new"
+
+        def owners_after(line, planted, results):
+            for name in planted:
+                (self.cluster.directory / name).touch()
+                os.chown(self.cluster.directory / name, NOBODY, NOBODY)
+
+            self.succeed(line)
+            return {(self.cluster.directory / name).stat().st_uid for name in results}
+
+        pair = ["new.key", "new.crt"]
+        self.assertEqual(owners_after(invite, ["out.pending"], ["out"]), {0})
+        self.assertEqual(owners_after(f"{invite} --force", ["out"], ["out"]), {NOBODY})
+        self.assertEqual(owners_after(issue, ["new.key", "new.crt.incomplete"], pair), {0})
+        self.assertEqual(owners_after(f"{issue} --force", pair, pair), {NOBODY})
 
     def check_the_invitation(self):
         self.refuse("no token 'web'", f"{INVITE} --token web")
@@ -163,7 +187,7 @@ class Contexts(BootstrapTest):
         planted.write_text("a planted PIN")
         self.refuse("move them away", f"{INVITE} --replace --token new --create-token")
         if os.geteuid() == 0:
-            os.chown(planted, 65534, -1)
+            os.chown(planted, NOBODY, -1)
             reset = "token reset-pin web --generate --yes --context prod-officer"
             self.refuse("another user", f"{reset} --pin-file {planted}")
 

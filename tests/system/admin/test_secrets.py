@@ -184,6 +184,30 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.output(self.secret("get", "a", "--field", "y")), b"[2]")
         self.assert_fails(self.secret("get", "a", "--field", "z"), 1, "no field 'z'")
 
+    @pytest.mark.root
+    def test_a_replaced_file_keeps_its_owner_unless_it_may_have_been_planted(self):
+        self.start()
+        self.output(self.secret("put", "a", stdin=b"value"))
+        script = """
+            mkdir -m 755 etc; mkdir -m 1777 tmp; mkdir -m 770 team; mkdir home tmp/planted
+            touch etc/file tmp/file team/file home/file tmp/planted/file
+            ln -s ../home tmp/link; ln -s file etc/link
+            chown -hR 65534:7 etc/* tmp/* team/* home"""
+        self.output(self.run_program(["sh", "-ec", script]))
+
+        def replace(name):
+            path = self.directory / name
+            process = self.secret("get", "a", "--out", path)
+            self.output(process)
+            self.assertEqual((path.read_bytes(), path.stat().st_mode & 0o777), (b"value", 0o600))
+            return path.stat().st_uid, path.stat().st_gid, b"shared directory" in process.stderr
+
+        self.assert_fails(self.secret("get", "a", "--out", "etc/link"), 1, "not a regular file")
+        for name in "etc/file", "home/file":
+            self.assertEqual(replace(name), (65534, 7, False), name)
+        for name in "tmp/file", "team/file", "tmp/planted/file", "tmp/link/file":
+            self.assertEqual(replace(name), (0, 0, True), name)
+
     def test_the_prompt_hides_the_value_and_a_terminal_gets_only_text(self):
         self.start()
 
