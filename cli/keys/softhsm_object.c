@@ -140,7 +140,7 @@ static enum km_err take_attrs(struct softhsm_object *object, struct km_error *er
     if (err)
         return err;
 
-    km_template_translate_curve(NULL /* libctx */, &all);
+    km_template_translate_curve(&all);
     object->metadata->key_type = km_attr_subtype(all.attrs, all.n_attrs);
 
     for (size_t i = 0; i < all.n_attrs && !err; i++)

@@ -7,11 +7,9 @@
 
 #include "common/wire/wire.pb-c.h"
 
-#include <openssl/types.h>
-
 /* Changes values in place: explicit parameters of a supported curve become its OID, and an X25519
  * or X448 key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. All values must have passed
- * km_attr_is_valid. `libctx` may be NULL for the default. */
-void km_template_translate_curve(OSSL_LIB_CTX *libctx, Kmw__Template *template);
+ * km_attr_is_valid. */
+void km_template_translate_curve(Kmw__Template *template);
 
 #endif

@@ -7,6 +7,7 @@
 #include "common/wire/x509.h"
 
 #include <openssl/asn1t.h>
+#include <openssl/ec.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
 #include <stdlib.h>
@@ -293,6 +294,26 @@ EVP_PKEY *km_x509_decode_public_key(ProtobufCBinaryData der)
 
     ASN1_item_free((ASN1_VALUE *)outline, key_info_it());
     return is_cheap ? d2i_PUBKEY(NULL, &(const uint8_t *){der.data}, (long)der.len) : NULL;
+}
+
+int km_x509_identify_curve(ProtobufCBinaryData der)
+{
+    ASN1_TYPE *outline = parse(der, ASN1_ANY_it());
+    bool is_usable = outline && outline->type == V_ASN1_SEQUENCE && is_cheap_curve(outline);
+    const uint8_t *at = der.data;
+
+    ASN1_TYPE_free(outline);
+    if (!is_usable)
+        return NID_undef;
+
+    /* OpenSSL compares the values with those of its built-in curves. */
+    ERR_set_mark();
+    EC_GROUP *group = d2i_ECPKParameters(NULL, &at, (long)der.len);
+    int nid = group ? EC_GROUP_get_curve_name(group) : NID_undef;
+    ERR_pop_to_mark();
+
+    EC_GROUP_free(group);
+    return nid;
 }
 
 /* An ECPrivateKey can have a curve of its own, which replaces that of the PrivateKeyInfo. */

@@ -35,6 +35,11 @@ ProtobufCBinaryData km_x509_copy_key_info(ProtobufCBinaryData der);
  * costly. */
 EVP_PKEY *km_x509_decode_public_key(ProtobufCBinaryData der);
 
+/* Returns the NID of the curve whose field, coefficients, generator and order are those in the
+ * explicit ECParameters `der` (SEC 1 C.2). NID_undef: there is none, or `der` is malformed, costly
+ * or not explicit. */
+int km_x509_identify_curve(ProtobufCBinaryData der);
+
 /* Returns the key in `info`, which the caller frees, or NULL if it is malformed or costly to
  * decode. The caller must still bound the numbers of an RSA key before it computes with them. */
 EVP_PKEY *km_x509_decode_private_key(const PKCS8_PRIV_KEY_INFO *info);

@@ -44,7 +44,7 @@ CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template 
 {
     KM_TRY(km_template_read(attrs, n, ret));
     km_template_remove_if(*ret, is_placeholder);
-    km_template_translate_curve(km_local_context(), *ret);
+    km_template_translate_curve(*ret);
     return CKR_OK;
 }
 

@@ -25,8 +25,10 @@ def curve(oid):
 
 
 def explicit_curve(name):
+    """Leaves out the cofactor, which is optional but which OpenSSL always writes."""
     command = ["openssl", "ecparam", "-name", name, "-param_enc", "explicit", "-outform", "DER"]
-    return {"EC_PARAMS": subprocess.check_output(command)}
+    body = subprocess.check_output(command)[3:].removesuffix(b"\x02\x01\x01")
+    return {"EC_PARAMS": bytes([0x30, 0x81, len(body)]) + body}
 
 
 # The label, the generating mechanism, the public and the private template, and the proof.

@@ -25,6 +25,18 @@ P256 = {"EC_PARAMS": P256_OID}
 P224 = {"EC_PARAMS": bytes.fromhex("06052b81040021")}
 BLOCK = bytes(16)
 
+K256_X = "79be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
+
+
+def explicit_k256(generator="02" + K256_X, cofactor="020101"):
+    """secp256k1 in SEC 1 C.2, but without leading zeros in the coefficients 0 and 7."""
+    prime = "fffffffffffffffffffffffffffffffffffffffffffffffffffffffefffffc2f"
+    order = "fffffffffffffffffffffffffffffffebaaedce6af48a03bbfd25e8cd0364141"
+    field = f"302c 06072a8648ce3d0101 022100{prime}"
+    body = bytes.fromhex(f"020101 {field} 3006040100040107 0421{generator} 022100{order}{cofactor}")
+    header = [0x30, len(body)] if len(body) < 128 else [0x30, 0x81, len(body)]
+    return {"EC_PARAMS": bytes(header) + body}
+
 
 def stray(name):
     """A mechanism of which only the type was initialized."""
@@ -92,6 +104,8 @@ TOLERATED = {
         "EC_KEY_PAIR_GEN", P256 | {"ENCRYPT": True}, {"DECRYPT": True, "UNWRAP": True}
     ),
     "derived placeholder": lambda s: derive(s, {"TRUSTED": False}),
+    "short coefficients": lambda s: s.generate_pair("EC_KEY_PAIR_GEN", explicit_k256(), {}),
+    "no cofactor": lambda s: s.generate_pair("EC_KEY_PAIR_GEN", explicit_k256(cofactor=""), {}),
     "derived length 0": lambda s: derive(s, {"VALUE_LEN": 0}),
     "placeholders": lambda s: s.generate_pair(
         "EC_KEY_PAIR_GEN", P256 | {"TRUSTED": False}, {"PUBLIC_KEY_INFO": b""}
@@ -104,6 +118,11 @@ REFUSED = [
     ("MD5", "0x210", lambda s: s.call("DigestInit", mechanism("MD5"))),
     ("3DES", "0x131", lambda s: s.generate("DES3_KEY_GEN", {})),
     ("P-224", "curve", lambda s: s.generate_pair("EC_KEY_PAIR_GEN", P224, {})),
+    (
+        "Others, such as",
+        "curve",
+        lambda s: s.generate_pair("EC_KEY_PAIR_GEN", explicit_k256("03" + K256_X), {}),
+    ),
     ("exponent", "65537", lambda s: s.rsa_pair(1024, b"\3")),
     ("1024 to 4096", "CKA_MODULUS_BITS", lambda s: s.rsa_pair(512)),
     ("CMAC", "CKA_SIGN", lambda s: s.call("SignInit", mechanism("AES_CMAC"), s.create(AES))),
