@@ -309,6 +309,7 @@ keymoot_SOURCES = \
 	cli/pki/master_key.c \
 	cli/pki/pki.c \
 	cli/pki/pki.h \
+	cli/pki/renew.c \
 	cli/pki/request.c \
 	cli/pki/show.c \
 	cli/pki/workload.c \
@@ -321,7 +322,6 @@ keymoot_SOURCES = \
 	cli/setup/enroll.c \
 	cli/setup/enroll_jwt.c \
 	cli/setup/enroll_jwt.h \
-	cli/setup/renew.c \
 	cli/setup/setup.c \
 	cli/setup/setup.h \
 	cli/setup/start.c \
