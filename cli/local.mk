@@ -143,6 +143,7 @@ keymoot_SOURCES = \
 	cli/cluster/metrics.c \
 	cli/cluster/offline.c \
 	cli/cluster/remove.c \
+	cli/cluster/remove.h \
 	cli/cluster/role.c \
 	cli/cluster/set.c \
 	cli/cluster/status.c \

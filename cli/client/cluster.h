@@ -197,21 +197,6 @@ typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusRep
 enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
                                   cluster_progress_fn progress_of, const void *arg);
 
-/* Prints what the removal of `server`, a current or removed member in `status`, would do. */
-void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server);
-
-/* As cluster_confirm_or_exit, for the removal that was just printed. If the command then waits for
- * approval, it stops unless the removal is still as safe as printed. */
-void cluster_confirm_removal(const char *question);
-
-/* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
- * lines for client.conf. `successor` is the server that replaces it, or NULL. */
-enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s);
-
-/* Calls cluster_require_server, cluster_print_removal and, after a confirmation, cluster_remove. */
-enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector,
-                                         unsigned timeout_s);
-
 /* A format, which takes the path of an encrypted master key file. */
 #define CLUSTER_BACKUP_ADVICE                                                       \
     "A copy of the master key's file is useless without this machine's hardware.\n" \

@@ -5,6 +5,7 @@
  * the commands can be repeated. Main thread.
  */
 #include "cli/client/cluster.h"
+#include "cli/cluster/remove.h"
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"

@@ -3,8 +3,9 @@
  * keymoot cluster remove. The server leaves the configuration, the leader revokes its keys, and
  * this command signs the revocation for clients. Repeating the command completes the missing steps.
  */
-#include "cli/client/approval_wait.h"
+#include "cli/cluster/remove.h"
 
+#include "cli/client/approval_wait.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"

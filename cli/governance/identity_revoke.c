@@ -3,6 +3,7 @@
  * keymoot identity revoke, suspend and resume: shut out an identity or one of its keys. A server's
  * certificate also admits it to Raft, so a server is revoked by removing it. Main thread.
  */
+#include "cli/cluster/remove.h"
 #include "cli/pki/identity.h"
 
 #include "common/util/hex.h"
