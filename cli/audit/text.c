@@ -6,9 +6,8 @@
 #include "cli/audit/text.h"
 
 #include "common/audit/fields.h"
-#include "common/pkcs11/cryptoki.h"
+#include "common/pkcs11/error_rv.h"
 #include "common/policy/syntax.h"
-#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
@@ -20,15 +19,6 @@
 
 #define DAY_MS (24 * 3600 * 1000)
 #define OBJECTS_MAX 4 /* that are printed */
-
-static const struct {
-    CK_RV rv;
-    const char *name;
-} rv_names[] = {
-#define NAME(rv) {rv, #rv},
-#include "common/pkcs11/rv.inc"
-#undef NAME
-};
 
 /* Prints " NAME=VALUE", or " VALUE" if `name` is empty. */
 static void print_value(FILE *out, const char *name, const char *value)
@@ -103,12 +93,8 @@ static void print_outcome(FILE *out, const json_t *record)
         strcpy(text, rv == CKR_OK ? "ok" : "failed");
     print_value(out, "", text);
 
-    snprintf(text, sizeof(text), "0x%" PRIx64, rv);
-    for (size_t i = 0; i < KM_COUNT(rv_names); i++)
-        if (rv_names[i].rv == rv)
-            strcpy(text, rv_names[i].name);
     if (rv != CKR_OK)
-        print_value(out, "rv", text);
+        print_value(out, "rv", KM_RV_NAME(rv));
 
     if (km_audit_field_number(record, "count") > 0)
         fprintf(out, " count=%" PRIu64, km_audit_field_number(record, "count"));

@@ -1,9 +1,32 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Maps enum km_err to CK_RV. The switch has no default, so the compiler reports an error code that
- * is missing here. No state; any thread.
+ * The switch over enum km_err has no default, so the compiler reports an error code that is missing
+ * here. No state; any thread.
  */
 #include "common/pkcs11/error_rv.h"
+
+#include "common/util/array.h"
+
+#include <stdio.h>
+
+static const struct {
+    CK_RV rv;
+    const char *name;
+} rv_names[] = {
+#define NAME(rv) {rv, #rv},
+#include "common/pkcs11/rv.inc"
+#undef NAME
+};
+
+const char *km_rv_name(CK_RV rv, char buffer[KM_RV_NUMBER_SIZE])
+{
+    for (size_t i = 0; i < KM_COUNT(rv_names); i++)
+        if (rv_names[i].rv == rv)
+            return rv_names[i].name;
+
+    snprintf(buffer, KM_RV_NUMBER_SIZE, "0x%lx", rv);
+    return buffer;
+}
 
 CK_RV km_err_rv(enum km_err err)
 {

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The mapping from internal errors to PKCS#11 return values. Any thread.
+ * PKCS#11 return values: their names, and the mapping from internal errors. Any thread.
  */
 #ifndef KM_COMMON_PKCS11_ERROR_RV_H
 #define KM_COMMON_PKCS11_ERROR_RV_H
@@ -10,5 +10,13 @@
 
 /* Returns the CK_RV for `err`, for use when the operation has no more specific one. */
 CK_RV km_err_rv(enum km_err err);
+
+#define KM_RV_NUMBER_SIZE sizeof("0x0123456789abcdef")
+
+/* Returns the standard's name of `rv`, or else `buffer` with its number. */
+const char *km_rv_name(CK_RV rv, char buffer[KM_RV_NUMBER_SIZE]);
+
+/* The result is valid until the end of the enclosing block. */
+#define KM_RV_NAME(rv) km_rv_name(rv, (char[KM_RV_NUMBER_SIZE]){""})
 
 #endif

@@ -86,8 +86,8 @@ static void stay_logged_in(struct km_token_entry *token, CK_USER_TYPE user, cons
 
     if (rv != CKR_OK)
         km_log(KM_LOG_WARN,
-               "the PIN was changed, but logging in with it failed with 0x%lx; call C_Login again",
-               rv);
+               "the PIN was changed, but logging in with it failed with %s; call C_Login again",
+               KM_RV_NAME(rv));
 }
 
 CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulOldLen,

@@ -5,6 +5,7 @@
 #ifndef KM_MODULE_CORE_CHECK_H
 #define KM_MODULE_CORE_CHECK_H
 
+#include "common/pkcs11/error_rv.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 
@@ -18,7 +19,7 @@
 /* Logs why the module refuses a call, and evaluates to `rv`. For refusals that `rv` alone does not
  * explain. */
 #define KM_REFUSAL(rv, format, ...) \
-    (km_log(KM_LOG_WARN, "refused with 0x%lx: " format, rv, ##__VA_ARGS__), rv)
+    (km_log(KM_LOG_WARN, "refused with %s: " format, KM_RV_NAME(rv), ##__VA_ARGS__), rv)
 
 /* Checks a buffer from the application: the pointer may be NULL only if the length is 0. */
 #define KM_REQUIRE_BYTES(pointer, len) KM_REQUIRE((pointer) || (len) == 0, CKR_ARGUMENTS_BAD)

@@ -7,7 +7,6 @@
 #include "common/crypto/curve_template.h"
 #include "common/util/log.h"
 #include "module/core/check.h"
-#include "module/core/local.h"
 
 /* The servers accept these attributes only in C_CreateObject. SoftHSMv2 accepts them for any new
  * key, and with these values they ask for nothing. */
@@ -51,5 +50,5 @@ CK_RV km_new_template_read(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template 
 void km_template_log(const struct km_error *error)
 {
     if (error->reason[0] != '\0')
-        km_log(KM_LOG_WARN, "refused with 0x%lx: %s", error->rv, error->reason);
+        km_log(KM_LOG_WARN, "refused with %s: %s", KM_RV_NAME(error->rv), error->reason);
 }

@@ -184,8 +184,8 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
     rv = reply->is_wrong_role && request->change ? CKR_TOKEN_WRITE_PROTECTED
                                                  : sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
-        km_log(level_of(reply, rv, request), "refused with 0x%lx: %s (request %016" PRIx64 ")", rv,
-               reply->reason, request->id);
+        km_log(level_of(reply, rv, request), "refused with %s: %s (request %016" PRIx64 ")",
+               KM_RV_NAME(rv), reply->reason, request->id);
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
         km_log(KM_LOG_ERROR,
                "unexpected reply from a server: result type %d instead of %d (request %016" PRIx64

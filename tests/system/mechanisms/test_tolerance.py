@@ -73,7 +73,7 @@ class Tolerance(ClusterTest):
             self.assertNotEqual(keymoot, "OK", documented)
             self.assertIn(documented, GUIDE)
             if logged:
-                self.assertRegex(self.log.read_text(), f"warn: refused with .*{logged}")
+                self.assertRegex(self.log.read_text(), f"warn: refused with CKR_.*{logged}")
 
     def test_mechanisms_and_objects_differ_only_as_documented(self):
         softhsm, keymoot = self.both("mechanisms")
