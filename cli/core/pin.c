@@ -225,15 +225,30 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
 
 /* --- new PINs --- */
 
-bool cli_is_own_file(const char *path)
+static bool is_file_of(const char *path, uid_t uid, gid_t gid)
 {
     struct stat status;
 
-    if (lstat(path, &status) != 0 || (status.st_uid != geteuid() && status.st_uid != 0))
+    if (lstat(path, &status) != 0 || (status.st_uid != uid && status.st_uid != 0))
         return false;
-    if (stat(path, &status) != 0 || status.st_uid != geteuid() || (status.st_mode & S_IWOTH))
+    if (stat(path, &status) != 0 || status.st_uid != uid || (status.st_mode & S_IWOTH))
         return false;
-    return !(status.st_mode & S_IWGRP) || status.st_gid == getegid();
+    return !(status.st_mode & S_IWGRP) || status.st_gid == gid;
+}
+
+bool cli_is_own_file(const char *path)
+{
+    return is_file_of(path, geteuid(), getegid());
+}
+
+bool cli_is_file_of_sudo_user(const char *path)
+{
+    const char *uid = getenv("SUDO_UID");
+    const char *gid = getenv("SUDO_GID");
+
+    if (geteuid() != 0 || !uid || !gid)
+        return false;
+    return is_file_of(path, (uid_t)strtoul(uid, NULL, 10), (gid_t)strtoul(gid, NULL, 10));
 }
 
 /* The file has no final newline, because some applications would take that as part of the PIN. */

@@ -60,4 +60,7 @@ enum cli_exit pin_obtain(const char *name, const char *path, bool generates, str
  * caller's and by no other user. A symbolic link must belong to the caller or to root. */
 bool cli_is_own_file(const char *path);
 
+/* As cli_is_own_file, for the user who has run this command as root with sudo. */
+bool cli_is_file_of_sudo_user(const char *path);
+
 #endif

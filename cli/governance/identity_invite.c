@@ -238,7 +238,7 @@ enum cli_exit cli_identity_invite(void)
             opt.pin_file);
 
     /* A repeated command reads the PIN files again, so nobody else may be able to supply them. */
-    if (opt.creates_token && !cli_is_own_file("."))
+    if (opt.creates_token && !cli_is_own_file(".") && !cli_is_file_of_sudo_user("."))
         return KM_LOG_FAILURE(CLI_FAILED, "another user could replace the PIN files in this "
                                           "directory; change to one of your own");
 

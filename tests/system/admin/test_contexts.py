@@ -73,6 +73,16 @@ class Contexts(BootstrapTest):
         self.assertEqual(owners_after(issue, ["new.key", "new.crt.incomplete"], pair), {0})
         self.assertEqual(owners_after(f"{issue} --force", pair, pair), {NOBODY})
 
+    @pytest.mark.root
+    def test_sudo_creates_a_token_in_the_directory_of_its_user(self):
+        self.log_in_to("a")
+        self.create()
+        os.chown(self.cluster.directory, NOBODY, NOBODY)
+        line = f"{INVITE} --token web --create-token"
+
+        self.refuse("another user", line, SUDO_UID="1", SUDO_GID="1")
+        self.succeed(line, SUDO_UID=str(NOBODY), SUDO_GID=str(NOBODY))
+
     def check_the_invitation(self):
         self.refuse("no token 'web'", f"{INVITE} --token web")
         self.refuse("from a pipe", f"{INVITE} --token web --create-token --pin-file /dev/stdin")
