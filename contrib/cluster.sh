@@ -143,11 +143,11 @@ cluster_client_conf() {
 cluster_pki() {
     local pki=$1 servers=("${cluster_all_names[@]:0:$2}") identity
 
-    "$bin/keymoot" pki init --ca-dir "$pki" --cluster quickstart || return 1
+    "$bin/keymoot" pki init quickstart --ca-dir "$pki" || return 1
     "$bin/keymoot" pki master-key --out "$pki/master.key" || return 1
     for identity in "${servers[@]/#/server/}" client/{app,other} operator/ops officer/officer \
         auditor/auditor; do
-        "$bin/keymoot" pki issue --ca-dir "$pki" --role "${identity%/*}" --name "${identity#*/}" ||
+        "$bin/keymoot" pki issue "$identity" --ca-dir "$pki" ||
             return 1
     done
 }

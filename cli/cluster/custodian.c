@@ -249,10 +249,9 @@ enum cli_exit cli_backup_share(void)
     const char *key = NULL;
     const char *ca = NULL;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &from, "FILE", .alias = "from", .help = "backup file",
+        {NULL, KM_OPT_TEXT, &from, "FILE", .help = "backup file", .is_required = true},
+        {"key-file", KM_OPT_TEXT, &key, "FILE", .help = "the custodian's private key",
          .is_required = true},
-        {"key-file", KM_OPT_TEXT, &key, "FILE", .alias = "key",
-         .help = "the custodian's private key", .is_required = true},
         {"ca", KM_OPT_TEXT, &ca, "FILE",
          .help = "first check the backup's signer against this CA certificate"},
         {0},

@@ -110,7 +110,7 @@ enum cli_exit cli_hsm_orphans(void)
     bool removes = false;
     const struct km_option options[] = {
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
-        {"destroy", KM_OPT_FLAG, &removes, NULL, .alias = "remove", .help = "destroy the orphans"},
+        {"destroy", KM_OPT_FLAG, &removes, NULL, .help = "destroy the orphans"},
         {"min-age", KM_OPT_NUMBER, &min_age_s, "SECONDS",
          .help = "keep keys younger than this (default: 3600)", .max = UINT_MAX},
         {0},

@@ -111,7 +111,7 @@ enum cli_exit cli_cluster_metrics(void)
 {
     struct metrics_listing listing = {0};
     const struct km_option options[] = {
-        {NULL, KM_OPT_LIST, &listing.names, "METRIC...", .alias = "name",
+        {NULL, KM_OPT_LIST, &listing.names, "METRIC...",
          .help = "print only this metric; may be repeated"},
         {0},
     };

@@ -92,7 +92,8 @@ static const struct hsm_command {
      "Runs the ceremonies and each kind of key on the token, and removes the objects that "
      "it has created. Other objects are not changed. No cluster is needed: the file may "
      "consist of only an [hsm] section. The output has no secrets, so you can attach it to "
-     "a bug report. This command never prompts; without --so-pin, it skips trusted keys.",
+     "a bug report. This command never prompts; without --so-pin-file, it skips trusted "
+     "keys.",
      "--server-config hsm.conf"},
     {"init", KM_OFFLINE_HSM_INIT,
      "A key set is a group of keys inside the HSM that wrap and authenticate the "

@@ -117,7 +117,7 @@ enum cli_exit cli_cluster_transfer(void)
     struct target target = {0};
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &target.name, "SERVER", .alias = "server", .help = "the next leader"},
+        {NULL, KM_OPT_TEXT, &target.name, "SERVER", .help = "the next leader"},
         {"zone", KM_OPT_TEXT, &target.zone, "ZONE", .help = "the zone of the next leader"},
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         {0},

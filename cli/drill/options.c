@@ -220,13 +220,11 @@ void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
         [TARGET_CERTIFICATE] = "b --ca-dir pki " LOAD_EXAMPLE,
     };
     const struct km_option zone[] = {
-        {NULL, KM_OPT_TEXT, &ret->target, "ZONE", .alias = "zone", .help = "zone to isolate",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &ret->target, "ZONE", .help = "zone to isolate", .is_required = true},
         {0},
     };
     const struct km_option server[] = {
-        {NULL, KM_OPT_TEXT, &ret->target, "SERVER", .alias = "server", .help = "target server",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &ret->target, "SERVER", .help = "target server", .is_required = true},
         {0},
     };
     const struct cli_usage usage = {
@@ -253,8 +251,7 @@ void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
 void drill_parse_restore(struct drill_options *ret)
 {
     const struct km_option rows[] = {
-        {NULL, KM_OPT_TEXT, &ret->from, "FILE", .alias = "from", .help = "backup file",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &ret->from, "FILE", .help = "backup file", .is_required = true},
         {"offline", KM_OPT_FLAG, &ret->is_offline, NULL,
          .help = "do not ask the cluster for its newer keys"},
         {0},

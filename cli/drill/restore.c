@@ -66,13 +66,12 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
     const char *values[][2] = {
         {"--result-fd", fd_text},
         {"--parent", pid_text},
-        {"--from", options->from},
         {"--ca", ca},
         {"--fingerprint", options->fingerprint},
         {"--master-key", options->master_key},
         {"--server-config", options->server_config},
     };
-    const char *arguments[2 * KM_COUNT(values) + 3] = {"keymootd", "--rehearse"};
+    const char *arguments[2 * KM_COUNT(values) + 5] = {"keymootd", "--rehearse"};
     size_t n = 2;
 
     snprintf(fd_text, sizeof(fd_text), "%d", result_fd);
@@ -84,6 +83,8 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
         }
     }
 
+    arguments[n++] = "--"; /* the file's name may begin with a dash */
+    arguments[n] = options->from;
     return cli_spawn(arguments, (struct cli_streams){.out = output_fd, .err = output_fd}, error);
 }
 

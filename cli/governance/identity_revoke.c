@@ -123,7 +123,7 @@ enum cli_exit cli_identity_revoke(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME", .help = "the identity, or issuer/NAME",
          .is_required = true},
-        {"fingerprint", KM_OPT_TEXT, &opt.key, "HEX", .alias = "key",
+        {"fingerprint", KM_OPT_TEXT, &opt.key, "HEX",
          .help = "revoke only the certificates for this key, which the cluster has seen or the "
                  "policy pins"},
         {"jwts", KM_OPT_FLAG, &opt.is_for_jwts, NULL,

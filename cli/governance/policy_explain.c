@@ -336,8 +336,7 @@ enum cli_exit cli_policy_explain(void)
     struct arguments arguments = {0};
     struct km_query *query = &arguments.query;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &query->who, "ROLE/NAME", .alias = "who", .help = "the caller",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &query->who, "ROLE/NAME", .help = "the caller", .is_required = true},
         {"action", KM_OPT_TEXT, &arguments.action, "ACTION",
          .help = "an action of the policy, such as sign", .is_required = true},
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
@@ -346,8 +345,7 @@ enum cli_exit cli_policy_explain(void)
          .help = "take --class and --owner from this key in the cluster"},
         {"owner", KM_OPT_FLAG, &query->is_owner, NULL, .help = "the caller owns the token"},
         {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
-        {"source", KM_OPT_TEXT, &arguments.from, "ADDRESS", .alias = "from",
-         .help = "the source address"},
+        {"source", KM_OPT_TEXT, &arguments.from, "ADDRESS", .help = "the source address"},
         {"at", KM_OPT_TEXT, &arguments.at, "TIME",
          .help = "a UTC time such as 2027-01-15T18:00:00Z (default: now)"},
         {"file", KM_OPT_TEXT, &arguments.file, "FILE",

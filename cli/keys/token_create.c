@@ -83,7 +83,7 @@ enum cli_exit cli_token_create(void)
          .is_required = true},
         {"so-pin-file", KM_OPT_TEXT, &opt.so_pin_file, "FILE",
          .help = "file with the SO PIN (default: ask on the terminal)"},
-        {"pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE", .alias = "user-pin-file",
+        {"pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE",
          .help = "file with the user PIN (default: ask on the terminal)"},
         PIN_GENERATE_OPTION(&opt.generates),
         {0},

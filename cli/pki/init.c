@@ -29,10 +29,10 @@ enum cli_exit cli_pki_init(void)
     const char *cluster = NULL;
     bool is_forced = false;
     const struct km_option options[] = {
-        {"ca-dir", KM_OPT_TEXT, &dir, "DIR", .alias = "dir",
+        {"ca-dir", KM_OPT_TEXT, &dir, "DIR",
          .help = "directory for ca.crt and ca.key; created if necessary", .is_required = true},
-        {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .alias = "cluster",
-         .help = "cluster name: " KM_NAME_SYNTAX, .is_required = true},
+        {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .help = "cluster name: " KM_NAME_SYNTAX,
+         .is_required = true},
         {"force", KM_OPT_FLAG, &is_forced, NULL,
          .help = "replace an existing CA; all certificates must then be reissued"},
         {0},

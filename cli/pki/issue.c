@@ -218,13 +218,13 @@ static enum km_err issue(const struct issue_options *opt, const struct km_issuer
 enum cli_exit cli_pki_issue(void)
 {
     struct issue_options opt = {0};
+    const char *who = NULL;
     char role_name[32];
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.name, "ROLE/NAME", .alias = "name",
-         .help = "the holder; ROLE is one of:" ROLES_TEXT, .is_required = true},
-        {"ca-dir", KM_OPT_TEXT, &opt.dir, "DIR", .alias = "dir",
+        {NULL, KM_OPT_TEXT, &who, "ROLE/NAME", .help = "the holder; ROLE is one of:" ROLES_TEXT,
+         .is_required = true},
+        {"ca-dir", KM_OPT_TEXT, &opt.dir, "DIR",
          .help = "directory with the CA's ca.crt and ca.key", .is_required = true},
-        {"role", KM_OPT_TEXT, &opt.role, "ROLE", .help = NULL},
         {"cluster", KM_OPT_TEXT, &opt.cluster, "NAME",
          .help = "cluster name; needed if the CA is not from `keymoot pki init`"},
         {"csr", KM_OPT_TEXT, &opt.csr, "FILE",
@@ -248,16 +248,14 @@ enum cli_exit cli_pki_issue(void)
 
     cli_parse(&usage);
 
-    if (!opt.role) {
-        const char *slash = strchr(opt.name, '/');
+    const char *slash = strchr(who, '/');
+    if (!slash)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "'%s' has no role: expected ROLE/NAME, such as client/web-1", who);
 
-        if (!slash)
-            return KM_LOG_FAILURE(
-                CLI_USAGE, "'%s' has no role: expected ROLE/NAME, such as client/web-1", opt.name);
-        snprintf(role_name, sizeof(role_name), "%.*s", (int)(slash - opt.name), opt.name);
-        opt.role = role_name;
-        opt.name = slash + 1;
-    }
+    snprintf(role_name, sizeof(role_name), "%.*s", (int)(slash - who), who);
+    opt.role = role_name;
+    opt.name = slash + 1;
 
     if (km_role_parse(opt.role, &role) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
@@ -385,8 +383,8 @@ enum cli_exit cli_pki_renew(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "the certificate, which is replaced",
          .is_required = true},
-        {"ca-dir", KM_OPT_TEXT, &dir, "DIR", .alias = "dir",
-         .help = "directory with the CA's ca.crt and ca.key", .is_required = true},
+        {"ca-dir", KM_OPT_TEXT, &dir, "DIR", .help = "directory with the CA's ca.crt and ca.key",
+         .is_required = true},
         {"days", KM_OPT_NUMBER, &days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
         {0},
     };

@@ -282,8 +282,8 @@ enum cli_exit cli_cluster_create(void)
     struct member_options member = {0};
     const char *cluster = NULL;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .alias = "cluster",
-         .help = "name of the new cluster", .is_required = true},
+        {NULL, KM_OPT_TEXT, &cluster, "CLUSTER", .help = "name of the new cluster",
+         .is_required = true},
         MEMBER_OPTIONS(&member, "server", true),
         SETUP_OPTIONS(&setup.options),
         {0},

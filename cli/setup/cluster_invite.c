@@ -313,7 +313,7 @@ enum cli_exit cli_cluster_invite(void)
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace an existing file"},
         {"withdraw", KM_OPT_FLAG, &job.withdraws, NULL,
          .help = "withdraw the invitation for SERVER; only this needs no --zone and --host"},
-        {"ca-dir", KM_OPT_TEXT, &job.pki, "DIR", .alias = "pki",
+        {"ca-dir", KM_OPT_TEXT, &job.pki, "DIR",
          .help = "the CA's directory (default: pki, beside the configuration)"},
         {"certified", KM_OPT_TEXT, &job.pair, "PREFIX",
          .help = "give the server PREFIX.crt and PREFIX.key, instead of using the CA's key"},

@@ -36,8 +36,8 @@ struct member_options {
 
 /* clang-format off */
 #define MEMBER_OPTIONS(target, name_option, are_required) \
-    {name_option, KM_OPT_TEXT, &(target)->name, "SERVER", .alias = "name", \
-     .help = "name of the server", .is_required = true}, \
+    {name_option, KM_OPT_TEXT, &(target)->name, "SERVER", .help = "name of the server", \
+     .is_required = true}, \
     {"zone", KM_OPT_TEXT, &(target)->zone, "ZONE", .help = "its zone (failure domain)", \
      .is_required = are_required}, \
     {"host", KM_OPT_TEXT, &(target)->host, "HOST", \

@@ -40,7 +40,7 @@ struct km_option {
     bool is_required;
     /* If set, the option is required unless one of these is given, as in "@(id|object)". */
     const char *alternatives;
-    const char *alias; /* a former name, which is accepted but never shown; may be NULL */
+    const char *alias; /* a second name, which the help does not show; may be NULL */
     unsigned min;
     unsigned max;
 };

@@ -33,8 +33,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
         struct km_option option;
     } rows[] = {
         {FOR_BACKUPS,
-         {NULL, KM_OPT_TEXT, &opt->from, "FILE", .alias = "from", .help = "backup file",
-          .is_required = true}},
+         {NULL, KM_OPT_TEXT, &opt->from, "FILE", .help = "backup file", .is_required = true}},
         {FOR_BACKUPS,
          {"ca", KM_OPT_TEXT, &opt->ca, "FILE",
           .help = "CA certificate of the backup's signer (default: ca in server.conf)"}},
@@ -119,7 +118,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"trust-anchor", KM_OPT_TEXT, &opt->trust_anchor, "FILE",
           .help = "root of the attestation: the vendor's or the HSM's own certificate"}},
         {FOR(HSM_CHECK) | FOR(HSM_SPONSOR) | FOR(HSM_ROTATE),
-         {"so-pin-file", KM_OPT_TEXT, &opt->so_pin, "FILE", .alias = "so-pin",
+         {"so-pin-file", KM_OPT_TEXT, &opt->so_pin, "FILE",
           .help = "file with the HSM's SO PIN, or credential:NAME (default: a prompt if needed)"}},
 
         {FOR(RECOVER) | FOR(HSM_DISCARD),

@@ -52,13 +52,13 @@ class BackupCase(ClusterTest):
 
     def issue(self, role, name, *options):
         """Returns the path of the new certificate."""
-        arguments = ["--dir", self.pki, "--role", role, "--name", name, *options]
+        arguments = ["--ca-dir", self.pki, f"{role}/{name}", *options]
         self.assert_succeeds(execute([KEYMOOT, "pki", "issue", *arguments]))
         return self.pki / f"{name}.crt"
 
     def open_share(self, path, name):
-        files = ["--key", self.pki / f"{name}.key"]
-        return self.assert_succeeds(execute([KEYMOOT, "backup", "share", "--from", path, *files]))
+        files = ["--key-file", self.pki / f"{name}.key"]
+        return self.assert_succeeds(execute([KEYMOOT, "backup", "share", path, *files]))
 
     def edit_config(self, old, new):
         text = self.server.config.read_text()

@@ -185,7 +185,7 @@ class Addresses(AddressTest):
 
         self.cluster.run("cluster", "remove", "--id", "2", "--yes")
         b.wait_for_exit()
-        pki = ["--dir", self.cluster.directory / "pki", "--role", "server", "--name", "b"]
+        pki = ["--ca-dir", self.cluster.directory / "pki", "server/b"]
         subprocess.check_output([BUILD / "keymoot", "pki", "issue", "--force", *pki])
         start_successor(self.cluster, b, 4)
 

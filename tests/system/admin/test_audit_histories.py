@@ -121,7 +121,7 @@ class NewHistory(BootstrapTest):
         Clock(self.a).set_offset(minutes * 60)
         Clock(joiner).set_offset(minutes * 60 - lag_s)
 
-        self.run_on(self.a, "restore", "--alone", "--from", f"{minutes}.kmb", stdin=shares)
+        self.run_on(self.a, "restore", "--alone", f"{minutes}.kmb", stdin=shares)
         if returns_audit == "after":
             (lost / "audit").rename(data / "audit")
 
@@ -254,7 +254,7 @@ class NewHistory(BootstrapTest):
         for path, (settings, _) in files.items():
             path.write_text(settings + heading + members)
 
-        command = ["restore", "--from", "all.kmb"]
+        command = ["restore", "all.kmb"]
         self.assertIn("copies/2.old-1", self.run_on(self.a, *command, stdin=shares).stderr)
 
         # This is the state after an interruption before the last step.

@@ -48,8 +48,8 @@ class AuthorityTest(ClusterTest):
     def try_issue(self, ca, identity, *options):
         """Writes the identity's certificate to the cluster's pki directory."""
         role, name = identity.split("/")
-        names = ["--cluster", "quickstart", "--role", role, "--name", name]
-        files = ["--dir", ca, "--out", self.pki / name, "--force"]
+        names = [f"{role}/{name}", "--cluster", "quickstart"]
+        files = ["--ca-dir", ca, "--out", self.pki / name, "--force"]
         return run(BUILD / "keymoot", "pki", "issue", *names, *files, *options)
 
     def issue(self, ca, identity, *options):
@@ -113,7 +113,8 @@ class Intermediates(AuthorityTest):
         self.cluster.run("cluster", "status")
         verification = backup.verify(self.cluster, backup.take_backup(self.cluster))
         self.assertEqual(verification.returncode, 0, verification.stderr)
-        renewal = run(BUILD / "keymoot", "pki", "renew", self.pki / "app.crt", "--dir", self.ours)
+        options = [self.pki / "app.crt", "--ca-dir", self.ours]
+        renewal = run(BUILD / "keymoot", "pki", "renew", *options)
         self.assertEqual(renewal.returncode, 0, renewal.stderr)
         app.run("reinitialize", "login", "generate")
 
@@ -146,9 +147,9 @@ class Intermediates(AuthorityTest):
         self.assert_served("client/one")
         self.assert_not_served("client/two")
 
-        options = ["--dir", first, "--role", "client", "--name", "x"]
+        options = ["--ca-dir", first, "client/x"]
         self.assertIn("with --cluster", run(BUILD / "keymoot", "pki", "issue", *options).stderr)
-        options = ["--dir", self.pki, "--role", "client", "--name", "x", "--cluster", "other"]
+        options = ["--ca-dir", self.pki, "client/x", "--cluster", "other"]
         self.assertIn("not the CA of", run(BUILD / "keymoot", "pki", "issue", *options).stderr)
 
 

@@ -94,7 +94,7 @@ class BuiltinKeys(RefusalCase):
 
     def new_authority(self):
         path = self.cluster.directory / "new-pki"
-        command = [KEYMOOT, "pki", "init", "--dir", path, "--cluster", "quickstart"]
+        command = [KEYMOOT, "pki", "init", "quickstart", "--ca-dir", path]
         self.assert_succeeds(execute(command))
         return path
 
@@ -160,7 +160,7 @@ class BuiltinKeys(RefusalCase):
         restore(self.cluster, backup)
         self.server.stop()
 
-        process = self.cluster.keymoot("restore", "--from", backup.path, config=self.server.config)
+        process = self.cluster.keymoot("restore", backup.path, config=self.server.config)
         self.assert_fails(process, "already holds a server's data")
 
     def test_shares_are_accepted_as_they_were_printed(self):
@@ -188,7 +188,7 @@ class BuiltinKeys(RefusalCase):
         backup = take_backup(self.cluster, "--master-key", self.master_key)
         other = take_backup(self.cluster)
         self.server.stop()
-        command = [KEYMOOT, "backup", "verify", "--from", backup.path, "--ca", self.pki / "ca.crt"]
+        command = [KEYMOOT, "backup", "verify", backup.path, "--ca", self.pki / "ca.crt"]
 
         self.assert_succeeds(execute(command, backup.shares), "3 working, 0 unusable")
         self.assert_succeeds(execute([*command, "--header-only"]), "NOT checked")
@@ -256,7 +256,7 @@ class BuiltinKeys(RefusalCase):
 
     def test_issuing_a_certificate_overwrites_no_irreplaceable_key(self):
         self.issue("custodian", "alice")
-        command = [KEYMOOT, "pki", "issue", "--dir", self.pki, "--role", "client", "--name", "x"]
+        command = [KEYMOOT, "pki", "issue", "--ca-dir", self.pki, "client/x"]
 
         for name in ("master", "ca", "alice"):
             key = (self.pki / f"{name}.key").read_bytes()
@@ -345,7 +345,7 @@ class HsmKeys(RefusalCase):
     def test_verify_fails_if_it_cannot_check_the_hsm_keys(self):
         self.start_with_keys(hsm=True)
         backup = take_backup(self.cluster, "--master-key", self.master_key)
-        command = [KEYMOOT, "backup", "verify", "--from", backup.path, "--ca", self.pki / "ca.crt"]
+        command = [KEYMOOT, "backup", "verify", backup.path, "--ca", self.pki / "ca.crt"]
 
         self.assert_fails(execute(command, backup.shares), "2 not checked")
         self.assert_succeeds(verify(self.cluster, backup), "3 working")

@@ -114,7 +114,7 @@ class Mistakes(BootstrapTest):
             (["--host", "127.0.0.1", *hsm, "--hsm-preset", "unknown"], "preset"),
             (["--host", "127.0.0.1", *hsm, "--hsm-preset", "softhsm"], "read the named file"),
         ):
-            names = ["--cluster", "prod", "--name", "a", "--zone", "a", *self.machine(self.a)]
+            names = ["prod", "--server", "a", "--zone", "a", *self.machine(self.a)]
             self.assert_fails(self.keymoot("cluster", "create", *names, *options), text)
             self.assertFalse(self.a.directory.exists())
 
@@ -169,9 +169,9 @@ class Mistakes(BootstrapTest):
         self.create()
         invitation = self.invite(self.b)
         succeeded(self.administer("officer", "identity", "invite", "client/web"))
-        succeeded(self.keymoot("pki", "init", "--dir", "other", "--cluster", "prod"))
+        succeeded(self.keymoot("pki", "init", "prod", "--ca-dir", "other"))
 
-        self.assert_fails(self.try_invite(self.b, "--pki", "other"), "is not the CA")
+        self.assert_fails(self.try_invite(self.b, "--ca-dir", "other"), "is not the CA")
         self.assert_fails(self.try_join(self.a, invitation), "exists already, for server a")
         self.assert_fails(self.try_join(self.b, invitation, "--metrics", "x"), "http_address")
         self.assert_fails(self.try_join(self.b, "web.invitation"), "use `keymoot enroll`")
@@ -255,7 +255,7 @@ class Interruptions(BootstrapTest):
         invitation = self.invite(self.b)
         self.assert_fails(self.try_join(self.b, invitation), "is not running")
         self.join(self.c, self.invite(self.c))
-        succeeded(self.administer("operator", "cluster", "transfer-leader", "--server", "c"))
+        succeeded(self.administer("operator", "cluster", "transfer-leader", "c"))
         return invitation
 
     def test_a_join_can_be_resumed_under_a_newer_leader(self):
@@ -276,7 +276,7 @@ class Interruptions(BootstrapTest):
         self.create()
         invitation = self.invite(self.b)
         self.assert_fails(self.try_join(self.b, invitation), "is not running")
-        succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))
+        succeeded(self.administer("operator", "cluster", "invite", "b", "--withdraw"))
 
         self.b.start()
         refused = self.keymoot("cluster", "join", invitation, *self.machine(self.b))
@@ -305,7 +305,7 @@ class Attacks(BootstrapTest):
 
         replaced, withdrawn = self.invite(self.b), self.invite(self.b)
         self.assert_worthless(replaced, "was withdrawn")
-        succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))
+        succeeded(self.administer("operator", "cluster", "invite", "b", "--withdraw"))
         self.assert_worthless(withdrawn, "was withdrawn")
         self.assertNotIn("\nb = ", (self.admin / "officer.conf").read_text())
 
@@ -374,7 +374,7 @@ class Attacks(BootstrapTest):
         output = succeeded(self.administer("operator", "backup", *options)).stdout
 
         backup.wipe(self.a)
-        restore = ["restore", "--from", "cluster.kmb", "--config", self.a.config]
+        restore = ["restore", "cluster.kmb", "--config", self.a.config]
         succeeded(self.keymoot(*restore, stdin=backup.printed_shares(output)))
         self.a.start()
         self.cluster.operator().list_tokens()
@@ -405,7 +405,7 @@ class Attacks(BootstrapTest):
             self.assertEqual(former.read(), bytes(len(saved)))
 
         # The approval is used up, even for the same key.
-        succeeded(self.administer("operator", "cluster", "invite", "--name", "b", "--withdraw"))
+        succeeded(self.administer("operator", "cluster", "invite", "b", "--withdraw"))
         key_file.touch(0o600)
         key_file.write_text(saved)
         again = self.try_invite(self.b, "--force")
@@ -482,7 +482,7 @@ class AsRoot(BootstrapTest):
         succeeded(self.keymoot("recover", "--yes", "--config", self.a.config))
         self.assert_starts(self.a)
 
-        for command in (["restore", "--from", path], ["cluster", "init"]):
+        for command in (["restore", path], ["cluster", "init"]):
             for name in ("data", "data-mark"):
                 shutil.rmtree(self.a.directory / name)
             succeeded(self.keymoot(*command, "--config", self.a.config, stdin=shares))
@@ -532,7 +532,7 @@ class AsRoot(BootstrapTest):
         hsm(self.a, "init")
         (fingerprint,) = re.findall(r"\d{5}(?:-\d{5}){7}", hsm(self.b, "join"))
         so_pin = f"file:{self.cluster.directory}/so-pin"
-        hsm(self.a, "sponsor", "b.request", "--fingerprint", fingerprint, "--so-pin", so_pin)
+        hsm(self.a, "sponsor", "b.request", "--fingerprint", fingerprint, "--so-pin-file", so_pin)
         hsm(self.b, "join", "b.grant")
 
         self.assert_owned(self.cluster.directory / "hsm-a", self.cluster.directory / "hsm-b")
@@ -565,7 +565,7 @@ class AsRoot(BootstrapTest):
 
     def test_create_does_not_use_the_ca_of_another_user(self):
         self.admin.mkdir(parents=True)
-        succeeded(self.keymoot("pki", "init", "--dir", self.admin / "pki", "--cluster", "prod"))
+        succeeded(self.keymoot("pki", "init", "prod", "--ca-dir", self.admin / "pki"))
         os.chown(self.a.directory, self.owner.pw_uid, self.owner.pw_gid)
 
         self.assert_fails(self.keymoot(*self.create_arguments()), "another user can write")
@@ -581,7 +581,7 @@ class AsRoot(BootstrapTest):
         key = shutil.copy(self.a.directory / "server/master.key", self.admin)
         options = ["--out", "a.kmb", "--quorum", "1", "--shares", "1", "--master-key", key]
         shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
-        source = ["--from", "a.kmb", "--config", self.a.config, "--ca", self.admin / "ca.crt"]
+        source = ["a.kmb", "--config", self.a.config, "--ca", self.admin / "ca.crt"]
         self.a.stop()
 
         # A directory that only root can empty stands for the target of a swapped link.
@@ -626,6 +626,6 @@ class AsRoot(BootstrapTest):
         succeeded(self.keymoot(*renew))
 
         self.plant_link(web / "client.crt", self.admin / "officer.crt")
-        refused = self.keymoot("pki", "renew", web / "client.crt", "--dir", self.admin / "pki")
+        refused = self.keymoot("pki", "renew", web / "client.crt", "--ca-dir", self.admin / "pki")
         self.assert_fails(refused, "symbolic link")
         self.assertEqual(contents(self.admin), before)

@@ -38,10 +38,10 @@ MISTAKES = [
     ("chown root ../pki; chmod 700 ../pki", REFUSES, "cannot enter"),
     ("cp ../pki/app.key ../pki/a.key", REFUSES, "does not match"),
     ("conf certificate ../pki/app.crt; conf key ../pki/app.key", REFUSES, "not a server's"),
-    ("keymoot pki issue --dir ../pki --role server --name z --out ../pki/a --force;"
+    ("keymoot pki issue server/z --ca-dir ../pki --out ../pki/a --force;"
      f"chown {USER} ../pki/*", REFUSES, "server/z"),
     ("conf cluster other", REFUSES, "not other"),
-    ("keymoot pki init --dir new --cluster quickstart; cp new/ca.crt ../pki", RUNS, "verified"),
+    ("keymoot pki init quickstart --ca-dir new; cp new/ca.crt ../pki", RUNS, "verified"),
     # The master key
     ("rm ../pki/master.key", REFUSES, "master.key"),
     ("chmod 640 ../pki/master.key", REFUSES, "chmod 600"),

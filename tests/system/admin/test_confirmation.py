@@ -35,7 +35,7 @@ class Confirmation(ClusterTest):
 
     def test_replacing_a_ca_key_needs_consent(self):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        command = [BUILD / "keymoot", "pki", "init", "--dir", directory, "--cluster", "c"]
+        command = [BUILD / "keymoot", "pki", "init", "c", "--ca-dir", directory]
 
         def key_after(*options):
             subprocess.run([*command, *options], input=b"", capture_output=True)

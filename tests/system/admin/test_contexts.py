@@ -206,7 +206,7 @@ class Contexts(BootstrapTest):
         admin = self.directory / self.admin
         away = admin.rename(self.directory / "away")
         machine = f"--dir namesake.d --user {CALLER} --protection none"
-        output = self.succeed(f"cluster create prod {' '.join(place(self.b))} {machine}")
+        output = self.succeed(f"cluster create prod --server {' '.join(place(self.b))} {machine}")
         away.rename(admin)
 
         self.assertIn("namesake.d/admin/operator.conf", advised(output, "cluster invite")[-1])
@@ -222,7 +222,7 @@ class Contexts(BootstrapTest):
         self.assertEqual(self.whoami(KEYMOOT_CONF="web/client.conf")[1:], (None, None))
         self.refuse("either", "whoami --context prod-web --config web/client.conf")
 
-        self.succeed("pki init --dir namesake --cluster prod")
+        self.succeed("pki init prod --ca-dir namesake")
         (self.directory / "namesake/ca.crt").replace(self.directory / "web/ca.crt")
         self.refuse("another cluster or CA", "context use prod-web")
         message = self.refuse("another cluster or CA", "key list")

@@ -17,7 +17,7 @@ class DisasterRecovery(BootstrapTest):
             self.join(server, self.invite(server))
 
         self.user_pin = self.cluster.directory / "user.pin"
-        pins = ["--generate", "--so-pin-file", "so.pin", "--user-pin-file", self.user_pin]
+        pins = ["--generate", "--so-pin-file", "so.pin", "--pin-file", self.user_pin]
         owner = ["--owner", "client/web"]
         succeeded(self.administer("officer", "token", "create", "web", *owner, *pins))
         succeeded(self.administer("officer", "identity", "invite", "client/web"))
@@ -44,7 +44,7 @@ class DisasterRecovery(BootstrapTest):
 
     def try_restore(self, server, *options):
         key = ["--master-key", server.directory / "server/master.key"]
-        arguments = ["--from", "cluster.kmb", "--config", server.config, *key, *options]
+        arguments = ["cluster.kmb", "--config", server.config, *key, *options]
         return self.keymoot("restore", *arguments, stdin=self.shares)
 
     def assert_rebuilds_from(self, first):

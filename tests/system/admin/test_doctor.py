@@ -237,7 +237,7 @@ class Machines(DoctorTest):
     def test_the_servers_warn_of_every_expiry(self):
         (server,) = self.start()
         self.cluster.new_token(identity="client/other")
-        self.apply(f"keymoot pki renew {self.pki}/a.crt --dir {self.pki} --days 365")
+        self.apply(f"keymoot pki renew {self.pki}/a.crt --ca-dir {self.pki} --days 365")
         clock = Clock(server)
         clock.set_offset(340 * DAY)
         wait_until_seen(self.cluster, "client/other", self.pki / "other.crt")
@@ -245,7 +245,7 @@ class Machines(DoctorTest):
 
         self.finds("warning", "warnings", "of client/other expires", *self.admin)
         self.assertIn("of server a expires", self.cluster.run("cluster", "status"))
-        self.apply(f"keymoot pki renew {self.pki}/a.crt --dir {self.pki}")
+        self.apply(f"keymoot pki renew {self.pki}/a.crt --ca-dir {self.pki}")
         wait_until(lambda: "of server a" not in self.cluster.run("cluster", "status"), "it is gone")
 
         # Servers and administrators need no renewal until the end of the CA.
@@ -263,7 +263,7 @@ class Machines(DoctorTest):
             for file in ("ca.crt", "ca.key"):
                 shutil.copy(self.pki / file, directory)
 
-            self.apply(f"keymoot pki issue --dir {directory} --role officer --name x --days {days}")
+            self.apply(f"keymoot pki issue officer/x --ca-dir {directory} --days {days}")
             texts = [(directory / file).read_bytes() for file in ("x.crt", "x.key")]
             connect_with(self.cluster, *texts).list_tokens()
             wait_until_seen(self.cluster, "officer/x", directory / "x.crt")
@@ -284,7 +284,7 @@ class Machines(DoctorTest):
         succeeded(revoke(self.cluster, "client/web"))
         self.finds("error", "client-ports", "revoked")
 
-        self.apply(f"keymoot pki init --dir {self.pki}/new --cluster quickstart")
+        self.apply(f"keymoot pki init quickstart --ca-dir {self.pki}/new")
         shutil.copy(self.pki / "new/ca.crt", self.directory)
         self.assertIn("pki show", self.finds("error", "client-ports", "its CA is not in"))
 

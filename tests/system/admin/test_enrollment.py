@@ -438,7 +438,7 @@ class HostileHolders(EnrollmentTest):
         path = invite(self.cluster, "client/app")
         genuine = path.read_text()
         other = self.new_directory()
-        self.cluster.run_offline("pki", "init", "--dir", other, "--cluster", "quickstart")
+        self.cluster.run_offline("pki", "init", "quickstart", "--ca-dir", other)
 
         invitation = read_invitation(path)
         invitation.ca = (other / "ca.crt").read_bytes()

@@ -66,7 +66,7 @@ class NewLog(BackupCase):
     def check_restore(self, runs):
         master_key = ["--master-key", self.master_key]
         backup = take_backup(self.cluster, *master_key)
-        command = [KEYMOOT, "restore", "--from", backup.path, *master_key, *self.config]
+        command = [KEYMOOT, "restore", backup.path, *master_key, *self.config]
 
         for run in runs:
             with self.subTest(str(run)):
@@ -259,7 +259,7 @@ class KmipFiles(ClusterTest):
 class PkiFiles(BackupCase):
     def setUp(self):
         self.pki = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="keymoot-test.")))
-        self.init = ["init", "--dir", self.pki, "--cluster", "test"]
+        self.init = ["init", "test", "--ca-dir", self.pki]
 
     def each_outcome(self, arguments, name):
         """Yields after each interrupted and repeated run of a command that writes NAME.*."""
@@ -280,7 +280,7 @@ class PkiFiles(BackupCase):
             context.load_cert_chain(self.pki / f"{name}.crt", self.pki / f"{name}.key")
 
     def test_a_certificate_and_its_key_belong_together(self):
-        issue = ["issue", "--dir", self.pki, "--role", "client", "--name", "app"]
+        issue = ["issue", "--ca-dir", self.pki, "client/app"]
 
         self.check_pair(self.init, "ca")
         self.check_pair(issue, "app")

@@ -29,13 +29,13 @@ class LeaderTest(ClusterTest):
 
 class Transfer(LeaderTest):
     def test_leadership_moves_to_a_server_or_a_zone(self):
-        for option, server in zip(("--server", "--zone"), self.followers):
+        for options, server in zip(([], ["--zone"]), self.followers):
             self.cluster.wait_until_serving(server)
-            self.assert_exits(self.transfer(option, server.name), 0, f"server {server.name} in")
+            self.assert_exits(self.transfer(*options, server.name), 0, f"server {server.name} in")
             self.assertEqual(self.cluster.status(server).leader, server.id)
 
         term = self.cluster.status(server).term
-        self.assert_exits(self.transfer("--server", server.name), 0, "is the leader")
+        self.assert_exits(self.transfer(server.name), 0, "is the leader")
         self.assertEqual(self.cluster.status(server).term, term)
 
         self.assert_exits(self.transfer("--zone", "x"), 4, "no zone 'x'; the servers are a (zone")
@@ -46,7 +46,7 @@ class Transfer(LeaderTest):
         operator = self.cluster.operator(server=self.leader)
         self.cluster.run("cluster", "demote", "--id", str(standby.id))
 
-        self.assert_exits(self.transfer("--server", standby.name), 4, "it is a standby")
+        self.assert_exits(self.transfer(standby.name), 4, "it is a standby")
         reply = operator.call(cluster_transfer={"id": standby.id})
         self.assert_refused(reply, "ARGUMENTS_BAD", "only a voter")
         self.assert_refused(operator.call(cluster_transfer={"id": 9}), "ARGUMENTS_BAD", "no member")
@@ -56,7 +56,7 @@ class Transfer(LeaderTest):
         dead.kill()
         wait_until(lambda: not self.cluster.member_status(dead)["up"], "the server is missing")
 
-        self.assert_exits(self.transfer("--server", dead.name), 4, "it is not reachable")
+        self.assert_exits(self.transfer(dead.name), 4, "it is not reachable")
         reply = operator.call(cluster_transfer={"id": dead.id})
         self.assert_refused(reply, "DEVICE_ERROR", "no contact")
         self.assertEqual(self.cluster.status(self.leader).term, term)
@@ -149,7 +149,7 @@ class PreferredZone(LeaderTest):
 
         self.cluster.wait_until_serving(other)
         start = time.monotonic()
-        self.assert_exits(self.transfer("--server", other.name), 0, "leadership will return")
+        self.assert_exits(self.transfer(other.name), 0, "leadership will return")
         wait_until(lambda: self.cluster.leader() is preferred, "the preferred zone leads again")
         self.assertGreater(time.monotonic() - start, 20)
 

@@ -694,7 +694,7 @@ class WithTpm(BootstrapTest):
 
             path.unlink()
             backup.wipe(self.a)
-            restore = ["restore", "--alone", "--from", "all.kmb", "--master-key", path]
+            restore = ["restore", "--alone", "all.kmb", "--master-key", path]
             restored = self.keymoot(*restore, "--config", self.a.config, stdin=shares)
             self.assertIn("encrypted under the TPM", succeeded(restored).stdout)
             self.start(self.a)

@@ -128,7 +128,7 @@ class Servers(MembersTest):
         self.c.start()
         wait_until_bound(cluster)
         cluster.wait_until_serving(self.c)
-        cluster.run("cluster", "transfer-leader", "--server", "c")
+        cluster.run("cluster", "transfer-leader", "c")
 
         members.replace(cluster, self.b)
         self.assertEqual(cluster.status().leader, 4)
@@ -369,7 +369,7 @@ class Endorsements(RemovedServerTest):
         (pki / "other").mkdir(0o700)
         for name in ("ca.crt", "ca.key"):
             shutil.copy(pki / name, pki / "other")
-        options = ["--dir", pki / "other", "--role", "client", "--name", "b"]
+        options = ["--ca-dir", pki / "other", "client/b"]
         self.cluster.run_offline("pki", "issue", *options)
 
         attacks = {

@@ -100,9 +100,9 @@ class Orphans(ClusterTest):
         self.hsm.create_secret(bytes(16), ID=b"keymoot:neighbor:transport")
         ids = set(self.hsm.read("ID"))
 
-        self.assertIn("kept: recent", self.orphans("--remove", "--yes").stdout)
+        self.assertIn("kept: recent", self.orphans("--destroy", "--yes").stdout)
         for options, status in ([], 1), (["--dry-run", "--yes"], 0):
-            process = self.orphans("--remove", "--min-age", "0", *options)
+            process = self.orphans("--destroy", "--min-age", "0", *options)
             self.assertEqual(process.returncode, status, process.stderr)
             self.assertIn(orphan.hex(), process.stdout)
         self.assertIn("was destroyed", try_adopt(self.cluster, "--id", orphan.hex()).stderr)

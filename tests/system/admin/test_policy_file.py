@@ -211,14 +211,14 @@ class Offline(ClusterTest):
 
     def test_explain_says_why_a_rule_does_not_match(self):
         output = self.explain(
-            "--who client/settlement --action decrypt --token pay --class cardholder "
-            "--from 192.0.2.1 --at 2030-01-06T10:00:00Z"
+            "client/settlement --action decrypt --token pay --class cardholder "
+            "--source 192.0.2.1 --at 2030-01-06T10:00:00Z"
         )
         self.assertIn("Decision:  deny\nRule:      default-deny", output)
         self.assertRegex(output, r"settlement \(line \d+\): .*other networks; .*other hours")
 
     def test_explain_names_the_approval(self):
-        output = self.explain("--who operator/ops --action backup")
+        output = self.explain("operator/ops --action backup")
         self.assertRegex(output, "Approval:  two-officers .* 2 of officer/ana officer/ben")
 
 
@@ -246,7 +246,7 @@ class Online(ClusterTest):
         slot = user.list_tokens().tokens[0].slot
 
         def explain(action, *options):
-            query = ["--who", "client/app", "--token", "shared", "--owner", "--from", "127.0.0.1"]
+            query = ["client/app", "--token", "shared", "--owner", "--source", "127.0.0.1"]
             query += ["--action", action, *options]
             return json.loads(cluster.run("policy", "explain", "--json", *query))
 

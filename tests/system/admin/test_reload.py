@@ -38,7 +38,7 @@ class ReloadTest(ClusterTest):
         """Runs `keymoot pki` with its clock set ahead."""
         command = SimpleNamespace(directory=self.cluster.directory, environment=dict(os.environ))
         Clock(command).set_offset(days_ahead * DAY)
-        arguments = [BUILD / "keymoot", "pki", *arguments, "--dir", ca_dir or self.ca_dir]
+        arguments = [BUILD / "keymoot", "pki", *arguments, "--ca-dir", ca_dir or self.ca_dir]
         subprocess.run(
             arguments, env=command.environment, check=True, capture_output=True, timeout=TIMEOUT_S
         )
@@ -47,7 +47,7 @@ class ReloadTest(ClusterTest):
         """Returns a new directory with a certificate for a new key, that key, and its CA."""
         directory = self.cluster.directory / directory
         directory.mkdir()
-        options = ["--role", "client", "--name", name, "--days", str(days)]
+        options = [f"client/{name}", "--days", str(days)]
         self.pki("issue", *options, "--out", directory / "app", ca_dir=ca_dir)
         shutil.copy((ca_dir or self.ca_dir) / "ca.crt", directory)
         return directory
@@ -60,7 +60,7 @@ class ReloadTest(ClusterTest):
 
     def new_ca(self):
         directory = self.cluster.directory / "new-pki"
-        self.pki("init", "--cluster", "quickstart", ca_dir=directory)
+        self.pki("init", "quickstart", ca_dir=directory)
         return directory
 
     def expire_first_certificate(self):
@@ -157,7 +157,7 @@ class Certificates(ReloadTest):
         def issue_from_new_ca():
             names = [("server", server.name) for server in self.cluster.servers]
             for role, name in names + [("operator", "ops")]:
-                options = ["--role", role, "--name", name, "--out", self.ca_dir / name, "--force"]
+                options = [f"{role}/{name}", "--out", self.ca_dir / name, "--force"]
                 self.pki("issue", *options, ca_dir=new_ca)
 
         self.ca.write_text(both)

@@ -168,7 +168,7 @@ class RemedyTest(BootstrapTest):
         message = self.doctor("backup", "--out")
         succeeded(self.keymoot(*advised(message, "backup create", **files), *PATIENT))
 
-        share = ["backup", "share", "--from", name, "--ca", "pki/ca.crt", "--key"]
+        share = ["backup", "share", name, "--ca", "pki/ca.crt", "--key-file"]
         return "".join(self.keymoot(*share, f"pki/{each}.key").stdout for each in CUSTODIANS[:2])
 
     @property
@@ -200,7 +200,7 @@ class ThreeServers(RemedyTest):
             self.assertEqual("set MASTER_KEY" in self.doctor("backup", "--out"), not setting)
 
         shares = self.back_up("first")
-        self.output(self.c, "backup", "verify", "--from", "first", stdin=shares)
+        self.output(self.c, "backup", "verify", "first", stdin=shares)
         self.follow(message, "master-key retire", "--yes")
 
     def an_overwritten_master_key(self):
@@ -225,7 +225,7 @@ class ThreeServers(RemedyTest):
 
     def a_standby_that_should_lead(self):
         self.output(OPERATOR, "cluster", "demote", "--id", "4", *PATIENT)
-        message = self.refusal(OPERATOR, "cluster", "transfer-leader", "--server", "c")
+        message = self.refusal(OPERATOR, "cluster", "transfer-leader", "c")
         self.follow(message, "cluster promote", "--id", "4", *PATIENT)
 
     def a_wrong_key_in_an_hsm(self):
@@ -324,7 +324,7 @@ class OneServer(RemedyTest):
         self.a.stop()
         shutil.rmtree(self.a.directory / "data")
         message = self.failed_start(self.a)
-        self.follow(message, "restore", "--from", "last", who=self.a, stdin=shares)
+        self.follow(message, "restore", "last", who=self.a, stdin=shares)
         self.a.start()
 
         message = self.doctor("warnings", "with --version")
@@ -386,12 +386,12 @@ class OneServer(RemedyTest):
 
     def an_offline_ca(self):
         message = self.refusal(APP, "renew")
-        self.follow(message, "pki renew", "pki/app.crt", "--dir", "pki", who=None)
+        self.follow(message, "pki renew", "pki/app.crt", "--ca-dir", "pki", who=None)
 
         self.doctor("ca-key", "shred pki/ and officer.*")
         offline = shutil.copytree(self.admin, self.directory / "offline")
         (self.admin / "pki/ca.key").unlink()
-        auditor = ["--dir", "pki", "--role", "auditor", "--name", "new"]
+        auditor = ["--ca-dir", "pki", "auditor/new"]
         self.assertIn("fetch the CA's files", self.refusal(None, "pki", "issue", *auditor))
 
         subprocess.run("rm -r pki officer.*", shell=True, cwd=self.admin, check=True)

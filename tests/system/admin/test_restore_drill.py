@@ -24,7 +24,7 @@ class RestoreDrill(ClusterTest):
         self.backup = take_backup(self.cluster, "--master-key", master_key.key_file(self.server))
 
     def rehearse(self, *options, status=0, shares=None):
-        command = ["drill", "restore", "--from", self.backup.path, *options]
+        command = ["drill", "restore", self.backup.path, *options]
         process = self.cluster.keymoot(*command, stdin=shares or self.backup.shares)
         self.assertEqual(process.returncode, status, process.stdout + process.stderr)
         return json.loads(process.stdout) if "--json" in options else process.stdout
@@ -76,7 +76,7 @@ class RestoreDrill(ClusterTest):
     def start_rehearsal(self, directory):
         config = self.cluster.directory / "operator.conf"
         return subprocess.Popen(
-            [BUILD / "keymoot", "drill", "restore", "--from", self.backup.path, "--config", config],
+            [BUILD / "keymoot", "drill", "restore", self.backup.path, "--config", config],
             cwd=directory,
             env=os.environ | {"HOME": str(directory), "TMPDIR": str(directory)},
             stdin=subprocess.PIPE,

@@ -28,7 +28,7 @@ class LostFounder(BootstrapTest):
         for name, pin in (("so-pin", SO_PIN), ("pin", USER_PIN)):
             (self.cluster.directory / name).touch(0o600)
             (self.cluster.directory / name).write_bytes(pin)
-        pins = ["--so-pin-file", "so-pin", "--user-pin-file", "pin"]
+        pins = ["--so-pin-file", "so-pin", "--pin-file", "pin"]
         creation = ["token", "create", "new", "--owner", "client/web", *pins]
         succeeded(self.administer("officer", *creation))
         key = user.generate_aes()
@@ -53,7 +53,7 @@ class LostFounder(BootstrapTest):
         self.assertEqual(self.assert_ok(user.encrypt(key)).use.data, ciphertext)
 
     def restore(self, *options):
-        arguments = ["restore", "--from", "old", "--config", self.a.config, *options]
+        arguments = ["restore", "old", "--config", self.a.config, *options]
         return self.keymoot(*arguments, stdin=self.shares)
 
     def check_refusals(self):

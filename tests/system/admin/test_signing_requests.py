@@ -28,8 +28,8 @@ class RequestTest(BootstrapTest):
         """The directory `name` stands for that person's machine."""
         request = ["request", f"{role}/{name}", "--cluster", "prod", "--dir", name]
         shown = succeeded(self.pki(*request)).stdout
-        names = ["--role", role, "--name", name, "--csr", f"{name}/{name}.csr", "--out", name]
-        self.advice = succeeded(self.pki("issue", "--dir", self.admin / "pki", *names)).stdout
+        names = [f"{role}/{name}", "--csr", f"{name}/{name}.csr", "--out", name]
+        self.advice = succeeded(self.pki("issue", "--ca-dir", self.admin / "pki", *names)).stdout
 
         self.assertEqual(succeeded(self.pki(*request)).stdout, shown)
         self.assertIn(fingerprint(self.path(f"{name}.crt")), shown)
@@ -61,7 +61,7 @@ class People(RequestTest):
             self.certify("custodian", name)
         backup = ["backup", "--out", "b.kmb", "--quorum", "2", "--custodians", "car*.crt"]
         succeeded(self.keymoot(*backup, "--config", "otto/otto.conf"))
-        succeeded(self.keymoot("backup", "share", "--from", "b.kmb", "--key", "carl/carl.key"))
+        succeeded(self.keymoot("backup", "share", "b.kmb", "--key-file", "carl/carl.key"))
 
     def test_no_key_on_a_server_can_certify_a_server_or_an_administrator(self):
         self.create()
@@ -94,8 +94,8 @@ class Interrupted(RequestTest):
             yield str(run)
 
     def issue(self, request):
-        names = ["--role", "officer", "--name", "dora", "--out", "answer", "--force"]
-        succeeded(self.pki("issue", "--dir", "pki", "--csr", request, *names))
+        names = ["officer/dora", "--out", "answer", "--force"]
+        succeeded(self.pki("issue", "--ca-dir", "pki", "--csr", request, *names))
         return self.path("answer.crt")
 
     def assert_has_the_key(self, request):
@@ -221,8 +221,8 @@ class CorporateCA(RequestTest):
         self.path("former").mkdir()
         for name in ("officer.conf", "ca.crt"):
             shutil.copy(self.admin / name, self.path("former"))
-        names = ["--role", "officer", "--name", "former", "--out", "former/officer"]
-        succeeded(self.pki("issue", "--dir", "pki", *names))
+        names = ["officer/former", "--out", "former/officer"]
+        succeeded(self.pki("issue", "--ca-dir", "pki", *names))
 
         own_key = ["req", "-new", "-key", stolen / "server.key", "-subj", "/O=prod/CN=a"]
         request = ["-in", self.path("thief/eve.csr"), "-copy_extensions", "copy"]

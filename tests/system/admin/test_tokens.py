@@ -38,7 +38,7 @@ class TokenTest(ClusterTest):
 
     def create_arguments(self, label="shared", owner="client/app"):
         so_pin, user_pin = self.pin_file("so-pin", SO_PIN), self.pin_file("user-pin", USER_PIN)
-        files = ["--so-pin-file", so_pin, "--user-pin-file", user_pin]
+        files = ["--so-pin-file", so_pin, "--pin-file", user_pin]
         return ["create", label, "--owner", owner, *files]
 
     def owner_of(self, label, identity="client/app"):
@@ -132,7 +132,7 @@ class Creation(TokenTest):
     def test_generated_pins_are_only_in_private_files(self):
         self.start()
         so_pin, user_pin = (self.cluster.directory / name for name in ("so", "user"))
-        files = ["--so-pin-file", so_pin, "--user-pin-file", user_pin]
+        files = ["--so-pin-file", so_pin, "--pin-file", user_pin]
         create = ["create", "web", "--owner", "client/app", *files]
 
         self.assert_fails("add --generate", *create)

@@ -87,7 +87,7 @@ the_manual_page_has_every_command() {
 }
 
 an_invalid_command_line_exits_with_2() {
-    local issue=(pki issue --dir "$pki" --name n)
+    local issue=(pki issue --ca-dir "$pki")
     local add=(cluster add --id 4 --zone d --peer h:2)
 
     expect 2 "Usage: keymoot"
@@ -103,7 +103,7 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "did you mean \`keymoot key destroy\`?" key delete www
     expect 2 "did you mean \`keymoot cluster transfer-leader\`?" cluster transfer
     expect 2 "unknown command 'pki make'; see \`keymoot pki --help\`" pki make
-    expect 2 "--ca-dir is missing" pki init --cluster prod
+    expect 2 "--ca-dir is missing" pki init prod
     expect 2 "CLUSTER, --server, --zone and --host are missing" cluster create
     expect 2 "--key and --signature are missing" verify
     expect 2 "LABEL, --wrapping-key and --out are missing" key export
@@ -112,27 +112,27 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "--client-config and --token" drill kill-leader --token web
     expect 2 "--out cannot be standard output" pki master-key --out -
     expect 2 "put it after the command" --json status
-    expect 2 "'web-1' has no role" pki issue web-1 --dir "$pki"
+    expect 2 "'web-1' has no role" pki issue web-1 --ca-dir "$pki"
     expect 2 "LABEL is missing" key create
     expect 2 "LABEL is given twice" key destroy www --label mail --token web
     expect 2 "(did you mean --cluster?)" pki issue --culster=prod
     expect 2 "(did you mean --out?)" pki master-key -out x
     expect 2 "--out is given twice" pki master-key -o a --out b
     expect 2 "ID takes a number" alerts clear first
-    expect 2 "--dir needs a value: DIR" pki init --cluster prod --dir
-    expect 2 "--ca-dir is empty" pki init --cluster prod --dir ''
-    expect 2 "--ca-dir is given twice" pki init --cluster prod --dir a --dir=b
+    expect 2 "--ca-dir needs a value: DIR" pki init prod --ca-dir
+    expect 2 "--ca-dir is empty" pki init prod --ca-dir ''
+    expect 2 "--ca-dir is given twice" pki init prod --ca-dir a --ca-dir=b
     expect 2 "--force takes no value" pki init --force=yes
     expect 2 "unexpected argument 'extra'" pki master-key extra
     expect 2 "unexpected argument '--force'" pki master-key -- --force
     expect 2 "unknown option '-f'" pki init -f
     expect 2 "FILE is missing" pki show
     expect 2 "FILE is given twice" pki show a --json b
-    expect 2 "--days takes a number from 1 to 3653, not '0'" "${issue[@]}" --role client --days 0
-    expect 2 "not '-1'" "${issue[@]}" --role client --days=-1
-    expect 2 "not '4294967297'" "${issue[@]}" --role client --days 4294967297
-    expect 2 "invalid cluster name 'Prod'" pki init --dir "$pki" --cluster Prod
-    expect 2 "unknown role 'root': expected one of server client operator" "${issue[@]}" --role root
+    expect 2 "--days takes a number from 1 to 3653, not '0'" "${issue[@]}" client/n --days 0
+    expect 2 "not '-1'" "${issue[@]}" client/n --days=-1
+    expect 2 "not '4294967297'" "${issue[@]}" client/n --days 4294967297
+    expect 2 "invalid cluster name 'Prod'" pki init Prod --ca-dir "$pki"
+    expect 2 "unknown role 'root': expected one of server client operator" "${issue[@]}" root/n
     expect 2 "invalid address 'h': expected HOST:PORT" "${add[@]}" --name d --address h
     expect 2 "cannot connect to a wildcard" "${add[@]}" --name d --address '[::]:1'
     expect 2 "invalid name 'D'" "${add[@]}" --name D --address h:1
@@ -141,22 +141,22 @@ an_invalid_command_line_exits_with_2() {
 
 options_cannot_be_abbreviated() {
     expect 2 "unknown option '--y'" cluster remove --id 3 --y
-    expect 2 "unknown option '--forc'" pki init --dir "$pki" --cluster prod --forc
-    expect 2 "unknown option '--di'" pki init --di=x --cluster prod
+    expect 2 "unknown option '--forc'" pki init prod --ca-dir "$pki" --forc
+    expect 2 "unknown option '--ca-di'" pki init prod --ca-di=x
     keymoot=$bin/keymootd expect 2 "unknown option '--ini'" --config x.conf --ini
     keymoot=$bin/keymootd expect 2 "unknown option '--y'" --recover --config x.conf --y
 }
 
 a_ca_issues_certificates_that_verify() {
     local role cert
-    expect 0 "CA of cluster prod" pki init --dir "$pki" --cluster prod
+    expect 0 "CA of cluster prod" pki init prod --ca-dir "$pki"
     [ "$(stat -c %a "$pki")" = 700 ]
     [ "$(stat -c %a "$pki/ca.key")" = 600 ]
 
     for role in server client operator officer auditor custodian; do
         cert=$pki/x-$role.crt
         expect 0 "spiffe://prod/$role/x-$role" \
-            pki issue --dir "$pki" --role $role --name x-$role --days 90
+            pki issue $role/x-$role --ca-dir "$pki" --days 90
         [ "$(stat -c %a "$pki/x-$role.key")" = 600 ]
         openssl verify -x509_strict -CAfile "$pki/ca.crt" "$cert" >/dev/null
         expect 0 "spiffe://prod/$role/x-$role" pki show "$cert"
@@ -170,13 +170,13 @@ a_ca_issues_certificates_that_verify() {
     fi
 
     expect 0 "spiffe://prod/client/y" \
-        pki issue --dir "$pki" --role client --name y --out "$scratch/elsewhere"
+        pki issue client/y --ca-dir "$pki" --out "$scratch/elsewhere"
     [ -f "$scratch/elsewhere.crt" ] && [ -f "$scratch/elsewhere.key" ] && [ ! -e "$pki/y.crt" ]
 }
 
 a_ca_cannot_certify_for_another_cluster() {
     local other=$scratch/other
-    "$keymoot" pki init --dir "$other" --cluster other >/dev/null
+    "$keymoot" pki init other --ca-dir "$other" >/dev/null
     new_key "$scratch/f.key" -new -subj /CN=f -out "$scratch/f.csr"
     printf 'subjectAltName=URI:spiffe://prod/operator/f\n' >"$scratch/f.ext"
     openssl x509 -req -in "$scratch/f.csr" -CA "$other/ca.crt" -CAkey "$other/ca.key" \
@@ -189,16 +189,16 @@ a_ca_cannot_certify_for_another_cluster() {
 }
 
 files_are_replaced_only_with_force() {
-    local issue=(pki issue --dir "$pki" --role client)
+    local issue=(pki issue --ca-dir "$pki")
     local before
     before=$(sha256sum "$pki/ca.key" "$pki/x-client.key")
 
-    expect 1 "ca.key exists already" pki init --dir "$pki" --cluster prod
-    expect 1 "x-client.key exists already" "${issue[@]}" --name x-client
+    expect 1 "ca.key exists already" pki init prod --ca-dir "$pki"
+    expect 1 "x-client.key exists already" "${issue[@]}" client/x-client
     [ "$before" = "$(sha256sum "$pki/ca.key" "$pki/x-client.key")" ]
-    expect 0 "spiffe" "${issue[@]}" --name x-client --force
+    expect 0 "spiffe" "${issue[@]}" client/x-client --force
     [ "$before" != "$(sha256sum "$pki/ca.key" "$pki/x-client.key")" ]
-    expect 2 "the CA's own files" "${issue[@]}" --name ca --force
+    expect 2 "the CA's own files" "${issue[@]}" client/ca --force
 
     expect 0 "master key" pki master-key --out "$scratch/master.key"
     expect 1 "exists already and was left as it is" pki master-key --out "$scratch/master.key"
@@ -224,7 +224,7 @@ certificates_are_shown_as_text_and_json() {
 
 problems_with_the_ca_are_reported() {
     local bad=$scratch/bad
-    local issue=(pki issue --role client --name n --dir)
+    local issue=(pki issue client/n --ca-dir)
 
     expect 1 "cannot read $scratch/nowhere/ca.crt" "${issue[@]}" "$scratch/nowhere"
     cp -r "$pki" "$bad"
@@ -236,8 +236,8 @@ problems_with_the_ca_are_reported() {
     echo nonsense >"$bad/ca.crt"
     expect 1 "contains no PEM certificate" "${issue[@]}" "$bad"
 
-    expect 1 "cannot create the directory" pki init --dir "$scratch/no/such/path" --cluster prod
-    expect 2 "invalid name 'A b'" pki issue --dir "$pki" --role client --name 'A b'
+    expect 1 "cannot create the directory" pki init prod --ca-dir "$scratch/no/such/path"
+    expect 2 "invalid name 'A b'" pki issue 'client/A b' --ca-dir "$pki"
 }
 
 # write_conf LINE...: writes $conf with four valid lines, followed by the given ones.

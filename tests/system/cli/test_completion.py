@@ -91,7 +91,7 @@ class CompletionTest(ClusterTest):
             ("key csr", "--out ", []),
             ("secret history", "", ["db/password"]),
             ("token destroy", "", ["pay", "web"]),
-            ("cluster transfer-leader", "--server ", [self.cluster.servers[0].name]),
+            ("cluster transfer-leader", "", [self.cluster.servers[0].name]),
             ("cluster remove", "", [self.cluster.servers[0].name]),
             ("cluster invite", "", []),
             ("policy explain", "--action si", ["sign"]),

@@ -132,13 +132,13 @@ class Walk:
         self.assertEqual(ALL - self.walked, set(), "these commands need a step")
 
     def certificates(self):
-        self.step("pki init --dir ca --cluster other", 'certificate="ca/ca.crt"')
-        self.step("pki init --dir ca --cluster other --force", "declined=true", status=1)
-        self.step("pki issue --dir pki --role custodian --name kim", 'key="pki/kim.key" expires')
-        self.step("pki renew pki/kim.crt --dir pki", 'identity="custodian/kim"')
+        self.step("pki init other --ca-dir ca", 'certificate="ca/ca.crt"')
+        self.step("pki init other --ca-dir ca --force", "declined=true", status=1)
+        self.step("pki issue custodian/kim --ca-dir pki", 'key="pki/kim.key" expires')
+        self.step("pki renew pki/kim.crt --ca-dir pki", 'identity="custodian/kim"')
         self.step("pki master-key --out k\udcff", 'file="k?"')
         self.step("pki request officer/ana --cluster quickstart --dir ana", "request fingerprint")
-        self.step("pki issue --dir pki --role officer --name ana --csr ana/ana.csr", "key=null")
+        self.step("pki issue officer/ana --ca-dir pki --csr ana/ana.csr", "key=null")
         trust = "--ca pki/ca.crt --server a=%s:%d" % self.cluster.servers[0].address
         self.step(f"pki install pki/ana.crt --dir ana {trust}", "installed configurations")
         self.step("pki request --dir ana --out -", "pem")
@@ -155,7 +155,7 @@ class Walk:
         self.step(f"identity resume client/old {OFFICER}", 'identity="client/old"')
         self.step(f"identity revoke client/old --yes {OFFICER}", 'identity="client/old"')
 
-        pins = "--generate --so-pin-file web.so-pin --user-pin-file old.pin"
+        pins = "--generate --so-pin-file web.so-pin --pin-file old.pin"
         self.step(f"token create web --owner client/web {pins} {OFFICER}", "slot")
         self.step(f"token reset-pin web --generate --pin-file web.pin --yes {OFFICER}", "pin_file")
         self.step(f"token set web --consistency strict {OFFICER}", 'consistency="strict"')
@@ -226,17 +226,17 @@ class Walk:
         options = f"--quorum 1 --master-key pki/master.key {OPERATOR}"
         self.step(f"backup --out 1.kmb --shares 2 {options}", "share_1 share_2 shares=2")
         self.step(f"backup create --out 2.kmb --custodians pki/kim.crt {options}", "fingerprint")
-        line = "backup share --from 2.kmb --key pki/kim.key"
+        line = "backup share 2.kmb --key-file pki/kim.key"
         self.share = run(line.split()).stdout
         self.assertIn(self.share.strip(), self.step(line, "share number=1"))
 
-        self.step(f"backup verify --from 2.kmb {SERVER}", "working unusable=0", stdin=self.share)
+        self.step(f"backup verify 2.kmb {SERVER}", "working unusable=0", stdin=self.share)
         self.step(f"key destroy files --yes {CLIENT}", "versions erase_at=null")
         line = f"key restore files --token web --from 2.kmb --yes {OFFICER}"
         self.step(line, "objects restored=1", stdin=self.share)
 
     def drills(self):
-        line = f"drill restore --from 2.kmb --server-config a/server.conf {OPERATOR}"
+        line = f"drill restore 2.kmb --server-config a/server.conf {OPERATOR}"
         self.step(line, "met=true", stdin=self.share)
 
         load = "--client-config app/client.conf --token web --pin-file web.pin"
@@ -317,7 +317,7 @@ class Walk:
         self.step(f"policy apply new.yaml --yes {OFFICER}", "version=1")
         self.step(f"policy show {OFFICER}", "policy version_in_force=1")
         self.step(f"policy history {OFFICER}", "policies")
-        self.step(f"policy explain --who operator/ops --action backup {OFFICER}", "decision")
+        self.step(f"policy explain operator/ops --action backup {OFFICER}", "decision")
 
         self.step(f"token delete web --dry-run {OFFICER}", "dry_run=true")
         line = f"token destroy web --yes {OFFICER}"
@@ -341,8 +341,8 @@ class Walk:
         self.addCleanup(new.stop)
         where = " ".join(place(new))
         machine = f"--user {CALLER} --protection none"
-        self.step(f"cluster create --cluster other {where} --dir other {machine}", "id=1 config")
-        keys = "--pki pki --master-key pki/master.key.next"
+        self.step(f"cluster create other --server {where} --dir other {machine}", "id=1 config")
+        keys = "--ca-dir pki --master-key pki/master.key.next"
         self.step(f"cluster invite {where} {keys} --standby {OPERATOR}", 'file="d.invitation"')
         self.step(f"cluster join d.invitation --dir d {machine} --timeout 1", "id=4", status=3)
         new.start()
@@ -368,7 +368,7 @@ class Walk:
         self.step(f"recover --yes {SERVER}", "old_log")
         for name in "ab":
             shutil.rmtree(f"{name}/data")
-        line = f"restore --alone --from 2.kmb {SERVER}"
+        line = f"restore --alone 2.kmb {SERVER}"
         self.step(line, "working members=1", stdin=self.share)
         self.step("cluster init --join --config b/server.conf", "id=2 is_new=true")
 

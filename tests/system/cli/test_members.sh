@@ -68,7 +68,7 @@ adding_a_server_can_be_repeated() {
     local add=(cluster add --id 4 --name d --zone d --address "127.0.0.1:$((port + 4))"
         --peer "127.0.0.1:$((port + 54))")
 
-    "$keymoot" pki issue --dir "$c/pki" --role server --name d >/dev/null
+    "$keymoot" pki issue server/d --ca-dir "$c/pki" >/dev/null
     cluster_server_conf "$c" 3 4 "$port"
     "$keymoot" cluster init --join --config "$c/d/server.conf" >/dev/null
     "$keymoot" cluster init --join --config "$c/d/server.conf" | contains "already initialized"

@@ -366,7 +366,7 @@ files_off() {
     new=$(($(cat "$c/ids" 2>/dev/null || echo 100) + 1))
     echo "$new" >"$c/ids"
     "$bin/keymoot" cluster remove --yes --config "$c/operator.conf" --id "$id" >/dev/null
-    "$bin/keymoot" pki issue --dir "$c/pki" --role server --name "$1" --force >/dev/null
+    "$bin/keymoot" pki issue "server/$1" --ca-dir "$c/pki" --force >/dev/null
     rm -rf "$c/$1/data"
     sed -i "s/^id = .*/id = $new/; /^[0-9]* = $1 /d" "$c/$1/server.conf"
 
@@ -421,11 +421,11 @@ cert_on() {
     expired) issue_expired server "$1" && mv "$scratch/$1.crt" "$scratch/$1.key" "$pki" ;;
     foreign)
         [ -d "$scratch/pki2" ] ||
-            "$bin/keymoot" pki init --dir "$scratch/pki2" --cluster quickstart >/dev/null
-        "$bin/keymoot" pki issue --dir "$scratch/pki2" --role server --name "$1" --out "$pki/$1" \
+            "$bin/keymoot" pki init quickstart --ca-dir "$scratch/pki2" >/dev/null
+        "$bin/keymoot" pki issue "server/$1" --ca-dir "$scratch/pki2" --out "$pki/$1" \
             --force >/dev/null
         ;;
-    renewed) "$bin/keymoot" pki issue --dir "$pki" --role server --name "$1" --force >/dev/null ;;
+    renewed) "$bin/keymoot" pki issue "server/$1" --ca-dir "$pki" --force >/dev/null ;;
     esac
     case $2 in
     renewed | ends)

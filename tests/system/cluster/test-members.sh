@@ -16,7 +16,7 @@ ops() { "$bin/keymoot" cluster "$@" --config "$c/operator.conf"; }
 prepare() {
     local name
     name=$(cluster_name "$1")
-    "$bin/keymoot" pki issue --dir "$c/pki" --role server --name "$name" >/dev/null
+    "$bin/keymoot" pki issue "server/$name" --ca-dir "$c/pki" >/dev/null
     cluster_server_conf "$c" 3 "$1" "$port"
     ops_init "$name"
     [ "$(cat "$c/size")" -ge "$1" ] || echo "$1" >"$c/size"
@@ -88,7 +88,7 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
     ops replace --id 3 --by 3 2>&1 | contains 'a new server needs a new id'
     rm -rf "$c/c/data"
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"
-    "$bin/keymoot" pki issue --dir "$c/pki" --role server --name c --force >/dev/null
+    "$bin/keymoot" pki issue server/c --ca-dir "$c/pki" --force >/dev/null
     ops_init c
     wait_until prints 'missing: c: the server identifies itself as id 13' ops status
     ops replace --yes --id 3 --by 13 | contains 'server c (13) is a voter'

@@ -25,20 +25,20 @@ signs() {
 share() {
     local name
     for name; do
-        "$keymoot" backup share --from "$scratch/backup" \
-            --key "$c/pki/$name.key" || return
+        "$keymoot" backup share "$scratch/backup" \
+            --key-file "$c/pki/$name.key" || return
     done
 }
 
 restore() {
-    "$keymoot" restore --from "$scratch/backup" --config "$c/$1/server.conf" \
+    "$keymoot" restore "$scratch/backup" --config "$c/$1/server.conf" \
         --master-key "$c/pki/master.key"
 }
 
 a_backup_opens_for_a_quorum_of_custodians_only() {
     local name
     for name in alice bob carol; do
-        "$keymoot" pki issue --dir "$c/pki" --role custodian --name "$name" >/dev/null
+        "$keymoot" pki issue "custodian/$name" --ca-dir "$c/pki" >/dev/null
     done
     "$keymoot" backup --config "$c/operator.conf" --out "$scratch/backup" --quorum 2 \
         --master-key "$c/pki/master.key" \

@@ -185,10 +185,10 @@ class Http(ClusterTest):
         self.assertEqual(len(lines), 601)
         self.assertCountEqual(map(json.loads, lines), keys)
 
-        options = ["--name", "keymoot_requests_total"]
-        output = self.cluster.run("cluster", "metrics", "--json", *options)
+        name = "keymoot_requests_total"
+        output = self.cluster.run("cluster", "metrics", "--json", name)
         (server,) = json.loads(output)["servers"]
         labels = {"operation": "key.generate", "outcome": "success"}
-        self.assertIn({"name": options[1], "labels": labels, "value": 601}, server["samples"])
-        self.assertEqual({sample["name"] for sample in server["samples"]}, {options[1]})
+        self.assertIn({"name": name, "labels": labels, "value": 601}, server["samples"])
+        self.assertEqual({sample["name"] for sample in server["samples"]}, {name})
         self.assertRegex(self.cluster.run("cluster", "metrics"), r"a +keymoot_requests_total +601 ")

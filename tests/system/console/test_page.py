@@ -296,7 +296,7 @@ alerts: [{{id: leak, when: export}}]
         pki = self.cluster.directory / "pki"
 
         for name, days in ("late", 1), ("soon", 6), ("distant", 15):
-            options = ["--dir", pki, "--role", "client", "--name", name, "--days", str(days)]
+            options = ["--ca-dir", pki, f"client/{name}", "--days", str(days)]
             self.cluster.run_offline("pki", "issue", *options)
             self.cluster.connect(f"client/{name}").list_tokens()
             wait_until_seen(self.cluster, f"client/{name}", pki / f"{name}.crt")

@@ -146,8 +146,8 @@ def add_servers(cluster, part):
     host, port = cluster.servers[0].address
     invitation = cluster.directory / f"{part}.invitation"
 
-    place = ["--name", part, "--zone", part, "--host", host, "--port", str(port + 1)]
-    files = ["--pki", cluster.directory / "pki", "--out", invitation]
+    place = [part, "--zone", part, "--host", host, "--port", str(port + 1)]
+    files = ["--ca-dir", cluster.directory / "pki", "--out", invitation]
     files += ["--master-key", master_key.key_file(cluster.servers[0])]
     cluster.run("cluster", "invite", *place, *files)
 

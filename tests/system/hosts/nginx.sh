@@ -162,7 +162,7 @@ restart_servers_ahead() {
 
 # issue_new_app_key DAYS
 issue_new_app_key() {
-    "$bin/keymoot" pki issue --dir "$scratch/c/pki" --role client --name app --days "$1" \
+    "$bin/keymoot" pki issue client/app --ca-dir "$scratch/c/pki" --days "$1" \
         --out "$scratch/etc/app" --force >/dev/null
 }
 
@@ -206,12 +206,12 @@ nginx_renewal() {
     local etc=$scratch/etc pki=$scratch/c/pki workers pid
     trap 'nginx_stop; cluster_stop "$scratch/c"; start_all_servers' EXIT
 
-    "$bin/keymoot" pki renew "$etc/app.crt" --dir "$pki" --days 1 >/dev/null
+    "$bin/keymoot" pki renew "$etc/app.crt" --ca-dir "$pki" --days 1 >/dev/null
     nginx_start "$1" on
     workers=$(pgrep -P "$nginx_pid")
     ! as www-data test -r "$etc/app.key" || fail "the workers can read the key"
 
-    "$bin/keymoot" pki renew "$etc/app.crt" --dir "$pki" --days 3 >/dev/null
+    "$bin/keymoot" pki renew "$etc/app.crt" --ca-dir "$pki" --days 3 >/dev/null
     restart_servers_ahead 2
     in_each_worker nginx_answers "the workers did not use the renewed certificate"
 

@@ -442,7 +442,7 @@ class Partitions(KmipTest):
 
         # The follower keeps its lease, but does not learn of the key.
         lagging, *majority = cluster.servers
-        cluster.run("cluster", "transfer-leader", "--server", majority[0].name)
+        cluster.run("cluster", "transfer-leader", majority[0].name)
         cluster.operator(server=lagging).list_tokens()
         network.drop(f"tcp dport {lagging.address[1] + PEER_PORT_OFFSET}")
 

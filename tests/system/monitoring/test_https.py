@@ -85,8 +85,8 @@ class Https(MonitoringTest):
         self.start_with_https()
         other = self.cluster.directory / "other"
         name = self.cluster.status().cluster
-        self.cluster.run_offline("pki", "init", "--dir", other, "--cluster", name)
-        self.cluster.run_offline("pki", "issue", "--dir", other, "--role", "auditor", "--name", "x")
+        self.cluster.run_offline("pki", "init", name, "--ca-dir", other)
+        self.cluster.run_offline("pki", "issue", "--ca-dir", other, "auditor/x")
 
         connection = self.connect_tls((other / "x.crt", other / "x.key"))
         status, text = self.get("/metrics", connection=connection)
@@ -174,12 +174,12 @@ class Https(MonitoringTest):
 
         self.cluster.stop()
         self.cluster.start()
-        self.cluster.run_offline("pki", "renew", pki / "a.crt", "--dir", pki, "--days", "99")
+        self.cluster.run_offline("pki", "renew", pki / "a.crt", "--ca-dir", pki, "--days", "99")
         wait_until(lambda: "reloaded the" in server.log(), "it uses the renewed certificate")
         self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
         self.assertEqual(self.trusted(), trusted)
 
-        self.cluster.run_offline("pki", "issue", "server/a", "--dir", pki, "--force")
+        self.cluster.run_offline("pki", "issue", "server/a", "--ca-dir", pki, "--force")
         wait_until(lambda: server.log().count("reloaded the") == 2, "it uses the new key")
         self.assertEqual(self.get("/metrics", "auditor/prometheus")[0], 200)
         self.assertNotEqual(self.trusted(), trusted)

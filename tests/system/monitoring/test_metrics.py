@@ -35,7 +35,7 @@ class Metrics(ClusterTest):
 
     def use_certificate(self, name, days):
         """Issues a certificate with a new key for a client, and makes a request with it."""
-        options = ["--dir", self.cluster.directory / "pki", "--role", "client", "--name", name]
+        options = ["--ca-dir", self.cluster.directory / "pki", f"client/{name}"]
         self.cluster.run_offline("pki", "issue", *options, "--days", str(days), "--force")
         self.cluster.connect(f"client/{name}").list_tokens()
 

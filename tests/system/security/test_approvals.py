@@ -553,7 +553,8 @@ class Coverage(ApprovalTest):
         who, fingerprint = re.findall(r"(officer/\S+): sha256:(\w+)", self.policy)[-1]
         config = self.cluster.config("officer/officer")
 
-        self.cluster.run("identity", "revoke", who, "--key", fingerprint, "--yes", config=config)
+        revoke = ["identity", "revoke", who, "--fingerprint", fingerprint, "--yes"]
+        self.cluster.run(*revoke, config=config)
         reply = self.cluster.connect(who).call(token_list={})
         self.assert_refused(reply, "FUNCTION_REJECTED", "revoked")
 

@@ -254,7 +254,7 @@ class AllOperations(ApprovalTest):
         rule = f"rules:\n  - {{id: never, who: {who}, forbid: [{forbidden}]}}"
         path.write_text(self.policy.replace("rules:", rule))
 
-        query = ["--file", path, "--json", "--who", who, "--action", action]
+        query = ["--file", path, "--json", who, "--action", action]
         if action != "hsm":
             query += ["--token", "shared", "--owner"]
         shown = json.loads(self.cluster.run("policy", "explain", *query))
@@ -322,7 +322,7 @@ class Explanations(ApprovalTest):
             self.cluster.apply_policy(self.policy.replace("rules:", f"rules:\n  - {rule}"))
             self.assert_refused(send(), "ACTION_PROHIBITED", "rule never")
 
-            query = ["--who", officer.identity, "--action", action, "--token", "shared"]
+            query = [officer.identity, "--action", action, "--token", "shared"]
             if action != "delete-token":
                 query += ["--class", "cardholder"]
             self.assertRegex(
@@ -346,7 +346,7 @@ class Explanations(ApprovalTest):
             ("delete-token", self.user.call(token_init=erasure), "Rule: +destruction"),
         ]:
             self.assert_refused(reply, "ACTION_PROHIBITED", "rule destruction")
-            command = f"policy explain --who client/app --token shared --owner --action {query}"
+            command = f"policy explain client/app --token shared --owner --action {query}"
             self.assertRegex(self.cluster.run(*command.split()), expected)
 
 

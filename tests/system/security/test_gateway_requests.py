@@ -139,7 +139,7 @@ class Revocations(GatewayTest):
         key = self.user.generate_aes(LABEL=b"kept/key", **MARK)
         self.assert_ok(self.user.set(key, **DEACTIVATED))
 
-        command = "policy explain --who client/app --token shared --class kept --action revoke"
+        command = "policy explain client/app --token shared --class kept --action revoke"
         self.assertRegex(self.cluster.run(*command.split()), "Decision: +allow")
 
     def test_revoking_does_not_loosen_a_suspension(self):

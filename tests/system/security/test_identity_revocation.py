@@ -98,7 +98,7 @@ class Revocation(RevocationTest):
         cluster = self.start_cluster()
         pki = cluster.directory / "pki"
         stolen = cluster.connect("auditor/eve")
-        issue = ["pki", "issue", "--dir", pki, "--role", "auditor", "--name", "eve"]
+        issue = ["pki", "issue", "--ca-dir", pki, "auditor/eve"]
         cluster.run_offline(*issue, "--out", pki / "second")
 
         for client in (stolen, cluster.connect("auditor/second")):
@@ -109,12 +109,12 @@ class Revocation(RevocationTest):
         invented = cluster.officer().call(identity_revoke={"who": "auditor/eve", "key": bytes(32)})
         self.assert_refused(invented, "ARGUMENTS_BAD", "has not seen this key")
 
-        output = succeeded(revoke(cluster, "auditor/eve", "--key", f"sha256:{key}")).stdout
+        output = succeeded(revoke(cluster, "auditor/eve", "--fingerprint", f"sha256:{key}")).stdout
         self.assertEqual(re.findall(r"key (\w+) remains active", output), [second_key])
         self.assert_shut_out(stolen)
         cluster.connect("auditor/second").list_tokens()
 
-        cluster.run_offline("pki", "renew", pki / "eve.crt", "--dir", pki)
+        cluster.run_offline("pki", "renew", pki / "eve.crt", "--ca-dir", pki)
         self.assert_shut_out(cluster.connect("auditor/eve"))
 
     @pytest.mark.namespaces
@@ -199,7 +199,7 @@ class Lockout(ClusterTest):
     def test_the_officers_cannot_lock_themselves_out(self):
         cluster = self.start_cluster()
         own_key = fingerprint(cluster.directory / "pki/officer.crt")
-        for options in ([], ["--key", own_key]):
+        for options in ([], ["--fingerprint", own_key]):
             self.assert_command_refused(revoke(cluster, "officer/officer", *options), "your own")
 
         cluster.apply_policy(POLICY.format(authors="officer/officer, officer/ana"))
@@ -236,5 +236,5 @@ class Lockout(ClusterTest):
 
         key = fingerprint(cluster.directory / "pki/ben.crt")
         self.assert_command_refused(revoke(cluster, "officer/ben"), "pins another approver")
-        self.assert_command_refused(revoke(cluster, "officer/ben", "--key", key), "too few")
+        self.assert_command_refused(revoke(cluster, "officer/ben", "--fingerprint", key), "too few")
         succeeded(revoke(cluster, "officer/eve"))

@@ -81,7 +81,7 @@ class LaggingServer(ClusterTest):
         _, self.key = self.user.generate_ec(LABEL=b"old", ID=b"\1")
 
     def cut_off(self):
-        self.cluster.run("cluster", "transfer-leader", "--server", self.leader.name)
+        self.cluster.run("cluster", "transfer-leader", self.leader.name)
         self.cluster.operator(server=self.lagging).list_tokens()
         self.network.drop(f"tcp dport {self.lagging.address[1] + PEER_PORT_OFFSET}")
 

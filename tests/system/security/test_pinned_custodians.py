@@ -63,7 +63,7 @@ class PinnedCustodians(ApprovalTest):
         self.assertIn("was written already", self.cluster.run(*command))
         self.assertEqual(self.states(), [])
 
-        share = [BUILD / "keymoot", "backup", "share", "--from", path, "--key"]
+        share = [BUILD / "keymoot", "backup", "share", path, "--key-file"]
         alice, _, carol = (output_of(*share, self.pki / f"{name}.key") for name in PINNED)
         self.assertIn("too few shares", verify(self.cluster, Backup(path, alice)).stderr)
 
