@@ -96,7 +96,7 @@ const struct cli_command *cli_find_command(int n, char **words)
 {
     if (n == 0)
         return NULL;
-    if (n > 1 && words[1][0] != '-' && cli_has_subcommands(words[0]))
+    if (n > 1 && cli_has_subcommands(words[0]))
         return find_exact(words[0], words[1]);
     return find_exact(words[0], "");
 }

@@ -294,7 +294,7 @@ enum cli_exit cli_complete(int n, char **words)
     typed = words[--n];
     words[n] = NULL;
 
-    if (n == 0 || (n == 1 && cli_has_subcommands(words[0]) && typed[0] != '-')) {
+    if (n == 0 || (n == 1 && cli_has_subcommands(words[0]))) {
         offer_commands(words[0]);
         return CLI_OK;
     }

@@ -47,7 +47,7 @@ static const struct source_row {
      3,
      120,
      0},
-    {"alerts", {"alerts", "--json"}, 10, 3, 60, 0},
+    {"alerts", {"alerts", "list", "--json"}, 10, 3, 60, 0},
     {"approvals", {"approval", "list", "--json"}, 10, 3, 60, 0},
     {"tokens", {"token", "list", "--json"}, 30, 3, 60, 0},
     {"policy", {"policy", "history", "--json"}, 30, 3, 60, 0},

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot alerts, keymoot alerts clear: lists and clears the alerts that the policy's rules have
+ * keymoot alerts list and clear: lists and clears the alerts that the policy's rules have
  * raised. Main thread.
  */
 #include "cli/client/cluster.h"

@@ -16,13 +16,13 @@ READ_ONLY = re.compile(
 
 # Commands that messages name without advising them.
 EXEMPT = {
-    "backup": "messages use it as a noun",
     "hsm rotate": "messages name it as a cause",
     "rewrap": "a message warns that it is not enough",
 }
 
 # Words after "keymoot" in sentences and in labels.
 NOT_COMMANDS = {
+    *("backup", "backup can", "backup contains"),
     *("cluster", "drill", "drill --help", "hsm", "hsm command", "identity", "key server"),
     *("hsm grant", "hsm record", "hsm request", "key set", "pki", "token to", "help COMMAND"),
 }

@@ -154,7 +154,7 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the current version is scheduled for destruction; `keymoot %s --cancel` "
                          "restores it",
-                         version->first ? "key destroy" : "secret delete");
+                         version->first ? "key destroy" : "secret destroy");
 
     if (!series) {
         if (version->first && !can_be_first(state, version->first, version->series, token))

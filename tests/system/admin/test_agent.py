@@ -269,7 +269,7 @@ class Failures(AgentTest):
         self.cluster.apply_policy(POLICY + "classes: {secrets: {destruction: {wait: 7d}}}")
         self.wait_until_served()
         for name in ("other", "1"):
-            self.keymoot("secret", "delete", name, "--yes")
+            self.keymoot("secret", "destroy", name, "--yes")
         self.assertEqual(self.statuses(), [403, None])
 
         self.encrypt("key", b"text")

@@ -368,7 +368,7 @@ class Searching(AuditTest):
         self.assert_ok(self.user.encrypt(self.user.generate_aes(LABEL=b"unrelated")))
         officer = self.cluster.directory / "officer.conf"
         listed = self.cluster.run("key", "list", "--token", "shared", "--json", config=officer)
-        self.cluster.run("token", "delete", "shared", "--yes", config=officer)
+        self.cluster.run("token", "destroy", "shared", "--yes", config=officer)
         self.auditor.wait_for_record(server, "token.delete", 2)
 
         fingerprint = self.uses("--key", "card")[0]["objects"][0]["fingerprint"]

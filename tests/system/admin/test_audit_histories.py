@@ -93,7 +93,8 @@ class NewHistory(BootstrapTest):
     def back_up(self, name):
         """Returns the shares."""
         options = ["--out", name, "--quorum", "1", "--shares", "1"]
-        return backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+        process = self.administer("operator", "backup", "create", *options)
+        return backup.printed_shares(process.stdout)
 
     def run_on(self, server, *command, stdin=""):
         return succeeded(self.keymoot(*command, "--config", server.config, stdin=stdin))

@@ -85,7 +85,8 @@ class BuiltinKeys(RefusalCase):
         self.out = self.cluster.directory / "out.kmb"
 
     def try_backup(self, *options):
-        return self.cluster.keymoot("backup", "--out", self.out, "--quorum", "2", *options)
+        command = ["backup", "create", "--out", self.out, "--quorum", "2"]
+        return self.cluster.keymoot(*command, *options)
 
     def new_master_key(self):
         path = self.pki / "wrong.key"

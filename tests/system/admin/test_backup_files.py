@@ -118,7 +118,7 @@ class ScheduledBackup(BackupCase):
         self.assertEqual(set(os.listdir(self.backups)), {*kept, new})
 
         officer = self.cluster.config("officer/officer")
-        self.cluster.run("token", "delete", "shared", "--yes", config=officer)
+        self.cluster.run("token", "destroy", "shared", "--yes", config=officer)
         self.assert_fails(self.try_take(), "the cluster is empty")
         (mistaken,) = self.backups.glob("*-empty.kmb")  # later backups may need its master key
         mistaken.unlink()

@@ -371,7 +371,7 @@ class Attacks(BootstrapTest):
         self.create()
         invitation = self.invite(self.b)
         options = ["--out", "cluster.kmb", "--quorum", "1", "--shares", "1"]
-        output = succeeded(self.administer("operator", "backup", *options)).stdout
+        output = succeeded(self.administer("operator", "backup", "create", *options)).stdout
 
         backup.wipe(self.a)
         restore = ["restore", "cluster.kmb", "--config", self.a.config]
@@ -476,7 +476,8 @@ class AsRoot(BootstrapTest):
         self.assertEqual(self.admin.stat().st_mode & 0o777, 0o700)
         path = self.admin / "only-for-root.kmb"
         options = ["--out", path, "--quorum", "1", "--shares", "1"]
-        shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+        process = self.administer("operator", "backup", "create", *options)
+        shares = backup.printed_shares(process.stdout)
         self.a.stop()
 
         succeeded(self.keymoot("recover", "--yes", "--config", self.a.config))
@@ -580,7 +581,8 @@ class AsRoot(BootstrapTest):
         self.create()
         key = shutil.copy(self.a.directory / "server/master.key", self.admin)
         options = ["--out", "a.kmb", "--quorum", "1", "--shares", "1", "--master-key", key]
-        shares = backup.printed_shares(self.administer("operator", "backup", *options).stdout)
+        process = self.administer("operator", "backup", "create", *options)
+        shares = backup.printed_shares(process.stdout)
         source = ["a.kmb", "--config", self.a.config, "--ca", self.admin / "ca.crt"]
         self.a.stop()
 

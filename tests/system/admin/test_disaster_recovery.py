@@ -26,7 +26,7 @@ class DisasterRecovery(BootstrapTest):
 
         options = ["--out", "cluster.kmb", "--quorum", "1", "--shares", "1"]
         key = ["--master-key", self.a.directory / "server/master.key"]
-        output = succeeded(self.administer("operator", "backup", *options, *key)).stdout
+        output = succeeded(self.administer("operator", "backup", "create", *options, *key)).stdout
         self.shares = printed_shares(output)
         self.cluster.stop()
 

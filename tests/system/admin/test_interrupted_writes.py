@@ -135,7 +135,7 @@ class BackupFile(BackupCase):
     def setUp(self):
         self.start_with_keys()
         self.out = self.cluster.directory / "out.kmb"
-        self.command = [KEYMOOT, "backup", "--out", self.out, "--quorum", "1"]
+        self.command = [KEYMOOT, "backup", "create", "--out", self.out, "--quorum", "1"]
         self.command += ["--config", self.cluster.directory / "operator.conf"]
 
     def test_a_backup_is_recorded_only_when_it_is_complete(self):

@@ -246,12 +246,12 @@ class Erasure(CommandTest):
         def officer(*arguments):
             return self.cluster.run(*arguments, config=self.cluster.config("officer/officer"))
 
-        delete = ["secret", "delete", "kept-secret", "--token", "shared", "--yes"]
+        delete = ["secret", "destroy", "kept-secret", "--token", "shared", "--yes"]
         secrets = ["secret", "list", "--token", "shared"]
         officer(*delete)
         self.assertRegex(officer(*secrets), "kept-secret .* to be erased at")
         config = self.cluster.config("officer/officer")
-        preview = self.cluster.keymoot("token", "delete", "shared", "--dry-run", config=config)
+        preview = self.cluster.keymoot("token", "destroy", "shared", "--dry-run", config=config)
         self.assertIn("kept-secret", preview.stdout)
         self.assertIn("with a waiting period", preview.stderr)
         self.assertIn("wait for erasure: 3", officer("cluster", "status"))

@@ -38,7 +38,8 @@ class ManyKeys(ClusterTest):
         self.assertEqual([key["label"] for key in json.loads(output)["keys"]], sorted(2 * labels))
 
         path = self.cluster.directory / "large.kmb"
-        output, backup_mib = self.measure("backup", "--out", path, "--quorum", "1", "--shares", "1")
+        command = ["backup", "create", "--out", path, "--quorum", "1", "--shares", "1"]
+        output, backup_mib = self.measure(*command)
         verified = verify(self.cluster, Backup(path, printed_shares(output)))
         self.assertIn(f"{PAIRS} working", verified.stdout)
 

@@ -358,7 +358,7 @@ class Rotation(MasterKeyTest):
         wait_until(lambda: warning in a.log() and warning in b.log(), "the servers warn")
         self.assertIn(warning, self.cluster.run("cluster", "status"))
         options = ["--out", self.cluster.directory / "out.kmb", "--quorum", "1", "--shares", "1"]
-        self.assertIn(warning, self.cluster.keymoot("backup", *options).stderr)
+        self.assertIn(warning, self.cluster.keymoot("backup", "create", *options).stderr)
 
         a.stop()
         a.start()

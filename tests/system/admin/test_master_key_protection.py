@@ -275,7 +275,8 @@ class WithHsm(ProtectionCase):
         self.cluster.run("master-key", "rotate", "--generate")
 
         options = ["--out", self.cluster.directory / "keyless", "--quorum", "1", "--shares", "1"]
-        self.assertIn("with --master-key", self.cluster.keymoot("backup", *options).stderr)
+        process = self.cluster.keymoot("backup", "create", *options)
+        self.assertIn("with --master-key", process.stderr)
         saved = backup.take_backup(self.cluster, *self.key_options())
 
         self.server.stop()
@@ -666,7 +667,8 @@ class WithTpm(BootstrapTest):
             user = self.cluster.new_token()
             key = user.generate_aes()
             succeeded(self.administer("operator", "master-key", "rotate", "--generate"))
-            shares = backup.printed_shares(self.administer("operator", "backup", *saved).stdout)
+            process = self.administer("operator", "backup", "create", *saved)
+            shares = backup.printed_shares(process.stdout)
             self.check_that_the_timer_reports_a_failed_tpm()
 
         # The TPM is gone, so a new key would exist only in memory.

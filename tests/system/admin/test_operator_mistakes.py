@@ -14,7 +14,8 @@ from fixture.hsm_objects import Hsm, adopt
 class OperatorMistakes(ClusterTest):
     def test_a_backup_whose_shares_would_be_lost_is_refused(self):
         cluster = self.start_cluster()
-        command = f"{BUILD}/keymoot backup --config operator.conf --out lost --quorum 1 --shares 1"
+        options = "--config operator.conf --out lost --quorum 1 --shares 1"
+        command = f"{BUILD}/keymoot backup create {options}"
 
         # With standard output closed, descriptor 1 used to become the connection to the server.
         for redirection in ">&-", ">/dev/null":

@@ -314,7 +314,7 @@ class OneServer(RemedyTest):
         message = self.refusal(APP, "secret", "rotate", "password", *LOGIN)
         self.follow(message, "secret put", "password", *LOGIN, who=APP, stdin="built in")
 
-        self.output(APP, "secret", "delete", "password", *LOGIN, "--yes")
+        self.output(APP, "secret", "destroy", "password", *LOGIN, "--yes")
         message = self.refusal(APP, "secret", "get", "password", *LOGIN)
         self.follow(message, "secret destroy", "password", *TOKEN, who=OFFICER)
 
@@ -379,7 +379,7 @@ class OneServer(RemedyTest):
         message = self.output(OPERATOR, "master-key", "rotate")
         self.assertIn("with the new key file as --master-key", message)
         options = ["--out", "own", "--quorum", "2", "--custodians", CERTIFICATES]
-        self.output(OPERATOR, "backup", *options, "--master-key", new)
+        self.output(OPERATOR, "backup", "create", *options, "--master-key", new)
         os.rename(new, self.key_file)
         self.follow(message, "master-key protect", who=self.a)
         self.cluster.restart()

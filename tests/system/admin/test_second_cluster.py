@@ -13,7 +13,7 @@ from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
 from fixture.environment import TIMEOUT_S
 
-BACKUP = ("backup", "--quorum", "1", "--shares", "1", "--timeout", "100", "--out")
+BACKUP = ("backup", "create", "--quorum", "1", "--shares", "1", "--timeout", "100", "--out")
 
 
 class LostFounder(BootstrapTest):

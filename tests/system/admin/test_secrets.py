@@ -232,9 +232,9 @@ class Commands(SecretCommandTest):
         versions = json.loads(self.output(self.secret("history", "1", "--json")))["versions"]
         self.assertEqual([version["version"] for version in versions], [1, 2])
 
-        self.assertEqual(self.secret("delete", "1").returncode, 1)  # not confirmed
+        self.assertEqual(self.secret("destroy", "1").returncode, 1)  # not confirmed
         self.assert_ok(self.user.get_secret("1", 1))
-        self.output(self.secret("delete", "1", "--yes"))
+        self.output(self.secret("destroy", "1", "--yes"))
         self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
 
     def test_a_deletion_can_be_canceled_during_the_waiting_period(self):
@@ -242,14 +242,14 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"1"))
         self.assert_ok(self.user.put_secret("a", b"2"))
 
-        process = self.secret("delete", "a", "--version", "2", "--yes")
+        process = self.secret("destroy", "a", "--version", "2", "--yes")
         self.assertIn(b"this is the current version", process.stderr)
-        self.assertIn(b"Disabled all versions", self.output(self.secret("delete", "a", "--yes")))
+        self.assertIn(b"Disabled all versions", self.output(self.secret("destroy", "a", "--yes")))
         self.assert_fails(self.secret("get", "a"), 4, "secret destroy --cancel")
         self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "secret destroy --cancel")
         self.assertIn(b"to be erased at", self.output(self.secret("list")))
 
-        self.output(self.secret("delete", "a", "--cancel"))
+        self.output(self.secret("destroy", "a", "--cancel"))
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 

@@ -59,7 +59,7 @@ class People(RequestTest):
 
         for name in ("cara", "carl"):
             self.certify("custodian", name)
-        backup = ["backup", "--out", "b.kmb", "--quorum", "2", "--custodians", "car*.crt"]
+        backup = ["backup", "create", "--out", "b.kmb", "--quorum", "2", "--custodians", "car*.crt"]
         succeeded(self.keymoot(*backup, "--config", "otto/otto.conf"))
         succeeded(self.keymoot("backup", "share", "b.kmb", "--key-file", "carl/carl.key"))
 
@@ -180,7 +180,7 @@ class CorporateCA(RequestTest):
         # Only a server with its new certificate can be reached with these.
         shutil.copy(trusted / "ca.crt", self.admin)
         wait_until(lambda: not self.administer("officer", "token", "list").returncode, "it works")
-        backup = ["backup", "--out", "b.kmb", "--quorum", "1", "--custodians", custodian]
+        backup = ["backup", "create", "--out", "b.kmb", "--quorum", "1", "--custodians", custodian]
         succeeded(self.administer("operator", *backup))
         self.check_that_a_server_joins()
         self.assert_ok(user.clone().encrypt(key))

@@ -66,13 +66,13 @@ class LifeCycle(TokenTest):
         self.addCleanup(app.close)
         app.run("login", "generate", "token-info")
 
-        self.assertRegex(self.token("delete", "shared", "--dry-run"), "(?s)2 objects.*stolen")
-        self.assert_fails("add --yes", "delete", "shared")
+        self.assertRegex(self.token("destroy", "shared", "--dry-run"), "(?s)2 objects.*stolen")
+        self.assert_fails("add --yes", "destroy", "shared")
         app.run("generate")
 
-        self.token("delete", "shared", "--yes")
+        self.token("destroy", "shared", "--yes")
         self.assertEqual(app.result("generate"), ck.CKR_TOKEN_NOT_PRESENT)
-        self.assert_fails("there is no token", "delete", "shared", "--yes")
+        self.assert_fails("there is no token", "destroy", "shared", "--yes")
 
         successor = self.create()
         self.assertNotEqual(successor.token.slot, user.token.slot)
@@ -114,7 +114,7 @@ class UnderPolicy(TokenTest):
         reset = ["--yes", "--pin-file", self.pin_file("new", b"new pin")]
 
         self.assert_fails("default-deny", *self.create_arguments("web", "client/web"))
-        self.assert_fails("default-deny", "delete", "other", "--yes")
+        self.assert_fails("default-deny", "destroy", "other", "--yes")
         self.assert_fails("default-deny", "unlock", "other", "--all")
         self.assert_fails("tokens_per_identity", *self.create_arguments("team-a", "client/app"))
 
@@ -124,7 +124,7 @@ class UnderPolicy(TokenTest):
         self.assert_fails("default-deny", "reset-pin", "team-a", *reset)
 
         self.assert_fails("tokens_per_identity", *self.create_arguments("team-b", "client/web"))
-        self.token("delete", "team-a", "--yes")
+        self.token("destroy", "team-a", "--yes")
         self.token(*self.create_arguments("team-b", "client/web"))
 
 
@@ -210,7 +210,7 @@ class Deletion(TokenTest):
             self.assert_ok(user.init_token("shared", user.token.slot))
 
         def replace(_):
-            self.token("delete", "shared", "--yes")
+            self.token("destroy", "shared", "--yes")
             self.create()
 
         user = self.create()
@@ -219,7 +219,7 @@ class Deletion(TokenTest):
             (reinitialize, b"initialized again"),
             (replace, b"no such token"),
         ):
-            terminal = Terminal("token", "delete", "shared", "--config", self.config)
+            terminal = Terminal("token", "destroy", "shared", "--config", self.config)
             terminal.wait_for(b"to proceed: ")
             change(user)
             terminal.answer(b"to proceed: ", b"yes")
@@ -261,7 +261,7 @@ class Deletion(TokenTest):
         self.assert_ok(officer.set_state("KEY_COMPROMISED", made(user.find(LABEL=b"old"))))
         self.assertTrue(hsm.read("ID", ID=native.id))
 
-        self.token("delete", "shared", "--yes")
+        self.token("destroy", "shared", "--yes")
         wait_until(lambda: not hsm.read("ID", ID=native.id), "the key has left the HSM")
         self.assertTrue(hsm.read("LABEL", LABEL=b"old"))
 

@@ -70,7 +70,7 @@ class CompletionTest(ClusterTest):
             for line, expected in {
                 "keymoot mas": "master-key",
                 "keymoot help backup v": "verify",
-                "keymoot backup --cus": "--custodians",
+                "keymoot backup create --cus": "--custodians",
                 f"keymoot key show {self.options} --token p": "pay",
                 f"keymoot key show {self.options} --token web ": "www",
             }.items():

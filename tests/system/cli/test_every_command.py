@@ -36,7 +36,8 @@ COLUMNS = 80
 
 # These print records, text to paste, the servers' own words, or a prompt that gets no echo here.
 HAS_LONG_LINES = re.compile(
-    r"(audit|drill) .*|(?!hsm).* (status|metrics)|(pki|policy) show|backup|doctor|hsm sponsor"
+    r"(audit|drill) .*|(?!hsm).* (status|metrics)|(pki|policy) show|backup create|doctor"
+    r"|hsm sponsor"
 )
 
 OPERATOR = "--config operator.conf"
@@ -204,7 +205,6 @@ class Walk:
         self.step(f"secret get db {CLIENT}", "value value_base64 version=2")
         self.step(f"secret list {CLIENT}", "secrets")
         self.step(f"secret history db {CLIENT}", "versions")
-        self.step(f"secret delete db --dry-run {CLIENT}", "dry_run=true")
         self.step(f"secret destroy db --version 1 --yes {CLIENT}", "versions erase_at=null")
         self.step(f"exec --secret DB=db {CLIENT} -- true")
 
@@ -224,7 +224,7 @@ class Walk:
 
     def backups(self):
         options = f"--quorum 1 --master-key pki/master.key {OPERATOR}"
-        self.step(f"backup --out 1.kmb --shares 2 {options}", "share_1 share_2 shares=2")
+        self.step(f"backup create --out 1.kmb --shares 2 {options}", "share_1 share_2 shares=2")
         self.step(f"backup create --out 2.kmb --custodians pki/kim.crt {options}", "fingerprint")
         line = "backup share 2.kmb --key-file pki/kim.key"
         self.share = run(line.split()).stdout
@@ -319,7 +319,6 @@ class Walk:
         self.step(f"policy history {OFFICER}", "policies")
         self.step(f"policy explain operator/ops --action backup {OFFICER}", "decision")
 
-        self.step(f"token delete web --dry-run {OFFICER}", "dry_run=true")
         line = f"token destroy web --yes {OFFICER}"
         approval = id_in(self.step(line, "pending_approval exit_status=4", status=4))
         self.step(f"approval list {OFFICER}", "approvals")
@@ -331,7 +330,6 @@ class Walk:
         for _ in range(3):
             self.cluster.connect().call(cluster_status={})
         wait_until(lambda: self.cluster.status().open_alerts, "an alert is open")
-        self.step(f"alerts {OFFICER}", "alerts")
         self.step(f"alerts list {OFFICER}", "alerts")
         self.step(f"alerts clear 1 {OFFICER}", "id=1")
         self.step(f"policy rollback 0 --yes {OFFICER}", "version=2")

@@ -50,7 +50,8 @@ class Messages(ApprovalTest):
         apply = f"policy apply {policy} --yes"
         self.assertIn("\x1b[32m+  - {id: frozen", self.screen(OFFICER, apply, TERM="xterm"))
         self.command_needs_approval(OFFICER, *apply.split())
-        self.check_error(OFFICER, "token delete shared --yes", 4, "pending: .*; .*approval approve")
+        pending = "pending: .*; .*approval approve"
+        self.check_error(OFFICER, "token destroy shared --yes", 4, pending)
 
         login = self.login()
         create = f"key create k --algorithm ec-p256 {login}"

@@ -40,7 +40,7 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
     for name in alice bob carol; do
         "$keymoot" pki issue "custodian/$name" --ca-dir "$c/pki" >/dev/null
     done
-    "$keymoot" backup --config "$c/operator.conf" --out "$scratch/backup" --quorum 2 \
+    "$keymoot" backup create --config "$c/operator.conf" --out "$scratch/backup" --quorum 2 \
         --master-key "$c/pki/master.key" \
         --custodians "$c/pki/alice.crt,$c/pki/bob.crt,$c/pki/carol.crt" |
         grep '2 of the 3 shares'

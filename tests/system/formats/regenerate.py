@@ -108,14 +108,14 @@ def add_destructions(cluster, user):
     )
 
     require_ok(user.put_secret("deleted", b"a deleted secret"))
-    cluster.run_as_owner(token, "secret", "delete", "deleted", "--yes")
+    cluster.run_as_owner(token, "secret", "destroy", "deleted", "--yes")
 
     # A revoked key leaves a state entry, which outlasts its token.
     for owner in (user, cluster.new_token(f"{token}-deleted")):
         revoked = owner.generate_aes(LABEL=b"revoked")
         require_ok(cluster.officer(owner.token).set_state("KEY_COMPROMISED", revoked))
         require_ok(owner.destroy(revoked))
-    cluster.run_as("officer/officer", "token", "delete", f"{token}-deleted", "--yes")
+    cluster.run_as("officer/officer", "token", "destroy", f"{token}-deleted", "--yes")
 
 
 def add_approvals(cluster, user):
@@ -174,7 +174,8 @@ def add_alerts(cluster, part):
         cluster.connect(traveler, source=source).list_tokens()
 
     def open_alerts():
-        return [a for a in cluster.officer_json("alerts")["alerts"] if a["identity"] == traveler]
+        alerts = cluster.officer_json("alerts", "list")["alerts"]
+        return [alert for alert in alerts if alert["identity"] == traveler]
 
     move_to("127.0.1.1")
     move_to("127.0.2.1")

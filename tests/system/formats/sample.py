@@ -173,7 +173,7 @@ def describe(cluster, parts):
         "policy": cluster.run_as("officer/officer", "policy", "show").splitlines(),
         "policies": _list(cluster, "policy history", "policies", POLICY_FIELDS),
         "approvals": _list(cluster, "approval list --all", "approvals", APPROVAL_FIELDS),
-        "alerts": _list(cluster, "alerts", "alerts", ALERT_FIELDS),
+        "alerts": _list(cluster, "alerts list", "alerts", ALERT_FIELDS),
     }
 
     # The cluster records the certificates of the offline CA at some time after their first use.

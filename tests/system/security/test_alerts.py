@@ -83,7 +83,8 @@ class Alerts(ClusterTest):
         wait_until(self.alerts, "the alert is committed")
         blocked = self.user.encrypt(self.key)
         self.assert_refused(blocked, "ACTION_PROHIBITED", "rule oracle")
-        (alert,) = json.loads(self.keymoot("alerts", "--json", role="auditor").stdout)["alerts"]
+        listing = self.keymoot("alerts", "list", "--json", role="auditor")
+        (alert,) = json.loads(listing.stdout)["alerts"]
         expected = {
             "id": 1,
             "rule": "oracle",
@@ -105,7 +106,7 @@ class Alerts(ClusterTest):
         remedy = advised(blocked.reason, "alerts clear")
         self.assertEqual(self.keymoot(*remedy, "1").stdout, "alert 1 was cleared\n")
         self.assertIn("alert 1 is not open", self.keymoot("alerts", "clear", "1").stderr)
-        self.assertEqual(self.keymoot("alerts").stdout, "no open alerts\n")
+        self.assertEqual(self.keymoot("alerts", "list").stdout, "no open alerts\n")
 
         self.assertIn("ciphertext", fail_to_decrypt(self.user, self.key).reason)
         self.assert_ok(self.user.encrypt(self.key))

@@ -634,7 +634,7 @@ class Coverage(ApprovalTest):
 
         self.cluster.config("custodian/carol")
         custodians = ["--quorum", "1", "--custodians", self.cluster.directory / "pki/carol.crt"]
-        command = ["backup", "--out", self.cluster.directory / "first.kmb"]
+        command = ["backup", "create", "--out", self.cluster.directory / "first.kmb"]
         approval = id_in(self.cluster.keymoot(*command, *custodians).stderr)
         self.assertIn("custodian/carol", self.show(approval)["description"][2])
         self.approve(approval)
@@ -643,7 +643,7 @@ class Coverage(ApprovalTest):
         self.assert_refused(piece, "ARGUMENTS_BAD", "start the backup again")
         id_in(self.cluster.keymoot(*command, "--quorum", "1", "--shares", "1").stderr)
 
-        unwritable = ["backup", "--out", self.cluster.directory / "missing/first.kmb"]
+        unwritable = ["backup", "create", "--out", self.cluster.directory / "missing/first.kmb"]
         self.assertEqual(self.cluster.keymoot(*unwritable, *custodians).returncode, 1)
         self.cluster.run(*command, *custodians)
         self.assertNotEqual(id_in(self.cluster.keymoot(*command, *custodians).stderr), approval)
@@ -777,7 +777,7 @@ class Coverage(ApprovalTest):
 
     def test_a_failed_login_does_not_void_the_approval_of_a_deletion(self):
         self.start(entry("delete-token"))
-        delete = ["token", "delete", "shared", "--yes"]
+        delete = ["token", "destroy", "shared", "--yes"]
 
         self.approve(id_in(self.keymoot("officer/ana", *delete).stderr))
         self.assert_refused(self.user.try_pin(b"wrong"), "PIN_INCORRECT")
@@ -790,7 +790,7 @@ class Coverage(ApprovalTest):
         self.assert_ok(self.user.put_secret("password", b"value"))
 
         self.command_needs_approval("officer/ana", "key", "destroy", "--label", "tls", *options)
-        self.command_needs_approval("officer/ana", "secret", "delete", "password", *options)
+        self.command_needs_approval("officer/ana", "secret", "destroy", "password", *options)
         self.assert_ok(self.user.destroy(self.user.generate_aes()))
 
     def test_commands_for_identities_and_tokens_can_need_approval(self):
@@ -804,7 +804,7 @@ class Coverage(ApprovalTest):
         pin = ["--generate", "--pin-file", self.cluster.directory / "new.pin", "--yes"]
         self.command_needs_approval("officer/ana", "token", "unlock", "shared", "--all")
         self.command_needs_approval("officer/ana", "token", "reset-pin", "shared", *pin)
-        self.command_needs_approval("officer/ana", "token", "delete", "shared", "--yes")
+        self.command_needs_approval("officer/ana", "token", "destroy", "shared", "--yes")
 
     def test_a_description_has_no_secret_and_no_control_characters(self):
         self.start(entry("destroy"))

@@ -105,7 +105,7 @@ class Floods(ClusterTest):
 
         for _ in range(5):
             self.assert_ok(self.user.encrypt(key))
-        wait_until(lambda: "busy" in self.cluster.run("alerts"), "the alert is raised")
+        wait_until(lambda: "busy" in self.cluster.run("alerts", "list"), "the alert is raised")
         self.assert_refused(self.user.encrypt(key), "FUNCTION_FAILED", "volume")
         self.assert_refused(self.user.call(client_register={}), "FUNCTION_FAILED", "volume")
 

@@ -185,7 +185,8 @@ class Revocation(RevocationTest):
         custodians = ",".join(f"{cluster.directory}/pki/{name}.crt" for name in "xy")
         self.assertIn("check the spelling", succeeded(revoke(cluster, "custodian/y")).stderr)
 
-        process = cluster.keymoot("backup", "--out", out, "--quorum=1", "--custodians", custodians)
+        options = ["--out", out, "--quorum=1", "--custodians", custodians]
+        process = cluster.keymoot("backup", "create", *options)
         self.assertEqual(process.returncode, 4)
         self.assertIn("custodian/y is revoked", process.stderr)
         self.assertFalse(out.exists())

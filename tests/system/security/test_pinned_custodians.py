@@ -57,7 +57,7 @@ class PinnedCustodians(ApprovalTest):
 
         path = self.cluster.directory / "nightly.kmb"
         custodians = ",".join(str(self.certificate(name)) for name in PINNED)
-        command = ["backup", "--out", path, "--quorum", "2", "--custodians", custodians]
+        command = ["backup", "create", "--out", path, "--quorum", "2", "--custodians", custodians]
         command += ["--master-key", self.pki / "master.key"]
         self.cluster.run(*command)
         self.assertIn("was written already", self.cluster.run(*command))

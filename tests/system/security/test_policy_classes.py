@@ -222,7 +222,7 @@ class Classes(ClusterTest):
         reply = self.user.init_token("pay", self.user.token.slot)
         self.assert_refused(reply, "ACTION_PROHIBITED", "(rule keep)")
         officer = self.cluster.directory / "officer.conf"
-        process = self.cluster.keymoot("token", "delete", "pay", "--yes", config=officer)
+        process = self.cluster.keymoot("token", "destroy", "pay", "--yes", config=officer)
         self.assertIn(", rule keep)", process.stderr)
         self.assertEqual(self.classes(), {"card-1": "cardholder"})
 

@@ -252,7 +252,7 @@ class Writing(SecretTest):
         self.assertEqual(create(), 2)
 
         officer = self.cluster.directory / "officer.conf"
-        self.cluster.run("token", "delete", self.user.token.label, "--yes", config=officer)
+        self.cluster.run("token", "destroy", self.user.token.label, "--yes", config=officer)
         self.cluster.restart()
         self.user = self.cluster.new_token()
         self.assertEqual(create(), 3)

@@ -123,7 +123,8 @@ class StoredState(ClusterTest):
             list(pool.map(fill, [user.clone() for _ in range(16)]))
 
         leader = cluster.leader()
-        cluster.run("token", "delete", "shared", "--yes", config=cluster.directory / "officer.conf")
+        officer_config = cluster.directory / "officer.conf"
+        cluster.run("token", "destroy", "shared", "--yes", config=officer_config)
         leader.kill()
 
         survivor = next(server for server in cluster.servers if server is not leader)
