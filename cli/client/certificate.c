@@ -435,7 +435,7 @@ struct stored {
     bool has_several; /* of its own, which differ */
 };
 
-enum scope { ONE_VERSION, ONE_VERSION_IF_SUPPORTED, ALL_VERSIONS };
+enum scope { ONE_VERSION, ALL_VERSIONS };
 
 X509 *certificate_decode(const Kmw__KeyInfo *object)
 {
@@ -474,9 +474,7 @@ static bool is_labeled_like_own(const struct stored *stored, int position)
 static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *version, enum scope scope,
                                  struct stored *ret)
 {
-    const struct key_selector selector = {.wants_certificates = true,
-                                          .series = version->series,
-                                          .is_optional = scope == ONE_VERSION_IF_SUPPORTED};
+    const struct key_selector selector = {.wants_certificates = true, .series = version->series};
 
     *ret = (struct stored){.certificates = new_list(), .own = -1};
     enum cli_exit code = key_find_with_login(login, &selector, &ret->objects);
@@ -510,10 +508,9 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
 enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
                                       enum certificate_purpose purpose, STACK_OF(X509) * *ret)
 {
-    enum scope scope = purpose == CERTIFICATE_TO_MENTION ? ONE_VERSION_IF_SUPPORTED : ONE_VERSION;
     struct stored stored;
 
-    enum cli_exit code = find_stored(login, version, scope, &stored);
+    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
     if (stored.has_several && purpose == CERTIFICATE_TO_RENEW)
         code = KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has several certificates to take the names from; give "
@@ -644,7 +641,7 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
 static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *version)
 {
     struct stored stored;
-    enum cli_exit code = find_stored(login, version, ONE_VERSION_IF_SUPPORTED, &stored);
+    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
 
     for (int i = 0; i < sk_X509_num(stored.certificates) && code == CLI_OK; i++)
         if (position_in(stored.certificates, sk_X509_value(stored.certificates, i)) < i)
@@ -656,16 +653,14 @@ static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *
 
 /* The order of the steps gives applications a complete chain at all times. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
-                                      const STACK_OF(X509) * chain, bool is_new_key,
-                                      bool *ret_is_changed)
+                                      const STACK_OF(X509) * chain, bool *ret_is_changed)
 {
     const X509 *own = sk_X509_value(chain, 0);
     struct stored stored;
     bool is_changed = false;
 
     assert(own);
-    enum cli_exit code =
-        find_stored(login, version, is_new_key ? ONE_VERSION_IF_SUPPORTED : ONE_VERSION, &stored);
+    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
     int same = position_in(stored.certificates, own);
 
     if (same >= 0 && is_labeled_like_own(&stored, same))

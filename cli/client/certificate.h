@@ -39,18 +39,15 @@ enum cli_exit certificate_create(struct login *login, struct key_template *templ
 
 /* Stores `chain` for the private key `version`, and removes that version's other certificates. This
  * needs a client's login. It can be repeated after an interruption. `ret_is_changed` may be NULL;
- * it gets false if the version had exactly this chain. With `is_new_key`, there is nothing to
- * replace, so this also works with a server that is too old to list a key's certificates. */
+ * it gets false if the version had exactly this chain. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
-                                      const STACK_OF(X509) * chain, bool is_new_key,
-                                      bool *ret_is_changed);
+                                      const STACK_OF(X509) * chain, bool *ret_is_changed);
 
-/* Why a chain is fetched. This matters if the server is older than certificates of keys, or if the
- * version has several certificates: any client with `import` can add one, even without the PIN. */
+/* Why a chain is fetched. This matters if the version has several certificates: any client with
+ * `import` can add one, even without the PIN. */
 enum certificate_purpose {
-    CERTIFICATE_TO_MENTION, /* as the next, but an older server has none */
-    CERTIFICATE_TO_SHOW,    /* of several, takes the last to expire, with a warning */
-    CERTIFICATE_TO_RENEW,   /* several are an error */
+    CERTIFICATE_TO_SHOW,  /* of several, takes the last to expire, with a warning */
+    CERTIFICATE_TO_RENEW, /* several are an error */
 };
 
 /* Fetches the chain of the private key `version`, which is empty if it has no certificate. Free

@@ -184,8 +184,6 @@ static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
 
         if (code != CLI_OK) {
             key_list_free(ret);
-            if (selector->is_optional && error->rv == CKR_FUNCTION_NOT_SUPPORTED)
-                return CLI_OK;
             return code;
         }
 
@@ -430,13 +428,6 @@ void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
 
 void key_exposure_cells(struct cli_table *table, const Kmw__KeyInfo *key)
 {
-    /* An older server sends none of these fields, which must not read as "no". */
-    if (key->origin[0] == '\0') {
-        cli_table_cell(table, "%s", "");
-        cli_table_cell(table, "%s", "");
-        return;
-    }
-
     cli_table_bool(table, key->is_extractable);
     cli_table_bool(table, key->is_trusted);
 }

@@ -22,7 +22,6 @@ struct key_selector {
     bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
 
     ProtobufCBinaryData series; /* as in kmw.KeyList */
-    bool is_optional;           /* a server that is too old for the request finds nothing */
 };
 
 /* clang-format off */

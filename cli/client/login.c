@@ -243,7 +243,7 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
     if (login->is_client && has_new_pin_file(login) && read_pin(login, error) != KM_OK)
         km_log(KM_LOG_WARN, "%s; using the PIN that was read before", error->reason);
 
-    /* Repeating a wrong PIN would fill the audit log, and older servers count it each time. */
+    /* Repeating a wrong PIN would fill the audit log. */
     if (login->is_pin_refused) {
         km_error_set(error, "token '%s' has refused the PIN; correct the PIN file", login->label);
         return CLI_REFUSED;

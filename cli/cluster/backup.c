@@ -223,43 +223,15 @@ static void compute_content_id(struct job *job)
     EVP_MD_CTX_free(ctx);
 }
 
-/* An older server summarizes only a snapshot that it has encrypted. Adds all other pieces and the
- * summary to the first reply. */
-static enum km_err summarize_locally(struct job *job, Kmw__BackupReply *first)
-{
-    struct km_store *store = NULL;
-    ProtobufCBinaryData piece;
-    enum km_err err;
-
-    first->data.data = realloc(first->data.data, first->len);
-    cli_check_allocation(first->data.data != NULL);
-    while ((err = fetch_next(job, &piece)) == KM_OK && piece.len > 0) {
-        memcpy(first->data.data + first->data.len, piece.data, piece.len);
-        first->data.len += piece.len;
-    }
-
-    if (!err)
-        err = km_contents_load(first->data, &store);
-    if (!err)
-        err = km_contents_summarize(store, &first->summary);
-
-    km_store_free(store);
-    return err;
-}
-
 static enum km_err read_summary(struct job *job)
 {
-    Kmw__BackupReply *first = job->first->backup;
-
-    enum km_err err = first->summary.len > 0 ? KM_OK : summarize_locally(job, first);
-    if (err)
-        return err;
+    const Kmw__BackupReply *first = job->first->backup;
 
     job->payload.snapshot = first->data;
     if (first->n_inner_shares == 0 ||
         (job->custodian_paths && first->n_inner_shares == job->n_shares))
         job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
-    if (!job->summary)
+    if (first->summary.len == 0 || !job->summary)
         return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
     return KM_OK;
 }

@@ -154,8 +154,7 @@ static enum cli_exit store(struct job *job)
     char expiry[CLI_TIME_SIZE];
     bool is_changed = false;
 
-    enum cli_exit code = certificate_chain_store(job->login, version, job->chain,
-                                                 false /* is_new_key */, &is_changed);
+    enum cli_exit code = certificate_chain_store(job->login, version, job->chain, &is_changed);
     if (code != CLI_OK)
         return code;
 

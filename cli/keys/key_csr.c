@@ -338,8 +338,7 @@ static enum cli_exit write_certificate(const struct csr_options *opt, const stru
     if (code == CLI_OK)
         code = certificate_chain_write(opt->out, chain);
     if (code == CLI_OK)
-        code = certificate_chain_store(signer->login, signer->version, chain,
-                                       false /* is_new_key */, NULL);
+        code = certificate_chain_store(signer->login, signer->version, chain, NULL);
     if (code == CLI_OK)
         km_print(stderr, "Stored the certificate of version %u.%s\n", signer->version->key_version,
                  signer->version->is_prepared ? " Run `keymoot key promote` to use it." : "");

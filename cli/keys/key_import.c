@@ -444,7 +444,7 @@ static enum cli_exit store_rest(const struct import *import)
         code = create_public_key(import);
     if (code == CLI_OK && import->bundle.certificates)
         code = certificate_chain_store(import->login, import->stored, import->bundle.certificates,
-                                       import->created != NULL, &has_new_chain);
+                                       &has_new_chain);
 
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code,

@@ -124,7 +124,7 @@ static uint64_t chain_end_ms(const struct command *command, const Kmw__KeyInfo *
     STACK_OF(X509) *chain = NULL;
     uint64_t end_ms = 0;
 
-    if (certificate_chain_fetch(command->login, version, CERTIFICATE_TO_MENTION, &chain) == CLI_OK)
+    if (certificate_chain_fetch(command->login, version, CERTIFICATE_TO_SHOW, &chain) == CLI_OK)
         end_ms = certificate_chain_end_ms(chain);
 
     certificate_chain_free(chain);

@@ -270,8 +270,7 @@ enum cli_exit cli_key_show(void)
     STACK_OF(X509) *chain = NULL;
 
     if (show->key->class_ == CKO_PRIVATE_KEY)
-        cli_exit_on_failure(
-            certificate_chain_fetch(login, show->key, CERTIFICATE_TO_MENTION, &chain));
+        cli_exit_on_failure(certificate_chain_fetch(login, show->key, CERTIFICATE_TO_SHOW, &chain));
 
     print_key(cli_options.token, show, chain, cli_options.is_json);
     certificate_chain_free(chain);

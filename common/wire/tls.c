@@ -405,7 +405,7 @@ static enum km_err use_key(struct km_tls *tls, const struct km_tls *previous,
 /* --- the context --- */
 
 /* Prefers post-quantum key exchange if this OpenSSL has it. With OpenSSL 3.5, '*' marks the key
- * shares that a client sends at once, which saves a round trip with an older server. */
+ * shares that a client sends at once, which saves a round trip with an older OpenSSL. */
 static bool set_groups(SSL_CTX *ctx)
 {
     static const char *const lists[] = {"*X25519MLKEM768:*X25519:P-256:P-384",

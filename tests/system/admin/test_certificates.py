@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """`keymoot certificate`, and certificates in the life cycle of their keys."""
 
-import contextlib
 import json
 import os
 import ssl
@@ -17,7 +16,6 @@ from fixture import USER_PIN, ClusterTest, attribute, ck, made, reference, templ
 from fixture.backup import restore, take_backup
 from fixture.clock import DAY, Clock
 from fixture.environment import BUILD
-from fixture.impostor import Impostor
 from fixture.interrupt import interruptions
 from fixture.production_case import ProductionCase
 from fixture.remedy import advised
@@ -279,30 +277,6 @@ class Certificates(Steps, ClusterTest):
         self.store(second, "--promote")
         self.cli("key destroy www --version 1 --yes", who="officer/officer")
         self.assert_finds(second, self.issuer)
-
-    def test_a_server_that_cannot_list_a_keys_certificates(self):
-        self.start()
-        real = self.cluster.servers[0]
-        older = mock.Mock(address=(real.address[0], 0))
-        older.name = real.name
-
-        def answer(request):
-            if request.key_list.series or request.HasField("server_list"):
-                return {"rv": ck.CKR_FUNCTION_NOT_SUPPORTED, "reason": "unknown field"}
-
-            fields = self.user.exchange(request).ListFields()
-            return {field.name: value for field, value in fields if field.name != "version"}
-
-        impostor = self.enterContext(contextlib.closing(Impostor(self.cluster, older)))
-        impostor.answer = answer
-        config = self.cluster.directory / "operator.conf"  # the model of all others
-        ports = f":{real.address[1]}", f":{impostor.server_address[1]}"
-        config.write_text(config.read_text().replace(*ports))
-
-        self.assertIn("ec-p256", self.cli("key show www"))
-        self.assertIn("unknown field", self.cli("certificate show www", status=4))
-        self.cli(self.importing_issuer("ca", self.issuer + self.root))
-        self.assert_finds(self.issuer, self.root)
 
     def test_a_key_is_imported_with_a_warning_if_its_certificate_is_unfit(self):
         self.start()
