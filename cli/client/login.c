@@ -16,7 +16,6 @@
 #include "common/wire/message.h"
 
 #include <assert.h>
-#include <openssl/rand.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -184,16 +183,9 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    uint8_t attempt[16];
-
-    if (RAND_bytes(attempt, sizeof(attempt)) != 1) {
-        km_error_set(error, "cannot generate random bytes");
-        return CLI_FAILED;
-    }
 
     body.user_type = CKU_USER;
     body.pin = km_bytes(login->pin.data, login->pin.len);
-    body.attempt = km_bytes(attempt, sizeof(attempt));
     request.token = km_bytes(access->token, sizeof(access->token));
 
     enum cli_exit code = cluster_try_call(login->client, &request, &reply, error);

@@ -15,7 +15,6 @@
 #include "server/store/store.h"
 
 #include <openssl/decoder.h>
-#include <sodium.h>
 
 /* --- trust --- */
 
@@ -48,16 +47,13 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
     struct km_error error = {0};
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    uint8_t attempt[16];
 
     if (pin_read("SO PIN of the token", pin_file, &pin, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s%s", error.reason,
                               pin_file ? "" : "; use --so-pin-file");
 
-    randombytes_buf(attempt, sizeof(attempt));
     body.user_type = CKU_SO;
     body.pin = km_bytes(pin.data, pin.len);
-    body.attempt = km_bytes(attempt, sizeof(attempt));
     request.token = token->id;
 
     enum cli_exit code = cluster_call(cluster_connect(), &request, ret);

@@ -8,7 +8,6 @@
 #include "module/api/login.h"
 
 #include "module/api/guard.h"
-#include "module/core/local.h"
 #include "module/core/token_list.h"
 #include "common/wire/message.h"
 
@@ -52,13 +51,10 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
 {
     Kmw__Login op = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    uint8_t attempt[KM_ATTEMPT_LEN];
     CK_RV rv;
 
-    KM_REQUIRE(km_local_random(attempt, sizeof(attempt)), CKR_FUNCTION_FAILED);
     op.user_type = user;
     op.pin = km_bytes(pin, pin_len);
-    op.attempt = km_bytes(attempt, sizeof(attempt));
     rv = km_login_send(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
                        KMW__REPLY__RESULT_LOGIN, ret);
     *ret_generation = op.generation;

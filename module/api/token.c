@@ -7,7 +7,6 @@
 #include "module/api/guard.h"
 #include "module/api/login.h"
 #include "module/api/text.h"
-#include "module/core/local.h"
 #include "module/core/remote.h"
 #include "module/core/token_list.h"
 
@@ -98,17 +97,14 @@ CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulO
     Kmw__PinSet op = KMW__PIN_SET__INIT;
     Kmw__Request request = km_request_of(&op.base);
     Kmw__Reply *reply = NULL;
-    uint8_t attempt[KM_ATTEMPT_LEN];
 
     KM_REQUIRE(session->flags & CKF_RW_SESSION, CKR_SESSION_READ_ONLY);
     KM_REQUIRE(pOldPin && pNewPin, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(ulOldLen <= KM_PIN_SENT_MAX, CKR_PIN_INCORRECT);
     KM_REQUIRE(ulNewLen <= KM_PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
-    KM_REQUIRE(km_local_random(attempt, sizeof(attempt)), CKR_FUNCTION_FAILED);
     op.user_type = user == CKU_SO ? CKU_SO : CKU_USER;
     op.old_pin = km_bytes(pOldPin, ulOldLen);
     op.new_pin = km_bytes(pNewPin, ulNewLen);
-    op.attempt = km_bytes(attempt, sizeof(attempt));
     KM_TRY(km_login_send(session->token, op.user_type, &request, &op.generation, KM_REMOTE_CHANGE,
                          KMW__REPLY__RESULT__NOT_SET, &reply));
     stay_logged_in(session->token, user, reply, pNewPin, ulNewLen);

@@ -17,7 +17,6 @@
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "module/core/check.h"
-#include "module/core/local.h"
 #include "module/core/token_list.h"
 
 #include <assert.h>
@@ -459,7 +458,6 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     Kmw__Key key = km_remote_key(op->key);
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Request request = km_request_of(&use.base);
-    uint8_t attempt[KM_ATTEMPT_LEN];
     CK_RV rv;
 
     KM_REQUIRE(!op->needs_pin || op->has_pin, CKR_USER_NOT_LOGGED_IN);
@@ -471,9 +469,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     use.is_part = is_part;
     use.signature = km_bytes(signature, signature_len);
     if (op->has_pin) {
-        KM_REQUIRE(km_local_random(attempt, sizeof(attempt)), CKR_FUNCTION_FAILED);
         use.context_pin = km_bytes(op->pin.data, op->pin.len);
-        use.attempt = km_bytes(attempt, sizeof(attempt));
         use.generation = op->pin_generation;
     }
 

@@ -13,10 +13,6 @@
  * only restart. The client limits it to the timeout of the whole call. */
 #define KM_SLOW_TIMEOUT_MS UINT32_MAX
 
-/* The length in bytes of the random id of a PIN attempt. A retry has the same id and is not
- * counted again. */
-#define KM_ATTEMPT_LEN 16
-
 /* Returns the client through which all requests go; NULL before the first C_Initialize. It is
  * borrowed until km_remote_set_client. */
 struct km_client *km_remote_client(void);

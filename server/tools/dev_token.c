@@ -9,7 +9,6 @@
 #include "common/wire/message.h"
 #include "server/service/service.h"
 
-#include <openssl/rand.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -126,15 +125,10 @@ static bool init_pin(struct local_client *client, const char *so_pin, const char
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Login login = KMW__LOGIN__INIT;
     Kmw__PinInit body = KMW__PIN_INIT__INIT;
-    uint8_t attempt[16];
-
-    if (RAND_bytes(attempt, sizeof(attempt)) != 1)
-        return false;
 
     request.token = km_bytes(client->token, sizeof(client->token));
     login.user_type = CKU_SO;
     login.pin = km_text_bytes(so_pin);
-    login.attempt = km_bytes(attempt, sizeof(attempt));
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &login;
 

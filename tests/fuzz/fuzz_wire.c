@@ -76,7 +76,6 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &login;
     login.pin = id;
-    login.attempt = id;
     add_message(add, &request.base);
 
     ProtobufCBinaryData messages[2] = {{0, NULL}, text};

@@ -236,13 +236,13 @@ static void create_tokens(void)
     send_request(grantee, CHANGE, "token_init { slot: 2 so_pin: 'so-secret' label: 'other' }");
     name_variable("$token.other", "$token.0");
 
-    send_request(no_login, PLAIN, "login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
+    send_request(no_login, PLAIN, "login { user_type: CKU_SO pin: 'so-secret' }");
     name_variable("$ticket.so", "$ticket.0");
     send_request(so, CHANGE, "pin_init { pin: 'user-secret' }");
-    send_request(no_login, PLAIN, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    send_request(no_login, PLAIN, "login { user_type: CKU_USER pin: 'user-secret' }");
     name_variable("$ticket.user", "$ticket.0");
     send_request(grantee, PLAIN,
-                 "token: $token.main login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+                 "token: $token.main login { user_type: CKU_USER pin: 'user-secret' }");
     name_variable("$ticket.grantee", "$ticket.0");
 }
 
@@ -349,24 +349,20 @@ static void seed_tokens(void)
     send_request(client, CHANGE | LAST,
                  "token_init { slot: 1 so_pin: 'so-secret' label: 'renamed' }");
 
-    send_request(no_login, MAY_FAIL,
-                 "login { user_type: CKU_USER pin: 'mistyped' attempt: 'first attempt id' }");
+    send_request(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped' }");
     send_request(client, PLAIN, "token_list { }");
-    send_request(no_login, LAST, "login { user_type: CKU_USER pin: 'user-secret' attempt: 16 }");
+    send_request(no_login, LAST, "login { user_type: CKU_USER pin: 'user-secret' }");
 
     for (int i = 0; i < STEPS_MAX - 1; i++)
-        send_request(no_login, MAY_FAIL,
-                     "login { user_type: CKU_USER pin: 'mistyped %d' attempt: 16 }", i);
+        send_request(no_login, MAY_FAIL, "login { user_type: CKU_USER pin: 'mistyped %d' }", i);
     send_request(client, LAST, "token_list { }");
 
-    send_request(
-        user, CHANGE,
-        "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' attempt: 16 }");
+    send_request(user, CHANGE,
+                 "pin_set { user_type: CKU_USER old_pin: 'user-secret' new_pin: 'new-secret' }");
     send_request(no_login, LAST, "ticket: $ticket.0 object_find { }");
 
     send_request(client, CHANGE, "token_init { slot: 3 so_pin: 'so-secret' label: 'new' }");
-    send_request(client, PLAIN,
-                 "token: $token.0 login { user_type: CKU_SO pin: 'so-secret' attempt: 16 }");
+    send_request(client, PLAIN, "token: $token.0 login { user_type: CKU_SO pin: 'so-secret' }");
     send_request(client, CHANGE | LAST,
                  "token: $token.0 ticket: $ticket.0 pin_init { pin: 'user-secret' }");
 }
@@ -485,7 +481,7 @@ static void seed_uses(void)
     use(LAST, "ENCRYPT", "sealed: $blob.copy", "CKM_AES_CBC_PAD iv: 16", "32 is_part: 1");
 
     generate_pair(CHANGE, "CKM_EC_KEY_PAIR_GEN", P256, "CKA_ALWAYS_AUTHENTICATE: 1");
-    use(LAST, "SIGN", "id: $id.0", "CKM_ECDSA", "32 context_pin: 'user-secret' attempt: 16");
+    use(LAST, "SIGN", "id: $id.0", "CKM_ECDSA", "32 context_pin: 'user-secret'");
 
     send_request(client, LAST,
                  "batch { messages { version: %d %s "

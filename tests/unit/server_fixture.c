@@ -271,7 +271,7 @@ size_t pack_request(struct caller *caller, Kmw__Request *request, bool is_change
     Kmw__Change change = KMW__CHANGE__INIT;
 
     request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t)"loop";
+    request->program = (char *)(uintptr_t) "loop";
     request->token = (ProtobufCBinaryData){sizeof(caller->token), caller->token};
     request->ticket = (ProtobufCBinaryData){caller->ticket_len, caller->ticket};
     if (is_change) {
@@ -358,15 +358,13 @@ static ProtobufCBinaryData text_data(const char *text)
     return (ProtobufCBinaryData){text ? strlen(text) : 0, (uint8_t *)(uintptr_t)text};
 }
 
-CK_RV login_attempt(struct caller *caller, uint64_t user_type, const char *pin, uint8_t attempt)
+CK_RV login(struct caller *caller, uint64_t user_type, const char *pin)
 {
     Kmw__Request request = KMW__REQUEST__INIT;
     Kmw__Login body = KMW__LOGIN__INIT;
-    uint8_t id[16] = {attempt};
 
     body.user_type = user_type;
     body.pin = text_data(pin);
-    body.attempt = (ProtobufCBinaryData){sizeof(id), id};
     body.generation = user_type == CKU_USER ? caller->user_pin : 0;
     request.op_case = KMW__REQUEST__OP_LOGIN;
     request.login = &body;
@@ -379,12 +377,6 @@ CK_RV login_attempt(struct caller *caller, uint64_t user_type, const char *pin, 
     }
 
     return rv_of(reply);
-}
-
-CK_RV login(struct caller *caller, uint64_t user_type, const char *pin)
-{
-    static uint8_t attempt;
-    return login_attempt(caller, user_type, pin, ++attempt);
 }
 
 void logout(struct caller *caller)
@@ -602,17 +594,12 @@ Kmw__Request *req_pin_init(const char *pin)
     return &request;
 }
 
-Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin,
-                          uint8_t attempt)
+Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin)
 {
-    static uint8_t id[16];
-
     REQUEST(PIN_SET, pin_set, Kmw__PinSet, KMW__PIN_SET__INIT);
-    id[15] = attempt;
     body.user_type = user_type;
     body.old_pin = text_data(old_pin);
     body.new_pin = text_data(new_pin);
-    body.attempt = (ProtobufCBinaryData){sizeof(id), id};
     return &request;
 }
 

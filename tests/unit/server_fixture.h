@@ -91,11 +91,8 @@ CK_RV rv_of(Kmw__Reply *reply);
 /* Creates a token with SO_PIN and USER_PIN in the free slot. The caller is not logged in. */
 void make_token(struct caller *caller, const char *label);
 
-/* Logs in with a new attempt id, and saves the ticket on success. */
+/* Logs in, and saves the ticket on success. */
 CK_RV login(struct caller *caller, uint64_t user_type, const char *pin);
-
-/* As login, with the given attempt id. */
-CK_RV login_attempt(struct caller *caller, uint64_t user_type, const char *pin, uint8_t attempt);
 
 /* Discards the caller's ticket. */
 void logout(struct caller *caller);
@@ -126,8 +123,7 @@ Kmw__Request *req_crypt(Kmw__CryptoRequest__Operation operation, const ProtobufC
 Kmw__Request *req_token_init(uint64_t slot, const char *so_pin, const char *label);
 Kmw__Request *req_token_list(void);
 Kmw__Request *req_pin_init(const char *pin);
-Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin,
-                          uint8_t attempt);
+Kmw__Request *req_pin_set(uint64_t user_type, const char *old_pin, const char *new_pin);
 
 /* Generates a P-256 key pair on the token. The reply has the public key first. */
 Kmw__Reply *make_pair(struct caller *caller, const char *label);

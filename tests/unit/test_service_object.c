@@ -375,11 +375,9 @@ static void always_authenticate_needs_the_pin_for_each_use(void **state)
     save_and_free(&key, send_request(&app, req_pair(public, private), true), 1);
     EXPECT_RV(&app, req_sign(&key.id, CKM_ECDSA, NULL), false, CKR_USER_NOT_LOGGED_IN);
 
-    uint8_t attempt[16] = "sign";
     uint8_t last[16];
     Kmw__Request *request = req_sign(&key.id, CKM_ECDSA, "wrong");
 
-    request->use->attempt = (ProtobufCBinaryData){sizeof(attempt), attempt};
     EXPECT_RV(&app, request, false, CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(resend_request(&app)), CKR_PIN_INCORRECT); /* hedged, or retried */
     assert_int_equal(
@@ -508,7 +506,7 @@ static void every_change_happens_once(void **state)
     kmw__reply__free_unpacked(make_pair(&own, "pair"), NULL);
     assert_int_equal(rv_of(resend_request(&own)), CKR_OK);
     assert_int_equal(count_objects(&own), 4);
-    reply = send_twice(&own, req_pin_set(CKU_USER, USER_PIN, "next pin", 1));
+    reply = send_twice(&own, req_pin_set(CKU_USER, USER_PIN, "next pin"));
     assert_int_equal(reply->result_case, KMW__REPLY__RESULT_LOGIN);
     kmw__reply__free_unpacked(reply, NULL);
     reply = send_twice(&own, req_token_init(slot, SO_PIN, "again"));

@@ -209,12 +209,12 @@ static void each_distinct_wrong_pin_counts_once(void **state)
     (void)state;
     make_token(&app, "attempts");
     memcpy(friend.token, app.token, 16);
-    assert_int_equal(login_attempt(&app, CKU_USER, "wrong 1", 1), CKR_PIN_INCORRECT);
+    assert_int_equal(login(&app, CKU_USER, "wrong 1"), CKR_PIN_INCORRECT);
     assert_int_equal(rv_of(resend_request(&app)), CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
 
-    /* A different guess counts even under the same attempt id. */
-    assert_int_equal(login_attempt(&app, CKU_USER, "wrong 2", 1), CKR_PIN_INCORRECT);
+    /* A different guess counts. */
+    assert_int_equal(login(&app, CKU_USER, "wrong 2"), CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 2);
     assert_true(flags_of(&app, app.token) & CKF_USER_PIN_COUNT_LOW);
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
@@ -305,13 +305,13 @@ static void changing_the_pin_keeps_the_callers_login(void **state)
     (void)state;
     make_token(&app, "new pin");
     assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
-    EXPECT_RV(&app, req_pin_set(CKU_USER, "wrong", "next pin", 1), true, CKR_PIN_INCORRECT);
+    EXPECT_RV(&app, req_pin_set(CKU_USER, "wrong", "next pin"), true, CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
-    EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "abc", 2), true, CKR_PIN_LEN_RANGE);
-    EXPECT_RV(&app, req_pin_set(CKU_CONTEXT_SPECIFIC, USER_PIN, "next pin", 2), true,
+    EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "abc"), true, CKR_PIN_LEN_RANGE);
+    EXPECT_RV(&app, req_pin_set(CKU_CONTEXT_SPECIFIC, USER_PIN, "next pin"), true,
               CKR_USER_TYPE_INVALID);
 
-    Kmw__Reply *reply = send_request(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 3), true);
+    Kmw__Reply *reply = send_request(&app, req_pin_set(CKU_USER, USER_PIN, "next pin"), true);
     assert_int_equal(reply->rv, CKR_OK);
     assert_int_equal(reply->result_case, KMW__REPLY__RESULT_LOGIN);
 
@@ -321,7 +321,7 @@ static void changing_the_pin_keeps_the_callers_login(void **state)
     kmw__reply__free_unpacked(reply, NULL);
     EXPECT_RV(&app, req_find(t_new()), false, CKR_OK);
     EXPECT_RV(&old, req_find(t_new()), false, CKR_USER_NOT_LOGGED_IN);
-    EXPECT_RV(&app, req_pin_set(CKU_SO, SO_PIN, "next so pin", 4), true, CKR_OK);
+    EXPECT_RV(&app, req_pin_set(CKU_SO, SO_PIN, "next so pin"), true, CKR_OK);
     assert_int_equal(login(&app, CKU_SO, SO_PIN), CKR_PIN_INCORRECT);
     assert_int_equal(login(&app, CKU_SO, "next so pin"), CKR_OK);
 }
@@ -334,19 +334,19 @@ static void a_late_login_is_not_compared_with_the_new_pin(void **state)
     make_token(&app, "late");
     assert_true(km_store_token(fixture_store, app.token, &token));
     app.user_pin = token.user_generation;
-    assert_int_equal(login_attempt(&app, CKU_USER, USER_PIN, 1), CKR_OK);
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_OK);
 
     struct caller late = app;
-    EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "next pin", 2), true, CKR_OK);
-    assert_int_equal(login_attempt(&late, CKU_USER, USER_PIN, 1), CKR_PIN_EXPIRED);
+    EXPECT_RV(&app, req_pin_set(CKU_USER, USER_PIN, "next pin"), true, CKR_OK);
+    assert_int_equal(login(&late, CKU_USER, USER_PIN), CKR_PIN_EXPIRED);
 
     /* The reply does not reveal whether the new PIN was guessed. */
-    assert_int_equal(login_attempt(&late, CKU_USER, "next pin", 1), CKR_PIN_EXPIRED);
+    assert_int_equal(login(&late, CKU_USER, "next pin"), CKR_PIN_EXPIRED);
     assert_int_equal(failed(&app), 0);
     app.user_pin++;
-    assert_int_equal(login_attempt(&app, CKU_USER, USER_PIN, 3), CKR_PIN_INCORRECT);
+    assert_int_equal(login(&app, CKU_USER, USER_PIN), CKR_PIN_INCORRECT);
     assert_int_equal(failed(&app), 1);
-    assert_int_equal(login_attempt(&app, CKU_USER, "next pin", 4), CKR_OK);
+    assert_int_equal(login(&app, CKU_USER, "next pin"), CKR_OK);
     app.user_pin = 0;
 }
 

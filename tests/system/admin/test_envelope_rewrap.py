@@ -103,7 +103,7 @@ class Rewrap(EnvelopeCase):
         other = self.cluster.new_token("other")
         self.new_key("new", other)
         change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": b"another PIN"}
-        self.assert_ok(other.call(pin_set=change | {"attempt": os.urandom(16)}))
+        self.assert_ok(other.call(pin_set=change))
 
         other_pin = self.write_pin("other.pin", b"another PIN")
         target = ["--key", "key", "--to-token", "other", "--to-key", "new"]

@@ -416,7 +416,7 @@ class FormerServer(ClusterTest):
         self.assert_guesses_need_the_current_key({ck.CKU_USER: NEW_PIN})
 
         # A PIN that is too long has a proof of zeros.
-        login = {"user_type": ck.CKU_USER, "pin": bytes(256), "attempt": bytes(16)}
+        login = {"user_type": ck.CKU_USER, "pin": bytes(256)}
         self.assert_refused(so.call(login=login), "PIN_INCORRECT")
 
         number = struct.pack("<I", request.DESCRIPTOR.fields_by_name["pin_init"].number)

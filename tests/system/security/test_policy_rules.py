@@ -127,7 +127,6 @@ class Rules(ClusterTest):
 
     def test_changing_a_pin_needs_its_own_permission(self):
         change = {"user_type": ck.CKU_USER, "old_pin": USER_PIN, "new_pin": b"another pin"}
-        change["attempt"] = bytes(range(16))
         self.allow("id: serve, who: client/web, allow: [sign], token: web")
         web = self.web()
 
