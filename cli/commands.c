@@ -45,7 +45,7 @@ static const char overview[] =
     "Use keys and secrets:\n"
     "  enroll, renew      Obtain and renew an application's certificate\n"
     "  context            Remember and choose a cluster, identity and token\n"
-    "  whoami, status     Show who you are, and which servers serve you\n"
+    "  status             Show who you are, and which servers serve you\n"
     "  key, certificate   Create, import, export, certify, rotate and destroy keys\n"
     "  secret             Store, read and rotate passwords and other secrets\n"
     "  exec               Run a program with secrets as in-memory files\n"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot whoami and keymoot status, which work with a certificate of any role. Main thread.
+ * keymoot status, which works with a certificate of any role. Main thread.
  */
 #include "cli/client/login.h"
 
@@ -31,8 +31,7 @@ static enum cli_exit read_identity(struct km_identity *ret)
     return CLI_OK;
 }
 
-/* Prints who the caller is. JSON also gets `servers`, unless that is NULL. */
-static void print_caller(const struct km_identity *self, json_t *servers)
+static void print_caller(const struct km_identity *self)
 {
     const char *pin_file = login_pin_file(cli_options.pin_file);
     char expiry[CLI_TIME_SIZE];
@@ -51,7 +50,7 @@ static void print_caller(const struct km_identity *self, json_t *servers)
         {"Token:", "token", cli_options.token},
         {"PIN file:", "pin_file", pin_file ? pin_source_name(pin_file) : NULL},
     };
-    json_t *object = cli_options.is_json ? json_pack("{s:O*}", "servers", servers) : NULL;
+    json_t *object = cli_options.is_json ? json_object() : NULL;
 
     for (size_t i = 0; i < KM_COUNT(fields); i++) {
         if (cli_options.is_json)
@@ -62,18 +61,6 @@ static void print_caller(const struct km_identity *self, json_t *servers)
 
     if (cli_options.is_json)
         cli_json_print(object);
-}
-
-enum cli_exit cli_whoami(void)
-{
-    struct km_identity self;
-
-    cli_parse(&(struct cli_usage){NULL, "It asks no server.", "--context prod-officer"});
-
-    enum cli_exit code = read_identity(&self);
-    if (code == CLI_OK)
-        print_caller(&self, NULL);
-    return code;
 }
 
 /* Asks `server` about itself. Returns true if it accepts key operations. */
@@ -98,8 +85,9 @@ enum cli_exit cli_status(void)
 {
     const struct cli_usage usage = {
         NULL /* options */,
-        "The exit status is 3 if no server serves keys to this machine. Administrators get more "
-        "from `keymoot cluster status`.",
+        "The identity, cluster and token in use come first, also during an outage. The exit status "
+        "is 3 if no server serves keys to this machine. Administrators get more from `keymoot "
+        "cluster status`.",
         "--json",
     };
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
@@ -110,10 +98,12 @@ enum cli_exit cli_status(void)
 
     cli_parse(&usage);
 
+    cli_exit_on_failure(read_identity(&self));
+    print_caller(&self);
+    fflush(stdout);
+
     /* Only a server with a lease lists the members. Listing the tokens fails over to one. */
-    enum cli_exit code = read_identity(&self);
-    if (code == CLI_OK)
-        code = cluster_list_tokens(cluster_connect(), NULL);
+    enum cli_exit code = cluster_list_tokens(cluster_connect(), NULL);
     if (code == CLI_OK)
         code = cluster_call(cluster_connect(), &request, &reply);
     if (code != CLI_OK)
@@ -123,14 +113,9 @@ enum cli_exit cli_status(void)
     for (size_t i = 0; i < reply->server_list->n_servers; i++)
         is_serving |= add_server(table, reply->server_list->servers[i]);
 
-    if (cli_options.is_json) {
-        print_caller(&self, cli_table_get_json(table));
-    } else {
-        print_caller(&self, NULL);
+    if (!cli_options.is_json)
         putchar('\n');
-        cli_table_print(table);
-    }
-
+    cli_table_print(table);
     cli_table_free(table);
     if (!is_serving)
         return KM_LOG_FAILURE(CLI_UNREACHABLE, "found no server that serves; run `keymoot doctor`");

@@ -236,7 +236,7 @@ static enum cli_exit list(bool shows_all)
     if (n > 0 || cli_options.is_json)
         cli_table_print(table);
     else
-        printf("no %sapproval is visible to this identity; see `keymoot whoami`\n",
+        printf("no %sapproval is visible to this identity; see `keymoot status`\n",
                shows_all ? "" : "pending ");
 
     cli_table_free(table);

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Contexts, the default token, `whoami`, `status`, and invitations with a token."""
+"""Contexts, the default token, `status`, and invitations with a token."""
 
 import base64
 import json
@@ -28,8 +28,8 @@ class Contexts(BootstrapTest):
         self.assert_fails(process, text)
         return process.stderr
 
-    def whoami(self, options="", **variables):
-        shown = json.loads(self.succeed(f"whoami --json {options}", **variables))
+    def caller(self, options="", **variables):
+        shown = json.loads(self.succeed(f"status --json {options}", **variables))
         return shown["identity"], shown["token"], shown["pin_file"]
 
     def test_a_context_is_used_only_where_it_belongs(self):
@@ -49,8 +49,9 @@ class Contexts(BootstrapTest):
         self.check_that_the_pin_stays_with_its_cluster()
 
         self.a.stop()
-        self.assertEqual(self.whoami("--context prod-auditor")[0], "auditor/admin")
-        self.assertEqual(self.attempt("status --context prod-auditor --timeout 1").returncode, 3)
+        process = self.attempt("status --context prod-auditor --timeout 1")
+        self.assertEqual(process.returncode, 3)
+        self.assertIn("auditor/admin", process.stdout)
 
     @pytest.mark.root
     def test_files_keep_their_owner_only_if_they_are_replaced_with_force(self):
@@ -113,15 +114,15 @@ class Contexts(BootstrapTest):
         succeeded(self.keymoot(*advised(message, "context add")))
         self.succeed(f"{INVITE} --replace --token web")
         self.succeed("enroll web.invitation --dir web --force")
-        self.assertEqual(self.whoami(), ("operator/admin", None, None))
-        self.assertEqual(self.whoami("--context prod-web"), self.application)
+        self.assertEqual(self.caller(), ("operator/admin", None, None))
+        self.assertEqual(self.caller("--context prod-web"), self.application)
 
     def check_the_commands(self):
         label = "a'\"#$\\"
         add = f"context add odd --config web/client.conf --token {label}"
         self.succeed(add)
         self.refuse("--force", add)
-        self.assertEqual(self.whoami("--context odd")[1], label)
+        self.assertEqual(self.caller("--context odd")[1], label)
         self.refuse("no context 'none'", "context use none")
         self.refuse("invalid context", "context remove ../odd")
 
@@ -155,7 +156,7 @@ class Contexts(BootstrapTest):
         self.assertIn("files", self.succeed("key list"))
 
     def check_that_services_are_not_redirected(self):
-        self.assertNotIn("prod-web", self.keymoot("whoami", launcher=AS_UNIT).stdout)
+        self.assertNotIn("prod-web", self.keymoot("status", launcher=AS_UNIT).stdout)
         self.succeed("renew --dir web")
 
     def check_that_the_pin_stays_with_its_token(self):
@@ -167,10 +168,10 @@ class Contexts(BootstrapTest):
         self.succeed("key list", **other)
         for line in "context list", "context use prod-web":
             self.assertIn("TOKEN KEYMOOT_PIN_FILE`", self.attempt(line, **other).stderr)
-        self.assertEqual(self.whoami(KEYMOOT_PIN_FILE="new.pin")[2], "new.pin")
+        self.assertEqual(self.caller(KEYMOOT_PIN_FILE="new.pin")[2], "new.pin")
         self.refuse("SO PIN", f"{INVITE} --replace --token web --pin-file prod-web.so-pin")
-        self.assertEqual(self.whoami("--context prod-web", **other), self.application)
-        self.assertIsNone(self.whoami("--context odd", **other)[2])
+        self.assertEqual(self.caller("--context prod-web", **other), self.application)
+        self.assertIsNone(self.caller("--context odd", **other)[2])
 
         tokens = self.cluster.operator().list_tokens().tokens
         self.assertEqual([list(token.pin_failures) for token in tokens], [[], []])
@@ -181,7 +182,7 @@ class Contexts(BootstrapTest):
 
         self.directory.chmod(0o777)
         self.refuse("another user", f"{INVITE} --replace --token new --create-token")
-        self.refuse("nobody else", "whoami --context planted", KEYMOOT_CONTEXT_DIR=".")
+        self.refuse("nobody else", "status --context planted", KEYMOOT_CONTEXT_DIR=".")
         self.directory.chmod(mode)
 
         (self.directory / "planted.context").chmod(0o666)
@@ -210,7 +211,7 @@ class Contexts(BootstrapTest):
         away.rename(admin)
 
         self.assertIn("namesake.d/admin/operator.conf", advised(output, "cluster invite")[-1])
-        self.assertNotIn("namesake", self.succeed("whoami --context prod-operator"))
+        self.assertNotIn("namesake", self.succeed("status --context prod-operator"))
 
         self.assertEqual(self.attempt("token list").stderr, "")
         self.succeed("context add stage --config namesake.d/admin/operator.conf")
@@ -218,9 +219,9 @@ class Contexts(BootstrapTest):
         self.assertIn("Using context prod-web", self.attempt("token list").stderr)
 
     def check_that_the_pin_stays_with_its_cluster(self):
-        self.assertEqual(self.whoami("--config web/client.conf")[1:], (None, None))
-        self.assertEqual(self.whoami(KEYMOOT_CONF="web/client.conf")[1:], (None, None))
-        self.refuse("either", "whoami --context prod-web --config web/client.conf")
+        self.assertEqual(self.caller("--config web/client.conf")[1:], (None, None))
+        self.assertEqual(self.caller(KEYMOOT_CONF="web/client.conf")[1:], (None, None))
+        self.refuse("either", "status --context prod-web --config web/client.conf")
 
         self.succeed("pki init prod --ca-dir namesake")
         (self.directory / "namesake/ca.crt").replace(self.directory / "web/ca.crt")

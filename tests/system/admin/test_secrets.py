@@ -527,7 +527,7 @@ class Credentials(SecretCommandTest):
 
         for source in (USER_PIN.decode(), f"env:{USER_PIN.decode()}"):
             self.variables["KEYMOOT_PIN_FILE"] = source
-            output = self.output(self.shell("keymoot whoami; ! keymoot secret get a 2>&1"))
+            output = self.output(self.shell("keymoot status; ! keymoot secret get a 2>&1"))
             self.assertNotIn(USER_PIN, output)
 
     def test_files_that_are_open_to_every_user_cause_a_warning(self):

@@ -205,11 +205,11 @@ class Commands(ClientTest):
     def test_a_missing_certificate_has_a_remedy(self):
         self.start()
         succeeded(self.enroll())
-        for command in ("doctor", "whoami"):
+        for command in ("doctor", "status"):
             self.certificate.unlink()
             process = self.keymoot(command)
             self.cluster.run_offline(*advised(process.stdout + process.stderr, "renew"))
-            succeeded(self.keymoot("whoami"))
+            succeeded(self.keymoot("status"))
 
     def test_enroll_needs_no_server_after_the_exchange(self):
         self.start()
@@ -332,7 +332,7 @@ class Sidecar(ClientTest):
         wait_until(lambda: time.time() > first_expiry + 1, "the first certificate has expired")
         self.application.run("finish", "sign")
         self.assertTrue(self.agent.serves())
-        self.assertIn("shop/web-2", self.keymoot("whoami").stdout)
+        self.assertIn("shop/web-2", self.keymoot("status").stdout)
         self.assertNotIn("expire", self.application.log() + self.agent.log())
 
     def test_a_pod_recovers_from_revoked_jwts(self):

@@ -166,8 +166,7 @@ class Walk:
         self.step(f"context add web {CLIENT}", "contexts")
         self.step("context use web", "contexts")
         self.step("context list", "contexts")
-        self.step("whoami", 'identity="client/web" token="web"')
-        self.step("status", "identity servers")
+        self.step("status", 'identity="client/web" token="web" servers')
         self.step(f"drill kill-leader --client-context web {OPERATOR}", "dry_run=true")
         self.step("context remove web", "contexts")
 

@@ -95,5 +95,5 @@ class CostlyInput(MonitoringTest):
 
         with open(self.files_of("client/app")[0], "ab") as own:
             own.write(costly.CHAINS["an explicit curve"])
-        result = self.cluster.keymoot("whoami", config=self.cluster.config("client/app"))
+        result = self.cluster.keymoot("status", config=self.cluster.config("client/app"))
         self.assertIn("app.crt: certificate 2 has an unsupported key", result.stderr)

@@ -132,7 +132,7 @@ class Certificates(WorkloadCase):
         self.assertEqual(operations, ["identity.exchange", "login.user", "use.encrypt"])
         self.assertIn("workload=shop/rival-8", self.search("--workload", "issuer/k8s"))
 
-        shown = self.cluster.run("whoami", config=self.cluster.config(client.identity))
+        shown = self.cluster.run("status", config=self.cluster.config(client.identity))
         self.assertRegex(shown, r"client/rival\nWorkload: shop/rival-19\nIssuer: +issuer/k8s\n")
 
     def test_many_replicas_take_few_of_the_audit_logs_summaries(self):
