@@ -130,6 +130,7 @@ keymoot_SOURCES = \
 	cli/client/wrapped_key.h \
 	cli/cluster/add.c \
 	cli/cluster/backup.c \
+	cli/cluster/caller_status.c \
 	cli/cluster/custodian.c \
 	cli/cluster/custodian.h \
 	cli/cluster/health.c \
@@ -150,7 +151,6 @@ keymoot_SOURCES = \
 	cli/cluster/status.h \
 	cli/cluster/transfer.c \
 	cli/cluster/upgrade.c \
-	cli/cluster/whoami.c \
 	cli/commands.c \
 	cli/commands.h \
 	cli/complete.c \
