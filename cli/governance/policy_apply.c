@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot policy diff, apply and rollback. A change names the version that it replaces, so it fails
- * if the policy has changed since its differences were shown. Main thread.
+ * keymoot policy apply and rollback. A change names the version that it replaces, so it fails if
+ * the policy has changed since its differences were shown. Main thread.
  */
 #include "cli/audit/text.h"
 #include "cli/core/diff.h"
@@ -138,40 +138,6 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     else
         printf("Version %" PRIu64 " of the policy is in force on all servers.\n", version + 1);
     return CLI_OK;
-}
-
-enum cli_exit cli_policy_diff(void)
-{
-    struct change change = {0};
-    struct cli_text text = {0};
-    const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
-        IMPACT_OPTIONS(&change),
-        {0},
-    };
-    const struct cli_usage usage = {
-        options,
-        "The command prints a unified diff from the policy in force to the file, and who would "
-        "lose access. The exit status is 0 if they are the same and 1 if they differ.",
-        "policy.yaml",
-    };
-
-    parse_options(&usage, &change);
-
-    cli_exit_on_failure(policy_file_read(text.name, &text.data.data, &text.data.len));
-    change.in_force = policy_fetch(POLICY_IN_FORCE);
-
-    enum cli_exit code = print_diff(&change, text);
-    if (code == CLI_OK)
-        km_result_set("version=%" PRIu64 " differs=%d", change.in_force->version,
-                      !is_in_force(&change, text.data));
-    if (code == CLI_OK && !is_in_force(&change, text.data)) {
-        print_impact(&change, text);
-        code = CLI_FAILED;
-    }
-
-    free(text.data.data);
-    return code;
 }
 
 enum cli_exit cli_policy_apply(void)

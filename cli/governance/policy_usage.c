@@ -290,7 +290,7 @@ void usage_read(struct usage *usage)
     usage->first_ms = km_utc_ms();
     read_lists(usage);
 
-    /* The denials of an operator's regular `policy diff` would raise alerts. */
+    /* An operator's attempts to read the audit log would be denied, and raise alerts. */
     if (cluster_has_role(cluster_connect(), KM_ROLE_OPERATOR)) {
         usage->gap = "only officers and auditors can read the audit log";
         return;

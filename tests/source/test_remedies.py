@@ -10,7 +10,7 @@ from fixture.environment import BUILD, SOURCE
 from fixture.remedy import COMMANDS, mentions
 
 READ_ONLY = re.compile(
-    r".* (check|checkpoint|diff|draft|explain|history|list|report|search|show|status|verify)"
+    r".* (check|checkpoint|draft|explain|history|list|report|search|show|status|verify)"
     r"|console|decrypt|doctor|encrypt|status"
 )
 

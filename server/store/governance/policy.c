@@ -50,7 +50,7 @@ bool km_apply_policy_change(struct km_state *state, const Kml__PolicyChange *bod
     if (body->expect_version != version)
         return km_refuse(ret, CKR_ARGUMENTS_BAD,
                          "the policy has meanwhile changed to version %" PRIu64
-                         "; compare it with `keymoot policy diff` and try again",
+                         "; repeat the command to see the new differences",
                          version);
 
     if (body->is_report_only && !body->policy) {

@@ -48,11 +48,12 @@ class Policy(ClusterTest):
         starter = self.succeed("show")
         self.succeed("apply", "--yes", "--comment", "first", text=EVERYTHING)
         self.assertIn("already in force", self.succeed("apply", "--yes", text=EVERYTHING))
-        self.assertEqual(self.succeed("diff", text=EVERYTHING, identity="auditor/auditor"), "")
+        self.succeed("apply", "--dry-run", text=EVERYTHING, identity="auditor/auditor")
 
-        drift = self.policy("diff", text=NO_ENCRYPTION)
-        self.assertEqual(drift.returncode, 1)
-        self.assertIn("\n+  - {id: no-encryption", drift.stdout)
+        for identity, status in ("officer/officer", 0), ("auditor/auditor", 4):
+            drift = self.policy("apply", "--dry-run", text=NO_ENCRYPTION, identity=identity)
+            self.assertEqual(drift.returncode, status)
+            self.assertIn("\n+  - {id: no-encryption", drift.stdout)
 
         self.succeed("apply", "--yes", text=NO_ENCRYPTION)
         self.assert_may_not_encrypt(self.user)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`keymoot policy draft`, and the losses that `policy diff`, `apply` and `rollback` show."""
+"""`keymoot policy draft`, and the losses that `policy apply` and `rollback` show."""
 
 import json
 
@@ -30,7 +30,7 @@ class Commands:
         return process
 
     def losses(self, text, **options):
-        process = self.command("diff", "--json", "--since", "1d", text=text, **options)
+        process = self.command("apply", "--dry-run", "--json", "--since=1d", text=text, **options)
         return {
             (each["identity"], each["token"], each["all"] or each["actions"], each["rule"])
             for each in json.loads(process.stdout)["losses"]
@@ -151,7 +151,7 @@ class Draft(Commands, ClusterTest):
         after = self.command("draft")
         self.assertEqual(after.returncode, 3, before + after.stdout + after.stderr)
         self.assertRegex(after.stdout, "INCOMPLETE: .* restore")
-        diff = self.command("diff", "--since", "1d", text=after.stdout)
+        diff = self.command("apply", "--dry-run", "--since", "1d", text=after.stdout)
         self.assertIn("before a restore", diff.stderr)
 
         self.assertIn("no recorded key use in token 'idle'", before)

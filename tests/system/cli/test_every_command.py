@@ -312,7 +312,7 @@ class Walk:
         Path("new.yaml").write_text(policy + "alerts:\n  - {id: any, when: denials, rate: 1/m}\n")
         self.step(f"policy draft {OFFICER}", "policy records_since")
         self.step("policy check new.yaml", "rules=2")
-        self.step(f"policy diff new.yaml {OFFICER}", "differs=true", status=1)
+        self.step(f"policy apply new.yaml --dry-run {OFFICER}", "differs=true dry_run=true")
         self.step(f"policy apply new.yaml --yes {OFFICER}", "version=1")
         self.step(f"policy show {OFFICER}", "policy version_in_force=1")
         self.step(f"policy history {OFFICER}", "policies")

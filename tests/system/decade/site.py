@@ -219,9 +219,9 @@ class Site:
         return self.officer.follow(guide, "keymoot policy draft", check=False)
 
     def losses(self, policy):
-        """Returns the lines in which `policy diff` says who would lose what."""
+        """Returns the lines in which a dry run says who would lose what."""
         self.officer.shell("cat >proposed.yaml", policy)
-        command = ("runbooks.md", "keymoot policy diff {}", "proposed.yaml")
+        command = ("policy.md", "keymoot policy apply {} --dry-run", "proposed.yaml")
         diff = self.officer.follow(*command, options="--since 7d", check=False)
         assert re.search("takes access away|take away nothing", diff.stderr), diff.stderr
         return re.findall(r"(?m)^  (.* loses .*)", diff.stderr)
