@@ -244,6 +244,7 @@ keymoot_SOURCES = \
 	cli/keys/key_import_token.c \
 	cli/keys/key_import_token.h \
 	cli/keys/key_list.c \
+	cli/keys/key_list.h \
 	cli/keys/key_proof.c \
 	cli/keys/key_proof.h \
 	cli/keys/key_restore.c \

@@ -43,7 +43,7 @@ static const struct console_query {
     {"key", DOCUMENT, {"key", "show", "--json"}, {"token=", "object=", "id=", "secrets"}, NULL},
     {"certificate",
      DOCUMENT,
-     {"key", "list", "--json", "--certificates"},
+     {"certificate", "list", "--json"},
      {"token=", "object=", "id="},
      NULL},
     {"chain", DOCUMENT, {"certificate", "show", "--json"}, {"token=", "object="}, NULL},

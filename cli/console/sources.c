@@ -54,13 +54,8 @@ static const struct source_row {
     {"keys", {"key", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"violations", {"key", "list", "--noncompliant", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"verification", {"audit", "verify", "--json"}, 3600, 60, 900, SCAN | AUDIT},
-    {"secrets", {"key", "list", "--secrets", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
-    {"certificates",
-     {"key", "list", "--certificates", "--json-lines"},
-     300,
-     10,
-     900,
-     SCAN | KEYS | IF_SHOWN},
+    {"secrets", {"secret", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
+    {"certificates", {"certificate", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
     {"identities", {"identity", "list", "--json"}, 60, 10, 900, SCAN | IDENTITIES | IF_SHOWN},
 };
 #define N_SOURCES KM_COUNT(rows)

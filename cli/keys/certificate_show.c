@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot certificate show, export and list. Main thread.
+ * keymoot certificate show and export, and the rows of certificate list. Main thread.
  */
 #include "cli/keys/certificate_show.h"
 
@@ -205,35 +205,4 @@ bool certificate_table_add(struct cli_table *table, const char *token, const Kmw
     key_hex_cell(table, &object->series);
     X509_free(certificate);
     return true;
-}
-
-enum cli_exit cli_certificate_list(void)
-{
-    const struct cli_usage usage = {
-        NULL,
-        "The list has the X.509 certificates of all key versions, and those without a key. "
-        "`keymoot certificate show` has their issuers.\n" ROLE_TEXT,
-        "--token web",
-    };
-    const struct key_selector selector = {.wants_certificates = true};
-    struct key_list list = {0};
-    size_t n_rows = 0;
-
-    cli_parse(&usage);
-    cli_exit_on_failure(key_find_with_login(login_connect(), &selector, &list));
-    key_list_sort(&list);
-
-    struct cli_table *table = certificate_table_new(false /* has_tokens */);
-
-    for (size_t i = 0; i < list.n; i++)
-        n_rows += certificate_table_add(table, NULL /* token */, list.keys[i]);
-
-    if (n_rows > 0 || cli_options.is_json)
-        cli_table_print(table);
-    else
-        puts("no certificates");
-
-    cli_table_free(table);
-    key_list_free(&list);
-    return CLI_OK;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The rows of `keymoot key list --certificates`. Main thread.
+ * The rows of `keymoot certificate list`. Main thread.
  */
 #ifndef KM_CLI_KEYS_CERTIFICATE_SHOW_H
 #define KM_CLI_KEYS_CERTIFICATE_SHOW_H

@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key list: prints the keys of one token or of all, or those that do not comply with the
- * policy. The servers decide on compliance. Main thread.
+ * keymoot key list, certificate list and secret list --long: print the objects of one token or of
+ * all, or those that do not comply with the policy. The servers decide on compliance. Main thread.
  */
+#include "cli/keys/key_list.h"
+
 #include "cli/keys/certificate_show.h"
 #include "cli/keys/key_sorter.h"
 
@@ -10,7 +12,18 @@
 #include "common/util/log.h"
 #include "common/wire/message.h"
 
+#include <string.h>
+
 #define PART_ROWS 4096 /* a longer table is printed in parts */
+
+#define ROLE_TEXT \
+    "A client needs the user PIN of each token. Operators, officers and auditors need none."
+
+/* clang-format off */
+#define TOKEN_OPTION \
+    {"token", KM_OPT_TEXT, &cli_options.token, "LABEL", \
+     .help = "token label (default: a client's default token, or all visible ones)"}
+/* clang-format on */
 
 static const struct cli_column violation_columns[] = {
     {"TOKEN", "token"},
@@ -42,6 +55,7 @@ static const struct cli_column rotation_columns[] = {
 
 struct listing {
     struct key_selector selector;
+    const char *prefix; /* of the labels, or NULL */
     bool has_all_versions;
     bool is_noncompliant;
     bool shows_rotation;
@@ -146,6 +160,13 @@ static void add_row(struct listing *listing, const Kmw__KeyInfo *key)
         print_rows(listing);
 }
 
+static bool has_prefix(const Kmw__KeyInfo *key, const char *prefix)
+{
+    size_t len = strlen(prefix);
+
+    return key->label.len >= len && memcmp(key->label.data, prefix, len) == 0;
+}
+
 static void take_page(void *arg, Kmw__KeyInfo *const *keys, size_t n)
 {
     struct listing *listing = arg;
@@ -153,6 +174,8 @@ static void take_page(void *arg, Kmw__KeyInfo *const *keys, size_t n)
     listing->n_matches += n;
     for (size_t i = 0; i < n; i++) {
         if (listing->is_noncompliant && keys[i]->n_violations == 0)
+            continue;
+        if (listing->prefix && !has_prefix(keys[i], listing->prefix))
             continue;
 
         if (listing->is_json_lines)
@@ -278,6 +301,10 @@ static void print_table(struct listing *listing, enum cli_exit code)
 
 static enum cli_exit run(struct listing *listing)
 {
+    /* A default token must not narrow an administrator's check of all keys. */
+    if (!cli_options.is_token_given && !cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
+        cli_options.token = NULL;
+
     listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object &&
                                   !listing->selector.wants_certificates;
     cli_options.is_json |= listing->is_json_lines;
@@ -306,8 +333,7 @@ enum cli_exit cli_key_list(void)
 {
     struct listing listing = {0};
     const struct km_option options[] = {
-        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
-         .help = "token label (default: a client's default token, or all visible ones)"},
+        TOKEN_OPTION,
         KEY_FILTER_OPTIONS(&listing.selector, NULL /* the label is optional */),
         {"versions", KM_OPT_FLAG, &listing.has_all_versions, NULL,
          .help = "list every version, not only the current one"},
@@ -315,33 +341,43 @@ enum cli_exit cli_key_list(void)
          .help = "show when keys were created and are due, and if they are backed up"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
          .help = "list only keys and secrets that violate the policy"},
-        {"secrets", KM_OPT_FLAG, &listing.selector.wants_secrets, NULL,
-         .help = "list secrets instead, without their values"},
-        {"certificates", KM_OPT_FLAG, &listing.selector.wants_certificates, NULL,
-         .help = "list certificates instead"},
-        {"json-lines", KM_OPT_FLAG, &listing.is_json_lines, NULL,
-         .help = "print a line of JSON for each key as it arrives, unsorted"},
+        KEY_LIST_JSON_LINES_OPTION(&listing.is_json_lines),
         {0},
     };
     const struct cli_usage usage = {
         options,
         "A key pair has one row, that of its private key. JSON also has the public key.\n"
         "A key is noncompliant if its rotation is overdue, or if its algorithm is retiring or no "
-        "longer allowed. If --noncompliant finds one, the exit status is 6.\n"
-        "A client needs the user PIN of each token. Operators, officers and auditors need none.",
+        "longer allowed. If --noncompliant finds one, the exit status is 6.\n" ROLE_TEXT,
         "--noncompliant --context prod-auditor",
     };
 
     cli_parse(&usage);
-    if (listing.is_noncompliant + listing.selector.wants_secrets +
-            listing.selector.wants_certificates >
-        1)
-        return KM_LOG_FAILURE(CLI_USAGE,
-                              "give only one of --noncompliant, --secrets and --certificates");
-
-    /* A default token must not narrow an administrator's check of all keys. */
-    if (!cli_options.is_token_given && !cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
-        cli_options.token = NULL;
-
     return run(&listing);
+}
+
+enum cli_exit cli_certificate_list(void)
+{
+    struct listing listing = {.selector.wants_certificates = true};
+    const struct km_option options[] = {
+        TOKEN_OPTION,
+        KEY_FILTER_OPTIONS(&listing.selector, NULL /* the label is optional */),
+        KEY_LIST_JSON_LINES_OPTION(&listing.is_json_lines),
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The list has the X.509 certificates of all key versions, and those without a key. "
+        "`keymoot certificate show` has their issuers.\n" ROLE_TEXT,
+        "--token web",
+    };
+
+    cli_parse(&usage);
+    return run(&listing);
+}
+
+enum cli_exit key_list_print_secrets(const char *prefix, bool is_json_lines)
+{
+    return run(&(struct listing){
+        .selector.wants_secrets = true, .prefix = prefix, .is_json_lines = is_json_lines});
 }

@@ -4,7 +4,9 @@
  */
 #include "cli/keys/secret_command.h"
 
+#include "cli/client/context.h"
 #include "cli/client/key.h"
+#include "cli/keys/key_list.h"
 
 #include <string.h>
 
@@ -74,13 +76,28 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
 
 enum cli_exit cli_secret_list(void)
 {
-    const char *prefix = "";
+    const char *prefix = NULL;
+    bool is_long = false;
+    bool is_json_lines = false;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &prefix, "PREFIX", .help = "list only names that begin with this"},
+        {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
+         .help = "token label (default: $KEYMOOT_TOKEN, the context's, or the only one)"},
+        {"long", KM_OPT_FLAG, &is_long, NULL, .help = "show classes, states and ids"},
+        KEY_LIST_JSON_LINES_OPTION(&is_json_lines),
         {0},
     };
-    const struct cli_usage usage = {options, NULL, "db/ --token web"};
-    cli_parse(&usage);
+    const struct cli_usage usage = {
+        options,
+        "With --long or --json-lines, the columns are those of `keymoot key list`, and the list "
+        "covers all visible tokens unless there is a --token or a client's default token.",
+        "db/ --token web",
+    };
 
-    return print_list(login_connect(), prefix, cli_options.is_json);
+    cli_parse(&usage);
+    if (is_long || is_json_lines)
+        return key_list_print_secrets(prefix, is_json_lines);
+
+    context_require_token();
+    return print_list(login_connect(), prefix ? prefix : "", cli_options.is_json);
 }

@@ -340,6 +340,12 @@ class Commands(SecretCommandTest):
         )
         self.assertNotIn("s/0", self.cluster.run("key", "list", "--token", "shop"))
 
+        lines = self.cluster.run("secret", "list", "s/", "--json-lines").splitlines()
+        self.assertCountEqual(
+            [(row["token"], row["label"], row["state"]) for row in map(json.loads, lines)],
+            [("shop", f"s/{i}", "active") for i in range(3)],
+        )
+
     def test_an_outage_and_a_wrong_pin_have_their_own_exit_statuses(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"x"))
