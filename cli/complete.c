@@ -178,6 +178,13 @@ static void offer_actions(void)
         offer(km_action_name(action));
 }
 
+static void offer_faults(void)
+{
+#define DRILL(name, ...) offer(name);
+#include "cli/drill/drill.def"
+#undef DRILL
+}
+
 #define RSA_WRAPPINGS "rsa-aes-sha256", "rsa-aes-sha1", "rsa-oaep-sha256", "rsa-oaep-sha1"
 
 /* The first row whose pattern matches "GROUP NAME --OPTION PLACEHOLDER" has the values. */
@@ -200,6 +207,8 @@ static const struct source {
     {"approval * ID", .offer = offer_open_approvals},
     {"* --algorithm *", .offer = offer_algorithms},
     {"* --action *", .offer = offer_actions},
+    {"drill run -- FAULT", .offer = offer_faults, .words = {"all"}},
+    {"drill run --skip *", .offer = offer_faults},
     {"* --consistency *", .words = {"lease", "strict"}},
     {"key public --format *", .words = {"pem", "der", "openssh", "jwks"}},
     {"* --hash *", .words = {"sha256", "sha384", "sha512"}},

@@ -260,7 +260,7 @@ static enum result add_drills(const struct report *report)
 
         snprintf(path, sizeof(path), "%s/%s", report->drills, entries[i]->d_name);
         json_t *file = json_load_file(path, 0, NULL);
-        json_t *list = json_object_get(file, "drills"); /* of `drill all` */
+        json_t *list = json_object_get(file, "drills"); /* of `drill run all` */
 
         for (size_t k = 0; k < MAX(json_array_size(list), 1); k++) {
             json_t *drill = list ? json_array_get(list, k) : file;

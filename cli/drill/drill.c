@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot drill NAME, drill restore and drill all. Without --go or --yes, a command that injects
- * faults only prints what it would run. Main thread.
+ * keymoot drill run and drill restore. The former prints what it would do, and injects no fault
+ * without a confirmation. Main thread.
  */
 #include "cli/drill/drill.h"
 
@@ -32,7 +32,7 @@ struct session {
 
 /* --- common steps --- */
 
-static const struct drill *find_drill(const char *name)
+const struct drill *drill_find(const char *name)
 {
     for (size_t i = 0; i < N_DRILLS; i++)
         if (strcmp(drills[i].name, name) == 0)
@@ -114,16 +114,6 @@ static enum km_err prepare_fault(const struct session *session, const struct dri
     return err;
 }
 
-static enum cli_exit confirm(const struct drill_options *options, const char *question)
-{
-    if (!options->go && !cli_options.confirm.yes) {
-        fputs("Add --go to run this.\n", stderr);
-        cli_options.confirm.dry_run = true;
-    }
-
-    return cli_confirm(question);
-}
-
 static struct drill_report new_report(size_t n, bool is_all)
 {
     struct drill_result *results = cli_calloc(n, sizeof(*results));
@@ -150,6 +140,8 @@ static enum cli_exit publish(const struct drill_report *report, const struct dri
 
 static enum cli_exit run_one(struct session *session, const struct drill *drill)
 {
+    const struct drill_options *options = &session->options;
+    const char *target = drill->target == TARGET_ZONE ? options->zone : options->server;
     struct km_error error = {0};
     struct drill_fault fault;
 
@@ -157,13 +149,13 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     if (code != CLI_OK)
         return code;
 
-    enum km_err err = prepare_fault(session, drill, session->options.target, &fault, &error);
+    enum km_err err = prepare_fault(session, drill, target, &fault, &error);
     if (err)
         return KM_LOG_FAILURE(err == KM_ERR_DENIED ? CLI_REFUSED : CLI_FAILED, "drill: %s",
                               error.reason);
 
     drill_print_commands(&fault);
-    code = confirm(&session->options, "Run the drill?");
+    code = cli_confirm("Run the drill?");
     for (size_t i = 0; code != CLI_PROCEED && i < fault.n_targets; i++)
         km_result_append("targets", "server=%s zone=%s", fault.targets[i]->name,
                          fault.targets[i]->zone);
@@ -178,20 +170,8 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     drill_result_init(report.results, drill->name, drill->description);
     drill_run_fault(&fault, report.results);
 
-    code = publish(&report, &session->options);
+    code = publish(&report, options);
     free_report(&report);
-    return code;
-}
-
-enum cli_exit cli_drill(void)
-{
-    const struct drill *drill = find_drill(cli_invocation.command->name);
-    struct session session = {0};
-
-    drill_parse_fault(drill, &session.options);
-    enum cli_exit code = run_one(&session, drill);
-
-    session_fini(&session);
     return code;
 }
 
@@ -373,9 +353,9 @@ static enum cli_exit run_all(struct session *session)
     const struct km_option_list *skipped = &session->options.skip;
 
     for (size_t i = 0; i < skipped->n; i++)
-        if (!find_drill(skipped->items[i]) && strcmp(skipped->items[i], RESTORE) != 0)
+        if (!drill_find(skipped->items[i]) && strcmp(skipped->items[i], RESTORE) != 0)
             return KM_LOG_FAILURE(CLI_USAGE,
-                                  "--skip: there is no drill '%s'; see `keymoot drill --help`",
+                                  "--skip: there is no drill '%s'; see `keymoot drill run --help`",
                                   skipped->items[i]);
 
     enum cli_exit code = session_open(session);
@@ -385,7 +365,7 @@ static enum cli_exit run_all(struct session *session)
     struct plan plan = {.report = new_report(N_DRILLS + 1, true /* is_all */)};
     make_plan(session, &plan);
 
-    code = confirm(&session->options, "Run these drills?");
+    code = cli_confirm("Run these drills?");
     for (size_t i = 0; code != CLI_PROCEED && i < plan.report.n; i++)
         km_result_append("plan", "drill=%s skipped=%s", plan.report.results[i].drill,
                          plan.report.results[i].skipped);
@@ -399,12 +379,12 @@ static enum cli_exit run_all(struct session *session)
     return code;
 }
 
-enum cli_exit cli_drill_all(void)
+enum cli_exit cli_drill_run(void)
 {
     struct session session = {0};
 
-    drill_parse_all(&session.options);
-    enum cli_exit code = run_all(&session);
+    const struct drill *drill = drill_parse_run(&session.options);
+    enum cli_exit code = drill ? run_one(&session, drill) : run_all(&session);
 
     session_fini(&session);
     return code;

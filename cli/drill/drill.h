@@ -12,6 +12,8 @@
 
 #include <signal.h>
 
+#define DRILL_ALL "all" /* in place of a drill's name */
+
 /* The number of SIGINT, SIGQUIT, SIGTERM and SIGHUP signals since the drill was confirmed. */
 extern volatile sig_atomic_t drill_interrupts;
 
@@ -40,7 +42,9 @@ struct drill_options {
     const char *html;
 
     /* For faults. */
-    const char *target; /* a server or a zone */
+    const char *fault; /* the name of a drill, or DRILL_ALL */
+    const char *server;
+    const char *zone;
     const char *client_context;
     const char *run;
     bool is_unit; /* the servers run as keymootd.service */
@@ -56,7 +60,6 @@ struct drill_options {
     unsigned seconds;
     unsigned timeout_s;
     struct km_option_list skip;
-    bool go;
 
     /* For the restore rehearsal. */
     const char *from;
@@ -83,16 +86,17 @@ struct drill_fault {
     char expired_key[512];
 };
 
+/* Returns the row of drill.def with this name, or NULL (drill.c). */
+const struct drill *drill_find(const char *name);
+
 /* --- options (options.c). These fill the zeroed `ret`, or exit like cli_parse. --- */
 
-/* Parses the options of the command that runs `drill`. */
-void drill_parse_fault(const struct drill *drill, struct drill_options *ret);
+/* Parses the options of `keymoot drill run`. Returns the drill, or NULL for DRILL_ALL. The caller
+ * frees ret->skip.items. */
+const struct drill *drill_parse_run(struct drill_options *ret);
 
 /* Parses the options of `keymoot drill restore`. */
 void drill_parse_restore(struct drill_options *ret);
-
-/* Parses the options of `keymoot drill all`. The caller frees ret->skip.items. */
-void drill_parse_all(struct drill_options *ret);
 
 /* --- targets and health (targets.c) --- */
 

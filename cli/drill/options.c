@@ -18,7 +18,11 @@
 #define SYSTEMD_CHECK "keymootd --config /etc/keymoot/server.conf --check"
 #define SYSTEMD_STOP "systemctl stop keymootd"
 
-#define LOAD_EXAMPLE "--client-context prod-drill --run 'ssh root@{host}' --go"
+static const char fault_names[] =
+#define DRILL(name, ...) name ", "
+#include "cli/drill/drill.def"
+#undef DRILL
+    "or " DRILL_ALL;
 
 struct table {
     struct km_option rows[KM_OPTIONS_MAX + 1];
@@ -65,21 +69,20 @@ static void add_restore_options(struct table *table, struct drill_options *opt)
     add_rows(table, rows);
 }
 
-static void add_certificate_options(struct table *table, struct drill_options *opt,
-                                    bool is_required)
+static void add_target_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
-        {"ca-dir", KM_OPT_TEXT, &opt->ca_dir, "DIR",
-         .help = "CA directory, used to issue the expired certificate", .is_required = is_required},
-        {"certificate", KM_OPT_TEXT, &opt->certificate, "PREFIX",
-         .help = "PREFIX.crt and PREFIX.key on the server (default: /etc/keymoot/server/server)"},
+        {NULL, KM_OPT_TEXT, &opt->fault, "FAULT", .help = fault_names, .is_required = true},
+        {"server", KM_OPT_TEXT, &opt->server, "SERVER",
+         .help = "the target; not for kill-leader, partition-zone, lose-quorum and all"},
+        {"zone", KM_OPT_TEXT, &opt->zone, "ZONE", .help = "the target of partition-zone"},
         {0},
     };
 
     add_rows(table, rows);
 }
 
-static void add_fault_options(struct table *table, struct drill_options *opt, bool is_outage)
+static void add_fault_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
         {"client-context", KM_OPT_TEXT, &opt->client_context, "NAME",
@@ -112,25 +115,24 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
          .help = "file on a server with its process id (default: find the process by its port)"},
         {"data-dir", KM_OPT_TEXT, &opt->data, "DIR",
          .help = "data directory on the servers (default: /var/lib/keymoot)"},
+        {"ca-dir", KM_OPT_TEXT, &opt->ca_dir, "DIR",
+         .help = "CA directory, from which expire-cert issues its certificate"},
+        {"certificate", KM_OPT_TEXT, &opt->certificate, "PREFIX",
+         .help = "PREFIX.crt and PREFIX.key on the server (default: /etc/keymoot/server/server)"},
         {"errors", KM_OPT_NUMBER, &opt->limits.errors, "N",
-         .help = is_outage ? "objective: maximum failed calls (default: no limit)"
-                           : "objective: maximum failed calls (default: 0)",
-         .max = 1000000},
+         .help = "objective: maximum failed calls (default: 0)", .max = 1000000},
         {"use-ms", KM_OPT_NUMBER, &opt->limits.ms[DRILL_USE], "MS",
-         .help = is_outage ? "objective: longest signing delay (default: the fault plus 5 s)"
-                           : "objective: longest signing delay (default: 1000)",
-         .min = 1, .max = 3600000},
+         .help = "objective: longest signing delay (default: 1000)", .min = 1, .max = 3600000},
         {"change-ms", KM_OPT_NUMBER, &opt->limits.ms[DRILL_CHANGE], "MS",
-         .help = is_outage
-                     ? "objective: longest delay of a change (default: the fault, a failover and a "
-                       "lease)"
-                     : "objective: longest delay of a change (default: a failover and a lease)",
-         .min = 1, .max = 3600000},
+         .help = "objective: longest delay of a change (default: a failover and a lease)", .min = 1,
+         .max = 3600000},
         {"timeout", KM_OPT_NUMBER, &opt->timeout_s, "SECONDS",
          .help = "time to wait for each command, and for full health (default: 60)", .min = 1,
          .max = 86400},
-        {"go", KM_OPT_FLAG, &opt->go, NULL,
-         .help = "run after confirmation; without --go or --yes, this is a dry run"},
+        {"skip", KM_OPT_LIST, &opt->skip, "FAULT",
+         .help = "with all: leave out this fault; may be repeated"},
+        {"from", KM_OPT_TEXT, &opt->from, "FILE",
+         .help = "with all: also rehearse the restore of this backup, with the next five options"},
         {0},
     };
     const char *module = getenv("KEYMOOT_MODULE");
@@ -140,7 +142,7 @@ static void add_fault_options(struct table *table, struct drill_options *opt, bo
     opt->load.threads = 8;
     opt->seconds = 5;
     opt->timeout_s = 60;
-    opt->limits.errors = is_outage ? DRILL_ERRORS_ANY : 0;
+    opt->limits.errors = DRILL_ERRORS_ANY; /* until the fault is known */
 }
 
 static void parse(struct table *table, struct cli_usage usage, struct drill_options *opt)
@@ -208,44 +210,70 @@ static void choose_application(struct drill_options *opt)
         require_workload(opt->load.conf);
 }
 
-void drill_parse_fault(const struct drill *drill, struct drill_options *ret)
+/* Exits unless `option` has a value exactly if the fault needs one. */
+static void check_target_option(const char *fault, const char *option, const char *value,
+                                bool is_needed)
 {
-    static const char *const examples[] = {
-        [TARGET_LEADER] = LOAD_EXAMPLE,
-        [TARGET_SERVER] = "b " LOAD_EXAMPLE,
-        [TARGET_ZONE] = "b " LOAD_EXAMPLE,
-        [TARGET_MAJORITY] = LOAD_EXAMPLE,
-        [TARGET_DISK] = "b " LOAD_EXAMPLE,
-        [TARGET_HSM] = "b " LOAD_EXAMPLE,
-        [TARGET_CERTIFICATE] = "b --ca-dir pki " LOAD_EXAMPLE,
-    };
-    const struct km_option zone[] = {
-        {NULL, KM_OPT_TEXT, &ret->target, "ZONE", .help = "zone to isolate", .is_required = true},
-        {0},
-    };
-    const struct km_option server[] = {
-        {NULL, KM_OPT_TEXT, &ret->target, "SERVER", .help = "target server", .is_required = true},
-        {0},
-    };
+    if (is_needed && !value)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s needs a target; add %s", fault, option));
+    if (!is_needed && value)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s does not take %s; leave it out", fault, option));
+}
+
+/* Exits unless the options suit `drill`. */
+static void check_drill(const struct drill *drill, const struct drill_options *opt)
+{
+    const bool needs_zone = drill->target == TARGET_ZONE;
+    const bool chooses_target = drill->target == TARGET_LEADER || drill->target == TARGET_MAJORITY;
+
+    check_target_option(drill->name, "--server", opt->server, !needs_zone && !chooses_target);
+    check_target_option(drill->name, "--zone", opt->zone, needs_zone);
+
+    if (drill->target == TARGET_CERTIFICATE && !opt->ca_dir)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "%s needs the CA; add --ca-dir", drill->name));
+    if (opt->from || opt->skip.n > 0)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "--from and --skip are only for all; leave them out"));
+}
+
+const struct drill *drill_parse_run(struct drill_options *ret)
+{
     const struct cli_usage usage = {
         .text = "The drill signs and updates an object continuously, as an application would, "
                 "while it injects the fault. It reports the recovery time (RTO), the number of "
                 "lost changes (RPO), elections, and which objectives were met. It requires an "
-                "operator certificate and root access to the servers.",
-        .example = examples[drill->target],
+                "operator certificate and root access to the servers. --dry-run describes the "
+                "fault and shows its commands. Ctrl-C ends the fault and prints the report.\n"
+                "lose-quorum causes an outage, so by default any number of calls may fail, and "
+                "the delays may include the fault's duration.\n"
+                "`all` chooses the targets and injects each fault that is safe for the cluster, "
+                "including expire-cert if --ca-dir is given. It waits for full health between "
+                "them, and stops if the cluster does not recover.",
+        .example = "kill-server --server b --client-context prod-drill --run 'ssh root@{host}'",
     };
     struct table table = {0};
 
-    if (drill->target == TARGET_ZONE)
-        add_rows(&table, zone);
-    else if (drill->target != TARGET_LEADER && drill->target != TARGET_MAJORITY)
-        add_rows(&table, server);
-    if (drill->target == TARGET_CERTIFICATE)
-        add_certificate_options(&table, ret, true /* is_required */);
-
-    add_fault_options(&table, ret, drill->target == TARGET_MAJORITY);
+    add_target_options(&table, ret);
+    add_fault_options(&table, ret);
+    add_restore_options(&table, ret);
     parse(&table, usage, ret);
+
+    const struct drill *drill = drill_find(ret->fault);
+    if (drill) {
+        check_drill(drill, ret);
+    } else if (strcmp(ret->fault, DRILL_ALL) == 0) {
+        check_target_option(DRILL_ALL, "--server", ret->server, false /* is_needed */);
+        check_target_option(DRILL_ALL, "--zone", ret->zone, false /* is_needed */);
+    } else {
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "there is no fault '%s'; see `keymoot drill run --help`",
+                                ret->fault));
+    }
+
+    /* Only an outage may make calls fail. */
+    if (ret->limits.errors == DRILL_ERRORS_ANY && !(drill && drill->target == TARGET_MAJORITY))
+        ret->limits.errors = 0;
+
     choose_application(ret);
+    return drill;
 }
 
 void drill_parse_restore(struct drill_options *ret)
@@ -268,28 +296,4 @@ void drill_parse_restore(struct drill_options *ret)
     add_rows(&table, rows);
     add_restore_options(&table, ret);
     parse(&table, usage, ret);
-}
-
-void drill_parse_all(struct drill_options *ret)
-{
-    const struct km_option rows[] = {
-        {"from", KM_OPT_TEXT, &ret->from, "FILE", .help = "backup file whose restore is rehearsed"},
-        {"skip", KM_OPT_LIST, &ret->skip, "DRILL", .help = "leave this drill out; may be repeated"},
-        {0},
-    };
-    const struct cli_usage usage = {
-        .text = "The command skips drills that would cause an outage or leave no quorum, and says "
-                "why. It rehearses a restore if --from is given, and runs expire-cert if --ca-dir "
-                "is given. It waits for full health between drills, and stops if the cluster does "
-                "not recover. Ctrl-C ends the current fault and prints the report.",
-        .example = LOAD_EXAMPLE " --html drills.html",
-    };
-    struct table table = {0};
-
-    add_fault_options(&table, ret, false /* is_outage */);
-    add_rows(&table, rows);
-    add_certificate_options(&table, ret, false /* is_required */);
-    add_restore_options(&table, ret);
-    parse(&table, usage, ret);
-    choose_application(ret);
 }

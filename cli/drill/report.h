@@ -96,12 +96,12 @@ struct drill_result {
     struct drill_stats kinds[DRILL_KINDS];
 };
 
-/* The results of `keymoot drill all`, or the result of another command. */
+/* The results of `keymoot drill run all`, or the result of another command. */
 struct drill_report {
     struct drill_result *results;
     size_t n;
     bool is_all;
-    char stopped[DRILL_TEXT_SIZE]; /* why `keymoot drill all` ended early, or empty */
+    char stopped[DRILL_TEXT_SIZE]; /* why `keymoot drill run all` ended early, or empty */
 };
 
 /* --- results --- */

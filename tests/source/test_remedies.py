@@ -23,7 +23,7 @@ EXEMPT = {
 # Words after "keymoot" in sentences and in labels.
 NOT_COMMANDS = {
     *("backup", "backup can", "backup contains"),
-    *("cluster", "drill", "drill --help", "hsm", "hsm command", "identity", "key server"),
+    *("cluster", "drill", "hsm", "hsm command", "identity", "key server"),
     *("hsm grant", "hsm record", "hsm request", "key set", "pki", "token to", "help COMMAND"),
 }
 
@@ -106,7 +106,7 @@ def test_commands_take_their_object_as_the_first_argument():
     for group, placeholder in [
         ("key (?!import|trust).*|token (?!list).*|hsm adopt", "LABEL"),
         ("secret (?!list).*", "NAME"),
-        ("cluster (invite|remove|move|promote|demote|transfer-leader)|drill .*-server", "SERVER"),
+        ("cluster (invite|remove|move|promote|demote|transfer-leader)", "SERVER"),
         ("identity (list|revoke)|pki (issue|request)|policy explain", "ROLE/NAME"),
         ("backup (share|verify)|restore|drill restore|key (import|trust)", "FILE"),
     ]:

@@ -86,7 +86,7 @@ class OperatorMistakes(ClusterTest):
         path = master_key.key_file(cluster.servers[0])
         options = ["--client-config", "client.conf", "--token", "shared", "--pin-file", "pin"]
 
-        process = cluster.keymoot("drill", "kill-leader", *options, "--html", path, "--yes")
+        process = cluster.keymoot("drill", "run", "kill-leader", *options, "--html", path, "--yes")
         self.assertEqual(process.returncode, 1)
         self.assertIn("is not an earlier report", process.stderr)
 

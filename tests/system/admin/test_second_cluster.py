@@ -102,7 +102,7 @@ class LostFounder(BootstrapTest):
         others.write_text(re.sub(r"(?m)^a *=.*", "", others.with_name("client.conf").read_text()))
 
         load = ["--client-config", others, "--token", "new", "--pin-file", "pin"]
-        drill = self.keymoot("drill", "all", "--config", only_a, *load)
+        drill = self.keymoot("drill", "run", "all", "--config", only_a, *load)
         self.assert_fails(drill, "different clusters")
 
     def check_that_applications_move_on(self):

@@ -46,7 +46,8 @@ class CompromisedServer(ClusterTest):
         self.impostor.answer = lambda request: tokens if request.HasField("token_list") else reply
         config = self.cluster.directory / "client.conf"
         load = ["--client-config", config, "--token", "unused", "--pin-file", "unused"]
-        return self.cluster.keymoot("drill", "kill-leader", *load, "--run", "ssh {host}")
+        options = [*load, "--run", "ssh {host}", "--dry-run"]
+        return self.cluster.keymoot("drill", "run", "kill-leader", *options)
 
     def test_a_drill_shows_the_whole_command(self):
         for fields, host in ({}, "host"), ({"address": "[::1]:1"}, "::1"):

@@ -19,7 +19,7 @@ drill_launcher=
 
 # drill NAME OPTION...: leaves standard error in $messages and standard output in $report.
 drill() {
-    KEYMOOT_CONF=$c/operator.conf $drill_launcher "$bin/keymoot" drill "$1" \
+    KEYMOOT_CONF=$c/operator.conf $drill_launcher "$bin/keymoot" drill run "$1" \
         --client-config "$c/client.conf" --token shared --pin-file "$scratch/pin" \
         --seconds $fault_s --run "$run_prefix" --start "$start_command" \
         --check "$check_command" "${@:2}" \

@@ -109,7 +109,13 @@ an_invalid_command_line_exits_with_2() {
     expect 2 "LABEL, --wrapping-key and --out are missing" key export
     expect 2 "error: --from is missing" key restore --all
     expect 2 "LABEL and --identity are missing" token unlock
-    expect 2 "--client-config and --token" drill kill-leader --token web
+    expect 2 "--client-config and --token" drill run kill-leader --token web
+    expect 2 "there is no fault 'kill'" drill run kill
+    expect 2 "kill-server needs a target; add --server" drill run kill-server
+    expect 2 "partition-zone does not take --server" drill run partition-zone --server b
+    expect 2 "all does not take --zone" drill run all --zone b
+    expect 2 "expire-cert needs the CA" drill run expire-cert --server b
+    expect 2 "only for all" drill run kill-leader --skip fill-disk
     expect 2 "--out cannot be standard output" pki master-key --out -
     expect 2 "put it after the command" --json status
     expect 2 "'web-1' has no role" pki issue web-1 --ca-dir "$pki"

@@ -94,6 +94,7 @@ class CompletionTest(ClusterTest):
             ("cluster transfer-leader", "", [self.cluster.servers[0].name]),
             ("cluster remove", "", [self.cluster.servers[0].name]),
             ("cluster invite", "", []),
+            ("drill run", "kill-", ["kill-leader", "kill-server"]),
             ("policy explain", "--action si", ["sign"]),
         ]:
             line = f"keymoot {command} {self.options} {rest}"

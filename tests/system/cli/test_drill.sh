@@ -11,19 +11,19 @@ nothing_happens_without_confirmation() {
     local pids
     pids=$(cat "$c"/*/pid)
 
-    drill kill-leader
+    drill kill-leader --dry-run
     grep -q "for server $(current_leader): sh -c '$" "$messages" &&
         grep -q "kill -KILL" "$messages" ||
         fail_with_log "$messages" "the command was not shown"
     grep -q "nothing was changed" "$messages"
 
     drill kill-leader --yes --dry-run
-    ! drill kill-leader --go || fail "the drill ran without confirmation"
+    ! drill kill-leader || fail "the drill ran without confirmation"
     grep -q "add --yes" "$messages"
 
-    drill all
+    drill all --dry-run
     grep -q "lose-quorum is skipped: it causes an outage" "$messages"
-    ! drill partition-zone b --yes || fail "all servers were isolated"
+    ! drill partition-zone --zone b --yes || fail "all servers were isolated"
     grep -q "share a machine" "$messages"
     [ "$pids" = "$(cat "$c"/*/pid)" ] && [ ! -s "$report" ]
 }
@@ -39,11 +39,11 @@ kill_server_is_planned_for_a_follower() {
         "$bin/keymoot" cluster transfer-leader --config "$c/operator.conf" "$leader" \
             >/dev/null
 
-        drill all
+        drill all --dry-run
         [ "$(planned_victim)" = "$leader" ] ||
             fail_with_log "$messages" "the target is not the former leader, $leader"
 
-        drill all --skip kill-leader
+        drill all --skip kill-leader --dry-run
         planned_victim | contains -vx "$leader" ||
             fail_with_log "$messages" "the target is not a follower of $leader"
     done
@@ -77,7 +77,7 @@ killing_the_leader_is_measured() {
 
 a_missed_objective_fails_the_drill() {
     start_all_servers
-    ! drill pause-server "$(current_leader)" --yes --use-ms 120000 --change-ms 1 \
+    ! drill pause-server --server "$(current_leader)" --yes --use-ms 120000 --change-ms 1 \
         --html "$page" || fail_with_log "$report" "an objective of 1 ms was met"
 
     [ "$(grep "NOT MET" "$report" | cut -c3-18)" = "Delay of changes" ] ||
@@ -98,7 +98,7 @@ an_expired_certificate_is_refused_until_it_is_renewed() {
     start_all_servers
     original=$(cksum <"$c/pki/b.crt")
 
-    passing_drill expire-cert b --ca-dir "$c/pki" --certificate "$c/pki/{server}"
+    passing_drill expire-cert --server b --ca-dir "$c/pki" --certificate "$c/pki/{server}"
     grep -q "certificate.*expired" "$c"/*/log || fail "no server refused the certificate"
     [ "$(cksum <"$c/pki/b.crt")" = "$original" ] || fail "the certificate was not restored"
 }

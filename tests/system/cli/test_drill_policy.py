@@ -39,7 +39,8 @@ class Drill(ProductionCase):
 
         return [
             BUILD / "keymoot",
-            *"drill pause-server b --seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
+            *"drill run pause-server --server b".split(),
+            *"--seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
             *("--pid-file", pid_file),
             *("--config", self.cluster.directory / "operator.conf"),
             *("--module", MODULE),
@@ -134,7 +135,8 @@ class WithoutPin(WaiverCase):
         pid_file = self.cluster.directory / "b.pid"
         pid_file.write_text(str(self.cluster.servers[1].process.pid))
         command = [
-            *"drill pause-server b --seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
+            *"drill run pause-server --server b".split(),
+            *"--seconds 1 --use-ms 60000 --change-ms 60000 --yes".split(),
             *("--pid-file", pid_file, "--run", "sh -c", "--module", MODULE),
             *("--client-config", self.config, "--token", "shared"),
         ]
@@ -154,6 +156,6 @@ class WithoutPin(WaiverCase):
         load = ("--client-config", self.cluster.config("client/app"), "--token", "shared")
 
         for drill in "kill-leader", "all":
-            process = self.cluster.keymoot("drill", drill, *load, "--dry-run")
+            process = self.cluster.keymoot("drill", "run", drill, *load, "--dry-run")
             self.assertEqual(process.returncode, 2, process.stderr)
             self.assertIn("give --pin-file", process.stderr)

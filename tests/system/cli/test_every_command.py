@@ -167,7 +167,8 @@ class Walk:
         self.step("context use web", "contexts")
         self.step("context list", "contexts")
         self.step("status", 'identity="client/web" token="web" servers')
-        self.step(f"drill kill-leader --client-context web {OPERATOR}", "dry_run=true")
+        line = f"drill run kill-leader --client-context web --dry-run {OPERATOR}"
+        self.step(line, "dry_run=true")
         self.step("context remove web", "contexts")
 
     def keys(self):
@@ -239,29 +240,30 @@ class Walk:
         self.step(line, "met=true", stdin=self.share)
 
         load = "--client-config app/client.conf --token web --pin-file web.pin"
-        self.step(f"drill all {load} --dry-run {OPERATOR}", "plan dry_run=true")
+        load += f" {OPERATOR}"
+        self.step(f"drill run all {load} --dry-run", "plan dry_run=true")
         for drill in (
             "kill-leader",
-            "kill-server b",
-            "stop-server b",
-            "pause-server b",
-            "fill-disk b",
-            "stall-hsm b",
-            "expire-cert b --ca-dir pki",
+            "kill-server --server b",
+            "stop-server --server b",
+            "pause-server --server b",
+            "fill-disk --server b",
+            "stall-hsm --server b",
+            "expire-cert --server b --ca-dir pki",
             "lose-quorum",
         ):
-            self.step(f"drill {drill} {load} --dry-run {OPERATOR}", "targets dry_run=true")
+            self.step(f"drill run {drill} {load} --dry-run", "targets dry_run=true")
 
         # The defaults would hit the machine's own server instead of this one.
-        self.step(f"drill fill-disk b {load} --start true {OPERATOR}", status=2)
-        self.step(f"drill fill-disk b {load} --start true --check true {OPERATOR}", status=4)
+        self.step(f"drill run fill-disk --server b {load} --start true", status=2)
+        self.step(f"drill run fill-disk --server b {load} --start true --check true", status=4)
         Path("b.pid").write_text(str(self.cluster.servers[1].process.pid))
         commands = "--run eval --check true --pid-file b.pid --module none"
-        output = self.step(f"drill kill-server b {load} {commands} --yes {OPERATOR}", status=4)
+        output = self.step(f"drill run kill-server --server b {load} {commands} --yes", status=4)
         self.assertRegex(output, "(?m)^this server does not run as")
 
         # This is refused because the servers share a machine.
-        self.step(f"drill partition-zone b {load} --dry-run {OPERATOR}", status=4)
+        self.step(f"drill run partition-zone --zone b {load} --dry-run", status=4)
 
     def monitoring(self):
         self.step(f"cluster status {OPERATOR}", "servers")

@@ -140,7 +140,7 @@ def test_it_shows_the_documented_commands_and_its_subcommands_work(quickstart):
     # This drill needs the paths of the CA, the certificates, the pid files and the configurations.
     limits = ["--use-ms", "60000", "--change-ms", "60000", "--seconds", "10"]
     assert "expire-cert: passed" in quickstart.run(
-        "drill", "expire-cert", "b", "--yes", *limits
+        "drill", "run", "expire-cert", "--server", "b", "--yes", *limits
     )
 
     quickstart.run("stop")

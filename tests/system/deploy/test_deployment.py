@@ -295,6 +295,6 @@ class Deployment(unittest.TestCase):
     def check_the_drill_that_fills_a_disk(self):
         self.check("c", MOVE_DATA_TO_A_SMALL_DISK, "")
         self.wait_for_servers(3)
-        command = find_step("keymoot drill partition-zone")["command"]
-        command = command.replace("partition-zone", "fill-disk")
+        command = find_step("keymoot drill run partition-zone")["command"]
+        command = command.replace("partition-zone --zone", "fill-disk --server")
         self.check("a", command, "...\nfill-disk: passed\n...\n")

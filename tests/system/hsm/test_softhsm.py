@@ -180,6 +180,6 @@ class InterruptedLogin(ClusterTest):
                 self.assert_exits(process, number)
 
     def test_a_paused_login_is_resumed(self):
-        """`keymoot drill stall-hsm` pauses the process at any moment."""
+        """`keymoot drill run stall-hsm` pauses the process at any moment."""
         for number in signal.SIGTERM, signal.SIGKILL:
             self.assert_login_finishes(self.SERVER, pause_child_and_kill, number)
