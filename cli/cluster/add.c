@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster add, move and replace. A server that was prepared with `cluster init --join`
- * becomes a voter or a standby once it has caught up. The cluster's status decides the outcome, so
- * the commands can be repeated. Main thread.
+ * keymoot cluster add and move. A server that was prepared with `cluster init --join` becomes a
+ * voter or a standby once it has caught up. The cluster's status decides the outcome, so the
+ * commands can be repeated. Main thread.
  */
 #include "cli/client/cluster.h"
 #include "cli/cluster/remove.h"
@@ -17,20 +17,10 @@
 #include <openssl/pem.h>
 #include <stdarg.h>
 #include <string.h>
-#include <time.h>
 
 #define TIMEOUT_S 60
 #define LAG_MAX 1000 /* log entries that a new standby may still lack */
 #define MESSAGE_SIZE 400
-
-/* Polls of 200 ms, enough for the leader to notice that a server was just stopped. */
-#define DOWN_POLLS_MAX 20
-
-/* clang-format off */
-#define CERTIFICATE_OPTION(target) \
-    {"certificate", KM_OPT_TEXT, target, "FILE", \
-     .help = "the new server's certificate; only its key can then join"}
-/* clang-format on */
 
 struct joining {
     const Kmw__Server *server;
@@ -141,14 +131,13 @@ static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM
     return true;
 }
 
-/* Adds `server` in the place of the server `replaces` (0: none), and prints the outcome. */
-static enum cli_exit add(Kmw__Server *server, uint64_t replaces, unsigned timeout_s)
+/* Adds `server`, and prints the outcome. */
+static enum cli_exit add(Kmw__Server *server, unsigned timeout_s)
 {
     Kmw__ClusterAdd add = KMW__CLUSTER_ADD__INIT;
     Kmw__Request request = km_request_of(&add.base);
 
     add.server = server;
-    add.replaces = replaces;
     km_result_set("server=%s id=%" PRIu64 " role=%s", server->name, server->id, server->role);
 
     char last_message[MESSAGE_SIZE] = "";
@@ -185,7 +174,8 @@ enum cli_exit cli_cluster_add(void)
          .is_required = true},
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "address for the other servers",
          .is_required = true},
-        CERTIFICATE_OPTION(&certificate),
+        {"certificate", KM_OPT_TEXT, &certificate, "FILE",
+         .help = "the new server's certificate; only its key can then join"},
         {"standby", KM_OPT_FLAG, &is_standby, NULL,
          .help = "add a standby, which serves clients but does not vote"},
         {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
@@ -216,7 +206,7 @@ enum cli_exit cli_cluster_add(void)
         return CLI_USAGE;
 
     cluster_connect_for_reconfigure(timeout_s);
-    return add(&server, 0 /* replaces */, timeout_s);
+    return add(&server, timeout_s);
 }
 
 /* An address that is NULL stays as it is. */
@@ -261,119 +251,4 @@ enum cli_exit cli_cluster_move(void)
 
     move(cluster_require_server(&selector, NULL), address, peer);
     return CLI_OK;
-}
-
-/* Polls the status until server `id` is down, or DOWN_POLLS_MAX times. Returns the last status. */
-static const Kmw__ClusterStatusReply *wait_until_down(unsigned id)
-{
-    KM_WAITING_FOR("server %u to be reported as down", id);
-    const struct timespec pause = {.tv_nsec = 200 * 1000 * 1000};
-
-    for (int polls = 1;; polls++) {
-        const Kmw__ClusterStatusReply *status = cluster_require_status();
-        const Kmw__Server *server = cluster_find(status, id);
-        if (!server || !server->is_up || polls == DOWN_POLLS_MAX)
-            return status;
-
-        nanosleep(&pause, NULL);
-    }
-}
-
-/* Names are unique among the members, so if the name stays the same, the old server is removed
- * first. */
-static enum cli_exit replace(const Kmw__Server *old, Kmw__Server *new, unsigned timeout_s)
-{
-    bool is_same = strcmp(old->name, new->name) == 0;
-    enum cli_exit code = is_same ? cluster_remove(old, new, timeout_s) : CLI_OK;
-
-    if (code == CLI_OK)
-        code = add(new, old->id, timeout_s);
-    if (code == CLI_OK && !is_same)
-        code = cluster_remove(old, new, timeout_s);
-    if (code != CLI_OK)
-        fprintf(stderr, "the replacement is not complete; repeat this command to continue\n");
-    return code;
-}
-
-enum cli_exit cli_cluster_replace(void)
-{
-    const char *name = NULL;
-    const char *zone = NULL;
-    const char *address = NULL;
-    const char *peer = NULL;
-    const char *certificate = NULL;
-    uint8_t key[KM_TLS_KEY_LEN];
-    unsigned id = 0;
-    unsigned by = 0;
-    unsigned timeout_s = TIMEOUT_S;
-    const struct km_option options[] = {
-        {"id", KM_OPT_NUMBER, &id, "ID", .help = "id of the server to remove", .is_required = true,
-         .min = 1, .max = UINT_MAX},
-        {"by", KM_OPT_NUMBER, &by, "ID", .help = "id of the new server; ids cannot be reused",
-         .is_required = true, .min = 1, .max = UINT_MAX},
-        {"name", KM_OPT_TEXT, &name, "NAME", .help = "name of the new server"},
-        {"zone", KM_OPT_TEXT, &zone, "ZONE", .help = "zone of the new server"},
-        {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "its address for clients"},
-        {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "its address for the other servers"},
-        CERTIFICATE_OPTION(&certificate),
-        {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
-         .help = "time to wait for each step (default: 60)", .min = 1, .max = 86400},
-        {0},
-    };
-    const struct cli_usage usage = {
-        options,
-        "Use this when a server is lost or its data is damaged. The name, zone and addresses "
-        "default to those of the old server.\n"
-        "For a server from `keymoot cluster create` or `join`, it is simpler to run "
-        "`keymoot cluster remove`, `invite` and `join`.\n"
-        "Otherwise, first prepare the new server: set the new id in server.conf, issue a "
-        "certificate with a new key, run `keymoot cluster init --join` with an empty data "
-        "directory, and start keymootd.",
-        "--id 3 --by 4 --certificate c.crt",
-    };
-
-    cli_parse(&usage);
-    cluster_connect_for_reconfigure(timeout_s);
-    const Kmw__ClusterStatusReply *status = name ? cluster_require_status() : wait_until_down(id);
-
-    const Kmw__Server *old = cluster_find_any(status, id);
-    if (!old)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "the cluster has no server %u; see `keymoot cluster status`", id);
-
-    Kmw__Server new = KMW__SERVER__INIT;
-    new.role = old->role;
-    new.id = by;
-    new.name = name ? (char *)name : old->name;
-    new.zone = zone ? (char *)zone : old->zone;
-    new.address = address ? (char *)address : old->address;
-    new.peer_address = peer ? (char *)peer : old->peer_address;
-    if (strcmp(new.role, "spare") == 0)
-        new.role = "standby";
-    if (!are_values_valid(new.name, new.zone, new.address, new.peer_address) ||
-        !read_first_key(certificate, &new, key))
-        return CLI_USAGE;
-
-    /* A member that equals the new server is left from an interrupted run. */
-    const Kmw__Server *taken = cluster_find_any(status, by);
-    if (taken && (taken == old || taken->is_revoked || !is_same_server(taken, &new)))
-        return KM_LOG_FAILURE(
-            CLI_REFUSED, "server %u is or was a member already; a new server needs a new id", by);
-
-    bool frees_name = cluster_find(status, id) && strcmp(old->name, new.name) == 0;
-    if (!taken && !frees_name && cluster_is_member(status, new.name))
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "server %s is a member already; give the new one another --name",
-                              new.name);
-    if (old->is_up && strcmp(old->name, new.name) == 0)
-        return KM_LOG_FAILURE(
-            CLI_REFUSED, "server %s (%u) is up: stop it first, or give the new one another --name",
-            old->name, id);
-
-    cluster_print_removal(status, old);
-    km_print(stdout, "To add: server %s (%u), %s at %s, peer address %s\n", new.name, by, new.role,
-             new.address, new.peer_address);
-    km_result_set("server=%s id=%" PRIu64 " role=%s", new.name, new.id, new.role);
-    cluster_confirm_removal("Replace this server?");
-    return replace(old, &new, timeout_s);
 }

@@ -70,7 +70,7 @@ static void print_hsms(const Kmw__Server *server)
     }
 }
 
-void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
+static void print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Server *server)
 {
     size_t n_voters = 0;
     size_t n_up = 0;
@@ -103,8 +103,7 @@ void cluster_print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Ser
     print_keys(server);
 }
 
-/* Servers may fail during --wait, so refuse if there is a warning that nobody has confirmed. The
- * servers check the majority too, but only after a replacement has added its new server. */
+/* Servers may fail during --wait, so refuse if there is a warning that nobody has confirmed. */
 static enum cli_exit recheck_removal(struct km_error *error)
 {
     const struct removal confirmed = shown;
@@ -112,7 +111,7 @@ static enum cli_exit recheck_removal(struct km_error *error)
     const Kmw__Server *server = cluster_find(status, confirmed.id);
 
     if (server)
-        cluster_print_removal(status, server);
+        print_removal(status, server);
     if (shown.loses_majority <= confirmed.loses_majority &&
         shown.loses_hsms <= confirmed.loses_hsms)
         return CLI_OK;
@@ -122,7 +121,7 @@ static enum cli_exit recheck_removal(struct km_error *error)
     return CLI_REFUSED;
 }
 
-void cluster_confirm_removal(const char *question)
+static void confirm_removal(void)
 {
     fflush(stdout);
     km_log(KM_LOG_WARN,
@@ -130,7 +129,7 @@ void cluster_confirm_removal(const char *question)
            "if you distrust that server, rotate the key and retire the old one "
            "as docs/reference/master-key.md describes",
            shown.name);
-    cluster_confirm_or_exit(question);
+    cluster_confirm_or_exit("Remove this server?");
     approval_wait.recheck = recheck_removal;
 }
 
@@ -210,14 +209,15 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
     return code;
 }
 
-enum cli_exit cluster_remove(const Kmw__Server *server, Kmw__Server *successor, unsigned timeout_s)
+/* Removes `server` or completes its removal, publishes the revocation of its keys and prints the
+ * lines for client.conf. */
+static enum cli_exit remove_server(const Kmw__Server *server, unsigned timeout_s)
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     body.id = server->id;
-    body.successor = successor;
 
     enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, server);
     if (code != CLI_OK)
@@ -249,13 +249,13 @@ enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector
     const Kmw__ClusterStatusReply *status = NULL;
     const Kmw__Server *server = cluster_require_server(selector, &status);
 
-    cluster_print_removal(status, server);
+    print_removal(status, server);
     if (!shown.has_other_voters)
         return KM_LOG_FAILURE(CLI_REFUSED, "server %s is the only voter; promote another one first",
                               server->name);
 
-    cluster_confirm_removal("Remove this server?");
-    return cluster_remove(server, NULL /* successor */, timeout_s);
+    confirm_removal();
+    return remove_server(server, timeout_s);
 }
 
 enum cli_exit cli_cluster_remove(void)

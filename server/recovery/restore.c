@@ -384,7 +384,7 @@ static bool is_listed(const struct job *job, const Kml__ServerRecord *record)
 }
 
 /* Servers that are restored with different lists form separate clusters. Each server sees only its
- * own list, so all compare theirs with the backup's. Ids may differ, as after `cluster replace`. */
+ * own list, so all compare theirs with the backup's. Ids may differ, as after a replacement. */
 static enum km_err check_members(const struct job *job)
 {
     Kml__ClusterState *cluster = km_store_cluster(job->store);

@@ -108,9 +108,6 @@ class DryRuns(ApprovalTest):
             (ANA, "identity revoke client/app --jwts", "not in the policy's"),
             ("officer/ben", f"approval approve {rejected}", "used, rejected"),
             (OPERATOR, "cluster remove a", "only voter"),
-            (ANA, "cluster replace --id 1 --by 2 --name b", "role"),
-            (OPERATOR, "cluster replace --id 8 --by 9 --name a", "member already"),
-            (OPERATOR, "cluster replace --id 1 --by 8 --name z", "member already"),
             (ANA, "hsm reset", "role"),
         ):
             with self.subTest(line):
@@ -147,7 +144,6 @@ class DryRuns(ApprovalTest):
             (ANA, "policy apply {dir}/new.yaml --no-impact", ""),
             (ANA, "identity revoke client/app", ""),
             ("officer/ben", f"approval approve {pending}", ""),
-            (OPERATOR, "cluster replace --id 1 --by 2 --name b", "keeps its master key"),
         ):
             with self.subTest(line):
                 status, text = self.attempt(identity, line, "--dry-run")

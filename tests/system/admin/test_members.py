@@ -23,7 +23,6 @@ from fixture.members import Peer, member_key, reissue, tls_key, wait_until_bound
 from fixture.network import Network
 
 REMOVE_C = ("cluster", "remove", "--id", "3")
-REPLACE_C = ("cluster", "replace", "--id", "3", "--by", "4")
 RELAYS_PER_S = 30  # server/service/ops/cluster/status.c
 
 
@@ -156,30 +155,33 @@ class Servers(MembersTest):
 
         wait_until(is_warned_of, "the previous change has ended, and d is a member")
 
-    def test_a_successor_needs_a_new_key_and_replace_can_be_repeated(self):
+    def test_a_successor_needs_a_new_key_and_both_steps_can_be_repeated(self):
         cluster = self.cluster
         self.stop_c()
         members.start_successor(cluster, self.c, 4)
 
-        for command in (REMOVE_C, REPLACE_C):
-            self.assertIn(tls_key(cluster, "c").hex(), cluster.run(*command, "--dry-run"))
-            self.assertNotEqual(cluster.keymoot(*command).returncode, 0)
+        self.assertIn(tls_key(cluster, "c").hex(), cluster.run(*REMOVE_C, "--dry-run"))
+        self.assertNotEqual(cluster.keymoot(*REMOVE_C).returncode, 0)
         self.assertEqual([member.id for member in cluster.status().servers], [1, 2, 3])
 
         # Only the first step of the command.
         self.assert_ok(cluster.operator().call(cluster_remove={"id": 3}))
         wait_until(lambda: "still accept" in cluster.run("cluster", "status"), "the status warns")
 
+        for _ in range(2):
+            cluster.run(*REMOVE_C, "--yes")
+        add = ["cluster", "add", *members.add_options(self.c)]
+
         def names_the_cause():
-            process = cluster.keymoot(*REPLACE_C, "--yes", "--timeout", "2")
+            process = cluster.keymoot(*add, "--timeout", "2")
             self.assertNotEqual(process.returncode, 0)
             return "a successor needs a new key" in process.stderr
 
-        wait_until(names_the_cause, "replace reports the revoked certificate")
+        wait_until(names_the_cause, "the command reports the revoked certificate")
 
         reissue(cluster, self.c)
         for _ in range(2):
-            self.assertIn("server c (4) is a voter", cluster.run(*REPLACE_C, "--yes"))
+            self.assertIn("server c (4) is a voter", cluster.run(*add))
 
         self.assertNotIn("still accept", cluster.run("cluster", "status"))
         self.assert_not_a_member(cluster.connect("server/old"))

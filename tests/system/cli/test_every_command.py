@@ -353,7 +353,6 @@ class Walk:
         self.step(f"cluster promote d {OPERATOR}", 'role="voter"')
         self.step(f"cluster demote d {OPERATOR}", 'role="standby"')
         self.step(f"cluster move d {addresses} {OPERATOR}", "peer_address")
-        self.step(f"cluster replace --id 4 --by 5 --name e --dry-run {OPERATOR}", "id=5")
         self.step(f"cluster remove d --dry-run {OPERATOR}", "removed_id=4 dry_run=true")
         self.step(f"cluster transfer-leader --zone a {OPERATOR}", "id=1")
         self.step(f"cluster set --leader-zone a {OPERATOR}", 'leader_zone="a"')

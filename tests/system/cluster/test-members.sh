@@ -85,13 +85,14 @@ a_server_whose_disk_is_refused_is_replaced_under_a_new_id() {
         cat "$scratch/why"
         fail "the refusal does not name the remedy"
     }
-    ops replace --id 3 --by 3 2>&1 | contains 'a new server needs a new id'
     rm -rf "$c/c/data"
     sed -i 's/^id = 3$/id = 13/; s/^3 = /13 = /' "$c/c/server.conf"
     "$bin/keymoot" pki issue server/c --ca-dir "$c/pki" --force >/dev/null
     ops_init c
     wait_until prints 'missing: c: the server identifies itself as id 13' ops status
-    ops replace --yes --id 3 --by 13 | contains 'server c (13) is a voter'
+    ops remove --yes --id 3 >/dev/null
+    ops add --id 13 --name c --zone c --address "127.0.0.1:$((port + 3))" \
+        --peer "127.0.0.1:$((port + 53))" | contains 'server c (13) is a voter'
     wait_member c id 13
 }
 

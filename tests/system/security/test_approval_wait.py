@@ -166,24 +166,19 @@ class Waiting(ApprovalTest):
         remove = "cluster", "remove", removed.name
         demote = "cluster", "demote", removed.name
 
-        self.cluster.config("server/d")
-        replace = ["cluster", "replace", f"--id={removed.id}", "--by=4", "--name=d"]
-        replace += ["--address=127.0.0.1:1", "--peer=127.0.0.1:2", "--certificate=pki/d.crt"]
-
         self.wait_for_preview(remove, "of which 2 up")
-        waiters = [Waiter(self, OPERATOR, *each, "--yes", "--json") for each in (remove, replace)]
+        removal = Waiter(self, OPERATOR, *remove, "--yes", "--json")
         demotion = Waiter(self, OPERATOR, *demote)
         lost.kill()
         self.wait_for_preview(remove, "NOT A MAJORITY")
-        for waiter in *waiters, demotion:
+        for waiter in removal, demotion:
             for officer in ANA, BEN:
                 self.succeeds(officer, "approval", "approve", waiter.id, "--yes")
 
         demotion.finish(4, "could lose its quorum")
-        for waiter in waiters:
-            result = json.loads(waiter.finish(4, "became unsafe during the wait"))
-            self.assertEqual(result["other_voters"], 2)
-        self.assertEqual([self.show(waiter.id)["state"] for waiter in waiters], ["approved"] * 2)
+        result = json.loads(removal.finish(4, "became unsafe during the wait"))
+        self.assertEqual(result["other_voters"], 2)
+        self.assertEqual(self.show(removal.id)["state"], "approved")
 
         lost.start()
         self.cluster.wait_until_serving(lost)

@@ -671,14 +671,15 @@ class Coverage(ApprovalTest):
         server.stop()
         members.reissue(self.cluster, server)
         members.start_successor(self.cluster, server, 4)
-        replace = ["replace", "--id", "3", "--by", "4", "--yes"]
-        self.assertIn("--certificate", self.cluster.keymoot("cluster", *replace).stderr)
+        self.assertIn("remove server c (3)", change("remove", "--id", "3", "--yes"))
+        add = ["add", *members.add_options(server)]
+        self.assertIn("--certificate", self.cluster.keymoot("cluster", *add).stderr)
         certificate = self.cluster.directory / "pki/c.crt"
-        self.assertIn("replace server c (3)", change(*replace, "--certificate", certificate))
+        self.assertIn("add a new voter, id 4", change(*add, "--certificate", certificate))
 
         server.stop()
         change("remove", "--id", "4", "--yes")
-        self.assertEqual(self.states(), ["used"] * 9)
+        self.assertEqual(self.states(), ["used"] * 10)
 
     def test_only_the_approved_key_can_join(self):
         self.start(entry("policy, membership"), size=3)

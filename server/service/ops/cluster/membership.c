@@ -173,19 +173,13 @@ void km_subject_describe_server(struct km_subject *subject, const Kmw__Server *s
     km_subject_say(subject, "the holder of this key will be able to bypass all approvals");
 }
 
-static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd *add)
+static void describe_add(struct km_subject *subject)
 {
-    const Kmw__Server *server = add->server;
+    const Kmw__Server *server = subject->call->in->cluster_add->server;
     const char *role = strcmp(server->role, "standby") == 0 ? "standby" : "voter";
-    char name[SERVER_NAME_SIZE];
 
     target_server(subject, server->id);
-    if (add->replaces != 0)
-        km_subject_say(subject, "replace %s with a new %s, id %" PRIu64,
-                       name_server(subject, add->replaces, name), role, server->id);
-    else
-        km_subject_say(subject, "add a new %s, id %" PRIu64, role, server->id);
-
+    km_subject_say(subject, "add a new %s, id %" PRIu64, role, server->id);
     km_subject_describe_server(subject, server);
     km_subject_say(subject, "compare it with `keymoot pki show` on the new server");
 }
@@ -193,11 +187,6 @@ static void describe_addition(struct km_subject *subject, const Kmw__ClusterAdd 
 static enum km_flow parse_add(struct km_call *call)
 {
     return km_call_audit_server(call, call->in->cluster_add->server);
-}
-
-static void describe_add(struct km_subject *subject)
-{
-    describe_addition(subject, subject->call->in->cluster_add);
 }
 
 static enum km_flow execute_add(struct km_call *call)
@@ -322,25 +311,8 @@ static void describe_remove(struct km_subject *subject)
     const Kmw__ClusterRemove *in = subject->call->in->cluster_remove;
     char name[SERVER_NAME_SIZE];
 
-    if (!in->successor || in->id == 0) {
-        target_server(subject, in->id);
-        km_subject_say(subject, "remove %s and revoke its keys",
-                       name_server(subject, in->id, name));
-        return;
-    }
-
-    /* Both requests of a replacement get the digest of its ClusterAdd. */
-    Kmw__ClusterAdd *add = km_call_alloc(subject->call, 1, sizeof(*add));
-    if (!add) {
-        subject->has_failed = true;
-        return;
-    }
-
-    kmw__cluster_add__init(add);
-    add->server = in->successor;
-    add->replaces = in->id;
-    subject->request = &add->base;
-    describe_addition(subject, add);
+    target_server(subject, in->id);
+    km_subject_say(subject, "remove %s and revoke its keys", name_server(subject, in->id, name));
 }
 
 static enum km_flow execute_remove(struct km_call *call)
