@@ -18,7 +18,6 @@ enum {
     LOGIN = TOKEN | CLI_TAKES_PIN,
     DATA = CLI_PRINTS_DATA,
     CONFIRM = CLI_TAKES_CONFIRM,
-    HIDDEN = CLI_IS_HIDDEN,
     MACHINE = CLI_IS_FOR_MACHINE,
     LOCKED = CLI_NEEDS_LOCKS,
     USE = CLI_ONLY_USES_KEYS,
@@ -145,7 +144,7 @@ void cli_print_commands(FILE *out, const char *group)
 
     fprintf(out, "Usage: keymoot %s COMMAND [OPTIONS]\n\nCommands:\n", group);
     for (const struct cli_command *command = cli_commands; command->run; command++)
-        if (strcmp(command->group, group) == 0 && !(command->flags & HIDDEN))
+        if (strcmp(command->group, group) == 0)
             fprintf(out, "  %s %-*s %s\n", group, 22 - (int)strlen(group), command->name,
                     command->summary);
 
@@ -161,7 +160,7 @@ static const char *find_similar(const char *group, const char *typed)
     for (const struct cli_command *command = cli_commands; command->run; command++) {
         const char *word = group ? command->name : command->group;
 
-        if ((command->flags & HIDDEN) || (group && strcmp(command->group, group) != 0))
+        if (group && strcmp(command->group, group) != 0)
             continue;
         if (km_is_typo_of(typed, strlen(typed), word))
             return word;

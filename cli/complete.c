@@ -288,7 +288,7 @@ static void offer_commands(const char *group)
     for (const struct cli_command *command = cli_commands; command->run; command++) {
         if (!group)
             offer(command->group);
-        else if (strcmp(command->group, group) == 0 && !(command->flags & CLI_IS_HIDDEN))
+        else if (strcmp(command->group, group) == 0)
             offer(command->name);
     }
 }

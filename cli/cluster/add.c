@@ -184,6 +184,8 @@ enum cli_exit cli_cluster_add(void)
     };
     const struct cli_usage usage = {
         options,
+        "`keymoot cluster invite` and `join` are simpler, but with this command the new server's "
+        "TLS key need not leave its machine.\n"
         "First run `keymoot cluster init --join` on the new server and start keymootd there. "
         "The command is safe to repeat. It requires an operator certificate.",
         "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001 --certificate d.crt",

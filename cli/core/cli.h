@@ -37,21 +37,20 @@ enum cli_exit {
     CLI_ERRORS_FOUND = 8,
 };
 
-/* Which shared options a command takes, and whether it is listed. */
+/* Which shared options a command takes, and how it runs. */
 enum cli_flag {
     CLI_TAKES_CLUSTER = 1 << 0, /* --context, --config and --timeout */
     CLI_TAKES_TOKEN = 1 << 1,   /* --token */
     CLI_TAKES_PIN = 1 << 2,     /* --pin-file */
     CLI_PRINTS_DATA = 1 << 3,   /* no --json, because standard output is the user's data */
     CLI_TAKES_CONFIRM = 1 << 4, /* --yes and --dry-run */
-    CLI_IS_HIDDEN = 1 << 5,     /* a newer command replaces it, so only the manual lists it */
 
-    CLI_IS_FOR_MACHINE = 1 << 6, /* it ignores the current context */
-    CLI_NEEDS_LOCKS = 1 << 7,    /* it may hold a master or backup key, so memory must be locked */
-    CLI_ONLY_USES_KEYS = 1 << 8, /* it finds its keys without the leader */
-    CLI_RENEWS_FIRST = 1 << 9,   /* it tries a JWT at once, as later failures reach only syslog */
-    CLI_TAKES_WAIT = 1 << 10,    /* --wait, because the policy can demand approval for it */
-    CLI_IS_THREADED = 1 << 11,   /* it has a thread per connection, so it locks more memory */
+    CLI_IS_FOR_MACHINE = 1 << 5, /* it ignores the current context */
+    CLI_NEEDS_LOCKS = 1 << 6,    /* it may hold a master or backup key, so memory must be locked */
+    CLI_ONLY_USES_KEYS = 1 << 7, /* it finds its keys without the leader */
+    CLI_RENEWS_FIRST = 1 << 8,   /* it tries a JWT at once, as later failures reach only syslog */
+    CLI_TAKES_WAIT = 1 << 9,     /* --wait, because the policy can demand approval for it */
+    CLI_IS_THREADED = 1 << 10,   /* it has a thread per connection, so it locks more memory */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */

@@ -21,8 +21,9 @@ enum cli_exit cli_cluster_init(void)
     };
     const struct cli_usage usage = {
         options,
-        "Run this once on each server. The initial servers, all listed under [members] in "
-        "server.conf, form a new cluster. Servers that are added later need --join.\n"
+        "The command creates the data directory, which `keymoot cluster create` and `join` do "
+        "themselves. Run it once on each server. The initial servers, all listed under [members] "
+        "in server.conf, form a new cluster. Servers that are added later need --join.\n"
         "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
         "keymoot, and in PATH.",
         "--server-config /etc/keymoot/server.conf",

@@ -48,7 +48,6 @@ every_command_has_help() {
     expect 0 "keymoot " version
     expect 0 "  cluster status " cluster --help
     fits_a_terminal cluster
-    not grep -q "cluster init" "$output"
     expect 0 "keymoot " --version
     keymoot=$bin/keymootd expect 0 "Usage: keymootd" --help
     fits_a_terminal keymootd
