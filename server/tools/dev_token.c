@@ -11,6 +11,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 
 #define ATTEMPTS_MAX 100
 #define RETRY_DELAY_NS (20 * 1000 * 1000)
