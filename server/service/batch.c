@@ -140,8 +140,9 @@ static enum km_flow execute_batch(struct km_call *call)
     atomic_init(&batch->n_pending, n_pending + 1);
     for (unsigned i = 0; i < n_pending; i++) {
         pending[i]->batch = batch;
-        km_call_submit(pending[i], pending[i]->sync.is_confirming ? KM_CONTEXT_BLOCKING
-                                                             : km_call_worker_context(pending[i]));
+        km_call_submit(pending[i], pending[i]->sync.is_confirming
+                                       ? KM_CONTEXT_BLOCKING
+                                       : km_call_worker_context(pending[i]));
     }
 
     km_batch_gather(batch);

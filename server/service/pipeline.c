@@ -113,7 +113,8 @@ bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 /* `what` names the request in a denial. */
 static enum km_flow check_role(struct km_call *call, const char *what)
 {
-    struct km_policy_request request = {.operation = call->parsed.operation, .is_preliminary = true};
+    struct km_policy_request request = {.operation = call->parsed.operation,
+                                        .is_preliminary = true};
     struct km_decision decision = km_call_decide(call, &request);
     struct km_error error = {0};
 
@@ -427,7 +428,8 @@ static enum km_flow run_stages(struct km_call *call)
 /* A refusal may be due to the entries that the store lacks, such as a new master key. */
 static bool needs_newer_store(const struct km_call *call)
 {
-    bool is_refused = !call->outcome.is_executed && call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
+    bool is_refused =
+        !call->outcome.is_executed && call->out.verdict == KMW__REPLY__VERDICT__ANSWER;
 
     return call->sync.is_behind && (is_refused || call->must_catch_up);
 }
@@ -438,7 +440,8 @@ static bool is_doubtful_refusal(const struct km_call *call)
 {
     if (call->out.verdict != KMW__REPLY__VERDICT__ANSWER || call->out.rv == CKR_OK)
         return false;
-    if (!call->sync.may_be_stale || call->is_confirmed || call->outcome.is_proposed || call->outcome.has_used_key)
+    if (!call->sync.may_be_stale || call->is_confirmed || call->outcome.is_proposed ||
+        call->outcome.has_used_key)
         return false;
 
     return !call->outcome.is_executed || call->row->kind == KM_KIND_CHANGE;
@@ -473,7 +476,8 @@ enum km_flow km_pipeline_run(struct km_call *call)
  * change cannot be withheld. */
 static bool needs_recheck(const struct km_call *call)
 {
-    if (!call->outcome.is_executed || call->outcome.is_committed || (call->row->flags & KM_ROW_NO_LEASE))
+    if (!call->outcome.is_executed || call->outcome.is_committed ||
+        (call->row->flags & KM_ROW_NO_LEASE))
         return false;
     return call->out.verdict == KMW__REPLY__VERDICT__ANSWER &&
            (call->out.rv == CKR_OK || km_call_uses_secrets(call));
@@ -484,8 +488,8 @@ static bool needs_recheck(const struct km_call *call)
 static void audit(struct km_call *call, bool is_withheld)
 {
     /* A key use is recorded even if it fails. Only refusals are rate-limited. */
-    bool is_mandatory =
-        is_withheld || call->outcome.is_proposed || (call->outcome.is_executed && km_call_uses_secrets(call));
+    bool is_mandatory = is_withheld || call->outcome.is_proposed ||
+                        (call->outcome.is_executed && km_call_uses_secrets(call));
 
     enum km_err err = km_call_audit_outcome(call, is_mandatory);
     if (!err || !call->parsed.is_audited)
@@ -513,7 +517,8 @@ static void note_last_use(const struct km_call *call)
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++)
         if (call->resolved.keys[role] && call->resolved.keys[role]->stored)
-            km_usage_note_object(call->service, call->identity->who, call->resolved.keys[role]->stored->id);
+            km_usage_note_object(call->service, call->identity->who,
+                                 call->resolved.keys[role]->stored->id);
 }
 
 /* Requests that the client will retry have a rate limit of their own, because an election causes
@@ -554,12 +559,14 @@ void km_pipeline_finish(struct km_call *call)
     log_failure(call);
 
     if (call->access.approval_rule && call->out.rv == CKR_OK) {
-        km_error_set(&call->error, "the change needs approval (rule %s)", call->access.approval_rule);
+        km_error_set(&call->error, "the change needs approval (rule %s)",
+                     call->access.approval_rule);
         call->out.reason = call->error.reason;
     }
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */
-    if (call->resolved.has_token && km_store_token(service->store, call->resolved.token.id, &call->resolved.token))
+    if (call->resolved.has_token &&
+        km_store_token(service->store, call->resolved.token.id, &call->resolved.token))
         call->out.token_version = call->resolved.token.version + call->policies->version;
 
     call->out.version = KM_WIRE_VERSION;

@@ -271,7 +271,7 @@ size_t pack_request(struct caller *caller, Kmw__Request *request, bool is_change
     Kmw__Change change = KMW__CHANGE__INIT;
 
     request->version = KM_WIRE_VERSION;
-    request->program = (char *)(uintptr_t) "loop";
+    request->program = (char *)(uintptr_t)"loop";
     request->token = (ProtobufCBinaryData){sizeof(caller->token), caller->token};
     request->ticket = (ProtobufCBinaryData){caller->ticket_len, caller->ticket};
     if (is_change) {

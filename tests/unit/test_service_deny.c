@@ -271,7 +271,7 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         return request;
 
     case KMW__REQUEST__OP_SECRET_PUT:
-        request->secret_put->name = (char *)(uintptr_t) "password";
+        request->secret_put->name = (char *)(uintptr_t)"password";
         request->secret_put->value = key.id;
         return request;
 
@@ -280,8 +280,8 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         return request;
 
     case KMW__REQUEST__OP_TOKEN_CREATE:
-        request->token_create->label = (char *)(uintptr_t) "new";
-        request->token_create->owner = (char *)(uintptr_t) "client/app";
+        request->token_create->label = (char *)(uintptr_t)"new";
+        request->token_create->owner = (char *)(uintptr_t)"client/app";
         request->token_create->so_pin = key.id;
         request->token_create->user_pin = key.id;
         return request;

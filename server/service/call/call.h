@@ -112,8 +112,8 @@ struct km_call_access {
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
     char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */
-    const struct km_effects *effects; /* also if the request is denied */
-    struct km_query *queries;         /* the distinct queries of the effects under `policy` */
+    const struct km_effects *effects;    /* also if the request is denied */
+    struct km_query *queries;            /* the distinct queries of the effects under `policy` */
     size_t n_queries;
     const char *allowing_rule; /* the policy's rule that allowed the request, or NULL */
     const char *rule;          /* the rule that denied it, at any stage, or NULL */

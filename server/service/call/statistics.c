@@ -139,7 +139,8 @@ static void count_by_name(struct km_statistics *statistics, const struct km_call
     km_named_counters_add(statistics->identities, who, NULL /* owner */, index, now_ms);
 
     if (outcome == DENIED)
-        km_named_counters_add(statistics->denying_rules, call->access.rule, NULL /* owner */, 0, now_ms);
+        km_named_counters_add(statistics->denying_rules, call->access.rule, NULL /* owner */, 0,
+                              now_ms);
 }
 
 static bool has_added_version(const struct km_call *call)

@@ -38,7 +38,8 @@ static bool can_be_blocked(const struct km_identity *identity)
 
 enum km_flow km_alerts_check_block(struct km_call *call)
 {
-    if ((call->row->flags & KM_ROW_HAS_MEMBERS) || !km_caller_is_blocked(call, call->access.blocking_rule))
+    if ((call->row->flags & KM_ROW_HAS_MEMBERS) ||
+        !km_caller_is_blocked(call, call->access.blocking_rule))
         return KM_FLOW_CONTINUE;
 
     struct km_error error = {0};

@@ -31,7 +31,8 @@ enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 
     snprintf(text, ID_SIZE, "%016" PRIx64, id);
 
-    if (call->audit.n_args > 0 && strcmp(call->audit.args[call->audit.n_args - 1].name, "approval") == 0)
+    if (call->audit.n_args > 0 &&
+        strcmp(call->audit.args[call->audit.n_args - 1].name, "approval") == 0)
         call->audit.n_args--;
     km_call_audit_text(call, "approval", text);
     return KM_FLOW_CONTINUE;

@@ -80,7 +80,8 @@ void km_subject_describe_arguments(struct km_subject *subject)
     if (call->resolved.has_token)
         km_subject_say(subject, "%s in token '%s'", operation, call->resolved.token.label);
     else if (call->audit.n_args > 0 && call->audit.args[0].text)
-        km_subject_say(subject, "%s (%s: %s)", operation, call->audit.args[0].name, call->audit.args[0].text);
+        km_subject_say(subject, "%s (%s: %s)", operation, call->audit.args[0].name,
+                       call->audit.args[0].text);
     else
         km_subject_say(subject, "%s", operation);
 
@@ -120,8 +121,9 @@ static void bind_request(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
     const char *type = subject->request->descriptor->name;
-    const uint64_t versions[] = {htobe64(call->policies->version),
-                                 htobe64(call->resolved.has_token ? call->resolved.token.instance : 0)};
+    const uint64_t versions[] = {
+        htobe64(call->policies->version),
+        htobe64(call->resolved.has_token ? call->resolved.token.instance : 0)};
     size_t len = protobuf_c_message_get_packed_size(subject->request);
 
     uint8_t *fields = km_call_alloc(subject->call, len + 1, 1);

@@ -57,7 +57,8 @@ void km_subject_bind_object(struct km_subject *subject, const struct km_resolved
 void km_subject_say_object(struct km_subject *subject, const char *role,
                            const Kml__Metadata *object, struct km_fingerprint fingerprint)
 {
-    const char *class = km_class_name_of(subject->call->policy, &subject->call->resolved.token, object);
+    const char *class =
+        km_class_name_of(subject->call->policy, &subject->call->resolved.token, object);
     char name[KM_SUBJECT_NAME_SIZE];
     char id[KM_HEX_SIZE(KM_ID_LEN)];
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
@@ -124,8 +125,8 @@ static uint64_t find_original(const struct km_call *call, struct km_fingerprint 
     const struct km_object *copy;
     uint64_t index = UINT64_MAX;
 
-    while (
-        (copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor))) {
+    while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
+                                      &cursor))) {
         if (km_object_created_index(copy) < index)
             index = km_object_created_index(copy);
         km_object_unref(copy);
@@ -144,8 +145,8 @@ bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fi
     const struct km_object *copy;
     bool has_shown = false;
 
-    while (
-        (copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor))) {
+    while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
+                                      &cursor))) {
         /* Always show the original, so that a client cannot hide it among harmless labels. */
         bool is_original = km_object_created_index(copy) == original;
         if (is_original)

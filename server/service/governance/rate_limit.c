@@ -39,7 +39,8 @@ static bool is_exempt(const struct km_call *call, const struct km_query *query)
  * a registration or the use of a session key. */
 static bool is_audited_without_query(const struct km_call *call)
 {
-    return call->parsed.is_audited && call->access.n_queries == 0 && call->identity->role != KM_ROLE_SERVER;
+    return call->parsed.is_audited && call->access.n_queries == 0 &&
+           call->identity->role != KM_ROLE_SERVER;
 }
 
 static bool applies_to(const struct km_rate_limit *limit, const struct km_call *call)
@@ -215,7 +216,8 @@ enum km_flow km_rate_limit_charge(struct km_call *call)
 void km_rate_limit_refund(struct km_call *call)
 {
     while (call->access.n_limits_charged > 0) {
-        const struct km_rate_limit *limit = &call->policy->rate_limits[--call->access.n_limits_charged];
+        const struct km_rate_limit *limit =
+            &call->policy->rate_limits[--call->access.n_limits_charged];
         struct km_rate rate = rate_of(limit, call);
 
         if (applies_to(limit, call))

@@ -41,7 +41,8 @@ static enum km_flow list_queries(struct km_call *call)
     const struct km_effects *effects = call->access.effects;
     uint64_t now_ms = km_replica_time_ms(call->service->replica);
 
-    call->access.queries = km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->access.queries));
+    call->access.queries =
+        km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->access.queries));
     KM_CHECK_MEMORY(call, call->access.queries);
 
     for (size_t i = 0; i < effects->n; i++) {

@@ -140,7 +140,8 @@ static Kml__Metadata__Scope scope_of(const struct km_call *call, const Kml__Meta
 {
     if (!draft->is_session || call->parsed.operation == KM_OPERATION_UNWRAP)
         return KML__METADATA__SCOPE__FULL;
-    if (is_temporary(call->resolved.keys[KM_KEY_MAIN]) && is_temporary(call->resolved.keys[KM_KEY_OTHER]))
+    if (is_temporary(call->resolved.keys[KM_KEY_MAIN]) &&
+        is_temporary(call->resolved.keys[KM_KEY_OTHER]))
         return KML__METADATA__SCOPE__TEMPORARY;
 
     return KML__METADATA__SCOPE__DERIVED;
@@ -237,15 +238,17 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
     if (key && km_identity_is_system(call->identity))
         owner = key->policy_object.metadata->owner;
 
-    KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, call->resolved.token.id, KM_ID_LEN)));
+    KM_STEP(check_memory(call,
+                         km_metadata_bytes(&metadata->token, call->resolved.token.id, KM_ID_LEN)));
     KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, owner)));
     metadata->token_instance = call->resolved.token.instance;
     metadata->created_ms = km_store_time_ms(call->service->store);
 
     if (metadata->is_session) {
         metadata->login_epoch = metadata->is_private ? call->resolved.ticket.epoch : 0;
-        KM_STEP(check_memory(call, km_metadata_bytes(&metadata->session_history,
-                                                     call->resolved.token.history, KM_HISTORY_LEN)));
+        KM_STEP(
+            check_memory(call, km_metadata_bytes(&metadata->session_history,
+                                                 call->resolved.token.history, KM_HISTORY_LEN)));
     }
 
     KM_STEP(add_ancestors(call, metadata, call->resolved.keys[KM_KEY_MAIN]));
@@ -255,7 +258,8 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 static bool creates_unseparated_keys(const struct km_call *call)
 {
     for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++)
-        if (call->resolved.keys[role] && km_separation_binds(call->resolved.keys[role]->policy_object.metadata))
+        if (call->resolved.keys[role] &&
+            km_separation_binds(call->resolved.keys[role]->policy_object.metadata))
             return false;
 
     return km_policy_token_settings(call->policy, call->resolved.token.label).separation ==
@@ -271,8 +275,9 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
     struct km_error error = {0};
 
     assert(call->prepared.n_secrets == 0);
-    CK_RV rv = km_template_new(or_empty(template), phase, call->parsed.mech, class, km_call_is_so(call),
-                               &metadata, &call->prepared.secrets, &call->prepared.n_secrets, &error);
+    CK_RV rv =
+        km_template_new(or_empty(template), phase, call->parsed.mech, class, km_call_is_so(call),
+                        &metadata, &call->prepared.secrets, &call->prepared.n_secrets, &error);
     if (rv != CKR_OK)
         return km_call_fail(call, &error);
 
@@ -301,7 +306,8 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
 enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
                           enum km_template_phase phase, CK_OBJECT_CLASS class)
 {
-    return draft_new(call, template, phase, class, km_call_backend_for(call, call->resolved.token.label));
+    return draft_new(call, template, phase, class,
+                     km_call_backend_for(call, call->resolved.token.label));
 }
 
 enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
@@ -347,7 +353,8 @@ enum km_flow km_drafts_pair(struct km_call *call)
     km_lineage_pair(call->prepared.drafts[0], call->prepared.drafts[1]);
     KM_STEP(check_memory(call, km_class_pair(call->prepared.drafts[0], call->prepared.drafts[1])));
     KM_STEP(share_label(call, call->prepared.drafts[0], call->prepared.drafts[1]));
-    return check_memory(call, km_lineage_share_template(call->prepared.drafts[0], call->prepared.drafts[1]));
+    return check_memory(
+        call, km_lineage_share_template(call->prepared.drafts[0], call->prepared.drafts[1]));
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
@@ -457,7 +464,8 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     KM_STEP(append(call, metadata, template));
     KM_STEP(check_memory(call, classify_changed(call, metadata)));
 
-    if (km_template_take_secrets(metadata, &call->prepared.secrets, &call->prepared.n_secrets) != CKR_OK)
+    if (km_template_take_secrets(metadata, &call->prepared.secrets, &call->prepared.n_secrets) !=
+        CKR_OK)
         return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }
@@ -516,7 +524,8 @@ static bool needs_unused_label(const struct km_call *call)
                call->parsed.operation == KM_OPERATION_GENERATE_PAIR;
 
     /* Without a login, a refusal would reveal the labels of private keys. */
-    return call->parsed.wants_unused_label && call->prepared.drafts[call->prepared.n_drafts - 1]->is_private;
+    return call->parsed.wants_unused_label &&
+           call->prepared.drafts[call->prepared.n_drafts - 1]->is_private;
 }
 
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
@@ -539,8 +548,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
             stored[body.n_objects++] = &records[i];
 
         /* A new version has a random id, or that of its key. */
-        if (!body.new_version &&
-            km_class_needs_unused_id(call->policy, &call->resolved.token, NULL, call->prepared.drafts[i]))
+        if (!body.new_version && km_class_needs_unused_id(call->policy, &call->resolved.token, NULL,
+                                                          call->prepared.drafts[i]))
             body.needs_unused_id = true;
 
         if (body.mark_index == 0 && call->prepared.drafts[i]->mark && km_hsm_is_native(&records[i]))
@@ -555,7 +564,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     enum km_flow flow = km_change_commit(call, &command);
     bool has_passed = call->out.result_case == KMW__REPLY__RESULT_DONE;
-    if (call->parsed.operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) || !has_passed)
+    if (call->parsed.operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) ||
+        !has_passed)
         return flow;
 
     /* Only the client can see that the objects of several dry runs would collide. */

@@ -138,7 +138,8 @@ static bool covers_state_change(const struct km_effects *effects, const Kml__Key
 static bool covers_drafts(const struct km_call *call)
 {
     for (size_t i = 0; i < call->prepared.n_drafts; i++)
-        if (!call->prepared.drafts[i]->is_session && !covers_ids(call->access.effects, &call->prepared.drafts[i]->id, 1))
+        if (!call->prepared.drafts[i]->is_session &&
+            !covers_ids(call->access.effects, &call->prepared.drafts[i]->id, 1))
             return false;
 
     return true;
@@ -154,7 +155,8 @@ static bool covers_creation(const struct km_call *call, const Kml__ObjectCreate 
             return false;
 
     return covers_drafts(call) ||
-           (body->new_version && covers_series(call->access.effects, body->new_version->series.data));
+           (body->new_version &&
+            covers_series(call->access.effects, body->new_version->series.data));
 }
 
 static bool covers_command(const struct km_call *call, const Kml__Command *command)

@@ -103,7 +103,8 @@ Kmw__LocalUse km_local_use_decide(const struct km_call *call, uint64_t type)
     use.may_decrypt = is_unrestricted(call, KM_OPERATION_DECRYPT, mech);
     if (use.may_encrypt || use.may_decrypt)
         use.lifetime_ms =
-            (uint32_t)km_policy_token_settings(call->policy, call->resolved.token.label).local_use_ms;
+            (uint32_t)km_policy_token_settings(call->policy, call->resolved.token.label)
+                .local_use_ms;
 
     return use;
 }

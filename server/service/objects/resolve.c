@@ -100,15 +100,17 @@ static enum km_flow resolve_waiver(struct km_call *call, struct km_error *error)
     }
 
     /* Replicas share a name, so the certificate's key keeps their private session objects apart. */
-    call->resolved.ticket = (struct km_ticket){.user_type = CKU_USER, .instance = call->resolved.token.instance};
-    memcpy(&call->resolved.ticket.epoch, call->identity->tls_key, sizeof(call->resolved.ticket.epoch));
+    call->resolved.ticket =
+        (struct km_ticket){.user_type = CKU_USER, .instance = call->resolved.token.instance};
+    memcpy(&call->resolved.ticket.epoch, call->identity->tls_key,
+           sizeof(call->resolved.ticket.epoch));
     return KM_FLOW_CONTINUE;
 }
 
 static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
 {
-    return km_ticket_is_valid(&call->resolved.ticket, &call->resolved.token, call->identity->uri, ret_is_ahead,
-                              error);
+    return km_ticket_is_valid(&call->resolved.ticket, &call->resolved.token, call->identity->uri,
+                              ret_is_ahead, error);
 }
 
 static bool has_login_expired(const struct km_call *call, struct km_error *error)
@@ -141,8 +143,8 @@ static enum km_err verify_ticket(struct km_call *call)
     if (!km_master_keys_update(service->master_keys, NULL)) /* the store may just have caught up */
         return KM_ERR_CLOSED;
 
-    enum km_err err =
-        km_ticket_verify(service->backend, &call->resolved.ticket, data->data, data->len, &call->resolved.token);
+    enum km_err err = km_ticket_verify(service->backend, &call->resolved.ticket, data->data,
+                                       data->len, &call->resolved.token);
     if (!err)
         km_ticket_cache_add(service->ticket_cache, version, data->data, data->len);
     return err;
@@ -380,7 +382,8 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
     struct km_copy_cursor secret = {.skips_public_keys = true};
     struct km_copy_cursor any = {0};
 
-    const struct km_object *found = km_store_next_copy(store, call->resolved.token.id, fingerprint, &secret);
+    const struct km_object *found =
+        km_store_next_copy(store, call->resolved.token.id, fingerprint, &secret);
     if (!found)
         found = km_store_next_copy(store, call->resolved.token.id, fingerprint, &any);
 
@@ -401,11 +404,12 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
     if (key->stored->class != CKO_PRIVATE_KEY)
         return KM_FLOW_CONTINUE;
 
-    bool is_label_unique = km_class_requires_unique(call->policy, &call->resolved.token, private_key);
+    bool is_label_unique =
+        km_class_requires_unique(call->policy, &call->resolved.token, private_key);
 
     for (; n < COPIES_EXAMINED_MAX; n++) {
-        const struct km_object *next = km_store_next_copy(call->service->store, call->resolved.token.id,
-                                                          key->stored->fingerprint, &cursor);
+        const struct km_object *next = km_store_next_copy(
+            call->service->store, call->resolved.token.id, key->stored->fingerprint, &cursor);
         if (!next)
             break;
 
@@ -505,8 +509,8 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
 
 static bool is_fingerprint_active(const struct km_call *call, struct km_fingerprint fingerprint)
 {
-    const Kml__KeyStatus status =
-        km_store_status(call->service->store, call->resolved.token.id, km_state_name_of(fingerprint, NULL));
+    const Kml__KeyStatus status = km_store_status(call->service->store, call->resolved.token.id,
+                                                  km_state_name_of(fingerprint, NULL));
 
     return status.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
@@ -649,7 +653,8 @@ enum km_flow km_resolve_keys(struct km_call *call)
     KM_CHECK_MEMORY(call, objects);
 
     for (size_t i = 0; i < call->parsed.n_listed; i++)
-        KM_STEP(resolve_id(call, &call->parsed.listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID, &objects[i]));
+        KM_STEP(resolve_id(call, &call->parsed.listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID,
+                           &objects[i]));
     call->resolved.listed = objects;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {

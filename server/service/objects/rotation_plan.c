@@ -58,7 +58,8 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
     if (!ret->model.stored)
         ret->model = ret->current;
 
-    ret->class = km_class_of(call->policy, &call->resolved.token, ret->model.policy_object.metadata);
+    ret->class =
+        km_class_of(call->policy, &call->resolved.token, ret->model.policy_object.metadata);
     return KM_FLOW_CONTINUE;
 }
 

@@ -197,8 +197,9 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
                 call, KMW__REPLY__VERDICT__BUSY,
                 "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
 
-        size_t n = km_store_find(call->service->store, call->resolved.token.id, query->attrs, query->n_attrs,
-                                 !skips_private, after, candidates, query->max, &has_candidates);
+        size_t n = km_store_find(call->service->store, call->resolved.token.id, query->attrs,
+                                 query->n_attrs, !skips_private, after, candidates, query->max,
+                                 &has_candidates);
         if (n > 0)
             after = memcpy(cursor, candidates[n - 1]->id, KM_ID_LEN);
 

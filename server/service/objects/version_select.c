@@ -118,8 +118,8 @@ static enum km_flow select_version(struct km_call *call)
 {
     const Kmw__Key *named = call->parsed.named[KM_KEY_MAIN].key;
     const struct km_policy_object *key = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
-    bool processes =
-        call->parsed.operation == KM_OPERATION_DECRYPT || call->parsed.operation == KM_OPERATION_UNWRAP;
+    bool processes = call->parsed.operation == KM_OPERATION_DECRYPT ||
+                     call->parsed.operation == KM_OPERATION_UNWRAP;
 
     /* Another server may already have applied the key's first rotation. */
     if (key->version.mode == KML__SERIES__MODE__NONE && named->version == 0 && processes &&
@@ -185,7 +185,8 @@ bool km_version_try_next(struct km_call *call, enum km_backend_result result,
     /* An unwrapped session key depends on the state of the version that unwraps it. */
     if (call->prepared.n_drafts > 0 && call->prepared.drafts[0]->is_session) {
         assert(call->prepared.drafts[0]->n_ancestors == 1);
-        memcpy(call->prepared.drafts[0]->ancestors[0].data, call->resolved.candidates->stored->id, KM_ID_LEN);
+        memcpy(call->prepared.drafts[0]->ancestors[0].data, call->resolved.candidates->stored->id,
+               KM_ID_LEN);
     }
 
     return true;

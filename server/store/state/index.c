@@ -260,17 +260,16 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
     }
 
     for (size_t i = 0; i < n; i++) {
-        const ProtobufCBinaryData *value = &template[i] -> value;
-        if (template[i] -> type == CKA_UNIQUE_ID && parse_unique_id(value, search->unique)) {
+        const ProtobufCBinaryData *value = &template[i]->value;
+        if (template[i]->type == CKA_UNIQUE_ID && parse_unique_id(value, search->unique)) {
             search->index = BY_ID;
-        } else if (template[i] -> type == CKA_ID && search -> index < BY_CKA_ID) {
+        } else if (template[i]->type == CKA_ID && search->index < BY_CKA_ID) {
             search->index = BY_CKA_ID;
             search->at.cka_id_hash = km_name_hash(value->data, value->len);
-        } else if (template[i] -> type == CKA_LABEL && search -> index < BY_LABEL) {
+        } else if (template[i]->type == CKA_LABEL && search->index < BY_LABEL) {
             search->index = BY_LABEL;
             search->at.label_hash = km_name_hash(value->data, value->len);
-        } else if (template[i] -> type == CKA_CLASS && search -> index < BY_CLASS &&
-                                                                     value -> len == 8) {
+        } else if (template[i]->type == CKA_CLASS && search->index < BY_CLASS && value->len == 8) {
             search->index = BY_CLASS;
             search->class = km_attr_get_u64(value->data);
         }

@@ -115,7 +115,8 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
         add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
 
     KM_STEP(km_draft_new(call, template, has_secret ? KM_PHASE_ADOPT : KM_PHASE_CREATE, class));
-    if (call->prepared.drafts[call->prepared.n_drafts - 1]->class_ != class || call->prepared.n_secrets > 0)
+    if (call->prepared.drafts[call->prepared.n_drafts - 1]->class_ != class ||
+        call->prepared.n_secrets > 0)
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
 
     return KM_FLOW_CONTINUE;
@@ -125,8 +126,9 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
  * decision. */
 static enum km_flow authorize_drafts(struct km_call *call)
 {
-    struct km_policy_request request = {
-        .operation = call->parsed.operation, .drafts = call->prepared.drafts, .n_drafts = call->prepared.n_drafts};
+    struct km_policy_request request = {.operation = call->parsed.operation,
+                                        .drafts = call->prepared.drafts,
+                                        .n_drafts = call->prepared.n_drafts};
     struct km_decision decision = km_call_decide(call, &request);
 
     return decision.rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_deny(call, &decision);
@@ -288,7 +290,8 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     const Kml__Result *result = NULL;
 
     /* The public key may be left from an earlier adoption. */
-    if (call->prepared.n_drafts == 2 && token_has(call, call->prepared.drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
+    if (call->prepared.n_drafts == 2 &&
+        token_has(call, call->prepared.drafts[1], CKA_PUBLIC_KEY_INFO, CKA_ID))
         call->prepared.n_drafts = 1;
 
     for (size_t i = 0; i < call->prepared.n_drafts; i++)
@@ -298,9 +301,10 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     body.objects = objects;
     body.n_objects = call->prepared.n_drafts;
     body.is_adoption = true;
-    body.needs_unused_label = km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]);
-    body.needs_unused_id =
-        km_class_needs_unused_id(call->policy, &call->resolved.token, NULL, call->prepared.drafts[0]);
+    body.needs_unused_label =
+        km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]);
+    body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->resolved.token, NULL,
+                                                    call->prepared.drafts[0]);
     if (km_call_is_dry_run(call))
         return km_call_try(call, &command, &(struct km_trial){0});
 

@@ -448,8 +448,9 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->parsed.operation == KM_OPERATION_MASTER_KEY_PREPARE ? prepare_key(call, state, check)
-                                                              : switch_key(call, state, check);
+    return call->parsed.operation == KM_OPERATION_MASTER_KEY_PREPARE
+               ? prepare_key(call, state, check)
+               : switch_key(call, state, check);
 }
 
 static enum km_flow execute_change(struct km_call *call)

@@ -147,7 +147,7 @@ static enum km_flow prepare_revoke(struct km_call *call)
     Kml__IdentityRevoke unused = KML__IDENTITY_REVOKE__INIT;
 
     return km_call_may(call, call->parsed.operation, NULL) ? check_lockout(call, &unused)
-                                                    : KM_FLOW_CONTINUE;
+                                                           : KM_FLOW_CONTINUE;
 }
 
 /* A suspension is for emergencies. Ending it takes the same votes as making it permanent.

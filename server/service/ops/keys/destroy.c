@@ -248,7 +248,8 @@ static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
     struct certificates found = {.call = call};
 
     if (plan->named->stored->class == CKO_PRIVATE_KEY)
-        km_store_each_certificate(call->service->store, call->resolved.token.id, note_certificate, &found);
+        km_store_each_certificate(call->service->store, call->resolved.token.id, note_certificate,
+                                  &found);
 
     for (size_t i = 0; i < found.n; i++) {
         const struct km_object *object = km_store_object(call->service->store, found.ids[i]);
@@ -526,7 +527,7 @@ static enum km_flow parse_key(struct km_call *call)
 
     if (in->cancels)
         call->parsed.operation = is_officer(call) ? KM_OPERATION_DESTRUCTION_CANCEL
-                                           : KM_OPERATION_DESTRUCTION_CANCEL_OWN;
+                                                  : KM_OPERATION_DESTRUCTION_CANCEL_OWN;
     if (in->key && in->key->sealed.len > 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");
 

@@ -184,7 +184,8 @@ static enum km_flow execute_show(struct km_call *call)
         KM_STEP(km_explain_rotation(call, key->stored, problem));
     out->rotation_problem = problem->reason;
 
-    out->destruction_wait_ms = km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata);
+    out->destruction_wait_ms =
+        km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata);
     if (class)
         put_class(class, out);
     KM_STEP(put_usages(call, metadata, out));

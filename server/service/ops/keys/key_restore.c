@@ -319,8 +319,9 @@ static enum km_flow draft(struct km_call *call, struct item *item)
     Kml__Metadata *metadata = item->metadata;
 
     item->is_missing = !exists(call, metadata->id);
-    item->is_from_erased_token = metadata->token_instance != call->resolved.token.instance ||
-                                 memcmp(metadata->token.data, call->resolved.token.id, KM_ID_LEN) != 0;
+    item->is_from_erased_token =
+        metadata->token_instance != call->resolved.token.instance ||
+        memcmp(metadata->token.data, call->resolved.token.id, KM_ID_LEN) != 0;
 
     memcpy(metadata->token.data, call->resolved.token.id, KM_ID_LEN);
     metadata->token_instance = call->resolved.token.instance;
@@ -428,7 +429,8 @@ static bool is_whole_key_revoked_elsewhere(const struct km_call *call, const str
             return true;
 
     if (label && km_metadata_is_named_secret(item->metadata))
-        return is_revoked_elsewhere(call, item, km_secret_state_name(call->resolved.token.label, *label));
+        return is_revoked_elsewhere(call, item,
+                                    km_secret_state_name(call->resolved.token.label, *label));
     return is_revoked_elsewhere(call, item, km_series_state_name(place->series.data));
 }
 

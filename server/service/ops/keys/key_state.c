@@ -139,7 +139,8 @@ static enum km_flow prepare_state(struct km_call *call)
         if (!is_key(call->resolved.listed[i].stored->class) &&
             !km_metadata_is_named_secret(call->resolved.listed[i].policy_object.metadata))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
-        KM_STEP(add_key(call, call->resolved.listed[i].stored->state_name, call->resolved.listed[i].stored));
+        KM_STEP(add_key(call, call->resolved.listed[i].stored->state_name,
+                        call->resolved.listed[i].stored));
     }
 
     if (plan->series)
@@ -177,7 +178,8 @@ static enum km_flow add_copies_to_page(struct km_call *call, struct km_fingerpri
     const struct km_object *key;
 
     while (!page->has_more &&
-           (key = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor)))
+           (key = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
+                                     &cursor)))
         KM_STEP(add_to_page(call, key, page));
     return KM_FLOW_CONTINUE;
 }
@@ -255,7 +257,8 @@ static enum km_flow execute_state(struct km_call *call)
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
     if (call->parsed.operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
-        const struct km_resolved_object *key = call->parsed.n_listed > 0 ? call->resolved.listed : plan->holders;
+        const struct km_resolved_object *key =
+            call->parsed.n_listed > 0 ? call->resolved.listed : plan->holders;
 
         if (key->stored && km_metadata_find(key->policy_object.metadata, CKA_KEYMOOT_REVOCATION))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,

@@ -30,8 +30,8 @@ static void add_copies(struct km_call *call, struct km_effects *effects, enum km
 
     /* Skip public keys: a client could import one into a class whose rules stop the officer. */
     struct km_copy_cursor cursor = {.skips_public_keys = true};
-    while (
-        (copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor))) {
+    while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
+                                      &cursor))) {
         km_effects_add_sample(call, effects, action, copy);
         km_object_unref(copy);
     }

@@ -122,7 +122,8 @@ enum km_flow km_key_state_select_versions(struct km_call *call)
                           "destroyed version with the --fingerprint from the audit log");
 
     for (size_t i = 0; i < call->parsed.n_listed; i++)
-        if (memcmp(call->resolved.listed[i].policy_object.version.series, series->id.data, KM_ID_LEN) != 0)
+        if (memcmp(call->resolved.listed[i].policy_object.version.series, series->id.data,
+                   KM_ID_LEN) != 0)
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
                               "a key that has versions must be the only key of the request");
 

@@ -362,8 +362,9 @@ static enum km_flow import_drafts(struct km_call *call)
     struct km_error error = {0};
     size_t last = call->prepared.n_drafts - 1;
 
-    enum km_backend_result result = backend->ops->import(backend, call->prepared.drafts[last], call->prepared.secrets,
-                                                         call->prepared.n_secrets, &records[last], &error);
+    enum km_backend_result result =
+        backend->ops->import(backend, call->prepared.drafts[last], call->prepared.secrets,
+                             call->prepared.n_secrets, &records[last], &error);
     KM_STEP(km_call_take_records(call, result, records, &error));
 
     /* A public key has no seal. */

@@ -203,7 +203,8 @@ static enum km_flow prepare_put(struct km_call *call)
 static bool chooses_value(const struct km_call *call)
 {
     const struct km_resolved_object *previous = call->resolved.keys[KM_KEY_MAIN];
-    const ProtobufCBinaryData *format = km_metadata_value(call->prepared.drafts[0], CKA_KEYMOOT_FORMAT);
+    const ProtobufCBinaryData *format =
+        km_metadata_value(call->prepared.drafts[0], CKA_KEYMOOT_FORMAT);
 
     return !previous || !format ||
            !km_attr_is(km_metadata_find(previous->policy_object.metadata, CKA_KEYMOOT_FORMAT),
@@ -255,7 +256,8 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
 static enum km_flow execute_put(struct km_call *call)
 {
     struct put *put = call->prepared.extra;
-    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, call->prepared.drafts[0]);
+    const struct km_key_class *class =
+        km_class_of(call->policy, &call->resolved.token, call->prepared.drafts[0]);
     Kml__Object record = KML__OBJECT__INIT;
     Kml__Object *records[] = {&record};
     Kml__NewVersion version = KML__NEW_VERSION__INIT;

@@ -89,8 +89,9 @@ static enum km_flow prepare_delete(struct km_call *call)
     const Kmw__TokenDelete *in = call->in->token_delete;
 
     KM_STEP(km_call_sync(call));
-    call->resolved.has_token = in->token.len == KM_ID_LEN &&
-                      km_store_token(call->service->store, in->token.data, &call->resolved.token);
+    call->resolved.has_token =
+        in->token.len == KM_ID_LEN &&
+        km_store_token(call->service->store, in->token.data, &call->resolved.token);
 
     if (!call->resolved.has_token) {
         KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */

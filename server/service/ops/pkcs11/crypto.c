@@ -23,8 +23,9 @@
 /* Fills in the back end's arguments. `param` is the storage for the mechanism. */
 static enum km_flow begin_use(struct km_call *call, Kmw__Mechanism *param, struct km_key_use *ret)
 {
-    *ret = (struct km_key_use){
-        .object = &call->resolved.keys[KM_KEY_MAIN]->record, .mech = call->parsed.mech, .request = *call->in->use};
+    *ret = (struct km_key_use){.object = &call->resolved.keys[KM_KEY_MAIN]->record,
+                               .mech = call->parsed.mech,
+                               .request = *call->in->use};
     ret->request.mechanism = param;
 
     /* Only the service needs these, so they do not go to another process. */
@@ -92,8 +93,8 @@ static enum km_cost_class cost_of(const struct km_call *call)
     if (call->resolved.n_candidates > 0)
         return KM_COST_HIGH;
 
-    return km_mech_cost_class(call->parsed.mech, call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata,
-                              call->in->use);
+    return km_mech_cost_class(
+        call->parsed.mech, call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata, call->in->use);
 }
 
 bool km_use_is_quick(const struct km_call *call)

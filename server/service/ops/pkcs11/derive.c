@@ -109,8 +109,8 @@ static enum km_flow execute_derive(struct km_call *call)
     Kml__Object records[KM_DRAFTS_MAX];
     struct km_error error = {0};
 
-    enum km_backend_result result =
-        backend->ops->derive(backend, &derivation, call->prepared.drafts, call->prepared.n_drafts, records, &error);
+    enum km_backend_result result = backend->ops->derive(
+        backend, &derivation, call->prepared.drafts, call->prepared.n_drafts, records, &error);
 
     KM_STEP(km_call_take_records(call, result, records, &error));
     return km_drafts_publish(call, records);

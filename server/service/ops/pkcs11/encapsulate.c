@@ -40,8 +40,8 @@ static enum km_flow encapsulate(struct km_call *call)
     struct km_error error = {0};
 
     enum km_backend_result result = backend->ops->encapsulate(
-        backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param, call->prepared.drafts[0],
-        &record, &ciphertext.data, &ciphertext.len, &error);
+        backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param,
+        call->prepared.drafts[0], &record, &ciphertext.data, &ciphertext.len, &error);
     bool has_ciphertext = km_call_own(call, ciphertext.data, ciphertext.len);
 
     KM_STEP(km_call_take_records(call, result, &record, &error));

@@ -22,13 +22,15 @@ static enum km_backend_result call_backend(struct km_call *call, Kml__Object *re
                                            struct km_error *error)
 {
     struct km_backend *backend = call->service->backend;
-    const struct km_derivation from_password = {.mech = call->parsed.mech, .param = call->parsed.param};
+    const struct km_derivation from_password = {.mech = call->parsed.mech,
+                                                .param = call->parsed.param};
     Kml__Metadata **drafts = call->prepared.drafts;
 
     if (call->parsed.mech->scheme == KM_MS_PBKDF2)
         return backend->ops->derive(backend, &from_password, drafts, 1, records, error);
     if (call->prepared.n_drafts == 1)
-        return backend->ops->generate(backend, call->parsed.mech, NULL, drafts[0], NULL, records, error);
+        return backend->ops->generate(backend, call->parsed.mech, NULL, drafts[0], NULL, records,
+                                      error);
 
     return backend->ops->generate(backend, call->parsed.mech, drafts[0], drafts[1], &records[0],
                                   &records[1], error);
@@ -80,7 +82,8 @@ static enum km_flow prepare_generate(struct km_call *call)
         km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY));
 
     Kml__Metadata *draft = call->prepared.drafts[0];
-    if (km_transparent_limit(km_class_of(call->policy, &call->resolved.token, draft), draft) != KM_OK)
+    if (km_transparent_limit(km_class_of(call->policy, &call->resolved.token, draft), draft) !=
+        KM_OK)
         return km_call_no_memory(call);
     return KM_FLOW_CONTINUE;
 }

@@ -19,7 +19,8 @@
 static enum km_err prove_pin(struct km_call *call, uint64_t user_type,
                              const ProtobufCBinaryData *pin, struct km_pin_proof *ret)
 {
-    return km_pin_prove(call->service->backend, &call->resolved.token, user_type, pin->data, pin->len, ret);
+    return km_pin_prove(call->service->backend, &call->resolved.token, user_type, pin->data,
+                        pin->len, ret);
 }
 
 static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure *attempt,
@@ -56,8 +57,8 @@ static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *f
         km_log(KM_LOG_WARN,
                "login: the %s PIN of token '%s' is locked for %s after %d failed attempts; see "
                "`keymoot token unlock` (request %016" PRIx64 ")",
-               failure->user_type == CKU_SO ? "SO" : "user", call->resolved.token.label, call->identity->who,
-               KM_PIN_TRIES, call->in->id);
+               failure->user_type == CKU_SO ? "SO" : "user", call->resolved.token.label,
+               call->identity->who, KM_PIN_TRIES, call->in->id);
 
     failure->is_pending = false;
     return KM_FLOW_CONTINUE;
@@ -87,8 +88,8 @@ static uint32_t failures_of(struct km_call *call, uint64_t user_type)
 {
     uint8_t last[KM_ATTEMPT_LEN];
 
-    return km_store_pin_failed(call->service->store, call->resolved.token.id, user_type, call->identity->uri,
-                               last);
+    return km_store_pin_failed(call->service->store, call->resolved.token.id, user_type,
+                               call->identity->uri, last);
 }
 
 static enum km_flow refuse_if_locked(struct km_call *call, uint64_t user_type)
@@ -193,8 +194,8 @@ enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const Proto
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
-    enum km_err err =
-        km_pin_lock(locks, call->identity->uri, call->resolved.token.id, call->deadline_ms, &failure);
+    enum km_err err = km_pin_lock(locks, call->identity->uri, call->resolved.token.id,
+                                  call->deadline_ms, &failure);
     if (err)
         return km_call_err(call, err, "waiting for another PIN attempt of this identity");
 

@@ -41,8 +41,8 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 
     if (call->prepared.n_secrets > 0) {
         struct km_backend *importer = backend_for_import(call);
-        enum km_backend_result result =
-            importer->ops->import(importer, metadata, call->prepared.secrets, call->prepared.n_secrets, ret, &error);
+        enum km_backend_result result = importer->ops->import(
+            importer, metadata, call->prepared.secrets, call->prepared.n_secrets, ret, &error);
         return km_call_take_records(call, result, ret, &error);
     }
 
@@ -75,8 +75,8 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
 
     body.object = record;
     body.expect_version = old->stored->version;
-    body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->resolved.token,
-                                                    old->policy_object.metadata, call->prepared.drafts[0]);
+    body.needs_unused_id = km_class_needs_unused_id(
+        call->policy, &call->resolved.token, old->policy_object.metadata, call->prepared.drafts[0]);
 
     /* Without a login, a refusal would reveal the labels of private keys. */
     body.needs_unused_label =

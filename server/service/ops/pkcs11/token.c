@@ -302,7 +302,8 @@ void km_effects_of_erasure(struct km_call *call, struct km_effects *effects)
 
     km_effects_add_operation(effects);
     if (call->resolved.has_token)
-        km_store_walk_token(call->service->store, call->resolved.token.id, add_erased_object, &erasure);
+        km_store_walk_token(call->service->store, call->resolved.token.id, add_erased_object,
+                            &erasure);
 }
 
 static bool list_erased_object(void *subject, const struct km_object *object)
@@ -397,7 +398,8 @@ static enum km_flow init_again(struct km_call *call)
     body.expect_instance = call->resolved.token.instance;
     body.slot = call->resolved.token.slot;
 
-    const struct km_pin_binding pin_id = {call->resolved.token.id, call->resolved.token.instance + 1, CKU_SO,
+    const struct km_pin_binding pin_id = {call->resolved.token.id,
+                                          call->resolved.token.instance + 1, CKU_SO,
                                           call->resolved.token.so_generation + 1};
     return commit_init(call, &body, &pin_id, &call->in->token_init->so_pin);
 }
@@ -463,7 +465,8 @@ static enum km_flow prepare_init(struct km_call *call)
 static void effects_of_init(struct km_call *call, struct km_effects *effects)
 {
     km_effects_of_erasure(call, effects);
-    if (call->resolved.has_token && !km_token_label_equal(call->resolved.token.label, call->parsed.label))
+    if (call->resolved.has_token &&
+        !km_token_label_equal(call->resolved.token.label, call->parsed.label))
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_CREATE_TOKEN});
 }
 
@@ -487,7 +490,8 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
     if (result->n_ids != 1 || result->ids[0].len != KM_ID_LEN)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
 
-    call->resolved.has_token = km_store_token(call->service->store, result->ids[0].data, &call->resolved.token);
+    call->resolved.has_token =
+        km_store_token(call->service->store, result->ids[0].data, &call->resolved.token);
     if (!call->resolved.has_token)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
                           "the change was made, but the token has been deleted since");

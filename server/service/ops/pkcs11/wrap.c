@@ -56,8 +56,8 @@ static enum km_flow wrap_key(struct km_call *call)
 
     KM_STEP(km_iv_generate(call, &param));
 
-    enum km_backend_result result =
-        backend->ops->wrap(backend, wrapping_key, key, call->parsed.mech, &param, &data, &len, &error);
+    enum km_backend_result result = backend->ops->wrap(
+        backend, wrapping_key, key, call->parsed.mech, &param, &data, &len, &error);
 
     KM_STEP(km_call_backend(call, result, &error));
     return km_iv_reply(call, &param, data, len);
@@ -99,15 +99,16 @@ static void effects_of_unwrap(struct km_call *call, struct km_effects *effects)
 
     /* The result is not temporary, and a refusal tells whether the token has the same key. */
     if (key->metadata->scope == KML__METADATA__SCOPE__TEMPORARY)
-        km_effects_add(effects,
-                       (struct km_effect){.action = KM_ACTION_UNWRAP, .metadata = call->prepared.drafts[0]});
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_UNWRAP,
+                                                   .metadata = call->prepared.drafts[0]});
 
     km_effects_add_drafts(effects);
 }
 
 static void describe_unwrap(struct km_subject *subject)
 {
-    km_subject_summarize(subject, "reveal keys wrapped under", subject->call->resolved.keys[KM_KEY_MAIN]);
+    km_subject_summarize(subject, "reveal keys wrapped under",
+                         subject->call->resolved.keys[KM_KEY_MAIN]);
     km_subject_say(subject, "mechanism %s", subject->call->parsed.mech->name);
 }
 
@@ -121,9 +122,10 @@ static enum km_flow execute_unwrap(struct km_call *call)
     size_t n_sessions;
     KM_STEP(km_hsm_session_acquire(call, &n_sessions));
     do
-        result =
-            backend->ops->unwrap(backend, &call->resolved.keys[KM_KEY_MAIN]->record, call->parsed.mech, call->parsed.param,
-                                 &call->in->key_unwrap->wrapped, call->prepared.drafts[0], &record, &error);
+        result = backend->ops->unwrap(backend, &call->resolved.keys[KM_KEY_MAIN]->record,
+                                      call->parsed.mech, call->parsed.param,
+                                      &call->in->key_unwrap->wrapped, call->prepared.drafts[0],
+                                      &record, &error);
     while (km_version_try_next(call, result, &error));
     km_hsm_session_release(call, n_sessions);
 
