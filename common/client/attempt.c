@@ -253,7 +253,11 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         break;
     case KMW__REPLY__VERDICT__BUSY:
         km_failures_add(&call->failures, server, KM_ERR_BUSY, "busy: %s", reply->reason);
-        km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
+
+        /* Stay with the spare (see km_attempt_run), but keep the time for two other attempts. */
+        call->stays = call->is_on_spare && call->deadline - km_now_ms() > 2 * call->attempt_ms;
+        if (!call->stays)
+            km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         break;
     case KMW__REPLY__VERDICT__RETRY_OTHER:
         km_failures_add(&call->failures, server, KM_ERR_NO_LEASE, "unavailable: %s", reply->reason);
@@ -572,15 +576,21 @@ static unsigned hedging_delay_ms(const struct km_outgoing_request *call)
 enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct km_conn *conn,
                                       Kmw__Reply **ret)
 {
+    bool is_key_operation = !call->is_read && !call->is_change && !call->is_optional;
+
     /* After a server's loss, the one behind the spare connection is slow for a while. If all its
-     * new clients hedged, each would add a handshake, which costs more than failing over does. */
-    if (call->has_reconnected && conn->idle_since_ms != 0)
+     * new clients tried a third server, each would add a handshake, which costs more than failing
+     * over does. So this call is not hedged, and the next ones are hedged late. */
+    call->is_on_spare = is_key_operation && call->has_reconnected && conn->idle_since_ms != 0;
+    call->stays = false;
+    if (call->is_on_spare)
         km_hedging_note_slow(call->hedging, call->kind, TAKEOVER_MS);
 
     int64_t started_ms = km_now_ms();
     int64_t earliest_reply_ms = started_ms + conn->rtt_us / 1000;
     int64_t until = earlier(started_ms + call->attempt_ms, call->deadline);
-    int64_t late_at = call->may_hedge ? earliest_reply_ms + hedging_delay_ms(call) : until;
+    bool may_hedge = call->may_hedge && !call->is_on_spare;
+    int64_t late_at = may_hedge ? earliest_reply_ms + hedging_delay_ms(call) : until;
     unsigned server = conn->server;
     bool is_sent;
     bool is_late;

@@ -39,6 +39,8 @@ struct km_outgoing_request {
     bool may_have_executed; /* a server may have executed it without our seeing the result */
     bool follows_late;      /* it began long after the previous call had timed out */
     bool has_reconnected;   /* it has lost a connection, or was sent on a new one */
+    bool is_on_spare;       /* it has failed over to a connection that was already open */
+    bool stays;             /* that server is busy, and gets the request again after a pause */
     bool accepts_refusal;   /* no other HSM is left, so an HSM's refusal is the answer */
 
     /* Sets of servers, one bit each. A round tries every server once and resets the first six. */

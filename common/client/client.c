@@ -181,7 +181,7 @@ static enum km_attempt_result try_each_server(struct km_outgoing_request *call, 
         if (!conn)
             return KM_ATTEMPT_RETRY;
         outcome = km_attempt_run(call, conn, ret);
-    } while (outcome == KM_ATTEMPT_RETRY && km_now_ms() < call->deadline);
+    } while (outcome == KM_ATTEMPT_RETRY && !call->stays && km_now_ms() < call->deadline);
 
     return outcome;
 }

@@ -20,6 +20,7 @@ enum {
     THREADS_MAX = 8,      /* for handshakes */
     PROBE_PAUSE_MS = 250, /* from common/client/background.c */
     SPARE_CHECK_MAX_MS = 60000,
+    ATTEMPT_MS = 3000,
 };
 
 struct call {
@@ -243,42 +244,81 @@ static void a_running_process_fails_over_without_a_handshake(void **state)
     net_server_stop(&servers[2]);
 }
 
-static void a_spare_that_is_busy_with_a_lost_zone_causes_no_handshake(void **state)
+/* Starts a call that fails over to the spare connection. */
+static void fail_over(struct net_server servers[3], struct call *call, bool is_silent)
 {
-    struct net_server servers[3];
-    struct call call;
-
-    (void)state;
     net_start_three(servers);
 
     struct km_client *client = net_client("app", servers, 3);
+    client->conf.attempt_timeout_ms = ATTEMPT_MS;
     assert_int_equal(net_random(client, 32), KM_OK);
     manual_clock_advance(2 * SPARE_CHECK_MAX_MS);
     assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(handshakes_of(servers, 1), 1);
 
     int n_calls = servers[1].n_calls + servers[2].n_calls;
-    servers[1].holds_replies = true;
-    servers[2].holds_replies = true;
-    net_server_stop(&servers[0]);
-    start_call(&call, client);
-    WAIT_UNTIL(servers[1].n_calls + servers[2].n_calls == n_calls + 1);
+    for (int i = 1; i < 3; i++) {
+        servers[i].holds_replies = is_silent;
+        servers[i].verdict = is_silent ? KMW__REPLY__VERDICT__ANSWER : KMW__REPLY__VERDICT__BUSY;
+    }
 
-    /* The pause gives the client the time to make a handshake that it must not make. */
-    manual_clock_advance(500);
-    usleep(300000);
+    net_server_stop(&servers[0]);
+    start_call(call, client);
+    WAIT_UNTIL(servers[1].n_calls + servers[2].n_calls > n_calls);
+}
+
+/* Advances the clock by `ms`, in steps that give the client the time to act. */
+static void pass_time(int ms)
+{
+    for (int i = 0; i < 20; i++) {
+        manual_clock_advance(ms / 20);
+        usleep(15000);
+    }
+}
+
+static void finish_failover(struct net_server servers[3], struct call *call)
+{
+    for (int i = 1; i < 3; i++) {
+        servers[i].verdict = KMW__REPLY__VERDICT__ANSWER;
+        servers[i].holds_replies = false;
+    }
+
+    WAIT_UNTIL((manual_clock_advance(1), call->is_done));
+    assert_int_equal(finish_call(call), KM_OK);
+    km_client_free(call->client);
+    net_server_stop(&servers[1]);
+    net_server_stop(&servers[2]);
+}
+
+static void a_spare_that_is_slow_with_a_lost_zone_causes_no_handshake(void **state)
+{
+    struct net_server servers[3];
+    struct call call;
+
+    (void)state;
+    fail_over(servers, &call, true /* is_silent */);
+    pass_time(ATTEMPT_MS - 200);
     assert_int_equal(handshakes_of(servers, 1), 1);
 
     /* The spare's server could have stopped too. */
-    manual_clock_advance(600);
-    WAIT_UNTIL(handshakes_of(servers, 1) == 2);
+    WAIT_UNTIL((manual_clock_advance(1), handshakes_of(servers, 1) >= 2));
+    finish_failover(servers, &call);
+}
 
-    servers[1].holds_replies = false;
-    servers[2].holds_replies = false;
-    assert_int_equal(finish_call(&call), KM_OK);
-    km_client_free(client);
-    net_server_stop(&servers[1]);
-    net_server_stop(&servers[2]);
+static void a_spare_that_is_busy_with_a_lost_zone_causes_no_handshake(void **state)
+{
+    struct net_server servers[3];
+    struct call call;
+
+    (void)state;
+    fail_over(servers, &call, false /* is_silent */);
+    pass_time(ATTEMPT_MS);
+    assert_int_equal(handshakes_of(servers, 1), 1);
+
+    /* The third server gets the request while there is still time for it. */
+    manual_clock_advance(WAIT_TIMEOUT_MS - 3 * ATTEMPT_MS);
+    WAIT_UNTIL((manual_clock_advance(1), handshakes_of(servers, 1) == 2));
+    finish_failover(servers, &call);
 }
 
 static void a_busy_process_does_not_wait_for_its_spare(void **state)
@@ -515,6 +555,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_storm_of_clients_wastes_no_handshake),
         MANUAL_CLOCK_TEST(the_check_for_removed_servers_waits_for_a_busy_one),
         MANUAL_CLOCK_TEST(a_running_process_fails_over_without_a_handshake),
+        MANUAL_CLOCK_TEST(a_spare_that_is_slow_with_a_lost_zone_causes_no_handshake),
         MANUAL_CLOCK_TEST(a_spare_that_is_busy_with_a_lost_zone_causes_no_handshake),
         MANUAL_CLOCK_TEST(a_busy_process_does_not_wait_for_its_spare),
         MANUAL_CLOCK_TEST(calls_fail_at_once_during_an_outage_and_succeed_after_it),
