@@ -4,6 +4,7 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
+#include "common/util/try.h"
 #include "server/backend/pkcs11/child/child.h"
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
@@ -367,9 +368,9 @@ static enum km_err parse_arguments(int argc, char **argv, struct arguments *ret,
         {0},
     };
 
-    enum km_err err = km_options_parse(options, argc, argv, error);
-    if (err || ret->help || ret->version)
-        return err;
+    KM_TRY(km_options_parse(options, argc, argv, error));
+    if (ret->help || ret->version)
+        return KM_OK;
 
     return check_arguments(ret, error);
 }

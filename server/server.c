@@ -12,6 +12,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/audit/audit.h"
 #include "server/backend/hsm.h"
 #include "server/backend/process/monitor.h"
@@ -210,13 +211,12 @@ enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandbo
 
     km_storage_configure(NULL, conf->path);
 
-    enum km_err err = km_monitor_start(&monitor, error);
+    KM_TRY(km_monitor_start(&monitor, error));
 
     /* Any later policy may have issuers, so load their library while that is still possible. */
-    if (!err)
-        err = km_libjose_load(error);
-    if (err || !is_sandboxed)
-        return err;
+    KM_TRY(km_libjose_load(error));
+    if (!is_sandboxed)
+        return KM_OK;
 
     /* An operator may have linked these two to other disks. */
     data_path(conf, "raft", raft);
@@ -308,13 +308,12 @@ static enum km_err open_logs(struct km_server *server, struct km_error *error)
 
 static enum km_err start_state(struct km_server *server, struct km_error *error)
 {
-    enum km_err err = open_logs(server, error);
-    if (err)
-        return err;
+    KM_TRY(open_logs(server, error));
 
     server->ports_fd = km_ports_announce(server->conf);
     server->store = km_store_new();
-    err = server->store ? km_platform_uv_new(server->loop, &server->platform) : KM_ERR_NOMEM;
+    enum km_err err =
+        server->store ? km_platform_uv_new(server->loop, &server->platform) : KM_ERR_NOMEM;
     if (err)
         km_error_set(error, "%s", km_err_text(err));
     return err;
@@ -324,16 +323,12 @@ static enum km_err start_link(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
     char dir[DIR_MAX + 16];
-    EVP_PKEY *member_key = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *member_key = NULL;
 
     data_path(conf, "raft", dir);
-    enum km_err err = km_member_key_open(dir, &member_key, error);
-    if (!err)
-        err = km_peers_open(server->loop, conf->id, member_key, conf->peer_listen_address,
-                            server->server_tls, server->client_tls, &server->link, error);
-
-    EVP_PKEY_free(member_key);
-    return err;
+    KM_TRY(km_member_key_open(dir, &member_key, error));
+    return km_peers_open(server->loop, conf->id, member_key, conf->peer_listen_address,
+                         server->server_tls, server->client_tls, &server->link, error);
 }
 
 /* The session half of a key pair takes longest to erase: 1.5 periods in the state, then 2 on the
@@ -361,9 +356,7 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
         return err;
     }
 
-    err = start_link(server, error);
-    if (err)
-        return err;
+    KM_TRY(start_link(server, error));
 
     struct km_replica_conf replica = {.id = conf->id,
                                       .self_address = packed,
@@ -491,6 +484,17 @@ static void on_start_aborted(void *arg, bool is_failed)
     *(bool *)arg = true;
 }
 
+static enum km_err start_parts(struct km_server *server, bool is_first_start,
+                               struct km_error *error)
+{
+    KM_TRY(start_from_preflight(server, error));
+    KM_TRY(start_state(server, error));
+    KM_TRY(start_replica(server, is_first_start, error));
+    KM_TRY(start_service(server, error));
+    KM_TRY(start_jobs(server, error));
+    return start_http(server, error);
+}
+
 enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, bool is_first_start,
                             void (*on_stopped)(void *arg, bool is_failed), void *arg,
                             struct km_server **ret, struct km_error *error)
@@ -511,17 +515,7 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
     uv_timer_init(loop, &server->reload_timer);
     server->reload_timer.data = server;
 
-    enum km_err err = start_from_preflight(server, error);
-    if (!err)
-        err = start_state(server, error);
-    if (!err)
-        err = start_replica(server, is_first_start, error);
-    if (!err)
-        err = start_service(server, error);
-    if (!err)
-        err = start_jobs(server, error);
-    if (!err)
-        err = start_http(server, error);
+    enum km_err err = start_parts(server, is_first_start, error);
     if (!err) {
         uv_timer_start(&server->reload_timer, on_reload_timer, KM_TLS_RELOAD_MS, KM_TLS_RELOAD_MS);
         server->on_stopped = on_stopped;

@@ -9,6 +9,7 @@
 #include "common/audit/checkpoint.h"
 
 #include "common/util/hex.h"
+#include "common/util/try.h"
 #include "common/wire/statement.h"
 
 #include <jansson.h>
@@ -272,12 +273,10 @@ enum km_err km_checkpoint_read(const char *line, size_t len, X509_STORE *trusted
         strncmp(line, KM_CHECKPOINT_START, strlen(KM_CHECKPOINT_START)) != 0)
         return km_fail(error, KM_ERR_CORRUPT, "this is not a complete checkpoint");
 
-    enum km_err err = check_signature(line, len, member, trusted, ret_signer, error);
-    if (err)
-        return err;
+    KM_TRY(check_signature(line, len, member, trusted, ret_signer, error));
 
     json_t *body = parse_members(line + 1, (size_t)(member - line) - 1);
-    err = decode_body(body, anchors);
+    enum km_err err = decode_body(body, anchors);
     json_decref(body);
 
     if (err == KM_ERR_CORRUPT)

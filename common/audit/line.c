@@ -10,6 +10,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -118,10 +119,9 @@ enum km_err km_audit_line_check(const char *line, size_t len, struct km_audit_ch
                                 struct km_error *error)
 {
     struct km_audit_link link;
-    enum km_err err = km_audit_line_parse(line, len, &link, error);
 
-    if (err)
-        return err;
+    KM_TRY(km_audit_line_parse(line, len, &link, error));
+
     if (link.previous.sequence != chain->sequence)
         return km_fail(error, KM_ERR_CORRUPT, "record %" PRIu64 " follows record %" PRIu64,
                        link.self.sequence, chain->sequence);

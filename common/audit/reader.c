@@ -6,6 +6,7 @@
 #include "common/audit/reader.h"
 
 #include "common/audit/segment.h"
+#include "common/util/try.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -82,9 +83,7 @@ enum km_err km_audit_reader_next(struct km_audit_reader *reader, struct km_audit
                                  struct km_error *error)
 {
     for (;;) {
-        enum km_err err = next_line(reader, ret, error);
-        if (err)
-            return err;
+        KM_TRY(next_line(reader, ret, error));
 
         reader->skipped = ret->sequence != 0 ? ret->sequence : reader->skipped + 1;
         if (reader->skipped >= reader->from) {

@@ -16,6 +16,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 
@@ -449,9 +450,9 @@ enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *
     if (ret && !(backup->payload = malloc(backup->payload_len + 1)))
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "not enough memory to decrypt %s", backup->path);
 
-    enum km_err err = decrypt_payload(backup, key->data);
-    if (err || !ret)
-        return err;
+    KM_TRY(decrypt_payload(backup, key->data));
+    if (!ret)
+        return KM_OK;
 
     ProtobufCBinaryData rest = km_bytes(backup->payload, backup->payload_len);
     if (!take_field(&rest, &ret->master_key) || !take_field(&rest, &ret->master_key_file))

@@ -18,6 +18,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
@@ -83,12 +84,8 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
         const uint8_t *part;
         size_t len;
         bool has_more;
-        enum km_err err =
-            send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until);
-        if (err == KM_OK)
-            err = receive_part(conn, until, &part, &len, &has_more);
-        if (err != KM_OK)
-            return err;
+        KM_TRY(send_part(conn, call->bytes + at, KM_PART_MAX, true /* has_more */, until));
+        KM_TRY(receive_part(conn, until, &part, &len, &has_more));
 
         if (len != 0 || has_more)
             return KM_ERR_PROTO;

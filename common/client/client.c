@@ -14,6 +14,7 @@
 #include "common/util/log.h"
 #include "common/util/random_id.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
@@ -743,9 +744,7 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
         call.progress_end = km_now_ms() + KM_PROGRESS_MAX_MS;
     }
 
-    enum km_err err = pack(client, &call, request);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(pack(client, &call, request));
 
     call.kind = kind_of(request, call.len);
     call.deadline = km_now_ms() + client->conf.timeout_ms;

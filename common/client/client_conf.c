@@ -7,6 +7,7 @@
 #include "common/util/conf.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
 
@@ -86,10 +87,9 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error)
 {
     struct km_client_conf conf = {0};
-    enum km_err err = km_conf_read(path, rows, &conf, error);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_conf_read(path, rows, &conf, error));
+
     if (conf.n_servers == 0) {
         km_error_set(error,
                      "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>",

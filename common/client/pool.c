@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/revocation.h"
 
 #include <openssl/ssl.h>
@@ -607,9 +608,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     if (!process)
         return KM_ERR_NOMEM;
 
-    enum km_err err = km_sp_dial(&conn->sp, &address->any, len);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_sp_dial(&conn->sp, &address->any, len));
 
     km_sp_set_waiting(&conn->sp, true);
     conn->slot = km_process_state_add_fd(process, &conn->sp);
@@ -625,7 +624,7 @@ static enum km_err start_connection(struct km_pool *pool, struct km_conn *conn,
     conn->generation = process->generation[conn->server];
     pthread_mutex_unlock(&process->lock);
 
-    err = km_channel_new(tls, entry.name, ticket, &conn->channel);
+    enum km_err err = km_channel_new(tls, entry.name, ticket, &conn->channel);
     km_tls_unref(tls);
     SSL_SESSION_free(ticket);
     return err;

@@ -6,6 +6,7 @@
  */
 #include "common/crypto/cert.h"
 
+#include "common/util/try.h"
 #include "common/wire/x509.h"
 
 #include <openssl/evp.h>
@@ -92,15 +93,12 @@ CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_
                     struct km_error *error)
 {
     struct km_cert_derived derived = {.check_value_len = 0};
-    CK_RV rv = check_form(cert, error);
 
-    if (rv == CKR_OK)
-        rv = check_check_value(libctx, cert, &derived, error);
-    if (rv == CKR_OK)
-        rv = check_public_key_info(cert, &derived, error);
-    if (rv == CKR_OK)
-        *ret = derived;
-    return rv;
+    KM_TRY(check_form(cert, error));
+    KM_TRY(check_check_value(libctx, cert, &derived, error));
+    KM_TRY(check_public_key_info(cert, &derived, error));
+    *ret = derived;
+    return CKR_OK;
 }
 
 const uint8_t *km_cert_issuer_key(ProtobufCBinaryData cka_id)

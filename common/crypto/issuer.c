@@ -5,6 +5,8 @@
  */
 #include "common/crypto/issuer.h"
 
+#include "common/util/try.h"
+
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
 #include <openssl/err.h>
@@ -140,9 +142,7 @@ enum km_err km_issuer_init(struct km_issuer *issuer, const char *cluster, int da
     snprintf(issuer->cluster, sizeof(issuer->cluster), "%s", cluster);
     snprintf(constraint, sizeof(constraint), "critical,permitted;URI:%s", issuer->cluster);
 
-    enum km_err err = km_issuer_generate_key(&issuer->key, error);
-    if (err)
-        return err;
+    KM_TRY(km_issuer_generate_key(&issuer->key, error));
 
     return km_issuer_sign(issuer, KM_CA_COMMON_NAME, extensions, issuer->key, days, &issuer->cert,
                           error);

@@ -11,6 +11,7 @@
 #include "common/crypto/signature.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>
@@ -171,10 +172,8 @@ static CK_RV prepare_input(OSSL_LIB_CTX *libctx, const struct km_param_set *para
                            const uint8_t *data, size_t len, struct input *s)
 {
     static const uint8_t empty[1];
-    CK_RV rv = km_signature_check_param(param_set, mech, param);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_signature_check_param(param_set, mech, param));
 
     s->data = data ? data : empty;
     s->len = len;
@@ -225,10 +224,9 @@ CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
 {
     struct input s;
     EVP_MD_CTX *ctx = NULL;
-    CK_RV rv = prepare_input(libctx, param_set, mech, param, data, len, &s);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(prepare_input(libctx, param_set, mech, param, data, len, &s));
+
     if (signature_len != param_set->signature_len)
         return CKR_SIGNATURE_LEN_RANGE;
 
@@ -236,7 +234,7 @@ CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
     if (!ctx)
         return CKR_HOST_MEMORY;
 
-    rv = CKR_FUNCTION_FAILED;
+    CK_RV rv = CKR_FUNCTION_FAILED;
     if (EVP_DigestVerifyInit_ex(ctx, NULL, NULL, libctx, NULL, pkey, s.params) == 1)
         rv = EVP_DigestVerify(ctx, signature, signature_len, s.data, s.len) == 1
                  ? CKR_OK

@@ -7,6 +7,7 @@
 #include "common/crypto/symmetric.h"
 
 #include "common/util/secret.h"
+#include "common/util/try.h"
 
 #include <openssl/evp.h>
 #include <stddef.h>
@@ -79,7 +80,6 @@ CK_RV km_symmetric_wrap(struct km_symmetric_job *job)
 {
     enum km_mech_scheme scheme = job->mech->scheme;
     size_t pad;
-    CK_RV rv;
 
     if (job->len < input_len_min(job) ||
         ((!job->is_encrypt || scheme == KM_MS_KW) && job->len % SEMIBLOCK != 0))
@@ -87,9 +87,9 @@ CK_RV km_symmetric_wrap(struct km_symmetric_job *job)
     if (job->is_encrypt && scheme == KM_MS_KW_PKCS7)
         return wrap_pkcs7(job);
 
-    rv = run(job, scheme == KM_MS_KWP ? KM_AES_KWP : KM_AES_KW, job->in, job->len);
-    if (rv != CKR_OK || scheme != KM_MS_KW_PKCS7)
-        return rv;
+    KM_TRY(run(job, scheme == KM_MS_KWP ? KM_AES_KWP : KM_AES_KW, job->in, job->len));
+    if (scheme != KM_MS_KW_PKCS7)
+        return CKR_OK;
 
     pad = padding_before(job->out + job->out_len);
     job->out_len -= pad;

@@ -7,6 +7,7 @@
 #include "common/pkcs11/attr.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -467,10 +468,11 @@ static CK_RV set_output_len(CK_ATTRIBUTE *out, size_t len)
 static CK_RV ulongs_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
 {
     size_t n = value->len / 8;
-    CK_RV rv = set_output_len(out, n * sizeof(CK_ULONG));
 
-    if (rv != CKR_OK || !out->pValue)
-        return rv;
+    KM_TRY(set_output_len(out, n * sizeof(CK_ULONG)));
+
+    if (!out->pValue)
+        return CKR_OK;
 
     for (size_t i = 0; i < n; i++) {
         CK_ULONG v = km_attr_get_u64(value->data + 8 * i);

@@ -10,6 +10,7 @@
 #include "common/policy/workload.h"
 #include "common/policy/yaml_tree.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -253,11 +254,11 @@ enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms, str
         km_policy_check_issuers(policy, error) != KM_OK)
         return KM_ERR_CONF;
 
-    enum km_err err = km_policy_check_lockout(policy, now_ms, error);
+    KM_TRY(km_policy_check_lockout(policy, now_ms, error));
 
-    for (size_t i = 0; i < policy->private->n_tests && err == KM_OK; i++)
-        err = run_test(policy, &policy->private->tests[i], now_ms, error);
-    return err;
+    for (size_t i = 0; i < policy->private->n_tests; i++)
+        KM_TRY(run_test(policy, &policy->private->tests[i], now_ms, error));
+    return KM_OK;
 }
 
 size_t km_policy_count_tests(const struct km_policy *policy)

@@ -9,6 +9,7 @@
 #include "common/policy/workload.h"
 #include "common/policy/yaml_tree.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <string.h>
 
@@ -137,7 +138,6 @@ static enum km_err check_issuer(const struct km_policy *policy, const struct km_
                                 struct km_error *error)
 {
     const struct km_jwt_issuer *first = issuer;
-    enum km_err err = KM_OK;
 
     /* Kubernetes clusters often have the same URL, so only the URL with a key id must be unique. */
     for (size_t i = 0; i < issuer->n_keys; i++)
@@ -147,16 +147,14 @@ static enum km_err check_issuer(const struct km_policy *policy, const struct km_
                               "once, in one issuer with all its workloads",
                               first->name, issuer->keys[i].id);
 
-    for (size_t i = 0; i < issuer->n_rules && !err; i++)
-        err = check_workload(&issuer->rules[i], error);
-    return err;
+    for (size_t i = 0; i < issuer->n_rules; i++)
+        KM_TRY(check_workload(&issuer->rules[i], error));
+    return KM_OK;
 }
 
 enum km_err km_policy_check_issuers(const struct km_policy *policy, struct km_error *error)
 {
-    enum km_err err = KM_OK;
-
-    for (size_t i = 0; i < policy->n_issuers && !err; i++)
-        err = check_issuer(policy, &policy->issuers[i], error);
-    return err;
+    for (size_t i = 0; i < policy->n_issuers; i++)
+        KM_TRY(check_issuer(policy, &policy->issuers[i], error));
+    return KM_OK;
 }

@@ -11,6 +11,7 @@
 #include "common/policy/syntax.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -687,15 +688,11 @@ static enum km_err read_document(struct km_parser *parser, const char *text, siz
     struct km_policy_private *private = policy->private;
     const struct km_node *root = NULL;
 
-    enum km_err err = km_yaml_parse(text, len, &parser->scratch, &root, parser->error);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_yaml_parse(text, len, &parser->scratch, &root, parser->error));
     if (!km_read_fields(parser, root, sections, policy))
         return parser->err;
 
-    err = km_rule_index_init(&private->allow_index, policy, false /* forbids */, &private->arena);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_rule_index_init(&private->allow_index, policy, false /* forbids */, &private->arena));
     return km_rule_index_init(&private->forbid_index, policy, true /* forbids */, &private->arena);
 }
 

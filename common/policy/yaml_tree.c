@@ -6,6 +6,7 @@
 #include "common/policy/yaml_tree.h"
 
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -177,9 +178,7 @@ static enum km_err read_pair(struct reader *reader, const struct km_node *mappin
 {
     struct km_node *key = NULL;
 
-    enum km_err err = read_node(reader, mapping->name, depth, &key);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(read_node(reader, mapping->name, depth, &key));
     if (key->text[0] == '\0')
         return km_fail_at(reader->error, key->position, "expected a key; write KEY: VALUE");
 
@@ -189,12 +188,10 @@ static enum km_err read_pair(struct reader *reader, const struct km_node *mappin
                           "duplicate key \"%.64s\"; merge it with the one in line %u", key->text,
                           earlier->key->position.line);
 
-    err = next_event(reader);
-    if (err == KM_OK)
-        err = read_node(reader, key->text, depth, ret);
-    if (err == KM_OK)
-        (*ret)->key = key;
-    return err;
+    KM_TRY(next_event(reader));
+    KM_TRY(read_node(reader, key->text, depth, ret));
+    (*ret)->key = key;
+    return KM_OK;
 }
 
 static enum km_err read_children(struct reader *reader, struct km_node *node, unsigned depth)
@@ -263,20 +260,14 @@ static enum km_err skip_two_events(struct reader *reader)
 
 static enum km_err read_stream(struct reader *reader, struct km_node **ret)
 {
-    enum km_err err = skip_two_events(reader);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(skip_two_events(reader));
     if (reader->event.type != YAML_DOCUMENT_START_EVENT)
         return km_fail_at(reader->error, (struct km_position){1, 1},
                           "the policy is empty; start from the output of keymoot policy show");
 
-    err = next_event(reader);
-    if (err == KM_OK)
-        err = read_node(reader, "policy", 0, ret);
-    if (err == KM_OK)
-        err = skip_two_events(reader);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(next_event(reader));
+    KM_TRY(read_node(reader, "policy", 0, ret));
+    KM_TRY(skip_two_events(reader));
 
     if (reader->event.type != YAML_STREAM_END_EVENT)
         return km_fail_at(reader->error, position_of_mark(reader->event.start_mark),
@@ -293,14 +284,12 @@ enum km_err km_yaml_parse(const char *text, size_t len, struct km_arena *arena,
     if (len == 0)
         text = "";
 
-    enum km_err err = check_characters(&reader, text, len);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(check_characters(&reader, text, len));
     if (!yaml_parser_initialize(&reader.yaml))
         return KM_ERR_NOMEM;
 
     yaml_parser_set_input_string(&reader.yaml, (const unsigned char *)text, len);
-    err = read_stream(&reader, &root);
+    enum km_err err = read_stream(&reader, &root);
     if (err == KM_OK)
         *ret = root;
 

@@ -10,6 +10,7 @@
 #include "common/util/sanitize.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -288,16 +289,15 @@ static char *next_line(char **text, unsigned *number)
 
 static enum km_err scan_text(struct reader *r)
 {
-    enum km_err err = KM_OK;
     unsigned number = 1;
 
     r->section = default_section;
-    for (char *rest = r->text; *rest != '\0' && err == KM_OK;) {
+    for (char *rest = r->text; *rest != '\0';) {
         unsigned first = number;
-        err = scan_line(r, next_line(&rest, &number), first);
+        KM_TRY(scan_line(r, next_line(&rest, &number), first));
     }
 
-    return err;
+    return KM_OK;
 }
 
 /* --- values --- */
@@ -511,9 +511,7 @@ static enum km_err set_given(struct reader *r)
         if (is_header)
             continue;
 
-        enum km_err err = set_value(r, row, e);
-        if (err != KM_OK)
-            return err;
+        KM_TRY(set_value(r, row, e));
     }
 
     return KM_OK;

@@ -10,6 +10,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -276,11 +277,11 @@ static enum km_err open_draft(struct km_file_draft *draft, const char *path, con
 enum km_err km_file_draft_open(struct km_file_draft *draft, const char *path,
                                enum km_file_policy policy, struct km_error *error)
 {
-    enum km_err err = open_draft(draft, path, path, policy, error);
+    KM_TRY(open_draft(draft, path, path, policy, error));
 
-    if (!err && policy == KM_FILE_REPLACE)
+    if (policy == KM_FILE_REPLACE)
         keep_owner(draft->fd, path);
-    return err;
+    return KM_OK;
 }
 
 static bool link_unnamed(int fd, const char *path)
@@ -373,9 +374,7 @@ enum km_err km_file_write_pending(const char *pending, const char *replaced, mod
 {
     struct km_file_draft draft;
 
-    enum km_err err = open_draft(&draft, pending, pending, policy, error);
-    if (err)
-        return err;
+    KM_TRY(open_draft(&draft, pending, pending, policy, error));
 
     if (replaced)
         keep_owner(draft.fd, replaced);

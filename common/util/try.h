@@ -5,15 +5,37 @@
 #ifndef KM_UTIL_TRY_H
 #define KM_UTIL_TRY_H
 
-/* Returns the result of `call`, an enum km_err or a CK_RV, unless it is KM_OK or CKR_OK. */
-#define KM_TRY(call)                     \
-    do {                                 \
-        __auto_type try_result = (call); \
-        if (try_result != 0)             \
-            return try_result;           \
+#include <openssl/evp.h>
+#include <protobuf-c/protobuf-c.h>
+#include <stdlib.h>
+
+/* Returns the result of a call, an enum km_err or a CK_RV, unless it is KM_OK or CKR_OK. */
+#define KM_TRY(...)                             \
+    do {                                        \
+        __auto_type try_result = (__VA_ARGS__); \
+        if (try_result != 0)                    \
+            return try_result;                  \
     } while (0)
 
 /* Calls `release` with the address of the variable when its scope ends. */
 #define KM_CLEANUP(release) __attribute__((cleanup(release)))
+
+/* For KM_CLEANUP: frees the memory to which a pointer variable points, unless it is NULL. */
+static inline void km_freep(void *variable)
+{
+    free(*(void **)variable);
+}
+
+/* The same for a protobuf message whose parts all come from malloc. */
+static inline void km_message_freep(void *variable)
+{
+    protobuf_c_message_free_unpacked(*(void **)variable, NULL);
+}
+
+/* The same for a key of OpenSSL. */
+static inline void km_pkey_freep(EVP_PKEY **variable)
+{
+    EVP_PKEY_free(*variable);
+}
 
 #endif

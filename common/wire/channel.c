@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/handshake.h"
 #include "common/wire/revocation.h"
 
@@ -313,7 +314,6 @@ static enum km_err confirm(struct km_channel *channel, bool *ret_done)
 enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, size_t in_len,
                                  const uint8_t **ret_frame, size_t *ret_len, bool *ret_done)
 {
-    enum km_err err;
     bool is_first_of_client = !channel->tls->is_server && !channel->is_begun;
 
     *ret_len = 0;
@@ -323,20 +323,17 @@ enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, 
 
     assert(is_first_of_client == (!in));
     ERR_clear_error();
-    err = begin_frame(channel, KM_FRAME_HANDSHAKE);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(begin_frame(channel, KM_FRAME_HANDSHAKE));
     if (is_first_of_client) {
         memcpy(channel->io.out + 1, magic, sizeof(magic));
         channel->io.out_len += sizeof(magic);
     } else {
-        err = take_handshake(channel, in, in_len);
-        if (err != KM_OK)
-            return err;
+        KM_TRY(take_handshake(channel, in, in_len));
     }
 
     channel->is_begun = true;
-    err = channel->state == KM_CH_CONFIRM ? confirm(channel, ret_done) : step(channel, ret_done);
+    enum km_err err =
+        channel->state == KM_CH_CONFIRM ? confirm(channel, ret_done) : step(channel, ret_done);
     channel->io.in = NULL;
     channel->io.in_len = 0;
     if (err == KM_OK && channel->io.out_len > KM_FRAME_MAX)
@@ -408,10 +405,7 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
 static enum km_err decrypt(struct km_channel *channel, size_t frame_len)
 {
     km_channel_wipe(channel);
-    enum km_err err =
-        reserve_plain(channel, frame_len); /* the plaintext is shorter than its frame */
-    if (err != KM_OK)
-        return err;
+    KM_TRY(reserve_plain(channel, frame_len)); /* the plaintext is shorter than its frame */
 
     km_openssl_clear_errors();
     for (;;) {

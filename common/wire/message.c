@@ -7,6 +7,8 @@
  */
 #include "common/wire/message.h"
 
+#include "common/util/try.h"
+
 #include <assert.h>
 #include <stdbool.h>
 #include <string.h>
@@ -114,22 +116,20 @@ static enum km_err check_number(const ProtobufCFieldDescriptor *field, uint64_t 
 static enum km_err check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in,
                                         unsigned *n_fields, struct km_error *error)
 {
-    enum km_err err = KM_OK;
     uint64_t number;
 
     if (field->label != PROTOBUF_C_LABEL_REPEATED)
         return malformed(error);
 
-    while (err == KM_OK && in.len > 0) {
+    while (in.len > 0) {
         if (!read_varint(&in, &number))
             return malformed(error);
 
-        err = count_field(n_fields, error);
-        if (err == KM_OK)
-            err = check_number(field, number, error);
+        KM_TRY(count_field(n_fields, error));
+        KM_TRY(check_number(field, number, error));
     }
 
-    return err;
+    return KM_OK;
 }
 
 static enum km_err check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes,

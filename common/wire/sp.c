@@ -10,6 +10,7 @@
 #include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -255,9 +256,7 @@ static enum km_err send_all(struct km_sp *sp, struct iovec *iov, size_t n_iov, i
         if (n < 0 && errno == EINTR)
             continue;
         if (n < 0 && errno == EAGAIN) {
-            enum km_err err = wait_until_writable(sp, deadline);
-            if (err != KM_OK)
-                return err;
+            KM_TRY(wait_until_writable(sp, deadline));
             continue;
         }
 
@@ -298,9 +297,7 @@ static enum km_err reserve(struct km_sp *sp, size_t size)
 static enum km_err receive_until(struct km_sp *sp, size_t want, size_t *have, int64_t deadline)
 {
     while (*have < want) {
-        enum km_err err = set_receive_timeout(sp, deadline);
-        if (err != KM_OK)
-            return err;
+        KM_TRY(set_receive_timeout(sp, deadline));
 
         km_fork_barrier_suspend();
         ssize_t n = recv(sp->fd, sp->buf + *have, sp->cap - *have, 0);
@@ -331,27 +328,19 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
                           size_t *ret_len)
 {
     uint8_t id[KM_SP_ID_LEN];
-    enum km_err err = reserve(sp, BUF_MIN);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(reserve(sp, BUF_MIN));
 
-    err = receive_until(sp, KM_SP_LENGTH_LEN, &sp->n_received, deadline);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(receive_until(sp, KM_SP_LENGTH_LEN, &sp->n_received, deadline));
 
     uint64_t len = km_sp_get_length(sp->buf);
     if (len < KM_SP_ID_LEN || len > KM_SP_ID_LEN + reply_max)
         return KM_ERR_PROTO;
 
     size_t whole = KM_SP_LENGTH_LEN + (size_t)len;
-    err = reserve(sp, whole);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(reserve(sp, whole));
 
-    err = receive_until(sp, whole, &sp->n_received, deadline);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(receive_until(sp, whole, &sp->n_received, deadline));
 
     km_sp_put_id(id, sp->request_id);
 

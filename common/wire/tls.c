@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "common/util/try.h"
 #include "common/wire/tls.h"
 
 #include "common/util/array.h"
@@ -485,12 +486,11 @@ static enum km_err use_identity(struct km_tls *tls, const struct km_tls *previou
         return KM_OK;
     }
 
-    enum km_err err = use_certificates(tls, error);
-    if (!err)
-        err = check_self(tls, error);
-    if (!err && tls->key_path[0] != '\0')
-        err = use_key(tls, previous, error);
-    return err;
+    KM_TRY(use_certificates(tls, error));
+    KM_TRY(check_self(tls, error));
+    if (tls->key_path[0] != '\0')
+        KM_TRY(use_key(tls, previous, error));
+    return KM_OK;
 }
 
 /* Returns a km_tls that lacks its certificate files and context, or NULL if out of memory. */

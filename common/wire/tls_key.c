@@ -4,6 +4,7 @@
  */
 #include "config.h"
 
+#include "common/util/try.h"
 #include "common/wire/tls_key.h"
 
 #include "common/util/broker.h"
@@ -100,14 +101,10 @@ enum km_err km_tls_key_decode(const char *path, const struct km_secret *content,
 enum km_err km_tls_key_read(const char *path, enum km_role role, EVP_PKEY **ret,
                             struct km_error *error)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
-    enum km_err err = read_secret(path, role, &content, error);
-    if (!err && filter_content)
-        err = filter_content(path, &content, error);
-    if (!err)
-        err = km_tls_key_decode(path, &content, ret, error);
-
-    km_secret_free(&content);
-    return err;
+    KM_TRY(read_secret(path, role, &content, error));
+    if (filter_content)
+        KM_TRY(filter_content(path, &content, error));
+    return km_tls_key_decode(path, &content, ret, error);
 }

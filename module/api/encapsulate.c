@@ -103,37 +103,26 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                        CK_ULONG_PTR pulCiphertextLen, CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
-    struct km_input_key kem_key = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key kem_key = {0};
     const struct km_mech *mech = NULL;
-    Kmw__Mechanism *param = NULL;
-    Kmw__Template *template = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Mechanism *param = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = NULL;
     bool is_on_token = false;
-    CK_RV rv;
 
     KM_REQUIRE(pulCiphertextLen && (pTemplate || ulAttributeCount == 0), CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(pMechanism, CKF_ENCAPSULATE, &mech));
     KM_TRY(km_mechanism_read(mech, pMechanism, &param));
-    rv = km_input_key_init(session, hPublicKey, CKR_KEY_HANDLE_INVALID, CKA_ENCAPSULATE, &kem_key);
-    if (rv == CKR_OK && (!pCiphertext || *pulCiphertextLen < ciphertext_len(kem_key.cached))) {
-        rv = km_copy_out(NULL, ciphertext_len(kem_key.cached), pCiphertext, pulCiphertextLen);
-        goto out;
-    }
+    KM_TRY(
+        km_input_key_init(session, hPublicKey, CKR_KEY_HANDLE_INVALID, CKA_ENCAPSULATE, &kem_key));
+    if (!pCiphertext || *pulCiphertextLen < ciphertext_len(kem_key.cached))
+        return km_copy_out(NULL, ciphertext_len(kem_key.cached), pCiphertext, pulCiphertextLen);
 
-    if (rv == CKR_OK && !phKey)
-        rv = CKR_ARGUMENTS_BAD;
-    if (rv == CKR_OK)
-        rv = km_new_template_read(pTemplate, ulAttributeCount, &template);
-    if (rv == CKR_OK)
-        rv = km_key_creation_check_destination(session, template, &is_on_token);
-    if (rv == CKR_OK)
-        rv = encapsulate(session, &kem_key, param, template, is_on_token, pCiphertext,
-                         pulCiphertextLen, phKey);
-
-out:
-    kmw__template__free_unpacked(template, NULL);
-    km_input_key_fini(&kem_key);
-    kmw__mechanism__free_unpacked(param, NULL);
-    return rv;
+    if (!phKey)
+        return CKR_ARGUMENTS_BAD;
+    KM_TRY(km_new_template_read(pTemplate, ulAttributeCount, &template));
+    KM_TRY(km_key_creation_check_destination(session, template, &is_on_token));
+    return encapsulate(session, &kem_key, param, template, is_on_token, pCiphertext,
+                       pulCiphertextLen, phKey);
 }
 
 CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,

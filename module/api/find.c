@@ -73,11 +73,8 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     struct km_find *find = &session->find;
     const Kmw__Attr *token_attr;
     bool is_on_token;
-    CK_RV rv;
 
-    rv = km_template_read(attrs, n, &find->template);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_template_read(attrs, n, &find->template));
 
     token_attr = km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);
     is_on_token = token_attr && token_attr->value.data[0] != 0;

@@ -52,19 +52,15 @@ CK_RV C_GetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
 {
     KM_SESSION(session, hSession);
     const struct km_operation *op = &session->operations[KM_OP_DIGEST];
-    struct km_buffer state = {0};
-    CK_RV rv;
+    KM_CLEANUP(km_buffer_free) struct km_buffer state = {0};
 
     KM_REQUIRE(pulOperationStateLen, CKR_ARGUMENTS_BAD);
     KM_TRY(check_saveable(session));
     if (!pOperationState)
         return km_copy_out(NULL, HEADER_LEN + op->text.len + SUM_LEN, NULL, pulOperationStateLen);
 
-    rv = save(session, op, &state);
-    if (rv == CKR_OK)
-        rv = km_copy_out(state.data, state.len, pOperationState, pulOperationStateLen);
-    km_buffer_free(&state);
-    return rv;
+    KM_TRY(save(session, op, &state));
+    return km_copy_out(state.data, state.len, pOperationState, pulOperationStateLen);
 }
 
 static CK_RV check_state(const struct km_session *session, const CK_BYTE *state, CK_ULONG len)

@@ -132,19 +132,14 @@ CK_RV C_VerifyRecoverInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
 static CK_RV recover(struct km_session *session, struct km_operation *op, const CK_BYTE *signature,
                      CK_ULONG signature_len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    struct km_buffer data = {0};
-    CK_RV rv;
+    KM_CLEANUP(km_buffer_free) struct km_buffer data = {0};
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(signature, signature_len);
     KM_REQUIRE(signature_len == km_local_block_len(op), CKR_SIGNATURE_LEN_RANGE);
     KM_TRY(km_operation_check_state(session, op));
-    rv = km_local_recover(op, signature, signature_len, &data);
-    if (rv == CKR_OK)
-        rv = km_copy_out(data.data, data.len, out, out_len);
-
-    km_buffer_free(&data);
-    return rv;
+    KM_TRY(km_local_recover(op, signature, signature_len, &data));
+    return km_copy_out(data.data, data.len, out, out_len);
 }
 
 CK_RV C_VerifyRecover(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen,

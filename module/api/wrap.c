@@ -72,6 +72,11 @@ static CK_RV read_ccm(const CK_CCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_par
 
 /* The size tells CK_GCM_WRAP_PARAMS and CK_CCM_WRAP_PARAMS from the parameters for encryption,
  * which are accepted too. */
+static void wrap_param_fini(struct wrap_param *w)
+{
+    kmw__mechanism__free_unpacked(w->param, NULL);
+}
+
 static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, bool is_wrap,
                         struct wrap_param *w)
 {
@@ -169,35 +174,24 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
                   const CK_BYTE *aad, CK_ULONG aad_len, CK_BYTE *out, CK_ULONG *out_len)
 {
     KM_SESSION(session, hSession);
-    struct km_input_key wrapping_key = {0};
-    struct km_input_key key = {0};
-    struct wrap_param w = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key wrapping_key = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key key = {0};
+    KM_CLEANUP(wrap_param_fini) struct wrap_param w = {0};
     const struct km_mech *mech = NULL;
-    size_t len = 0;
-    CK_RV rv;
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(mechanism, CKF_WRAP, &mech));
     KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
-    rv = read_param(mech, mechanism, true /* wrap */, &w);
-    if (rv == CKR_OK)
-        rv = set_aad(w.param, aad, aad_len);
-    if (rv == CKR_OK)
-        rv = km_input_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
-                               &wrapping_key);
-    if (rv == CKR_OK)
-        rv = km_input_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key);
-    if (rv == CKR_OK)
-        len = wrapped_len(mech, w.param, wrapping_key.cached, key.cached);
-    if (rv == CKR_OK && len > 0 && (!out || *out_len < len))
-        rv = km_copy_out(NULL, len, out, out_len);
-    else if (rv == CKR_OK)
-        rv = wrap_remote(session, &wrapping_key, &key, &w, out, out_len);
+    KM_TRY(read_param(mech, mechanism, true /* wrap */, &w));
+    KM_TRY(set_aad(w.param, aad, aad_len));
+    KM_TRY(km_input_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
+                             &wrapping_key));
+    KM_TRY(km_input_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key));
 
-    km_input_key_fini(&key);
-    km_input_key_fini(&wrapping_key);
-    kmw__mechanism__free_unpacked(w.param, NULL);
-    return rv;
+    size_t len = wrapped_len(mech, w.param, wrapping_key.cached, key.cached);
+    if (len > 0 && (!out || *out_len < len))
+        return km_copy_out(NULL, len, out, out_len);
+    return wrap_remote(session, &wrapping_key, &key, &w, out, out_len);
 }
 
 CK_RV C_WrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hWrappingKey,
@@ -225,40 +219,33 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
                     CK_OBJECT_HANDLE *ret)
 {
     KM_SESSION(session, hSession);
-    struct km_input_key wrapping_key = {0};
-    struct wrap_param w = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key wrapping_key = {0};
+    KM_CLEANUP(wrap_param_fini) struct wrap_param w = {0};
+    KM_CLEANUP(km_message_freep) Kmw__Template *attributes = NULL;
     Kmw__KeyUnwrap op = KMW__KEY_UNWRAP__INIT;
     Kmw__Request request = km_request_of(&op.base);
     const struct km_mech *mech = NULL;
     bool is_on_token = false;
-    CK_RV rv;
 
     KM_REQUIRE(ret && wrapped && (template || n == 0), CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(mechanism, CKF_UNWRAP, &mech));
     KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
     KM_REQUIRE(wrapped_size > 0 && wrapped_size <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
-    rv = read_param(mech, mechanism, false /* wrap */, &w);
-    if (rv == CKR_OK)
-        rv = set_aad(w.param, aad, aad_len);
-    if (rv == CKR_OK)
-        rv = km_new_template_read(template, n, &op.template_);
-    if (rv == CKR_OK)
-        rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
-    if (rv == CKR_OK)
-        rv = km_input_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-                               CKA_UNWRAP, &wrapping_key);
-    if (rv == CKR_OK) {
-        op.unwrapping_key = &wrapping_key.key;
-        op.mechanism = w.param;
-        op.wrapped = km_bytes(wrapped, wrapped_size);
-        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-                                  1, &ret);
-    }
+    KM_TRY(read_param(mech, mechanism, false /* wrap */, &w));
+    KM_TRY(set_aad(w.param, aad, aad_len));
+    KM_TRY(km_new_template_read(template, n, &attributes));
+    KM_TRY(km_key_creation_check_destination(session, attributes, &is_on_token));
+    KM_TRY(km_input_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                             CKA_UNWRAP, &wrapping_key));
 
-    km_input_key_fini(&wrapping_key);
-    kmw__template__free_unpacked(op.template_, NULL);
-    kmw__mechanism__free_unpacked(w.param, NULL);
-    return rv;
+    op.template_ = attributes;
+    op.unwrapping_key = &wrapping_key.key;
+    op.mechanism = w.param;
+    op.wrapped = km_bytes(wrapped, wrapped_size);
+    KM_TRY(km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                                1, &ret));
+
+    return CKR_OK;
 }
 
 CK_RV C_UnwrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,

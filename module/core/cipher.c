@@ -433,10 +433,9 @@ CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const 
 static CK_RV update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
                     CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    struct km_buffer result = {0};
+    KM_CLEANUP(km_buffer_free) struct km_buffer result = {0};
     bool is_done = false;
     size_t usable;
-    CK_RV rv;
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
@@ -455,15 +454,11 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
     }
 
     KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX + BLOCK));
-    rv = usable > 0 ? process(session, op, op->text.data, usable, false /* last */, &result)
-                    : CKR_OK;
-    if (rv == CKR_OK) {
-        km_buffer_drop_front(&op->text, usable);
-        rv = km_copy_out(result.data, result.len, out, out_len);
-    }
-
-    km_buffer_free(&result);
-    return rv;
+    if (usable > 0)
+        KM_TRY(process(session, op, op->text.data, usable, false /* last */, &result));
+    km_buffer_drop_front(&op->text, usable);
+    KM_TRY(km_copy_out(result.data, result.len, out, out_len));
+    return CKR_OK;
 }
 
 CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,

@@ -9,6 +9,7 @@
  */
 #include "config.h"
 
+#include "common/util/try.h"
 #include "module/core/process.h"
 
 #include "common/util/clock.h"
@@ -239,9 +240,7 @@ static enum km_err configure(struct km_error *error)
     if (!km_path_absolute(name, path))
         return km_fail(error, KM_ERR_IO, "%s: %s", name, strerror(errno));
 
-    enum km_err err = load_conf(path, error);
-    if (err)
-        return err;
+    KM_TRY(load_conf(path, error));
 
     snprintf(conf_name, sizeof(conf_name), "%s", name);
     snprintf(conf_path, sizeof(conf_path), "%s", path);
@@ -279,14 +278,10 @@ static void end_start(void)
 
 static CK_RV start(void)
 {
-    CK_RV rv;
-
     if (is_started && !is_inherited)
         return CKR_CRYPTOKI_ALREADY_INITIALIZED;
 
-    rv = prepare();
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(prepare());
 
     struct km_error error = {0};
     enum km_err err = configure(&error);

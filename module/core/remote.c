@@ -297,8 +297,6 @@ static void wait_for_change(void)
  * full. */
 static CK_RV begin_change(Kmw__Change *change)
 {
-    CK_RV rv;
-
     pthread_mutex_lock(&changes.lock);
     for (;;) {
         if (changes.is_registering) {
@@ -306,9 +304,7 @@ static CK_RV begin_change(Kmw__Change *change)
         } else if (!is_registered()) {
             changes.is_registering = true;
             pthread_mutex_unlock(&changes.lock);
-            rv = register_client(NULL);
-            if (rv != CKR_OK)
-                return rv;
+            KM_TRY(register_client(NULL));
             pthread_mutex_lock(&changes.lock);
         } else if (changes.next - changes.acked > changes.window) {
             wait_for_change();

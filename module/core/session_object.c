@@ -218,29 +218,19 @@ static CK_RV normalize_public_key(Kmw__Object *object, const EVP_PKEY *key)
 static CK_RV complete_public_key(Kmw__Object *object, struct km_error *error)
 {
     const ProtobufCBinaryData *given = value_of(object, CKA_PUBLIC_KEY_INFO);
-    EVP_PKEY *key = NULL;
-    uint8_t *info = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_freep) uint8_t *info = NULL;
     size_t len = 0;
-    CK_RV rv = km_local_public_key_of(object->attrs, object->n_attrs, &key, error);
 
-    if (rv == CKR_OK)
-        rv = km_local_public_key_info(key, &info, &len);
-    if (rv == CKR_OK && given && given->len > 0 &&
-        (given->len != len || memcmp(given->data, info, len) != 0))
-        rv = km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_PUBLIC_KEY_INFO,
-                            KM_ATTR_MISMATCHES_KEY);
-    if (rv == CKR_OK)
-        rv = put_object(object, CKA_PUBLIC_KEY_INFO, info, len);
-    if (rv == CKR_OK)
-        rv = normalize_public_key(object, key);
-    if (rv == CKR_OK)
-        rv = put_object(object, CKA_LOCAL, &(uint8_t){0}, 1);
-    if (rv == CKR_OK)
-        rv = put_ulong(object, CKA_KEY_GEN_MECHANISM, CK_UNAVAILABLE_INFORMATION);
-
-    free(info);
-    EVP_PKEY_free(key);
-    return rv;
+    KM_TRY(km_local_public_key_of(object->attrs, object->n_attrs, &key, error));
+    KM_TRY(km_local_public_key_info(key, &info, &len));
+    if (given && given->len > 0 && (given->len != len || memcmp(given->data, info, len) != 0))
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_PUBLIC_KEY_INFO,
+                              KM_ATTR_MISMATCHES_KEY);
+    KM_TRY(put_object(object, CKA_PUBLIC_KEY_INFO, info, len));
+    KM_TRY(normalize_public_key(object, key));
+    KM_TRY(put_object(object, CKA_LOCAL, &(uint8_t){0}, 1));
+    return put_ulong(object, CKA_KEY_GEN_MECHANISM, CK_UNAVAILABLE_INFORMATION);
 }
 
 static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_type,

@@ -5,6 +5,7 @@
  */
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/audit/audit_private.h"
 
 #include <dirent.h>
@@ -126,20 +127,21 @@ enum km_err km_audit_make_copy(struct km_audit *audit, uint64_t server, struct k
 
     enum km_err err = km_directory_create(copies_path(audit, dir), error);
     km_audit_directory(audit, server, dir);
-    if (!err)
-        err = km_directory_create(dir, error);
+    if (err)
+        return err;
+
+    KM_TRY(km_directory_create(dir, error));
 
     /* The newest segment goes last, so that the next start continues an interrupted move. */
-    for (size_t i = 0; !err && km_audit_log_segment(audit->log, i, &segment); i++) {
+    for (size_t i = 0; km_audit_log_segment(audit->log, i, &segment); i++) {
         const char *suffix = segment.is_compressed ? KM_SEGMENT_COMPRESSED : KM_SEGMENT_PLAIN;
 
         km_segment_path(audit->log->dir, segment.first, suffix, from);
-        err = km_file_rename(from, km_segment_path(dir, segment.first, suffix, to), error);
+        KM_TRY(km_file_rename(from, km_segment_path(dir, segment.first, suffix, to), error));
     }
 
-    if (!err)
-        km_log(KM_LOG_WARN, "audit: moved the log of server %" PRIu64 " to %s", server, dir);
-    return err;
+    km_log(KM_LOG_WARN, "audit: moved the log of server %" PRIu64 " to %s", server, dir);
+    return KM_OK;
 }
 
 /* Verifies one line, and advances `head` to it unless the copy has it already. */
@@ -147,10 +149,9 @@ static enum km_err accept_line(const struct km_audit_copy *copy, const char *lin
                                struct km_audit_chain *head, struct km_error *error)
 {
     struct km_audit_link link;
-    enum km_err err = km_audit_line_parse(line, len, &link, error);
 
-    if (err)
-        return err;
+    KM_TRY(km_audit_line_parse(line, len, &link, error));
+
     if (link.server != copy->server)
         return km_fail(error, KM_ERR_CORRUPT, "the record is of server %" PRIu64, link.server);
 

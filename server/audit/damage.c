@@ -10,6 +10,7 @@
  */
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/audit/audit_private.h"
 
 #include "common/util/clock.h"
@@ -268,9 +269,7 @@ static enum km_err verify_record(struct km_audit *audit, const struct km_audit_r
     if (!is_first && verifier->chain.sequence > audit->dropped)
         return km_audit_line_check(record->line, record->len, &verifier->chain, error);
 
-    enum km_err err = km_audit_line_parse(record->line, record->len, &link, error);
-    if (err)
-        return err;
+    KM_TRY(km_audit_line_parse(record->line, record->len, &link, error));
 
     bool is_explained =
         link.self.sequence == verifier->from || link.previous.sequence <= audit->dropped;

@@ -6,6 +6,7 @@
 #include "server/auth/enrollment.h"
 
 #include "common/crypto/issuer.h"
+#include "common/util/try.h"
 #include "common/wire/x509.h"
 
 #include <assert.h>
@@ -84,10 +85,10 @@ enum km_err km_enrollment_check_stamp(struct km_backend *backend, X509 *cert)
     const uint8_t *serial = ASN1_STRING_get0_data(X509_get0_serialNumber(cert));
     uint8_t stamp[32];
 
-    enum km_err err = compute_stamp(backend, cert, stamp);
-    if (!err && CRYPTO_memcmp(stamp, serial + NONCE_LEN, STAMP_LEN) != 0)
+    KM_TRY(compute_stamp(backend, cert, stamp));
+    if (CRYPTO_memcmp(stamp, serial + NONCE_LEN, STAMP_LEN) != 0)
         return KM_ERR_IDENTITY;
-    return err;
+    return KM_OK;
 }
 
 /* Returns NULL if `der` is not a P-256 key. */

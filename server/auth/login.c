@@ -6,6 +6,8 @@
  */
 #include "server/auth/login.h"
 
+#include "common/util/try.h"
+
 #include <assert.h>
 #include <openssl/crypto.h>
 #include <openssl/err.h>
@@ -160,16 +162,15 @@ enum km_err km_pin_remask(struct km_backend *backend, const struct km_token *tok
     const struct km_stored_verifier *stored = km_pin_verifier_of(token, user_type);
     const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
     uint8_t nonce[BINDING_LEN];
-    enum km_err err = KM_OK;
 
     put_binding(nonce, &binding);
     memcpy(ret, stored->value, sizeof(stored->value));
 
     if (stored->masked_in != stored->made_in)
-        err = toggle_mask(backend, stored->masked_in, nonce, sizeof(nonce), ret);
-    if (!err && mac_generation != stored->made_in)
-        err = toggle_mask(backend, mac_generation, nonce, sizeof(nonce), ret);
-    return err;
+        KM_TRY(toggle_mask(backend, stored->masked_in, nonce, sizeof(nonce), ret));
+    if (mac_generation != stored->made_in)
+        KM_TRY(toggle_mask(backend, mac_generation, nonce, sizeof(nonce), ret));
+    return KM_OK;
 }
 
 enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *token,
@@ -180,12 +181,9 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
     uint32_t made_in = km_pin_verifier_of(token, user_type)->made_in;
     uint8_t verifier[32];
 
-    enum km_err err = km_pin_remask(backend, token, user_type, made_in, verifier);
-    if (!err)
-        err = compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret);
-    if (!err)
-        err = compare_proof(backend, made_in, verifier, ret);
-    return err;
+    KM_TRY(km_pin_remask(backend, token, user_type, made_in, verifier));
+    KM_TRY(compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret));
+    return compare_proof(backend, made_in, verifier, ret);
 }
 
 enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,
@@ -308,23 +306,17 @@ enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket 
     uint8_t verifier[32];
     struct km_pin_proof proof;
 
-    enum km_err err = mac(backend, "ticket", generation, data, len - MAC_LEN, expected);
-    if (err)
-        return err;
+    KM_TRY(mac(backend, "ticket", generation, data, len - MAC_LEN, expected));
     if (CRYPTO_memcmp(expected, data + len - MAC_LEN, MAC_LEN) != 0)
         return KM_ERR_DENIED;
 
     memcpy(proof.public_key, data + TICKET_KEY_AT, MAC_LEN);
-    err = toggle_mask(backend, generation, data, TICKET_KEY_AT, proof.public_key);
-    if (!err)
-        err = km_pin_remask(backend, token, ticket->user_type, made_in, verifier);
-    if (!err)
-        err = compare_proof(backend, made_in, verifier, &proof);
-    if (!err && !proof.is_right)
-        err = KM_ERR_DENIED;
-    if (!err)
-        err = verify(proof.public_key, data, len - TICKET_TRAILER_LEN);
-    return err;
+    KM_TRY(toggle_mask(backend, generation, data, TICKET_KEY_AT, proof.public_key));
+    KM_TRY(km_pin_remask(backend, token, ticket->user_type, made_in, verifier));
+    KM_TRY(compare_proof(backend, made_in, verifier, &proof));
+    if (!proof.is_right)
+        return KM_ERR_DENIED;
+    return verify(proof.public_key, data, len - TICKET_TRAILER_LEN);
 }
 
 static bool reject(struct km_error *error, const char *reason)

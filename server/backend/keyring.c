@@ -6,6 +6,7 @@
  */
 #include "server/backend/keyring.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"
@@ -95,9 +96,8 @@ static enum km_err add_master(struct keys *keys, const struct km_secret *key)
         return KM_ERR_TOO_LARGE;
 
     struct km_master_key *master = &keys->masters[keys->n_masters];
-    enum km_err err = km_secret_new(&master->secret, key->len);
-    if (err)
-        return err;
+
+    KM_TRY(km_secret_new(&master->secret, key->len));
 
     keys->n_masters++;
     memcpy(master->secret.data, key->data, key->len);
@@ -111,9 +111,7 @@ static enum km_err add_mac_root(const struct km_algorithms *crypto, const struct
     struct km_secret roots = KM_SECRET_EMPTY;
     size_t len = keys->mac_roots.len;
 
-    enum km_err err = km_secret_new(&roots, len + MAC_LEN);
-    if (err)
-        return err;
+    KM_TRY(km_secret_new(&roots, len + MAC_LEN));
 
     if (len > 0)
         memcpy(roots.data, keys->mac_roots.data, len);
@@ -143,34 +141,28 @@ static enum km_err open_old_key(const struct km_algorithms *crypto, const Kml__O
                                 struct keys *keys)
 {
     const ProtobufCBinaryData label = km_text_bytes(OLD_KEY_LABEL);
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    enum km_err err = km_unseal(crypto, &keys->masters[0], &label, &old->sealed, &key);
-
-    if (!err)
-        err = add_master(keys, &key);
-    if (!err && !km_master_check_is(old->check, keys->masters[keys->n_masters - 1].check))
-        err = KM_ERR_CORRUPT;
-
-    km_secret_free(&key);
-    return err;
+    KM_TRY(km_unseal(crypto, &keys->masters[0], &label, &old->sealed, &key));
+    KM_TRY(add_master(keys, &key));
+    if (!km_master_check_is(old->check, keys->masters[keys->n_masters - 1].check))
+        return KM_ERR_CORRUPT;
+    return KM_OK;
 }
 
 /* Fills `keys`, which is zeroed. The caller calls keys_fini, also on failure. */
 static enum km_err open_keys(const struct km_algorithms *crypto, const struct km_secret *key,
                              const Kml__MasterKeyState *state, struct keys *keys)
 {
-    enum km_err err = add_master(keys, key);
-    if (err)
-        return err;
+    KM_TRY(add_master(keys, key));
     if (!state || !km_master_check_is(state->check, keys->masters[0].check))
         return KM_ERR_DENIED;
 
-    err = open_mac_roots(crypto, state, keys);
-    for (size_t i = 0; i < state->n_old_keys && !err; i++)
+    KM_TRY(open_mac_roots(crypto, state, keys));
+    for (size_t i = 0; i < state->n_old_keys; i++)
         if (state->old_keys[i]->sealed.len > 0)
-            err = open_old_key(crypto, state->old_keys[i], keys);
-    return err;
+            KM_TRY(open_old_key(crypto, state->old_keys[i], keys));
+    return KM_OK;
 }
 
 /* --- the keyring --- */
@@ -291,22 +283,19 @@ static enum km_err seal_keys(const struct km_algorithms *crypto, const struct ke
 {
     struct km_master_key next = {.secret = *next_key}; /* borrowed */
 
-    enum km_err err = km_master_key_check(next_key, next.check);
+    KM_TRY(km_master_key_check(next_key, next.check));
+    KM_TRY(km_metadata_bytes(&state->check, next.check, sizeof(next.check)));
+    KM_TRY(seal_key(crypto, &next, MAC_ROOT_LABEL, &keys->mac_roots, &state->mac_roots));
 
-    if (!err)
-        err = km_metadata_bytes(&state->check, next.check, sizeof(next.check));
-    if (!err)
-        err = seal_key(crypto, &next, MAC_ROOT_LABEL, &keys->mac_roots, &state->mac_roots);
-
-    for (size_t i = 0; i < state->n_old_keys && !err; i++) {
+    for (size_t i = 0; i < state->n_old_keys; i++) {
         Kml__OldMasterKey *old = state->old_keys[i];
 
         if (i == 0 || old->sealed.len > 0)
-            err = seal_key(crypto, &next, OLD_KEY_LABEL,
-                           &find_master(keys, old->check.data)->secret, &old->sealed);
+            KM_TRY(seal_key(crypto, &next, OLD_KEY_LABEL,
+                            &find_master(keys, old->check.data)->secret, &old->sealed));
     }
 
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,

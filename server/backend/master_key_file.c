@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "common/util/try.h"
 #include "server/backend/master_key_file.h"
 
 #include "common/util/hex.h"
@@ -207,30 +208,23 @@ static enum km_err protect_others(const struct files *files, bool *was_plain,
 enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_protection protection,
                                   bool renews, bool *ret_was_plain, struct km_error *error)
 {
-    struct files files;
+    KM_CLEANUP(files_close) struct files files;
 
     /* With the file's own storage key, protect_file only tests it. */
-    enum km_err err = files_open(sources, &files, error);
-    if (!err)
-        err = protect_file(files.current, &files.storage, ret_was_plain, error);
+    KM_TRY(files_open(sources, &files, error));
+    KM_TRY(protect_file(files.current, &files.storage, ret_was_plain, error));
 
     /* A running server reads each file as soon as it changes, so it gets the storage key first. */
-    if (!err && (renews || files.storage.protection != protection)) {
-        err = km_storage_key_new(protection, &files.storage, error);
-        if (!err)
-            err = km_storage_key_hand_over(&files.storage, error);
+    if (renews || files.storage.protection != protection) {
+        KM_TRY(km_storage_key_new(protection, &files.storage, error));
+        KM_TRY(km_storage_key_hand_over(&files.storage, error));
     }
 
     /* `keymoot doctor` does not look at the copies, so master_key is plain whenever they are. */
-    if (!err && protection == KM_PROTECTION_NONE)
-        err = protect_file(files.current, &files.storage, ret_was_plain, error);
-    if (!err)
-        err = protect_others(&files, ret_was_plain, error);
-    if (!err)
-        err = protect_file(files.current, &files.storage, ret_was_plain, error);
-
-    files_close(&files);
-    return err;
+    if (protection == KM_PROTECTION_NONE)
+        KM_TRY(protect_file(files.current, &files.storage, ret_was_plain, error));
+    KM_TRY(protect_others(&files, ret_was_plain, error));
+    return protect_file(files.current, &files.storage, ret_was_plain, error);
 }
 
 enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *path,
@@ -380,13 +374,11 @@ static enum km_err accept_key(char *const sources[KM_KEY_FILES], const struct fi
                               const struct km_secret *current,
                               const struct km_key_envelope *envelope, struct km_error *error)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
     uint8_t check[KM_MASTER_CHECK_LEN];
     char path[COPY_PATH_SIZE];
 
-    enum km_err err = check_next_is_writable(sources, files, error);
-    if (err)
-        return err;
+    KM_TRY(check_next_is_writable(sources, files, error));
     if (km_key_envelope_open(current, offered_pair, envelope, &key) != KM_OK)
         return km_fail(error, KM_ERR_CRYPTO,
                        "cannot decrypt the new master key after a restart or another rotation; "
@@ -400,16 +392,12 @@ static enum km_err accept_key(char *const sources[KM_KEY_FILES], const struct fi
     bool discards = next_has_copy(sources, check) &&
                     strcmp(copy_path(files->current, check, path), unused_copy) == 0;
 
-    err = write_copy(files, &key, error);
-    if (!err)
-        err = km_master_key_write(files->next, &key, &files->storage, KM_FILE_REPLACE, error);
-    if (!err && discards)
+    KM_TRY(write_copy(files, &key, error));
+    KM_TRY(km_master_key_write(files->next, &key, &files->storage, KM_FILE_REPLACE, error));
+    if (discards)
         unlink(unused_copy);
-    if (!err)
-        copy_path(files->current, envelope->check, unused_copy);
-
-    km_secret_free(&key);
-    return err;
+    copy_path(files->current, envelope->check, unused_copy);
+    return KM_OK;
 }
 
 static enum km_err promote(char *const sources[KM_KEY_FILES], const struct files *files,

@@ -8,6 +8,7 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 #include "common/wire/tls_key.h"
 
 #include <openssl/crypto.h>
@@ -82,18 +83,16 @@ out:
 static enum km_err read_file(const char *path, mode_t forbidden, bool is_key, struct km_secret *ret,
                              struct km_error *error)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
-    enum km_err err = read_raw(path, forbidden, &content, error);
-    if (!err && is_key)
-        err = km_storage_unseal(path, &content, error);
-    if (!err && content.len > SOURCE_MAX)
-        err = km_fail(error, KM_ERR_CONF, "%s: the file is longer than %d bytes", path, SOURCE_MAX);
-    if (!err)
-        *ret = km_secret_take(&content);
-
-    km_secret_free(&content);
-    return err;
+    KM_TRY(read_raw(path, forbidden, &content, error));
+    if (is_key)
+        KM_TRY(km_storage_unseal(path, &content, error));
+    if (content.len > SOURCE_MAX)
+        return km_fail(error, KM_ERR_CONF, "%s: the file is longer than %d bytes", path,
+                       SOURCE_MAX);
+    *ret = km_secret_take(&content);
+    return KM_OK;
 }
 
 static void remove_final_newline(struct km_secret *text)
@@ -106,11 +105,10 @@ static void remove_final_newline(struct km_secret *text)
 static enum km_err read_private(const char *path, mode_t forbidden, struct km_secret *ret,
                                 struct km_error *error)
 {
-    enum km_err err = read_file(path, forbidden, false /* is_key */, ret, error);
+    KM_TRY(read_file(path, forbidden, false /* is_key */, ret, error));
 
-    if (err == KM_OK)
-        remove_final_newline(ret);
-    return err;
+    remove_final_newline(ret);
+    return KM_OK;
 }
 
 static enum km_err decode_hex(const char *path, const struct km_secret *text, struct km_secret *ret,
@@ -165,10 +163,8 @@ static enum km_err credential_path(const char *name, char path[PATH_MAX], struct
 static enum km_err read_credential(const char *name, struct km_secret *ret, struct km_error *error)
 {
     char path[PATH_MAX];
-    enum km_err err = credential_path(name, path, error);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(credential_path(name, path, error));
 
     /* systemd grants access with an ACL, whose mask appears in the group bits. */
     return read_hex(path, S_IRWXO, ret, error);
@@ -212,10 +208,10 @@ static enum km_err derive_key(const struct km_secret *phrase, const char *cluste
         return KM_OK;
     }
 
-    enum km_err err = run_scrypt(phrase, cluster, ret, error);
-    if (err == KM_OK && !mac_passphrase(ret, phrase, known->passphrase_mac))
+    KM_TRY(run_scrypt(phrase, cluster, ret, error));
+    if (!mac_passphrase(ret, phrase, known->passphrase_mac))
         return km_fail(error, KM_ERR_CRYPTO, "HMAC-SHA-256 failed");
-    return err;
+    return KM_OK;
 }
 
 static enum km_err decode_passphrase(const char *path, const struct km_secret *phrase,
@@ -244,14 +240,10 @@ static enum km_err read_passphrase(const char *path, const char *cluster,
                                    struct km_known_master_key *known, struct km_secret *ret,
                                    struct km_error *error)
 {
-    struct km_secret phrase = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret phrase = KM_SECRET_EMPTY;
 
-    enum km_err err = read_private(path, OTHERS, &phrase, error);
-    if (err == KM_OK)
-        err = decode_passphrase(path, &phrase, cluster, known, ret, error);
-
-    km_secret_free(&phrase);
-    return err;
+    KM_TRY(read_private(path, OTHERS, &phrase, error));
+    return decode_passphrase(path, &phrase, cluster, known, ret, error);
 }
 
 enum km_err km_master_key_file_read(const char *path, struct km_secret *ret, struct km_error *error)
@@ -413,26 +405,24 @@ static enum km_err read_terminal(const char *prompt, struct km_secret *ret, stru
 enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_error *error)
 {
     char path[PATH_MAX];
-    enum km_err err;
 
     if (strncmp(source, "file:", 5) == 0) {
-        err = read_private(source + 5, OTHERS, ret, error);
+        KM_TRY(read_private(source + 5, OTHERS, ret, error));
     } else if (strncmp(source, "credential:", 11) == 0) {
-        err = credential_path(source + 11, path, error);
-        if (err == KM_OK)
-            err = read_private(path, S_IRWXO, ret, error);
+        KM_TRY(credential_path(source + 11, path, error));
+        KM_TRY(read_private(path, S_IRWXO, ret, error));
     } else if (strncmp(source, "terminal:", 9) == 0) {
-        err = read_terminal(source + 9, ret, error);
+        KM_TRY(read_terminal(source + 9, ret, error));
     } else {
         return km_fail(error, KM_ERR_CONF, "PIN source: expected file:/path or credential:NAME");
     }
 
-    if (err == KM_OK && ret->len == 0) {
+    if (ret->len == 0) {
         km_secret_free(ret);
-        err = km_fail(error, KM_ERR_CONF, "%s: the PIN is empty", source);
+        return km_fail(error, KM_ERR_CONF, "%s: the PIN is empty", source);
     }
 
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,

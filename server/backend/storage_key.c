@@ -5,6 +5,7 @@
  */
 #include "config.h"
 
+#include "common/util/try.h"
 #include "server/backend/storage_key.h"
 
 #include "common/util/file.h"
@@ -370,12 +371,10 @@ enum km_err km_storage_key_hand_over(const struct km_storage_key *key, struct km
     if (key->protection != KM_PROTECTION_TPM || stat(KM_RUNTIME_DIRECTORY, &directory) != 0)
         return KM_OK;
 
-    enum km_err err = km_storage_key_get(key, &value, error);
-    if (err)
-        return err;
+    KM_TRY(km_storage_key_get(key, &value, error));
 
     format_handover_path(key, path);
-    err = km_file_draft_open(&draft, path, KM_FILE_REPLACE, error);
+    enum km_err err = km_file_draft_open(&draft, path, KM_FILE_REPLACE, error);
     if (!err && (!km_file_write_all(draft.fd, value->data, value->len) ||
                  fchown(draft.fd, directory.st_uid, directory.st_gid) != 0))
         err = km_fail(error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
@@ -479,9 +478,7 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
     if (key->protection == KM_PROTECTION_NONE)
         return KM_OK;
 
-    enum km_err err = km_storage_key_get(key, &value, error);
-    if (err)
-        return err;
+    KM_TRY(km_storage_key_get(key, &value, error));
     if (km_secret_new(&file, header_len(key) + KM_SEAL_OVERHEAD + content->len) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
@@ -491,7 +488,7 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
     at[1] = (uint8_t)key->len;
     memcpy(at + 2, key->encrypted, key->len);
 
-    err = km_algorithms_open(&crypto);
+    enum km_err err = km_algorithms_open(&crypto);
     if (!err)
         err = km_seal(&crypto, &(struct km_master_key){.secret = *value}, &header, content, &seal);
     if (err) {

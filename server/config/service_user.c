@@ -5,6 +5,7 @@
  */
 #include "config.h"
 
+#include "common/util/try.h"
 #include "server/config/service_user.h"
 
 #include "common/util/file.h"
@@ -104,18 +105,17 @@ enum km_err km_service_user_enter(const struct km_server_conf *conf, bool create
 
     const struct passwd *user = getpwuid(owner.st_uid);
     gid_t gid = user ? user->pw_gid : owner.st_gid;
-    enum km_err err = KM_OK;
 
     if (creates_dirs)
-        err = km_service_directory_create(conf->data_dir, owner.st_uid, gid, error);
-    if (creates_dirs && !err)
-        err = km_service_directory_create(conf->watermark_dir, owner.st_uid, gid, error);
-    if (!err && !switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
-        err = km_fail(error, KM_ERR_IO,
-                      "cannot switch to user %u, who owns the server's files: %s; run the command "
-                      "as that user",
-                      (unsigned)owner.st_uid, strerror(errno));
-    return err;
+        KM_TRY(km_service_directory_create(conf->data_dir, owner.st_uid, gid, error));
+    if (creates_dirs)
+        KM_TRY(km_service_directory_create(conf->watermark_dir, owner.st_uid, gid, error));
+    if (!switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
+        return km_fail(error, KM_ERR_IO,
+                       "cannot switch to user %u, who owns the server's files: %s; run the command "
+                       "as that user",
+                       (unsigned)owner.st_uid, strerror(errno));
+    return KM_OK;
 }
 
 uid_t km_service_user_find(const struct km_server_conf *conf)

@@ -6,6 +6,7 @@
  */
 #include "server/disk/directory.h"
 
+#include "common/util/try.h"
 #include "server/disk/crc32c.h"
 
 #include "common/util/hex.h"
@@ -44,10 +45,9 @@ enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd, struct
 enum km_err km_disk_directory_open(const char *dir, int *ret_fd, struct km_error *error)
 {
     int fd = -1;
-    enum km_err err = km_disk_directory_open_unlocked(dir, &fd, error);
 
-    if (err)
-        return err;
+    KM_TRY(km_disk_directory_open_unlocked(dir, &fd, error));
+
     if (flock(fd, LOCK_EX | LOCK_NB) != 0) {
         int saved = errno;
         close(fd);

@@ -17,6 +17,7 @@
 #include "server/disk/disk_sqlite.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "server/disk/disk_writer.h"
 #include "server/util/thread.h"
 
@@ -381,9 +382,7 @@ static enum km_err load(struct km_disk *base, struct km_disk_state *ret, struct 
     struct call call = {.kind = LOAD, .state = ret, .error = error};
 
     assert(!disk->is_loaded && !disk->is_closing);
-    enum km_err err = call_and_wait(disk, &call);
-    if (err)
-        return err;
+    KM_TRY(call_and_wait(disk, &call));
 
     disk->term = ret->term;
     disk->vote = ret->voted_for;
@@ -397,10 +396,9 @@ static enum km_err bootstrap(struct km_disk *base, const struct raft_configurati
     struct call call = {.kind = BOOTSTRAP, .configuration = configuration};
 
     assert(!disk->is_closing);
-    enum km_err err = call_and_wait(disk, &call);
-    if (!err)
-        disk->term = 1;
-    return err;
+    KM_TRY(call_and_wait(disk, &call));
+    disk->term = 1;
+    return KM_OK;
 }
 
 static void set_vote_in(struct sqlite_disk *disk, raft_term term, raft_id vote)

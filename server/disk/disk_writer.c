@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/disk/crc32c.h"
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
@@ -71,13 +72,13 @@ static enum km_err open_watermark(struct km_disk_writer *writer, const char *wat
     if (access != ACCESS_WRITE)
         return km_watermark_inspect(writer->dir_fd, watermark_dir, &writer->watermark, error);
 
-    enum km_err err = km_watermark_open(writer->dir_fd, watermark_dir, &writer->watermark, error);
-    if (!err && watermark_dir && writer->watermark.copy_fd < 0)
+    KM_TRY(km_watermark_open(writer->dir_fd, watermark_dir, &writer->watermark, error));
+    if (watermark_dir && writer->watermark.copy_fd < 0)
         km_log(KM_LOG_WARN,
                "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
                "directory was restored from an older copy",
                watermark_dir, strerror(errno));
-    return err;
+    return KM_OK;
 }
 
 static enum km_err open_database(struct km_disk_writer *writer, const uint8_t *instance,
@@ -86,10 +87,8 @@ static enum km_err open_database(struct km_disk_writer *writer, const uint8_t *i
     if (access == ACCESS_READ_WITHOUT_DATABASE)
         return KM_OK;
 
-    enum km_err err = km_sql_open(writer->dir, instance, access == ACCESS_READ, &writer->sql,
-                                  &writer->meta, error);
-    if (err)
-        return err;
+    KM_TRY(km_sql_open(writer->dir, instance, access == ACCESS_READ, &writer->sql, &writer->meta,
+                       error));
 
     return km_watermark_check_vote(&writer->watermark, instance, writer->meta.term,
                                    writer->meta.vote, error);
@@ -134,13 +133,11 @@ enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, cons
                                 uint64_t server_id, const char *name, struct km_disk_writer *ret,
                                 struct km_error *error)
 {
-    enum km_err err =
-        open_writer(dir, watermark_dir, cluster, server_id, name, ACCESS_WRITE, ret, error);
+    KM_TRY(open_writer(dir, watermark_dir, cluster, server_id, name, ACCESS_WRITE, ret, error));
 
     /* SQLite's hook holds a pointer to the structure, which has just been copied. */
-    if (!err)
-        km_sql_rebind(&ret->sql);
-    return err;
+    km_sql_rebind(&ret->sql);
+    return KM_OK;
 }
 
 enum km_err km_disk_inspect(const char *dir, const char *watermark_dir, const char *cluster,
@@ -197,10 +194,9 @@ enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_st
                                 struct km_error *error)
 {
     struct km_disk_state state = {0};
-    enum km_err err = km_disk_load(&writer->sql, &writer->meta, &writer->watermark, &state, error);
 
-    if (err)
-        return err;
+    KM_TRY(km_disk_load(&writer->sql, &writer->meta, &writer->watermark, &state, error));
+
     if (writer->watermark.is_damaged)
         km_log(KM_LOG_WARN,
                "%s/" KM_WATERMARK_FILE ": one of its two slots is damaged; using the other one",

@@ -8,6 +8,7 @@
 
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/disk/watermark.h"
 
 #include <limits.h>
@@ -27,18 +28,13 @@ static char *join(const char *directory, const char *name, char ret[PATH_MAX])
 enum km_err km_old_log_supersede(const char *old_log, const char *new_log, struct km_error *error)
 {
     char path[PATH_MAX];
-    uint8_t *watermark = NULL;
+    KM_CLEANUP(km_freep) uint8_t *watermark = NULL;
     size_t len = 0;
 
-    enum km_err err = km_file_read(join(old_log, KM_WATERMARK_FILE, path), WATERMARK_LEN_MAX,
-                                   &watermark, &len, error);
-
-    if (!err)
-        err = km_file_write(join(new_log, PROOF_NAME, path), 0600, watermark, len, KM_FILE_CREATE,
-                            error);
-
-    free(watermark);
-    return err;
+    KM_TRY(km_file_read(join(old_log, KM_WATERMARK_FILE, path), WATERMARK_LEN_MAX, &watermark, &len,
+                        error));
+    return km_file_write(join(new_log, PROOF_NAME, path), 0600, watermark, len, KM_FILE_CREATE,
+                         error);
 }
 
 static bool read_watermark(const char *data_dir, const char *name, uint8_t **ret, size_t *ret_len)

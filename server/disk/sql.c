@@ -6,6 +6,7 @@
 #include "server/disk/sql.h"
 
 #include "common/util/file.h"
+#include "common/util/try.h"
 #include "server/disk/crc32c.h"
 #include "server/disk/directory.h"
 
@@ -400,14 +401,12 @@ enum km_err km_sql_checkpoint(struct km_sql *sql)
  * padding puts their data into overflow pages, which are never rebalanced. */
 enum km_err km_sql_scrub(struct km_sql *sql)
 {
-    enum km_err err = execute(sql, "BEGIN IMMEDIATE;"
-                                   "CREATE TEMP TABLE kept AS SELECT * FROM log;"
-                                   "DELETE FROM log;"
-                                   "INSERT INTO log SELECT * FROM kept;"
-                                   "DROP TABLE kept;"
-                                   "COMMIT;");
-    if (err)
-        return err;
+    KM_TRY(execute(sql, "BEGIN IMMEDIATE;"
+                        "CREATE TEMP TABLE kept AS SELECT * FROM log;"
+                        "DELETE FROM log;"
+                        "INSERT INTO log SELECT * FROM kept;"
+                        "DROP TABLE kept;"
+                        "COMMIT;"));
 
     sql->wal_pages = 0;
     return km_sql_accept(sql); /* truncates the write-ahead log */
@@ -492,9 +491,7 @@ static enum km_err select_u64(struct km_sql *sql, enum km_sql_statement which, u
     sqlite3_stmt *stmt = sql->statement[which];
 
     bind_u64(stmt, 1, key);
-    enum km_err err = first_row(sql, stmt);
-    if (err)
-        return err;
+    KM_TRY(first_row(sql, stmt));
 
     *ret = column_u64(stmt, 0);
     sqlite3_reset(stmt);

@@ -6,6 +6,7 @@
 #include "server/object/pubkey.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 
 #include <openssl/bn.h>
@@ -86,12 +87,11 @@ static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const E
 static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct km_error *error)
 {
     CK_ULONG bits = (CK_ULONG)EVP_PKEY_get_bits(pkey);
-    CK_RV rv = put_number(metadata, CKA_MODULUS, pkey, OSSL_PKEY_PARAM_RSA_N, error);
 
-    if (rv == CKR_OK)
-        rv = put_number(metadata, CKA_PUBLIC_EXPONENT, pkey, OSSL_PKEY_PARAM_RSA_E, error);
-    if (rv != CKR_OK || metadata->class_ != CKO_PUBLIC_KEY)
-        return rv;
+    KM_TRY(put_number(metadata, CKA_MODULUS, pkey, OSSL_PKEY_PARAM_RSA_N, error));
+    KM_TRY(put_number(metadata, CKA_PUBLIC_EXPONENT, pkey, OSSL_PKEY_PARAM_RSA_E, error));
+    if (metadata->class_ != CKO_PUBLIC_KEY)
+        return CKR_OK;
     if (km_metadata_ulong(metadata, CKA_MODULUS_BITS, bits) != bits)
         return refuse_mismatch(error, CKA_MODULUS_BITS);
 
@@ -142,7 +142,6 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
     uint8_t *bare;
     const uint8_t *given;
     size_t prefix;
-    CK_RV rv;
 
     if (!param_set || param_set->key_type != metadata->key_type ||
         param_set->public_len > PUBLIC_LEN_MAX)
@@ -158,9 +157,9 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
             return refuse_mismatch(error, type);
     }
 
-    rv = put_param_set(metadata, param_set, error);
-    if (rv != CKR_OK || (type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY))
-        return rv;
+    KM_TRY(put_param_set(metadata, param_set, error));
+    if ((type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY))
+        return CKR_OK;
 
     return km_metadata_put(metadata, type, value, prefix + param_set->public_len) == KM_OK
                ? CKR_OK

@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 #include "server/policy/rotation.h"
 #include "server/policy/rules.h"
@@ -81,9 +82,9 @@ enum km_err km_transparent_limit(const struct km_key_class *class, Kml__Metadata
     if (!class || class->rotation.mode != KM_ROTATION_TRANSPARENT || origin_refusal(draft))
         return KM_OK;
 
-    enum km_err err = limit_mechanisms(draft);
-    if (err || km_transparent_refusal(draft))
-        return err;
+    KM_TRY(limit_mechanisms(draft));
+    if (km_transparent_refusal(draft))
+        return KM_OK;
 
     draft->lineage->needs_full_tags = true;
     return km_metadata_put_bool(draft, CKA_COPYABLE, false);

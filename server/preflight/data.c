@@ -7,6 +7,7 @@
 
 #include "common/util/array.h"
 #include "common/util/file.h"
+#include "common/util/try.h"
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
 #include "server/net/hello.h"
@@ -136,18 +137,15 @@ enum km_err km_preflight_data(struct km_preflight *preflight, struct km_error *e
     if (preflight->is_data_inaccessible)
         return KM_ERR_UNDECIDED;
 
-    enum km_err err = km_data_dir_inspect(conf, NULL /* without the database */, error);
-    if (!err)
-        err = check_member_key(conf, error);
-    if (err)
-        return err;
+    KM_TRY(km_data_dir_inspect(conf, NULL /* without the database */, error));
+    KM_TRY(check_member_key(conf, error));
 
     if (km_ports_are_announced(conf) && is_database_large(conf))
         return km_fail(error, KM_ERR_UNDECIDED,
                        "the log and the master key were not compared: the server is running, and "
                        "its database is too large to load a second time");
 
-    err = load_state(preflight, error);
+    enum km_err err = load_state(preflight, error);
     if (err && km_ports_are_announced(conf))
         return km_fail(error, KM_ERR_UNDECIDED,
                        "the log and the master key were not compared: the running server may have "

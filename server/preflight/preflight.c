@@ -7,6 +7,7 @@
 #include "server/preflight/preflight.h"
 
 #include "common/policy/libjose.h"
+#include "common/util/try.h"
 #include "common/wire/tls_key.h"
 #include "server/backend/builtin/key_backend.h"
 #include "server/backend/process/monitor.h"
@@ -110,16 +111,11 @@ static enum km_err load_certificates(struct km_preflight *preflight, struct km_e
     if (!km_monitor_is_attached() && !can_decrypt(preflight, km_tls_key_protection(key, NULL)))
         key = NULL;
 
-    enum km_err err = km_preflight_access(conf->certificate, R_OK, error);
-    if (!err)
-        err = km_preflight_access(conf->key, R_OK, error);
-    if (!err)
-        err = km_preflight_access(conf->ca, R_OK, error);
-    if (!err)
-        err = km_tls_new(conf->cluster, conf->certificate, key, conf->ca, true /* server */,
-                         &preflight->tls, error);
-    if (err)
-        return err;
+    KM_TRY(km_preflight_access(conf->certificate, R_OK, error));
+    KM_TRY(km_preflight_access(conf->key, R_OK, error));
+    KM_TRY(km_preflight_access(conf->ca, R_OK, error));
+    KM_TRY(km_tls_new(conf->cluster, conf->certificate, key, conf->ca, true /* server */,
+                      &preflight->tls, error));
 
     const struct km_identity *self = km_tls_self(preflight->tls);
     if (strcmp(self->name, conf->name) != 0)
@@ -252,20 +248,18 @@ static enum km_err check_separation(struct km_preflight *preflight, struct km_er
     snprintf(raft, sizeof(raft), "%s/raft", conf->data_dir);
     snprintf(audit, sizeof(audit), "%s/audit", conf->data_dir);
 
-    enum km_err err = check_outside(conf->path, writable, error);
-    if (!err)
-        err = check_outside(conf->hsm.library, writable, error);
+    KM_TRY(check_outside(conf->path, writable, error));
+    KM_TRY(check_outside(conf->hsm.library, writable, error));
 
-    for (size_t i = 0; sources[i] && !err; i++) {
+    for (size_t i = 0; sources[i]; i++) {
         if (!km_source_path(sources[i], path))
             continue;
 
-        err = check_outside(path, writable, error);
-        if (!err)
-            err = check_outside(path, km_sandbox_system_paths, error);
+        KM_TRY(check_outside(path, writable, error));
+        KM_TRY(check_outside(path, km_sandbox_system_paths, error));
     }
 
-    return err;
+    return KM_OK;
 }
 
 static enum km_err compare_master_key(struct km_preflight *preflight, struct km_error *error)
@@ -307,22 +301,17 @@ static enum km_err check_addresses(struct km_preflight *preflight, struct km_err
 static enum km_err check_hsm(struct km_preflight *preflight, struct km_error *error)
 {
     const struct km_conf_hsm *hsm = &preflight->conf->hsm;
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
     struct stat st;
 
     if (!hsm->is_there)
         return KM_OK;
 
-    enum km_err err = km_preflight_access(hsm->library, R_OK, error);
-    if (!err && (stat(hsm->library, &st) != 0 || !S_ISREG(st.st_mode)))
-        err = km_fail(error, KM_ERR_IO, "the HSM's library %s is missing", hsm->library);
-    if (!err)
-        err = check_source_access(preflight->conf, hsm->pin, error);
-    if (!err)
-        err = km_pin_read(hsm->pin, &pin, error);
-
-    km_secret_free(&pin);
-    return err;
+    KM_TRY(km_preflight_access(hsm->library, R_OK, error));
+    if (stat(hsm->library, &st) != 0 || !S_ISREG(st.st_mode))
+        return km_fail(error, KM_ERR_IO, "the HSM's library %s is missing", hsm->library);
+    KM_TRY(check_source_access(preflight->conf, hsm->pin, error));
+    return km_pin_read(hsm->pin, &pin, error);
 }
 
 const struct km_preflight_check km_preflight_checks[] = {

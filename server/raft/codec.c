@@ -9,6 +9,7 @@
 #include "server/raft/codec.h"
 
 #include "common/util/bytes.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -159,15 +160,12 @@ enum km_err km_codec_encode_snapshot_header(const struct raft_message *message, 
     struct raft_message bare = *message;
     struct km_writer len = {NULL, 0};
     uint8_t *header = NULL;
-    enum km_err err;
 
     if (message->install_snapshot.data.len > KM_CODEC_SNAPSHOT_MAX)
         return KM_ERR_TOO_LARGE;
 
     bare.install_snapshot.data.len = 0;
-    err = km_codec_encode(&bare, 0, 0, 0, &header, ret_len);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_codec_encode(&bare, 0, 0, 0, &header, ret_len));
 
     /* Patch the data length, which is the last field of the header. */
     len.data = header + *ret_len - 4;

@@ -4,6 +4,7 @@
  * docs/internals/workarounds.md describes the bugs by letter. Runs on the event loop.
  */
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/raft/io_private.h"
 
 #include <stdio.h>
@@ -192,7 +193,6 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
                           size_t len, void (*on_leader_message)(void *arg, raft_term term))
 {
     struct raft_message m;
-    enum km_err err;
 
     /* Drop messages that arrive before raft_start or after raft_close. */
     if (!io->recv || io->is_closing)
@@ -200,9 +200,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
     if (!km_codec_is_term_sane(data, len, raft_current_term(km_io_core(io))))
         return KM_ERR_PROTO;
 
-    err = km_codec_decode(data, len, &m);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_codec_decode(data, len, &m));
 
     if (contradicts_commit(km_io_core(io), &m)) {
         km_codec_free(&m);

@@ -11,6 +11,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "server/disk/disk_full.h"
 #include "server/raft/codec.h"
 
@@ -479,14 +480,11 @@ static enum km_err pass_to_raft(struct km_replica *replica, struct km_replica_pe
                                 enum km_peer_kind kind, const uint8_t *body, size_t len)
 {
     struct km_peer_control chunk;
-    enum km_err err;
 
     if (kind == KM_PEER_RAFT)
         return km_io_receive(replica->io, peer->id, peer->address, body, len, on_leader_message);
 
-    err = km_peer_control_decode(body, len, &chunk);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_peer_control_decode(body, len, &chunk));
 
     return km_io_receive_chunk(replica->io, peer->id, peer->address, &chunk, on_leader_message);
 }

@@ -9,6 +9,7 @@
 #include "server/raft/replica_private.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/util/thread.h"
 
@@ -215,9 +216,7 @@ enum km_err km_replica_add(struct km_replica *replica, const struct km_member *m
 {
     char packed[KM_MEMBER_PACKED_MAX];
 
-    enum km_err err = km_member_pack(member, packed);
-    if (err)
-        return err;
+    KM_TRY(km_member_pack(member, packed));
 
     return change_member(replica,
                          member->role == RAFT_STANDBY ? KM_MEMBER_ADD_STANDBY : KM_MEMBER_ADD,

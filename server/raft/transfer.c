@@ -6,6 +6,7 @@
  */
 #include "server/raft/transfer.h"
 
+#include "common/util/try.h"
 #include "server/raft/codec.h"
 
 #include <stdlib.h>
@@ -69,10 +70,8 @@ enum km_err km_snapshot_sender_start(struct km_snapshot_sender *sender,
 {
     uint8_t *header = NULL;
     size_t header_len = 0;
-    enum km_err err = km_codec_encode_snapshot_header(message, &header, &header_len);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_codec_encode_snapshot_header(message, &header, &header_len));
 
     km_snapshot_sender_reset(sender);
     *sender = (struct km_snapshot_sender){.events = sender->events,

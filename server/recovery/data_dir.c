@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "server/store/store_members.h"
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
@@ -358,12 +359,9 @@ enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
 {
     struct database database;
 
-    enum km_err err = database_open(dir, dir->log, &database);
+    KM_TRY(database_open(dir, dir->log, &database));
 
-    if (err)
-        return err;
-
-    err = database.disk->ops->load(database.disk, ret, &dir->error);
+    enum km_err err = database.disk->ops->load(database.disk, ret, &dir->error);
     database_close(&database);
     return err;
 }
@@ -375,13 +373,10 @@ static enum km_err write_database(struct km_data_dir *dir, const char *staging,
     struct km_disk_state state = {0};
     struct database database;
 
-    enum km_err err = database_open(dir, staging, &database);
-
-    if (err)
-        return err;
+    KM_TRY(database_open(dir, staging, &database));
 
     struct km_disk *disk = database.disk;
-    err = disk->ops->bootstrap(disk, &snapshot->configuration);
+    enum km_err err = disk->ops->bootstrap(disk, &snapshot->configuration);
     if (err)
         km_error_set(&dir->error, "%s: cannot write the members: %s", dir->conf->data_dir,
                      km_err_text(err));
@@ -437,11 +432,10 @@ static enum km_err write_content(struct km_data_dir *dir, const char *staging,
 static enum km_err remove_staging(struct km_data_dir *dir)
 {
     char staging[PATH_MAX];
-    enum km_err err = KM_OK;
 
-    for (enum km_origin origin = 0; origin < KM_ORIGINS && !err; origin++)
-        err = km_directory_remove(staging_path(dir, origin, staging), &dir->error);
-    return err;
+    for (enum km_origin origin = 0; origin < KM_ORIGINS; origin++)
+        KM_TRY(km_directory_remove(staging_path(dir, origin, staging), &dir->error));
+    return KM_OK;
 }
 
 /* The other servers recognize a recovered server by its member key (net/hello.h). */
@@ -470,19 +464,15 @@ static enum km_err build(struct km_data_dir *dir, const char *staging, const str
 {
     const struct km_server_conf *conf = dir->conf;
 
-    enum km_err err = remove_staging(dir);
-
-    if (!err)
-        err = km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error);
-    if (!err && log->members)
-        err = write_content(dir, staging, log);
-    if (!err && log->origin == KM_ORIGIN_RECOVER)
-        err = copy_member_key(dir, staging);
-    if (!err && log->supersedes_old_log)
-        err = km_old_log_supersede(dir->log, staging, &dir->error);
-    if (!err)
-        err = write_origin(dir, staging, log);
-    return err;
+    KM_TRY(remove_staging(dir));
+    KM_TRY(km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error));
+    if (log->members)
+        KM_TRY(write_content(dir, staging, log));
+    if (log->origin == KM_ORIGIN_RECOVER)
+        KM_TRY(copy_member_key(dir, staging));
+    if (log->supersedes_old_log)
+        KM_TRY(km_old_log_supersede(dir->log, staging, &dir->error));
+    return write_origin(dir, staging, log);
 }
 
 /* The server ignores a directory in audit/copies whose name is not a number. */
@@ -497,13 +487,12 @@ static enum km_err set_aside_copy(struct km_data_dir *dir, const char *copies, c
         snprintf(to, sizeof(to), "%.4000s.old-%u", from, ++n);
     while (access(to, F_OK) == 0);
 
-    enum km_err err = km_file_rename(from, to, &dir->error);
-    if (!err)
-        km_log(KM_LOG_WARN,
-               "moved the copy of the audit log of server %s to %s; it may be the only one and "
-               "is no longer exported, so keep it, and read its files with `zstd -dcf`",
-               id, to);
-    return err;
+    KM_TRY(km_file_rename(from, to, &dir->error));
+    km_log(KM_LOG_WARN,
+           "moved the copy of the audit log of server %s to %s; it may be the only one and "
+           "is no longer exported, so keep it, and read its files with `zstd -dcf`",
+           id, to);
+    return KM_OK;
 }
 
 /* In a new history, only a committed audit head keeps an id from being used again, and a restore
@@ -538,16 +527,15 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     char staging[PATH_MAX];
     bool is_done = false;
 
-    enum km_err err = km_directory_create(dir->conf->data_dir, &dir->error);
+    KM_TRY(km_directory_create(dir->conf->data_dir, &dir->error));
 
-    if (!err && dir->lock_fd < 0)
-        err = km_disk_directory_open(dir->conf->data_dir, &dir->lock_fd, &dir->error);
-    if (!err)
-        err = km_data_dir_check(dir, log, &is_done);
-    if (err || is_done)
-        return err;
+    if (dir->lock_fd < 0)
+        KM_TRY(km_disk_directory_open(dir->conf->data_dir, &dir->lock_fd, &dir->error));
+    KM_TRY(km_data_dir_check(dir, log, &is_done));
+    if (is_done)
+        return KM_OK;
 
-    err = build(dir, staging_path(dir, log->origin, staging), log);
+    enum km_err err = build(dir, staging_path(dir, log->origin, staging), log);
     if (!err && log->store)
         err = set_aside_audit_copies(dir, log->store);
     if (!err && log->origin == KM_ORIGIN_RECOVER)
@@ -629,9 +617,7 @@ enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit
         return km_fail(&dir->error, err, "cannot write to the audit log: %s", km_err_text(err));
 
     /* The command may have ended between its rename and the sync. */
-    err = km_file_sync_parent(dir->log, &dir->error);
-    if (err)
-        return err;
+    KM_TRY(km_file_sync_parent(dir->log, &dir->error));
 
     if (unlink(join(dir->log, "origin", path)) != 0)
         return km_fail(&dir->error, KM_ERR_IO, "cannot remove %s/raft/origin: %s",

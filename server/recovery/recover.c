@@ -6,6 +6,7 @@
  */
 #include "server/recovery/recovery.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
@@ -132,19 +133,19 @@ static enum km_err replay(struct recovery *recovery)
         return KM_LOG_FAILURE(err, "cannot load the snapshot in %s: %s", recovery->dir.log,
                               km_err_text(err));
 
-    for (size_t i = 0; i < disk->n_entries && !err; i++) {
+    for (size_t i = 0; i < disk->n_entries; i++) {
         uint64_t index = disk->start_index + i;
 
         if (disk->entries[i].type == RAFT_COMMAND && index > km_store_index(recovery->store))
-            err = replay_entry(recovery, index, &disk->entries[i].buf);
+            KM_TRY(replay_entry(recovery, index, &disk->entries[i].buf));
     }
 
-    if (!err && km_store_index(recovery->store) == 0)
+    if (km_store_index(recovery->store) == 0)
         return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
             "%s has never held the cluster's state; recover another server or restore a backup",
             recovery->conf->data_dir);
-    return err;
+    return KM_OK;
 }
 
 /* Returns the latest configuration in the old log, or an empty one. */
@@ -280,14 +281,9 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
 {
     char summary[KM_CONTENTS_TEXT_MAX + 100];
 
-    enum km_err err = replay(recovery);
-
-    if (!err)
-        err = check_others_are_stopped(recovery, log.members);
-    if (!err)
-        err = km_contents_describe(recovery->store, summary);
-    if (err)
-        return err;
+    KM_TRY(replay(recovery));
+    KM_TRY(check_others_are_stopped(recovery, log.members));
+    KM_TRY(km_contents_describe(recovery->store, summary));
 
     printf("%s\n", summary);
     km_key_check_print_unfinished(recovery->store);
@@ -311,7 +307,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     log.store = recovery->store;
     log.summary = summary;
     log.supersedes_old_log = recovery->n_skipped == 0;
-    err = km_data_dir_create(&recovery->dir, &log);
+    enum km_err err = km_data_dir_create(&recovery->dir, &log);
     if (err)
         return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
 

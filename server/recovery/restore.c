@@ -8,6 +8,7 @@
 
 #include "common/backup/shares.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/disk/disk_load.h"
@@ -114,9 +115,7 @@ static enum km_err authenticate(const struct job *job)
 
 static enum km_err read_header(struct job *job)
 {
-    enum km_err err = km_backup_read(job->options->from, &job->backup);
-    if (err)
-        return err;
+    KM_TRY(km_backup_read(job->options->from, &job->backup));
 
     const char *cluster = job->backup.header->cluster;
     km_contents_print_header(&job->backup);
@@ -427,16 +426,15 @@ static enum km_err decrypt(struct job *job)
     if (!err)
         err = km_backup_decrypt(&job->backup, &key, &job->payload);
     km_secret_free(&key);
+    if (err)
+        return err;
 
-    if (!err && job->backup.header->has_master_key)
-        err = take_included_master_key(job);
-    if (!err && job->backup.header->has_master_key)
-        err = check_included_file(job);
-    if (!err)
-        err = km_contents_load(job->payload.snapshot, &job->store);
-    if (!err)
-        err = km_contents_describe(job->store, job->summary);
-    return err;
+    if (job->backup.header->has_master_key)
+        KM_TRY(take_included_master_key(job));
+    if (job->backup.header->has_master_key)
+        KM_TRY(check_included_file(job));
+    KM_TRY(km_contents_load(job->payload.snapshot, &job->store));
+    return km_contents_describe(job->store, job->summary);
 }
 
 /* Every server must arrive at the same state, so this depends on nothing but the backup. */
@@ -474,23 +472,27 @@ static enum km_err restore_in_memory(struct job *job)
     return err;
 }
 
+static enum km_err check_payload(struct job *job)
+{
+    KM_TRY(decrypt(job));
+    if (job->is_restore && !job->options->ignore_running)
+        KM_TRY(check_others_are_stopped(job));
+    if (job->is_restore && !job->options->alone)
+        KM_TRY(check_members(job));
+    if (job->is_rehearsal)
+        KM_TRY(restore_in_memory(job));
+
+    return km_key_check_records(job->store, &job->master_key, job->hsm, &job->keys);
+}
+
 static enum km_err check_contents(struct job *job)
 {
-    enum km_err err = find_master_key(job);
-    if (!err)
-        err = find_key_sets(job);
-    if (err || job->options->header_only)
-        return err;
+    KM_TRY(find_master_key(job));
+    KM_TRY(find_key_sets(job));
+    if (job->options->header_only)
+        return KM_OK;
 
-    err = decrypt(job);
-    if (!err && job->is_restore && !job->options->ignore_running)
-        err = check_others_are_stopped(job);
-    if (!err && job->is_restore && !job->options->alone)
-        err = check_members(job);
-    if (!err && job->is_rehearsal)
-        err = restore_in_memory(job);
-    if (!err)
-        err = km_key_check_records(job->store, &job->master_key, job->hsm, &job->keys);
+    enum km_err err = check_payload(job);
     close_hsm(job);
     if (err)
         return err;
@@ -556,27 +558,22 @@ static void print_needs(const struct job *job)
 enum km_err km_verify_backup(const struct km_server_conf *conf,
                              const struct km_offline_options *options)
 {
-    struct job job = {.conf = conf, .options = options};
+    KM_CLEANUP(job_fini) struct job job = {.conf = conf, .options = options};
 
-    enum km_err err = read_inputs(&job);
-
-    if (!err)
-        err = check_contents(&job);
-    if (!err && job.keys.unchecked > 0)
-        err = KM_LOG_FAILURE(
+    KM_TRY(read_inputs(&job));
+    KM_TRY(check_contents(&job));
+    if (job.keys.unchecked > 0)
+        return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
             "some HSM keys were not checked; give a server.conf whose [hsm] has them");
 
-    if (!err && options->header_only)
+    if (options->header_only)
         km_print(stdout, "%s is authentic and intact. Its shares and keys were NOT checked.\n",
                  options->from);
-    else if (!err)
+    else
         km_print(stdout, "%s would restore to working keys.\n", options->from);
-    if (!err)
-        print_needs(&job);
-
-    job_fini(&job);
-    return err;
+    print_needs(&job);
+    return KM_OK;
 }
 
 /* --- rehearsing --- */
@@ -647,21 +644,14 @@ static enum km_err end_with_parent(const struct km_offline_options *options)
 enum km_err km_rehearse_restore(const struct km_server_conf *conf,
                                 const struct km_offline_options *options)
 {
-    struct job job = {.conf = conf, .options = options, .is_rehearsal = true};
+    KM_CLEANUP(job_fini) struct job job = {.conf = conf, .options = options, .is_rehearsal = true};
     const int64_t start_ms = km_now_ms();
 
-    enum km_err err = end_with_parent(options);
-    if (!err)
-        err = read_inputs(&job);
-    if (!err)
-        err = end_with_parent(options); /* a change of user has cleared the signal */
-    if (!err)
-        err = check_contents(&job);
-    if (!err)
-        err = write_result(&job, km_now_ms() - start_ms);
-
-    job_fini(&job);
-    return err;
+    KM_TRY(end_with_parent(options));
+    KM_TRY(read_inputs(&job));
+    KM_TRY(end_with_parent(options)); /* a change of user has cleared the signal */
+    KM_TRY(check_contents(&job));
+    return write_result(&job, km_now_ms() - start_ms);
 }
 
 /* --- writing --- */
@@ -755,7 +745,7 @@ static enum km_err restore_authentic(struct job *job)
         .members = job->members,
         .n_members = job->n_members,
     };
-    struct km_data_dir dir;
+    KM_CLEANUP(km_data_dir_close) struct km_data_dir dir;
     bool is_done = false;
 
     enum km_err err = km_data_dir_open(job->conf, &dir);
@@ -763,27 +753,25 @@ static enum km_err restore_authentic(struct job *job)
     if (!err)
         err = km_data_dir_check(&dir, &log, &is_done);
     if (err)
-        km_log(KM_LOG_ERROR, "%s", dir.error.reason);
+        return KM_LOG_FAILURE(err, "%s", dir.error.reason);
 
     /* A repeated command may name a different file for the master key. */
     bool needs_key = job->options->master_key && !job->has_key_file;
 
-    if (!err && (!is_done || needs_key))
-        err = check_contents(job);
-    if (!err && (!is_done || needs_key))
-        err = write_master_key(job);
-    if (!err && !is_done)
-        err = write_log(job, &dir, log);
-    if (!err)
-        print_result(job, is_done);
+    if (!is_done || needs_key) {
+        KM_TRY(check_contents(job));
+        KM_TRY(write_master_key(job));
+    }
+    if (!is_done)
+        KM_TRY(write_log(job, &dir, log));
+    print_result(job, is_done);
 
-    km_data_dir_close(&dir);
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_restore(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
-    struct job job = {.conf = conf, .options = options, .is_restore = true};
+    KM_CLEANUP(job_fini) struct job job = {.conf = conf, .options = options, .is_restore = true};
 
     job.members = conf->members;
     job.n_members = conf->n_members;
@@ -797,13 +785,8 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_offlin
         }
     }
 
-    enum km_err err = read_inputs(&job);
-
-    if (!err)
-        err = restore_authentic(&job);
-
-    job_fini(&job);
-    return err;
+    KM_TRY(read_inputs(&job));
+    return restore_authentic(&job);
 }
 
 /* --- restoring only the master key --- */
@@ -881,9 +864,7 @@ static enum km_err prepare_key_file(struct job *job)
 {
     struct km_error error = {0};
 
-    enum km_err err = read_header(job);
-    if (err)
-        return err;
+    KM_TRY(read_header(job));
     if (!job->backup.header->has_master_key)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
                               "%s does not include its master key; use a backup that was taken "
@@ -892,12 +873,12 @@ static enum km_err prepare_key_file(struct job *job)
 
     job->has_key_file = holds_backups_key(job, job->options->master_key);
     if (!job->has_key_file)
-        err = prepare_storage_key(job);
+        KM_TRY(prepare_storage_key(job));
 
     /* A running server reads the file as soon as it changes, so it gets the storage key first. */
-    if (!err && km_storage_key_hand_over(&job->storage, &error) != KM_OK)
+    if (km_storage_key_hand_over(&job->storage, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
-    return err;
+    return KM_OK;
 }
 
 /* The file may hold a key that another backup needs, and its hardware may come back. */
@@ -923,25 +904,20 @@ static enum km_err restore_key_file(struct job *job)
     const char *path = job->options->master_key;
     struct km_error error = {0};
 
-    enum km_err err = prepare_key_file(job);
-    if (err)
-        return err;
+    KM_TRY(prepare_key_file(job));
 
     bool has_tls_key = check_tls_key(conf, NULL) == KM_OK;
     if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
-    err = compare_key_with_data(job);
-    if (!err && !job->has_key_file)
-        err = check_key_is_writable(path);
-    if (!err && !job->has_key_file)
-        err = decrypt(job);
-    if (!err && !job->has_key_file)
-        err = set_aside(path);
-    if (!err)
-        err = write_master_key(job);
-    if (err)
-        return err;
+    KM_TRY(compare_key_with_data(job));
+    if (!job->has_key_file)
+        KM_TRY(check_key_is_writable(path));
+    if (!job->has_key_file)
+        KM_TRY(decrypt(job));
+    if (!job->has_key_file)
+        KM_TRY(set_aside(path));
+    KM_TRY(write_master_key(job));
 
     km_print(stdout, "%s %s the backup's master key. No data was changed.\n", path,
              job->has_key_file ? "already has" : "now has");

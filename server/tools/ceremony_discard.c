@@ -6,6 +6,7 @@
  */
 #include "server/tools/ceremony_cluster.h"
 
+#include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 #include "common/util/result.h"
 
@@ -200,20 +201,19 @@ static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_lib
     /* A set may have entered the log while the operator was reading. */
     memcpy(confirmed, plan->reasons, sizeof(confirmed));
 
-    enum km_err err = make_plan(conf, plan, error);
-    if (err == KM_OK && memcmp(confirmed, plan->reasons, sizeof(confirmed)) != 0)
-        err = km_fail(error, KM_ERR_BUSY,
-                      "the cluster's key sets have changed; run the command again");
+    KM_TRY(make_plan(conf, plan, error));
+    if (memcmp(confirmed, plan->reasons, sizeof(confirmed)) != 0)
+        return km_fail(error, KM_ERR_BUSY,
+                       "the cluster's key sets have changed; run the command again");
 
-    for (size_t i = 0; i < plan->sets.n_keys && err == KM_OK; i++)
+    for (size_t i = 0; i < plan->sets.n_keys; i++)
         if (plan->reasons[i])
-            err = km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle),
-                                 "destroying a key", error);
+            KM_TRY(km_ceremony_rv(km_object_destroy(library, plan->sets.keys[i].handle),
+                                  "destroying a key", error));
 
-    if (err == KM_OK)
-        printf("Destroyed %zu keys. Run keymoot hsm join to get any that are missing.\n",
-               plan->n_selected);
-    return err;
+    printf("Destroyed %zu keys. Run keymoot hsm join to get any that are missing.\n",
+           plan->n_selected);
+    return KM_OK;
 }
 
 bool km_ceremony_discard(const struct km_server_conf *conf,

@@ -5,6 +5,7 @@
  * worker creates the token.
  */
 #include "config.h"
+#include "common/util/try.h"
 #include "server/tools/dev.h"
 
 #include "common/util/array.h"
@@ -175,17 +176,11 @@ static enum km_err create_secrets(struct dev *dev)
 
 static enum km_err create_files(struct dev *dev)
 {
-    enum km_err err = km_dev_create_certificates(dev->dir, &dev->error);
-
-    if (!err)
-        err = create_secrets(dev);
-    if (!err)
-        err = write_client_conf(dev, "client.conf", "app");
-    if (!err)
-        err = write_client_conf(dev, "operator.conf", "ops");
-    if (!err)
-        err = write_server_conf(dev);
-    return err;
+    KM_TRY(km_dev_create_certificates(dev->dir, &dev->error));
+    KM_TRY(create_secrets(dev));
+    KM_TRY(write_client_conf(dev, "client.conf", "app"));
+    KM_TRY(write_client_conf(dev, "operator.conf", "ops"));
+    return write_server_conf(dev);
 }
 
 /* --- running --- */

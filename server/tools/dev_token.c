@@ -6,6 +6,7 @@
 #include "server/tools/dev.h"
 
 #include "common/client/client.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/service/service.h"
 
@@ -156,9 +157,7 @@ enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, 
     struct local_client client = {.service = service, .error = error};
 
     km_error_set(error, "no answer from the server");
-    enum km_err err = km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity);
-    if (err)
-        return err;
+    KM_TRY(km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity));
 
     return register_client(&client) && init_token(&client, so_pin) && init_pin(&client, so_pin, pin)
                ? KM_OK

@@ -9,6 +9,7 @@
 #include "server/backend/builtin/builtin_private.h"
 
 #include "common/pkcs11/error_rv.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/key_cache.h"
 #include "server/object/metadata.h"
@@ -110,13 +111,13 @@ static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct k
 static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
                                const Kml__Metadata *metadata, struct km_loaded_key **ret)
 {
-    struct km_secret secret = KM_SECRET_EMPTY;
-    enum km_err err = unseal(b, object, &secret);
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
 
-    if (err == KM_OK && km_key_load(metadata, &secret, ret) != CKR_OK)
-        err = KM_ERR_CRYPTO;
-    km_secret_free(&secret);
-    return err;
+    KM_TRY(unseal(b, object, &secret));
+
+    if (km_key_load(metadata, &secret, ret) != CKR_OK)
+        return KM_ERR_CRYPTO;
+    return KM_OK;
 }
 
 /* A public key has no seal; it is built from its metadata. */

@@ -6,6 +6,7 @@
  */
 #include "server/backend/builtin/builtin_private.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
@@ -256,30 +257,28 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
                   const struct km_mech *mech, const Kmw__Mechanism *param, uint8_t **ret,
                   size_t *ret_len)
 {
-    struct km_secret bytes = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret bytes = KM_SECRET_EMPTY;
     struct km_secret padded = KM_SECRET_EMPTY;
     size_t unit = padding_unit(mech, key);
-    CK_RV rv = km_key_export(key, &bytes);
 
-    if (rv == CKR_OK && bytes.len % unit != 0) {
-        rv = km_secret_new(&padded, bytes.len + unit - bytes.len % unit) == KM_OK
-                 ? CKR_OK
-                 : CKR_DEVICE_MEMORY;
-        if (rv == CKR_OK)
-            memcpy(padded.data, bytes.data, bytes.len);
+    KM_TRY(km_key_export(key, &bytes));
 
+    if (bytes.len % unit != 0) {
+        if (km_secret_new(&padded, bytes.len + unit - bytes.len % unit) != KM_OK)
+            return CKR_DEVICE_MEMORY;
+
+        memcpy(padded.data, bytes.data, bytes.len);
         km_secret_free(&bytes);
         bytes = km_secret_take(&padded);
     }
 
-    if (rv == CKR_OK && mech->scheme == KM_MS_RSA_AES_WRAP)
-        rv = wrap_rsa_aes(backend, with, param, &bytes, ret, ret_len);
-    else if (rv == CKR_OK)
-        rv = run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
-                        bytes.data, bytes.len, ret, ret_len);
+    if (mech->scheme == KM_MS_RSA_AES_WRAP)
+        KM_TRY(wrap_rsa_aes(backend, with, param, &bytes, ret, ret_len));
+    else
+        KM_TRY(run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
+                          bytes.data, bytes.len, ret, ret_len));
 
-    km_secret_free(&bytes);
-    return rv;
+    return CKR_OK;
 }
 
 enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,

@@ -7,6 +7,7 @@
 #include "server/backend/builtin/derive_wrap.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <openssl/ec.h>
@@ -127,21 +128,17 @@ CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, str
 
 static CK_RV ecdh(const struct job *job, struct km_secret *ret)
 {
-    struct km_secret z = KM_SECRET_EMPTY;
-    CK_RV rv = agree(job, &z);
+    KM_CLEANUP(km_secret_free) struct km_secret z = KM_SECRET_EMPTY;
 
-    if (rv == CKR_OK)
-        rv = km_ecdh_finish(&z, job->param, ret);
-    km_secret_free(&z);
-    return rv;
+    KM_TRY(agree(job, &z));
+    return km_ecdh_finish(&z, job->param, ret);
 }
 
 static CK_RV hkdf(const struct job *job, struct km_secret *ret)
 {
     ProtobufCBinaryData salt = job->param->salt;
-    struct km_secret whole = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret whole = KM_SECRET_EMPTY;
     size_t size = km_kdf_hash(KM_MS_HKDF, job->param->hash)->len;
-    CK_RV rv;
 
     if (job->other)
         salt = km_bytes(job->other->raw.data, job->other->raw.len);
@@ -152,11 +149,9 @@ static CK_RV hkdf(const struct job *job, struct km_secret *ret)
     if (km_secret_new(&whole, size) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    rv = km_kdf_hkdf(job->param, &job->base->raw, &salt, &whole);
-    if (rv == CKR_OK)
-        memcpy(ret->data, whole.data, ret->len);
-    km_secret_free(&whole);
-    return rv;
+    KM_TRY(km_kdf_hkdf(job->param, &job->base->raw, &salt, &whole));
+    memcpy(ret->data, whole.data, ret->len);
+    return CKR_OK;
 }
 
 static CK_RV sp800_108(const struct job *job, struct km_secret *ret)
@@ -384,9 +379,8 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
 {
     struct job job = {base, other, mech, param, lens, n};
     const struct scheme *scheme = NULL;
-    struct km_secret out = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret out = KM_SECRET_EMPTY;
     size_t len = 0;
-    CK_RV rv;
 
     for (size_t i = 0; i < n; i++)
         len += lens[i];
@@ -410,9 +404,7 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
     if (km_secret_new(&out, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    rv = scheme->run(&job, &out);
-    if (rv == CKR_OK)
-        *ret = km_secret_take(&out);
-    km_secret_free(&out);
-    return rv;
+    KM_TRY(scheme->run(&job, &out));
+    *ret = km_secret_take(&out);
+    return CKR_OK;
 }

@@ -7,6 +7,7 @@
 #include "server/backend/builtin/derive_wrap.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -91,9 +92,8 @@ static CK_RV check_pair(EVP_PKEY *pkey, const Kml__Metadata *metadata, struct km
                           "CKA_KEY_TYPE does not match the wrapped %s key; correct it",
                           EVP_PKEY_get0_type_name(pkey));
 
-    CK_RV rv = is_rsa ? km_rsa_check_unwrapped(pkey, error) : CKR_OK;
-    if (rv != CKR_OK)
-        return rv;
+    if (is_rsa)
+        KM_TRY(km_rsa_check_unwrapped(pkey, error));
 
     return km_pair_is_valid(pkey, error) ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
 }

@@ -6,6 +6,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/crypto/signature.h"
+#include "common/util/try.h"
 
 CK_RV km_message_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
                      const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
@@ -14,10 +15,9 @@ CK_RV km_message_use(const struct km_algorithms *crypto, struct km_loaded_key *k
     uint8_t digest[EVP_MAX_MD_SIZE];
     const uint8_t *data;
     size_t len;
-    CK_RV rv = km_use_input(crypto, mech, use, digest, &data, &len);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_use_input(crypto, mech, use, digest, &data, &len));
+
     if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
         return km_signature_sign(key->pkey, key->param_set, mech, use->mechanism, data, len, ret,
                                  ret_len);

@@ -10,6 +10,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/crypto/rsa.h"
+#include "common/util/try.h"
 
 #include <openssl/err.h>
 #include <openssl/rsa.h>
@@ -214,10 +215,8 @@ static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
     size_t len;
     size_t out_len = key->len;
     EVP_PKEY_CTX *ctx = NULL;
-    CK_RV rv = signed_message(crypto, key, mech, use, s, info, &data, &len);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(signed_message(crypto, key, mech, use, s, info, &data, &len));
 
     out = malloc(key->len);
     ctx = get_ctx(crypto, key, s);
@@ -242,10 +241,9 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
     size_t len;
     EVP_PKEY_CTX *ctx = NULL;
     bool is_valid;
-    CK_RV rv = signed_message(crypto, key, mech, use, s, info, &data, &len);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(signed_message(crypto, key, mech, use, s, info, &data, &len));
+
     if (use->signature.len != key->len)
         return CKR_SIGNATURE_LEN_RANGE;
 

@@ -5,6 +5,7 @@
  */
 #include "server/backend/builtin/builtin_private.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
@@ -148,12 +149,9 @@ enum km_err km_builtin_open_files(const char *cluster, char *const sources[KM_KE
     struct km_secret key = KM_SECRET_EMPTY;
     bool uses_next;
 
-    enum km_err err =
-        km_master_key_read_either(sources[0], sources[1], cluster, &key, &uses_next, error);
-    if (err)
-        return err;
+    KM_TRY(km_master_key_read_either(sources[0], sources[1], cluster, &key, &uses_next, error));
 
-    err = km_builtin_open(&key, ret);
+    enum km_err err = km_builtin_open(&key, ret);
     km_secret_free(&key);
     if (err)
         return km_fail(error, err, "the built-in back end cannot start: %s", km_err_text(err));

@@ -4,6 +4,7 @@
  * numbers are in OpenSSL's heap and are wiped when freed; results are in struct km_secret.
  * Generating an RSA key can take seconds. No state; any thread.
  */
+#include "common/util/try.h"
 #include "server/backend/backend.h"
 #include "server/backend/builtin/crypto.h"
 
@@ -119,11 +120,9 @@ static CK_RV copy_param_set(const Kml__Metadata *public_metadata, Kml__Metadata 
 CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
                        Kml__Metadata *metadata)
 {
-    CK_RV rv = km_pubkey_describe(pkey, public_metadata, NULL);
-
-    if (rv == CKR_OK)
-        rv = copy_param_set(public_metadata, metadata);
-    return rv == CKR_OK ? km_pubkey_describe(pkey, metadata, NULL) : rv;
+    KM_TRY(km_pubkey_describe(pkey, public_metadata, NULL));
+    KM_TRY(copy_param_set(public_metadata, metadata));
+    return km_pubkey_describe(pkey, metadata, NULL);
 }
 
 static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_metadata,
@@ -261,8 +260,7 @@ static CK_RV import_secret(const struct km_algorithms *crypto, Kml__Metadata *me
                            struct km_error *error)
 {
     const Kml__Attr *given = given_value(secrets, n);
-    struct km_secret value = KM_SECRET_EMPTY;
-    CK_RV rv;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
     if (!given)
         return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE, KM_ATTR_IS_MISSING);
@@ -273,12 +271,8 @@ static CK_RV import_secret(const struct km_algorithms *crypto, Kml__Metadata *me
         return CKR_DEVICE_MEMORY;
 
     memcpy(value.data, given->value.data, given->value.len);
-    rv = km_secret_describe(crypto, &value, metadata, error);
-    if (rv == CKR_OK)
-        rv = km_value_encode(&value, ret_secret);
-
-    km_secret_free(&value);
-    return rv;
+    KM_TRY(km_secret_describe(crypto, &value, metadata, error));
+    return km_value_encode(&value, ret_secret);
 }
 
 CK_RV km_key_import(const struct km_algorithms *crypto, Kml__Metadata *metadata,

@@ -9,6 +9,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -353,9 +354,7 @@ static CK_RV check_and_build_rsa(struct rsa_numbers *r, BN_CTX *ctx, EVP_PKEY **
     if (!r->d)
         return refuse_missing(error, CKA_PRIVATE_EXPONENT);
 
-    CK_RV rv = km_rsa_check_public(r->n, r->e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_rsa_check_public(r->n, r->e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error));
 
     const char *problem = complete_numbers(r, ctx);
     if (problem)

@@ -8,6 +8,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/process/messages.h"
 #include "server/object/metadata.h"
@@ -61,20 +62,16 @@ static enum km_err receive_batch(struct km_ipc_channel *channel, unsigned timeou
     ProtobufCMessage *message;
 
     km_ipc_set_timeout(channel, timeout_ms);
-    enum km_err err = km_ipc_receive(channel, &kmh__batch__descriptor, &message);
-    if (err)
-        return err;
+    KM_TRY(km_ipc_receive(channel, &kmh__batch__descriptor, &message));
 
-    Kmh__Batch *batch = (Kmh__Batch *)message;
+    KM_CLEANUP(km_message_freep) Kmh__Batch *batch = (Kmh__Batch *)message;
     if (batch->n_replies == n) {
         memcpy(ret, batch->replies, n * sizeof(*ret));
         batch->n_replies = 0;
     } else {
-        err = KM_ERR_PROTO;
+        return KM_ERR_PROTO;
     }
-
-    kmh__batch__free_unpacked(batch, NULL);
-    return err;
+    return KM_OK;
 }
 
 /* --- the process; these functions require the lock --- */

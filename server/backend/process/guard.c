@@ -14,6 +14,7 @@
 #include "common/crypto/mech_param.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 #include "server/object/metadata_cache.h"
 #include "server/policy/attributes.h"
@@ -332,18 +333,16 @@ static CK_RV check_source(const struct check *check, const Kml__Metadata *source
     if (km_lineage_keeps_bytes(check->mech) && is_extractable(draft))
         REQUIRE(check_extractable(check, source));
 
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *imposed = km_lineage_template(source, template_type);
     if (!imposed)
         return refuse_field(check, "template");
 
-    CK_RV rv = CKR_OK;
-    for (size_t i = 0; i < imposed->n_attrs && rv == CKR_OK; i++)
+    for (size_t i = 0; i < imposed->n_attrs; i++)
         if (!satisfies(draft, imposed->attrs[i]))
-            rv = km_attr_refuse(check->error, CKR_TEMPLATE_INCONSISTENT, imposed->attrs[i]->type,
-                                "contradicts the template that the key imposes");
-
-    kmw__template__free_unpacked(imposed, NULL);
-    return rv;
+            return km_attr_refuse(check->error, CKR_TEMPLATE_INCONSISTENT, imposed->attrs[i]->type,
+                                  "contradicts the template that the key imposes");
+    return CKR_OK;
 }
 
 static bool yields_class(const struct km_mech *mech, enum km_operation_type operation,

@@ -7,6 +7,7 @@
 
 #include "common/util/broker.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/process/child_spawn.h"
@@ -331,9 +332,7 @@ enum km_err km_monitor_start(const struct km_monitor_conf *settings, struct km_e
     sigset_t signals;
     int pair[2];
 
-    enum km_err err = km_key_program_open(&key_program_fd, error);
-    if (err)
-        return err;
+    KM_TRY(km_key_program_open(&key_program_fd, error));
 
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) != 0)
         return km_fail(error, KM_ERR_IO, "cannot start the monitor process: %s", strerror(errno));

@@ -5,6 +5,7 @@
  */
 #include "server/service/objects/draft.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/router.h"
@@ -96,10 +97,9 @@ static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryDa
     ids[n] = (ProtobufCBinaryData){0, NULL};
     revisions[n] = revised;
 
-    enum km_err err = km_metadata_bytes(&ids[n], id->data, id->len);
-    if (!err)
-        metadata->n_ancestors = metadata->n_ancestors_revised = n + 1;
-    return err;
+    KM_TRY(km_metadata_bytes(&ids[n], id->data, id->len));
+    metadata->n_ancestors = metadata->n_ancestors_revised = n + 1;
+    return KM_OK;
 }
 
 /* A session object is valid only while the token keys that it was made from are. */

@@ -15,6 +15,7 @@
 #include "common/pkcs11/waiver.h"
 #include "common/policy/workload.h"
 #include "common/util/duration.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
@@ -143,11 +144,10 @@ static enum km_err verify_ticket(struct km_call *call)
     if (!km_master_keys_update(service->master_keys, NULL)) /* the store may just have caught up */
         return KM_ERR_CLOSED;
 
-    enum km_err err = km_ticket_verify(service->backend, &call->resolved.ticket, data->data,
-                                       data->len, &call->resolved.token);
-    if (!err)
-        km_ticket_cache_add(service->ticket_cache, version, data->data, data->len);
-    return err;
+    KM_TRY(km_ticket_verify(service->backend, &call->resolved.ticket, data->data, data->len,
+                            &call->resolved.token));
+    km_ticket_cache_add(service->ticket_cache, version, data->data, data->len);
+    return KM_OK;
 }
 
 enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)

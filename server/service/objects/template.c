@@ -9,6 +9,7 @@
 
 #include "common/crypto/cert.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -119,9 +120,7 @@ static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
     const struct km_attr_row *row =
         km_attr_row(attr->type, builder->metadata->class_, builder->metadata->key_type);
 
-    CK_RV rv = check_attr(builder, row, attr);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(check_attr(builder, row, attr));
 
     bool is_secret = (row->flags & KM_AF_SECRET) != 0;
     const Kml__Attr *existing = is_secret ? secret_of(builder, attr->type)
@@ -335,11 +334,9 @@ static CK_RV complete_certificate(struct builder *builder)
         .public_key_info = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_derived derived;
-    CK_RV rv = km_cert_check(NULL, &cert, &derived, builder->error);
-    enum km_err err = KM_OK;
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_cert_check(NULL, &cert, &derived, builder->error));
+    enum km_err err = KM_OK;
 
     if (derived.check_value_len > 0)
         err = km_metadata_put(metadata, CKA_CHECK_VALUE, derived.check_value,
@@ -437,7 +434,6 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
                                 const struct km_mech *mech, CK_OBJECT_CLASS class)
 {
     Kml__Metadata *metadata = builder->metadata;
-    CK_RV rv = CKR_OK;
 
     if (builder->phase == KM_PHASE_GENERATE) {
         CK_FLAGS flag = class == CKO_SECRET_KEY ? CKF_GENERATE : CKF_GENERATE_KEY_PAIR;
@@ -450,7 +446,7 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
         metadata->key_type = mech->key_type;
         if (mech->scheme == KM_MS_PBKDF2 &&
             km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(template, metadata, builder->error);
+            KM_TRY(read_key_type(template, metadata, builder->error));
     } else if (builder->phase == KM_PHASE_DERIVE) {
         metadata->class_ = km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, class);
         if (metadata->class_ != class)
@@ -459,21 +455,19 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
 
         metadata->key_type = CKK_GENERIC_SECRET;
         if (is_key(class) && km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
-            rv = read_key_type(template, metadata, builder->error);
+            KM_TRY(read_key_type(template, metadata, builder->error));
     } else {
-        rv = read_class(template, metadata, builder->error);
-        if (rv == CKR_OK && is_key(metadata->class_))
-            rv = read_key_type(template, metadata, builder->error);
-        if (rv == CKR_OK && metadata->class_ == CKO_CERTIFICATE)
-            rv = read_certificate_type(template, metadata, builder->error);
-        if (rv == CKR_OK && builder->phase == KM_PHASE_UNWRAP &&
-            metadata->class_ != CKO_PRIVATE_KEY && metadata->class_ != CKO_SECRET_KEY)
-            rv = km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
-                                "must be a private or secret key for unwrapping");
+        KM_TRY(read_class(template, metadata, builder->error));
+        if (is_key(metadata->class_))
+            KM_TRY(read_key_type(template, metadata, builder->error));
+        if (metadata->class_ == CKO_CERTIFICATE)
+            KM_TRY(read_certificate_type(template, metadata, builder->error));
+        if (builder->phase == KM_PHASE_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
+            metadata->class_ != CKO_SECRET_KEY)
+            return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
+                                  "must be a private or secret key for unwrapping");
     }
 
-    if (rv != CKR_OK)
-        return rv;
     if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
         (is_key(metadata->class_) &&
          km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))

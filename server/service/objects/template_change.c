@@ -4,6 +4,7 @@
  * attr.def prescribes. An attribute that can change in only one direction is restricted in
  * copies too. No state; any thread.
  */
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/attributes.h"
@@ -111,9 +112,7 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, 
 {
     Kml__Metadata *metadata = NULL;
 
-    CK_RV rv = change(old, template, KM_AF_SET | KM_AF_COPY, is_so, &metadata, error);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(change(old, template, KM_AF_SET | KM_AF_COPY, is_so, &metadata, error));
     if (km_metadata_set_random_id(metadata) != KM_OK) {
         kml__metadata__free_unpacked(metadata, NULL);
         return km_fail_rv(error, CKR_HOST_MEMORY,
@@ -151,10 +150,7 @@ static bool is_name(CK_ATTRIBUTE_TYPE type)
 CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                       Kml__Metadata **ret_metadata, struct km_error *error)
 {
-
-    CK_RV rv = change(old, template, KM_AF_SET, is_so, ret_metadata, error);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(change(old, template, KM_AF_SET, is_so, ret_metadata, error));
 
     (*ret_metadata)->version = old->version + 1;
     for (size_t i = 0; i < template->n_attrs; i++)

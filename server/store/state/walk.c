@@ -4,6 +4,8 @@
  */
 #include "server/store/store.h"
 
+#include "common/util/try.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -47,9 +49,7 @@ enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *
     size_t n = 0;
     bool continues = true;
 
-    enum km_err err = km_store_tokens(store, &tokens, &n);
-    if (err)
-        return err;
+    KM_TRY(km_store_tokens(store, &tokens, &n));
 
     for (size_t i = 0; i < n && continues; i++) {
         if (tokens[i].slot > position->slot)

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
+#include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 #include "server/backend/pkcs11/parent/proxy.h"
 #include "server/backend/pkcs11/token/refusal.h"
@@ -114,10 +115,7 @@ enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
-
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_ceremony_open(conf, &library, &sets, error));
 
     *ret = sets.list;
     km_ceremony_close(&library);
@@ -216,10 +214,7 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
 
-    enum km_err err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, error);
-
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_transport_open(conf, transport, so_pin, &library, &sets, &public, error));
 
     size_t n = find_missing_twins(&sets, number, twins);
     CK_RV rv = km_transport_find(&library, KM_TRANSPORT_ROTATION, &transport->modulus, &private);
@@ -233,7 +228,7 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
                                      false /* can_leave */, &twins[i]);
     }
 
-    err = km_ceremony_rv(
+    enum km_err err = km_ceremony_rv(
         rv, "copying the old KEKs (an HSM that joined with --no-sponsor cannot rotate)", error);
     km_ceremony_close(&library);
     return err;
@@ -248,13 +243,10 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
-
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_ceremony_open(conf, &library, &sets, error));
 
     *ret_held = sets.list;
-    err = km_ceremony_require_set(conf, &sets, error);
+    enum km_err err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK && sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
         err = km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire",
                       KM_KEYSETS_MAX);
@@ -277,12 +269,10 @@ static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
+    KM_TRY(km_ceremony_open(conf, &library, &sets, error));
 
-    if (err != KM_OK)
-        return err;
-
-    err = km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error);
+    enum km_err err =
+        km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error);
     if (err == KM_OK && number > 0)
         err = complete_set(&library, &sets, number, error);
     if (err == KM_OK && number > 0)

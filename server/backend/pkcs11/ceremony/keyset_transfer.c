@@ -8,6 +8,7 @@
  */
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
+#include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/attest.h"
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
@@ -30,12 +31,10 @@ enum km_err km_hsm_request(const struct km_hsm_conf *conf,
     struct km_library library;
     struct km_keysets sets;
     struct km_tls *self = NULL;
-    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
 
-    err = km_ceremony_open(conf, &library, &sets, error);
+    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
     if (err == KM_OK) {
         err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
         if (err == KM_OK)
@@ -73,10 +72,8 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
                                 struct km_error *error)
 {
     ProtobufCBinaryData body = {0, NULL};
-    enum km_err err = km_signed_read(self, REQUEST, request, ret_signer, &body, error);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_signed_read(self, REQUEST, request, ret_signer, &body, error));
 
     Kmh__TransportKey *key = kmh__transport_key__unpack(NULL, body.len, body.data);
     free(body.data);
@@ -100,13 +97,11 @@ enum km_err km_hsm_request_read(const struct km_hsm_conf *conf,
     struct km_tls *self = NULL;
     Kmh__TransportKey *key = NULL;
     struct km_identity signer;
-    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
 
     ret->issuer[0] = '\0';
-    err = read_request(self, request, &signer, &key, error);
+    enum km_err err = read_request(self, request, &signer, &key, error);
     if (err == KM_OK && attestation)
         err = km_attestation_check(attestation, key, ret->issuer, error);
     if (err == KM_OK) {
@@ -135,7 +130,6 @@ static CK_RV fill_grant(struct km_library *library, const struct km_keysets *set
                         struct grant *grant)
 {
     struct km_keyset_list complete = {.mode = sets->list.mode};
-    CK_RV rv = CKR_OK;
 
     for (size_t i = 0; i < sets->list.n; i++)
         if (km_keyset_is_complete(&sets->list.sets[i], complete.mode))
@@ -147,7 +141,7 @@ static CK_RV fill_grant(struct km_library *library, const struct km_keysets *set
     grant->message.key_sets = km_keyset_list_encode(&complete, &grant->key_sets);
     grant->message.keys = grant->pointers;
 
-    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++) {
+    for (size_t i = 0; i < sets->n_keys; i++) {
         const struct km_keyset_key *key = &sets->keys[i];
         Kmh__WrappedKey *out = &grant->keys[i];
 
@@ -159,10 +153,11 @@ static CK_RV fill_grant(struct km_library *library, const struct km_keysets *set
         out->role = key->role;
         out->wrapped.data = grant->wrapped[i];
         grant->pointers[grant->message.n_keys++] = out;
-        rv = km_transport_wrap(library, public, transport->oaep_hash, key->handle, &out->wrapped);
+        KM_TRY(
+            km_transport_wrap(library, public, transport->oaep_hash, key->handle, &out->wrapped));
     }
 
-    return rv;
+    return CKR_OK;
 }
 
 static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__TransportKey *transport,
@@ -172,14 +167,10 @@ static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__Transpo
     struct km_library library;
     struct km_keysets sets;
 
-    enum km_err err = km_transport_check_so_pin(conf, so_pin, error);
+    KM_TRY(km_transport_check_so_pin(conf, so_pin, error));
+    KM_TRY(km_transport_open(conf, transport, so_pin, &library, &sets, &public, error));
 
-    if (err == KM_OK)
-        err = km_transport_open(conf, transport, so_pin, &library, &sets, &public, error);
-    if (err != KM_OK)
-        return err;
-
-    err = km_ceremony_require_set(conf, &sets, error);
+    enum km_err err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK)
         err = km_ceremony_rv(fill_grant(&library, &sets, transport, public, grant),
                              "wrapping the key sets", error);
@@ -270,15 +261,13 @@ static CK_RV import_key(struct km_library *library, CK_OBJECT_HANDLE transport,
     if (i == grant->n_keys)
         return CKR_WRAPPED_KEY_INVALID;
 
-    CK_RV rv = km_transport_unwrap(library, transport, grant->oaep_hash, &grant->keys[i]->wrapped,
-                                   can_leave, &key);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_transport_unwrap(library, transport, grant->oaep_hash, &grant->keys[i]->wrapped,
+                               can_leave, &key));
 
     /* Keep the key after an HSM error: a running server may already be using it. */
-    rv = km_keyset_check_value(library, role, key.handle, key.check);
-    if (rv != CKR_OK || km_keyset_has_key(set, role, key.check))
-        return rv;
+    KM_TRY(km_keyset_check_value(library, role, key.handle, key.check));
+    if (km_keyset_has_key(set, role, key.check))
+        return CKR_OK;
 
     km_object_destroy(library, key.handle);
     return CKR_WRAPPED_KEY_INVALID;
@@ -294,9 +283,7 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
     CK_OBJECT_HANDLE transport;
 
     km_keyset_list_decode(grant->key_sets, &granted);
-    enum km_err err = check_grant(&granted, held, listed, error);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(check_grant(&granted, held, listed, error));
 
     *ret_sets = 0;
     CK_RV rv = km_transport_find(library, KM_TRANSPORT_JOIN, &grant->modulus, &transport);
@@ -338,12 +325,10 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf,
     struct km_library library;
     struct km_keysets sets;
     struct km_identity signer;
-    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
 
-    err = km_signed_read(self, GRANT, grant, &signer, &body, error);
+    enum km_err err = km_signed_read(self, GRANT, grant, &signer, &body, error);
     km_tls_unref(self);
     if (err != KM_OK)
         return err;
@@ -377,11 +362,9 @@ enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct
 
     assert(strncmp(from->cluster, KM_HSM_SCRATCH, strlen(KM_HSM_SCRATCH)) == 0);
 
-    enum km_err err = km_ceremony_open(to, &library, &sets, error);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_ceremony_open(to, &library, &sets, error));
 
-    err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
+    enum km_err err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
     km_ceremony_close(&library);
 
     if (err == KM_OK)

@@ -6,6 +6,7 @@
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "common/wire/statement.h"
@@ -20,16 +21,16 @@ enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
                                        const struct km_hsm_credentials *credentials,
                                        struct km_tls **ret, struct km_error *error)
 {
-    enum km_err err = km_tls_new(conf->cluster, credentials->certificate, credentials->key,
-                                 credentials->ca, true /* server */, ret, error);
+    KM_TRY(km_tls_new(conf->cluster, credentials->certificate, credentials->key, credentials->ca,
+                      true /* server */, ret, error));
 
-    if (err == KM_OK && (*ret)->self.role != KM_ROLE_SERVER) {
+    if ((*ret)->self.role != KM_ROLE_SERVER) {
         km_tls_unref(*ret);
         return km_fail(error, KM_ERR_CONF, "%s is not a server certificate",
                        credentials->certificate);
     }
 
-    return err;
+    return KM_OK;
 }
 
 static enum km_err pack_file(struct km_statement *statement, ProtobufCBinaryData *ret)

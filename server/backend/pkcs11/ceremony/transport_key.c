@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <openssl/rand.h>
@@ -150,12 +151,10 @@ static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
     CK_OBJECT_HANDLE private = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_library_session_take(library, &session);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(library, &session));
 
-    rv = make_pair(library, session, use, &public, &private);
+    CK_RV rv = make_pair(library, session, use, &public, &private);
     if (rv == CKR_OK)
         rv = read_number(library, session, public, CKA_MODULUS, &key->modulus);
     if (rv == CKR_OK)
@@ -187,12 +186,9 @@ static enum km_err trust(struct km_library *library, const Kmh__TransportKey *ke
                          const char *so_pin, CK_OBJECT_HANDLE *ret, struct km_error *error)
 {
     CK_SESSION_HANDLE session;
-    enum km_err err;
     CK_RV rv;
 
-    err = km_library_login(library, CKU_SO, so_pin, error);
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_library_login(library, CKU_SO, so_pin, error));
 
     rv = km_library_session_take(library, &session);
     if (rv == CKR_OK) {
@@ -242,11 +238,9 @@ CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
     CK_ULONG n = 0;
 
     *ret = KM_NO_OBJECT;
-    CK_RV rv = km_library_session_take(library, &session);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(library, &session));
 
-    rv = find_all(library, session, use, CKO_PRIVATE_KEY, found, &n);
+    CK_RV rv = find_all(library, session, use, CKO_PRIVATE_KEY, found, &n);
     for (CK_ULONG i = 0; i < n && rv == CKR_OK && *ret == KM_NO_OBJECT; i++) {
         ProtobufCBinaryData actual = {0, NULL};
 
@@ -267,12 +261,9 @@ static CK_RV destroy_all(struct km_library *library, enum km_transport_use use,
     CK_SESSION_HANDLE session;
     CK_ULONG n = 0;
 
-    CK_RV rv = km_library_session_take(library, &session);
+    KM_TRY(km_library_session_take(library, &session));
 
-    if (rv != CKR_OK)
-        return rv;
-
-    rv = find_all(library, session, use, class, found, &n);
+    CK_RV rv = find_all(library, session, use, class, found, &n);
     km_library_session_release(library, session, rv);
 
     for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++)
@@ -305,12 +296,9 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public,
     CK_ULONG len = KM_TRANSPORT_WRAPPED_MAX;
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_library_session_take(library, &session);
+    KM_TRY(km_library_session_take(library, &session));
 
-    if (rv != CKR_OK)
-        return rv;
-
-    rv = library->f->C_WrapKey(session, &mechanism, public, key, wrapped->data, &len);
+    CK_RV rv = library->f->C_WrapKey(session, &mechanism, public, key, wrapped->data, &len);
     if (rv == CKR_OK)
         wrapped->len = len;
     km_library_session_release(library, session, rv);
@@ -328,13 +316,10 @@ CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
     struct km_keyset_template_storage text;
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_library_session_take(library, &session);
-
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(library, &session));
 
     km_keyset_template(library->conf, key->role, key->number, can_leave, &text, &attrs);
-    rv = km_library_unwrap(library, session, &mechanism, private, input, attrs, &key->handle);
+    CK_RV rv = km_library_unwrap(library, session, &mechanism, private, input, attrs, &key->handle);
     km_library_session_release(library, session, rv);
     return rv;
 }

@@ -8,6 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -120,6 +121,7 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
 CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                       const ProtobufCBinaryData *packed, CK_OBJECT_HANDLE *ret)
 {
+    KM_CLEANUP(km_message_freep)
     Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
     if (!locator)
         return CKR_HOST_MEMORY;
@@ -127,14 +129,13 @@ CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__
     /* Tools that copy keys between HSMs often keep only one of the two names. */
     const struct search search = {p11, session, metadata, locator,
                                   .deadline_ms = km_now_ms() + SEARCH_MS};
-    CK_RV rv = search_by_name(&search, &locator->id, &locator->label, ret);
-    if (rv == CKR_OK && *ret == KM_NO_OBJECT && locator->id.len > 0)
-        rv = search_by_name(&search, &locator->id, NULL, ret);
-    if (rv == CKR_OK && *ret == KM_NO_OBJECT && locator->label.len > 0)
-        rv = search_by_name(&search, NULL, &locator->label, ret);
 
-    kmh__locator__free_unpacked(locator, NULL);
-    return rv;
+    KM_TRY(search_by_name(&search, &locator->id, &locator->label, ret));
+    if (*ret == KM_NO_OBJECT && locator->id.len > 0)
+        KM_TRY(search_by_name(&search, &locator->id, NULL, ret));
+    if (*ret == KM_NO_OBJECT && locator->label.len > 0)
+        KM_TRY(search_by_name(&search, NULL, &locator->label, ret));
+    return CKR_OK;
 }
 
 /* --- attributes --- */
@@ -157,16 +158,17 @@ static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYP
     CK_ATTRIBUTE attr = {type, NULL, 0};
     Kmw__Template *wire = NULL;
 
-    CK_RV rv = read_length(object, type, &attr.ulValueLen);
+    KM_TRY(read_length(object, type, &attr.ulValueLen));
 
-    if (rv != CKR_OK || attr.ulValueLen == 0)
-        return rv;
+    if (attr.ulValueLen == 0)
+        return CKR_OK;
 
     attr.pValue = malloc(attr.ulValueLen);
     if (!attr.pValue)
         return CKR_HOST_MEMORY;
 
-    rv = object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
+    CK_RV rv =
+        object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
     if (rv == CKR_OK)
         rv = km_template_from_ck(&attr, 1, &wire, NULL);
     if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data,
@@ -363,19 +365,17 @@ static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Request *r
     if (metadata->class_ == CKO_PRIVATE_KEY && km_object_flag(key, CKA_ALWAYS_AUTHENTICATE))
         return CKR_FUNCTION_REJECTED;
 
-    CK_RV rv = copy_uses(key, metadata);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(copy_uses(key, metadata));
 
     if (metadata->class_ == CKO_PRIVATE_KEY) {
-        rv = describe_pair(key, request, description);
+        KM_TRY(describe_pair(key, request, description));
     } else {
         locator->check_value.len = KM_CHECK_VALUE_LEN;
-        rv = km_secret_identify(key, metadata->key_type, &locator->check_method,
-                                locator->check_value.data);
+        KM_TRY(km_secret_identify(key, metadata->key_type, &locator->check_method,
+                                  locator->check_value.data));
     }
 
-    return rv == CKR_OK ? check_not_in_key_set(key, description) : rv;
+    return check_not_in_key_set(key, description);
 }
 
 static CK_RV describe(const struct km_hsm_object *object, const Kmh__Request *request,

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 
 #include <openssl/ec.h>
@@ -63,11 +64,9 @@ static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANI
     if (RAND_bytes(ret_challenge, DIGEST_LEN) != 1)
         return CKR_FUNCTION_FAILED;
 
-    CK_RV rv = km_operation_session_take(&p11->library, &session);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_operation_session_take(&p11->library, &session));
 
-    rv = p11->library.f->C_SignInit(session, &mechanism, key);
+    CK_RV rv = p11->library.f->C_SignInit(session, &mechanism, key);
     if (rv == CKR_OK)
         rv = p11->library.f->C_Sign(session, ret_challenge, DIGEST_LEN, ret_signature, &actual_len);
     km_operation_session_release(&p11->library, session, rv);

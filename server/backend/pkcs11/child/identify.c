@@ -9,6 +9,7 @@
 
 #include "common/util/array.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 #include "server/object/metadata.h"
@@ -61,12 +62,10 @@ static CK_RV operate(const struct km_hsm_object *key, CK_ATTRIBUTE_TYPE use, CK_
         run = library->f->C_Decrypt;
     }
 
-    CK_RV rv = km_operation_session_take(library, &session);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_operation_session_take(library, &session));
 
     ret->len = sizeof(ret->data);
-    rv = km_p11_detect_full_tpm(key->p11, init(session, &mechanism, key->handle));
+    CK_RV rv = km_p11_detect_full_tpm(key->p11, init(session, &mechanism, key->handle));
     if (rv == CKR_OK)
         rv = run(session, input, len, ret->data, &ret->len);
 
@@ -110,12 +109,10 @@ static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
     km_attrs_bytes(&attrs, CKA_VALUE, value, BLOCK_LEN);
 
-    CK_RV rv = km_library_create(&key->p11->library, key->session, attrs, &temporary);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_create(&key->p11->library, key->session, attrs, &temporary));
 
     ret->len = sizeof(ret->data);
-    rv = f->C_WrapKey(key->session, &mechanism, key->handle, temporary, ret->data, &ret->len);
+    CK_RV rv = f->C_WrapKey(key->session, &mechanism, key->handle, temporary, ret->data, &ret->len);
     f->C_DestroyObject(key->session, temporary);
     return rv;
 }
@@ -295,7 +292,7 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_param_s
     const struct km_loaded_key base = {
         .key_type = CKK_EC, .param_set = param_set, .handle = key->handle};
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
-    struct km_secret x = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret x = KM_SECRET_EMPTY;
     uint8_t generator[POINT_MAX];
 
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
@@ -309,15 +306,11 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_param_s
                            generator, sizeof(generator), NULL);
     EC_GROUP_free(group);
 
-    CK_RV rv = km_p11_agree(key->p11, &base, km_mech(CKM_ECDH1_DERIVE), &param, &x, NULL);
-    if (rv == CKR_OK) {
-        proof->kind = PROOF_ECDH;
-        proof->output.len = x.len;
-        memcpy(proof->output.data, x.data, x.len);
-    }
-
-    km_secret_free(&x);
-    return rv;
+    KM_TRY(km_p11_agree(key->p11, &base, km_mech(CKM_ECDH1_DERIVE), &param, &x, NULL));
+    proof->kind = PROOF_ECDH;
+    proof->output.len = x.len;
+    memcpy(proof->output.data, x.data, x.len);
+    return CKR_OK;
 }
 
 /* The caller frees `ret->public_key`. */

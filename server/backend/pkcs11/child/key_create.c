@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -105,26 +106,22 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
     CK_OBJECT_HANDLE kek = set->keys[km_record_kek(metadata, false)];
     uint8_t wrapped[WRAPPED_MAX];
     CK_ULONG len = sizeof(wrapped);
-    CK_RV rv;
 
     if (km_p11_is_native(p11))
         return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__NATIVE, &metadata->id,
                               ret);
 
     if (km_p11_needs_wrap_for_secret_id(metadata)) {
-        rv = p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped,
-                                       &len);
-        if (rv != CKR_OK)
-            return rv;
+        KM_TRY(p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped,
+                                         &len));
         if (!km_record_put_secret_id(p11, metadata, &(ProtobufCBinaryData){len, wrapped}))
             return CKR_HOST_MEMORY;
         len = sizeof(wrapped);
     }
 
-    rv = p11->library.f->C_WrapKey(session, &mechanism, kek, key, wrapped, &len);
-    return rv != CKR_OK ? rv
-                        : km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__RFC5649,
-                                         &(ProtobufCBinaryData){len, wrapped}, ret);
+    KM_TRY(p11->library.f->C_WrapKey(session, &mechanism, kek, key, wrapped, &len));
+    return km_record_make(p11, session, set, metadata, KMH__SEAL__FORM__RFC5649,
+                          &(ProtobufCBinaryData){len, wrapped}, ret);
 }
 
 CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -156,12 +153,10 @@ CK_RV km_p11_digest_key(struct km_p11 *p11, CK_OBJECT_HANDLE key, size_t n_zeros
     uint8_t zeros[KM_SEMIBLOCK] = {0};
     CK_ULONG len = SHA_DIGEST_LENGTH;
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_operation_session_take(&p11->library, &session);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_operation_session_take(&p11->library, &session));
 
-    rv = f->C_DigestInit(session, &(CK_MECHANISM){CKM_SHA_1, NULL, 0});
+    CK_RV rv = f->C_DigestInit(session, &(CK_MECHANISM){CKM_SHA_1, NULL, 0});
     if (rv == CKR_OK)
         rv = f->C_DigestKey(session, key);
     if (rv == CKR_OK && n_zeros > 0)
@@ -179,12 +174,10 @@ static CK_RV encrypt_zeros(struct km_p11 *p11, CK_OBJECT_HANDLE key, uint8_t ret
     uint8_t zeros[KM_BLOCK] = {0};
     CK_ULONG len = KM_BLOCK;
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_operation_session_take(&p11->library, &session);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_operation_session_take(&p11->library, &session));
 
-    rv = f->C_EncryptInit(session, &(CK_MECHANISM){CKM_AES_ECB, NULL, 0}, key);
+    CK_RV rv = f->C_EncryptInit(session, &(CK_MECHANISM){CKM_AES_ECB, NULL, 0}, key);
     if (rv == CKR_OK)
         rv = f->C_Encrypt(session, zeros, sizeof(zeros), ret, &len);
 
@@ -238,19 +231,15 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
 static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE public,
                            Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
-    EVP_PKEY *pkey = NULL;
-    CK_RV rv = km_p11_copy_attr(p11, session, public, km_public_attr(public_metadata->key_type),
-                                public_metadata);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
 
-    if (rv == CKR_OK && public_metadata->key_type == CKK_RSA)
-        rv = km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_metadata);
-    if (rv == CKR_OK)
-        rv = km_pubkey_load(public_metadata, &pkey, NULL);
-    if (rv == CKR_OK)
-        rv = km_pair_describe(pkey, public_metadata, metadata);
+    KM_TRY(km_p11_copy_attr(p11, session, public, km_public_attr(public_metadata->key_type),
+                            public_metadata));
 
-    EVP_PKEY_free(pkey);
-    return rv;
+    if (public_metadata->key_type == CKK_RSA)
+        KM_TRY(km_p11_copy_attr(p11, session, public, CKA_PUBLIC_EXPONENT, public_metadata));
+    KM_TRY(km_pubkey_load(public_metadata, &pkey, NULL));
+    return km_pair_describe(pkey, public_metadata, metadata);
 }
 
 static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,

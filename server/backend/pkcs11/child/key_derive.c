@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
 
@@ -53,10 +54,8 @@ static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
     CK_ULONG len = ret->len;
     CK_SESSION_HANDLE session;
     CK_ATTRIBUTE value;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(&p11->library, &session));
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
@@ -64,7 +63,7 @@ static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_SENSITIVE, false);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
-    rv = km_library_derive(&p11->library, session, mechanism, base->handle, attrs, &key);
+    CK_RV rv = km_library_derive(&p11->library, session, mechanism, base->handle, attrs, &key);
     value = (CK_ATTRIBUTE){CKA_VALUE, ret->data, ret->len};
     if (rv == CKR_OK)
         rv = p11->library.f->C_GetAttributeValue(session, key, &value, 1);

@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 
@@ -17,12 +18,10 @@ static CK_RV rewrap(struct km_p11 *p11, const struct km_keyset *from, const stru
 {
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(&p11->library, &session));
 
-    rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
+    CK_RV rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
     if (rv == CKR_OK)
         rv = km_p11_seal(p11, session, to, request->metadata, key, ret);
     km_p11_finish_creation(p11, session, key, rv);

@@ -5,6 +5,7 @@
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <stdlib.h>
@@ -61,16 +62,14 @@ CK_RV km_object_names_read(const struct km_hsm_object *object, struct km_object_
     CK_OBJECT_CLASS class = 0;
     CK_ULONG type = 0;
 
-    CK_RV rv = read_attribute(object, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)});
+    KM_TRY(read_attribute(object, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)}));
 
-    if (rv != CKR_OK)
-        return rv;
     if (class != CKO_PRIVATE_KEY && class != CKO_SECRET_KEY && class != CKO_CERTIFICATE)
         return CKR_OBJECT_HANDLE_INVALID;
 
     CK_ATTRIBUTE subtype = {class == CKO_CERTIFICATE ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, &type,
                             sizeof(type)};
-    rv = read_attribute(object, &subtype);
+    CK_RV rv = read_attribute(object, &subtype);
 
     kmw__hsm_object__init(&ret->message);
     ret->message.handle = object->handle;
@@ -89,10 +88,7 @@ CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmO
     struct km_object_names names;
     const Kmw__HsmObject *actual = &names.message;
 
-    CK_RV rv = km_object_names_read(object, &names);
-
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_object_names_read(object, &names));
 
     bool is_same = actual->class_ == listed->class_ && actual->key_type == listed->key_type &&
                    km_bytes_equal(actual->id, listed->id) &&

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <stdlib.h>
@@ -68,14 +69,15 @@ static CK_RV run_ctr(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
     CK_AES_CTR_PARAMS next = translated->param.ctr;
     size_t head_len = km_symmetric_ctr_until_wrap(next.cb, (unsigned)next.ulCounterBits, len);
     CK_ULONG tail_len = len - head_len;
-    CK_RV rv = run(p11, session, key, translated, use, data, head_len, out, out_len);
 
-    if (rv != CKR_OK || tail_len == 0)
-        return rv;
+    KM_TRY(run(p11, session, key, translated, use, data, head_len, out, out_len));
+
+    if (tail_len == 0)
+        return CKR_OK;
 
     translated->param.ctr = next;
-    rv = run(p11, session, key, translated, use, data + head_len, tail_len, out + head_len,
-             &tail_len);
+    CK_RV rv = run(p11, session, key, translated, use, data + head_len, tail_len, out + head_len,
+                   &tail_len);
     *out_len += tail_len;
     return rv;
 }
@@ -152,19 +154,17 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     struct km_p11_mechanism translated;
     CK_ULONG out_len;
     size_t len;
-    CK_RV rv = km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
-                                          &translated, error);
 
-    if (rv == CKR_OK && is_gcm_encryption)
-        rv = begin_gcm(iv_source, use->mechanism, &translated.param.gcm, error);
-    if (rv == CKR_OK)
-        rv = make_input(p11, key, mech, use, buffer, &data, &len);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
+                                      &translated, error));
+
+    if (is_gcm_encryption)
+        KM_TRY(begin_gcm(iv_source, use->mechanism, &translated.param.gcm, error));
+    KM_TRY(make_input(p11, key, mech, use, buffer, &data, &len));
 
     out_len = OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : len);
     out = malloc(out_len);
-    rv = out ? km_operation_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    CK_RV rv = out ? km_operation_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
         rv = (mech->scheme == KM_MS_CTR ? run_ctr : run)(p11, session, key->handle, &translated,
                                                          use, len > 0 ? data : nothing, len, out,

@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 
@@ -121,13 +122,10 @@ static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJEC
     bool signs = km_key_test_use(metadata) == CKA_SIGN;
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_operation_session_take(&p11->library, &session);
-
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_operation_session_take(&p11->library, &session));
 
     ret->len = sizeof(ret->data);
-    rv = (signs ? f->C_SignInit : f->C_EncryptInit)(session, &mechanism, key);
+    CK_RV rv = (signs ? f->C_SignInit : f->C_EncryptInit)(session, &mechanism, key);
     if (rv == CKR_OK)
         rv = (signs ? f->C_Sign : f->C_Encrypt)(session, challenge, CHALLENGE_LEN, ret->data,
                                                 &ret->len);
@@ -147,12 +145,11 @@ static CK_RV test_secret(struct km_p11 *p11, const Kml__Metadata *metadata, CK_O
     if (rv != CKR_OK)
         return is_untestable(rv) ? CKR_OK : rv;
 
-    rv = respond(p11, metadata, key, challenge, &actual);
-    if (rv == CKR_OK &&
-        (actual.len != expected.len || CRYPTO_memcmp(actual.data, expected.data, actual.len) != 0))
+    KM_TRY(respond(p11, metadata, key, challenge, &actual));
+    if (actual.len != expected.len || CRYPTO_memcmp(actual.data, expected.data, actual.len) != 0)
         return KM_CKR_RECORD_FAILED;
 
-    return rv;
+    return CKR_OK;
 }
 
 static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key,

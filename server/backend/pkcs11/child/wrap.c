@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -545,20 +546,18 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
-    CK_RV rv = km_p11_translate_wrapping(p11->library.conf, u->mech, u->request->param, &translated,
-                                         error);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_p11_translate_wrapping(p11->library.conf, u->mech, u->request->param, &translated,
+                                     error));
 
     km_key_template(p11->library.conf, u->request->metadata,
                     disposition == KM_DISPOSITION_KEEP /* token */, disposition, &storage, &attrs);
 
     km_p11_lock_objects(p11);
-    rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
-             ? unwrap_rsa_aes(p11, session, &translated, u, &attrs, ret)
-             : km_library_unwrap(&p11->library, session, &translated.mechanism,
-                                 u->wrapping_key->handle, wrapped, attrs, ret);
+    CK_RV rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
+                   ? unwrap_rsa_aes(p11, session, &translated, u, &attrs, ret)
+                   : km_library_unwrap(&p11->library, session, &translated.mechanism,
+                                       u->wrapping_key->handle, wrapped, attrs, ret);
     km_p11_unlock_objects(p11);
 
     return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11) ? CKR_WRAPPED_KEY_INVALID

@@ -5,6 +5,7 @@
  */
 #include "server/backend/pkcs11/parent/proxy.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/pkcs11/token/library.h"
@@ -277,11 +278,11 @@ static CK_RV proxy_find_objects(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE *ret
                                 CK_ULONG *ret_n)
 {
     CK_ULONG n = max;
-    CK_RV rv = CALL(FIND_OBJECTS, .handle = session, OUTPUT(ret), .n_items = &n);
 
-    if (rv == CKR_OK)
-        *ret_n = n;
-    return rv;
+    KM_TRY(CALL(FIND_OBJECTS, .handle = session, OUTPUT(ret), .n_items = &n));
+
+    *ret_n = n;
+    return CKR_OK;
 }
 
 static CK_RV proxy_find_objects_final(CK_SESSION_HANDLE session)

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
+#include "common/util/try.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/secret_source.h"
 
@@ -116,10 +117,9 @@ enum km_err km_supervisor_receive(struct km_ipc_channel *channel, unsigned timeo
     ProtobufCMessage *message = NULL;
 
     km_ipc_set_timeout(channel, timeout_ms);
-    enum km_err err = km_ipc_receive(channel, &kmh__reply__descriptor, &message);
-    if (err == KM_OK)
-        *ret = (Kmh__Reply *)message;
-    return err;
+    KM_TRY(km_ipc_receive(channel, &kmh__reply__descriptor, &message));
+    *ret = (Kmh__Reply *)message;
+    return KM_OK;
 }
 
 enum km_err km_supervisor_exchange(struct km_ipc_channel *channel, const Kmh__Request *request,

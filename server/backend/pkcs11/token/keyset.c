@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/token/keyset.h"
 
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "server/backend/builtin/crypto.h"
 
 #include <stdio.h>
@@ -252,11 +253,9 @@ CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previ
     memset(ret, 0, sizeof(*ret));
     ret->list.mode = library->conf->quirks.mode;
 
-    CK_RV rv = km_library_session_take(library, &session);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(library, &session));
 
-    rv = find_keys(library, session, previous != NULL, ret);
+    CK_RV rv = find_keys(library, session, previous != NULL, ret);
     km_library_session_release(library, session, rv);
 
     qsort(ret->keys, ret->n_keys, sizeof(ret->keys[0]), compare_keys);
@@ -372,22 +371,20 @@ static bool is_retired(const struct km_keysets *sets, const struct km_keyset_key
 CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_keysets *sets,
                                  const struct km_keyset_list *listed)
 {
-    CK_RV rv = CKR_OK;
-
-    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++)
+    for (size_t i = 0; i < sets->n_keys; i++)
         if (is_retired(sets, &sets->keys[i], listed))
-            rv = km_object_destroy(library, sets->keys[i].handle);
+            KM_TRY(km_object_destroy(library, sets->keys[i].handle));
 
     /* A key without a check value was kept, but may be a retired one. */
-    for (size_t i = 0; i < sets->n_keys && rv == CKR_OK; i++) {
+    for (size_t i = 0; i < sets->n_keys; i++) {
         const struct km_keyset_key *key = &sets->keys[i];
         const struct km_keyset_info *set = km_keyset_list_find(listed, key->number);
 
         if (set && set->is_retired && key->role < KM_KR_OF_SET && !key->has_check)
-            rv = CKR_FUNCTION_FAILED;
+            return CKR_FUNCTION_FAILED;
     }
 
-    return rv;
+    return CKR_OK;
 }
 
 /* --- authenticating --- */
@@ -409,13 +406,11 @@ static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE sessio
     uint8_t signature[SIGNATURE_MAX];
     size_t info_len = km_digest_info(&km_hashes[km_algorithms_hash_index(CKM_SHA256)], info);
     CK_ULONG signature_len = sizeof(signature);
-    CK_RV rv;
 
     km_sha256(text, len, info + info_len);
-    rv = sign(library, session, key, info, info_len + KM_TAG_LEN, signature, &signature_len);
-    if (rv == CKR_OK)
-        km_sha256(signature, signature_len, ret);
-    return rv;
+    KM_TRY(sign(library, session, key, info, info_len + KM_TAG_LEN, signature, &signature_len));
+    km_sha256(signature, signature_len, ret);
+    return CKR_OK;
 }
 
 CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,

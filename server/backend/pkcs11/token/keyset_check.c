@@ -8,6 +8,7 @@
 #include "server/backend/pkcs11/token/keyset.h"
 
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
@@ -48,12 +49,10 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
     km_attrs_bool(&private_attrs, CKA_SENSITIVE, true);
     km_attrs_bool(&private_attrs, CKA_UNWRAP, true);
 
-    CK_RV rv = km_library_generate_pair(library, session, &generate, public_attrs, private_attrs,
-                                        &public, &private);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_generate_pair(library, session, &generate, public_attrs, private_attrs,
+                                    &public, &private));
 
-    rv = library->f->C_EncryptInit(session, &oaep, public);
+    CK_RV rv = library->f->C_EncryptInit(session, &oaep, public);
     if (rv == CKR_OK)
         rv = library->f->C_Encrypt(session, reference, REFERENCE_LEN, wrapped, &len);
     if (rv == CKR_OK)
@@ -76,9 +75,7 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
     if (library->reference_key != KM_NO_OBJECT)
         return CKR_OK;
 
-    CK_RV rv = km_library_session_take(library, &session);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(library, &session));
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
@@ -90,7 +87,7 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
 
     struct km_attrs with_value = attrs;
     km_attrs_bytes(&with_value, CKA_VALUE, reference, REFERENCE_LEN);
-    rv = km_library_create(library, session, with_value, &key);
+    CK_RV rv = km_library_create(library, session, with_value, &key);
     if (rv != CKR_OK && km_fault_of(rv) != KM_FAULT_UNAVAILABLE)
         rv = unwrap_reference(library, session, &attrs, &key);
     if (rv == CKR_OK)
@@ -106,10 +103,7 @@ static CK_RV mac_reference(struct km_library *library, CK_SESSION_HANDLE session
     const struct km_keyset set = {.keys[KM_KR_MAC] = key};
     uint8_t with_empty_key[KM_TAG_LEN];
 
-    CK_RV rv = km_keyset_mac(library, session, &set, reference, REFERENCE_LEN, ret);
-
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_keyset_mac(library, session, &set, reference, REFERENCE_LEN, ret));
 
     /* A library may store a new object before its value. Such an object must not be accepted as
      * a key. */

@@ -8,6 +8,7 @@
 
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/secret_source.h"
 
@@ -433,12 +434,9 @@ CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)
 {
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_library_session_take(library, &session);
+    KM_TRY(km_library_session_take(library, &session));
 
-    if (rv != CKR_OK)
-        return rv;
-
-    rv = library->f->C_DestroyObject(session, object);
+    CK_RV rv = library->f->C_DestroyObject(session, object);
     km_library_session_release(library, session, rv);
     return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_OK : rv;
 }

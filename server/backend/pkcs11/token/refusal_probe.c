@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -118,7 +119,6 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     bool is_token = false;
     uint8_t id[16];
-    CK_RV rv;
 
     km_attrs_bool(&nested, CKA_SENSITIVE, true);
     for (size_t i = 0; i < call->n_attrs; i++) {
@@ -145,21 +145,20 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
         km_attrs_ulong(&attrs, CKA_VALUE_LEN, &value_len);
 
     if (probe->kek != KM_NO_OBJECT)
-        rv = probe->f->C_UnwrapKey(probe->session, &probe->mechanism, probe->kek, probe->wrapped,
-                                   probe->wrapped_len, attrs.list, attrs.n, &key);
+        KM_TRY(probe->f->C_UnwrapKey(probe->session, &probe->mechanism, probe->kek, probe->wrapped,
+                                     probe->wrapped_len, attrs.list, attrs.n, &key));
     else if (call->mechanism == CK_UNAVAILABLE_INFORMATION)
-        rv = probe->f->C_CreateObject(probe->session, attrs.list, attrs.n, &key);
+        KM_TRY(probe->f->C_CreateObject(probe->session, attrs.list, attrs.n, &key));
     else if (call->n_public > 0)
-        rv = probe->f->C_GenerateKeyPair(probe->session, &probe->mechanism, public.list, public.n,
-                                         attrs.list, attrs.n, &public_key, &key);
+        KM_TRY(probe->f->C_GenerateKeyPair(probe->session, &probe->mechanism, public.list, public.n,
+                                           attrs.list, attrs.n, &public_key, &key));
     else
-        rv = probe->f->C_GenerateKey(probe->session, &probe->mechanism, attrs.list, attrs.n, &key);
+        KM_TRY(
+            probe->f->C_GenerateKey(probe->session, &probe->mechanism, attrs.list, attrs.n, &key));
 
-    if (rv == CKR_OK) {
-        destroy(probe, public_key);
-        destroy(probe, key);
-    }
-    return rv;
+    destroy(probe, public_key);
+    destroy(probe, key);
+    return CKR_OK;
 }
 
 static bool defines_the_key(CK_ATTRIBUTE_TYPE type, bool is_unwrap)

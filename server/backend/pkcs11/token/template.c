@@ -5,6 +5,8 @@
  */
 #include "server/backend/pkcs11/token/template.h"
 
+#include "common/util/try.h"
+
 #define NSS_PUBLIC_VALUE 0xD5A0DB00UL /* CKA_NSS_DB */
 
 static void omit(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type)
@@ -85,11 +87,10 @@ CK_RV km_library_generate_rsa(struct km_library *library, CK_SESSION_HANDLE sess
     km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
     km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
 
-    CK_RV rv =
-        km_library_generate_pair(library, session, &mechanism, public_attrs, attrs, &public, ret);
-    if (rv == CKR_OK)
-        library->f->C_DestroyObject(session, public);
-    return rv;
+    KM_TRY(
+        km_library_generate_pair(library, session, &mechanism, public_attrs, attrs, &public, ret));
+    library->f->C_DestroyObject(session, public);
+    return CKR_OK;
 }
 
 CK_RV km_library_derive(struct km_library *library, CK_SESSION_HANDLE session,

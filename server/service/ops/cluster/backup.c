@@ -11,6 +11,7 @@
 #include "common/backup/shares.h"
 #include "common/crypto/issuer.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
@@ -138,23 +139,20 @@ static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_
 static enum km_err new_cipher(struct km_call *call, Kmw__BackupReply *out, EVP_CIPHER_CTX **ret)
 {
     unsigned n = (unsigned)call->in->backup->n_custodians;
-    struct km_secret key = KM_SECRET_EMPTY;
-    struct km_secret shares = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret shares = KM_SECRET_EMPTY;
 
     out->inner_shares = km_call_alloc(call, n, sizeof(*out->inner_shares));
     out->n_inner_shares = n;
     if (!out->inner_shares)
         return KM_ERR_NOMEM;
 
-    enum km_err err = km_shares_generate(n, call->in->backup->quorum, &key, &shares);
-    for (unsigned i = 0; i < n && !err; i++)
-        err = seal_share(call, i, &shares, &out->inner_shares[i]);
-    if (!err && !(*ret = km_backup_cipher_new(key.data, true /* encrypts */)))
-        err = KM_ERR_CRYPTO;
-
-    km_secret_free(&shares);
-    km_secret_free(&key);
-    return err;
+    KM_TRY(km_shares_generate(n, call->in->backup->quorum, &key, &shares));
+    for (unsigned i = 0; i < n; i++)
+        KM_TRY(seal_share(call, i, &shares, &out->inner_shares[i]));
+    if (!(*ret = km_backup_cipher_new(key.data, true /* encrypts */)))
+        return KM_ERR_CRYPTO;
+    return KM_OK;
 }
 
 /* --- copies --- */

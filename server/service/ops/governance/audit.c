@@ -9,6 +9,7 @@
 #include "common/audit/reader.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/audit/copy.h"
 #include "server/service/ops/operations.h"
@@ -176,9 +177,9 @@ static const Kmw__AuditPosition *find_position(Kmw__AuditPosition *const *list, 
 static enum km_err collect_heads(struct km_service *service, const struct members *members,
                                  const Kmw__AuditHeadsReply *out, struct km_audit_anchors *heads)
 {
-    enum km_err err = add_head(heads, out->own, 0);
+    KM_TRY(add_head(heads, out->own, 0));
 
-    for (size_t i = 0; !err && i < out->n_copies; i++) {
+    for (size_t i = 0; i < out->n_copies; i++) {
         const Kmw__AuditPosition *copy = out->copies[i];
         const Kmw__AuditPosition *committed =
             find_position(out->committed, out->n_committed, copy->server);
@@ -190,23 +191,23 @@ static enum km_err collect_heads(struct km_service *service, const struct member
         /* Even a longer copy does not replace the committed head: it may be from before a restore.
          */
         if (committed)
-            err = add_head(heads, committed, first);
+            KM_TRY(add_head(heads, committed, first));
 
         /* An export must have each newly signed head, and a copy that is behind may end anywhere.
          */
-        if (!err && (!committed || copy->sequence > committed->sequence))
-            err = add_head(heads, copy, first);
+        if (!committed || copy->sequence > committed->sequence)
+            KM_TRY(add_head(heads, copy, first));
     }
 
-    for (size_t i = 0; !err && i < out->n_committed; i++) {
+    for (size_t i = 0; i < out->n_committed; i++) {
         uint64_t server = out->committed[i]->server;
 
         if (server != out->own->server && find_member(members, server) &&
             !find_position(out->copies, out->n_copies, server))
-            err = add_head(heads, out->committed[i], 0);
+            KM_TRY(add_head(heads, out->committed[i], 0));
     }
 
-    return err;
+    return KM_OK;
 }
 
 static enum km_flow put_checkpoint(struct km_call *call, const struct members *members,

@@ -7,6 +7,7 @@
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
@@ -193,17 +194,16 @@ static enum km_err check_document(const struct km_call *call, const struct km_po
         return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s", policy->cluster,
                        cluster);
 
-    enum km_err err = km_policy_check(policy, km_replica_time_ms(call->service->replica), error);
+    KM_TRY(km_policy_check(policy, km_replica_time_ms(call->service->replica), error));
 
-    if (!err && !km_call_is_changeable(call, policy))
-        err =
-            km_fail(error, KM_ERR_CONF,
-                    "only revoked officers could change it again; compare its rules and approvers "
-                    "with `keymoot identity list`");
-    if (!err)
-        err = check_pinned_key(call, policy, error);
+    if (!km_call_is_changeable(call, policy))
+        return km_fail(
+            error, KM_ERR_CONF,
+            "only revoked officers could change it again; compare its rules and approvers "
+            "with `keymoot identity list`");
+    KM_TRY(check_pinned_key(call, policy, error));
 
-    return err ? err : check_caller(call, policy, error);
+    return check_caller(call, policy, error);
 }
 
 /* A policy's tests can take seconds, so they run only for an authorized caller. */
