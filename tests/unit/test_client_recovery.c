@@ -267,12 +267,13 @@ static void fail_over(struct net_server servers[3], struct call *call, bool is_s
     WAIT_UNTIL(servers[1].n_calls + servers[2].n_calls > n_calls);
 }
 
-/* Advances the clock by `ms`, in steps that give the client the time to act. */
+/* Advances the clock by `ms`, in steps that give the client the time to act. Its sockets time out
+ * by the real clock, so this takes longer than the hedging delay. */
 static void pass_time(int ms)
 {
     for (int i = 0; i < 20; i++) {
         manual_clock_advance(ms / 20);
-        usleep(15000);
+        usleep(60000);
     }
 }
 
