@@ -536,6 +536,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/command.def \
 	server/store/governance/alerts.c \
 	server/store/governance/approval.c \
+	server/store/governance/governance.h \
 	server/store/governance/identity.c \
 	server/store/governance/invitation.c \
 	server/store/governance/policy.c \
@@ -553,6 +554,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/keys/token_change.c \
 	server/store/keys/version.c \
 	server/store/machine/command.c \
+	server/store/machine/machine.h \
 	server/store/machine/preview.c \
 	server/store/machine/restore.c \
 	server/store/machine/snapshot.c \
