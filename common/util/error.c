@@ -14,6 +14,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#define REMEDY_SEPARATOR "; "
+
 static const char *const texts[] = {[KM_OK] = "success",
 #define KM_ERR_ROW(name, text) [KM_ERR_##name] = text,
                                     KM_ERRORS(KM_ERR_ROW)
@@ -67,6 +69,20 @@ unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *f
     if (error)
         error->rv = rv;
     return rv;
+}
+
+int km_cause_len(const char *reason)
+{
+    const char *separator = strstr(reason, REMEDY_SEPARATOR);
+
+    return (int)(separator ? (size_t)(separator - reason) : strlen(reason));
+}
+
+const char *km_remedy_of(const char *reason)
+{
+    const char *rest = reason + km_cause_len(reason);
+
+    return rest[0] != '\0' ? rest + strlen(REMEDY_SEPARATOR) : NULL;
 }
 
 const char *km_err_text(enum km_err err)

@@ -6,6 +6,9 @@
 #ifndef KM_COMMON_UTIL_ERROR_H
 #define KM_COMMON_UTIL_ERROR_H
 
+#include <stdbool.h>
+#include <stdint.h>
+
 #define KM_ERRORS(X)                                            \
     X(NOMEM, "out of memory")                                   \
     X(ARG, "invalid argument")                                  \
@@ -43,11 +46,42 @@ enum km_err {
 
 #define KM_ERROR_REASON_MAX 1024 /* bytes, including the terminating NUL */
 
+/* What a client knows about a request that failed. The texts are empty, and the ids are 0, if they
+ * do not apply. */
+struct km_failed_request {
+    uint64_t id;          /* only if a server may have executed or refused the request */
+    uint64_t approval_id; /* of the approval that the request waits for */
+    char rule[72];        /* that denied the request */
+    char remedy[240];
+    int exit_status; /* for callers that get only an enum km_err */
+};
+
+/* What an HSM failed at, from which `keymoot hsm check` chooses another setting. */
+struct km_hsm_failure {
+    enum km_hsm_failure_kind {
+        KM_HSM_OTHER,
+        KM_HSM_REFUSAL, /* of a call; another template or mechanism may work */
+        KM_HSM_FAULT,   /* such as a crash, a lost connection or a full token */
+    } kind;
+    enum km_hsm_step {
+        KM_HSM_ANY_STEP,
+        KM_HSM_KEY_SET,      /* generating, finding or transferring a key set */
+        KM_HSM_KEY_SET_TEST, /* the first use of a new key set */
+        KM_HSM_TRUST,        /* marking the transport key as trusted */
+    } step;
+    unsigned long mechanism; /* 0 if it is unknown */
+    unsigned long attribute; /* that the HSM refuses or misses; likewise */
+    bool is_missing;
+};
+
 /* The details of a failure. A function that can explain a failure takes `struct km_error *error` as
- * its last parameter and fills it when it fails. The caller provides it, initialized with {0}. */
+ * its last parameter and fills it when it fails. The caller provides it, initialized with {0}.
+ * Code decides by the fields, and never by the words of the reason. */
 struct km_error {
     unsigned long rv; /* the CK_RV for the application; 0 (CKR_OK) if the function chose none */
     char reason[KM_ERROR_REASON_MAX]; /* one line for a person; never contains a secret */
+    struct km_failed_request request;
+    struct km_hsm_failure hsm;
 };
 
 /* Sets the reason, truncating it if necessary. The arguments may include error->reason itself, to
@@ -62,6 +96,12 @@ enum km_err km_fail(struct km_error *error, enum km_err err, const char *format,
 /* Sets the reason as km_error_set does, stores `rv` in error->rv, and returns `rv`. */
 unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+
+/* A reason has the form "CAUSE" or "CAUSE; REMEDY". Returns the length of its cause, in bytes. */
+int km_cause_len(const char *reason);
+
+/* Returns the remedy at the end of `reason` (borrowed), or NULL if it has none. */
+const char *km_remedy_of(const char *reason);
 
 /* Returns the text of `err`, a static string. */
 const char *km_err_text(enum km_err err);

@@ -341,7 +341,8 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_I
                        (unsigned long long)format);
     if (!is_same)
         return km_fail(&sql->error, KM_ERR_CORRUPT,
-                       "belongs to another data directory than the identity file");
+                       "belongs to another data directory than the identity file; put this "
+                       "server's own files back, or rebuild it under a new id");
     if (!is_intact || format != KM_SQL_FORMAT)
         return km_fail(&sql->error, KM_ERR_CORRUPT,
                        "meta row: checksum differs: term and vote are damaged; rebuild this "
@@ -364,8 +365,7 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE
     err = err ? err : get_meta(ret, instance, ret_meta);
     if (err) {
         /* SQLite's own messages lack a remedy, so add one. */
-        bool is_damaged = err == KM_ERR_CORRUPT && !strstr(ret->error.reason, "data directory") &&
-                          !strstr(ret->error.reason, "rebuild");
+        bool is_damaged = err == KM_ERR_CORRUPT && !km_remedy_of(ret->error.reason);
         km_error_set(error, KM_DISK_DATABASE_FILE ": %s%s", ret->error.reason,
                      is_damaged ? ": the file is damaged; rebuild this server under a new id" : "");
         km_sql_close(ret);

@@ -55,7 +55,15 @@ static bool belongs_to_server(const char *path)
     return stat(dirname(copy), &st) == 0 && st.st_uid == geteuid();
 }
 
-static enum km_err explain_denial(const char *path, int mode, struct km_error *error)
+static bool is_own_directory(const char *path)
+{
+    struct stat st;
+
+    return lstat(path, &st) == 0 && S_ISDIR(st.st_mode) && st.st_uid == geteuid();
+}
+
+static enum km_err explain_denial(const char *tree, const char *path, int mode,
+                                  struct km_error *error)
 {
     const char *user = km_preflight_user();
     const char *verb = mode & W_OK ? "write" : "read";
@@ -81,11 +89,15 @@ static enum km_err explain_denial(const char *path, int mode, struct km_error *e
                        "give %s access to it",
                        user, verb, path, user);
 
+    /* One command repairs everything that root has created in the server's own tree. */
+    const char *target = tree && is_own_directory(tree) ? tree : path;
+
     return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chown %s%s %s", user, verb,
-                   path, S_ISDIR(st.st_mode) ? "-R " : "", user, path);
+                   path, target == tree || S_ISDIR(st.st_mode) ? "-R " : "", user, target);
 }
 
-enum km_err km_preflight_access(const char *path, int mode, struct km_error *error)
+enum km_err km_preflight_access_in(const char *tree, const char *path, int mode,
+                                   struct km_error *error)
 {
     struct stat st;
 
@@ -99,9 +111,14 @@ enum km_err km_preflight_access(const char *path, int mode, struct km_error *err
         return km_fail(error, KM_ERR_IO,
                        "%s is a dangling symbolic link; restore its target, or remove it", path);
     if (errno == EACCES)
-        return explain_denial(path, mode, error);
+        return explain_denial(tree, path, mode, error);
 
     return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
+}
+
+enum km_err km_preflight_access(const char *path, int mode, struct km_error *error)
+{
+    return km_preflight_access_in(NULL /* tree */, path, mode, error);
 }
 
 enum km_err km_preflight_access_or_create(const char *path, int mode, struct km_error *error)

@@ -34,16 +34,15 @@ struct report {
     bool is_running;
 };
 
-/* `reason` is a cause, which "; " and a remedy may follow. Otherwise `remedy` applies. */
+/* `remedy`, which may be NULL, applies unless `reason` has its own. */
 static void add_result(struct report *report, const char *check, const char *status, char *reason,
                        const char *remedy)
 {
     km_sanitize_text(reason);
 
-    char *separator = strstr(reason, "; ");
-    if (separator && remedy) {
-        *separator = '\0';
-        remedy = separator + 2;
+    if (remedy && km_remedy_of(reason)) {
+        remedy = km_remedy_of(reason);
+        reason[km_cause_len(reason)] = '\0';
     }
 
     if (report->results)

@@ -52,13 +52,15 @@ static char *join(const char *directory, const char *name, char ret[PATH_MAX])
     return ret;
 }
 
-static enum km_err check_last_match(const char *pattern, int mode, struct km_error *error)
+static enum km_err check_last_match(const char *data_dir, const char *pattern, int mode,
+                                    struct km_error *error)
 {
+    char path[PATH_MAX];
     glob_t found = {0};
     enum km_err err = KM_OK;
 
-    if (glob(pattern, GLOB_NOESCAPE, NULL, &found) == 0)
-        err = km_preflight_access(found.gl_pathv[found.gl_pathc - 1], mode, error);
+    if (glob(join(data_dir, pattern, path), GLOB_NOESCAPE, NULL, &found) == 0)
+        err = km_preflight_access_in(data_dir, found.gl_pathv[found.gl_pathc - 1], mode, error);
 
     globfree(&found);
     return err;
@@ -67,20 +69,10 @@ static enum km_err check_last_match(const char *pattern, int mode, struct km_err
 enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_error *error)
 {
     const char *data_dir = preflight->conf->data_dir;
-    char path[PATH_MAX];
-    struct stat st;
 
     enum km_err err = km_preflight_access(data_dir, DIRECTORY, error);
     for (size_t i = 0; !err && i < KM_COUNT(data_files); i++)
-        err = check_last_match(join(data_dir, data_files[i].pattern, path), data_files[i].mode,
-                               error);
-
-    /* One command repairs everything that root has created there. */
-    char *command = err == KM_ERR_DENIED ? strstr(error->reason, "; run chown ") : NULL;
-    if (command && lstat(data_dir, &st) == 0 && S_ISDIR(st.st_mode) && st.st_uid == geteuid()) {
-        *command = '\0';
-        km_error_set(error, "%s; run chown -R %s %s", error->reason, km_preflight_user(), data_dir);
-    }
+        err = check_last_match(data_dir, data_files[i].pattern, data_files[i].mode, error);
 
     preflight->is_data_inaccessible = err != KM_OK;
     return err;

@@ -372,7 +372,7 @@ enum km_err km_preflight_for_restart(const struct km_server_conf *conf, struct k
 
         if (err == KM_ERR_UNDECIDED)
             err = KM_OK;
-        if (err && !strstr(error->reason, "; "))
+        if (err && !km_remedy_of(error->reason))
             km_error_set(error, "%s; %s", error->reason, check->remedy);
     }
 

@@ -65,6 +65,11 @@ const char *km_preflight_user(void);
  * to the server. Errors: KM_ERR_DENIED, KM_ERR_IO (also for a dangling symbolic link). */
 enum km_err km_preflight_access(const char *path, int mode, struct km_error *error) KM_CHECKED;
 
+/* As km_preflight_access, but suggests chown for all of the directory `tree`, which contains
+ * `path`, if this user owns it. `tree` may be NULL. */
+enum km_err km_preflight_access_in(const char *tree, const char *path, int mode,
+                                   struct km_error *error) KM_CHECKED;
+
 /* As km_preflight_access, but if `path` does not exist, checks that this user can create it. */
 enum km_err km_preflight_access_or_create(const char *path, int mode,
                                           struct km_error *error) KM_CHECKED;

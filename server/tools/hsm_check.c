@@ -23,29 +23,29 @@
 #define COLUMNS 79
 #define TEXT_COLUMN 28
 
-/* The settings to try, in this order, if the reason for a failure contains `symptom`. */
+/* The settings to try, in this order, if a failure has all that `symptom` specifies. */
 static const struct alternative {
-    const char *symptom;
+    struct km_hsm_failure symptom;
     const char *name;
     const char *value;
 } alternatives[] = {
-    {"CKA_ALLOWED_MECHANISMS", "allowed_mechanisms", "no"},
-    {"CKA_UNWRAP_TEMPLATE", "unwrap_template", "no"},
-    {"CKA_WRAP_WITH_TRUSTED", "trusted", "no"},
-    {"trusting the transport key", "trusted", "no"},
-    {"with CKA_VALUE_LEN", "value_len", "no"},
-    {"without CKA_VALUE_LEN", "value_len", "yes"},
-    {"CKM_RSA_PKCS_OAEP", "oaep_hash", "sha256"},
-    {"CKM_RSA_PKCS_OAEP", "oaep_hash", "sha1"},
-    {"testing the key set", "wrap_mechanism", "0x210b"},
-    {"testing the key set", "wrap_mechanism", "0x210a"},
-    {"CKM_AES_GCM", "gcm_iv", "caller"},
-    {"CKM_AES_GCM", "gcm_iv", "overwritten"},
-    {"CKM_AES_GCM", "gcm_iv", "appended"},
-    {"", "mode", "native"},
-    {"the key set", "mac", "generic"},
-    {"the key set", "mac", "typed"},
-    {"the key set", "mac", "rsa"},
+    {{.attribute = CKA_ALLOWED_MECHANISMS}, "allowed_mechanisms", "no"},
+    {{.attribute = CKA_UNWRAP_TEMPLATE}, "unwrap_template", "no"},
+    {{.attribute = CKA_WRAP_WITH_TRUSTED}, "trusted", "no"},
+    {{.step = KM_HSM_TRUST}, "trusted", "no"},
+    {{.attribute = CKA_VALUE_LEN}, "value_len", "no"},
+    {{.attribute = CKA_VALUE_LEN, .is_missing = true}, "value_len", "yes"},
+    {{.mechanism = CKM_RSA_PKCS_OAEP}, "oaep_hash", "sha256"},
+    {{.mechanism = CKM_RSA_PKCS_OAEP}, "oaep_hash", "sha1"},
+    {{.step = KM_HSM_KEY_SET_TEST}, "wrap_mechanism", "0x210b"},
+    {{.step = KM_HSM_KEY_SET_TEST}, "wrap_mechanism", "0x210a"},
+    {{.mechanism = CKM_AES_GCM}, "gcm_iv", "caller"},
+    {{.mechanism = CKM_AES_GCM}, "gcm_iv", "overwritten"},
+    {{.mechanism = CKM_AES_GCM}, "gcm_iv", "appended"},
+    {{.step = KM_HSM_ANY_STEP}, "mode", "native"},
+    {{.step = KM_HSM_KEY_SET}, "mac", "generic"},
+    {{.step = KM_HSM_KEY_SET}, "mac", "typed"},
+    {{.step = KM_HSM_KEY_SET}, "mac", "rsa"},
 };
 #define N_ALTERNATIVES KM_COUNT(alternatives)
 
@@ -92,7 +92,7 @@ void km_hsm_check_print(const char *result, const char *name, const char *text)
     char copy[KM_ERROR_REASON_MAX];
     char *rest = NULL;
 
-    snprintf(copy, sizeof(copy), "%.*s", (int)strcspn(text, ";"), text);
+    snprintf(copy, sizeof(copy), "%.*s", km_cause_len(text), text);
     km_sanitize_text(copy);
     km_result_append("results", "status=%s check=%s message=%s", result, name, copy);
 
@@ -273,17 +273,27 @@ static bool has_changed_settings(const struct check *check)
     return false;
 }
 
-/* Applies the next setting that may help against `reason`. False if none is left. */
-static bool change_setting(struct check *check, const char *reason)
+static bool has_symptom(const struct km_hsm_failure *failure, const struct km_hsm_failure *symptom)
 {
-    /* No setting helps against a crash, a lost connection or a full token. */
-    if (strstr(reason, "the HSM returned") || strstr(reason, "the HSM is ") ||
-        strstr(reason, "the HSM process"))
+    if (symptom->attribute != 0)
+        return failure->attribute == symptom->attribute &&
+               failure->is_missing == symptom->is_missing;
+    if (symptom->mechanism != 0)
+        return failure->mechanism == symptom->mechanism;
+    if (symptom->step == KM_HSM_KEY_SET && failure->step == KM_HSM_KEY_SET_TEST)
+        return true;
+    return symptom->step == KM_HSM_ANY_STEP || failure->step == symptom->step;
+}
+
+/* Applies the next setting that may help against `failure`. False if none is left. */
+static bool change_setting(struct check *check, const struct km_hsm_failure *failure)
+{
+    if (failure->kind == KM_HSM_FAULT)
         return false;
 
     for (size_t i = 0; i < N_ALTERNATIVES; i++) {
         const struct alternative *setting = &alternatives[i];
-        if (check->was_tried[i] || !strstr(reason, setting->symptom))
+        if (check->was_tried[i] || !has_symptom(failure, &setting->symptom))
             continue;
 
         check->was_tried[i] = true;
@@ -332,12 +342,13 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
 
     catch_signals();
     do {
+        *error = (struct km_error){0};
         works = run_steps(&check, error);
         if (works && !is_interrupted)
             check_storage_key(&check);
         if (!clean_up(&check, "of the check's own objects", error))
             return false;
-    } while (!works && !is_interrupted && change_setting(&check, error->reason));
+    } while (!works && !is_interrupted && change_setting(&check, &error->hsm));
 
     if (is_interrupted || !works) {
         km_error_set(error, "%s",

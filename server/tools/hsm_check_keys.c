@@ -309,6 +309,7 @@ static bool wait_until_up(struct tester *t)
     }
 
     km_error_set(t->error, "the HSM is %s", km_hsm_state_name(status.state));
+    t->error->hsm.kind = KM_HSM_FAULT;
     t->is_stopped = true;
     return false;
 }
@@ -329,6 +330,9 @@ static bool run_step(struct tester *t, step_fn *step, struct key *key, const str
         t->first = t->second = (ProtobufCBinaryData){0, NULL};
         if (result != KM_BE_UNAVAILABLE && result != KM_BE_RETRY_OTHER)
             break;
+
+        if (t->error->hsm.kind == KM_HSM_OTHER)
+            t->error->hsm.kind = KM_HSM_FAULT;
         usleep(RETRY_US);
     }
 
@@ -368,8 +372,9 @@ static bool test_mechanisms(struct tester *t, struct key *key)
             continue;
         }
 
-        if (!strstr(t->error->reason, mech->name))
+        if (t->error->hsm.mechanism != mech->type)
             km_error_set(t->error, "%s: %s", mech->name, t->error->reason);
+        t->error->hsm.mechanism = mech->type;
 
         /* File encryption and the agent rely on GCM if the HSM lists it. */
         if (t->is_stopped || mech->type == CKM_AES_GCM)
@@ -378,7 +383,7 @@ static bool test_mechanisms(struct tester *t, struct key *key)
     }
 
     if (n_working == 0 && (key->kind->flags & REQUIRED)) {
-        km_error_set(t->error, "no mechanism works");
+        *t->error = (struct km_error){.reason = "no mechanism works"};
         return fail(t, key->kind->name);
     }
 
@@ -420,6 +425,7 @@ static bool test_rotation(struct tester *t, const char *so_pin)
     /* Some libraries see only the objects that existed when they were initialized. */
     t->hsm->ops->close(t->hsm);
     t->hsm = NULL;
+    *t->error = (struct km_error){0};
     if (km_hsm_rotate(t->conf, so_pin, 2, t->error) != KM_OK ||
         km_hsm_open(t->conf, t->builtin, &t->hsm, t->error) != KM_OK)
         return fail(t, "hsm rotate");
@@ -441,10 +447,12 @@ bool km_hsm_check_keys(const struct km_hsm_conf *conf, const char *so_pin, struc
     km_error_set(error, "the built-in back end cannot start");
     if (km_secret_new(&master_key, KM_MASTER_KEY_LEN) != KM_OK ||
         km_builtin_open(&master_key, &t.builtin) != KM_OK ||
-        km_hsm_open(conf, t.builtin, &t.hsm, error) != KM_OK)
+        km_hsm_open(conf, t.builtin, &t.hsm, error) != KM_OK) {
+        error->hsm.kind = KM_HSM_FAULT;
         works = fail(&t, "back end");
-    else
+    } else {
         works = test_keys(&t) && test_rotation(&t, so_pin);
+    }
 
     for (size_t i = 0; i < N_KINDS; i++)
         key_clear(&t.keys[i]);

@@ -184,7 +184,7 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
     if (reply.status != KM_OK) {
         /* A reply to the operator is too short for the whole cause and its remedy. */
         km_log(KM_LOG_WARN, "refusing a new master key: %s", error.reason);
-        error.reason[strcspn(error.reason, ";")] = '\0';
+        error.reason[km_cause_len(error.reason)] = '\0';
         km_error_set(&error,
                      "a restart would fail: %.160s; restart no server, and see this server's log",
                      error.reason);

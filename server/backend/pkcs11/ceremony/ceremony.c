@@ -33,13 +33,21 @@ static enum km_err err_of_fault(enum km_fault fault)
     }
 }
 
-enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error)
+enum km_err km_ceremony_step_rv(enum km_hsm_step step, CK_RV rv, const char *action,
+                                struct km_error *error)
 {
     if (rv == CKR_OK)
         return KM_OK;
 
     km_refusal_explain(connected, rv, action, true /* can_wait */, error);
+    if (error)
+        error->hsm.step = step;
     return err_of_fault(km_fault_of(rv));
+}
+
+enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error)
+{
+    return km_ceremony_step_rv(KM_HSM_ANY_STEP, rv, action, error);
 }
 
 enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,
@@ -92,7 +100,7 @@ enum km_err km_ceremony_prove_sets(struct km_library *library,
 
     CK_RV rv = km_keysets_find(library, NULL, &sets);
     if (rv != CKR_OK)
-        return km_ceremony_rv(rv, "checking the key sets", error);
+        return km_ceremony_step_rv(KM_HSM_KEY_SET, rv, "checking the key sets", error);
 
     for (size_t i = 0; i < expected->n; i++) {
         const struct km_keyset_info *set = &expected->sets[i];
@@ -142,11 +150,12 @@ static enum km_err complete_set(struct km_library *library, struct km_keysets *s
         if (rv == CKR_OK)
             rv = km_keysets_find(library, NULL, sets);
         if (rv != CKR_OK)
-            return km_ceremony_rv(rv, "generating the key set", error);
+            return km_ceremony_step_rv(KM_HSM_KEY_SET, rv, "generating the key set", error);
 
         /* The search only marks a key that the HSM refuses to use. */
         if (!km_keyset_get(sets, number, &set) && km_refusal_last_rv() != CKR_OK)
-            return km_ceremony_rv(km_refusal_last_rv(), "testing the key set", error);
+            return km_ceremony_step_rv(KM_HSM_KEY_SET_TEST, km_refusal_last_rv(),
+                                       "testing the key set", error);
     }
 
     if (km_keyset_get(sets, number, &set))

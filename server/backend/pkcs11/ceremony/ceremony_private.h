@@ -11,6 +11,10 @@
 /* Converts an HSM's return value to an error whose reason names `action`. KM_OK for CKR_OK. */
 enum km_err km_ceremony_rv(CK_RV rv, const char *action, struct km_error *error);
 
+/* As km_ceremony_rv, and records `step` in error->hsm. */
+enum km_err km_ceremony_step_rv(enum km_hsm_step step, CK_RV rv, const char *action,
+                                struct km_error *error);
+
 /* Loads the library in a sandboxed child process and opens it through the proxy, without logging
  * in. Call km_ceremony_close also on failure. Errors: those of km_proxy_open, km_library_open. */
 enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,

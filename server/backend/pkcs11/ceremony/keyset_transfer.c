@@ -172,8 +172,9 @@ static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__Transpo
 
     enum km_err err = km_ceremony_require_set(conf, &sets, error);
     if (err == KM_OK)
-        err = km_ceremony_rv(fill_grant(&library, &sets, transport, public, grant),
-                             "wrapping the key sets", error);
+        err = km_ceremony_step_rv(KM_HSM_KEY_SET,
+                                  fill_grant(&library, &sets, transport, public, grant),
+                                  "wrapping the key sets", error);
 
     CK_RV rv = km_transport_clean(&library);
     if (err == KM_OK)
@@ -309,7 +310,7 @@ static enum km_err import_grant(struct km_library *library, const struct km_keys
     if (rv == CKR_OK && transport != KM_NO_OBJECT)
         rv = km_object_destroy(library, transport);
     if (rv != CKR_OK)
-        return km_ceremony_rv(rv, "importing the key sets", error);
+        return km_ceremony_step_rv(KM_HSM_KEY_SET, rv, "importing the key sets", error);
 
     return km_ceremony_prove_sets(library, &granted, error);
 }

@@ -197,7 +197,7 @@ static enum km_err trust(struct km_library *library, const Kmh__TransportKey *ke
         km_library_session_release(library, session, rv);
     }
 
-    return km_ceremony_rv(rv, "trusting the transport key", error);
+    return km_ceremony_step_rv(KM_HSM_TRUST, rv, "trusting the transport key", error);
 }
 
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,

@@ -102,7 +102,7 @@ static CK_RV begin_gcm(enum km_hsm_gcm_iv source, const Kmw__Mechanism *param, C
         return CKR_OK;
     if (!param->generate_iv)
         return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                          "CKM_AES_GCM: this HSM does not encrypt with a given IV; use a generated "
+                          "this HSM does not encrypt with a given GCM IV; use a generated "
                           "IV, or a key of the built-in back end");
 
     memset(gcm->pIv, 0, gcm->ulIvLen);
@@ -123,17 +123,15 @@ static CK_RV finish_gcm(enum km_hsm_gcm_iv source, const Kmw__CryptoRequest *use
 
     if (result->len != len + appended_len ||
         (!param->generate_iv && memcmp(iv, param->iv.data, param->iv.len) != 0))
-        return km_fail_rv(
-            error, CKR_MECHANISM_PARAM_INVALID,
-            "CKM_AES_GCM: the HSM ignores the given IV or tag length; check gcm_iv in [hsm]");
+        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
+                          "the HSM ignores the given GCM IV or tag length; check gcm_iv in [hsm]");
     if (!param->generate_iv || appended_len > 0)
         return CKR_OK;
 
     /* With a wrong setting, all encryptions would have the same IV, which breaks GCM. */
     if (memcmp(iv, zeros, param->iv.len) == 0)
-        return km_fail_rv(
-            error, CKR_MECHANISM_PARAM_INVALID,
-            "CKM_AES_GCM: the HSM did not choose an IV; set gcm_iv = caller in [hsm]");
+        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
+                          "the HSM did not choose a GCM IV; set gcm_iv = caller in [hsm]");
 
     memcpy(result->data + len, iv, param->iv.len);
     result->len += param->iv.len;

@@ -547,6 +547,10 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
         km_key_cache_evict(p11->cache, request->object);
     ret->message.rv = error->rv;
     ret->message.reason = error->reason;
+    ret->message.failure = error->hsm.kind;
+    ret->message.refused_mechanism = error->hsm.mechanism;
+    ret->message.refused_attribute = error->hsm.attribute;
+    ret->message.is_attribute_missing = error->hsm.is_missing;
     if (ret->object.metadata.len > 0)
         ret->message.object = &ret->object;
     if (ret->public_object.metadata.len > 0)

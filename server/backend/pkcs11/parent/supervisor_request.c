@@ -148,6 +148,14 @@ static void explain(enum km_err err, const Kmh__Reply *reply, struct km_error *e
                      err == KM_ERR_TIMEOUT ? "did not respond in time" : "crashed or exited");
     else if (reply->reason[0] != '\0')
         km_error_set(error, "%s", reply->reason);
+
+    if (err == KM_OK)
+        error->hsm = (struct km_hsm_failure){
+            .kind = (enum km_hsm_failure_kind)reply->failure,
+            .mechanism = reply->refused_mechanism,
+            .attribute = reply->refused_attribute,
+            .is_missing = reply->is_attribute_missing,
+        };
 }
 
 /* --- requests that a key generation or import blocks --- */

@@ -149,7 +149,11 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
     char mechanism[64] = "";
     char cause[64] = "";
 
+    if (!error)
+        return;
+
     if (rv != call.rv || !km_fault_may_be_refusal(rv)) {
+        error->hsm = (struct km_hsm_failure){.kind = KM_HSM_FAULT};
         km_error_set(error, "%s: the HSM returned %s", action, km_fault_text(rv, rv_text));
         return;
     }
@@ -169,6 +173,12 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
     if (is_missing && library->conf->quirks.wants_value_len)
         remedy = "give the length: 32 under RSA alone, else a multiple of 8";
 
+    error->hsm = (struct km_hsm_failure){
+        .kind = KM_HSM_REFUSAL,
+        .mechanism = mech ? mech->type : 0,
+        .attribute = attribute != KM_NO_ATTRIBUTE ? attribute : 0,
+        .is_missing = is_missing,
+    };
     km_error_set(error, "%s: the HSM refuses %s%s%s: %s; %s", action, call.function, mechanism,
                  cause, km_fault_text(rv, rv_text), remedy);
 }

@@ -40,8 +40,8 @@ void km_refusal_clear(void);
 CK_RV km_refusal_last_rv(void);
 
 /* Sets the reason in `error` to "ACTION: CAUSE; REMEDY" if `rv` is a refusal of this thread's last
- * failed call, and otherwise to `action` and the name of `rv`. May call km_refusal_probe, to which
- * it passes `can_wait`. */
+ * failed call, and otherwise to `action` and the name of `rv`. Also sets error->hsm. May call
+ * km_refusal_probe, to which it passes `can_wait`. */
 void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action, bool can_wait,
                         struct km_error *error);
 
