@@ -24,6 +24,7 @@ enum {
     RENEW = CLI_RENEWS_FIRST,
     WAIT = CLI_TAKES_WAIT,
     THREADED = CLI_IS_THREADED,
+    LINES = CLI_PRINTS_LINES,
 };
 
 const struct cli_command cli_commands[] = {

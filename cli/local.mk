@@ -237,6 +237,8 @@ keymoot_SOURCES = \
 	cli/keys/key_create.c \
 	cli/keys/key_csr.c \
 	cli/keys/key_destroy.c \
+	cli/keys/key_existing.c \
+	cli/keys/key_existing.h \
 	cli/keys/key_export.c \
 	cli/keys/key_file.c \
 	cli/keys/key_file.h \

@@ -209,7 +209,7 @@ cluster_free_slot() { sed -n '/^Slot/{s/.*(\(0x[0-9a-f]*\)).*/\1/;h};/uninitiali
 
 # cluster_leader DIR: prints the leader's name, or nothing if there is no leader.
 cluster_leader() {
-    cluster_status "$1" | jq -r 'first(.servers[] | select(.leader == true) | .name)'
+    cluster_status "$1" | jq -r 'first(.servers[]? | select(.leader == true) | .name)'
 }
 
 # cluster_wait DIR [SECONDS]: waits until a leader answers.

@@ -321,7 +321,7 @@ static int init(const struct km_server_conf *conf, bool is_join)
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
     }
 
-    km_result_set("data_dir=%s server=%s id=%u is_new=%d", conf->data_dir, conf->name, conf->id,
+    km_result_set("data_dir=%s server=%s id=%u changed=%d", conf->data_dir, conf->name, conf->id,
                   !is_repeat);
     printf("%s: %sinitialized for server %u (%s)", conf->data_dir, is_repeat ? "already " : "",
            conf->id, conf->name);
@@ -397,7 +397,7 @@ static int run_offline(enum km_offline_command command, int argc, char **argv)
 /* Turns a write error on standard output, such as a full disk, into a failure. */
 static int check_output(int code)
 {
-    if (km_result_close(code))
+    if (km_result_close(code, code == EXIT_SUCCESS ? NULL : "failed"))
         return code;
 
     fputs("keymootd: cannot write to standard output\n", stderr);

@@ -122,7 +122,7 @@ static void report_ready(const struct agent *agent, const struct settings *setti
 
     km_result_set("token=%s address=%s kms_socket=%s kmip_address=%s", agent->mount,
                   settings->address, settings->kms_socket, settings->kmip.address);
-    km_result_close(CLI_OK);
+    km_result_close(CLI_OK, NULL);
     sd_notify(0, "READY=1");
 }
 
@@ -225,8 +225,7 @@ enum cli_exit cli_agent(void)
     agent.mount = cli_options.token;
     enum cli_exit code = login_open(cli_options.token, cli_options.pin_file, &agent.login);
     if (code == CLI_OK && !login_is_client(agent.login))
-        code =
-            KM_LOG_FAILURE(CLI_REFUSED, "the agent needs a client's certificate; check --config");
+        code = KM_LOG_FAILURE(CLI_DENIED, "the agent needs a client's certificate; check --config");
     if (code == CLI_OK && settings.bearer_file)
         code = read_bearer_token(&settings, &agent.bearer_token);
     if (code == CLI_OK)

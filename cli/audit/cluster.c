@@ -83,7 +83,7 @@ static Kmw__Reply *call(struct audit_source *source, Kmw__Request *request)
     source->error.rv = 0;
     if (source->client)
         source->code = cluster_try_call(source->client, request, &reply, &source->error);
-    if (source->error.rv != 0)
+    if (source->error.rv != 0 && !cli_is_refusal(source->code))
         source->code = CLI_REFUSED;
     else if (source->code == CLI_UNREACHABLE)
         km_error_set(&source->error, "it is down or has no lease; see `keymoot cluster status`");
@@ -262,7 +262,7 @@ static enum cli_exit report_no_answer(const struct audit_cluster *cluster)
 {
     for (size_t i = 0; i < cluster->n_sources; i++)
         if (cluster->sources[i].code != CLI_UNREACHABLE && cluster->sources[i].code != CLI_OK)
-            return KM_LOG_FAILURE(cluster->sources[i].code, "%s", cluster->sources[i].error.reason);
+            return cli_fail(cluster->sources[i].code, &cluster->sources[i].error);
 
     return KM_LOG_FAILURE(CLI_UNREACHABLE, "no server that has a lease answers; see `keymoot "
                                            "cluster status`");

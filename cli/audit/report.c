@@ -333,7 +333,7 @@ static enum cli_exit write_report(struct report *report, const char *path, const
         path = dated;
 
     if (tls->self.role != KM_ROLE_AUDITOR && tls->self.role != KM_ROLE_OFFICER)
-        return KM_LOG_FAILURE(CLI_REFUSED, "%s cannot sign a report; use an auditor's --context",
+        return KM_LOG_FAILURE(CLI_DENIED, "%s cannot sign a report; use an auditor's --context",
                               tls->self.who);
     if (km_file_exists(path))
         return KM_LOG_FAILURE(CLI_FAILED, "%s exists; give --out another file", path);

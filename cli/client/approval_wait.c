@@ -9,7 +9,6 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "common/util/log_style.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -28,16 +27,6 @@ struct waiter {
 };
 
 struct approval_wait approval_wait;
-
-uint64_t approval_pending_in(const Kmw__Reply *reply)
-{
-    char id[17];
-
-    if (!reply || reply->rv == CKR_OK ||
-        sscanf(reply->reason, KM_APPROVAL_IS_PENDING("%16[0-9a-f]") "%c", id, &(char){0}) != 2)
-        return 0;
-    return strtoull(id, NULL, 16);
-}
 
 unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval)
 {
@@ -123,7 +112,7 @@ static enum cli_exit describe_end(const Kmw__ApprovalInfo *approval, struct km_e
         km_error_set(error, "is void because the policy has changed; repeat the command");
 
     km_error_set(error, "approval " ID_FORMAT " %s", approval->id, error->reason);
-    return CLI_REFUSED;
+    return strcmp(approval->state, "rejected") == 0 ? CLI_DENIED : CLI_REFUSED;
 }
 
 /* Returns CLI_PROCEED if the wait continues. */
@@ -173,8 +162,11 @@ static enum cli_exit wait_for_votes(struct km_client *client, uint64_t id, struc
     approval_wait.spent_ms += km_boot_ms() - start_ms;
 
     /* `error` keeps the code of the request's own refusal, which callers may interpret. */
-    if (code != CLI_OK)
+    if (code != CLI_OK) {
         km_error_set(error, "%s", cause.reason);
+        error->request = cause.request;
+        error->request.approval_id = id;
+    }
     return code;
 }
 
@@ -200,15 +192,11 @@ static enum cli_exit give_up(struct km_client *client, uint64_t id, uint64_t pre
 enum cli_exit approval_obtain(struct km_client *client, Kmw__Request *request, uint64_t id,
                               uint64_t previous, struct km_error *error)
 {
-    char text[17];
     enum cli_exit code;
 
     /* After a rejection, do not vote or wait for the command's other parts. */
-    if (!cli_options.waits_for_approval || !error || approval_wait.has_failed) {
-        snprintf(text, sizeof(text), ID_FORMAT, id);
-        km_result_set("pending_approval=%s", text);
-        return CLI_REFUSED;
-    }
+    if (!cli_options.waits_for_approval || !error || approval_wait.has_failed)
+        return CLI_PENDING;
 
     /* The same approval is pending again if a voter was revoked at the last moment. */
     if (previous == 0 || previous == id)

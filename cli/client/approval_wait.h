@@ -16,9 +16,6 @@ extern struct approval_wait {
     enum cli_exit (*recheck)(struct km_error *error);
 } approval_wait;
 
-/* Returns the id of the approval that holds the request back, or 0. `reply` may be NULL. */
-uint64_t approval_pending_in(const Kmw__Reply *reply);
-
 /* Returns the number of further votes that the approval needs at least. */
 unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval);
 

@@ -27,25 +27,32 @@
 #define ROUND_TRIP_MS 300      /* assumed until a status is known */
 #define ROUND_TRIP_MAX_MS 2000 /* a status that reports more is not believed */
 
-#define REQUEST_ID_PREFIX " (request "
 #define ANY_REPLY "a reply from the cluster"
-#define RULE_PREFIX " (rule "
 #define CHECK_SERVERS \
     "check the addresses under [servers] and that the servers run, or try `keymoot doctor`"
 
-/* Remedies for the error codes in replies, if the server's reason has none. */
+/* Remedies for the error codes in replies, if the server gives none. */
 static const struct {
     CK_RV rv;
     const char *remedy;
 } refusals[] = {
-    {CKR_PIN_INCORRECT, "; check the PIN or its file, because ten wrong PINs lock it"},
-    {CKR_PIN_LOCKED, "; an officer can run `keymoot token unlock`"},
-    {CKR_TOKEN_NOT_PRESENT, "; see `keymoot token list`"},
-    {CKR_KEY_HANDLE_INVALID, "; see `keymoot key list`"},
-    {CKR_FUNCTION_NOT_SUPPORTED, "; the server may be older than this command"},
-    {CKR_DEVICE_ERROR, "; see `keymoot cluster status`"},
-    {CKR_GENERAL_ERROR, "; see the servers' logs"},
-    {CKR_KEYMOOT_VERSION_MISMATCH, "; see `keymoot secret history`"},
+    {CKR_PIN_INCORRECT, "check the PIN or its file, because ten wrong PINs lock it"},
+    {CKR_PIN_LOCKED, "an officer can run `keymoot token unlock`"},
+    {CKR_TOKEN_NOT_PRESENT, "see `keymoot token list`"},
+    {CKR_KEY_HANDLE_INVALID, "see `keymoot key list`"},
+    {CKR_FUNCTION_NOT_SUPPORTED, "the server may be older than this command"},
+    {CKR_DEVICE_ERROR, "see `keymoot cluster status`"},
+    {CKR_GENERAL_ERROR, "see the servers' logs"},
+    {CKR_KEYMOOT_VERSION_MISMATCH, "see `keymoot secret history`"},
+};
+
+static const enum cli_exit statuses[] = {
+    [KMW__REPLY__FAILURE__OTHER] = CLI_REFUSED,
+    [KMW__REPLY__FAILURE__NOT_FOUND] = CLI_NOT_FOUND,
+    [KMW__REPLY__FAILURE__CONFLICT] = CLI_CONFLICT,
+    [KMW__REPLY__FAILURE__DENIED] = CLI_DENIED,
+    [KMW__REPLY__FAILURE__WRONG_PIN] = CLI_WRONG_PIN,
+    [KMW__REPLY__FAILURE__PENDING] = CLI_PENDING,
 };
 
 /* The results that commands rely on. A server may be hostile, so each reply is checked. */
@@ -212,6 +219,9 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
 
         km_error_set(error, "no reply from the cluster: %.700s; %s",
                      causes[0] != '\0' ? causes : km_err_text(err), failures[i].advice);
+        if (error)
+            snprintf(error->request.remedy, sizeof(error->request.remedy), "%s",
+                     failures[i].advice);
         return failures[i].code;
     }
 
@@ -219,47 +229,55 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
     return CLI_FAILED;
 }
 
+/* Returns what the command adds to the server's remedy, or NULL. */
 static const char *remedy_for(const Kmw__Reply *reply)
 {
-    if (approval_pending_in(reply) != 0 && (cli_invocation.command->flags & CLI_TAKES_WAIT))
-        return "; keep the same arguments, and add --wait to wait for the votes";
+    if (reply->approval_id != 0 && (cli_invocation.command->flags & CLI_TAKES_WAIT))
+        return "keep the same arguments, and add --wait to wait for the votes";
     if (reply->is_wrong_role)
-        return ", so use --context with one from `keymoot context list`, or --config";
-    if (strpbrk(reply->reason, ";`"))
-        return "";
+        return "use --context with one from `keymoot context list`, or --config";
+    if (reply->remedy[0] != '\0')
+        return NULL;
     if (reply->is_policy_denial)
-        return "; ask an officer to check it with `keymoot policy explain`";
+        return "ask an officer to check it with `keymoot policy explain`";
 
     for (size_t i = 0; i < KM_COUNT(refusals); i++)
         if (refusals[i].rv == reply->rv)
             return refusals[i].remedy;
-    return "";
+    return NULL;
 }
 
-static enum cli_exit describe_refusal(const Kmw__Reply *reply, struct km_error *error)
+static void describe_refusal(const Kmw__Reply *reply, struct km_error *error)
 {
+    struct km_failed_request *request = &error->request;
+    const char *remedy = remedy_for(reply);
+
     if (reply->reason[0] != '\0')
-        km_fail_rv(error, reply->rv, "%.400s%s", reply->reason, remedy_for(reply));
+        km_fail_rv(error, reply->rv, "%.400s", reply->reason);
     else
-        km_fail_rv(error, reply->rv, "the server returned error 0x%" PRIx64 "%s", reply->rv,
-                   remedy_for(reply));
-    return reply->rv == CKR_DEVICE_ERROR ? CLI_UNREACHABLE : CLI_REFUSED;
+        km_fail_rv(error, reply->rv, "the server returned error 0x%" PRIx64, reply->rv);
+    if (remedy)
+        km_error_set(error, "%s%s%s", error->reason, reply->is_wrong_role ? ", so " : "; ", remedy);
+
+    request->approval_id = reply->approval_id;
+    snprintf(request->rule, sizeof(request->rule), "%s", reply->rule);
+    snprintf(request->remedy, sizeof(request->remedy), "%s", remedy ? remedy : reply->remedy);
 }
 
-/* Ends the reason with the request's id, and moves the server's "(rule NAME)" next to it. */
+static enum cli_exit status_of_refusal(const Kmw__Reply *reply)
+{
+    if (reply->rv == CKR_DEVICE_ERROR)
+        return CLI_UNREACHABLE;
+    return (size_t)reply->failure < KM_COUNT(statuses) ? statuses[reply->failure] : CLI_REFUSED;
+}
+
 static void add_reference(uint64_t id, struct km_error *error)
 {
-    char *rule = strstr(error->reason, RULE_PREFIX);
-    char *end = rule ? strchr(rule, ')') : NULL;
+    char reference[KM_REFERENCE_SIZE];
 
-    if (!end) {
-        km_error_set(error, "%s" REQUEST_ID_PREFIX "%016" PRIx64 ")", error->reason, id);
-        return;
-    }
-
-    *rule = *end = '\0';
-    km_error_set(error, "%s%s" REQUEST_ID_PREFIX "%016" PRIx64 ", rule %s)", error->reason, end + 1,
-                 id, rule + strlen(RULE_PREFIX));
+    error->request.id = id;
+    km_error_set(error, "%s %s", error->reason,
+                 km_request_reference(id, error->request.rule, reference));
 }
 
 void cluster_free_reply(Kmw__Reply **reply)
@@ -270,8 +288,10 @@ void cluster_free_reply(Kmw__Reply **reply)
 static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *reply,
                                  struct km_error *error)
 {
+    if (reply->rv != CKR_OK && error)
+        describe_refusal(reply, error);
     if (reply->rv != CKR_OK)
-        return describe_refusal(reply, error);
+        return status_of_refusal(reply);
     if (request->dry_run && request->op_case != KMW__REQUEST__OP_HSM_ADOPT) /* it has no result */
         return CLI_OK;
 
@@ -285,7 +305,7 @@ static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *
     return CLI_OK;
 }
 
-/* As cluster_try_call, without --wait. Always sets `*ret_approval`; see approval_pending_in. */
+/* As cluster_try_call, without --wait. Sets `*ret_approval` to Reply.approval_id, or to 0. */
 static enum cli_exit send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                   uint64_t *ret_approval, struct km_error *error)
 {
@@ -293,6 +313,9 @@ static enum cli_exit send_request(struct km_client *client, Kmw__Request *reques
                    km_request_may_be_slow(request) ? "the cluster to create the key" : ANY_REPLY);
     struct km_error causes = {0};
     Kmw__Reply *reply = NULL;
+
+    if (error)
+        error->request = (struct km_failed_request){0};
 
     enum km_err err = km_client_try_call(client, request, true /* retryable */, &reply, &causes);
     enum cli_exit code =
@@ -302,7 +325,7 @@ static enum cli_exit send_request(struct km_client *client, Kmw__Request *reques
     if (code != CLI_OK && error && (reply || err == KM_ERR_UNDECIDED))
         add_reference(request->id, error);
 
-    *ret_approval = approval_pending_in(reply);
+    *ret_approval = reply ? reply->approval_id : 0;
     if (code == CLI_OK && ret)
         *ret = reply;
     else
@@ -332,7 +355,7 @@ static void finish_dry_run(struct km_client *client, Kmw__Request request)
 
     enum cli_exit code = send_request(client, &request, &reply, &approval, &error);
     if (code != CLI_OK)
-        cli_exit(KM_LOG_FAILURE(code, "%s", error.reason));
+        cli_exit(cli_fail(code, &error));
     if (reply->reason[0] != '\0')
         km_log(KM_LOG_WARN, "%s", reply->reason);
 
@@ -360,11 +383,15 @@ enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, 
 
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
 {
-    const char *id = strstr(a->reason, REQUEST_ID_PREFIX);
+    char reference[KM_REFERENCE_SIZE];
+    size_t len = strlen(a->reason);
 
-    if (!id)
-        return strcmp(a->reason, b->reason) == 0;
-    return strncmp(a->reason, b->reason, (size_t)(id - a->reason) + strlen(REQUEST_ID_PREFIX)) == 0;
+    if (strlen(b->reason) != len || strcmp(a->request.rule, b->request.rule) != 0)
+        return false;
+
+    if (a->request.id != 0)
+        len -= MIN(len, strlen(km_request_reference(a->request.id, a->request.rule, reference)));
+    return memcmp(a->reason, b->reason, len) == 0;
 }
 
 enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret)
@@ -372,7 +399,7 @@ enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw_
     struct km_error error = {0};
     enum cli_exit code = cluster_try_call(client, request, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
@@ -403,7 +430,7 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
 
     enum cli_exit code = cluster_try_register(client, &change, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return cli_fail(code, &error);
 
     request->change = &change;
     code = cluster_call(client, request, ret);
@@ -426,7 +453,7 @@ enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
     struct km_error error = {0};
     enum cli_exit code = try_list_tokens(client, "", ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
@@ -458,7 +485,7 @@ enum cli_exit cluster_try_find_token(struct km_client *client, const char *label
         km_error_set(error, "there is no token '%s'; see `keymoot token list`", label);
     else
         km_error_set(error, "more than one token has the label '%s'", label);
-    return CLI_REFUSED;
+    return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;
 }
 
 static void remember_round_trips(const Kmw__ClusterStatusReply *status)
@@ -626,7 +653,7 @@ enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret)
 
     enum cli_exit code = cluster_try_status(client, &best, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return cli_fail(code, &error);
 
     if (rank(best->cluster_status) != RANK_LEADER &&
         cluster_read_conf(cli_options.config, &conf) == CLI_OK) {
@@ -729,7 +756,7 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
 
         /* Give up after a failed --wait, because a retry could open a new approval. */
         if (result != CLI_OK && approval_wait.has_failed)
-            return KM_LOG_FAILURE(result, "%s", error.reason);
+            return cli_fail(result, &error);
 
         enum cli_exit code = fetch_progress(progress_of, arg, &progress);
 
@@ -763,7 +790,7 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
                        "the change is not finished after %u s; see `keymoot cluster status`",
                        timeout_s);
             else
-                km_log(KM_LOG_ERROR, "%s", error.reason);
+                cli_fail(result, &error);
             return result == CLI_OK ? CLI_UNREACHABLE : result;
         }
 
@@ -831,7 +858,7 @@ const Kmw__TokenInfo *cluster_require_token(struct km_client *client, const char
 
     enum cli_exit code = cluster_try_find_token(client, label, &reply, &token, &error);
     if (code != CLI_OK)
-        cli_exit(KM_LOG_FAILURE(code, "%s", error.reason));
+        cli_exit(cli_fail(code, &error));
 
     keep_reply(reply);
     return token;
@@ -875,7 +902,7 @@ const Kmw__Server *cluster_require_server(const struct cluster_selector *selecto
         return server;
 
     snprintf(id, sizeof(id), "%u", selector->id);
-    cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+    cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
                             "the cluster has no server %s%s; see `keymoot cluster status`",
                             selector->name ? "named " : "", selector->name ? selector->name : id));
 }

@@ -79,7 +79,7 @@ void context_require_token(void)
 
     if (reply->token_list->n_tokens == 0)
         context_give_up(
-            KM_LOG_FAILURE(CLI_REFUSED, "this identity sees no token; ask an officer for one"));
+            KM_LOG_FAILURE(CLI_NOT_FOUND, "this identity sees no token; ask an officer for one"));
     if (reply->token_list->n_tokens > 1)
         context_give_up(KM_LOG_FAILURE(CLI_USAGE,
                                        "this identity sees several tokens; add --token with a "

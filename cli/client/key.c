@@ -200,7 +200,7 @@ enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
     struct km_error error = {0};
     enum cli_exit code = fetch_pages(NULL, client, token, selector, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
@@ -215,7 +215,7 @@ enum cli_exit key_find_with_login(struct login *login, const struct key_selector
     struct km_error error = {0};
     enum cli_exit code = key_try_find(login, selector, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 /* Anyone can give a public key any label, so one counts only if nothing else matches. */
@@ -279,7 +279,7 @@ const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_select
 
     cli_exit_on_failure(key_find_with_login(login, &by_key, &list));
     if (list.n == 0)
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+        cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
                                 "the token has no such key, or the policy hides it from this "
                                 "identity; see `keymoot key list`"));
 
@@ -297,7 +297,7 @@ enum cli_exit key_fetch_versions(struct login *login, ProtobufCBinaryData id, Km
     struct km_error error = {0};
     enum cli_exit code = key_request_show(login, key_reference(id, 0 /* version */), ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 const Kmw__KeyShowReply *key_require_versions(struct login *login, const Kmw__KeyInfo *key)
@@ -314,7 +314,7 @@ const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned 
     const Kmw__KeyInfo *version = key_find_version(show, number);
 
     if (!version)
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "the key has no version %u; see `keymoot key show`",
+        cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND, "the key has no version %u; see `keymoot key show`",
                                 number));
     return version;
 }

@@ -23,7 +23,6 @@
 #include <sys/stat.h>
 
 #define TICKET_MAX 1024
-#define CERTIFICATE_ENDED ", rule not-enrolled)" /* in an error of cluster_try_call */
 
 /* What a request needs to work in the token. */
 struct access {
@@ -221,7 +220,7 @@ static enum cli_exit get_ticket(struct login *login, const Kmw__TokenInfo *token
                      "the policy does not waive the PIN of token '%s' for this workload; ask an "
                      "officer to add the token to its without_pin, or use --pin-file",
                      login->label);
-        return CLI_REFUSED;
+        return CLI_DENIED;
     }
 
     return send_pin(login, access, error);
@@ -238,7 +237,7 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
     /* Repeating a wrong PIN would fill the audit log. */
     if (login->is_pin_refused) {
         km_error_set(error, "token '%s' has refused the PIN; correct the PIN file", login->label);
-        return CLI_REFUSED;
+        return CLI_WRONG_PIN;
     }
 
     enum cli_exit code = cluster_try_find_token(login->client, login->label, &list, &token, error);
@@ -269,8 +268,10 @@ static enum cli_exit renew_access(struct login *login, struct access *access,
 
     enum cli_exit code = login->code;
     *access = login->access;
-    if (code != CLI_OK)
+    if (code != CLI_OK) {
         km_error_set(error, "%s", login->error.reason);
+        error->request = login->error.request;
+    }
 
     pthread_mutex_unlock(&login->lock);
     return code;
@@ -336,19 +337,21 @@ enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is
     enum cli_exit code = log_in_and_send(login, request, change, ret, error);
 
     /* This refusal is definite only if the cluster also refuses a new certificate. */
-    if (code == CLI_REFUSED && renew_certificate && strstr(error->reason, CERTIFICATE_ENDED)) {
+    if (code == CLI_DENIED && renew_certificate &&
+        strcmp(error->request.rule, KM_RULE_NOT_ENROLLED) == 0) {
         code = renew_certificate();
         if (code == CLI_OK) {
             km_client_reload_certificates(login->client, false /* may_change_identity */);
             code = log_in_and_send(login, request, change, ret, error);
-        } else if (code != CLI_REFUSED) {
+        } else if (!cli_is_refusal(code)) {
             error->rv = CKR_DEVICE_ERROR;
         }
     }
 
     if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
-        error->rv = code == CLI_REFUSED ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
+        error->rv = cli_is_refusal(code) ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
 
+    error->request.exit_status = code;
     request->change = NULL;
     return code;
 }
@@ -359,7 +362,7 @@ enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_cha
     struct km_error error = {0};
     enum cli_exit code = login_try_call(login, request, is_change, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 bool login_is_unavailable(const struct km_error *error)
@@ -442,5 +445,5 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
                    "several objects in token '%s' have the label '%s'; rename all but one",
                    login->label, label);
-    return CLI_REFUSED;
+    return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;
 }

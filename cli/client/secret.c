@@ -108,6 +108,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
     body.name = (char *)name;
     body.value = km_bytes(update->data, update->len);
     body.has_fields = update->has_fields;
+    body.skips_equal = update->skips_equal;
     body.generate = update->format;
     body.rotates = update->rotates;
     body.has_expectation = update->checks_version;

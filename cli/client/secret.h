@@ -33,6 +33,7 @@ struct secret_update {
     const uint8_t *data; /* borrowed; 1 to KM_SECRET_VALUE_MAX bytes */
     size_t len;
     bool has_fields;
+    bool skips_equal; /* as in kmw.SecretPut */
 
     /* Instead of `data`, one of these: */
     Kmw__SecretFormat *format; /* the cluster generates the value */

@@ -38,8 +38,8 @@ struct login *signer_connect(void)
     struct login *login = login_connect();
 
     if (!login_is_client(login))
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "only a client can use or read a key; use --context "
-                                             "or --config with a client certificate"));
+        cli_exit(KM_LOG_FAILURE(CLI_DENIED, "only a client can use or read a key; use --context "
+                                            "or --config with a client certificate"));
     return login;
 }
 
@@ -82,7 +82,7 @@ enum cli_exit signer_open(struct login *login, const Kmw__KeyInfo *version, stru
     struct km_error error = {0};
     enum cli_exit code = signer_try_open(login, version, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 void signer_close(struct signer *signer)
@@ -379,7 +379,7 @@ enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input
     struct km_error error = {0};
     enum cli_exit code = signer_try_sign(signer, input, ret, &error);
 
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,

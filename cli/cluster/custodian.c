@@ -148,13 +148,13 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
     request.dry_run = true;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-    bool needs_approval = code == CLI_OK && reply->reason[0] != '\0';
+    bool needs_approval = code == CLI_OK && reply->rule[0] != '\0';
     if (needs_approval)
         km_error_set(error, "the policy does not pin these custodians with this quorum, so %s",
                      reply->reason);
 
     km_client_free(client);
-    return code != CLI_REFUSED && !needs_approval;
+    return !cli_is_refusal(code) && !needs_approval;
 }
 
 bool custodians_check(const char *config, const char *paths, unsigned quorum, bool asks_servers,

@@ -95,7 +95,8 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     if (code == CLI_OK) {
         report(table, &adoption->body, reply->hsm_adopt);
     } else {
-        add_row(table, adoption->body.object, code == CLI_REFUSED ? "refused" : "failed", &nothing);
+        add_row(table, adoption->body.object, cli_is_refusal(code) ? "refused" : "failed",
+                &nothing);
         hsm_object_log(KM_LOG_ERROR, adoption->body.object, error.reason);
     }
 

@@ -118,9 +118,9 @@ static enum cli_exit send_change(const Kmw__Server *server, Kmw__MasterKeyChange
 
     enum cli_exit code = call_server(server, &request, ret, &error);
     if (code != CLI_OK && server)
-        km_log(KM_LOG_ERROR, "server %s: %s", server->name, error.reason);
+        cli_fail_in(code, &error, "server %s", server->name);
     else if (code != CLI_OK)
-        km_log(KM_LOG_ERROR, "%s", error.reason);
+        cli_fail(code, &error);
     else if (body->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE && server)
         printf("Server %s has the new key on its disk.\n", server->name);
     return code;
@@ -459,7 +459,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
 
     printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
            format_check(target).text);
-    km_result_set("master_key=%s is_new=%d", format_check(target).text, !is_repeated);
+    km_result_set("master_key=%s changed=%d", format_check(target).text, !is_repeated);
 
     code = wait_for_resealing(stall_s);
     if (code != CLI_OK)

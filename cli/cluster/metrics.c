@@ -65,7 +65,7 @@ static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw
     enum cli_exit code =
         server->is_up ? cluster_try_call_server(server, &request, &reply, &error) : CLI_UNREACHABLE;
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "no metrics from server %s: %s", server->name, error.reason);
+        return cli_fail_in(code, &error, "no metrics from server %s", server->name);
 
     json_t *samples = json_array();
 

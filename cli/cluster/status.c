@@ -23,12 +23,25 @@
 #define WARNINGS_MAX 32 /* from one server */
 
 static const struct cli_column columns[] = {
-    {"ID", "id"},           {"NAME", "name"},         {"ZONE", "zone"},
-    {"ROLE", "role"},       {"LEADER", "leader"},     {"UP", "up"},
-    {"SERVING", "serving"}, {"LAG", "lag"},           {"LEVEL", "feature_level"},
-    {"HSM", "hsm"},         {"ADDRESS", "address"},   {NULL, "peer_address"},
-    {NULL, "applied"},      {NULL, "problem"},        {NULL, "warning"},
-    {NULL, "key"},          {NULL, "admits_any_key"}, {0},
+    {"ID", "id"},
+    {"NAME", "name"},
+    {"ZONE", "zone"},
+    {"ROLE", "role"},
+    {"LEADER", "leader"},
+    {"UP", "up"},
+    {"SERVING", "serving"},
+    {"LAG", "lag"},
+    {"LEVEL", "feature_level"},
+    {"HSM", "hsm"},
+    {"ADDRESS", "address"},
+    {NULL, "peer_address"},
+    {NULL, "applied"},
+    {NULL, "problem"},
+    {NULL, "warning"},
+    {NULL, "key"},
+    {NULL, "admits_any_key"},
+    {NULL, "hsm_reason"},
+    {0},
 };
 
 const Kmw__ClusterStatusReply *cluster_own_status(const struct cluster_report *report, size_t i)
@@ -52,14 +65,12 @@ static const char *problem_of(const struct cluster_report *report, size_t i)
     return own ? own->problem : "no answer at its client address";
 }
 
-static void add_hsm(struct cli_table *table, const Kmw__ClusterStatusReply *own, bool is_json)
+static void add_hsm(struct cli_table *table, const Kmw__ClusterStatusReply *own)
 {
     if (!own)
         cli_table_cell(table, "?");
     else if (!own->hsm)
         cli_table_cell(table, "none");
-    else if (is_json && own->hsm->reason[0] != '\0')
-        cli_table_cell(table, "%s: %s", own->hsm->state, own->hsm->reason);
     else
         cli_table_cell(table, "%s", own->hsm->state);
 }
@@ -91,8 +102,7 @@ static void add_key(struct cli_table *table, const Kmw__Server *server)
     cli_table_cell(table, "%s", hex);
 }
 
-static void add_row(struct cli_table *table, const struct cluster_report *report, size_t i,
-                    bool is_json)
+static void add_row(struct cli_table *table, const struct cluster_report *report, size_t i)
 {
     const Kmw__Server *server = report->status->servers[i];
     const Kmw__ClusterStatusReply *own = cluster_own_status(report, i);
@@ -107,7 +117,7 @@ static void add_row(struct cli_table *table, const struct cluster_report *report
     cli_table_bool(table, problem[0] == '\0');
     add_lag(table, report->status, server);
     cli_table_number(table, server->feature_level);
-    add_hsm(table, own, is_json);
+    add_hsm(table, own);
     cli_table_cell(table, "%s", server->address);
 
     cli_table_cell(table, "%s", server->peer_address);
@@ -116,6 +126,7 @@ static void add_row(struct cli_table *table, const struct cluster_report *report
     cli_table_cell(table, "%s", own ? own->master_key_warning : "");
     add_key(table, server);
     cli_table_bool(table, admits_any_key(server));
+    cli_table_cell(table, "%s", own && own->hsm ? own->hsm->reason : "");
 }
 
 /* Prints the explanations that would make the table too wide. Returns true if there was one. */
@@ -133,7 +144,7 @@ static bool print_reasons(const struct cluster_report *report, size_t i)
                         "warning: %s: it has never connected, so any certificate with its name can "
                         "take its place; start it or remove it\n",
                         server->name);
-    if (own && own->hsm && !strstr(problem, own->hsm->reason))
+    if (own && own->hsm && own->hsm->reason[0] != '\0')
         len += km_print(stdout, "HSM of %s: %s: %s\n", server->name, own->hsm->state,
                         own->hsm->reason);
     if (own && own->master_key_warning[0] != '\0')
@@ -513,7 +524,7 @@ static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
     for (size_t i = 0; i < status->n_servers; i++) {
         if (status->servers[i]->is_up)
             report.replies[i] = cluster_fetch_server_status(status->servers[i]);
-        add_row(table, &report, i, is_json);
+        add_row(table, &report, i);
     }
 
     json_t *warnings = cluster_warnings(&report);

@@ -201,12 +201,13 @@ out:
 
 static const char *state_of(enum cli_exit code)
 {
+    if (cli_is_refusal(code))
+        return "refused";
+
     switch (code) {
     case CLI_OK:
     case CLI_NONCOMPLIANT:
         return "ok";
-    case CLI_REFUSED:
-        return "refused";
     case CLI_UNREACHABLE:
         return "unreachable";
     default:

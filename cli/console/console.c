@@ -47,7 +47,7 @@ static enum cli_exit read_identity(struct console *console)
 
     enum km_role role = console->identity.role;
     if (role != KM_ROLE_OPERATOR && role != KM_ROLE_OFFICER && role != KM_ROLE_AUDITOR)
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_DENIED,
                               "%s cannot use the console; use --config with the certificate of "
                               "an auditor, officer or operator",
                               console->identity.who);
@@ -88,7 +88,7 @@ static bool print_address(const struct console *console)
     if (cli_options.is_json)
         return km_result_write_secret("access_token", console->bearer_token.data,
                                       console->bearer_token.len) &&
-               km_result_close(CLI_OK);
+               km_result_close(CLI_OK, NULL);
 
     printf("Read-only console for cluster %s, as %s. Open this address:\n\n"
            "    http://%s/#token=%.*s\n\n"

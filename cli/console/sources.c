@@ -124,6 +124,12 @@ json_t *console_fetch_document(const struct console *console, const char *const 
     json_t *document = json_loadb(text, len, 0, NULL);
     free(text);
 
+    /* The outcome describes a failure already. */
+    if (json_object_del(document, "error") == 0 && json_object_size(document) == 0) {
+        json_decref(document);
+        document = NULL;
+    }
+
     if (!document && ret_outcome->code == CLI_OK)
         *ret_outcome = (struct console_outcome){CLI_FAILED, {.reason = "the result is malformed"}};
     return document;
@@ -135,7 +141,7 @@ static int64_t pause_ms(const struct source_row *row, enum cli_exit code, int64_
 
     if (code == CLI_OK || code == CLI_NONCOMPLIANT)
         pause_s = row->interval_s;
-    else if (code == CLI_REFUSED)
+    else if (cli_is_refusal(code))
         pause_s = REFUSED_INTERVAL_S;
 
     return MAX(pause_s * 1000, row->flags & SCAN ? SCAN_PAUSE_FACTOR * duration_ms : 0);

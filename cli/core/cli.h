@@ -30,12 +30,23 @@ enum cli_exit {
     CLI_FAILED = 1,
     CLI_USAGE = 2,
     CLI_UNREACHABLE = 3,
-    CLI_REFUSED = 4,
+    CLI_REFUSED = 4, /* for a reason that has no status below; see cli_is_refusal */
     CLI_CONF = 5,
     CLI_NONCOMPLIANT = 6,
     CLI_WARNINGS_FOUND = 7,
     CLI_ERRORS_FOUND = 8,
+    CLI_NOT_FOUND = 9,
+    CLI_CONFLICT = 10,
+    CLI_DENIED = 11,
+    CLI_WRONG_PIN = 12,
+    CLI_PENDING = 13,
 };
+
+/* True if `code` means that a request was refused, for whatever reason. */
+static inline bool cli_is_refusal(enum cli_exit code)
+{
+    return code == CLI_REFUSED || (code >= CLI_NOT_FOUND && code <= CLI_PENDING);
+}
 
 /* Which shared options a command takes, and how it runs. */
 enum cli_flag {
@@ -51,6 +62,7 @@ enum cli_flag {
     CLI_RENEWS_FIRST = 1 << 8,   /* it tries a JWT at once, as later failures reach only syslog */
     CLI_TAKES_WAIT = 1 << 9,     /* --wait, because the policy can demand approval for it */
     CLI_IS_THREADED = 1 << 10,   /* it has a thread per connection, so it locks more memory */
+    CLI_PRINTS_LINES = 1 << 11,  /* it may print JSON lines, among which an error has no place */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */
@@ -135,6 +147,13 @@ enum cli_exit cli_confirm(const char *question);
 /* As cli_confirm, but returns only if the command may proceed. */
 void cli_confirm_or_exit(const char *question);
 
+/* Logs `error`, records its fields for --json, and returns `code`. */
+enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error);
+
+/* As cli_fail, after putting the formatted context and a colon before the reason. */
+enum cli_exit cli_fail_in(enum cli_exit code, const struct km_error *error, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
 /* Prints the JSON result and exits with `code`. A write error on standard output, such as a full
  * disk, makes that a failure. */
 _Noreturn void cli_exit(enum cli_exit code);
@@ -144,6 +163,12 @@ void cli_exit_on_failure(enum cli_exit code);
 
 /* Keeps the secrets in this process's memory out of core dumps, until it executes a program. */
 enum cli_exit cli_disable_core_dumps(void);
+
+/* Shows the static analyzer, which reads one file at a time, that a failure stays one. */
+#if defined(__clang_analyzer__) && !defined(CLI_DEFINING_FAIL)
+#define cli_fail(code, error) (cli_fail(code, error), (code))
+#define cli_fail_in(code, ...) (cli_fail_in(code, __VA_ARGS__), (code))
+#endif
 
 /* --- output; these functions exit the process if memory runs out --- */
 

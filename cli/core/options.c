@@ -2,13 +2,16 @@
  *
  * Parses a command's options and prints its --help, both from the same table. Main thread.
  */
+#define CLI_DEFINING_FAIL
 #include "cli/core/cli.h"
 
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/sanitize.h"
 
 #include <assert.h>
 #include <errno.h>
+#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
@@ -252,9 +255,52 @@ void cli_parse(const struct cli_usage *usage)
     cli_invocation.apply_defaults(usage->options);
 }
 
+enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error)
+{
+    struct km_error copy = *error;
+
+    km_result_set_error(error->reason, &error->request);
+    if (code != CLI_PENDING)
+        return KM_LOG_FAILURE(code, "%s", error->reason);
+
+    /* A request for approval is a normal step, although the command has not had its effect. */
+    km_sanitize_text(copy.reason);
+    km_print_hanging(stderr, 2, "keymoot: pending: %s\n", copy.reason);
+    return code;
+}
+
+enum cli_exit cli_fail_in(enum cli_exit code, const struct km_error *error, const char *format, ...)
+{
+    struct km_error copy = *error;
+    va_list args;
+
+    va_start(args, format);
+    vsnprintf(copy.reason, sizeof(copy.reason), format, args);
+    va_end(args);
+
+    km_error_set(&copy, "%s: %s", copy.reason, error->reason);
+    return cli_fail(code, &copy);
+}
+
+/* Returns the code of the error in the JSON result, or NULL if that gets none. */
+static const char *error_code_of(enum cli_exit code)
+{
+    static const char *const names[] = {
+        [CLI_FAILED] = "failed",       [CLI_UNREACHABLE] = "unavailable",
+        [CLI_REFUSED] = "refused",     [CLI_CONF] = "configuration",
+        [CLI_NOT_FOUND] = "not_found", [CLI_CONFLICT] = "conflict",
+        [CLI_DENIED] = "denied",       [CLI_WRONG_PIN] = "wrong_pin",
+        [CLI_PENDING] = "pending",
+    };
+
+    if (!cli_options.is_json || (cli_invocation.command->flags & CLI_PRINTS_LINES))
+        return NULL;
+    return (size_t)code < KM_COUNT(names) ? names[code] : NULL;
+}
+
 void cli_exit(enum cli_exit code)
 {
-    if (km_result_close(code))
+    if (km_result_close(code, error_code_of(code)))
         exit(code);
 
     km_log(KM_LOG_ERROR, "cannot write to standard output");

@@ -346,7 +346,7 @@ static bool search_token(struct doctor_view *view, struct km_client *client,
 
         enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
         if (code != CLI_OK || reply->result_case != KMW__REPLY__RESULT_OBJECTS)
-            return code == CLI_REFUSED;
+            return cli_is_refusal(code);
 
         Kmw__Object *const *objects = reply->objects->objects;
         size_t n = reply->objects->n_objects;

@@ -19,14 +19,12 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/mman.h>
 #include <sys/param.h>
 #include <termios.h>
 #include <unistd.h>
 
 #define ID_LEN 16
 #define NAMES_MAX 10 /* of newer keys, and of keys that do not work */
-#define ERROR_PREFIX "keymoot: error: "
 
 /* The result of keymootd; see km_rehearse_restore. */
 struct rehearsal {
@@ -43,8 +41,7 @@ struct rehearsal {
     json_int_t restore_ms;
     json_int_t shares_ms;
 
-    struct km_error error; /* its first error message */
-    size_t n_named;        /* keys that it named as not working */
+    struct km_error error; /* why there is no result */
 };
 
 /* The keys of the cluster that are not in the backup. */
@@ -58,23 +55,20 @@ struct comparison {
 /* --- running keymootd --- */
 
 /* Returns as cli_spawn. */
-static pid_t start_rehearsal(const struct drill_options *options, const char *ca, int output_fd,
-                             int result_fd, struct km_error *error)
+static pid_t start_rehearsal(const struct drill_options *options, const char *ca, int result_fd,
+                             struct km_error *error)
 {
-    char fd_text[16];
     char pid_text[16];
     const char *values[][2] = {
-        {"--result-fd", fd_text},
         {"--parent", pid_text},
         {"--ca", ca},
         {"--fingerprint", options->fingerprint},
         {"--master-key", options->master_key},
         {"--server-config", options->server_config},
     };
-    const char *arguments[2 * KM_COUNT(values) + 5] = {"keymootd", "--rehearse"};
-    size_t n = 2;
+    const char *arguments[2 * KM_COUNT(values) + 6] = {"keymootd", "--rehearse", "--json"};
+    size_t n = 3;
 
-    snprintf(fd_text, sizeof(fd_text), "%d", result_fd);
     snprintf(pid_text, sizeof(pid_text), "%d", (int)getpid());
     for (size_t i = 0; i < KM_COUNT(values); i++) {
         if (values[i][1]) {
@@ -85,47 +79,27 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
 
     arguments[n++] = "--"; /* the file's name may begin with a dash */
     arguments[n] = options->from;
-    return cli_spawn(arguments, (struct cli_streams){.out = output_fd, .err = output_fd}, error);
+    return cli_spawn(arguments, (struct cli_streams){.out = result_fd}, error);
 }
 
-static bool starts_with(const char *text, const char *prefix)
+static void name_failed_keys(const json_t *problems, struct drill_result *result)
 {
-    return strncmp(text, prefix, strlen(prefix)) == 0;
-}
+    for (size_t i = 0, n = 0; i < json_array_size(problems) && n < NAMES_MAX; i++) {
+        const json_t *problem = json_array_get(problems, i);
+        const char *verdict = cli_json_text(problem, "verdict");
 
-static void note_line(const char *line, struct rehearsal *rehearsal, struct drill_result *result)
-{
-    bool names_key = starts_with(line, "unusable: ") || starts_with(line, "not in this HSM: ");
+        if (strcmp(verdict, "unusable") != 0 && strcmp(verdict, "not in this HSM") != 0)
+            continue;
 
-    if (names_key && rehearsal->n_named++ < NAMES_MAX)
-        drill_add_fact(result, "Problem", "%s", line);
-    if (starts_with(line, ERROR_PREFIX) && rehearsal->error.reason[0] == '\0')
-        km_error_set(&rehearsal->error, "%s", line + strlen(ERROR_PREFIX));
-}
-
-/* Copies the child's messages and prompts to standard error, until it exits or the drill is
- * interrupted. */
-static void relay_output(int fd, struct rehearsal *rehearsal, struct drill_result *result)
-{
-    char line[DRILL_TEXT_SIZE];
-    size_t len = 0;
-    char c;
-
-    while (!drill_interrupts && read(fd, &c, 1) == 1) {
-        fputc(c, stderr);
-        if (c == '\n') {
-            line[len] = '\0';
-            note_line(line, rehearsal, result);
-            len = 0;
-        } else if (len + 1 < sizeof(line)) {
-            line[len++] = c;
-        }
+        drill_add_fact(result, "Problem", "%s", cli_json_text(problem, "message"));
+        n++;
     }
 }
 
-static bool read_result(int fd, struct rehearsal *ret)
+static bool read_result(struct rehearsal *ret, struct drill_result *result)
 {
-    ret->json = lseek(fd, 0, SEEK_SET) == 0 ? json_loadfd(fd, 0, NULL) : NULL;
+    name_failed_keys(json_object_get(ret->json, "problems"), result);
+    km_error_set(&ret->error, "%s", cli_json_text(json_object_get(ret->json, "error"), "message"));
 
     /* clang-format off */
     return json_unpack(ret->json, "{s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I}",
@@ -149,19 +123,21 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
 {
     struct termios terminal;
     const bool is_terminal = tcgetattr(STDIN_FILENO, &terminal) == 0;
-    const int result_fd = memfd_create("result", 0);
     int output[2] = {-1, -1};
     pid_t pid = -1;
 
-    if (result_fd >= 0 && pipe2(output, O_CLOEXEC) == 0)
-        pid = start_rehearsal(options, ca, output[1], result_fd, &ret->error);
+    if (pipe2(output, O_CLOEXEC) == 0)
+        pid = start_rehearsal(options, ca, output[1], &ret->error);
     else
         km_error_set(&ret->error, "cannot start keymootd: %s", strerror(errno));
     close(output[1]);
 
     if (pid > 0) {
         km_wait_announce("keymootd to restore the backup in memory");
-        relay_output(output[0], ret, result);
+
+        /* This returns when the child exits, or when a signal interrupts the drill. */
+        if (!drill_interrupts)
+            ret->json = json_loadfd(output[0], 0, NULL);
         kill(pid, SIGKILL);
         cli_wait(pid);
     }
@@ -170,10 +146,8 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
     if (is_terminal && drill_interrupts)
         tcsetattr(STDIN_FILENO, TCSAFLUSH, &terminal);
 
-    bool has_result = pid > 0 && read_result(result_fd, ret);
     close(output[0]);
-    close(result_fd);
-    return has_result;
+    return pid > 0 && read_result(ret, result);
 }
 
 /* --- comparing the backup with the cluster --- */

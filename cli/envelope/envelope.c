@@ -37,7 +37,7 @@ static enum cli_exit run(const char *verb, convert_fn convert, const struct argu
 
     envelope_io_close(&io);
     if (code != CLI_OK && error.reason[0] != '\0')
-        km_log(KM_LOG_ERROR, "cannot %s %s: %s", verb, io.input_name, error.reason);
+        cli_fail_in(code, &error, "cannot %s %s", verb, io.input_name);
     return code;
 }
 

@@ -24,7 +24,7 @@ enum cli_exit envelope_open_token(const char *label, const char *pin_file,
 
     enum cli_exit code = login_open(label, pin_file, &ret->login);
     if (code == CLI_OK && !login_is_client(ret->login))
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_DENIED,
                               "only clients can use keys; use --context or --config with a "
                               "certificate of the role client");
     return code;

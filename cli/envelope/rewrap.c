@@ -152,7 +152,7 @@ static enum cli_exit rewrap_pipe(const struct rewrap *rewrap, struct envelope_io
 
     km_secret_free(&move.data_key);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "cannot rewrap standard input: %s", error.reason);
+        return cli_fail_in(code, &error, "cannot rewrap standard input");
 
     warn_if_compromised("standard input", &move);
     return CLI_OK;
@@ -281,7 +281,7 @@ static enum cli_exit rewrap_files(const struct rewrap *rewrap, const struct km_o
             continue;
         }
 
-        result = KM_LOG_FAILURE(code, "cannot rewrap %s: %s", paths->items[i], error.reason);
+        result = cli_fail_in(code, &error, "cannot rewrap %s", paths->items[i]);
         if (login_is_unavailable(&error))
             break;
     }
@@ -329,7 +329,7 @@ static enum cli_exit find_key(struct side *side)
         return CLI_OK;
 
     enum cli_exit code = envelope_find_key(&side->token, side->key_label, &side->key, &error);
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 static enum cli_exit open_tokens(struct rewrap *rewrap)

@@ -62,7 +62,7 @@ static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id
     }
 
     if (n != 1)
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(n == 0 ? CLI_NOT_FOUND : CLI_REFUSED,
                               "%s approval's id begins with %s; see `keymoot approval list --all`",
                               n == 0 ? "no" : "more than one", text);
     return CLI_OK;

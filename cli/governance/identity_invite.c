@@ -96,20 +96,20 @@ static enum cli_exit provide_token(const struct invite_options *opt,
     /* Find this mistake before any PIN file is written. */
     if (!cluster_has_role(draft->client, KM_ROLE_OFFICER))
         return KM_LOG_FAILURE(
-            CLI_REFUSED,
+            CLI_DENIED,
             "only an officer can invite; use --context with one from `keymoot context list`");
 
     enum cli_exit code = cluster_try_find_token(draft->client, opt->token, &reply, &token, &error);
-    if (code == CLI_REFUSED && error.rv == 0 && opt->creates_token)
+    if (code == CLI_NOT_FOUND && opt->creates_token)
         return run_token_create(opt);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return cli_fail(code, &error);
 
     /* Only an unfinished invitation continues with its PIN file. Later, that file may be out of
      * date or belong to another cluster. */
     if (opt->creates_token && (strcmp(token->owner, opt->who) != 0 ||
                                !km_file_exists(draft->pending) || !cli_is_own_file(opt->pin_file)))
-        return KM_LOG_FAILURE(CLI_FAILED,
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "token '%s' exists already; choose another label, or replace "
                               "--create-token with --pin-file",
                               opt->token);
@@ -153,6 +153,73 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
     OPENSSL_free(body.public_key.data);
     return code;
 }
+
+/* --- a repeated command --- */
+
+static bool has_requested_token(const struct invite_options *opt, const Kmw__InvitationFile *file)
+{
+    struct km_secret pin = KM_SECRET_EMPTY;
+
+    if (strcmp(file->token, opt->token ? opt->token : "") != 0)
+        return false;
+    if (!opt->pin_file)
+        return (file->pin.len > 0) == opt->creates_token;
+
+    bool is_same = pin_read("user PIN", opt->pin_file, &pin, NULL) == KM_OK &&
+                   km_bytes_equal(file->pin, km_bytes(pin.data, pin.len));
+
+    km_secret_free(&pin);
+    return is_same;
+}
+
+/* Returns "invited" if the invitation is open, "active" if it has enrolled a key, or else NULL. */
+static const char *fetch_state(const struct km_identity *holder)
+{
+    Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
+
+    body.only = (char *)holder->who;
+
+    const Kmw__IdentityListReply *list = cluster_call_or_exit(&body.base)->identity_list;
+    for (size_t i = 0; i < list->n_entries; i++) {
+        const Kmw__IdentityInfo *entry = list->entries[i];
+
+        if (km_bytes_equal(entry->invitation, km_bytes(holder->tls_key, KM_TLS_KEY_LEN)) &&
+            (strcmp(entry->state, "invited") == 0 || strcmp(entry->state, "active") == 0))
+            return entry->state;
+    }
+
+    return NULL;
+}
+
+/* Reports and returns true if the output file has the requested invitation already. */
+static bool accept_existing(const struct invite_options *opt, const char *name)
+{
+    char usual[ARGUMENT_SIZE];
+    const char *path = opt->out ? opt->out : usual;
+    const char *state = NULL;
+    Kmw__InvitationFile *file = NULL;
+    struct km_identity holder;
+
+    /* The file does not tell whether it was made with --replace. */
+    if (opt->is_forced || opt->may_replace || (opt->out && strcmp(opt->out, "-") == 0))
+        return false;
+
+    snprintf(usual, sizeof(usual), "%s.invitation", name);
+    if (invitation_peek(path, &file, &holder) && strcmp(holder.who, opt->who) == 0 &&
+        has_requested_token(opt, file))
+        state = fetch_state(&holder);
+
+    km_invitation_free(file);
+    if (!state)
+        return false;
+
+    km_result_set("file=%s changed=%d", path, false);
+    km_print(stdout, "%s invites %s already, and %s.\n", path, opt->who,
+             strcmp(state, "active") == 0 ? "has been used" : "is still valid");
+    return true;
+}
+
+/* --- the command --- */
 
 static enum cli_exit run(struct invite_options *opt, const char *name)
 {
@@ -251,6 +318,10 @@ enum cli_exit cli_identity_invite(void)
                               "from the offline CA (`keymoot pki issue`), and servers from "
                               "`keymoot cluster invite`");
 
-    km_result_set("identity=%s valid_ms=%u", opt.who, opt.valid_ms);
+    km_result_set("identity=%s", opt.who);
+    if (accept_existing(&opt, identity.name))
+        return CLI_OK;
+
+    km_result_set("valid_ms=%u changed=%d", opt.valid_ms, true);
     return run(&opt, identity.name);
 }

@@ -31,7 +31,7 @@ static enum cli_exit revoke_server(const struct revoke_options *opt, const char 
 
     cluster_connect_for_reconfigure(timeout_s);
     if (!cluster_has_role(cluster_connect(), KM_ROLE_OPERATOR))
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_DENIED,
                               "revoking %s removes it from the cluster, which an operator does; "
                               "repeat this command with an operator's --config",
                               opt->who);

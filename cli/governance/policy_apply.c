@@ -109,7 +109,7 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
 {
     uint64_t version = change->in_force->version;
 
-    km_result_set("version=%" PRIu64 " differs=%d report_only=%d", version,
+    km_result_set("version=%" PRIu64 " changed=%d report_only=%d", version,
                   !is_in_force(change, text.data), change->is_report_only);
     if (is_in_force(change, text.data)) {
         printf("This policy is already in force, as version %" PRIu64 ".\n", version);
@@ -175,7 +175,8 @@ enum cli_exit cli_policy_apply(void)
 
 static enum cli_exit end_report_only(const struct change *change)
 {
-    km_result_set("version=%" PRIu64 " report_only=%d", change->in_force->version, false);
+    km_result_set("version=%" PRIu64 " changed=%d report_only=%d", change->in_force->version,
+                  change->in_force->report_only != NULL, false);
     if (!change->in_force->report_only) {
         puts("No policy is in report-only mode.");
         return CLI_OK;

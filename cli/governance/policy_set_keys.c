@@ -244,7 +244,7 @@ static enum cli_exit save(const struct km_file_edit *edit, ProtobufCBinaryData o
     if (differs && km_file_edit_commit(edit, new.data, new.len, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    km_result_set("file=%s differs=%d", edit->path, differs);
+    km_result_set("file=%s changed=%d", edit->path, differs);
     if (differs)
         km_print(stdout, "Changed %s. The keys take effect when it is applied.\n", edit->path);
     else

@@ -164,7 +164,7 @@ static enum cli_exit store(struct job *job)
              version->label.len > 0 ? (const char *)version->label.data : "");
     cli_format_time(certificate_chain_end_ms(job->chain), expiry);
 
-    km_result_set("label=%s version=%u issuers=%u expires=%s is_changed=%d is_current=%d", label,
+    km_result_set("label=%s version=%u issuers=%u expires=%s changed=%d is_current=%d", label,
                   version->key_version, n_issuers, expiry, is_changed, version->is_current);
     km_print(stdout,
              "Version %u of key '%s' %s has this certificate, with %u issuer%s, until %s.\n",

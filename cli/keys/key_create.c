@@ -3,14 +3,64 @@
  * keymoot key create: generates a key or a key pair in the cluster. The store refuses a label that
  * is in use, so neither a repeated nor a concurrent command makes a second key. Main thread.
  */
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
+#include "cli/keys/key_existing.h"
 
 #include "common/pkcs11/mech.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
+
+#include <string.h>
 
 #define DEFAULT_ALGORITHM "aes-256"
 
-static enum cli_exit generate(const struct new_key *key, const struct key_algorithm *algorithm)
+/* Returns the only secret or private key in `list`, if this command could have made it. */
+static const Kmw__KeyInfo *find_equivalent(const struct key_list *list, const char *algorithm)
+{
+    const Kmw__KeyInfo *found = NULL;
+
+    for (size_t i = 0; i < list->n; i++) {
+        if (list->keys[i]->class_ == CKO_PUBLIC_KEY)
+            continue;
+        if (found)
+            return NULL;
+        found = list->keys[i];
+    }
+
+    if (!found || strcmp(found->algorithm, algorithm) != 0 || strcmp(found->origin, "generated"))
+        return NULL;
+
+    bool is_usable = found->state == KMW__KEY_STATE__KEY_ACTIVE ||
+                     found->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+    return is_usable && found->erase_ms == 0 && found->cka_id.len <= KEY_ID_MAX ? found : NULL;
+}
+
+/* Succeeds if the key that caused `conflict` is the requested one. Without --id, any id will do. */
+static enum cli_exit accept_existing(struct login *login, struct new_key *key,
+                                     const char *algorithm, const struct km_error *conflict)
+{
+    const struct key_selector selector = {.label = key->options->label, .is_by_key = true};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
+
+    KM_TRY(key_find_with_login(login, &selector, &list));
+
+    const Kmw__KeyInfo *stored = find_equivalent(&list, algorithm);
+    if (!stored)
+        return cli_fail(CLI_CONFLICT, conflict);
+
+    if (!key->options->id) {
+        key->id_len = stored->cka_id.len;
+        if (key->id_len > 0)
+            memcpy(key->id, stored->cka_id.data, key->id_len);
+    }
+
+    KM_TRY(key_check_existing(login, key, stored));
+    km_result_set("changed=%d", false);
+    new_key_print(key, "Kept the existing", algorithm);
+    return CLI_OK;
+}
+
+static enum cli_exit generate(struct new_key *key, const struct key_algorithm *algorithm)
 {
     struct km_error error = {0};
 
@@ -18,10 +68,16 @@ static enum cli_exit generate(const struct new_key *key, const struct key_algori
         return KM_LOG_FAILURE(CLI_FAILED, "this build lacks %s, which needs OpenSSL 3.5 or later",
                               algorithm->name);
 
-    enum cli_exit code = new_key_generate(login_connect(), key, algorithm, &error);
-    if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+    struct login *login = login_connect();
+    enum cli_exit code = new_key_generate(login, key, algorithm, &error);
 
+    /* Only a client can read all attributes of a key. */
+    if (code == CLI_CONFLICT && login_is_client(login))
+        return accept_existing(login, key, algorithm->name, &error);
+    if (code != CLI_OK)
+        return cli_fail(code, &error);
+
+    km_result_set("changed=%d", true);
     new_key_print(key, "Created", algorithm->name);
     return CLI_OK;
 }
@@ -43,7 +99,7 @@ enum cli_exit cli_key_create(void)
         "encrypt, X25519 and X448 keys derive, ML-KEM keys wrap, and all others sign. Unless "
         "--mechanisms is given, an AES key encrypts only with GCM and wraps only with KW and KWP, "
         "so that it can be rotated transparently.\n"
-        "The command refuses a label that a key in the token already has. It requires a client "
+        "The command refuses a label that another key in the token has. It requires a client "
         "certificate and the user PIN, or an officer certificate.",
         "tls --token web --algorithm ec-p256",
     };

@@ -103,7 +103,7 @@ static uint64_t send_request(struct login *login, const struct options *opt,
     enum cli_exit code = key_request_destroy(login, key, opt->cancels, &erase_ms, &error);
 
     if (code != CLI_OK)
-        cli_exit(KM_LOG_FAILURE(code, "%s", error.reason));
+        cli_exit(cli_fail(code, &error));
     return erase_ms;
 }
 
@@ -352,7 +352,7 @@ static enum cli_exit run(struct login *login, const struct options *opt)
 
     if (count_versions(opt, target.show).selected == 0)
         return KM_LOG_FAILURE(
-            CLI_REFUSED, "%s does not exist or was erased; see `keymoot key show`", target.name);
+            CLI_NOT_FOUND, "%s does not exist or was erased; see `keymoot key show`", target.name);
 
     return opt->cancels ? cancel(login, opt, &target) : destroy(login, opt, &target);
 }

@@ -133,8 +133,8 @@ enum cli_exit cli_key_trust(void)
 
     enum cli_exit code = key_find_in(cluster_connect(), token->id, &selector, &list);
     if (code == CLI_OK && list.n > 0)
-        code = KM_LOG_FAILURE(CLI_REFUSED, "the token already has a key '%s'; choose another label",
-                              opt.label);
+        code = KM_LOG_FAILURE(CLI_CONFLICT,
+                              "the token already has a key '%s'; choose another label", opt.label);
     if (code == CLI_OK)
         code = read_recipient(file, &recipient);
     if (code == CLI_OK)
@@ -173,7 +173,7 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     if (error.rv == CKR_KEY_UNEXTRACTABLE)
         km_error_set(&error, "the key is unextractable, which cannot be changed; use a key from "
                              "`keymoot key create --extractable`");
-    return code == CLI_OK ? CLI_OK : KM_LOG_FAILURE(code, "%s", error.reason);
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
 static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version,

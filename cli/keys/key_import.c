@@ -6,6 +6,7 @@
  */
 #include "cli/client/certificate.h"
 #include "cli/client/key_request.h"
+#include "cli/keys/key_existing.h"
 #include "cli/keys/key_file.h"
 #include "cli/keys/key_import_token.h"
 #include "cli/keys/key_transfer.h"
@@ -271,7 +272,7 @@ static enum cli_exit unwrap_key(struct import *import, bool is_kept)
     if (error.rv == CKR_WRAPPED_KEY_INVALID || error.rv == CKR_WRAPPED_KEY_LEN_RANGE)
         km_error_set(&error, "%s; check --wrapping-key, --wrapping and --algorithm", error.reason);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "cannot unwrap with %s: %s", wrapping->method, error.reason);
+        return cli_fail_in(code, &error, "cannot unwrap with %s", wrapping->method);
 
     describe_unwrapped(import);
     return CLI_OK;
@@ -333,37 +334,6 @@ static enum cli_exit prepare_unwrapping(struct import *import)
     return CLI_OK;
 }
 
-/* A repeated command sets no attributes, so it must ask for those that the key has. */
-static enum cli_exit check_stored_attributes(const struct import *import)
-{
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    Kmw__Key key = key_reference(import->stored->id, 0 /* version */);
-    struct key_template template;
-    struct km_error error = {0};
-
-    enum cli_exit code = key_request_get(import->login, key, &reply, &error);
-    if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
-
-    new_key_template(&import->key, CKO_PRIVATE_KEY, &template);
-    if (import->key.mechanisms_len == 0)
-        key_template_add(&template, CKA_ALLOWED_MECHANISMS, "", 0);
-
-    const Kmw__Object *object = reply->objects->objects[0];
-    for (size_t i = 0; i < template.message.n_attrs; i++) {
-        const Kmw__Attr *wanted = &template.attrs[i];
-        const Kmw__Attr *stored = km_attr_find(object->attrs, object->n_attrs, wanted->type);
-
-        if (!km_bytes_equal(wanted->value, stored ? stored->value : km_bytes("", 0)))
-            return KM_LOG_FAILURE(CLI_REFUSED,
-                                  "the token already has this key, with another %s; give the "
-                                  "options of its first import, or choose another label",
-                                  km_attr_name(wanted->type));
-    }
-
-    return CLI_OK;
-}
-
 /* A repeated command only extends the chain, because its file may be older than a renewal. */
 static enum cli_exit check_stored_chain(const struct import *import)
 {
@@ -376,8 +346,8 @@ static enum cli_exit check_stored_chain(const struct import *import)
 
         if (!given || X509_cmp(given, sk_X509_value(stored, i)) != 0)
             code = KM_LOG_FAILURE(
-                CLI_REFUSED, "the token already has this key, with other certificates; to replace "
-                             "them, use `keymoot certificate import`");
+                CLI_CONFLICT, "the token already has this key, with other certificates; to replace "
+                              "them, use `keymoot certificate import`");
     }
 
     certificate_chain_free(stored);
@@ -388,11 +358,14 @@ static enum cli_exit check_stored_chain(const struct import *import)
 static enum cli_exit check_stored(const struct import *import)
 {
     if (import->stored->erase_ms != 0)
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "the token has this key, but it is scheduled for "
                               "destruction; `keymoot key destroy --cancel` restores it");
 
-    enum cli_exit code = import->predecessor ? CLI_OK : check_stored_attributes(import);
+    enum cli_exit code = CLI_OK;
+
+    if (!import->predecessor)
+        code = key_check_existing(import->login, &import->key, import->stored);
     if (code == CLI_OK && import->bundle.certificates)
         code = check_stored_chain(import);
     return code;
@@ -434,7 +407,7 @@ static enum cli_exit create_public_key(const struct import *import)
     return login_call(import->login, &request, true /* is_change */, NULL);
 }
 
-static enum cli_exit store_rest(const struct import *import)
+static enum cli_exit store_rest(const struct import *import, bool *ret_is_changed)
 {
     bool needs_public = import->public_part && !import->has_public && !import->predecessor;
     bool has_new_chain = false;
@@ -449,8 +422,8 @@ static enum cli_exit store_rest(const struct import *import)
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code,
                               "the private key is imported; repeat the command to add the rest");
-    if (!import->created && !needs_public && !has_new_chain)
-        return KM_LOG_FAILURE(CLI_REFUSED, "the token already has this key; nothing was changed");
+
+    *ret_is_changed = import->created || needs_public || has_new_chain;
     return CLI_OK;
 }
 
@@ -501,6 +474,8 @@ static void warn_of_chain(const struct import *import)
 
 static enum cli_exit run(struct import *import)
 {
+    bool is_changed = false;
+
     enum cli_exit code = read_input(import);
     if (code != CLI_OK)
         return code;
@@ -514,13 +489,17 @@ static enum cli_exit run(struct import *import)
     if (code == CLI_OK)
         code = store_key(import);
     if (code == CLI_OK)
-        code = store_rest(import);
+        code = store_rest(import, &is_changed);
     if (code != CLI_OK)
         return code;
 
     const char *verb = import->created ? "Imported" : "Completed";
     int n_certificates = sk_X509_num(import->bundle.certificates);
 
+    if (!is_changed)
+        verb = "Kept the existing";
+
+    km_result_set("changed=%d", is_changed);
     warn_of_chain(import);
     if (import->predecessor)
         print_version(import, verb);
@@ -629,7 +608,7 @@ enum cli_exit cli_key_import(void)
     /* The servers refuse other roles too, but only after the key has been sent. */
     import.login = login_connect();
     if (!login_is_client(import.login))
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_DENIED,
                               "only a client can import a key; use --context or --config with a "
                               "client certificate, or `keymoot key create`");
     if (import.is_token)

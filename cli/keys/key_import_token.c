@@ -487,7 +487,7 @@ static enum cli_exit prove(struct migration *migration, const struct softhsm_obj
     ProtobufCBinaryData value = is_secret ? object->secrets[0]->value : km_bytes("", 0);
     enum cli_exit code =
         key_prove(migration->login, stored, value, &outcome->proof, &outcome->error);
-    if (code != CLI_REFUSED || login_is_unavailable(&outcome->error))
+    if (!cli_is_refusal(code) || login_is_unavailable(&outcome->error))
         return code;
 
     migration->n_refused_proofs++;

@@ -271,7 +271,7 @@ static enum cli_exit list_all_tokens(struct listing *listing)
 
         if (code == CLI_OK)
             continue;
-        if (code != CLI_REFUSED)
+        if (!cli_is_refusal(code))
             return code;
 
         result =
@@ -317,8 +317,8 @@ static enum cli_exit run(struct listing *listing)
     const struct key_selector *selector = &listing->selector;
     if (code == CLI_OK && listing->is_noncompliant && listing->n_matches == 0 &&
         (selector->label || selector->id || selector->object))
-        code = KM_LOG_FAILURE(CLI_REFUSED, "no key or secret that this identity can see matches; "
-                                           "see `keymoot key list`");
+        code = KM_LOG_FAILURE(CLI_NOT_FOUND, "no key or secret that this identity can see matches; "
+                                             "see `keymoot key list`");
 
     if (!listing->is_json_lines)
         print_table(listing, code);

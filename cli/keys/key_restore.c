@@ -461,7 +461,7 @@ static enum cli_exit send_all(struct job *job, bool is_dry_run)
 {
     enum cli_exit result = CLI_OK;
 
-    for (size_t at = 0, n; at < job->n && (result == CLI_OK || result == CLI_REFUSED); at += n) {
+    for (size_t at = 0, n; at < job->n && (result == CLI_OK || cli_is_refusal(result)); at += n) {
         struct object *first = &job->objects[at];
 
         n = request_len(job, first, is_dry_run /* takes_one_key */);
@@ -469,7 +469,7 @@ static enum cli_exit send_all(struct job *job, bool is_dry_run)
             continue;
 
         enum cli_exit code = send_request(job, first, n, is_dry_run);
-        if (code == CLI_REFUSED && is_dry_run)
+        if (cli_is_refusal(code) && is_dry_run)
             leave_out_key(job, first);
         if (code != CLI_OK)
             result = code;
@@ -588,7 +588,7 @@ static enum cli_exit restore_missing(struct job *job)
     km_result_set("token=%s missing=%zu restored=%u", cli_options.token, n, 0u);
     if (check == CLI_OK && n == 0)
         printf("Token '%s' has these objects already.\n", cli_options.token);
-    if (n == 0 || (check != CLI_OK && check != CLI_REFUSED))
+    if (n == 0 || (check != CLI_OK && !cli_is_refusal(check)))
         return check;
 
     print_missing(job);
@@ -629,13 +629,12 @@ static enum cli_exit run(struct job *job)
         return code;
     job->token = cluster_require_token(cluster_connect(), cli_options.token);
     if (!cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "restoring a key needs the role officer; check --config");
+        return KM_LOG_FAILURE(CLI_DENIED, "restoring a key needs the role officer; check --config");
     if (read_backup(job) != KM_OK)
         return CLI_FAILED;
 
     code = restore_missing(job);
-    if (code == CLI_OK || code == CLI_REFUSED)
+    if (code == CLI_OK || cli_is_refusal(code))
         print_all_obstacles(job);
     return code;
 }

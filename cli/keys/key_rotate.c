@@ -253,7 +253,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
     print_new_version(command, version);
     warn_of_missing_certificate(command, version);
     cli_json_print(version_json(command, version));
-    km_result_set("is_new=%d", !key_find_version(command->before, version->key_version));
+    km_result_set("changed=%d", !key_find_version(command->before, version->key_version));
 
     if (revoked) {
         print_revoked_version(revoked);
@@ -365,6 +365,7 @@ static enum cli_exit promote(struct command *command)
     uint32_t previous = command->before->key->key_version;
 
     cli_json_print(version_json(command, version));
+    km_result_set("changed=%d", previous != command->version);
     if (previous == command->version)
         printf("Version %u is already the current version.\n", previous);
     else

@@ -99,12 +99,12 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
     const char *problem = NULL;
 
     if (list->n == 0 && selector->wants_secrets)
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "token '%s' has no such secret; see `keymoot secret list`",
                               cli_options.token);
     if (list->n == 0)
         return KM_LOG_FAILURE(
-            CLI_REFUSED,
+            CLI_NOT_FOUND,
             "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
             "key's objects may have been renamed or destroyed",
             cli_options.token);
@@ -284,7 +284,7 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
     struct km_client *client = cluster_connect();
 
     if (cluster_has_role(client, KM_ROLE_CLIENT))
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_DENIED,
                               "the role client may not change a key's state; use "
                               "--config with an officer's certificate, or `keymoot key retire`");
 

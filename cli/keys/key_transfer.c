@@ -95,7 +95,7 @@ enum cli_exit key_wrapping_find(struct login *login, CK_OBJECT_CLASS class,
         code = login_try_find(login, CKO_SECRET_KEY, wrapping->label, &wrapping->found,
                               &wrapping->object, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return cli_fail(code, &error);
 
     for (const struct method *method = methods; method < methods + KM_COUNT(methods); method++) {
         if (!allows(wrapping->object, method) ||

@@ -8,16 +8,20 @@
 
 #include <string.h>
 
+static enum cli_exit status_of(enum km_err err, const struct km_error *error)
+{
+    if (err == KM_ERR_NOMEM || err == KM_ERR_PROTO)
+        return CLI_FAILED;
+    if (error->request.exit_status != CLI_OK)
+        return (enum cli_exit)error->request.exit_status;
+    return err == KM_ERR_NOT_FOUND ? CLI_NOT_FOUND : CLI_REFUSED;
+}
+
 enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct km_error *error)
 {
     if (name)
-        km_log(KM_LOG_ERROR, "secret '%s': %s", name, error->reason);
-    else
-        km_log(KM_LOG_ERROR, "%s", error->reason);
-
-    if (err == KM_ERR_NOMEM || err == KM_ERR_PROTO)
-        return CLI_FAILED;
-    return error->rv == CKR_DEVICE_ERROR ? CLI_UNREACHABLE : CLI_REFUSED;
+        return cli_fail_in(status_of(err, error), error, "secret '%s'", name);
+    return cli_fail(status_of(err, error), error);
 }
 
 static bool copy_json(const json_t *json, struct km_secret *ret)

@@ -91,7 +91,7 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
         return code;
 
     if (options->version != 0 && !key_find_version(reply->key_show, options->version))
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "secret '%s' has no version %u; see `keymoot secret "
                               "history`",
                               options->name, options->version);

@@ -116,9 +116,11 @@ static enum cli_exit store(struct login *login, const struct put_options *option
         return secret_log_failure(options->name, err, &error);
 
     bool awaits_backup = object->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
-    km_result_set("name=%s version=%u awaits_backup=%d", options->name, object->key_version,
-                  awaits_backup);
-    printf("Stored version %u of secret '%s'.%s\n", object->key_version, options->name,
+    km_result_set("name=%s version=%u awaits_backup=%d changed=%d", options->name,
+                  object->key_version, awaits_backup, !reply->is_unchanged);
+    printf("%s version %u of secret '%s'.%s\n",
+           reply->is_unchanged ? "This value is already" : "Stored", object->key_version,
+           options->name,
            awaits_backup ? " It becomes current after the next `keymoot backup create`." : "");
 
     return CLI_OK;
@@ -164,6 +166,7 @@ enum cli_exit cli_secret_put(void)
         .data = value.data,
         .len = value.len,
         .has_fields = put.has_fields,
+        .skips_equal = true,
         .format = put.alphabet ? &format : NULL,
     };
     if (code == CLI_OK)

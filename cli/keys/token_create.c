@@ -5,10 +5,12 @@
 #include "cli/client/cluster.h"
 #include "cli/core/pin.h"
 
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
 
 #include <inttypes.h>
+#include <string.h>
 
 struct options {
     const char *label;
@@ -41,8 +43,8 @@ static enum cli_exit send_request(struct km_client *client, const struct options
         code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
     if (code == CLI_OK)
-        km_result_set("token=%s owner=%s slot=%" PRIu64, opt->label, opt->owner,
-                      reply->token_init->token->slot);
+        km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
+                      reply->token_init->token->slot, true);
     if (code == CLI_OK && reply->token_init->is_owner_revoked)
         km_log(KM_LOG_WARN,
                "%s is revoked, and cannot use the token until it has enrolled again; see `keymoot "
@@ -50,6 +52,33 @@ static enum cli_exit send_request(struct km_client *client, const struct options
                opt->owner);
 
     return code;
+}
+
+static bool would_generate(const struct options *opt, const char *pin_file)
+{
+    return opt->generates && pin_file && !km_file_exists(pin_file);
+}
+
+/* The servers do not compare the PINs, because an officer could then guess them. */
+static enum cli_exit accept_existing(const struct options *opt, const Kmw__TokenInfo *token)
+{
+    /* A client that has created the token itself also knows the SO PIN. */
+    if (strcmp(token->owner, opt->owner) != 0 || !token->is_from_officer)
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "another token has this label, and no officer created it for %s; "
+                              "choose a different one, or see `keymoot token list`",
+                              opt->owner);
+    if (would_generate(opt, opt->so_pin_file) || would_generate(opt, opt->user_pin_file))
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "token '%s' exists already, so a generated PIN would not be its PIN; "
+                              "name the files that have its PINs, or choose another label",
+                              opt->label);
+
+    km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
+                  token->slot, false);
+    km_print(stdout, "Token '%s' exists already for %s. Its PINs were neither set nor compared.\n",
+             opt->label, opt->owner);
+    return CLI_OK;
 }
 
 static enum cli_exit create(const struct options *opt)
@@ -96,5 +125,17 @@ enum cli_exit cli_token_create(void)
     };
 
     cli_parse(&usage);
+
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__TokenInfo *token = NULL;
+    struct km_error error = {0};
+
+    /* After a refusal, the request to create the token gets the better explanation. */
+    enum cli_exit code =
+        cluster_try_find_token(cluster_connect(), opt.label, &reply, &token, &error);
+    if (code == CLI_OK && cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
+        return accept_existing(&opt, token);
+    if (code != CLI_OK && !cli_is_refusal(code))
+        return cli_fail(code, &error);
     return create(&opt);
 }

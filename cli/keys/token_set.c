@@ -36,7 +36,8 @@ enum cli_exit cli_token_set(void)
                               consistency);
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
-    km_result_set("token=%s consistency=%s", cli_options.token, consistency);
+    km_result_set("token=%s consistency=%s changed=%d", cli_options.token, consistency,
+                  token->is_strict != set.is_strict);
 
     cluster_change_or_exit(token, &set.base);
     printf("token %s was updated\n", cli_options.token);

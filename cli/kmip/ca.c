@@ -68,7 +68,7 @@ static void create_key(void)
     kmip_ca_find(ca.login);
 
     if (!ca.key && code != CLI_OK)
-        cli_exit(KM_LOG_FAILURE(code, "cannot create key '" KMIP_CA_LABEL "': %s", error.reason));
+        cli_exit(cli_fail_in(code, &error, "cannot create key '" KMIP_CA_LABEL "'"));
     if (!ca.key)
         cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "the policy hides key '" KMIP_CA_LABEL "' from this "
                                              "identity; ask an officer to allow sign for it"));

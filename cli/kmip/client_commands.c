@@ -141,12 +141,12 @@ static void choose_namespace(bool is_resumed)
             continue;
 
         if (!job.renews && !is_resumed)
-            cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+            cli_exit(KM_LOG_FAILURE(CLI_CONFLICT,
                                     "client '%s' exists already; choose another name, or add "
                                     "--renew to give it a new certificate",
                                     job.name));
         if (job.name_space && strcmp(job.name_space, entry->client.name_space) != 0)
-            cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+            cli_exit(KM_LOG_FAILURE(CLI_CONFLICT,
                                     "client '%s' has a certificate for namespace '%s'; keep that "
                                     "namespace, or revoke the certificate first",
                                     job.name, entry->client.name_space));
@@ -156,7 +156,7 @@ static void choose_namespace(bool is_resumed)
     }
 
     if (job.renews && !exists)
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+        cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
                                 "there is no client '%s' to renew; see `keymoot kmip list`, or "
                                 "omit --renew",
                                 job.name));
@@ -289,7 +289,7 @@ enum cli_exit cli_kmip_add(void)
     struct login *login = signer_connect();
     X509 *ca = kmip_ca_find(login);
     if (!ca)
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "token '%s' has no KMIP CA, or the policy hides it from this "
                               "identity; run `keymoot kmip setup` on a gateway first",
                               cli_options.token);
@@ -336,8 +336,7 @@ static enum cli_exit revoke_entry(struct login *login, const struct entry *entry
         key_request_destroy(login, key_reference(entry->object->id, 0 /* version */),
                             false /* cancels */, &erase_ms, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "cannot revoke certificate %s: %s", entry->serial,
-                              error.reason);
+        return cli_fail_in(code, &error, "cannot revoke certificate %s", entry->serial);
 
     km_result_append("revoked", "name=%s serial=%s", entry->client.name, entry->serial);
     km_print(stdout, "Revoked certificate %s.\n", entry->serial);
@@ -378,7 +377,7 @@ enum cli_exit cli_kmip_revoke(void)
     }
 
     if (n_selected == 0)
-        return KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "token '%s' has no %s '%s', or the policy hides it from this "
                               "identity; see `keymoot kmip list`",
                               cli_options.token, serial ? "such certificate of" : "client", name);

@@ -47,8 +47,8 @@ static enum cli_exit choose_paths(struct invitation_draft *draft, const char *na
                  is_to_stdout(draft) ? usual : draft->out) >= PKI_PATH_MAX)
         return KM_LOG_FAILURE(CLI_USAGE, "the path of --out is too long");
     if (!is_to_stdout(draft) && !draft->is_forced && km_file_exists(draft->out))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; use --out, or --force to replace it",
-                              draft->out);
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "%s exists already; use --out, or --force to replace it", draft->out);
     return CLI_OK;
 }
 
@@ -283,6 +283,20 @@ enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__Invit
         return KM_LOG_FAILURE(CLI_REFUSED, "the invitation has expired; ask %s for a new one",
                               is_for_server ? "an operator" : "an officer");
     return CLI_OK;
+}
+
+bool invitation_peek(const char *path, Kmw__InvitationFile **ret, struct km_identity *ret_holder)
+{
+    struct stat st;
+    FILE *file = stat(path, &st) == 0 && S_ISREG(st.st_mode) ? fopen(path, "re") : NULL;
+
+    if (!file)
+        return false;
+
+    enum km_err err = decode(file, ret, ret_holder);
+
+    fclose(file);
+    return err == KM_OK;
 }
 
 enum cli_exit memory_file_open(ProtobufCBinaryData content, struct memory_file *ret)

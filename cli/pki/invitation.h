@@ -67,6 +67,10 @@ void invitation_draft_close(struct invitation_draft *draft);
 enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__InvitationFile **ret,
                               struct km_identity *ret_holder);
 
+/* As invitation_read for any invitation in the regular file `path`, but logs nothing. Returns false
+ * if there is none. */
+bool invitation_peek(const char *path, Kmw__InvitationFile **ret, struct km_identity *ret_holder);
+
 /* A file that only this process can open, so that its content does not reach a disk. */
 struct memory_file {
     int fd;

@@ -261,7 +261,7 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
         goto out;
 
     code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
-    workload->is_jwt_spent = code == CLI_REFUSED && is_variable && has_expired(&jwt);
+    workload->is_jwt_spent = cli_is_refusal(code) && is_variable && has_expired(&jwt);
     if (code != CLI_OK)
         goto out;
 
@@ -313,7 +313,7 @@ enum cli_exit workload_renew(const char *config, bool is_forced, struct km_ident
     enum cli_exit code = renew(&workload, is_forced, &error);
     close_probe(&workload);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return cli_fail(code, &error);
 
     if (workload.is_renewed)
         *ret = workload.identity;
@@ -333,7 +333,7 @@ static void schedule_check(enum cli_exit code)
 {
     int64_t interval_ms = CHECK_INTERVAL_MS;
 
-    if (code == CLI_REFUSED)
+    if (cli_is_refusal(code))
         interval_ms = REFUSED_INTERVAL_MS;
     if (own.identity.is_workload)
         interval_ms = MIN(interval_ms, 1000 * lifetime_s(&own.identity) / CHECKS_PER_LIFETIME_MIN);
@@ -394,7 +394,7 @@ enum cli_exit workload_prepare(bool is_forced, bool waits)
 
         bool is_usable = code == CLI_OK || time(NULL) <= own.identity.not_after;
         if (!is_usable && !(waits && code == CLI_UNREACHABLE))
-            return KM_LOG_FAILURE(code, "%s", error.reason);
+            return cli_fail(code, &error);
 
         warn_if_new(&error);
         if (own.identity.is_workload)

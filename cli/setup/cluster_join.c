@@ -163,7 +163,7 @@ static enum cli_exit create_files(struct join *job)
 
     enum cli_exit code = send_claim(job, false /* is_ready */, &reply, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "%s", error.reason);
+        return cli_fail(code, &error);
 
     const Kmw__ClusterJoinReply *answer =
         reply->result_case == KMW__REPLY__RESULT_CLUSTER_JOIN ? reply->cluster_join : NULL;
@@ -215,7 +215,7 @@ static enum cli_exit await_role(struct join *job)
     if (code == CLI_OK)
         return CLI_OK;
 
-    km_log(KM_LOG_ERROR, "server %s has not joined: %s", job->setup.self->name, error.reason);
+    cli_fail_in(code, &error, "server %s has not joined", job->setup.self->name);
     if (code == CLI_UNREACHABLE)
         km_print(stderr,
                  "Fix the cause and repeat this command. If the invitation is no longer at "

@@ -232,16 +232,16 @@ static enum cli_exit request_certificate(struct enrollment *job)
     code = cluster_try_call(client, &request, &reply, &error);
     if (code == CLI_OK)
         code = identity_take_certificate(reply, job->identity.who, job->key, &job->cert);
-    else if (code == CLI_REFUSED && job->is_retry)
+    else if (cli_is_refusal(code) && job->is_retry)
         code = refuse_to_replace(job->paths[KEY]);
     else
-        km_log(KM_LOG_ERROR, "%s", error.reason);
+        cli_fail(code, &error);
 
     if (code == CLI_OK)
         job->history = reply->history;
 
     /* After any other failure, the cluster may have enrolled the key. */
-    if (code == CLI_REFUSED)
+    if (cli_is_refusal(code))
         unlink(job->pending);
 
 out:
@@ -351,6 +351,8 @@ static enum cli_exit write_files(const struct enrollment *job)
 
     /* What a finished run wrote may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
+    bool was_complete = km_file_exists(job->paths[CERTIFICATE]) &&
+                        (job->pin_file[0] == '\0' || km_file_exists(job->pin_file));
 
     enum km_err err = install_private(job, job->paths[KEY], identity_bio_bytes(key), &error);
     if (!err && job->pin_file[0] != '\0')
@@ -388,6 +390,7 @@ static enum cli_exit write_files(const struct enrollment *job)
     km_result_set("identity=%s expires=%s config=%s certificate=%s key=%s pin_file=%s",
                   job->identity.who, expiry, job->paths[CONFIG], job->paths[CERTIFICATE],
                   job->paths[KEY], job->pin_file);
+    km_result_set("changed=%d", !was_finished || !was_complete);
 
     if (strcmp(job->dir, CLI_CONF_DIR) == 0)
         km_print(stdout,

@@ -237,7 +237,7 @@ static enum cli_exit try_versions(const struct command *command, const Kmw__KeyS
         signer.is_for_jwt = command->is_jwt;
         code = signer_verify(&signer, input, signature, &is_valid, &error);
         if (code != CLI_OK)
-            return KM_LOG_FAILURE(code, "%s", error.reason);
+            return cli_fail(code, &error);
 
         if (is_valid) {
             report_signer(&signer);
@@ -264,7 +264,7 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
     /* The server may lag, so the leader may know a further version. */
     code = key_request_show_confirmed(command->signer.login, key, &reply, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "cannot verify %s: %s", command->io.input_name, error.reason);
+        return cli_fail_in(code, &error, "cannot verify %s", command->io.input_name);
 
     code = try_versions(command, reply->key_show, command->versions, input, signature, ret);
     if (code != CLI_OK || *ret != 0)

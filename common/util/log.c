@@ -56,7 +56,7 @@ static struct target initial = {NULL, (char[]){"keymoot"}, (char[]){"stderr"}, S
 static _Atomic(const struct target *) current = &initial;
 static atomic_int current_level = KM_LOG_INFO;
 
-char *(*km_log_style)(const char *line);
+char *(*km_log_style)(enum km_log_level level, const char *line, const char *message);
 
 static bool is_stderr_guarded;
 static struct stat first_stderr; /* zero if it was closed */
@@ -251,9 +251,10 @@ void km_log(enum km_log_level level, const char *format, ...)
         memcpy(end - 4, "...", 4);
 
     km_sanitize_text(p);
-    p += strlen(p);
 
-    char *styled = target->sink == SINK_STDERR && km_log_style ? km_log_style(line) : NULL;
+    char *styled =
+        target->sink == SINK_STDERR && km_log_style ? km_log_style(level, line, p) : NULL;
+    p += strlen(p);
     if (styled) {
         write_stderr(styled, strlen(styled));
         free(styled);

@@ -18,6 +18,7 @@
 #include <unistd.h>
 
 static _Thread_local json_t *result; /* NULL: fields are ignored */
+static _Thread_local json_t *first_error;
 static _Thread_local bool needs_exit_status;
 static FILE *stream;
 static bool has_secrets;
@@ -157,10 +158,43 @@ void km_result_set_precision(size_t flag)
     precision = flag;
 }
 
-bool km_result_close(int exit_status)
+static json_t *id_value(uint64_t id)
+{
+    return id != 0 ? json_sprintf("%016" PRIx64, id) : json_null();
+}
+
+void km_result_set_error(const char *message, const struct km_failed_request *request)
+{
+    static const struct km_failed_request none;
+
+    if (!result || first_error)
+        return;
+    if (!request)
+        request = &none;
+
+    const char *remedy = request->id != 0 ? request->remedy : km_remedy_of(message);
+
+    /* clang-format off */
+    first_error = json_pack("{s:n, s:o, s:o, s:o, s:o, s:o}",
+                            "code",
+                            "message", text_value(message),
+                            "remedy", text_value(remedy),
+                            "rule", text_value(request->rule),
+                            "approval_id", id_value(request->approval_id),
+                            "request_id", id_value(request->id));
+    /* clang-format on */
+    require(first_error != NULL);
+}
+
+bool km_result_close(int exit_status, const char *error_code)
 {
     FILE *out = km_result_stream();
 
+    if (result && error_code) {
+        km_result_set_error("" /* the command has explained itself otherwise */, NULL);
+        require(json_object_set_new(first_error, "code", json_string(error_code)) == 0);
+        km_result_merge(json_pack("{s:O}", "error", first_error));
+    }
     if (exit_status != 0 && (needs_exit_status || has_secrets))
         km_result_set("exit_status=%u", (unsigned)exit_status);
 
@@ -172,8 +206,9 @@ bool km_result_close(int exit_status)
         fputs("}\n", out);
     }
 
+    json_decref(first_error);
     json_decref(result);
-    result = NULL;
+    result = first_error = NULL;
     has_items = false;
     return fflush(out) == 0 && !ferror(out);
 }

@@ -7,6 +7,8 @@
 #ifndef KM_COMMON_UTIL_RESULT_H
 #define KM_COMMON_UTIL_RESULT_H
 
+#include "common/util/error.h"
+
 #include <jansson.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -44,8 +46,13 @@ void km_result_write_item(const char *list, const json_t *item);
 /* Sets the JSON_REAL_PRECISION of the result. The default of 15 digits suits computed figures. */
 void km_result_set_precision(size_t flag);
 
-/* Prints the result unless it is empty, and ignores later fields. Also without km_result_open, it
- * flushes standard output and returns false after a write error. */
-bool km_result_close(int exit_status);
+/* Records an error for km_result_close. Only the first counts, because later ones tend to be its
+ * consequences. `request` may be NULL. */
+void km_result_set_error(const char *message, const struct km_failed_request *request);
+
+/* Prints the result unless it is empty, and ignores later fields. Unless `error_code` is NULL, the
+ * result gets the object "error", with that code and the recorded error. Also without
+ * km_result_open, it flushes standard output and returns false after a write error. */
+bool km_result_close(int exit_status, const char *error_code);
 
 #endif

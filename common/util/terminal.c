@@ -8,6 +8,7 @@
 #include "common/util/terminal.h"
 
 #include "common/util/log_style.h"
+#include "common/util/result.h"
 
 #include <fnmatch.h>
 #include <limits.h>
@@ -136,20 +137,18 @@ int km_print_hanging(FILE *out, int indent, const char *format, ...)
     return len;
 }
 
-/* Its two rules are here because callers add context and remedies until the message is logged. */
-static char *style_log_line(const char *line)
+static char *style_log_line(enum km_log_level level, const char *line, const char *message)
 {
-    const char *label = "";
     const char *remedy = "";
     char text[4096];
     char *styled = NULL;
     size_t len = 0;
 
-    /* A request for approval is a normal step, although the command has not had its effect. */
-    if (fnmatch(PREFIX "error: *" KM_APPROVAL_IS_PENDING("????????????????") "*", line, 0) == 0) {
-        label = PREFIX "pending";
-        line += strlen(PREFIX "error");
-    }
+    if (level == KM_LOG_ERROR)
+        km_result_set_error(message, NULL /* request */);
+
+    /* Callers add remedies until the message is logged, so only this place knows that it has none.
+     */
     if (fnmatch("*: No such file or directory", line, 0) == 0)
         remedy = "; check the path";
 
@@ -157,7 +156,7 @@ static char *style_log_line(const char *line)
     if (!out)
         return NULL;
 
-    snprintf(text, sizeof(text), "%s%s%s\n", label, line, remedy);
+    snprintf(text, sizeof(text), "%s%s\n", line, remedy);
     wrap(out, stderr, INDENT, text);
     fclose(out);
     return styled;

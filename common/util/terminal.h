@@ -8,7 +8,8 @@
 #include <stdbool.h>
 #include <stdio.h>
 
-/* Gives the log on standard error the form of a command's messages. Servers do not call it. */
+/* Gives the log on standard error the form of a command's messages, and passes errors to
+ * km_result_set_error. Servers do not call it. */
 void km_terminal_open(void);
 
 /* True if `out` is a terminal, and neither NO_COLOR nor TERM forbids color. */

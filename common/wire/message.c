@@ -10,7 +10,9 @@
 #include "common/util/try.h"
 
 #include <assert.h>
+#include <inttypes.h>
 #include <stdbool.h>
+#include <stdio.h>
 #include <string.h>
 #include <stdlib.h>
 
@@ -250,4 +252,11 @@ Kmw__Request km_request_of(ProtobufCMessage *op)
 
     km_message_select(&request.base, op);
     return request;
+}
+
+const char *km_request_reference(uint64_t id, const char *rule, char ret[KM_REFERENCE_SIZE])
+{
+    snprintf(ret, KM_REFERENCE_SIZE, "(request %016" PRIx64 "%s%.80s)", id,
+             rule[0] != '\0' ? ", rule " : "", rule);
+    return ret;
 }

@@ -183,8 +183,9 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
     rv = reply->is_wrong_role && request->change ? CKR_TOKEN_WRITE_PROTECTED
                                                  : sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
-        km_log(level_of(reply, rv, request), "refused with %s: %s (request %016" PRIx64 ")",
-               KM_RV_NAME(rv), reply->reason, request->id);
+        km_log(level_of(reply, rv, request), "refused with %s: %s %s", KM_RV_NAME(rv),
+               reply->reason,
+               km_request_reference(request->id, reply->rule, (char[KM_REFERENCE_SIZE]){0}));
     if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
         km_log(KM_LOG_ERROR,
                "unexpected reply from a server: result type %d instead of %d (request %016" PRIx64

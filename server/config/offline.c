@@ -73,9 +73,6 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"header-only", KM_OPT_FLAG, &opt->header_only, NULL,
           .help = "ask for no shares; check only the signature, the master key and the key sets"}},
         {FOR(REHEARSE),
-         {"result-fd", KM_OPT_NUMBER, &opt->result_fd, "FD", .is_required = true, .min = 1,
-          .max = INT_MAX}},
-        {FOR(REHEARSE),
          {"parent", KM_OPT_NUMBER, &opt->parent, "PID", .is_required = true, .max = INT_MAX}},
 
         {FOR(RECOVER),

@@ -47,7 +47,6 @@ struct km_offline_options {
     bool allow_unusable_keys;
     bool header_only;
     bool reset_policy;
-    unsigned result_fd;
     unsigned parent; /* the process id of `keymoot drill` */
 
     /* For the `hsm` commands. */

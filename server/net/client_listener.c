@@ -17,6 +17,7 @@
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
+#include "common/wire/message.h"
 #include "server/net/admission.h"
 #include "server/net/listener.h"
 #include "server/util/fair_share.h"
@@ -280,22 +281,42 @@ static void count_refusal(struct connection *conn, const char *reason)
                    conn->identity.uri, reason);
 }
 
+static void send_refusing_reply(struct connection *conn, const struct km_pipe_header *header,
+                                Kmw__Reply *reply)
+{
+    uint8_t packed[256];
+
+    reply->version = KM_WIRE_VERSION;
+    assert(kmw__reply__get_packed_size(reply) <= sizeof(packed));
+
+    count_refusal(conn, reply->reason);
+    conn->refusal = NULL;
+    send_short_reply(conn, header, packed, kmw__reply__pack(reply, packed));
+}
+
 /* Ends the current request with a Reply that names the limit it exceeded. */
 static void send_refusal(struct connection *conn, const struct km_pipe_header *header,
                          Kmw__Reply__Verdict verdict, CK_RV rv, const char *reason)
 {
     Kmw__Reply reply = KMW__REPLY__INIT;
-    uint8_t packed[256];
 
-    reply.version = KM_WIRE_VERSION;
     reply.verdict = verdict;
     reply.rv = rv;
     reply.reason = (char *)reason;
-    assert(kmw__reply__get_packed_size(&reply) <= sizeof(packed));
+    send_refusing_reply(conn, header, &reply);
+}
 
-    count_refusal(conn, reason);
-    conn->refusal = NULL;
-    send_short_reply(conn, header, packed, kmw__reply__pack(&reply, packed));
+/* BUSY would make a workload wait, so refuse as the service does. The workload then renews. */
+static void send_certificate_ended(struct connection *conn, const struct km_pipe_header *header)
+{
+    Kmw__Reply reply = KMW__REPLY__INIT;
+
+    reply.rv = CKR_FUNCTION_REJECTED;
+    reply.failure = KMW__REPLY__FAILURE__DENIED;
+    reply.rule = (char *)KM_RULE_NOT_ENROLLED;
+    reply.reason = (char *)"this certificate has ended or is revoked; exchange a new JWT";
+    reply.remedy = (char *)km_remedy_of(reply.reason);
+    send_refusing_reply(conn, header, &reply);
 }
 
 static void send_long_reply(struct connection *conn, const struct km_pipe_header *header,
@@ -601,10 +622,7 @@ static void on_request_part(struct connection *conn, const struct km_pipe_header
         if (seal(conn, NULL, 0, false /* has_more */, &data, &len))
             km_pipe_send(conn->pipe, header, data, len);
     } else if (conn->refusal && conn->identity.is_workload && is_revoked(conn)) {
-        /* BUSY would make the workload wait, so refuse as the service does. It then renews. */
-        send_refusal(
-            conn, header, KMW__REPLY__VERDICT__ANSWER, CKR_FUNCTION_REJECTED,
-            "this certificate has ended or is revoked; exchange a new JWT (rule not-enrolled)");
+        send_certificate_ended(conn, header);
     } else if (conn->refusal) {
         send_refusal(conn, header, KMW__REPLY__VERDICT__BUSY, CKR_DEVICE_MEMORY, conn->refusal);
     } else if (conn->request_data) {

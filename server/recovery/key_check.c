@@ -131,8 +131,8 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
              reason[0] != '\0' ? reason : "its record cannot be decrypted");
     km_sanitize_text(line);
     puts(line);
-    km_result_append("problems", "verdict=%s token=%s label=%s object=%s reason=%s", verdict,
-                     token.label, label_text, id, reason);
+    km_result_append("problems", "verdict=%s token=%s label=%s object=%s reason=%s message=%s",
+                     verdict, token.label, label_text, id, reason, line);
 
     kml__metadata__free_unpacked(metadata, NULL);
 }

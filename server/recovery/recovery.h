@@ -32,9 +32,8 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
                              const struct km_offline_options *options) KM_CHECKED;
 
 /* Restores a backup in memory, and opens every record of the restored state as km_verify_backup
- * does. Writes a JSON object to options->result_fd with the backup's origin, the ids of its
- * objects, the counts of keys and the durations. Keys that do not work are counted, and no error.
- */
+ * does. Its JSON result has the backup's origin, the ids of its objects, the counts of keys and the
+ * durations. Keys that do not work are counted, and no error. */
 enum km_err km_rehearse_restore(const struct km_server_conf *conf,
                                 const struct km_offline_options *options) KM_CHECKED;
 

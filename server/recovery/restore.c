@@ -625,11 +625,12 @@ static enum km_err write_result(const struct job *job, int64_t total_ms)
                                "restore_ms", (json_int_t)(total_ms - job->shares_ms),
                                "shares_ms", (json_int_t)job->shares_ms);
     /* clang-format on */
-    bool is_written = result && json_dumpfd(result, (int)job->options->result_fd, 0) == 0;
-
-    json_decref(result);
     free(ids);
-    return is_written ? KM_OK : KM_LOG_FAILURE(KM_ERR_IO, "cannot write the rehearsal's result");
+    if (!result)
+        return KM_LOG_FAILURE(KM_ERR_NOMEM, "cannot write the rehearsal's result");
+
+    km_result_merge(result);
+    return KM_OK;
 }
 
 /* The process that holds the keys must not outlive `keymoot drill`, which may have ended already.
@@ -723,7 +724,7 @@ static void print_result(struct job *job, bool is_repeat)
     km_print(stdout, "%s: %s as server %u (%s) in a cluster of %zu; start keymootd\n",
              conf->data_dir, is_repeat ? "already restored from this backup" : "restored", conf->id,
              conf->name, job->n_members);
-    km_result_set("data_dir=%s server=%s id=%u members=%zu is_new=%d", conf->data_dir, conf->name,
+    km_result_set("data_dir=%s server=%s id=%u members=%zu changed=%d", conf->data_dir, conf->name,
                   conf->id, job->n_members, !is_repeat);
     if (job->options->alone)
         km_print(
@@ -921,7 +922,7 @@ static enum km_err restore_key_file(struct job *job)
 
     km_print(stdout, "%s %s the backup's master key. No data was changed.\n", path,
              job->has_key_file ? "already has" : "now has");
-    km_result_set("file=%s is_new=%d needs_tls_key=%d", path, !job->has_key_file, !has_tls_key);
+    km_result_set("file=%s changed=%d needs_tls_key=%d", path, !job->has_key_file, !has_tls_key);
     print_protection(job);
     if (!has_tls_key)
         km_log(KM_LOG_WARN, "the TLS key %s cannot be decrypted; " KM_LOST_TLS_KEY_ADVICE,

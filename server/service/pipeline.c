@@ -525,19 +525,21 @@ static void note_last_use(const struct km_call *call)
  * many of them. Those of other servers are routine at every start, and are not logged. */
 static void log_failure(const struct km_call *call)
 {
+    char reference[KM_REFERENCE_SIZE];
+
     if (!call->row || call->out.rv == CKR_OK || call->error.reason[0] == '\0')
         return;
 
+    km_request_reference(call->in->id, call->out.rule, reference);
     if (call->identity->is_anonymous) /* with its own limit, so that it displaces nothing */
-        KM_LOG_LIMITED(KM_LOG_INFO, "anonymous %s refused: %.300s (request %016" PRIx64 ")",
-                       call->row->name, call->error.reason, call->in->id);
+        KM_LOG_LIMITED(KM_LOG_INFO, "anonymous %s refused: %.300s %s", call->row->name,
+                       call->error.reason, reference);
     else if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER)
-        KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s refused with 0x%lx: %.300s (request %016" PRIx64 ")",
-                       call->row->name, call->identity->who, (CK_RV)call->out.rv,
-                       call->error.reason, call->in->id);
+        KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s refused with 0x%lx: %.300s %s", call->row->name,
+                       call->identity->who, (CK_RV)call->out.rv, call->error.reason, reference);
     else if (call->identity->role != KM_ROLE_SERVER)
-        KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s must be retried: %.300s (request %016" PRIx64 ")",
-                       call->row->name, call->identity->who, call->error.reason, call->in->id);
+        KM_LOG_LIMITED(KM_LOG_INFO, "%s of %s must be retried: %.300s %s", call->row->name,
+                       call->identity->who, call->error.reason, reference);
 }
 
 void km_pipeline_finish(struct km_call *call)
@@ -562,6 +564,7 @@ void km_pipeline_finish(struct km_call *call)
         km_error_set(&call->error, "the change needs approval (rule %s)",
                      call->access.approval_rule);
         call->out.reason = call->error.reason;
+        km_call_name_rule(call, call->access.approval_rule);
     }
 
     /* A new policy can hide objects, so it invalidates the module's cache too. */

@@ -127,7 +127,7 @@ static int init(struct work *w)
     if (km_hsm_init(&w->conf.hsm.conf, &existing, &w->error))
         return failed("%s", w->error.reason);
 
-    km_result_set("key_set=%u is_new=%d", existing > 0 ? existing : 1, existing == 0);
+    km_result_set("key_set=%u changed=%d", existing > 0 ? existing : 1, existing == 0);
     if (existing > 0) {
         printf("Nothing to do: this HSM already has key set %u of cluster %s.\n", existing,
                w->conf.cluster);

@@ -73,6 +73,23 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
     assert product_files_with(r"\bSSL_CTX_new\w*\(") == {"common/wire/handshake.c"}
 
 
+def test_no_code_searches_a_message():
+    """Add a field to struct km_error or to Reply instead."""
+    search = r"\b(str(case)?str|strr?chr|strc?spn|strpbrk|strn(case)?cmp|memmem|sscanf|fnmatch)"
+    arguments = r"""([^;{()"']|"[^"\n]*"|'.')*"""
+    message = r"(\breason|[.>]remedy|[.>]problem)\b"
+
+    assert product_files_with(rf"{search}\({arguments}{message}") == {
+        "common/util/error.c",  # divides a reason into its cause and its remedy
+        "cli/setup/setup.c",  # leaves out the name of a file in memory
+    }
+
+
+def test_refusals_are_recognized_whatever_their_status():
+    """Use cli_is_refusal."""
+    assert not product_files_with(r"[=!]= CLI_REFUSED|case CLI_REFUSED")
+
+
 def test_documents(run_suite):
     run_suite("docs/check")
 

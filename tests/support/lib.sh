@@ -217,7 +217,7 @@ another_leads() { [ "$(current_leader)" != "$1" ]; }
 # member NAME FIELD: prints a field of that server's status.
 member() {
     cluster_status "$scratch/c" |
-        jq -r --arg name "$1" --arg field "$2" '.servers[] | select(.name == $name) | .[$field]'
+        jq -r --arg name "$1" --arg field "$2" '.servers[]? | select(.name == $name) | .[$field]'
 }
 # wait_member NAME FIELD VALUE
 wait_member() { wait_until prints "^$3\$" member "$1" "$2"; }
@@ -230,12 +230,12 @@ start_all_servers() {
 }
 all_servers_are_up() {
     cluster_status "$scratch/c" | jq -es --arg names "$(cluster_names "$scratch/c")" '
-        [.[].servers[]] | any(.leader) and ($names / "\n") - map(select(.up).name) == []'
+        [.[].servers[]?] | any(.leader) and ($names / "\n") - map(select(.up).name) == []'
 }
 
 # A connected server serves only once it has a lease.
 all_serve() {
-    cluster_status "$scratch/c" | jq -es '[.[].servers[].serving] | any and all'
+    cluster_status "$scratch/c" | jq -es '[.[].servers[]?.serving] | any and all'
 }
 
 # run_tests NAME...: runs each function as a test case. Fails if any of them failed.
@@ -395,7 +395,7 @@ changes_verify() {
 wait_all_applied() { wait_until applied_indexes_are_equal; }
 applied_indexes_are_equal() {
     cluster_status "$scratch/c" |
-        jq -es '[.[].servers[].applied | values] | unique | length == 1' >/dev/null
+        jq -es '[.[].servers[]?.applied | values] | unique | length == 1' >/dev/null
 }
 
 # A test case for an idle cluster in $scratch/c.

@@ -78,9 +78,9 @@ function* checkServer(server) {
   if (!server.serving) {
     yield problem("critical", "cluster", `Server ${name} is not serving keys`,
       sentence(server.problem), "Run `keymoot doctor` on its machine, and read its log.");
-  } else if (server.hsm.includes(":")) {
+  } else if (server.hsm_reason) {
     yield problem("warning", "cluster", `The HSM of server ${name} is not in use`,
-      sentence(server.hsm), "Run `keymoot hsm status` on its machine.");
+      sentence(`${server.hsm}: ${server.hsm_reason}`), "Run `keymoot hsm status` on its machine.");
   }
 
   if (server.lag > LAG_WARNING) {

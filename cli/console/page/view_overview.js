@@ -76,7 +76,7 @@ function serverDetails(server) {
     "Id": server.id,
     "Lag": server.up && count(server.lag, "entry", "entries"),
     "Feature level": server.feature_level,
-    "HSM": server.hsm !== "?" && server.hsm,
+    "HSM": server.hsm !== "?" && [server.hsm, server.hsm_reason].filter(Boolean).join(": "),
     "Audit log": audit && `${bytes(audit.bytes)} of ${bytes(audit.limit_bytes)}`,
     "Free disk": audit && bytes(audit.disk_free_bytes),
   };

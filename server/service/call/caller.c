@@ -7,6 +7,7 @@
 #include "server/service/call/caller.h"
 
 #include "common/policy/workload.h"
+#include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
@@ -64,7 +65,7 @@ static enum km_flow deny(struct km_call *call, const char *rule, const char *rea
 
 static enum km_flow deny_ended(struct km_call *call)
 {
-    return deny(call, "not-enrolled",
+    return deny(call, KM_RULE_NOT_ENROLLED,
                 "this certificate has ended with its rule, its issuer's key or its master key; "
                 "exchange a new JWT");
 }
@@ -113,12 +114,13 @@ enum km_flow km_caller_check_standing(struct km_call *call)
     case KM_STANDING_INVITED:
         if (call->row->flags & KM_ROW_INVITED)
             return KM_FLOW_CONTINUE;
-        return deny(call, "not-enrolled", "an invitation can only be used with `keymoot enroll`");
+        return deny(call, KM_RULE_NOT_ENROLLED,
+                    "an invitation can only be used with `keymoot enroll`");
 
     case KM_STANDING_JOINING:
         if (call->row->flags & KM_ROW_JOINING)
             return KM_FLOW_CONTINUE;
-        return deny(call, "not-enrolled",
+        return deny(call, KM_RULE_NOT_ENROLLED,
                     "a server's invitation can only be used with `keymoot cluster join`");
 
     case KM_STANDING_REVOKED:
@@ -134,7 +136,7 @@ enum km_flow km_caller_check_standing(struct km_call *call)
             return km_call_no_lease(call);
         if (call->identity->is_workload)
             return deny_ended(call);
-        return deny(call, "not-enrolled",
+        return deny(call, KM_RULE_NOT_ENROLLED,
                     "this key is not enrolled, or its invitation has expired or was withdrawn; ask "
                     "for a new invitation");
     }

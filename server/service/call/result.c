@@ -7,12 +7,34 @@
 #include "server/service/call/result.h"
 
 #include "common/pkcs11/error_rv.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/log_limiter.h"
 #include "server/service/call/call.h"
 #include "server/service/state/state_private.h"
 #include "common/wire/message.h"
 
 #include <inttypes.h>
+#include <stdio.h>
+
+static Kmw__Reply__Failure failure_of(CK_RV rv)
+{
+    switch (rv) {
+    case CKR_KEY_HANDLE_INVALID:
+    case CKR_OBJECT_HANDLE_INVALID:
+    case CKR_TOKEN_NOT_PRESENT:
+    case CKR_UNWRAPPING_KEY_HANDLE_INVALID:
+    case CKR_WRAPPING_KEY_HANDLE_INVALID:
+        return KM_FAILURE(NOT_FOUND);
+    case CKR_KEYMOOT_VERSION_MISMATCH:
+        return KM_FAILURE(CONFLICT);
+    case CKR_PIN_LOCKED:
+        return KM_FAILURE(DENIED);
+    case CKR_PIN_INCORRECT:
+        return KM_FAILURE(WRONG_PIN);
+    default:
+        return KM_FAILURE(OTHER);
+    }
+}
 
 static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
                                const char *reason)
@@ -22,9 +44,16 @@ static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict
     else
         call->error.reason[0] = '\0';
 
+    const char *remedy = km_remedy_of(call->error.reason);
+
+    /* A later stage may replace an earlier result, so set every field. */
     call->out.verdict = verdict;
     call->out.rv = rv;
+    call->out.failure = failure_of(rv);
     call->out.reason = call->error.reason;
+    call->out.remedy = (char *)(remedy ? remedy : "");
+    call->out.rule = (char *)"";
+    call->out.approval_id = 0;
     if (rv != CKR_OK || verdict != KMW__REPLY__VERDICT__ANSWER)
         call->out.result_case = KMW__REPLY__RESULT__NOT_SET;
 
@@ -34,6 +63,15 @@ static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
 {
     return set_result(call, KMW__REPLY__VERDICT__ANSWER, rv, reason);
+}
+
+enum km_flow km_call_refuse(struct km_call *call, Kmw__Reply__Failure failure, CK_RV rv,
+                            const char *reason)
+{
+    enum km_flow flow = km_call_rv(call, rv, reason);
+
+    call->out.failure = failure;
+    return flow;
 }
 
 enum km_flow km_call_fail(struct km_call *call, const struct km_error *error)
@@ -119,21 +157,29 @@ enum km_flow km_call_no_memory(struct km_call *call)
     return km_call_err(call, KM_ERR_NOMEM, "handling the request");
 }
 
+void km_call_name_rule(struct km_call *call, const char *rule)
+{
+    /* The reply may outlive the call's reference to the policy. */
+    snprintf(call->error.request.rule, sizeof(call->error.request.rule), "%s", rule);
+    call->out.rule = call->error.request.rule;
+}
+
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision)
 {
     struct km_error error = {0};
 
+    km_error_set(&error, "%s", decision->reason);
     if (decision->subject)
-        km_error_set(&error, "%s %s (rule %s)", decision->reason, decision->subject,
-                     decision->rule);
-    else
-        km_error_set(&error, "%s (rule %s)", decision->reason, decision->rule);
+        km_error_set(&error, "%s %s", error.reason, decision->subject);
     if (decision->advice)
         km_error_set(&error, "%s; %s", error.reason, decision->advice);
 
+    enum km_flow flow = km_call_refuse(call, KM_FAILURE(DENIED), decision->rv, error.reason);
+
+    km_call_name_rule(call, decision->rule);
     call->access.rule = decision->rule;
     call->out.is_policy_denial = decision->is_by_policy;
-    return km_call_rv(call, decision->rv, error.reason);
+    return flow;
 }
 
 static bool has_session_key(const struct km_call *call)

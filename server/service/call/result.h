@@ -16,6 +16,12 @@
 /* Replies with the return value `rv` for the application. `reason` may be NULL. */
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
 
+#define KM_FAILURE(name) KMW__REPLY__FAILURE__##name
+
+/* As km_call_rv, for a `failure` that does not follow from `rv`. */
+enum km_flow km_call_refuse(struct km_call *call, Kmw__Reply__Failure failure, CK_RV rv,
+                            const char *reason);
+
 /* Replies with error->rv and error->reason. */
 enum km_flow km_call_fail(struct km_call *call, const struct km_error *error);
 
@@ -52,6 +58,9 @@ enum km_flow km_call_no_memory(struct km_call *call);
             return km_call_no_memory(call);  \
     } while (0)
 
+/* Copies `rule` into the reply, whose result must be set already. */
+void km_call_name_rule(struct km_call *call, const char *rule);
+
 /* Replies with the policy's denial, and saves its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
 
@@ -63,6 +72,7 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 /* Shows the static analyzer, which reads one file at a time, that these functions end the call. */
 #if defined(__clang_analyzer__) && !defined(KM_DEFINING_CALL_RESULT)
 #define km_call_rv(...) (km_call_rv(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_refuse(...) (km_call_refuse(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_fail(...) (km_call_fail(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_login_ended(...) (km_call_login_ended(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_verdict(...) (km_call_verdict(__VA_ARGS__), KM_FLOW_REPLY)

@@ -48,9 +48,10 @@ enum km_flow km_alerts_check_block(struct km_call *call)
                  "clear`",
                  call->access.blocking_rule);
 
-    call->access.rule = call->access.blocking_rule;
-    call->out.is_policy_denial = true;
-    return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+    return km_call_deny(call, &(struct km_decision){.rv = CKR_ACTION_PROHIBITED,
+                                                    .rule = call->access.blocking_rule,
+                                                    .reason = error.reason,
+                                                    .is_by_policy = true});
 }
 
 /* --- the requests that a rule applies to --- */

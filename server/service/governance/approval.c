@@ -7,7 +7,6 @@
 #include "server/service/governance/approval.h"
 
 #include "common/util/hex.h"
-#include "common/util/log_style.h"
 #include "server/service/call/audit.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
@@ -124,13 +123,17 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
 
     snprintf(id, sizeof(id), "%016" PRIx64, approval->id);
     km_error_set(&error,
-                 KM_APPROVAL_IS_PENDING("%s") "(%u of %u votes); officers can run `keymoot "
-                                              "approval approve %s`; then repeat this",
+                 "approval %s is pending (%u of %u votes); officers can run `keymoot approval "
+                 "approve %s`; then repeat this",
                  id, km_quorum_count(call, rule, approval), km_quorum_need(call, rule, approval),
                  id);
 
+    enum km_flow flow = refuse(call, rule->id, error.reason, advice);
+
     call->access.is_pending = true;
-    return refuse(call, rule->id, error.reason, advice);
+    call->out.failure = KM_FAILURE(PENDING);
+    call->out.approval_id = approval->id;
+    return flow;
 }
 
 static enum km_flow decide(struct km_call *call, const struct km_subject *subject,

@@ -65,20 +65,24 @@ static struct km_rate rate_of(const struct km_rate_limit *limit, const struct km
     return (struct km_rate){call->identity->who, limit->id, limit->count, limit->period_ms};
 }
 
+static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason)
+{
+    const struct km_decision decision = {
+        .rv = CKR_FUNCTION_FAILED, .rule = rule, .reason = reason, .is_by_policy = true};
+
+    call->service->n_rate_limited++;
+    return km_call_deny(call, &decision);
+}
+
 static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit)
 {
     struct km_error error = {0};
     char period[KM_DURATION_TEXT_MAX];
 
     km_error_set(&error,
-                 "this identity is over its rate limit of %" PRIu64 " in %s; try again later "
-                 "(rule %s)",
-                 limit->count, km_duration_text(limit->period_ms, period), limit->id);
-
-    call->service->n_rate_limited++;
-    call->access.rule = limit->id;
-    call->out.is_policy_denial = true;
-    return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+                 "this identity is over its rate limit of %" PRIu64 " in %s; try again later",
+                 limit->count, km_duration_text(limit->period_ms, period));
+    return refuse(call, limit->id, error.reason);
 }
 
 static bool sees_a_token(const struct km_call *call)
@@ -176,12 +180,9 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
         km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
-    call->service->n_rate_limited++;
-    call->access.rule = "audit-share";
-    call->out.is_policy_denial = true;
-    return km_call_rv(call, CKR_FUNCTION_FAILED,
-                      "this identity has written its share of the audit log; try again later, or "
-                      "raise `audit.quota` in the policy (rule audit-share)");
+    return refuse(call, "audit-share",
+                  "this identity has written its share of the audit log; try again later, or "
+                  "raise `audit.quota` in the policy");
 }
 
 enum km_flow km_rate_limit_charge(struct km_call *call)

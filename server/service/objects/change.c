@@ -67,6 +67,8 @@ static enum km_flow reply_with_result(struct km_call *call, const Kml__Result *r
         return km_call_conflict(call, result->reason);
     if (result->rv == CKR_DEVICE_ERROR)
         return km_call_rv(call, CKR_FUNCTION_REJECTED, result->reason);
+    if (result->is_name_taken)
+        return km_call_refuse(call, KM_FAILURE(CONFLICT), result->rv, result->reason);
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 

@@ -480,10 +480,10 @@ bool km_apply_identity_invite(struct km_state *state, const Kml__IdentityInvite 
     draft_begin(state, body->who, &draft);
 
     if (has_active_key(state, &draft.record) && !body->may_replace)
-        return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "%s has a key already; use another name for another machine, or add "
-                         "--replace to revoke its key when the invitation is used",
-                         body->who);
+        return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
+                               "%s has a key already; use another name for another machine, or add "
+                               "--replace to revoke its key when the invitation is used",
+                               body->who);
     if (km_identity_key(&draft.record, body->key))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "an invitation needs a key of its own");
 

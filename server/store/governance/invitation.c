@@ -82,10 +82,11 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
         return refuse_malformed(ret);
 
     if (is_member_name(state, body->name))
-        return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                         "server %s is a member already; if it is lost, first run `keymoot cluster "
-                         "remove`; if its join ended as a standby, run `keymoot cluster promote`",
-                         body->name);
+        return KM_REFUSE_TAKEN(
+            ret, CKR_ARGUMENTS_BAD,
+            "server %s is a member already; if it is lost, first run `keymoot cluster "
+            "remove`; if its join ended as a standby, run `keymoot cluster promote`",
+            body->name);
     if (!is_master_key(state, body->master_key_check))
         return km_refuse(ret, CKR_ARGUMENTS_BAD,
                          "the master key is not the cluster's; see `keymoot master-key status`, "

@@ -116,10 +116,11 @@ static bool check_label(const struct km_state *state, const struct creation *cre
                         struct km_outcome *ret)
 {
     if (is_name_used(state, creation, CKA_LABEL))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the token already has a key with this label; choose another label, or "
-                         "see `keymoot key list`; if that key is scheduled for destruction, "
-                         "`keymoot key destroy --cancel` restores it");
+        return KM_REFUSE_TAKEN(
+            ret, CKR_ACTION_PROHIBITED,
+            "the token already has a key with this label; choose another label, or "
+            "see `keymoot key list`; if that key is scheduled for destruction, "
+            "`keymoot key destroy --cancel` restores it");
 
     return true;
 }
@@ -128,8 +129,8 @@ static bool check_id(const struct km_state *state, const struct creation *creati
                      struct km_outcome *ret)
 {
     if (is_name_used(state, creation, CKA_ID))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the token already has a key with this CKA_ID; choose another id");
+        return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
+                               "the token already has a key with this CKA_ID; choose another id");
     return true;
 }
 

@@ -32,8 +32,8 @@ static bool is_label_free(const struct km_state *state, const char *label,
 
     while ((token = km_token_next(state, token)))
         if (token != self && km_token_label_equal(token->token.label, label))
-            return km_refuse(ret, CKR_ARGUMENTS_BAD,
-                             "another token has this label; choose a different one");
+            return KM_REFUSE_TAKEN(ret, CKR_ARGUMENTS_BAD,
+                                   "another token has this label; choose a different one");
 
     return true;
 }

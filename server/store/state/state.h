@@ -92,6 +92,7 @@ struct km_outcome {
     size_t n_ids;
     uint64_t session;
     uint32_t failed;
+    bool is_name_taken;
     ProtobufCBinaryData session_half; /* borrowed from the command */
     struct km_trial *trial;           /* if set, the handler returns before it changes anything */
 };
@@ -123,6 +124,10 @@ bool km_text_fits(const char *text, size_t len_max);
 /* Refuses the command with `rv` and a formatted reason, and returns false. */
 bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+
+/* As km_refuse, because a name is in use. */
+#define KM_REFUSE_TAKEN(outcome, ...) \
+    ((outcome)->is_name_taken = true, km_refuse(outcome, __VA_ARGS__))
 
 /* Appends an id to the result. There is room for KM_OBJECTS_PER_COMMAND. */
 void km_outcome_add_id(struct km_outcome *outcome, const uint8_t id[KM_ID_LEN]);

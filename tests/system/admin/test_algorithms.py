@@ -82,12 +82,14 @@ class Algorithms(ClusterTest):
         self.assert_ok(user.sign(imported, mech))
 
         cluster.apply_policy(policy("allow: [default, rsa-*]"))
-        reason = "the algorithm rsa-1024 (rule algorithms.allow)"
+        reason = "the algorithm rsa-1024"
         generated = user.generate_pair("RSA_PKCS_KEY_PAIR_GEN", {"MODULUS_BITS": 1024}, {})
 
         self.assertEqual(self.smallest_rsa_size(user, hsm), 2048)
-        self.assert_refused(generated, "KEY_SIZE_RANGE", reason)
-        self.assert_refused(user.sign(imported, mech), NOT_PERMITTED, reason)
+        self.assert_refused(generated, "KEY_SIZE_RANGE", reason, rule="algorithms.allow")
+        self.assert_refused(
+            user.sign(imported, mech), NOT_PERMITTED, reason, rule="algorithms.allow"
+        )
 
     def test_rsa_1024_works_only_while_the_policy_names_it(self):
         self.check_rsa_1024(hsm=False)
@@ -126,7 +128,7 @@ class Algorithms(ClusterTest):
             user.generate(mechanism("AES_KEY_GEN"), TOKEN=True, VALUE_LEN=16, LABEL=b"card-2"),
             user.copy(small, TOKEN=True, LABEL=b"card-2"),
         ]:
-            self.assert_refused(reply, "KEY_SIZE_RANGE", "aes-128 (rule classes.algorithms)")
+            self.assert_refused(reply, "KEY_SIZE_RANGE", "aes-128", rule="classes.algorithms")
 
         with self.assertRaisesRegex(AssertionError, "unknown algorithm"):
             cluster.apply_policy(policy("allow: [aes-265]"))

@@ -449,13 +449,13 @@ class Searching(AuditTest):
     def test_only_auditors_and_officers_read_and_only_with_a_lease(self):
         self.start()
         self.cluster.run("audit", "tail", config=self.cluster.directory / "officer.conf")
-        self.assertEqual(self.cluster.keymoot("audit", "tail").returncode, 4)
+        self.assertEqual(self.cluster.keymoot("audit", "tail").returncode, 11)
 
         self.cluster.run("audit", "tail", config=self.cluster.config("auditor/eve"))
         officer = self.cluster.directory / "officer.conf"
         self.cluster.run("identity", "revoke", "auditor/eve", "--yes", config=officer)
         process = self.cluster.keymoot("audit", "tail", config=self.cluster.config("auditor/eve"))
-        self.assertEqual((process.returncode, process.stdout), (4, ""))
+        self.assertEqual((process.returncode, process.stdout), (11, ""))
 
         a, b, c = self.cluster.servers
         b.stop()

@@ -124,7 +124,7 @@ class Certificates(Steps, ClusterTest):
         leaf = self.start()
         chain = leaf + self.issuer + self.root
         stray = self.new_ca("stray")
-        self.assertIn("has no certificate", self.cli("certificate show www", status=4))
+        self.assertIn("has no certificate", self.cli("certificate show www", status=9))
 
         # The CA's key is in the token too, and must not be taken for the certificate's.
         self.cli(f"key import {self.cluster.directory}/issuer.key --label ca")
@@ -326,7 +326,7 @@ class Certificates(Steps, ClusterTest):
 
         for run in interruptions("kill"):
             self.interrupt(run, command)
-            self.cli(command, status=4 if is_complete() else 0)
+            self.cli(command)
             self.assertTrue(is_complete(), str(run))
             self.assert_finds(self.issuer, self.root)
             self.cli("key destroy ca --yes")
@@ -397,7 +397,7 @@ class Certificates(Steps, ClusterTest):
         leaf = self.start(CLASSES)
         forged = self.certify(days=200)
         self.store(leaf + self.issuer, who="client/importer")
-        self.assertIn("modify", self.store(forged, who="client/importer", status=4))
+        self.assertIn("modify", self.store(forged, who="client/importer", status=11))
 
         # Nothing else can be overwritten by calling it a renewal.
         key = made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))

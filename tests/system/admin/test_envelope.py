@@ -139,7 +139,7 @@ class Encryption(EnvelopeCase):
         path = self.encrypt_to("encrypted", key="escrow")
 
         self.assert_ok(self.user.destroy(key))
-        self.refuse("version 1 of key 'escrow' is not in token 'shared'", "decrypt", path, status=4)
+        self.refuse("version 1 of key 'escrow' is not in token 'shared'", "decrypt", path, status=9)
 
         other = self.new_key("escrow")
         self.refuse("another key with the same label", "decrypt", "--key", "escrow", path)
@@ -158,11 +158,11 @@ class Encryption(EnvelopeCase):
 
         rule = "  - {id: no-reading, who: client/app, forbid: [decrypt]}\n"
         self.cluster.apply_policy(TEST_POLICY + rule)
-        self.refuse("no-reading", "decrypt", path, status=4)
+        self.refuse("no-reading", "decrypt", path, status=11)
         self.encrypt_to("written without decrypt")
 
         self.config = self.cluster.config("officer/officer")
-        self.refuse("only clients can use keys", "decrypt", path, status=4)
+        self.refuse("only clients can use keys", "decrypt", path, status=11)
 
         self.cluster.stop()
         records = self.cluster.servers[0].audit_records()
@@ -178,7 +178,7 @@ class HostileFiles(EnvelopeCase):
     def test_each_byte_of_the_header_is_authenticated(self):
         for offset in range(HEADER_LEN):
             process = self.execute("decrypt", stdin=with_flipped_bit(self.file, offset))
-            self.assertIn(process.returncode, (1, 4), (offset, process.stderr))
+            self.assertIn(process.returncode, (1, 4, 9), (offset, process.stderr))
             self.assertNotIn(b"Sanitizer:", process.stderr)
             self.assertEqual(process.stdout, b"")
 

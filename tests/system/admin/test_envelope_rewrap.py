@@ -190,7 +190,7 @@ class Rewrap(EnvelopeCase):
         self.start()
         paths = [self.encrypt_to(name) for name in "abc"]
         self.pin_file = self.write_pin("wrong", b"a wrong PIN")
-        self.refuse("3 of 3 files", "rewrap", *paths, status=4)
+        self.refuse("3 of 3 files", "rewrap", *paths, status=12)
 
         (token,) = self.cluster.operator().list_tokens().tokens
         self.assertEqual([failures.failed for failures in token.pin_failures], [1])

@@ -4,7 +4,7 @@
 import subprocess
 
 from fixture import USER_PIN, attribute, ck
-from .test_keys import EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
+from .test_keys import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
 
 SIGNATURES = {
     "rsa-2048": "sha256WithRSAEncryption",
@@ -88,7 +88,7 @@ class Requests(KeyTest):
 
         self.ok("promote", "--label", "tls")
         self.check_request(second, *options)
-        self.assert_fails(EXIT_REFUSED, "no version 3", "csr", *options, "--version", "3")
+        self.assert_fails(EXIT_NOT_FOUND, "no version 3", "csr", *options, "--version", "3")
 
     def test_self_signed_certificates_and_their_renewal(self):
         self.start()
@@ -135,8 +135,8 @@ class Requests(KeyTest):
         self.assert_fails(EXIT_REFUSED, "is a secret aes-256 key", *csr, "aes")
         self.assert_fails(EXIT_REFUSED, "is a private x25519 key", *csr, "x25519")
         self.assert_fails(EXIT_REFUSED, "do not permit this use", *csr, "ecdh")
-        self.assert_fails(EXIT_REFUSED, "no such key", *csr, "missing")
-        self.assert_fails(EXIT_REFUSED, "only a client", *csr, "ecdh", who="officer/officer")
+        self.assert_fails(EXIT_NOT_FOUND, "no such key", *csr, "missing")
+        self.assert_fails(EXIT_DENIED, "only a client", *csr, "ecdh", who="officer/officer")
 
 
 class Uris(KeyTest):

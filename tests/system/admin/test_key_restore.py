@@ -28,9 +28,9 @@ class Steps:
         process = succeeded(self.try_restore(*arguments))
         return process.stdout + process.stderr
 
-    def refusal(self, *arguments, **options):
+    def refusal(self, *arguments, status=4, **options):
         process = self.try_restore(*arguments, **options)
-        self.assertEqual(process.returncode, 4, process.stdout + process.stderr)
+        self.assertEqual(process.returncode, status, process.stdout + process.stderr)
         return process.stderr
 
     def recreate_token(self):
@@ -563,19 +563,19 @@ class HostileOfficer(Steps, ApprovalTest):
         for key in keys:
             self.assert_ok(self.user.destroy(key))
 
-        self.assertIn("role", self.refusal(backup, "--all", officer="operator/ops"))
-        approval = id_in(self.refusal(backup, "--label", "card-1"))
+        self.assertIn("role", self.refusal(backup, "--all", officer="operator/ops", status=11))
+        approval = id_in(self.refusal(backup, "--label", "card-1", status=13))
         description = "\n".join(self.show(approval)["description"])
         self.assertEqual(re.findall(r"'card-.*", description), ["'card-1', class cardholder"])
 
         self.approve(approval)
         for options in (["--all"], ["--label", "card-1", "--new-label", "x"]):
-            self.assertNotEqual(id_in(self.refusal(backup, *options)), approval)
+            self.assertNotEqual(id_in(self.refusal(backup, *options, status=13)), approval)
         self.restore(backup, "--label", "card-1")
         self.assert_ok(self.user.encrypt(keys[0]))
 
         self.assert_ok(self.user.destroy(keys[0]))
-        self.assertNotEqual(id_in(self.refusal(backup, "--label", "card-1")), approval)
+        self.assertNotEqual(id_in(self.refusal(backup, "--label", "card-1", status=13)), approval)
         self.assertIn(keys[0].id.hex(), str(self.cluster.final_audit_records("key.restore")))
 
     def test_new_pins_need_their_approval(self):
@@ -584,7 +584,7 @@ class HostileOfficer(Steps, ApprovalTest):
         backup = take_backup(self.cluster)
         self.recreate_token()
 
-        shown = self.show(id_in(self.refusal(backup, "--all")))
+        shown = self.show(id_in(self.refusal(backup, "--all", status=13)))
         self.assertIn("other PINs", shown["description"][-1])
 
     def test_an_object_can_be_neither_altered_nor_moved(self):

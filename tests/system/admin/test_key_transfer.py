@@ -18,7 +18,8 @@ from fixture.production_case import ProductionCase
 from fixture.remedy import advised
 from fixture.rotation import version
 
-from .test_keys import EXIT_REFUSED, EXIT_USAGE, POLICY, KeyTest, openssl
+from .test_keys import EXIT_CONFLICT, EXIT_DENIED, EXIT_PENDING, EXIT_REFUSED, EXIT_USAGE
+from .test_keys import EXIT_WRONG_PIN, POLICY, KeyTest, openssl
 
 P256 = ("EC", "-pkeyopt", "group:P-256")
 MAC = ("--algorithm", "generic-secret")
@@ -230,7 +231,7 @@ class BackEnds(TransferTest):
         self.ok("promote", "mac")
         self.assert_value(self.find("mac"), second)
         if recognizes_secrets:
-            self.assert_fails(EXIT_REFUSED, "already has this key", *command)
+            self.assert_fails(EXIT_DENIED, "already has this key", *command)
         short = self.importing("mac", os.urandom(31), *MAC, "--new-version")
         self.assert_fails(EXIT_REFUSED, "shorter", *short)
         self.ok("rotate", "mac")
@@ -255,7 +256,7 @@ class BackEnds(TransferTest):
         )
         command = self.importing("tls", pem + self.chain_for(pem), "--new-version")
         self.ok(*command)
-        self.assert_fails(EXIT_REFUSED, "already has this key", *command)
+        self.assertIn("Kept the existing", self.ok(*command))
         self.ok("promote", "tls")
         self.assert_pair("tls", pem)
         self.assertEqual(self.count_certificates(), 2)
@@ -311,7 +312,12 @@ class BackEnds(TransferTest):
         def round_trip(algorithm, payload):
             command = wrapped(algorithm, payload)
             self.ok(*command)
-            self.assert_fails(EXIT_REFUSED, "already has", *command)
+            if algorithm == "aes-256":
+                self.assert_fails(EXIT_CONFLICT, "already has", *command)
+            elif has_session_keys:
+                self.assertIn("Kept the existing", self.ok(*command))
+            else:
+                self.assert_fails(EXIT_REFUSED, "cannot compare", *command)
             self.assertTrue(self.show(algorithm)["extractable"])
             return kwp(*export(algorithm, "kms", *method), "-d")
 
@@ -323,7 +329,8 @@ class BackEnds(TransferTest):
         # Only the same key completes an interrupted import.
         self.assert_ok(self.user.destroy(self.find("ec-p256", "PUBLIC_KEY")))
         other = wrapped("ec-p256", pkcs8_of(generate(*P256)))
-        self.assert_fails(EXIT_REFUSED, "a key with this label", *other)
+        status = EXIT_CONFLICT if has_session_keys else EXIT_REFUSED
+        self.assert_fails(status, "a key with this label", *other)
         if has_session_keys:
             self.assertIn("Completed", self.ok(*wrapped("ec-p256", pkcs8_of(pem))))
             self.assert_pair("ec-p256", pem)
@@ -336,7 +343,7 @@ class BackEnds(TransferTest):
         recipient_id = self.rows("kms")[0]["object"]
         self.ok("suspend", "--object", recipient_id, who="officer/officer")
         options = ["--wrapping-key", "kms", "--out", self.cluster.directory / "refused", *method]
-        self.assert_fails(EXIT_REFUSED, "suspended", "export", "aes-256", *options)
+        self.assert_fails(EXIT_DENIED, "suspended", "export", "aes-256", *options)
 
         shared = os.urandom(32)
         self.ok(*self.importing("shared", shared, "--algorithm", "aes-256", "--usage", "wrap"))
@@ -435,7 +442,7 @@ class Production(ProductionCase, TransferTest):
 
         self.create("tls", "--algorithm", "ec-p256", **deploy)
         command = self.importing("tls", generate(*P256), "--new-version")
-        self.assert_fails(EXIT_REFUSED, "generate the key in the token", *command, **deploy)
+        self.assert_fails(EXIT_DENIED, "generate the key in the token", *command, **deploy)
 
 
 class Approvals(ApprovalTest, TransferTest):
@@ -449,14 +456,14 @@ class Approvals(ApprovalTest, TransferTest):
 
         self.create("data", "--extractable")
         self.create("fixed")
-        self.assertEqual(self.trust("kms", pem, pin=USER_PIN).returncode, EXIT_REFUSED)
+        self.assertEqual(self.trust("kms", pem, pin=USER_PIN).returncode, EXIT_WRONG_PIN)
         self.ok(*self.importing("kms", pem, "--usage", "wrap"))
         self.assertEqual(advised(self.key(*export).stderr, "key trust"), ["key", "trust"])
         self.ok("destroy", "kms", "--yes")
 
         fingerprint = hashlib.sha256(public_of(pem)).hexdigest()[:32]
         self.assertIn(fingerprint, self.trust("kms", pem).stdout)
-        self.assert_fails(EXIT_REFUSED, "unextractable", "export", "fixed", *options)
+        self.assert_fails(EXIT_DENIED, "unextractable", "export", "fixed", *options)
         relabeling = self.user.set(self.find("kms", "PUBLIC_KEY"), LABEL=b"other")
         self.assert_refused(relabeling, "ACTION_PROHIBITED")
 
@@ -471,4 +478,4 @@ class Approvals(ApprovalTest, TransferTest):
         self.assert_fails(1, "No such file", *export[:-1], out / "missing")
         self.ok(*export)
         out.unlink()
-        self.assert_fails(EXIT_REFUSED, "is pending", *export)
+        self.assert_fails(EXIT_PENDING, "is pending", *export)

@@ -19,6 +19,7 @@ from fixture.rotation import version
 from fixture.terminal import Terminal
 
 EXIT_USAGE, EXIT_REFUSED, EXIT_NONCOMPLIANT = 2, 4, 6
+EXIT_NOT_FOUND, EXIT_CONFLICT, EXIT_DENIED, EXIT_WRONG_PIN, EXIT_PENDING = range(9, 14)
 
 POLICY = """
 format: 1
@@ -99,7 +100,7 @@ class Create(KeyTest):
         self.assertEqual(attribute(key, "NEVER_EXTRACTABLE"), b"\1")
         self.assert_ok(self.user.encrypt(key, GCM))
         self.assert_refused(self.user.encrypt(key), "MECHANISM_INVALID")
-        self.assert_fails(EXIT_REFUSED, "already has a key", "create", "--label", "card-1")
+        self.assertIn("Kept the existing key", self.ok("create", "--label", "card-1"))
 
         shown = self.show("card-1", who="auditor/auditor")
         expected = {
@@ -181,13 +182,13 @@ class Create(KeyTest):
             self.assert_fails(EXIT_USAGE, reason, "create", "--label", "new", *options)
 
         legacy = ["create", "--label", "new", "--algorithm", "rsa-1024"]
-        self.assert_fails(EXIT_REFUSED, "does not allow the algorithm", *legacy)
-        self.assert_fails(EXIT_REFUSED, "role", "create", "--label", "new", who="operator/ops")
+        self.assert_fails(EXIT_DENIED, "does not allow the algorithm", *legacy)
+        self.assert_fails(EXIT_DENIED, "role", "create", "--label", "new", who="operator/ops")
 
     def test_an_id_that_is_in_use_is_refused(self):
         self.start()
         self.create("first", "--id", "01")
-        self.assert_fails(EXIT_REFUSED, "this CKA_ID", "create", "--label", "new", "--id", "01")
+        self.assert_fails(EXIT_CONFLICT, "this CKA_ID", "create", "--label", "new", "--id", "01")
 
     def test_concurrent_commands_create_one_key(self):
         self.start(3)
@@ -197,7 +198,7 @@ class Create(KeyTest):
         with ThreadPoolExecutor(4) as pool:
             runs = [pool.submit(self.cluster.keymoot, *arguments, config=config) for _ in range(4)]
 
-        self.assertEqual(sorted(run.result().returncode for run in runs), [0] + [EXIT_REFUSED] * 3)
+        self.assertEqual(sorted(run.result().returncode for run in runs), [0] + [EXIT_CONFLICT] * 3)
         self.assertEqual([row["class"] for row in self.rows()], ["private", "public"])
 
 
@@ -265,18 +266,18 @@ class Import(KeyTest):
         arguments = ["import", "--label", "tls", "--certificate", certificate]
         options = {"stdin": pem.decode()}
 
-        self.assert_fails(EXIT_REFUSED, "only a client", *arguments, who="officer/officer")
+        self.assert_fails(EXIT_DENIED, "only a client", *arguments, who="officer/officer")
         self.assertIn("Imported key 'tls'", self.ok(*arguments, **options))
-        self.assert_fails(EXIT_REFUSED, "already has this key", *arguments, **options)
+        self.assertIn("Kept the existing key", self.ok(*arguments, **options))
 
         for kind in (ck.CKO_PUBLIC_KEY, ck.CKO_CERTIFICATE):
             self.assert_ok(self.user.destroy(made(self.user.find(CLASS=kind))))
         for other_options in ["--extractable"], ["--id", "01"], ["--mechanisms", "eddsa"]:
-            self.assert_fails(EXIT_REFUSED, "another CKA_", *arguments, *other_options, **options)
+            self.assert_fails(EXIT_CONFLICT, "another CKA_", *arguments, *other_options, **options)
         self.assertIn("Completed key 'tls'", self.ok(*arguments, **options))
 
         renewed = self.certificate_for("renewed", pem)
-        self.assert_fails(EXIT_REFUSED, "other certificates", *arguments[:-1], renewed, **options)
+        self.assert_fails(EXIT_CONFLICT, "other certificates", *arguments[:-1], renewed, **options)
 
         self.check_pair("tls", pem)
         stored = made(self.user.find(CLASS=ck.CKO_CERTIFICATE))
@@ -290,7 +291,7 @@ class Import(KeyTest):
 
         self.assert_fails(1, "is for another key", *arguments, stdin=other.decode())
         self.assert_fails(
-            EXIT_REFUSED, "a key with this label", *arguments[:3], stdin=other.decode()
+            EXIT_CONFLICT, "a key with this label", *arguments[:3], stdin=other.decode()
         )
         self.assertEqual(len(self.user.find().objects.objects), 3)
 
@@ -363,7 +364,7 @@ class Listing(KeyTest):
         self.create("key")
 
         self.assertIn("can see", self.ok("list", "--noncompliant", "--label", "key"))
-        self.assert_fails(EXIT_REFUSED, "matches", "list", "--noncompliant", "--label", "kye")
+        self.assert_fails(EXIT_NOT_FOUND, "matches", "list", "--noncompliant", "--label", "kye")
 
     def test_all_tokens_and_pages_are_listed(self):
         self.start()
@@ -517,7 +518,7 @@ class Versions(KeyTest):
         (row,) = self.rows()
         self.assertEqual(row["state"], f"suspended, to be erased at {row['erase_at']}")
         self.assertIsNotNone(self.show("old")["versions"][0]["erase_at"])
-        self.assert_fails(EXIT_REFUSED, "already has a key", "create", "--label", "old")
+        self.assert_fails(EXIT_CONFLICT, "already has a key", "create", "--label", "old")
 
 
 class LastUse(KeyTest):

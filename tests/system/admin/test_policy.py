@@ -34,7 +34,9 @@ class Policy(ClusterTest):
         return process.stdout
 
     def assert_may_not_encrypt(self, user):
-        self.assert_refused(user.encrypt(self.key), "KEY_FUNCTION_NOT_PERMITTED", "no-encryption")
+        self.assert_refused(
+            user.encrypt(self.key), "KEY_FUNCTION_NOT_PERMITTED", rule="no-encryption"
+        )
 
     def would_deny(self):
         config = self.cluster.config("auditor/auditor")
@@ -50,7 +52,7 @@ class Policy(ClusterTest):
         self.assertIn("already in force", self.succeed("apply", "--yes", text=EVERYTHING))
         self.succeed("apply", "--dry-run", text=EVERYTHING, identity="auditor/auditor")
 
-        for identity, status in ("officer/officer", 0), ("auditor/auditor", 4):
+        for identity, status in ("officer/officer", 0), ("auditor/auditor", 11):
             drift = self.policy("apply", "--dry-run", text=NO_ENCRYPTION, identity=identity)
             self.assertEqual(drift.returncode, status)
             self.assertIn("\n+  - {id: no-encryption", drift.stdout)
@@ -99,7 +101,7 @@ class Policy(ClusterTest):
 
         for identity in ("operator/ops", "auditor/auditor", "client/app"):
             process = self.policy("apply", "--yes", text=EVERYTHING, identity=identity)
-            self.assertEqual(process.returncode, 4, process.stderr)
+            self.assertEqual(process.returncode, 11, process.stderr)
 
         self.assertNotEqual(self.policy("apply", text=EVERYTHING).returncode, 0)
         self.succeed("apply", "--dry-run", text=EVERYTHING)

@@ -264,4 +264,4 @@ class Online(ClusterTest):
             (explain("delete-token"), user.init_token("shared", slot), "keep"),
         ]:
             self.assertEqual((explanation["decision"], explanation["rule"]), ("deny", rule))
-            self.assertIn(rule, reply.reason)
+            self.assertEqual(reply.rule, rule)

@@ -106,7 +106,7 @@ class Sequence:
     def attempt(self, *arguments, **options):
         """Runs a command that may be refused. Returns whether it succeeded."""
         process = self.cluster.keymoot(*arguments, **options)
-        if process.returncode not in (0, 1, 4):
+        if process.returncode not in (0, 1, 4, 9, 10, 11):
             raise AssertionError(f"{arguments}: status {process.returncode}:\n{process.stderr}")
         return process.returncode == 0
 

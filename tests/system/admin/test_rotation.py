@@ -191,7 +191,9 @@ class Modes(CommandCase):
         self.assertEqual(self.find(b"k").id, key.id)
         self.assert_command_fails(self.attempt("promote", "k"), "no prepared version")
         self.assert_command_fails(self.attempt("retire", "k", "--version", "1"), "current")
-        self.assert_command_fails(self.attempt("retire", "k", "--version", "7"), "no version 7")
+        self.assert_command_fails(
+            self.attempt("retire", "k", "--version", "7"), "no version 7", status=9
+        )
         self.assertEqual(self.key_json("rotate", "k")["version"], 3)
 
     def test_rotation_is_refused_at_the_limit_and_destroys_nothing(self):
@@ -227,7 +229,7 @@ class Compromise(CommandCase):
         self.assert_ok(self.decrypt(key, ciphertext))
 
         repeated = self.key_json(*replace, "--version", "1", "--yes", identity=OFFICER)
-        self.assertEqual((repeated["version"], repeated["is_new"]), (2, False))
+        self.assertEqual((repeated["version"], repeated["changed"]), (2, False))
 
         self.key("revoke", "k", "--version", "1", "--yes", identity=OFFICER)
         self.assertNotEqual(outcome(self.decrypt(key, ciphertext)), "OK")

@@ -166,11 +166,12 @@ class Commands(SecretCommandTest):
         self.assert_fails(self.secret("put", "a", "--fields", stdin=b"[1]"), 1, "JSON object")
         self.assert_fails(self.secret("put", "a", "--generate", "octal"), 2, "hex, base64")
         self.assert_fails(self.secret("put", "a", "typed-by-mistake"), 2, "NAME is given twice")
-        self.assert_fails(self.secret("get", "a", "--out", out), 4, "no such secret")
+        self.assert_fails(self.secret("get", "a", "--out", out), 9, "no such secret")
         self.assertFalse(out.exists())
 
         stored = json.loads(self.output(self.secret("put", "a", "--json", stdin=value)))
-        self.assertEqual(stored, {"name": "a", "version": 1, "awaits_backup": False})
+        expected = {"name": "a", "version": 1, "awaits_backup": False, "changed": True}
+        self.assertEqual(stored, expected)
         self.assertEqual(self.output(self.secret("get", "a")), value)
         self.assertEqual(self.output(self.secret("get", "a", "--out", "-")), value)
         self.assert_fails(self.secret("get", "a", "--field", "x"), 1, "has no fields")
@@ -228,7 +229,7 @@ class Commands(SecretCommandTest):
 
         self.output(self.secret("put", "1", "--generate", "hex"))
         self.output(self.secret("rotate", "1"))
-        self.assert_fails(self.secret("get", "1"), 4, "role officer")
+        self.assert_fails(self.secret("get", "1"), 11, "role officer")
         versions = json.loads(self.output(self.secret("history", "1", "--json")))["versions"]
         self.assertEqual([version["version"] for version in versions], [1, 2])
 
@@ -245,8 +246,8 @@ class Commands(SecretCommandTest):
         process = self.secret("destroy", "a", "--version", "2", "--yes")
         self.assertIn(b"this is the current version", process.stderr)
         self.assertIn(b"Disabled all versions", self.output(self.secret("destroy", "a", "--yes")))
-        self.assert_fails(self.secret("get", "a"), 4, "secret destroy --cancel")
-        self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "secret destroy --cancel")
+        self.assert_fails(self.secret("get", "a"), 11, "secret destroy --cancel")
+        self.assert_fails(self.secret("put", "a", stdin=b"3"), 11, "secret destroy --cancel")
         self.assertIn(b"to be erased at", self.output(self.secret("list")))
 
         self.output(self.secret("destroy", "a", "--cancel"))
@@ -259,7 +260,7 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"1"))
         self.assert_ok(self.user.put_secret("a", b"{}", has_fields=True))
 
-        self.assert_fails(self.secret("get", "a"), 4, "as deleted")
+        self.assert_fails(self.secret("get", "a"), 9, "as deleted")
         self.assert_fails(self.execute("--secret", "A=a", "echo", "started"), 125, "as deleted")
         self.assertEqual(self.listed("status"), {"a": "deleted", "plain": "ok"})
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
@@ -290,7 +291,7 @@ class Commands(SecretCommandTest):
 
         self.assertIn(b"2 objects", change("suspend"))
         for version in ("1", "2"):
-            self.assert_fails(self.secret("get", "a", "--version", version), 4, "suspended")
+            self.assert_fails(self.secret("get", "a", "--version", version), 11, "suspended")
         self.assert_fails(self.secret("put", "a", stdin=b"3"), 4, "suspended")
 
         change("resume")
@@ -299,7 +300,7 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
         change("revoke", "--yes")
-        self.assert_fails(self.secret("get", "a"), 4, "compromised")
+        self.assert_fails(self.secret("get", "a"), 11, "compromised")
         self.assert_ok(self.user.put_secret("a", b"3"))
         self.assertEqual(self.output(self.secret("get", "a")), b"3")
 
@@ -351,7 +352,7 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"x"))
 
         (self.directory / "shop.pin").write_text("wrong PIN")
-        self.assert_fails(self.secret("get", "a"), 4, "cannot log in")
+        self.assert_fails(self.secret("get", "a"), 12, "cannot log in")
         self.cluster.stop()
         self.assert_fails(self.secret("get", "a", "--timeout", "1"), 3, "no reply")
 
@@ -595,7 +596,7 @@ class Disclosure(SecretCommandTest):
             self.secret("history", "a"),
             self.execute(*reading),
         ]
-        self.assertEqual([process.returncode for process in processes], [0, 0, 4, 1, 0, 125])
+        self.assertEqual([process.returncode for process in processes], [0, 0, 10, 1, 0, 125])
 
         shown = ""
         for approval in self.pending_approvals(processes[-1]):

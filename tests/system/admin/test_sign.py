@@ -15,7 +15,7 @@ from fixture import BUILD, USER_PIN, attribute, ck, made
 from fixture.environment import LEAKING_HSM, TIMEOUT_S
 from fixture.guide import GuideTest
 from fixture.production_case import ProductionCase
-from .test_keys import EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
+from .test_keys import EXIT_DENIED, EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
 
 pytestmark = pytest.mark.program("ssh-keygen")
 
@@ -237,7 +237,7 @@ class Signatures(Commands, KeyTest):
             self.ok("retire", key, "--version", "1", "--yes")
             self.assertEqual(self.verify(key), 1)
             self.assert_invalid(f"{key} --version 2")
-            self.cli(f"sign --key {key} --version 1", status=EXIT_REFUSED)
+            self.cli(f"sign --key {key} --version 1", status=EXIT_DENIED)
 
             self.ok("rotate", key, "--compromised", "--version=1", "--yes", who="officer/officer")
             self.assert_invalid(key)
@@ -257,15 +257,15 @@ class Signatures(Commands, KeyTest):
         self.create("k", "--algorithm", "ec-p256")
         self.sign("k")
 
-        self.assertIn("backup", self.cli("key csr k --new-version --san DNS:a", b"", EXIT_REFUSED))
+        self.assertIn("backup", self.cli("key csr k --new-version --san DNS:a", b"", EXIT_DENIED))
         self.assertEqual(list(self.jwks("k")), ["1"])
 
         self.who = "client/verifier"
         self.verify("k")
-        self.cli("sign --key k", status=EXIT_REFUSED)
+        self.cli("sign --key k", status=EXIT_DENIED)
 
         self.ok("destroy", "k", "--yes")
-        self.cli("verify --key k --signature sig", MESSAGE, EXIT_REFUSED)
+        self.cli("verify --key k --signature sig", MESSAGE, EXIT_DENIED)
         self.assertEqual(self.jwks("k"), {})
 
     def check_hsm(self, settings, *algorithms):

@@ -138,7 +138,7 @@ class Creation(TokenTest):
         self.assert_fails("add --generate", *create)
         output = self.token(*create, "--generate")
         pins = [so_pin.read_bytes(), user_pin.read_bytes()]
-        self.assert_fails("another token has this label", *create, "--generate")
+        self.assertIn("exists already", self.token(*create, "--generate"))
 
         self.owner_of("web").login(pins[0], ck.CKU_SO)
         self.owner_of("web").login(pins[1]).generate_aes()
@@ -214,17 +214,17 @@ class Deletion(TokenTest):
             self.create()
 
         user = self.create()
-        for change, reason in (
-            (lambda user: user.generate_aes(), b"changed after it was shown"),
-            (reinitialize, b"initialized again"),
-            (replace, b"no such token"),
+        for change, status, reason in (
+            (lambda user: user.generate_aes(), 10, b"changed after it was shown"),
+            (reinitialize, 10, b"initialized again"),
+            (replace, 9, b"no such token"),
         ):
             terminal = Terminal("token", "destroy", "shared", "--config", self.config)
             terminal.wait_for(b"to proceed: ")
             change(user)
             terminal.answer(b"to proceed: ", b"yes")
 
-            self.assertEqual(terminal.finish(), 4)
+            self.assertEqual(terminal.finish(), status)
             self.assertIn(reason, terminal.output)
             self.assertEqual(len(self.listing()["tokens"]), 1)
 

@@ -101,7 +101,7 @@ class Commands(ClientTest):
         self.assert_fails(self.enroll(servers=["--server", "a=h:1"] * 2), 2, "is given twice")
 
         self.project_jwt(**pod("stranger"))
-        self.assert_fails(self.enroll(), 4, "cannot exchange the JWT")
+        self.assert_fails(self.enroll(), 11, "cannot exchange the JWT")
         self.project_jwt(padding="x" * 3000)
         succeeded(self.enroll())
 
@@ -194,7 +194,7 @@ class Commands(ClientTest):
         for size in (1, 100_000):
             reply = self.cluster.connect(identity).call(token_list={"wanted_label": "x" * size})
             self.assertEqual(reply.verdict, reply.ANSWER)
-            self.assertIn(" (rule not-enrolled)", reply.reason)
+            self.assertEqual(reply.rule, "not-enrolled")
 
     def test_jobs_can_enroll_in_one_directory_at_once(self):
         self.start()
@@ -437,7 +437,7 @@ class Sidecar(ClientTest):
         self.project_jwt(**pod("stranger"))
         self.wait_for_expiry()
         process = subprocess.run(agent.command(), capture_output=True, text=True, timeout=TIMEOUT_S)
-        self.assert_fails(process, 4, "cannot exchange the JWT")
+        self.assert_fails(process, 11, "cannot exchange the JWT")
 
     def test_the_startup_probes_need_the_token(self):
         self.start()

@@ -183,7 +183,7 @@ class Walk:
         self.step(f"sign pki/ca.crt --key www --out sig --force {CLIENT}", 'file="sig" version=1')
         self.step(f"verify pki/ca.crt --key www --signature sig {CLIENT}", "version=1")
         self.step(f"key uri www {CLIENT}", "uri")
-        self.step(f"key rotate www {CLIENT}", "version=2 is_new=true")
+        self.step(f"key rotate www {CLIENT}", "version=2 changed=true")
         self.step(f"key promote www {CLIENT}", "is_current=true")
         self.step(f"key retire www --version 1 --dry-run {CLIENT}", "version=1 dry_run=true")
         self.step(f"key show www {CLIENT}", "versions")
@@ -280,7 +280,7 @@ class Walk:
 
     def hsms_and_master_key(self):
         so_pin = " ".join(keyset.so_pin(self.cluster.servers[0]))
-        self.step(f"hsm init {SERVER}", "key_set=1 is_new=false")
+        self.step(f"hsm init {SERVER}", "key_set=1 changed=false")
         self.step(f"hsm retire --dry-run {OPERATOR}", "current=1 key_sets=[]")
         self.step(f"hsm discard --dry-run {SERVER}", "conflicting_keys=0")
         self.step(f"hsm rotate {so_pin} {SERVER}", "key_set=2")
@@ -299,7 +299,7 @@ class Walk:
 
         self.step(f"master-key protect --protection none {SERVER}", "encrypted=false")
         self.step("pki master-key --out pki/master.key.next", "file")
-        self.step(f"master-key rotate {OPERATOR}", "master_key is_new=true")
+        self.step(f"master-key rotate {OPERATOR}", "master_key changed=true")
         self.step(f"master-key status {OPERATOR}", "servers old_keys=1")
         take_backup(self.cluster)
         self.step(f"master-key retire --yes {OPERATOR}", "retired_keys=1")
@@ -307,21 +307,21 @@ class Walk:
     def governance(self):
         Path("pods.yaml").write_text("format: 1\nrules: []" + Issuer().section())
         Path("jwks.json").write_text(json.dumps(Issuer().jwks()))
-        self.step("policy set-keys pods.yaml --issuer k8s --jwks jwks.json", "differs=true")
+        self.step("policy set-keys pods.yaml --issuer k8s --jwks jwks.json", "changed=true")
 
         approver = re.search(r"approver( .*)", run(["pki", "show", "pki/ana.crt"]).stdout)[1]
         policy = POLICY.format(approvers=approver, approvals=entry("destroy", need=1))
         Path("new.yaml").write_text(policy + "alerts:\n  - {id: any, when: denials, rate: 1/m}\n")
         self.step(f"policy draft {OFFICER}", "policy records_since")
         self.step("policy check new.yaml", "rules=2")
-        self.step(f"policy apply new.yaml --dry-run {OFFICER}", "differs=true dry_run=true")
+        self.step(f"policy apply new.yaml --dry-run {OFFICER}", "changed=true dry_run=true")
         self.step(f"policy apply new.yaml --yes {OFFICER}", "version=1")
         self.step(f"policy show {OFFICER}", "policy version_in_force=1")
         self.step(f"policy history {OFFICER}", "policies")
         self.step(f"policy explain operator/ops --action backup {OFFICER}", "decision")
 
         line = f"token destroy web --yes {OFFICER}"
-        approval = id_in(self.step(line, "pending_approval exit_status=4", status=4))
+        approval = id_in(self.step(line, "error exit_status=13", status=13))
         self.step(f"approval list {OFFICER}", "approvals")
         self.step(f"approval show {approval} {OFFICER}", "votes_missing=1")
         line = f"approval approve {approval} --yes --config ana/ana.conf"
@@ -368,7 +368,7 @@ class Walk:
             shutil.rmtree(f"{name}/data")
         line = f"restore --alone 2.kmb {SERVER}"
         self.step(line, "working members=1", stdin=self.share)
-        self.step("cluster init --join --config b/server.conf", "id=2 is_new=true")
+        self.step("cluster init --join --config b/server.conf", "id=2 changed=true")
 
 
 @pytest.mark.program("pkcs11-tool")

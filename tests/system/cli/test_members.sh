@@ -52,9 +52,10 @@ a_new_cluster_starts_at_the_feature_level_of_its_servers() {
 administration_requires_an_operator() {
     local config=$c/client.conf advice="an operator may do that"
     advice+=", so use --context with one from"
-    expect 4 "$advice" cluster status
-    expect 4 "$advice" cluster add --id 4 --name d --zone d --address 127.0.0.1:1 --peer 127.0.0.1:2
-    expect 4 "$advice" cluster remove --id 3
+    expect 11 "$advice" cluster status
+    expect 11 "$advice" \
+        cluster add --id 4 --name d --zone d --address 127.0.0.1:1 --peer 127.0.0.1:2
+    expect 11 "$advice" cluster remove --id 3
 }
 
 tokens_are_listed_as_applications_see_them() {
@@ -79,17 +80,17 @@ adding_a_server_can_be_repeated() {
     expect 0 "server d (4) is a voter" "${add[@]}"
     wait_member d up true
     wait_member d role voter
-    expect 4 "a member already" \
+    expect 10 "a member already" \
         cluster add --id 4 --name e --zone d --address 127.0.0.1:1 --peer 127.0.0.1:2
 }
 
 a_follower_and_then_the_leader_are_removed() {
     local leader follower=a
-    expect 4 "the cluster has no server 9" cluster remove --id 9
+    expect 9 "the cluster has no server 9" cluster remove --id 9
     leader=$(current_leader)
     [ "$leader" != a ] || follower=b
 
-    expect 4 "the cluster has no server named 1" cluster remove 1 --yes
+    expect 9 "the cluster has no server named 1" cluster remove 1 --yes
     expect 2 "either a server's name or --id" cluster remove b --id 1 --yes
     expect 0 "was removed" cluster remove "$follower" --yes
     wait_until not prints . member "$follower" id

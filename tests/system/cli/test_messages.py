@@ -51,7 +51,7 @@ class Messages(ApprovalTest):
         self.assertIn("\x1b[32m+  - {id: frozen", self.screen(OFFICER, apply, TERM="xterm"))
         self.command_needs_approval(OFFICER, *apply.split())
         pending = "pending: .*; .*approval approve"
-        self.check_error(OFFICER, "token destroy shared --yes", 4, pending)
+        self.check_error(OFFICER, "token destroy shared --yes", 13, pending)
 
         login = self.login()
         create = f"key create k --algorithm ec-p256 {login}"
@@ -59,14 +59,14 @@ class Messages(ApprovalTest):
         self.succeeds(OFFICER, "key", "suspend", "k", "--token", "shared")
 
         for who, command, status, pattern in (
-            (APP, f"key list {self.login('bad', 'mistyped')}", 4, "PIN incorrect; check the PIN"),
-            ("client/other", create, 4, "the action create; .*policy explain"),
-            (APP, "cluster status", 4, "an operator may do that, so use --con"),
-            (APP, f"key show none {login}", 4, "no such key.*; see `keymoot key list`"),
-            (APP, f"secret get none {login}", 4, "no such secret.*; see `keymoot secret list`"),
-            (OFFICER, "key list --token none", 4, "no token 'none'; see"),
-            (OPERATOR, "cluster remove --id 9", 4, "no server 9; see"),
-            (APP, f"key csr k --subject /CN=k {login}", 4, "suspended; see"),
+            (APP, f"key list {self.login('bad', 'mistyped')}", 12, "PIN incorrect; check the PIN"),
+            ("client/other", create, 11, "the action create; .*policy explain"),
+            (APP, "cluster status", 11, "an operator may do that, so use --con"),
+            (APP, f"key show none {login}", 9, "no such key.*; see `keymoot key list`"),
+            (APP, f"secret get none {login}", 9, "no such secret.*; see `keymoot secret list`"),
+            (OFFICER, "key list --token none", 9, "no token 'none'; see"),
+            (OPERATOR, "cluster remove --id 9", 9, "no server 9; see"),
+            (APP, f"key csr k --subject /CN=k {login}", 11, "suspended; see"),
             (OFFICER, "policy apply /none", 5, "cannot read /none: .*; check the path"),
         ):
             self.check_error(who, command, status, "error: .*" + pattern)

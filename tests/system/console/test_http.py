@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from fixture import ClusterTest, mechanism, wait_until
 from fixture.console import Console
 
-EXIT_FAILED, EXIT_REFUSED = 1, 4
+EXIT_FAILED, EXIT_DENIED = 1, 11
 DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit", "/api/history"]
 
 
@@ -90,7 +90,7 @@ class Http(ClusterTest):
             self.assertEqual((result.returncode, result.stdout), (EXIT_FAILED, ""))
 
         result = self.cluster.keymoot("console", config=self.cluster.config("client/app"))
-        self.assertEqual(result.returncode, EXIT_REFUSED)
+        self.assertEqual(result.returncode, EXIT_DENIED)
         self.assertIn("client/app cannot use the console", result.stderr)
 
     def test_a_search_cannot_pass_other_options_or_commands(self):

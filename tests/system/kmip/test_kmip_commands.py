@@ -97,9 +97,11 @@ class Clients(Commands, ClusterTest):
         self.check_files(old, other.certificate_file)
 
         before = contents(old)
-        self.refused("add ceph --out new", "exists already; choose another name")
-        self.refused("add ceph --out new --renew --namespace db", "for namespace 'storage'")
-        self.refused("add cehp --out new --renew", "no client 'cehp'")
+        self.refused("add ceph --out new", "exists already; choose another name", status=10)
+        self.refused(
+            "add ceph --out new --renew --namespace db", "for namespace 'storage'", status=10
+        )
+        self.refused("add cehp --out new --renew", "no client 'cehp'", status=9)
         self.refused(f"add db --out {'x' * 256}", "cannot create the directory", status=1)
         self.refused("add a/b --out new", "invalid name", status=2)
         self.refused(f"add ceph --renew --out {old}", "choose another --out")
@@ -119,7 +121,7 @@ class Clients(Commands, ClusterTest):
 
         other.revoke("ceph")
         self.assert_shut_out(new_client)
-        self.refused("revoke ceph --yes", "has no client 'ceph'")
+        self.refused("revoke ceph --yes", "has no client 'ceph'", status=9)
         self.assertEqual(self.connect(Path("nas")).get(uid), value)
 
         # Suspending the gateways' own identity stops all their clients, until it is resumed.
@@ -205,12 +207,12 @@ class Revocation(Commands, ApprovalTest):
         files = self.gateway.start().add_client("db")
 
         self.apply(re.sub(".*id: kmip-clients.*", "", policy))
-        self.refused("revoke db --yes", "the policy hides it")
+        self.refused("revoke db --yes", "the policy hides it", status=9)
 
         approvers = re.search(r"approvers:\n(  .*\n)+", self.policy)[0]
         approvals = f"approvals:\n{entry('destroy')}\n"
         self.apply(policy.replace("\nrules:", f"\n{approvers}{approvals}rules:"))
-        approval = id_in(self.refused("revoke db --yes", "is pending"))
+        approval = id_in(self.refused("revoke db --yes", "is pending", status=13))
         client = self.connect(files)
         client.create()
 
@@ -263,7 +265,7 @@ class Production(Commands, ProductionCase):
 
         write_private(self.gateway.pin_file, Path("new.pin").read_bytes())
         setup = f"setup --host {self.gateway.address[0]} --dir {self.gateway.directory}"
-        self.refused("add ceph --out new", "has no KMIP CA")
+        self.refused("add ceph --out new", "has no KMIP CA", status=9)
         self.refused(setup, "add --force")
         self.refused(f"{setup} --force", "does not have the token's PIN")
         write_private(self.gateway.directory / "kmip.pin", Path("new.pin").read_bytes())

@@ -325,7 +325,7 @@ class AuditShare(KmipTest):
 
         for _ in range(10000):
             reply = other.call(client_register={}, program=secrets.token_urlsafe(192))
-            if "audit-share" in reply.reason:
+            if reply.rule == "audit-share":
                 return
         self.fail("the log did not fill")
 

@@ -82,7 +82,7 @@ class Tokens(ClusterTest):
         slot = self.owner.list_tokens().free_slot
         other = self.cluster.connect("client/other")
 
-        self.assert_refused(other.init_token("new", slot), "ARGUMENTS_BAD", "default-deny")
+        self.assert_refused(other.init_token("new", slot), "ARGUMENTS_BAD", rule="default-deny")
         self.assert_ok(self.rival.init_token("new", slot))
 
     def test_reinitializing_a_token_needs_access_and_the_so_pin(self):

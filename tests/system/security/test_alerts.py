@@ -102,7 +102,7 @@ class Alerts(ClusterTest):
         status = self.cluster.run("cluster", "status")
         self.assertIn("open alerts: 1; blocked identities: 1", status)
 
-        self.assertEqual(self.keymoot("alerts", "clear", "1", role="operator").returncode, 4)
+        self.assertEqual(self.keymoot("alerts", "clear", "1", role="operator").returncode, 11)
         remedy = advised(blocked.reason, "alerts clear")
         self.assertEqual(self.keymoot(*remedy, "1").stdout, "alert 1 was cleared\n")
         self.assertIn("alert 1 is not open", self.keymoot("alerts", "clear", "1").stderr)
@@ -154,7 +154,7 @@ class Alerts(ClusterTest):
 
         self.assert_ok(self.user.get(plain))
         self.assert_ok(self.user.wrap(wrapping_key, plain))
-        self.assert_refused(self.user.get(card), "KEY_FUNCTION_NOT_PERMITTED", "keep-cards")
+        self.assert_refused(self.user.get(card), "KEY_FUNCTION_NOT_PERMITTED", rule="keep-cards")
         self.assert_ok(self.user.get(sensitive))  # without its value
         self.assert_refused(self.user.wrap(wrapping_key, sensitive), "KEY_UNEXTRACTABLE")
 
@@ -175,7 +175,7 @@ alerts:
 
         self.assert_refused(self.connect("client/other").get(self.key), "ACTION_PROHIBITED")
         for _ in range(2):
-            self.assert_refused(rival.try_pin(USER_PIN), "TOKEN_NOT_PRESENT", "hide-token")
+            self.assert_refused(rival.try_pin(USER_PIN), "TOKEN_NOT_PRESENT", rule="hide-token")
 
         found = {name: (alert.token, alert.key_label) for name, alert in self.settled().items()}
         expected = {

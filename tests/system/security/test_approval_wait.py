@@ -89,7 +89,7 @@ class Waiting(ApprovalTest):
 
         self.succeeds(CHI, "approval", "approve", first.id, "--yes")
         result = json.loads(second.finish())
-        self.assertEqual((result["version"], result.get("pending_approval")), (2, None))
+        self.assertEqual((result["version"], result.get("error")), (2, None))
         impatient.finish(4, "is void because the policy has changed")
         self.assertEqual(self.states(), ["used", "void"])
         self.assertEqual(json.loads(self.succeeds(BEN, "alerts", "list", "--json"))["alerts"], [])
@@ -100,7 +100,7 @@ class Waiting(ApprovalTest):
         for voter in BEN, ANA:
             waiter = Waiter(self, ANA, *self.policy_change())
             self.succeeds(voter, "approval", "reject", waiter.id)
-            waiter.finish(4, f"was rejected by {voter}")
+            waiter.finish(11, f"was rejected by {voter}")
         self.assertEqual(self.states(), ["rejected"] * 2)
 
         key = self.user.generate_aes(LABEL=b"old")

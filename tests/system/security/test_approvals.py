@@ -49,7 +49,7 @@ class Votes(ApprovalTest):
         approval = id_in(self.keymoot("officer/ana", *invite).stderr)
         self.assertIn("client/new", self.succeeds("officer/ben", "approval", "list"))
 
-        for text, status in (approval[:5], 2), (f"{int(approval[:8], 16) ^ 1:08x}", 4):
+        for text, status in (approval[:5], 2), (f"{int(approval[:8], 16) ^ 1:08x}", 9):
             process = self.keymoot("officer/ben", "approval", "approve", text, "--yes")
             self.assertEqual(process.returncode, status)
 
@@ -67,7 +67,7 @@ class Votes(ApprovalTest):
         trial = ["policy", "apply", "--yes", "--report-only", path]
         self.assertIn("report-only mode", self.command_needs_approval("officer/ana", *trial))
         self.succeeds("officer/ben", "policy", "rollback", "--yes", "--report-only")
-        self.assertEqual(self.keymoot("officer/ana", *trial).returncode, 4)
+        self.assertEqual(self.keymoot("officer/ana", *trial).returncode, 13)
 
         self.command_needs_approval("officer/ana", "policy", "rollback", "0", "--yes")
 
@@ -186,7 +186,7 @@ class Votes(ApprovalTest):
         self.cluster.apply_policy(self.policy.replace("rules:", forbid))
         approval = self.pending(self.user.destroy(self.user.generate_aes()))
 
-        self.assert_refused(self.vote("officer/ben", approval), "ACTION_PROHIBITED", "no-ben")
+        self.assert_refused(self.vote("officer/ben", approval), "ACTION_PROHIBITED", rule="no-ben")
         self.assert_refused(self.vote("officer/ben", approval, "approval_reject"), "ARGUMENTS_BAD")
         self.assertEqual(self.show(approval)["votes_missing"], 2)
 
@@ -482,7 +482,7 @@ class Coverage(ApprovalTest):
 
         forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
         self.cluster.apply_policy(self.policy.replace("rules:", forbid))
-        self.assert_refused(derive(long), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
+        self.assert_refused(derive(long), "KEY_FUNCTION_NOT_PERMITTED", rule="no-export")
 
     def test_unauthenticated_unwrapping_is_an_export(self):
         self.start(entry("export"))
@@ -504,7 +504,7 @@ class Coverage(ApprovalTest):
 
         forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
         self.cluster.apply_policy(self.policy.replace("rules:", forbid))
-        self.assert_refused(unwrap_one_byte(), "KEY_FUNCTION_NOT_PERMITTED", "no-export")
+        self.assert_refused(unwrap_one_byte(), "KEY_FUNCTION_NOT_PERMITTED", rule="no-export")
         self.assert_ok(self.user.unwrap(transport, wrapped))
 
     def test_wrapping_with_a_chosen_iv_is_an_export(self):
@@ -533,7 +533,7 @@ class Coverage(ApprovalTest):
         forbid = "rules:\n  - {id: no-export, who: anyone, forbid: [export]}"
         self.cluster.apply_policy(self.policy.replace("rules:", forbid))
         reply = self.user.wrap(transport, own, chosen_iv)
-        self.assert_refused(reply, "KEY_NOT_WRAPPABLE", "no-export")
+        self.assert_refused(reply, "KEY_NOT_WRAPPABLE", rule="no-export")
         for key in protecting:
             reply = self.user.encrypt(key)
             self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "wrap with AES-KWP")
@@ -541,7 +541,7 @@ class Coverage(ApprovalTest):
         # Signatures of long inputs can compute an RSA unwrapping.
         _, signing = self.user.generate_rsa(SIGN=True, DECRYPT=False, UNWRAP=True)
         reply = self.user.sign(signing, mechanism("RSA_PKCS"), bytes(245))
-        self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "no-export")
+        self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", rule="no-export")
         self.assert_ok(self.user.sign(signing, mechanism("RSA_PKCS"), bytes(51)))
 
         self.assert_ok(self.user.wrap(transport, own, mechanism("AES_KEY_WRAP_KWP")))

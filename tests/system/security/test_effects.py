@@ -268,7 +268,8 @@ class AllOperations(ApprovalTest):
             for request in self.rows_of(action):
                 reply = self.send(*request)
                 self.assertFalse(is_ok(reply), request)
-                self.assertIn(f"the action {action} (rule never)", reply.reason, request)
+                self.assertIn(f"the action {action}", reply.reason, request)
+                self.assertEqual(reply.rule, "never", request)
 
     def test_limits_and_alerts_count_a_request_as_each_of_its_actions(self):
         # No limit applies to an officer's change of the policy.

@@ -193,8 +193,8 @@ class Revocation(RevocationTest):
 
 
 class Lockout(ClusterTest):
-    def assert_command_refused(self, process, text):
-        self.assertEqual(process.returncode, 4, process.stderr)
+    def assert_command_refused(self, process, text, status=4):
+        self.assertEqual(process.returncode, status, process.stderr)
         self.assertIn(text, process.stderr)
 
     def test_the_officers_cannot_lock_themselves_out(self):
@@ -208,7 +208,7 @@ class Lockout(ClusterTest):
         refused = revoke(cluster, "officer/officer", officer="officer/ben")
         self.assert_command_refused(refused, "too few officers")
         self.assert_command_refused(refused, "keymoot recover --reset-policy")
-        self.assert_command_refused(revoke(cluster, "client/app"), "revoke-identity")
+        self.assert_command_refused(revoke(cluster, "client/app"), "revoke-identity", status=11)
 
         succeeded(revoke(cluster, "officer/officer", "--allow-lockout", officer="officer/ben"))
         self.assert_refused(cluster.officer().call(token_list={}), "FUNCTION_REJECTED", "revoked")

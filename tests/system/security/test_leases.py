@@ -293,7 +293,7 @@ class Refusals(LaggingServer):
         denied = client.request(use=encryption(held), id=7)
         batch = self.assert_ok(client.call(batch={"messages": [denied.SerializeToString()] * 2}))
         for reply in (client.exchange(denied), *map(wire.Reply.FromString, batch.batch.messages)):
-            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "not-yet")
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", rule="not-yet")
             self.assertFalse(reply.is_unconfirmed)
 
         def denials():
@@ -314,5 +314,5 @@ class Refusals(LaggingServer):
             server.kill()
         data = self.cluster.directory / "operator.conf"
         process = self.command(self.lagging, "encrypt", data, "--key", "held", "--out", f"{data}.1")
-        self.assertEqual(process.returncode, 4, process.stderr)
+        self.assertEqual(process.returncode, 11, process.stderr)
         self.assertIn("not-yet", process.stderr)

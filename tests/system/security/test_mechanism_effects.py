@@ -102,16 +102,16 @@ class Mechanisms(GrantsTest):
         self.assert_ok(self.user.retire(key, 1))
         self.assert_refused(decrypt(), DENIED, "raw_use_until in docs/reference/policy.md")
         allow_until("2020-01-01")
-        self.assert_refused(decrypt(), DENIED, "key-state")
+        self.assert_refused(decrypt(), DENIED, rule="key-state")
 
         allow_until("2099-01-01")
-        self.assert_refused(self.user.sign(key, RAW, data), DENIED, "key-state")
+        self.assert_refused(self.user.sign(key, RAW, data), DENIED, rule="key-state")
         self.assert_refused(decrypt(self.client("no-sign")), DENIED, "action sign")
         self.assert_ok(self.user.set(key, SIGN=False))
         self.assertEqual(self.assert_ok(decrypt()).use.data, 16 * TEXT)
 
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", key))
-        self.assert_refused(decrypt(), DENIED, "key-state")
+        self.assert_refused(decrypt(), DENIED, rule="key-state")
 
     def test_unwrapping_as_another_type_does_not_hide_what_a_derivation_computes(self):
         self.start()
@@ -134,7 +134,7 @@ class Mechanisms(GrantsTest):
         key = self.user.generate_aes()
 
         self.assert_ok(self.user.encrypt(key, gcm(bytes(12))))
-        self.assertIn("reading", self.user.encrypt(key, gcm(bytes(12))).reason)
+        self.assertEqual(self.user.encrypt(key, gcm(bytes(12))).rule, "reading")
         self.assert_ok(self.user.encrypt(key, GCM_NEW_IV))
 
 

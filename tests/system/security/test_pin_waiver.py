@@ -87,7 +87,7 @@ class Waiver(WaiverCase):
 
         self.waive("other")
         refused = self.cluster.keymoot(*get, config=self.config)
-        self.assertEqual(refused.returncode, 4)
+        self.assertEqual(refused.returncode, 11)
         self.assertIn("without_pin", refused.stderr)
         self.cluster.run(*get, *pin_file, config=self.config, stdin=USER_PIN.decode())
 

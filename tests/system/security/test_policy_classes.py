@@ -39,7 +39,7 @@ class Classes(ClusterTest):
         return {key["label"]: key["policy_class"] for key in keys}
 
     def assert_cannot_encrypt(self, key):
-        self.assert_refused(self.user.encrypt(key), NOT_PERMITTED, "(rule no-encrypt)")
+        self.assert_refused(self.user.encrypt(key), NOT_PERMITTED, rule="no-encrypt")
 
     def test_keys_made_from_a_key_have_its_class(self):
         self.start(NO_ENCRYPTION)
@@ -83,10 +83,10 @@ class Classes(ClusterTest):
             wrapped = self.assert_ok(user.wrap(kek, key)).use.data
             for is_token in (True, False):
                 reply = user.unwrap(kek, wrapped, TOKEN=is_token)
-                self.assert_refused(reply, "TEMPLATE_INCONSISTENT", "(rule classes)")
+                self.assert_refused(reply, "TEMPLATE_INCONSISTENT", rule="classes")
 
         reply = user.create(VALUE=VALUE, TOKEN=True, **secret)
-        self.assert_refused(reply, "TEMPLATE_INCONSISTENT", "(rule classes)")
+        self.assert_refused(reply, "TEMPLATE_INCONSISTENT", rule="classes")
         self.assert_cannot_encrypt(user.import_secret(VALUE, LABEL=b"card-2"))
 
         kek = user.generate_aes(LABEL=b"card-kek", WRAP=True, UNWRAP=True)
@@ -113,7 +113,7 @@ class Classes(ClusterTest):
             (user.destroy(key), "ACTION_PROHIBITED"),
             (user.init_token("pay", user.token.slot), "ACTION_PROHIBITED"),
         ]:
-            self.assert_refused(reply, rv, "(rule keep)")
+            self.assert_refused(reply, rv, rule="keep")
 
     def test_forbidding_export_protects_derived_keys(self):
         self.start(NO_EXPORT, "id: derive, who: client/shop, allow: [derive], token: pay")
@@ -141,10 +141,10 @@ class Classes(ClusterTest):
         ]:
             self.assert_ok(shop.derive(free, mech, **template))
             reply = shop.derive(card, mech, **template)
-            self.assert_refused(reply, NOT_PERMITTED, "(rule no-export)")
+            self.assert_refused(reply, NOT_PERMITTED, rule="no-export")
 
         reply = shop.derive(free, salted, VALUE_LEN=1, **GENERIC)
-        self.assert_refused(reply, NOT_PERMITTED, "(rule no-export)")
+        self.assert_refused(reply, NOT_PERMITTED, rule="no-export")
 
         key = made(shop.derive(card, HKDF, KEY_TYPE=ck.CKK_AES, VALUE_LEN=32, EXTRACTABLE=False))
         self.assert_ok(shop.encrypt(key))
@@ -152,14 +152,14 @@ class Classes(ClusterTest):
         public, private = self.user.generate_ec(LABEL=b"card-2", DERIVE=True)
         ecdh = mechanism("ECDH1_DERIVE", kdf=ck.CKD_NULL, public_data=attribute(public, "EC_POINT"))
         key = made(shop.derive(private, ecdh, KEY_TYPE=ck.CKK_AES, VALUE_LEN=32, **READABLE))
-        self.assert_refused(shop.get(key), NOT_PERMITTED, "(rule no-export)")
+        self.assert_refused(shop.get(key), NOT_PERMITTED, rule="no-export")
 
     def test_a_base_key_without_a_class_derives_into_none(self):
         self.start()
         card = GENERIC | {"VALUE_LEN": 32, "TOKEN": True, "LABEL": b"card-1"}
 
         reply = self.user.derive(self.user.generate_aes(DERIVE=True), HKDF, **card)
-        self.assert_refused(reply, "TEMPLATE_INCONSISTENT", "(rule classes)")
+        self.assert_refused(reply, "TEMPLATE_INCONSISTENT", rule="classes")
 
         own = self.user.generate_aes(TOKEN=False, DERIVE=True)
         self.assert_ok(self.user.derive(own, HKDF, **card))
@@ -174,7 +174,7 @@ class Classes(ClusterTest):
         shop = self.cluster.connect("client/shop", self.user.token).login()
 
         for reply in (shop.set(key, DECRYPT=False), shop.set(made(data), VALUE=b"x")):
-            self.assert_refused(reply, "ACTION_PROHIBITED", "(rule keep)")
+            self.assert_refused(reply, "ACTION_PROHIBITED", rule="keep")
 
         self.assert_ok(shop.set(key, LABEL=b"renamed", DECRYPT=True))
         self.assert_ok(shop.set(self.user.generate_aes(LABEL=b"free"), DECRYPT=False))
@@ -198,7 +198,7 @@ class Classes(ClusterTest):
                     if is_allowed:
                         self.assert_ok(reply)
                     else:
-                        self.assert_refused(reply, rv, "(rule classes.algorithms)")
+                        self.assert_refused(reply, rv, rule="classes.algorithms")
 
     def test_a_client_without_rights_cannot_test_guesses(self):
         self.start("id: check, who: client/shop, allow: [verify], class: transport")
@@ -209,7 +209,7 @@ class Classes(ClusterTest):
         for guess in (VALUE, bytes(32)):
             key = shop.import_secret(guess, TOKEN=False, **READABLE)
             reply = shop.unwrap(kek, self.assert_ok(shop.wrap(kek, key)).use.data, TOKEN=False)
-            self.assert_refused(reply, NOT_PERMITTED, "(rule default-deny)")
+            self.assert_refused(reply, NOT_PERMITTED, rule="default-deny")
 
     def test_erasure_respects_the_class_that_an_old_key_keeps(self):
         keep = "id: keep, who: anyone, forbid: [destroy], class: cardholder"
@@ -220,7 +220,7 @@ class Classes(ClusterTest):
         self.cluster.apply_policy(policy(keep, classes=CLASSES.replace("pay", "new-pay")))
 
         reply = self.user.init_token("pay", self.user.token.slot)
-        self.assert_refused(reply, "ACTION_PROHIBITED", "(rule keep)")
+        self.assert_refused(reply, "ACTION_PROHIBITED", rule="keep")
         officer = self.cluster.directory / "officer.conf"
         process = self.cluster.keymoot("token", "destroy", "pay", "--yes", config=officer)
         self.assertIn(", rule keep)", process.stderr)
@@ -239,7 +239,7 @@ class Classes(ClusterTest):
 
         self.assert_ok(self.user.set(other, LABEL=b"card-2"))
         for reply in (shop.encrypt(other), shop.get(other)):
-            self.assert_refused(reply, "ACTION_PROHIBITED", "(rule default-deny)")
+            self.assert_refused(reply, "ACTION_PROHIBITED", rule="default-deny")
 
     def test_a_state_change_by_fingerprint_meets_the_class(self):
         self.start("id: frozen, who: anyone, forbid: [resume], class: cardholder")

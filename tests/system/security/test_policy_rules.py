@@ -55,7 +55,7 @@ class Rules(ClusterTest):
             (web.destroy(self.public), "ACTION_PROHIBITED", "destroy"),
             (web.init_token("web", web.token.slot), "ACTION_PROHIBITED", "delete-token"),
         ]:
-            self.assert_refused(reply, rv, f"the action {action} (rule default-deny)")
+            self.assert_refused(reply, rv, f"the action {action}", rule="default-deny")
 
         records = self.cluster.final_audit_records("use.sign")
         records += self.cluster.final_audit_records("use.encrypt")
@@ -77,7 +77,7 @@ class Rules(ClusterTest):
             "id: agree, who: client/web, allow: [derive], token: web",
             "id: keep, who: anyone, forbid: [export]",
         )
-        self.assert_refused(web.get(agreed), NOT_PERMITTED, "(rule keep)")
+        self.assert_refused(web.get(agreed), NOT_PERMITTED, rule="keep")
 
     def test_an_owner_can_be_shut_out_of_its_token(self):
         self.assert_ok(self.owner.sign(self.key))
@@ -91,9 +91,9 @@ class Rules(ClusterTest):
             self.owner.destroy(self.public),
             self.owner.try_pin(USER_PIN),
         ]:
-            self.assert_refused(reply, "TOKEN_NOT_PRESENT", "(rule stolen)")
+            self.assert_refused(reply, "TOKEN_NOT_PRESENT", rule="stolen")
         self.assert_refused(self.owner.init_token("web", self.owner.token.slot), "SLOT_ID_INVALID")
-        self.assert_refused(self.owner.init_token("new", slot), "ARGUMENTS_BAD", "(rule stolen)")
+        self.assert_refused(self.owner.init_token("new", slot), "ARGUMENTS_BAD", rule="stolen")
 
         self.allow()
         self.assert_ok(self.owner.sign(self.key))
@@ -106,11 +106,11 @@ class Rules(ClusterTest):
         )
 
         reply = operator.set_state("KEY_SUSPENDED", self.key)
-        self.assert_refused(reply, "ACTION_PROHIBITED", "(rule no-suspend)")
+        self.assert_refused(reply, "ACTION_PROHIBITED", rule="no-suspend")
         self.assert_ok(self.cluster.officer(operator.token).set_state("KEY_SUSPENDED", self.key))
 
         reply = self.cluster.auditor().call(cluster_status={})
-        self.assert_refused(reply, "ACTION_PROHIBITED", "(rule no-status)")
+        self.assert_refused(reply, "ACTION_PROHIBITED", rule="no-status")
         self.assert_ok(operator.call(cluster_status={}))
 
     def test_a_label_can_be_reserved(self):
@@ -122,7 +122,7 @@ class Rules(ClusterTest):
 
         for label, slot in [("pay", None), ("pay  ", None), ("pay", self.owner.token.slot)]:
             self.assert_refused(self.owner.init_token(label, slot), "ARGUMENTS_BAD", "reserved")
-        self.assert_refused(pay.init_token("other"), "ARGUMENTS_BAD", "default-deny")
+        self.assert_refused(pay.init_token("other"), "ARGUMENTS_BAD", rule="default-deny")
         self.assert_ok(pay.init_token("pay"))
 
     def test_changing_a_pin_needs_its_own_permission(self):
@@ -131,7 +131,7 @@ class Rules(ClusterTest):
         web = self.web()
 
         for reply in [web.call(pin_set=change), web.as_so().call(pin_init={"pin": b"another"})]:
-            self.assert_refused(reply, "TOKEN_WRITE_PROTECTED", "set-pin (rule default-deny)")
+            self.assert_refused(reply, "TOKEN_WRITE_PROTECTED", "set-pin", rule="default-deny")
         self.assert_ok(self.owner.sign(self.key))
 
         self.allow("id: serve, who: client/web, allow: [set-pin], token: web")
@@ -145,7 +145,7 @@ class Rules(ClusterTest):
         self.assert_ok(web.sign(self.key))
 
         self.allow(rule % "192.0.2.0/24")
-        self.assert_refused(web.sign(self.key), "TOKEN_NOT_PRESENT", "(rule default-deny)")
+        self.assert_refused(web.sign(self.key), "TOKEN_NOT_PRESENT", rule="default-deny")
 
     def test_a_running_application_follows_the_policy(self):
         application = Application(self.cluster, log_level="warn")
@@ -153,11 +153,11 @@ class Rules(ClusterTest):
         application.run("login", "generate-pair", "sign")
 
         self.assertFalse(application.succeeds("sign-sha1"))
-        self.assertIn("sha1-signatures (rule algorithms.allow)", application.log())
+        self.assertRegex(application.log(), r"sha1-signatures \(.*rule algorithms.allow\)")
 
         self.allow("id: pause, who: client/app, forbid: all")
         self.assertFalse(application.succeeds("sign"))
-        self.assertIn("(rule pause)", application.log())
+        self.assertIn(", rule pause)", application.log())
 
         self.cluster.apply_policy(policy() + "algorithms: {allow: [default, sha1-signatures]}\n")
         application.run("sign", "sign-sha1")
@@ -189,5 +189,5 @@ class Time(ClusterTest):
 
         clock.set_offset(4 * HOUR)
         wait_until(lambda: not is_ok(web.encrypt(key)), "the server has the new time")
-        self.assert_refused(web.encrypt(key), NOT_PERMITTED, "(rule default-deny)")
-        self.assert_refused(web.sign(signing_key), NOT_PERMITTED, "default-deny")
+        self.assert_refused(web.encrypt(key), NOT_PERMITTED, rule="default-deny")
+        self.assert_refused(web.sign(signing_key), NOT_PERMITTED, rule="default-deny")

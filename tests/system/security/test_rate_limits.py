@@ -43,7 +43,9 @@ class RateLimits(ClusterTest):
 
         outcomes = self.batch(8, "ENCRYPT", self.key, mechanism("AES_ECB"), bytes(16))
         self.assertEqual(outcomes, {"OK": 5, "FUNCTION_FAILED": 3})
-        self.assert_refused(self.user.clone().encrypt(self.key), "FUNCTION_FAILED", "slow-down")
+        self.assert_refused(
+            self.user.clone().encrypt(self.key), "FUNCTION_FAILED", rule="slow-down"
+        )
         self.assert_ok(self.user.use("DECRYPT", self.key, mechanism("AES_ECB"), bytes(16)))
         other = self.cluster.connect("client/other", self.user.token).login()
         self.assert_ok(other.encrypt(self.key))
@@ -57,7 +59,7 @@ class RateLimits(ClusterTest):
         self.addCleanup(application.close)
         application.run("login", "generate")
         self.assertFalse(application.succeeds("generate"))
-        self.assertIn("rate limit of 2 in 1d; try again later (rule few-keys)", application.log())
+        self.assertRegex(application.log(), r"limit of 2 in 1d; try again later .*rule few-keys\)")
 
         rules = [record.get("rule") for record in self.cluster.final_audit_records("use.encrypt")]
         self.assertEqual(rules.count("slow-down"), 4)

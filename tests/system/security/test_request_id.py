@@ -24,7 +24,7 @@ class RequestId(ClusterTest):
 
     def assert_refusal_is_linked(self, pattern, message):
         (request,) = re.findall(pattern % "([0-9a-f]{16})", message)
-        line = rf"of client/app refused with .* \(rule frozen\) \(request {request}\)"
+        line = rf"of client/app refused with .* \(request {request}, rule frozen\)"
         self.assertRegex(self.cluster.servers[0].log(), line)
 
         wait_until(lambda: self.auditor.search("--request", request), "the record is readable")
@@ -38,7 +38,7 @@ class RequestId(ClusterTest):
         self.cluster.apply_policy(NO_CREATION)
 
         self.assertFalse(application.succeeds("generate-pair"))
-        self.assert_refusal_is_linked(r"\(rule frozen\).* \(request %s\)\n", application.log())
+        self.assert_refusal_is_linked(r"\(request %s, rule frozen\)\n", application.log())
 
     def test_the_error_of_a_command_has_the_id(self):
         self.start()

@@ -258,7 +258,7 @@ class HostileUse(TransparentCase):
         # A restriction of the handle applies to the versions that are older than it.
         self.assert_ok(user.set(self.key, DECRYPT=False))
         for key in (self.key, version(self.key, 2)):
-            self.assert_refused(self.decrypt(ciphertext, key), NOT_PERMITTED, "key-usage")
+            self.assert_refused(self.decrypt(ciphertext, key), NOT_PERMITTED, rule="key-usage")
 
     def test_key_separation_holds_for_all_versions(self):
         self.start()
@@ -272,13 +272,15 @@ class HostileUse(TransparentCase):
             for key in (kek, version(kek, number)):
                 self.assert_refused(self.decrypt(blob, key, KW), NOT_PERMITTED)
                 reply = user.unwrap(key, blob, SENSITIVE=False)
-                self.assert_refused(reply, "TEMPLATE_INCONSISTENT", "lineage.unwrap")
-        self.assert_refused(user.wrap(kek, secret, GCM), "KEY_NOT_WRAPPABLE", "lineage.mechanism")
+                self.assert_refused(reply, "TEMPLATE_INCONSISTENT", rule="lineage.unwrap")
+        self.assert_refused(
+            user.wrap(kek, secret, GCM), "KEY_NOT_WRAPPABLE", rule="lineage.mechanism"
+        )
 
         # Version 2 is created without CKA_DECRYPT, but version 1 had it.
         self.assert_ok(user.set(dual, DECRYPT=False))
         hidden = self.rotate(dual)
-        self.assert_refused(user.wrap(dual, secret), "KEY_NOT_WRAPPABLE", "lineage.wrap")
+        self.assert_refused(user.wrap(dual, secret), "KEY_NOT_WRAPPABLE", rule="lineage.wrap")
         self.assert_refused(user.wrap(hidden, secret), "KEY_HANDLE_INVALID")
 
     def test_authenticated_wrapping_finds_its_version(self):

@@ -31,11 +31,13 @@ enum km_flow km_call_member_result(struct km_call *call, enum km_err err, const 
         call->outcome.is_committed = true;
         return km_call_done(call);
     case KM_ERR_EXISTS:
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "a server with this id or name is a member already, or the id belongs to "
-                          "a removed server");
+        return km_call_refuse(
+            call, KM_FAILURE(CONFLICT), CKR_ARGUMENTS_BAD,
+            "a server with this id or name is a member already, or the id belongs to "
+            "a removed server");
     case KM_ERR_NOT_FOUND:
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "no member has this id");
+        return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
+                              "no member has this id");
     case KM_ERR_TIMEOUT:
         return km_call_rv(call, CKR_DEVICE_ERROR,
                           "the membership change did not finish in time; check `keymoot cluster "

@@ -91,9 +91,9 @@ static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct s
     if (!ret->approvals || ret->has_failed)
         return km_call_no_memory(call);
     if (id != 0 && ret->n == 0)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "there is no such approval for this identity; see `keymoot approval "
-                          "list`");
+        return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
+                              "there is no such approval for this identity; see `keymoot approval "
+                              "list`");
 
     return KM_FLOW_CONTINUE;
 }

@@ -286,7 +286,7 @@ static enum km_flow parse_exchange(struct km_call *call)
         call->access.rule = "issuers";
     }
 
-    return km_call_rv(call, CKR_FUNCTION_REJECTED, error.reason);
+    return km_call_refuse(call, KM_FAILURE(DENIED), CKR_FUNCTION_REJECTED, error.reason);
 }
 
 static enum km_flow execute_exchange(struct km_call *call)

@@ -3,6 +3,7 @@
  * Lists the table of identities in pages. Runs on a thread that may block.
  */
 #include "common/policy/workload.h"
+#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
@@ -97,6 +98,8 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
         info->serial = key->serial;
         info->expires_s = key->not_after_s;
         info->invited_by = key->invited_by;
+        if (invitation && km_bytes_equal(invitation->used_by, key->key))
+            info->invitation = invitation->key;
     }
 
     if (invitation && invitation->used_by.len == 0 && invitation->inviter) {
@@ -106,6 +109,7 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
         info->is_enrolled = true;
         info->expires_s = invitation->expires_ms / 1000;
         info->invited_by = invitation->inviter->who;
+        info->invitation = invitation->key;
     }
 }
 

@@ -86,9 +86,9 @@ static enum km_flow execute_get(struct km_call *call)
     if (in->is_report_only)
         out->text = report_only->text;
     if (out->text.len == 0)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                          "the cluster has no such version of the policy; see `keymoot policy "
-                          "history`");
+        return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
+                              "the cluster has no such version of the policy; see `keymoot policy "
+                              "history`");
 
     /* The command that applied this policy may have been interrupted. */
     KM_STEP(km_change_await_revocations(call));

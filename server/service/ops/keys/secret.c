@@ -14,6 +14,7 @@
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 
+#include <openssl/crypto.h>
 #include <string.h>
 
 /* What `prepare` passes to `execute`. */
@@ -235,6 +236,58 @@ static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
     return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, error.reason);
 }
 
+/* A comparison reveals something of the value, so it needs the rights of a reader. */
+static bool may_read_freely(const struct km_call *call, const struct km_resolved_object *version)
+{
+    for (size_t i = 0; i < call->access.n_queries; i++) {
+        struct km_query query = call->access.queries[i];
+
+        query.action = KM_ACTION_EXPORT;
+        for (size_t k = 0; k < call->policy->n_approvals; k++)
+            if (km_approval_rule_matches(&call->policy->approvals[k], &query))
+                return false;
+    }
+
+    return km_call_may(call, KM_OPERATION_OBJECT_SEE, &version->policy_object) &&
+           km_call_may(call, KM_OPERATION_OBJECT_EXPORT, &version->policy_object);
+}
+
+/* Replies with the current version if the request would only repeat it. */
+static enum km_flow skip_equal(struct km_call *call, const struct put *put)
+{
+    const Kmw__SecretPut *in = call->in->secret_put;
+    const struct km_policy_object *previous = &put->previous.policy_object;
+    struct km_backend *backend = call->service->backend;
+    struct km_secret packed = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    if (!in->skips_equal || put->format || !put->previous.stored ||
+        previous->version.number != put->secret.current || !may_read_freely(call, &put->previous))
+        return KM_FLOW_CONTINUE;
+    if (km_metadata_bool(previous->metadata, CKA_KEYMOOT_HAS_FIELDS, false /* absent */) !=
+        (bool)in->has_fields)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_call_backend(
+        call, backend->ops->reveal(backend, &put->previous.record, &packed, &error), &error));
+
+    /* The arena wipes this copy. */
+    Kmw__Template *secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
+    km_secret_free(&packed);
+    KM_CHECK_MEMORY(call, secrets);
+
+    const Kmw__Attr *value = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE);
+    if (!value || value->value.len != in->value.len ||
+        CRYPTO_memcmp(value->value.data, in->value.data, in->value.len) != 0)
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_reply_objects(call, 1));
+    KM_STEP(km_reply_object(call, previous, NULL /* secrets */));
+    km_call_audit_number(call, "exists", 1);
+    call->out.is_unchanged = true;
+    return km_call_rv(call, CKR_OK, NULL);
+}
+
 static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *format,
                                Kml__Object *ret)
 {
@@ -265,6 +318,7 @@ static enum km_flow execute_put(struct km_call *call)
     Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(check_expectation(call, put->secret.newest));
+    KM_STEP(skip_equal(call, put));
     KM_STEP(seal_value(call, put->format, &record));
 
     version.series = km_bytes(put->secret.id, KM_ID_LEN);

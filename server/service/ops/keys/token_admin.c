@@ -24,8 +24,9 @@ static enum km_flow parse_client(struct km_call *call, const char *who, struct k
 static enum km_flow check_instance(struct km_call *call, uint64_t instance)
 {
     if (call->resolved.token.instance != instance)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the token was initialized again after it was shown; repeat the command");
+        return km_call_refuse(
+            call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
+            "the token was initialized again after it was shown; repeat the command");
     return KM_FLOW_CONTINUE;
 }
 
@@ -102,9 +103,9 @@ static enum km_flow prepare_delete(struct km_call *call)
     KM_STEP(check_instance(call, in->instance));
 
     if (in->version != 0 && in->version != call->resolved.token.version)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the token or its objects changed after it was shown, so nothing was "
-                          "deleted; stop its applications, and repeat the command");
+        return km_call_refuse(call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
+                              "the token or its objects changed after it was shown, so nothing was "
+                              "deleted; stop its applications, and repeat the command");
     return KM_FLOW_CONTINUE;
 }
 

@@ -126,6 +126,7 @@ static enum km_flow put_identities(struct km_call *call, const struct km_token *
 
     km_store_each_pin_failures(call->service->store, token->id, count_failures, &list);
     info->owner = who_of(call, token->owner);
+    info->is_from_officer = token->officer[0] != '\0';
     info->pin_failures = km_call_alloc(call, list.capacity + 1, sizeof(*info->pin_failures));
     if (info->pin_failures)
         km_store_each_pin_failures(call->service->store, token->id, add_failures, &list);

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a script needs: errors with codes and fields, and commands that it can repeat."""
+
+import contextlib
+import json
+import subprocess
+from pathlib import Path
+
+from fixture import BUILD, USER_PIN, master_key
+from fixture.approval import ApprovalTest, entry
+from fixture.environment import TIMEOUT_S
+
+APP, OFFICER = "client/app", "officer/ana"
+LOGIN = "--token shared --pin-file pin"
+STATUSES = {"unavailable": 3, "not_found": 9, "conflict": 10, "denied": 11, "wrong_pin": 12}
+STATUSES["pending"] = 13
+RULES = """\
+rules:
+  - {id: frozen, who: client/other, forbid: [export]}
+"""
+
+
+class Scripts(ApprovalTest):
+    def setUp(self):
+        self.start(entry("delete-token"), entry("export", "class: cardholder", name="cards"))
+        self.cluster.apply_policy(self.policy.replace("rules:\n", RULES))
+        self.enterContext(contextlib.chdir(self.cluster.directory))
+        master_key.write_key(Path("pin"), USER_PIN.decode())
+
+    def result(self, who, line, stdin="", status=0):
+        config = ["--config", self.cluster.config(who)] if who else []
+        command = [BUILD / "keymoot", *line.split(), "--json", *config]
+        process = subprocess.run(
+            command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S
+        )
+        self.assertEqual(process.returncode, status, f"{line}: {process.stderr}")
+        return json.loads(process.stdout)
+
+    def error(self, code, who, line):
+        error = self.result(who, line, "value", STATUSES[code])["error"]
+        self.assertEqual(error["code"], code)
+        self.assertIn(error["remedy"], error["message"])
+        return error
+
+    def assert_converges(self, who, line, stdin=""):
+        first, second = (self.result(who, line, stdin) for _ in range(2))
+        self.assertEqual((first.pop("changed"), second.pop("changed")), (True, False), line)
+        self.assertLessEqual(second.items(), first.items())
+
+    def test_failures_have_codes_and_fields(self):
+        master_key.write_key(Path("wrong"), "mistyped")
+        for line in f"key show none {LOGIN}", f"secret get none {LOGIN}", "key list --token none":
+            self.error("not_found", OFFICER if "list" in line else APP, line)
+        for line in "key list", "secret get none":
+            error = self.error("wrong_pin", APP, f"{line} --token shared --pin-file wrong")
+            self.assertRegex(error["request_id"], "^[0-9a-f]{16}$")
+        self.error("conflict", APP, f"secret put db --if-version 7 {LOGIN}")
+
+        self.result(APP, f"secret put db {LOGIN}", "value")
+        error = self.error("denied", "client/other", f"secret get db {LOGIN}")
+        self.assertEqual((error["rule"], error["approval_id"]), ("frozen", None))
+        self.assertIn(error["request_id"], error["message"])
+
+        error = self.error("pending", OFFICER, "token destroy shared --yes")
+        self.assertEqual(error["rule"], "two")
+        self.assertEqual(self.show(error["approval_id"])["state"], "pending")
+
+        # The words of a message decide nothing.
+        process = self.cluster.keymoot("policy", "check", "approval 0123456789abcdef is pending .")
+        self.assertRegex(process.stderr, "^keymoot: error: ")
+
+        self.cluster.stop()
+        self.error("unavailable", OFFICER, "token list --timeout 1")
+
+    def test_commands_converge_and_conflicts_fail(self):
+        create = "token create web --generate --so-pin-file web.so-pin --pin-file web.pin --owner"
+        self.assert_converges(OFFICER, f"{create} client/web")
+        self.error("conflict", OFFICER, f"{create} client/other")
+        self.error("conflict", OFFICER, f"{create} client/web".replace("web.pin", "new.pin"))
+        self.assertFalse(Path("new.pin").exists())
+
+        # This token's owner has created it, and knows its SO PIN.
+        self.error("conflict", OFFICER, f"{create} {APP}".replace("create web", "create shared"))
+
+        invite = "identity invite client/web --token web --pin-file web.pin"
+        self.assert_converges(OFFICER, invite)
+        self.error("conflict", OFFICER, "identity invite client/web")
+        self.assert_converges(None, "enroll web.invitation --dir web")
+        self.assertFalse(self.result(OFFICER, invite)["changed"])
+        self.error("conflict", OFFICER, f"{invite} --out another")
+
+        for algorithm in "aes-256", "ec-p256":
+            line = f"key create {algorithm} {LOGIN} --algorithm"
+            self.assert_converges(APP, f"{line} {algorithm}")
+            for other in "aes-128", f"{algorithm} --extractable", f"{algorithm} --id 01":
+                self.error("conflict", APP, f"{line} {other}")
+
+        self.result(OFFICER, "key suspend aes-256 --token shared")
+        self.error("conflict", APP, f"key create aes-256 {LOGIN}")
+
+        for value in "one", "two", "one":
+            self.assert_converges(APP, f"secret put db {LOGIN}", value)
+        self.check_that_a_writer_cannot_test_a_guess()
+
+    def check_that_a_writer_cannot_test_a_guess(self):
+        self.assertTrue(self.result("client/other", f"secret put db {LOGIN}", "one")["changed"])
+        for _ in range(2):
+            self.assertTrue(self.result(APP, f"secret put card-1 {LOGIN}", "one")["changed"])
