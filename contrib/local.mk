@@ -54,4 +54,4 @@ CLEANFILES += $(substituted)
 EXTRA_DIST += $(substituted:=.in)
 
 EXTRA_DIST += contrib/build-images contrib/build-packages contrib/debian contrib/install-deps \
-	contrib/build contrib/build-release contrib/kubernetes contrib/release-bom.jq
+	contrib/ansible contrib/build contrib/build-release contrib/kubernetes contrib/release-bom.jq
