@@ -8,32 +8,32 @@ keymoot_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) 
 	$(SYSTEMD_LIBS) -lpthread -ldl
 EXTRA_DIST += conf/client.conf
 
-kms_generated = cli/agent/kms.pb-c.c cli/agent/kms.pb-c.h
+kms_generated = agent/kms/kms.pb-c.c agent/kms/kms.pb-c.h
 nodist_keymoot_SOURCES = $(kms_generated)
 BUILT_SOURCES += $(kms_generated)
 CLEANFILES += $(kms_generated)
-EXTRA_DIST += cli/agent/kms.proto
+EXTRA_DIST += agent/kms/kms.proto
 
 # The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
 console_files = \
-	cli/console/page/charts.js \
-	cli/console/page/diff.js \
-	cli/console/page/dom.js \
-	cli/console/page/icon.svg \
-	cli/console/page/index.html \
-	cli/console/page/main.js \
-	cli/console/page/problems.js \
-	cli/console/page/style.css \
-	cli/console/page/traffic.js \
-	cli/console/page/view_audit.js \
-	cli/console/page/view_details.js \
-	cli/console/page/view_governance.js \
-	cli/console/page/view_keys.js \
-	cli/console/page/view_overview.js
+	console/page/charts.js \
+	console/page/diff.js \
+	console/page/dom.js \
+	console/page/icon.svg \
+	console/page/index.html \
+	console/page/main.js \
+	console/page/problems.js \
+	console/page/style.css \
+	console/page/traffic.js \
+	console/page/view_audit.js \
+	console/page/view_details.js \
+	console/page/view_governance.js \
+	console/page/view_keys.js \
+	console/page/view_overview.js
 EXTRA_DIST += $(console_files)
-BUILT_SOURCES += cli/console/files.inc
-CLEANFILES += cli/console/files.inc
-cli/console/files.inc: $(console_files)
+BUILT_SOURCES += console/files.inc
+CLEANFILES += console/files.inc
+console/files.inc: $(console_files)
 	$(AM_V_GEN)$(MKDIR_P) $(@D) && for file in $(console_files); do \
 		echo "{\"/$${file##*/}\","; \
 		od -An -v -to1 $(srcdir)/$$file | sed 's/ /\\/g; s/.*/"&"/'; \
@@ -43,8 +43,8 @@ cli/console/files.inc: $(console_files)
 # So is its style sheet, as one string, for the drills' reports.
 BUILT_SOURCES += cli/drill/style.inc
 CLEANFILES += cli/drill/style.inc
-cli/drill/style.inc: cli/console/page/style.css
-	$(AM_V_GEN)$(MKDIR_P) $(@D) && od -An -v -to1 $(srcdir)/cli/console/page/style.css | \
+cli/drill/style.inc: console/page/style.css
+	$(AM_V_GEN)$(MKDIR_P) $(@D) && od -An -v -to1 $(srcdir)/console/page/style.css | \
 		sed 's/ /\\/g; s/.*/"&"/' >$@.tmp && mv $@.tmp $@
 
 # So are the drills' shell functions, as rows of {"NAME", "BODY"}.
@@ -57,29 +57,29 @@ cli/drill/faults.inc: cli/drill/faults.sh
 		$(srcdir)/cli/drill/faults.sh >$@.tmp && mv $@.tmp $@
 
 keymoot_SOURCES = \
-	cli/agent/agent.c \
-	cli/agent/agent.h \
-	cli/agent/answer.c \
-	cli/agent/cipher.c \
-	cli/agent/cipher.h \
-	cli/agent/grpc.c \
-	cli/agent/grpc.h \
-	cli/agent/grpc_server.c \
-	cli/agent/grpc_server.h \
-	cli/agent/http.c \
-	cli/agent/kms.c \
-	cli/agent/kms.h \
-	cli/agent/kv.c \
-	cli/agent/kv.h \
-	cli/agent/kv_versions.c \
-	cli/agent/mariadb.c \
-	cli/agent/request.c \
-	cli/agent/request.h \
-	cli/agent/sys.c \
-	cli/agent/transit.c \
-	cli/agent/transit.h \
-	cli/agent/transit_key.c \
-	cli/agent/transit_sign.c \
+	agent/main.c \
+	agent/vault/agent.h \
+	agent/vault/answer.c \
+	agent/core/cipher.c \
+	agent/core/cipher.h \
+	agent/kms/grpc.c \
+	agent/kms/grpc.h \
+	agent/kms/grpc_server.c \
+	agent/kms/grpc_server.h \
+	agent/vault/http.c \
+	agent/kms/kms.c \
+	agent/kms/kms.h \
+	agent/vault/kv.c \
+	agent/vault/kv.h \
+	agent/vault/kv_versions.c \
+	agent/vault/mariadb.c \
+	agent/vault/request.c \
+	agent/vault/request.h \
+	agent/vault/sys.c \
+	agent/vault/transit.c \
+	agent/vault/transit.h \
+	agent/vault/transit_key.c \
+	agent/vault/transit_sign.c \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
 	cli/audit/cluster.h \
@@ -154,21 +154,19 @@ keymoot_SOURCES = \
 	cli/commands.c \
 	cli/commands.h \
 	cli/complete.c \
-	cli/console/command.c \
-	cli/console/console.c \
-	cli/console/console.h \
-	cli/console/http.c \
-	cli/console/keys.c \
-	cli/console/query.c \
-	cli/console/sources.c \
+	console/command.c \
+	console/main.c \
+	console/console.h \
+	console/http.c \
+	console/keys.c \
+	console/query.c \
+	console/sources.c \
 	cli/core/cli.h \
 	cli/core/commands.def \
 	cli/core/daemon.c \
 	cli/core/daemon.h \
 	cli/core/diff.c \
 	cli/core/diff.h \
-	cli/core/local_http.c \
-	cli/core/local_http.h \
 	cli/core/options.c \
 	cli/core/output.c \
 	cli/core/pin.c \
@@ -276,29 +274,29 @@ keymoot_SOURCES = \
 	cli/keys/token_reset_pin.c \
 	cli/keys/token_set.c \
 	cli/keys/token_unlock.c \
-	cli/kmip/attributes.c \
+	agent/kmip/attributes.c \
 	cli/kmip/ca.c \
 	cli/kmip/ca.h \
-	cli/kmip/call.h \
-	cli/kmip/cipher.c \
-	cli/kmip/client.c \
-	cli/kmip/client.h \
+	agent/kmip/call.h \
+	agent/kmip/cipher.c \
+	agent/kmip/client.c \
+	agent/kmip/client.h \
 	cli/kmip/client_commands.c \
-	cli/kmip/listener.c \
-	cli/kmip/listener.h \
-	cli/kmip/message.c \
-	cli/kmip/message.h \
-	cli/kmip/metrics.c \
-	cli/kmip/metrics.h \
-	cli/kmip/objects.c \
+	agent/kmip/listener.c \
+	agent/kmip/listener.h \
+	agent/kmip/message.c \
+	agent/kmip/message.h \
+	agent/kmip/metrics.c \
+	agent/kmip/metrics.h \
+	agent/kmip/objects.c \
 	cli/kmip/setup.c \
 	cli/kmip/setup.h \
-	cli/kmip/store.c \
-	cli/kmip/tags.def \
-	cli/kmip/tls.c \
-	cli/kmip/tls.h \
-	cli/kmip/ttlv.c \
-	cli/kmip/ttlv.h \
+	agent/kmip/store.c \
+	agent/kmip/tags.def \
+	agent/kmip/tls.c \
+	agent/kmip/tls.h \
+	agent/kmip/ttlv.c \
+	agent/kmip/ttlv.h \
 	cli/main.c \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \

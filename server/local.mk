@@ -485,6 +485,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/net/http_key.c \
 	server/net/http_tls.c \
 	server/net/http_tls.h \
+	server/net/local_http.c \
+	server/net/local_http.h \
 	server/net/remote_address.c \
 	server/net/remote_address.h \
 	server/object/builtin_seal_format.h \

@@ -6,9 +6,9 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/kmip/ca.h"
-#include "cli/kmip/listener.h"
+#include "agent/kmip/listener.h"
 #include "cli/kmip/setup.h"
-#include "cli/kmip/tls.h"
+#include "agent/kmip/tls.h"
 #include "cli/pki/pki.h"
 #include "common/client/resolver.h"
 #include "common/wire/sp.h"

@@ -7,7 +7,7 @@
 #define KM_CLI_KMIP_CA_H
 
 #include "cli/client/certificate.h"
-#include "cli/kmip/client.h"
+#include "agent/kmip/client.h"
 
 #define KMIP_CA_LABEL "kmip:ca"
 #define KMIP_DEFAULT_DAYS 3653

@@ -8,7 +8,7 @@
 #include "cli/client/signer.h"
 #include "cli/core/pin.h"
 #include "cli/kmip/ca.h"
-#include "cli/kmip/listener.h"
+#include "agent/kmip/listener.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 #include "common/policy/syntax.h"

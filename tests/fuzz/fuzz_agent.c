@@ -7,7 +7,7 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "cli/agent/request.h"
+#include "agent/vault/request.h"
 #include "common/util/sanitize.h"
 
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Fuzzes the KMIP gateway's messages and operations, with a token in memory in place of
- * cli/kmip/store.c. An input is a sequence of TTLV items. A Template-Attribute becomes the stored
+ * agent/kmip/store.c. An input is a sequence of TTLV items. A Template-Attribute becomes the stored
  * attributes of the newest key, and anything else is a request. Every identifier selects the newest
  * key, so that recordings of real clients work.
  */
@@ -9,7 +9,7 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "cli/kmip/call.h"
+#include "agent/kmip/call.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/sanitize.h"
 

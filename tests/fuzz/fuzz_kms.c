@@ -8,8 +8,8 @@
 
 #include "tests/fuzz/fuzz.h"
 
-#include "cli/agent/cipher.h"
-#include "cli/agent/kms.h"
+#include "agent/core/cipher.h"
+#include "agent/kms/kms.h"
 #include "cli/client/key_request.h"
 #include "common/util/bytes.h"
 #include "common/util/log.h"

@@ -80,7 +80,7 @@ tests_fuzz_fuzz_hsm_SOURCES = tests/fuzz/fuzz_hsm.c tests/unit/pki.c $(fuzz_main
 tests_fuzz_fuzz_hsm_LDADD = $(unit_libs)
 tests_fuzz_fuzz_conf_SOURCES = tests/fuzz/fuzz_conf.c $(fuzz_main)
 tests_fuzz_fuzz_conf_LDADD = $(fuzz_libs)
-tests_fuzz_fuzz_agent_SOURCES = tests/fuzz/fuzz_agent.c cli/agent/request.c $(fuzz_main)
+tests_fuzz_fuzz_agent_SOURCES = tests/fuzz/fuzz_agent.c agent/vault/request.c $(fuzz_main)
 tests_fuzz_fuzz_agent_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SODIUM_CFLAGS)
 tests_fuzz_fuzz_agent_LDADD = $(fuzz_libs) $(JANSSON_LIBS) $(SODIUM_LIBS)
 tests_fuzz_fuzz_policy_SOURCES = tests/fuzz/fuzz_policy.c $(fuzz_main)
@@ -93,11 +93,11 @@ tests_fuzz_fuzz_wire_SOURCES = tests/fuzz/fuzz_wire.c $(fuzz_main)
 tests_fuzz_fuzz_wire_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_channel_SOURCES = tests/fuzz/fuzz_channel.c tests/unit/pki.c $(fuzz_main)
 tests_fuzz_fuzz_channel_LDADD = $(fuzz_libs)
-tests_fuzz_fuzz_kms_SOURCES = tests/fuzz/fuzz_kms.c cli/agent/grpc.c cli/agent/kms.c $(fuzz_main)
+tests_fuzz_fuzz_kms_SOURCES = tests/fuzz/fuzz_kms.c agent/kms/grpc.c agent/kms/kms.c $(fuzz_main)
 nodist_tests_fuzz_fuzz_kms_SOURCES = $(kms_generated)
 tests_fuzz_fuzz_kms_LDADD = $(fuzz_libs) $(NGHTTP2_LIBS)
-tests_fuzz_fuzz_kmip_SOURCES = tests/fuzz/fuzz_kmip.c cli/kmip/attributes.c cli/kmip/cipher.c \
-	cli/kmip/message.c cli/kmip/objects.c cli/kmip/ttlv.c $(fuzz_main)
+tests_fuzz_fuzz_kmip_SOURCES = tests/fuzz/fuzz_kmip.c agent/kmip/attributes.c agent/kmip/cipher.c \
+	agent/kmip/message.c agent/kmip/objects.c agent/kmip/ttlv.c $(fuzz_main)
 tests_fuzz_fuzz_kmip_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_kmip_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=RAND_bytes
 tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c $(fuzz_main)

@@ -42,7 +42,7 @@ def test_every_template_for_an_hsm_passes_through_the_quirks():
 
 
 def product_files_with(pattern):
-    tops = "common", "module", "server", "cli"
+    tops = "common", "module", "server", "cli", "agent", "console"
     paths = (path for top in tops for path in SOURCE.glob(f"{top}/**/*.c"))
     return {str(path.relative_to(SOURCE)) for path in paths if re.search(pattern, path.read_text())}
 

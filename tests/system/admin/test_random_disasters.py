@@ -32,7 +32,7 @@ from fixture.messages import load_messages
 from fixture.remedy import advised
 from fixture.ttlv import KmipClient
 
-kms = load_messages(SOURCE / "cli/agent/kms.proto")
+kms = load_messages(SOURCE / "agent/kms/kms.proto")
 
 TEXT = os.urandom(32)
 TOKENS = {"builtin": "plain", "hsm": "shared"}

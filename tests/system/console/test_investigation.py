@@ -218,7 +218,7 @@ class Investigation(Steps, ProductionCase):
         backup = take_backup(cluster, "--master-key", master_key.key_file(cluster.servers[0]))
         path = cluster.directory / "report.html"
         cluster.run("drill", "restore", backup.path, "--html", path, stdin=backup.shares)
-        self.assertIn((SOURCE / "cli/console/page/style.css").read_text(), path.read_text())
+        self.assertIn((SOURCE / "console/page/style.css").read_text(), path.read_text())
 
         page = Browser(self, path.as_uri())
         account = pwd.getpwuid(os.getuid()).pw_name

@@ -53,7 +53,7 @@ class Rules(unittest.TestCase):
             condition = f"> {hours} * 3600 and max by (job) (keymoot_{metric}) > 0"
             self.assertIn(condition, " ".join(RULES.split()))
 
-        problems = (SOURCE / "cli/console/page/problems.js").read_text()
+        problems = (SOURCE / "console/page/problems.js").read_text()
         lag = re.search(r"LAG_WARNING = (\d+)", problems)[1]
         self.assertIn(f"(keymoot_member_lag_entries) > {lag}\n", RULES)
 

@@ -22,7 +22,7 @@ from fixture.messages import load_messages
 from fixture.process import find_in_memory
 from fixture.production_case import ProductionCase
 
-kms = load_messages(SOURCE / "cli/agent/kms.proto")
+kms = load_messages(SOURCE / "agent/kms/kms.proto")
 
 SEED = os.urandom(32)
 SERVICE = "/v2.KeyManagementService/"

@@ -1,0 +1,44 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Encrypts texts of any length under an AES key of the cluster. The functions log nothing, and
+ * their errors are those of login_classify, or KM_ERR_NOMEM or KM_ERR_CRYPTO. The caller frees
+ * results with agent_bytes_free. Any thread.
+ */
+#ifndef KM_AGENT_CORE_CIPHER_H
+#define KM_AGENT_CORE_CIPHER_H
+
+#include "cli/client/login.h"
+
+/* All data is borrowed. */
+struct agent_cipher {
+    struct login *login;
+    const Kmw__Object *key; /* from login_try_find */
+    uint32_t version;       /* 0: the current one, which agent_encrypt then stores here */
+
+    /* The associated data of the data key. Each API has its own, so that its callers cannot decrypt
+     * the data of another API, of a file or of another application. */
+    const char *domain;
+    ProtobufCBinaryData associated_data; /* of the text; may be empty */
+    Kmw__Rewrap *rewrap;                 /* as in struct wrapping_key */
+};
+
+/* Wipes and frees `bytes`, which is empty or from OPENSSL_malloc, and makes it empty. */
+void agent_bytes_free(ProtobufCBinaryData *bytes);
+
+#define AGENT_AUTO_FREE __attribute__((cleanup(agent_bytes_free)))
+
+/* Encrypts `plaintext` (PROTOCOL.md, "The agent's ciphertexts"). The result does not contain the
+ * version, which the caller must record. */
+enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
+                          ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
+
+/* Decrypts the result of agent_encrypt. Fails with KM_ERR_ARG if it is not authentic. */
+enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
+                          ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
+
+/* As agent_decrypt, for what Vault has encrypted directly with the key. That has no domain. */
+enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
+                                       ProtobufCBinaryData ciphertext, ProtobufCBinaryData *ret,
+                                       struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,454 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The attributes of KMIP objects (KMIP 1.4 section 3). Those that the key itself determines are
+ * computed. The others, including unknown ones, are stored with the key as one TTLV structure, in
+ * which the position gives the index. No state; runs on the connection's thread.
+ */
+#include "agent/kmip/call.h"
+
+#include "common/util/array.h"
+#include "common/util/sanitize.h"
+
+#include <assert.h>
+#include <sys/param.h>
+#include <time.h>
+
+#define ATTRIBUTES_PER_LIST_MAX 64
+#define DESCRIPTION_MAX (KMIP_ATTRIBUTES_MAX + 2048) /* bytes of stored and computed attributes */
+#define NAME_IS_TEXT 1
+#define ON_REQUEST 99 /* as a version: returned only by name, because PyKMIP cannot decode it */
+
+/* The arguments for "%.*s" that print the name of `attribute`. */
+#define NAME_OF(attribute) (int)MIN(name_of(attribute).len, 64), (char *)name_of(attribute).data
+
+/* When a client may set an attribute. */
+enum access {
+    ANY_NUMBER, /* at any time, and in any number of instances */
+    SINGLE,
+    UNTIL_ACTIVE,
+    UNTIL_DEACTIVATED,
+    AT_CREATION,
+    PARAMETER, /* at creation, and it is then computed from the key */
+    NEVER,
+    UNENFORCED, /* never, because the gateway would not observe this restriction */
+};
+
+static const struct rule {
+    const char *name;
+    enum ttlv_type type;
+    enum access access;
+    int minor; /* of the first version that has it */
+} rules[] = {
+    {"Activation Date", TTLV_DATE, UNTIL_ACTIVE, 0},
+    {"Alternative Name", TTLV_STRUCTURE, ANY_NUMBER, 2},
+    {"Always Sensitive", TTLV_BOOLEAN, NEVER, 4},
+    {"Comment", TTLV_TEXT, SINGLE, 4},
+    {"Compromise Date", TTLV_DATE, NEVER, 0},
+    {"Compromise Occurrence Date", TTLV_DATE, NEVER, 0},
+    {"Contact Information", TTLV_TEXT, SINGLE, 0},
+    {"Cryptographic Algorithm", TTLV_ENUMERATION, PARAMETER, 0},
+    {"Cryptographic Length", TTLV_INTEGER, PARAMETER, 0},
+    {"Cryptographic Usage Mask", TTLV_INTEGER, AT_CREATION, 0},
+    {"Deactivation Date", TTLV_DATE, UNTIL_DEACTIVATED, 0},
+    {"Description", TTLV_TEXT, SINGLE, 4},
+    {"Digest", TTLV_STRUCTURE, NEVER, 0},
+    {"Extractable", TTLV_BOOLEAN, PARAMETER, ON_REQUEST},
+    {"Fresh", TTLV_BOOLEAN, AT_CREATION, 1},
+    {"Initial Date", TTLV_DATE, NEVER, 0},
+    {"Last Change Date", TTLV_DATE, NEVER, 0},
+    {"Name", TTLV_STRUCTURE, SINGLE, 0},
+    {"Never Extractable", TTLV_BOOLEAN, NEVER, 4},
+    {"Object Type", TTLV_ENUMERATION, PARAMETER, 0},
+    {"Original Creation Date", TTLV_DATE, SINGLE, 2},
+    {"Process Start Date", TTLV_DATE, UNENFORCED, 0},
+    {"Protect Stop Date", TTLV_DATE, UNENFORCED, 0},
+    {"Random Number Generator", TTLV_STRUCTURE, AT_CREATION, 3},
+    {"Revocation Reason", TTLV_STRUCTURE, NEVER, ON_REQUEST},
+    {"Sensitive", TTLV_BOOLEAN, PARAMETER, 4},
+    {"State", TTLV_ENUMERATION, NEVER, 0},
+    {"Unique Identifier", TTLV_TEXT, NEVER, 0},
+    {"Usage Limits", TTLV_STRUCTURE, UNENFORCED, 0},
+};
+
+/* --- lists of attributes --- */
+
+static ProtobufCBinaryData name_of(struct ttlv attribute)
+{
+    return ttlv_find(attribute, TAG_ATTRIBUTE_NAME).value;
+}
+
+static struct ttlv value_of(struct ttlv attribute)
+{
+    return ttlv_find(attribute, TAG_ATTRIBUTE_VALUE);
+}
+
+static bool is_named(struct ttlv attribute, const char *name)
+{
+    return km_bytes_equal(name_of(attribute), km_text_bytes(name));
+}
+
+static struct rule rule_of(struct ttlv attribute)
+{
+    for (size_t i = 0; i < KM_COUNT(rules); i++)
+        if (is_named(attribute, rules[i].name))
+            return rules[i];
+    return (struct rule){.type = TTLV_ANY, .access = ANY_NUMBER};
+}
+
+static struct ttlv find_instance(struct ttlv list, ProtobufCBinaryData name, int64_t index)
+{
+    struct ttlv attribute = {0};
+
+    while (ttlv_next(list, TAG_ATTRIBUTE, &attribute))
+        if (km_bytes_equal(name_of(attribute), name) && index-- == 0)
+            break;
+    return attribute;
+}
+
+/* Returns the index that `attribute` has in `list`, or that it would get at the end. */
+static int64_t index_in(struct ttlv list, struct ttlv attribute)
+{
+    struct ttlv other = {0};
+    int64_t index = 0;
+
+    while (ttlv_next(list, TAG_ATTRIBUTE, &other) && other.value.data != attribute.value.data)
+        index += km_bytes_equal(name_of(other), name_of(attribute));
+    return index;
+}
+
+struct ttlv kmip_attribute(struct ttlv list, const char *name)
+{
+    return value_of(find_instance(list, km_text_bytes(name), 0 /* index */));
+}
+
+int64_t kmip_now(struct ttlv stored)
+{
+    const int64_t changed = ttlv_number(kmip_attribute(stored, "Last Change Date"), 0);
+    const int64_t now = time(NULL);
+
+    return MAX(now, changed);
+}
+
+static bool is_valid_name(struct ttlv text)
+{
+    char copy[KMIP_NAME_MAX + 1] = "";
+
+    if (!text.tag || text.value.len == 0 || text.value.len > KMIP_NAME_MAX)
+        return false;
+
+    memcpy(copy, text.value.data, text.value.len);
+    return strlen(copy) == text.value.len && km_is_printable(copy);
+}
+
+enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
+{
+    size_t n = 0;
+
+    for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);) {
+        const struct ttlv value = value_of(attribute);
+        const struct rule rule = rule_of(attribute);
+
+        if (++n > ATTRIBUTES_PER_LIST_MAX)
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "a request has at most %d attributes",
+                             ATTRIBUTES_PER_LIST_MAX);
+        if (name_of(attribute).len == 0 || !value.tag)
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an attribute lacks its name or its value");
+        if (rule.type != TTLV_ANY && value.type != rule.type)
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has the wrong type", rule.name);
+        if (rule.access != ANY_NUMBER && index_in(list, attribute) > 0)
+            return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
+                             "several values of '%s' are not supported", rule.name);
+        if (is_named(attribute, "Name") && !is_valid_name(ttlv_find(value, TAG_NAME_VALUE)))
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                             "a name must be 1 to %d bytes of printable UTF-8", KMIP_NAME_MAX);
+    }
+
+    return KMIP_OK;
+}
+
+static void put_attribute(struct ttlv_writer *out, ProtobufCBinaryData name, int64_t index,
+                          struct ttlv value)
+{
+    size_t start = ttlv_begin(out, TAG_ATTRIBUTE);
+
+    ttlv_put_bytes(out, TAG_ATTRIBUTE_NAME, name);
+    if (index > 0)
+        ttlv_put_number(out, TAG_ATTRIBUTE_INDEX, index);
+    ttlv_put_item(out, TAG_ATTRIBUTE_VALUE, value);
+    ttlv_end(out, start);
+}
+
+/* --- reading --- */
+
+static void put_number(struct ttlv_writer *out, const char *name, enum ttlv_type type,
+                       int64_t number)
+{
+    uint8_t bytes[8];
+
+    put_attribute(out, km_text_bytes(name), 0 /* index */, ttlv_of_number(type, number, bytes));
+}
+
+static void put_name(struct ttlv_writer *out, ProtobufCBinaryData name)
+{
+    size_t attribute = ttlv_begin(out, TAG_ATTRIBUTE);
+    ttlv_put_bytes(out, TAG_ATTRIBUTE_NAME, km_text_bytes("Name"));
+
+    size_t value = ttlv_begin(out, TAG_ATTRIBUTE_VALUE);
+    ttlv_put_bytes(out, TAG_NAME_VALUE, name);
+    ttlv_put_number(out, TAG_NAME_TYPE, NAME_IS_TEXT);
+
+    ttlv_end(out, value);
+    ttlv_end(out, attribute);
+}
+
+bool kmip_has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type)
+{
+    return km_attr_bool(object->key->attrs, object->key->n_attrs, type, false /* absent */);
+}
+
+/* Returns the list of all attributes, in `buffer`. */
+static struct ttlv describe(const struct kmip_object *object, uint8_t buffer[DESCRIPTION_MAX])
+{
+    const struct ttlv uid = {TAG_ATTRIBUTE_VALUE, TTLV_TEXT, km_text_bytes(object->uid)};
+    struct ttlv_writer out = {.data = buffer, .size = DESCRIPTION_MAX};
+    size_t start = ttlv_begin(&out, TAG_TEMPLATE_ATTRIBUTE);
+
+    put_attribute(&out, km_text_bytes("Unique Identifier"), 0 /* index */, uid);
+    put_name(&out, object->name);
+    put_number(&out, "Object Type", TTLV_ENUMERATION, object->type);
+    put_number(&out, "State", TTLV_ENUMERATION, object->state);
+    put_number(&out, "Sensitive", TTLV_BOOLEAN, kmip_has_flag(object, CKA_SENSITIVE));
+    put_number(&out, "Extractable", TTLV_BOOLEAN, kmip_has_flag(object, CKA_EXTRACTABLE));
+
+    if (object->type == KMIP_SYMMETRIC_KEY) {
+        put_number(&out, "Cryptographic Algorithm", TTLV_ENUMERATION, KMIP_AES);
+        put_number(&out, "Cryptographic Length", TTLV_INTEGER, object->bits);
+    }
+
+    if (!kmip_attribute(object->stored, "Cryptographic Usage Mask").tag)
+        put_number(&out, "Cryptographic Usage Mask", TTLV_INTEGER,
+                   kmip_has_flag(object, CKA_ENCRYPT) * KMIP_MAY_ENCRYPT |
+                       kmip_has_flag(object, CKA_DECRYPT) * KMIP_MAY_DECRYPT);
+
+    for (struct ttlv attribute = {0}; ttlv_next(object->stored, TAG_ATTRIBUTE, &attribute);)
+        ttlv_put_item(&out, TAG_ATTRIBUTE, attribute);
+
+    assert(!out.is_full);
+    return ttlv_end(&out, start);
+}
+
+static bool is_equal(struct ttlv a, struct ttlv b)
+{
+    return a.type == b.type && km_bytes_equal(a.value, b.value);
+}
+
+static bool satisfies(struct ttlv attribute, struct ttlv wanted)
+{
+    const struct ttlv value = value_of(attribute);
+
+    if (is_named(attribute, "Cryptographic Usage Mask"))
+        return (ttlv_number(wanted, 0) & ~ttlv_number(value, 0)) == 0;
+    if (wanted.type != TTLV_STRUCTURE)
+        return is_equal(value, wanted);
+
+    /* A request need not give all members of a structure. The type of a name is not stored. */
+    for (struct ttlv member = {0}; ttlv_next(wanted, TAG_ANY, &member);)
+        if (member.tag != TAG_NAME_TYPE && !is_equal(ttlv_find(value, member.tag), member))
+            return false;
+    return true;
+}
+
+bool kmip_matches(const struct kmip_object *object, struct ttlv wanted)
+{
+    uint8_t buffer[DESCRIPTION_MAX];
+    const struct ttlv list = describe(object, buffer);
+
+    for (struct ttlv condition = {0}; ttlv_next(wanted, TAG_ATTRIBUTE, &condition);) {
+        const ProtobufCBinaryData name = name_of(condition);
+        const struct ttlv value = value_of(condition);
+        struct ttlv attribute = {0};
+
+        while (ttlv_next(list, TAG_ATTRIBUTE, &attribute))
+            if (km_bytes_equal(name_of(attribute), name) && satisfies(attribute, value))
+                break;
+        if (!attribute.tag)
+            return false;
+    }
+
+    return true;
+}
+
+enum kmip_result kmip_get_attributes(struct kmip_call *call)
+{
+    uint8_t buffer[DESCRIPTION_MAX];
+    const struct ttlv list = describe(&call->object, buffer);
+    const bool wants_all = !ttlv_find(call->payload, TAG_ATTRIBUTE_NAME).tag;
+
+    for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);) {
+        const ProtobufCBinaryData name = name_of(attribute);
+
+        /* Old clients fail on attributes that their version lacks, so omit those by default. */
+        bool is_wanted = wants_all && rule_of(attribute).minor <= call->minor;
+
+        for (struct ttlv asked = {0}; ttlv_next(call->payload, TAG_ATTRIBUTE_NAME, &asked);)
+            is_wanted |= km_bytes_equal(asked.value, name);
+        if (is_wanted)
+            put_attribute(call->out, name, index_in(list, attribute), value_of(attribute));
+    }
+
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_get_attribute_list(struct kmip_call *call)
+{
+    uint8_t buffer[DESCRIPTION_MAX];
+    const struct ttlv list = describe(&call->object, buffer);
+
+    for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);)
+        if (rule_of(attribute).minor <= call->minor && index_in(list, attribute) == 0)
+            ttlv_put_bytes(call->out, TAG_ATTRIBUTE_NAME, name_of(attribute));
+    return KMIP_OK;
+}
+
+/* --- drafts --- */
+
+/* Replaces an instance, or appends one if there is none with `index`. */
+static void set_instance(struct kmip_draft *draft, ProtobufCBinaryData name, int64_t index,
+                         struct ttlv value)
+{
+    uint8_t copy[KMIP_ATTRIBUTES_MAX];
+    struct ttlv list = ttlv_end(&draft->out, 0 /* start */);
+
+    if (draft->out.is_full)
+        return;
+
+    list.value.data = memcpy(copy, list.value.data, list.value.len);
+    ttlv_truncate(&draft->out, TTLV_HEADER_LEN);
+
+    const struct ttlv old = find_instance(list, name, index);
+    for (struct ttlv item = {0}; ttlv_next(list, TAG_ANY, &item);) {
+        if (item.value.data == old.value.data)
+            put_attribute(&draft->out, name, 0 /* index */, value);
+        else
+            ttlv_put_item(&draft->out, item.tag, item);
+    }
+
+    if (!old.tag)
+        put_attribute(&draft->out, name, 0 /* index */, value);
+}
+
+void kmip_draft_set(struct kmip_draft *draft, const char *name, struct ttlv value)
+{
+    set_instance(draft, km_text_bytes(name), 0 /* index */, value);
+}
+
+void kmip_draft_set_date(struct kmip_draft *draft, const char *name, int64_t date)
+{
+    uint8_t bytes[8];
+
+    kmip_draft_set(draft, name, ttlv_of_number(TTLV_DATE, date, bytes));
+}
+
+static void init_draft(struct ttlv stored, struct kmip_draft *ret)
+{
+    *ret = (struct kmip_draft){.out = {.data = ret->buffer, .size = sizeof(ret->buffer)}};
+    ret->date = kmip_now(stored);
+    ttlv_put_bytes(&ret->out, TAG_TEMPLATE_ATTRIBUTE, stored.value);
+
+    if (!stored.tag)
+        kmip_draft_set_date(ret, "Initial Date", ret->date);
+    kmip_draft_set_date(ret, "Last Change Date", ret->date);
+}
+
+void kmip_draft_copy(const struct kmip_object *object, struct kmip_draft *ret)
+{
+    init_draft(object->stored, ret);
+
+    /* A key that was not made through KMIP has always been active. */
+    if (!object->stored.tag)
+        kmip_draft_set_date(ret, "Activation Date", ret->date);
+}
+
+static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attribute, int64_t index,
+                                       struct kmip_draft *draft)
+{
+    const struct rule rule = rule_of(attribute);
+
+    if (rule.access == UNENFORCED)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "'%s' is not supported", rule.name);
+    if (rule.access == NEVER)
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "only the server sets '%s'", rule.name);
+
+    if (is_named(attribute, "Name"))
+        draft->name = ttlv_find(value_of(attribute), TAG_NAME_VALUE).value;
+    else if (rule.access != PARAMETER)
+        set_instance(draft, name_of(attribute), index, value_of(attribute));
+
+    if (draft->out.is_full || draft->out.len > KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "with '%.*s', the object's attributes exceed %d bytes; shorten them",
+                         NAME_OF(attribute), KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE);
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_draft_new(struct kmip_call *call, struct ttlv list, struct kmip_draft *ret)
+{
+    if (ttlv_find(list, TAG_NAME).tag)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "named templates are not supported");
+    KMIP_STEP(kmip_check_attributes(call, list));
+
+    init_draft((struct ttlv){0}, ret);
+    for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);)
+        KMIP_STEP(set_for_client(call, attribute, index_in(list, attribute), ret));
+    return KMIP_OK;
+}
+
+/* --- changing --- */
+
+static enum kmip_result change(struct kmip_call *call, bool adds)
+{
+    uint8_t buffer[DESCRIPTION_MAX];
+    struct kmip_draft draft;
+
+    const struct ttlv attribute = ttlv_find(call->payload, TAG_ATTRIBUTE);
+    if (!attribute.tag)
+        return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no attribute");
+
+    /* The first name that a client adds replaces the default, which is the identifier. */
+    if (is_named(attribute, "Name") &&
+        km_bytes_equal(call->object.name, km_text_bytes(call->object.uid)))
+        adds = false;
+
+    const struct rule rule = rule_of(attribute);
+    const int64_t n = index_in(describe(&call->object, buffer), attribute);
+    const int64_t index = adds ? n : ttlv_find_number(attribute, TAG_ATTRIBUTE_INDEX, 0);
+
+    if (rule.access == AT_CREATION || rule.access == PARAMETER ||
+        (rule.access == UNTIL_ACTIVE && call->object.state >= KMIP_ACTIVE) ||
+        (rule.access == UNTIL_DEACTIVATED && call->object.state >= KMIP_DEACTIVATED))
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "'%s' can no longer be changed", rule.name);
+    if (adds && n > 0 && rule.access != ANY_NUMBER)
+        return KMIP_FAIL(call, KMIP_ILLEGAL_OPERATION,
+                         "the object can have only one '%s'; use Modify Attribute", rule.name);
+    if (!adds && (index < 0 || index >= n))
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "the object has no '%.*s' with this index; use Add Attribute",
+                         NAME_OF(attribute));
+
+    kmip_draft_copy(&call->object, &draft);
+    KMIP_STEP(set_for_client(call, attribute, index, &draft));
+    KMIP_STEP(kmip_store_update(call, &draft));
+
+    put_attribute(call->out, name_of(attribute), index, value_of(attribute));
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_add_attribute(struct kmip_call *call)
+{
+    return change(call, true /* adds */);
+}
+
+enum kmip_result kmip_modify_attribute(struct kmip_call *call)
+{
+    return change(call, false /* adds */);
+}

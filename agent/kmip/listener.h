@@ -1,0 +1,32 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Serves KMIP over mutual TLS. docs/reference/limits.md lists the limits. Call these from one
+ * thread.
+ */
+#ifndef KM_AGENT_KMIP_LISTENER_H
+#define KM_AGENT_KMIP_LISTENER_H
+
+#include "cli/client/login.h"
+
+#define KMIP_PORT "5696" /* assigned by IANA */
+
+struct kmip_settings {
+    const char *certificate_file; /* see kmip_tls_load; it is read again when it changes */
+    const char *address;          /* NULL: KMIP_PORT on all addresses */
+    const char *metrics_address;  /* may be NULL */
+};
+
+struct kmip_listener;
+
+/* Starts serving, and fills in settings->address. Borrows `login` and the strings. The threads
+ * inherit the caller's signal mask, and SIGPIPE must be ignored. Logs errors. */
+enum cli_exit kmip_listener_open(struct login *login, struct kmip_settings *settings,
+                                 struct kmip_listener **ret);
+
+/* Records for the metrics whether the token can be used. */
+void kmip_listener_set_available(struct kmip_listener *listener, bool is_available);
+
+/* Answers the messages in progress, closes all connections and frees `listener`. Accepts NULL. */
+void kmip_listener_close(struct kmip_listener *listener);
+
+#endif

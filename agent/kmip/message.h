@@ -1,0 +1,60 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Answers the request messages of KMIP 1.0 to 1.4 (docs/reference/kmip.md). Any thread.
+ */
+#ifndef KM_AGENT_KMIP_MESSAGE_H
+#define KM_AGENT_KMIP_MESSAGE_H
+
+#include "agent/kmip/ttlv.h"
+
+#define KMIP_REQUEST_MAX (64 * 1024)   /* bytes */
+#define KMIP_RESPONSE_MAX (512 * 1024) /* bytes; enough to locate all keys of a namespace */
+
+/* Result Reason (KMIP 1.4 9.1.3.2.29). */
+enum kmip_result {
+    KMIP_OK,
+    KMIP_ITEM_NOT_FOUND,
+    KMIP_RESPONSE_TOO_LARGE,
+    KMIP_AUTHENTICATION_FAILED,
+    KMIP_INVALID_MESSAGE,
+    KMIP_OPERATION_NOT_SUPPORTED,
+    KMIP_MISSING_DATA,
+    KMIP_INVALID_FIELD,
+    KMIP_FEATURE_NOT_SUPPORTED,
+    KMIP_CRYPTOGRAPHIC_FAILURE = 0x0A,
+    KMIP_ILLEGAL_OPERATION,
+    KMIP_PERMISSION_DENIED,
+    KMIP_KEY_FORMAT_NOT_SUPPORTED = 0x10,
+    KMIP_GENERAL_FAILURE = 0x100,
+};
+
+/* What all connections of one client share. It starts zeroed, and a restart may lose it. */
+struct kmip_limits {
+    _Atomic int64_t paused_until_ms; /* km_now_ms */
+    _Atomic int64_t creations_left;  /* before the namespace's keys are counted again */
+};
+
+/* The sender of a message. Everything is borrowed. */
+struct kmip_caller {
+    struct login *login;
+    const char *name_space; /* a valid name; the caller's keys have the labels NAMESPACE/NAME */
+    struct kmip_limits *limits;
+
+    /* Unless this is KMIP_OK, each operation fails with it and with `refusal_error`. */
+    enum kmip_result refusal;
+    struct km_error refusal_error;
+
+    /* Called for each operation. `operation` is a static name such as "Locate", or "Other".
+     * `reason` is printable, and empty after a success. */
+    void (*on_result)(void *arg, const char *operation, enum kmip_result result,
+                      const char *reason);
+    void *arg;
+};
+
+/* Executes `request`, which is unchecked and has at most KMIP_REQUEST_MAX bytes. Always writes a
+ * response to `out`, an empty writer of KMIP_RESPONSE_MAX bytes. Both can contain keys, so the
+ * caller wipes them. Blocks while the cluster works. KMIP 1.4 section 7. */
+void kmip_answer(const struct kmip_caller *caller, ProtobufCBinaryData request,
+                 struct ttlv_writer *out);
+
+#endif

@@ -1,0 +1,418 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The life of KMIP objects. A symmetric key is an AES key, and secret data is a generic secret key,
+ * so both share one set of unique labels. Clients create a key if they find none, so anything that
+ * cannot be read is an error and is never skipped. No state; runs on the connection's thread.
+ */
+#include "agent/kmip/call.h"
+
+#include "common/util/clock.h"
+
+#include <openssl/rand.h>
+#include <sys/param.h>
+
+#define NEW_ID_LEN 16
+#define KEYS_PER_NAMESPACE_MAX 10000
+#define CREATIONS_PER_COUNT 100
+#define LOCATE_TIME_MAX_MS 10000
+
+enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
+enum { KEY_COMPROMISE = 2, CA_COMPROMISE };
+enum { PASSWORD = 1 };
+enum { ONLINE_STORAGE = 1 };
+enum { FRESH_MEMBER = 1 };
+
+/* --- finding --- */
+
+static bool has_passed(struct ttlv stored, const char *name)
+{
+    const struct ttlv date = kmip_attribute(stored, name);
+
+    return date.tag && ttlv_number(date, 0) <= kmip_now(stored);
+}
+
+/* KMIP has no state that a key can return from, so a suspension shows only in refusals. */
+static enum kmip_state state_of(const Kmw__Object *key, struct ttlv stored)
+{
+    if (key->state == KMW__KEY_STATE__KEY_COMPROMISED)
+        return KMIP_COMPROMISED;
+    if (key->state == KMW__KEY_STATE__KEY_DEACTIVATED || has_passed(stored, "Deactivation Date"))
+        return KMIP_DEACTIVATED;
+    if (!stored.tag || has_passed(stored, "Activation Date"))
+        return KMIP_ACTIVE;
+    return KMIP_PRE_ACTIVE;
+}
+
+static ProtobufCBinaryData bytes_of(const Kmw__Object *key, CK_ATTRIBUTE_TYPE type)
+{
+    const Kmw__Attr *attr = km_attr_find(key->attrs, key->n_attrs, type);
+
+    return attr ? attr->value : km_text_bytes("");
+}
+
+/* Applications can add keys to the token too, so nothing about `key` is taken for granted. */
+static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *key)
+{
+    const ProtobufCBinaryData id = bytes_of(key, CKA_ID);
+    const ProtobufCBinaryData label = bytes_of(key, CKA_LABEL);
+    const ProtobufCBinaryData stored = bytes_of(key, CKA_KEYMOOT_KMIP);
+    const CK_KEY_TYPE type = km_attr_ulong(key->attrs, key->n_attrs, CKA_KEY_TYPE, 0 /* absent */);
+    const size_t prefix_len = strlen(call->caller->name_space) + 1;
+    struct kmip_object *object = &call->object;
+    const char *defect = NULL;
+
+    *object = (struct kmip_object){
+        .key = key,
+        .name = km_bytes(label.data + prefix_len, label.len - prefix_len),
+        .type = type == CKK_AES ? KMIP_SYMMETRIC_KEY : KMIP_SECRET_DATA,
+        .bits = (int64_t)(8 * km_attr_ulong(key->attrs, key->n_attrs, CKA_VALUE_LEN, 0)),
+    };
+
+    if (type != CKK_AES && type != CKK_GENERIC_SECRET)
+        defect = "is neither an AES key nor a generic secret";
+    else if (id.len == 0 || id.len > KMIP_ID_MAX || object->name.len > KMIP_NAME_MAX)
+        defect = "has no id, or too long an id or label";
+    else if (stored.len > 0 &&
+             (stored.len > KMIP_ATTRIBUTES_MAX || ttlv_decode(stored, &object->stored, NULL) ||
+              object->stored.tag != TAG_TEMPLATE_ATTRIBUTE))
+        defect = "has damaged KMIP attributes";
+    if (defect)
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
+                         "key '%.*s' %s; give it a label outside of the namespace",
+                         (int)MIN(label.len, KMIP_NAME_MAX), (char *)label.data, defect);
+
+    object->state = state_of(key, object->stored);
+    km_hex_encode(id.data, id.len, object->uid, sizeof(object->uid));
+    return KMIP_OK;
+}
+
+/* Loads the next object that is not destroyed. At the end, call->object.key is NULL. */
+static enum kmip_result load_next(struct kmip_call *call, struct kmip_search *search)
+{
+    const Kmw__Object *key = NULL;
+
+    call->object.key = NULL;
+    do
+        KMIP_STEP(kmip_store_next(call, search, &key));
+    while (key && key->state == KMW__KEY_STATE__KEY_DESTROYED);
+
+    return key ? read_object(call, key) : KMIP_OK;
+}
+
+enum kmip_result kmip_load(struct kmip_call *call)
+{
+    const struct ttlv field = ttlv_find(call->payload, TAG_UNIQUE_IDENTIFIER);
+    const ProtobufCBinaryData uid = field.tag ? field.value : km_text_bytes(call->placeholder);
+    uint8_t id[KMIP_ID_MAX];
+    struct kmip_search search = {.id = km_bytes(id, uid.len / 2)};
+
+    if (uid.len == 0)
+        return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no Unique Identifier");
+    if (uid.len % 2 != 0 || uid.len > 2 * sizeof(id) ||
+        !km_hex_decode((const char *)uid.data, id, search.id.len))
+        return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "this Unique Identifier is not from keymoot");
+
+    KMIP_STEP(load_next(call, &search));
+    if (!call->object.key)
+        return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "namespace '%s' has no object %.*s",
+                         call->caller->name_space, (int)uid.len, (char *)uid.data);
+
+    /* An application's key can have any id. Refuse to guess which key is meant. */
+    for (size_t i = search.position; i < call->page->objects->n_objects; i++)
+        if (call->page->objects->objects[i]->state != KMW__KEY_STATE__KEY_DESTROYED)
+            return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
+                             "several keys have the id %s; see `keymoot key list`",
+                             call->object.uid);
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_locate(struct kmip_call *call)
+{
+    const int64_t deadline_ms = km_now_ms() + LOCATE_TIME_MAX_MS;
+    const int64_t n_max = ttlv_find_number(call->payload, TAG_MAXIMUM_ITEMS, 0);
+    const int64_t storage = ttlv_find_number(call->payload, TAG_STORAGE_STATUS_MASK, 0);
+    int64_t n_skipped = ttlv_find_number(call->payload, TAG_OFFSET_ITEMS, 0);
+    int64_t n = 0;
+    struct kmip_search search = {
+        .name = ttlv_find(kmip_attribute(call->payload, "Name"), TAG_NAME_VALUE).value,
+    };
+
+    if (n_max < 0 || n_skipped < 0)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "Maximum Items or Offset Items is negative");
+    if (storage != 0 && !(storage & ONLINE_STORAGE))
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "archival storage is not supported");
+
+    /* Percona's client always asks for the default member of a group, and expects all of them. */
+    if (ttlv_find_number(call->payload, TAG_OBJECT_GROUP_MEMBER, 0) == FRESH_MEMBER)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "Group Member Fresh is not supported");
+
+    /* Some clients wrap their conditions. To ignore those would give them the wrong key. */
+    for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);)
+        if (field.tag != TAG_ATTRIBUTE && field.tag != TAG_MAXIMUM_ITEMS &&
+            field.tag != TAG_OFFSET_ITEMS && field.tag != TAG_STORAGE_STATUS_MASK &&
+            field.tag != TAG_OBJECT_GROUP_MEMBER)
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                             "Locate needs its Attributes directly in the payload");
+
+    while (n_max == 0 || n < n_max) {
+        if (km_now_ms() >= deadline_ms)
+            return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "the search took too long");
+
+        KMIP_STEP(load_next(call, &search));
+        if (!call->object.key)
+            break;
+        if (!kmip_matches(&call->object, call->payload) || n_skipped-- > 0)
+            continue;
+
+        ttlv_put_bytes(call->out, TAG_UNIQUE_IDENTIFIER, km_text_bytes(call->object.uid));
+        memcpy(call->placeholder, call->object.uid, sizeof(call->placeholder));
+        n++;
+    }
+
+    if (n != 1)
+        call->placeholder[0] = '\0';
+    return KMIP_OK;
+}
+
+/* --- creating --- */
+
+/* All clients share the quota of the gateway's identity, so limit each namespace. Counting reads
+ * all of its keys, so one count covers several creations, and the limit is not exact. */
+static enum kmip_result check_room(struct kmip_call *call)
+{
+    struct kmip_search search = {0};
+    const Kmw__Object *key = NULL;
+
+    if (call->caller->limits->creations_left-- > 0)
+        return KMIP_OK;
+
+    for (int64_t n_free = KEYS_PER_NAMESPACE_MAX; n_free > 0; n_free--) {
+        KMIP_STEP(kmip_store_next(call, &search, &key));
+        if (!key) {
+            call->caller->limits->creations_left = MIN(n_free, CREATIONS_PER_COUNT) - 1;
+            return KMIP_OK;
+        }
+    }
+
+    return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
+                     "namespace '%s' has its maximum of %d objects; destroy some",
+                     call->caller->name_space, KEYS_PER_NAMESPACE_MAX);
+}
+
+static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
+                                   ProtobufCBinaryData value, struct kmip_draft *draft)
+{
+    const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
+    uint8_t id[NEW_ID_LEN];
+    const struct kmip_new_key key = {
+        .id = km_bytes(id, sizeof(id)),
+        .value = value,
+        .type = type,
+        .is_sensitive = ttlv_number(kmip_attribute(list, "Sensitive"), false),
+        .is_extractable = ttlv_number(kmip_attribute(list, "Extractable"), true),
+        .usage_mask = ttlv_number(kmip_attribute(list, "Cryptographic Usage Mask"),
+                                  KMIP_MAY_ENCRYPT | KMIP_MAY_DECRYPT),
+    };
+
+    if (RAND_bytes(id, sizeof(id)) != 1)
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "cannot generate random bytes");
+
+    /* Each key needs a label of its own, so the identifier is the default name. */
+    km_hex_encode(id, sizeof(id), call->placeholder, sizeof(call->placeholder));
+    if (draft->name.len == 0)
+        draft->name = km_text_bytes(call->placeholder);
+
+    KMIP_STEP(check_room(call));
+    KMIP_STEP(kmip_store_create(call, &key, draft));
+
+    ttlv_put_bytes(call->out, TAG_UNIQUE_IDENTIFIER, km_text_bytes(call->placeholder));
+    return KMIP_OK;
+}
+
+static enum kmip_result check_aes(struct kmip_call *call, int64_t algorithm, int64_t bits)
+{
+    if (algorithm == 0)
+        return KMIP_FAIL(call, KMIP_MISSING_DATA, "the key has no Cryptographic Algorithm");
+    if (algorithm != KMIP_AES)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "only AES keys are supported");
+    if (bits != 128 && bits != 192 && bits != 256)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an AES key has 128, 192 or 256 bits");
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_create(struct kmip_call *call)
+{
+    const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
+    const int64_t algorithm = ttlv_number(kmip_attribute(list, "Cryptographic Algorithm"), 0);
+    const int64_t bits = ttlv_number(kmip_attribute(list, "Cryptographic Length"), 256);
+    struct kmip_draft draft;
+
+    if (ttlv_find_number(call->payload, TAG_OBJECT_TYPE, 0) != KMIP_SYMMETRIC_KEY)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "Create supports only symmetric keys");
+
+    KMIP_STEP(kmip_draft_new(call, list, &draft));
+    KMIP_STEP(check_aes(call, algorithm, bits));
+
+    ttlv_put_number(call->out, TAG_OBJECT_TYPE, KMIP_SYMMETRIC_KEY);
+    return add_object(call, KMIP_SYMMETRIC_KEY, km_bytes(NULL, (size_t)bits / 8), &draft);
+}
+
+static uint32_t tag_of(int64_t type)
+{
+    return type == KMIP_SECRET_DATA ? TAG_SECRET_DATA : TAG_SYMMETRIC_KEY;
+}
+
+static enum kmip_result check_format(struct kmip_call *call, int64_t type, int64_t format)
+{
+    if (format == FORMAT_RAW || (format == FORMAT_OPAQUE && type == KMIP_SECRET_DATA))
+        return KMIP_OK;
+    return KMIP_FAIL(call, KMIP_KEY_FORMAT_NOT_SUPPORTED,
+                     "this key format is not supported; use Raw");
+}
+
+enum kmip_result kmip_register(struct kmip_call *call)
+{
+    const int64_t type = ttlv_find_number(call->payload, TAG_OBJECT_TYPE, 0);
+    const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
+    const struct ttlv object = ttlv_find(call->payload, tag_of(type));
+    const struct ttlv block = ttlv_find(object, TAG_KEY_BLOCK);
+    const struct ttlv material = ttlv_find(ttlv_find(block, TAG_KEY_VALUE), TAG_KEY_MATERIAL);
+    struct kmip_draft draft;
+
+    if (type != KMIP_SYMMETRIC_KEY && type != KMIP_SECRET_DATA)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
+                         "only symmetric keys and secret data are supported");
+    if (ttlv_find(block, TAG_KEY_WRAPPING_DATA).tag ||
+        ttlv_find(ttlv_find(block, TAG_KEY_VALUE), TAG_ATTRIBUTE).tag)
+        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
+                         "a Key Value that is wrapped or has attributes is not supported");
+
+    KMIP_STEP(check_format(call, type, ttlv_find_number(block, TAG_KEY_FORMAT_TYPE, FORMAT_RAW)));
+    if (material.type != TTLV_BYTES || material.value.len == 0)
+        return KMIP_FAIL(call, KMIP_MISSING_DATA, "the object has no Key Material");
+
+    KMIP_STEP(kmip_draft_new(call, list, &draft));
+    if (type == KMIP_SYMMETRIC_KEY) {
+        int64_t algorithm = ttlv_number(kmip_attribute(list, "Cryptographic Algorithm"), 0);
+
+        algorithm = ttlv_find_number(block, TAG_CRYPTOGRAPHIC_ALGORITHM, algorithm);
+        KMIP_STEP(check_aes(call, algorithm, 8 * (int64_t)material.value.len));
+    }
+
+    /* Clients check that they get these fields back, so store them beside the attributes. */
+    ttlv_put_item(&draft.out, TAG_SECRET_DATA_TYPE, ttlv_find(object, TAG_SECRET_DATA_TYPE));
+    ttlv_put_item(&draft.out, TAG_KEY_FORMAT_TYPE, ttlv_find(block, TAG_KEY_FORMAT_TYPE));
+    return add_object(call, (enum kmip_type)type, material.value, &draft);
+}
+
+/* --- reading --- */
+
+/* Clients know no versions, so give the key a CKA_KEYMOOT_KMIP, which ends its rotation, before its
+ * value leaves the cluster. A key that only encrypts in the cluster can still be rotated. */
+static enum kmip_result prepare_export(struct kmip_call *call)
+{
+    struct kmip_draft draft;
+
+    if (call->object.stored.tag || kmip_has_flag(&call->object, CKA_SENSITIVE) ||
+        !kmip_has_flag(&call->object, CKA_EXTRACTABLE))
+        return KMIP_OK;
+
+    kmip_draft_copy(&call->object, &draft);
+
+    enum kmip_result result = kmip_store_update(call, &draft);
+    if (result != KMIP_OK)
+        return KMIP_FAIL(call, result, "cannot mark the key as one of KMIP: %s",
+                         call->error.reason);
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_get(struct kmip_call *call)
+{
+    const struct kmip_object *object = &call->object;
+    struct ttlv_writer *out = call->out;
+    int64_t format = object->type == KMIP_SECRET_DATA ? FORMAT_OPAQUE : FORMAT_RAW;
+
+    format = ttlv_find_number(object->stored, TAG_KEY_FORMAT_TYPE, format);
+    format = ttlv_find_number(call->payload, TAG_KEY_FORMAT_TYPE, format);
+    KMIP_STEP(check_format(call, object->type, format));
+    KMIP_STEP(prepare_export(call));
+
+    size_t start = ttlv_begin(out, tag_of(object->type));
+    if (object->type == KMIP_SECRET_DATA)
+        ttlv_put_number(out, TAG_SECRET_DATA_TYPE,
+                        ttlv_find_number(object->stored, TAG_SECRET_DATA_TYPE, PASSWORD));
+
+    size_t block = ttlv_begin(out, TAG_KEY_BLOCK);
+    ttlv_put_number(out, TAG_KEY_FORMAT_TYPE, format);
+
+    size_t value = ttlv_begin(out, TAG_KEY_VALUE);
+    KMIP_STEP(kmip_store_export(call));
+    ttlv_end(out, value);
+
+    if (object->type == KMIP_SYMMETRIC_KEY) {
+        ttlv_put_number(out, TAG_CRYPTOGRAPHIC_ALGORITHM, KMIP_AES);
+        ttlv_put_number(out, TAG_CRYPTOGRAPHIC_LENGTH, object->bits);
+    }
+
+    ttlv_end(out, block);
+    ttlv_end(out, start);
+    return KMIP_OK;
+}
+
+/* --- states (KMIP 1.4 3.22) --- */
+
+enum kmip_result kmip_activate(struct kmip_call *call)
+{
+    struct kmip_draft draft;
+
+    if (call->object.state != KMIP_PRE_ACTIVE)
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "object %s is already active or revoked",
+                         call->object.uid);
+
+    kmip_draft_copy(&call->object, &draft);
+    kmip_draft_set_date(&draft, "Activation Date", draft.date);
+    return kmip_store_update(call, &draft);
+}
+
+enum kmip_result kmip_revoke(struct kmip_call *call)
+{
+    const struct ttlv reason = ttlv_find(call->payload, TAG_REVOCATION_REASON);
+    const int64_t code = ttlv_find_number(reason, TAG_REVOCATION_REASON_CODE, 0);
+    const bool is_compromise = code == KEY_COMPROMISE || code == CA_COMPROMISE;
+    const Kmw__KeyState state = call->object.key->state;
+    struct kmip_draft draft;
+
+    if (code == 0 || reason.value.len > KMIP_ATTRIBUTES_RESERVE / 2)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "a Revocation Reason needs a code, and has at most %d bytes",
+                         KMIP_ATTRIBUTES_RESERVE / 2);
+
+    /* Clients revoke before each attempt to destroy, so a repetition succeeds. */
+    if (state == KMW__KEY_STATE__KEY_COMPROMISED ||
+        (state == KMW__KEY_STATE__KEY_DEACTIVATED && !is_compromise))
+        return KMIP_OK;
+
+    kmip_draft_copy(&call->object, &draft);
+    kmip_draft_set(&draft, "Revocation Reason", reason);
+
+    if (is_compromise) {
+        int64_t date = ttlv_find_number(call->payload, TAG_COMPROMISE_OCCURRENCE_DATE, draft.date);
+
+        draft.revocation = KMW__KEY_STATE__KEY_COMPROMISED;
+        kmip_draft_set_date(&draft, "Compromise Date", draft.date);
+        kmip_draft_set_date(&draft, "Compromise Occurrence Date", date);
+    } else {
+        draft.revocation = KMW__KEY_STATE__KEY_DEACTIVATED;
+        kmip_draft_set_date(&draft, "Deactivation Date", draft.date);
+    }
+
+    return kmip_store_update(call, &draft);
+}
+
+enum kmip_result kmip_destroy(struct kmip_call *call)
+{
+    if (call->object.state == KMIP_ACTIVE)
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "object %s is active; revoke it first",
+                         call->object.uid);
+    return kmip_store_destroy(call);
+}

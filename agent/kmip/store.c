@@ -1,0 +1,270 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The gateway's requests about keys. Each operation begins with a search in the caller's namespace,
+ * which is what keeps clients apart. Nothing is cached. Runs on the connection's thread.
+ */
+#include "agent/kmip/call.h"
+
+#include "cli/client/key_request.h"
+#include "cli/client/key_template.h"
+#include "common/util/clock.h"
+#include "common/util/random_id.h"
+#include "common/util/sanitize.h"
+
+#define LABEL_SIZE (KM_NAME_MAX + 1 + KMIP_NAME_MAX + 1)
+#define PAUSE_MS 3000
+
+static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
+{
+    if (code == CLI_OK)
+        return KMIP_OK;
+
+    /* All clients share the gateway's rate limits and its share of the audit log. Pause the one
+     * that runs into them, so that they refill for the others. */
+    if (call->error.rv == CKR_FUNCTION_FAILED)
+        call->caller->limits->paused_until_ms = km_now_ms() + PAUSE_MS;
+
+    switch (login_classify(&call->error)) {
+    case KM_ERR_DENIED:
+        return KMIP_PERMISSION_DENIED;
+    case KM_ERR_ARG:
+        return KMIP_INVALID_FIELD;
+    default: /* also KM_ERR_NOT_FOUND, which may mean that a new policy hides the key */
+        return KMIP_GENERAL_FAILURE;
+    }
+}
+
+static enum kmip_result send_request(struct kmip_call *call, Kmw__Request request, bool is_change,
+                                     Kmw__Reply **ret)
+{
+    if (km_now_ms() < call->caller->limits->paused_until_ms)
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
+                         "the client is paused for %d s, because it has reached a limit of the "
+                         "cluster; see `keymoot audit search --denied`",
+                         PAUSE_MS / 1000);
+
+    return result_of(call,
+                     login_try_call(call->caller->login, &request, is_change, ret, &call->error));
+}
+
+/* Adds nothing for an empty name. `template` borrows `label`. */
+static void add_label(const struct kmip_call *call, ProtobufCBinaryData name,
+                      char label[LABEL_SIZE], struct key_template *template)
+{
+    if (name.len == 0)
+        return;
+
+    snprintf(label, LABEL_SIZE, "%s/%.*s", call->caller->name_space, (int)name.len,
+             (char *)name.data);
+    key_template_add(template, CKA_LABEL, label, strlen(label));
+}
+
+/* --- searching --- */
+
+static bool is_in_namespace(const Kmw__Object *key, const char *name_space)
+{
+    const Kmw__Attr *label = km_attr_find(key->attrs, key->n_attrs, CKA_LABEL);
+
+    return label && km_is_in_namespace(label->value, name_space);
+}
+
+static enum kmip_result fetch_page(struct kmip_call *call, struct kmip_search *search)
+{
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Reply *reply = NULL;
+    struct key_template template;
+    char label[LABEL_SIZE];
+
+    key_template_init(&template);
+    add_label(call, search->name, label, &template);
+    if (search->id.len > 0)
+        key_template_add(&template, CKA_ID, search->id.data, search->id.len);
+
+    body.template_ = &template.message;
+    body.key_namespace = (char *)call->caller->name_space;
+    if (search->position > 0)
+        body.after = call->page->objects->objects[search->position - 1]->id;
+
+    KMIP_STEP(send_request(call, km_request_of(&body.base), false /* is_change */, &reply));
+    kmw__reply__free_unpacked(call->page, NULL);
+    call->page = reply;
+    search->position = 0;
+
+    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || !reply->objects->is_exhaustive ||
+        (reply->objects->more && reply->objects->n_objects == 0))
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, CLUSTER_MALFORMED_REPLY);
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *search,
+                                 const Kmw__Object **ret)
+{
+    if (search->position == 0 ||
+        (search->position == call->page->objects->n_objects && call->page->objects->more))
+        KMIP_STEP(fetch_page(call, search));
+
+    *ret = NULL;
+    if (search->position < call->page->objects->n_objects)
+        *ret = call->page->objects->objects[search->position++];
+
+    if (*ret && !is_in_namespace(*ret, call->caller->name_space))
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, CLUSTER_MALFORMED_REPLY);
+    return KMIP_OK;
+}
+
+/* --- changes --- */
+
+/* Completes `template`, which belongs to `body`, and sends the change. */
+static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
+                               struct key_template *template, struct kmip_draft *draft)
+{
+    char label[LABEL_SIZE];
+
+    if (!ttlv_end(&draft->out, 0 /* start */).tag)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "the object's attributes are too long");
+
+    add_label(call, draft->name, label, template);
+    key_template_add(template, CKA_KEYMOOT_KMIP, draft->out.data, draft->out.len);
+
+    enum kmip_result result = send_request(call, km_request_of(body), true /* is_change */, NULL);
+    if (call->error.rv != CKR_ACTION_PROHIBITED || draft->name.len == 0)
+        return result;
+
+    /* The policy's denials have the same code, so look whether the name is in use. */
+    struct kmip_search search = {.name = draft->name};
+    const Kmw__Object *other = NULL;
+
+    KMIP_STEP(kmip_store_next(call, &search, &other));
+    if (other && other->state == KMW__KEY_STATE__KEY_DESTROYED)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "key '%s' keeps its name until it is erased; choose another name", label);
+    if (other)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "key '%s' exists already; locate it, or choose another name", label);
+    return result;
+}
+
+enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new_key *key,
+                                   struct kmip_draft *draft)
+{
+    const bool is_aes = key->type == KMIP_SYMMETRIC_KEY;
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, CKO_SECRET_KEY);
+    key_template_add_ulong(&template, CKA_KEY_TYPE, is_aes ? CKK_AES : CKK_GENERIC_SECRET);
+    key_template_add(&template, CKA_ID, key->id.data, key->id.len);
+    key_template_add_bool(&template, CKA_TOKEN, true);
+    key_template_add_bool(&template, CKA_PRIVATE, true);
+    key_template_add_bool(&template, CKA_SENSITIVE, key->is_sensitive);
+    key_template_add_bool(&template, CKA_EXTRACTABLE, key->is_extractable);
+    key_template_add_bool(&template, CKA_ENCRYPT, is_aes && (key->usage_mask & KMIP_MAY_ENCRYPT));
+    key_template_add_bool(&template, CKA_DECRYPT, is_aes && (key->usage_mask & KMIP_MAY_DECRYPT));
+    key_template_add_bool(&template, CKA_SIGN, false);
+    key_template_add_bool(&template, CKA_VERIFY, false);
+    key_template_add_bool(&template, CKA_COPYABLE, is_aes); /* see is_secret_data in the server */
+
+    if (key->value.data) {
+        Kmw__ObjectCreate import = KMW__OBJECT_CREATE__INIT;
+
+        key_template_add(&template, CKA_VALUE, key->value.data, key->value.len);
+        import.template_ = &template.message;
+        import.needs_unused_label = true;
+        return commit(call, &import.base, &template, draft);
+    }
+
+    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    Kmw__KeyGenerate generate = KMW__KEY_GENERATE__INIT;
+
+    key_template_add_ulong(&template, CKA_VALUE_LEN, key->value.len);
+    mechanism.type = CKM_AES_KEY_GEN;
+    generate.mechanism = &mechanism;
+    generate.template_ = &template.message;
+    generate.needs_unused_label = true;
+    return commit(call, &generate.base, &template, draft);
+}
+
+static Kmw__Key reference_of(const struct kmip_call *call)
+{
+    return key_reference(call->object.key->id, 0 /* version */);
+}
+
+enum kmip_result kmip_store_update(struct kmip_call *call, struct kmip_draft *draft)
+{
+    Kmw__ObjectSet body = KMW__OBJECT_SET__INIT;
+    Kmw__Key key = reference_of(call);
+    struct key_template template;
+
+    if (km_bytes_equal(draft->name, call->object.name))
+        draft->name.len = 0;
+
+    key_template_init(&template);
+    if (draft->revocation != KMW__KEY_STATE__KEY_ACTIVE)
+        key_template_add_ulong(&template, CKA_KEYMOOT_REVOCATION, draft->revocation);
+
+    body.key = &key;
+    body.template_ = &template.message;
+    body.expect_version = call->object.key->version;
+    body.needs_unused_label = draft->name.len > 0;
+    return commit(call, &body.base, &template, draft);
+}
+
+enum kmip_result kmip_store_destroy(struct kmip_call *call)
+{
+    uint64_t erase_ms = 0;
+
+    return result_of(call, key_request_destroy(call->caller->login, reference_of(call),
+                                               false /* cancels */, &erase_ms, &call->error));
+}
+
+/* --- uses --- */
+
+enum kmip_result kmip_store_export(struct kmip_call *call)
+{
+    Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__Key key = reference_of(call);
+
+    body.key = &key;
+    body.with_secrets = true;
+    request.export_id = km_random_id(); /* retries share an approval */
+
+    KMIP_STEP(send_request(call, request, false /* is_change */, &reply));
+    if (reply->objects->n_objects != 1)
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, CLUSTER_MALFORMED_REPLY);
+
+    const Kmw__Object *object = reply->objects->objects[0];
+    const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
+    if (!attr)
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
+                         "key %s cannot leave the cluster; use Encrypt and Decrypt, or a key that "
+                         "was created with --readable",
+                         call->object.uid);
+
+    ttlv_put_item(call->out, TAG_KEY_MATERIAL,
+                  (struct ttlv){TAG_KEY_MATERIAL, TTLV_BYTES, attr->value});
+    km_wipe(attr->value.data, attr->value.len);
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_store_use(struct kmip_call *call, Kmw__CryptoRequest body,
+                                ProtobufCBinaryData *ret)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__Key key = reference_of(call);
+
+    body.key = &key;
+
+    enum kmip_result result =
+        result_of(call, key_request_use(call->caller->login, &body, call->object.key->needs_hsm,
+                                        &reply, &call->error));
+    if (result == KMIP_INVALID_FIELD)
+        return KMIP_CRYPTOGRAPHIC_FAILURE;
+    if (result != KMIP_OK)
+        return result;
+
+    *ret = reply->use->data;
+    reply->use->data = (ProtobufCBinaryData){0};
+    return KMIP_OK;
+}

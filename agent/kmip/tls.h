@@ -1,0 +1,22 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * TLS between the KMIP gateway and its clients. Any thread.
+ */
+#ifndef KM_AGENT_KMIP_TLS_H
+#define KM_AGENT_KMIP_TLS_H
+
+#include "common/util/error.h"
+#include "server/net/remote_address.h"
+
+#include <openssl/ssl.h>
+
+/* Reads a PEM file with the gateway's key, its certificate and then that of the clients' CA. The
+ * caller frees `*ret`. Errors: KM_ERR_TLS. */
+enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *error) KM_CHECKED;
+
+/* Performs the handshake on a non-blocking socket, which blocks afterwards. To end the wait, shut
+ * the socket down. Errors: KM_ERR_TLS; KM_ERR_CLOSED, without `error`, if the peer sent nothing. */
+enum km_err kmip_tls_accept(SSL *ssl, struct km_remote_source source,
+                            struct km_error *error) KM_CHECKED;
+
+#endif

@@ -1,0 +1,192 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The socket and the connections of a gRPC server. Its client is one API server, which makes a few
+ * calls a minute, so one thread serves all connections and owns them until it is joined.
+ */
+#include "config.h"
+
+#include "agent/kms/grpc_server.h"
+
+#include "cli/core/cli.h"
+#include "common/util/array.h"
+#include "common/util/log.h"
+
+#include <errno.h>
+#include <libgen.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#define CONNECTIONS_MAX 16
+#define LISTENER CONNECTIONS_MAX /* its index in `sockets` */
+#define SOCKET_FLAGS (SOCK_NONBLOCK | SOCK_CLOEXEC)
+
+struct grpc_server {
+    struct grpc_service service;
+    pthread_t thread;
+    atomic_bool is_stopping;
+
+    struct pollfd sockets[CONNECTIONS_MAX + 1];
+    struct grpc_connection *connections[CONNECTIONS_MAX];
+    uint64_t last_event[CONNECTIONS_MAX]; /* a value of `n_events`; 0: the slot is free */
+    uint64_t n_events;
+};
+
+/* --- connections --- */
+
+static void close_connection(struct grpc_server *server, size_t i)
+{
+    grpc_connection_free(server->connections[i]);
+    if (server->sockets[i].fd >= 0)
+        close(server->sockets[i].fd);
+
+    server->sockets[i].fd = -1;
+    server->connections[i] = NULL;
+    server->last_event[i] = 0;
+}
+
+static void accept_connection(struct grpc_server *server)
+{
+    int fd = accept4(server->sockets[LISTENER].fd, NULL, NULL, SOCKET_FLAGS);
+    if (fd < 0) {
+        /* Without free descriptors the listener stays readable, so do not poll it at once. */
+        km_log(KM_LOG_WARN, "cannot accept a gRPC connection: %s", strerror(errno));
+        sleep(1);
+        return;
+    }
+
+    /* Idle connections must not lock a client out, so displace the one that is idle longest. */
+    size_t slot = 0;
+    for (size_t i = 1; i < CONNECTIONS_MAX; i++)
+        if (server->last_event[i] < server->last_event[slot])
+            slot = i;
+    close_connection(server, slot);
+
+    server->sockets[slot].fd = fd;
+    server->last_event[slot] = ++server->n_events;
+    server->connections[slot] = grpc_connection_new(&server->service, fd);
+    if (!server->connections[slot])
+        close_connection(server, slot);
+}
+
+static void *run(void *arg)
+{
+    struct grpc_server *server = arg;
+
+    while (!server->is_stopping) {
+        if (poll(server->sockets, KM_COUNT(server->sockets), -1 /* no timeout */) < 0)
+            continue;
+
+        for (size_t i = 0; i <= LISTENER && !server->is_stopping; i++) {
+            if (server->sockets[i].revents == 0)
+                continue;
+
+            if (i == LISTENER)
+                accept_connection(server);
+            else if (grpc_connection_serve(server->connections[i]))
+                server->last_event[i] = ++server->n_events;
+            else
+                close_connection(server, i);
+        }
+    }
+
+    return NULL;
+}
+
+/* --- the socket --- */
+
+static bool is_stale_socket(const struct sockaddr_un *address)
+{
+    struct stat st;
+
+    if (lstat(address->sun_path, &st) != 0 || !S_ISSOCK(st.st_mode))
+        return false;
+
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
+    if (fd < 0)
+        return false;
+
+    bool is_stale = connect(fd, (const struct sockaddr *)address, sizeof(*address)) != 0 &&
+                    errno == ECONNREFUSED;
+    close(fd);
+    return is_stale;
+}
+
+static enum km_err listen_at(int fd, const char *path, struct km_error *error)
+{
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    struct stat st;
+
+    if (strlen(path) >= sizeof(address.sun_path))
+        return km_fail(error, KM_ERR_ARG, "the path is too long for a socket");
+    memcpy(address.sun_path, path, strlen(path));
+
+    if (is_stale_socket(&address))
+        (void)unlink(path);
+
+    /* The file gets the socket's mode, so it is never open to others, whatever the umask. */
+    if (fchmod(fd, 0600) != 0 || bind(fd, (struct sockaddr *)&address, sizeof(address)) != 0 ||
+        listen(fd, SOMAXCONN) != 0) {
+        if (errno == EADDRINUSE)
+            return km_fail(error, KM_ERR_EXISTS,
+                           "another program listens there, or it is not a socket of this user");
+        return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
+    }
+
+    /* Only warn, because a pod's private volume has this mode too. */
+    if (stat(dirname(address.sun_path), &st) == 0 && (st.st_mode & S_IWOTH))
+        km_log(KM_LOG_WARN,
+               "every user can write to the directory of %s, and so impersonate the agent; "
+               "choose a private directory",
+               path);
+    return KM_OK;
+}
+
+enum km_err grpc_server_open(const char *path, struct grpc_service service,
+                             struct grpc_server **ret, struct km_error *error)
+{
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
+    if (fd < 0)
+        return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
+
+    struct grpc_server *server = cli_calloc(1, sizeof(*server));
+
+    server->service = service;
+    for (size_t i = 0; i < KM_COUNT(server->sockets); i++)
+        server->sockets[i] = (struct pollfd){.fd = -1, .events = POLLIN};
+    server->sockets[LISTENER].fd = fd;
+
+    enum km_err err = listen_at(fd, path, error);
+    if (!err && pthread_create(&server->thread, NULL, run, server) != 0)
+        err = km_fail(error, KM_ERR_IO, "cannot start a thread");
+    if (err) {
+        close(fd);
+        free(server);
+        return err;
+    }
+
+    *ret = server;
+    return KM_OK;
+}
+
+void grpc_server_close(struct grpc_server *server)
+{
+    if (!server)
+        return;
+
+    /* Shutting the listener down ends the thread's poll. */
+    server->is_stopping = true;
+    (void)shutdown(server->sockets[LISTENER].fd, SHUT_RDWR);
+    pthread_join(server->thread, NULL);
+
+    for (size_t i = 0; i < CONNECTIONS_MAX; i++)
+        close_connection(server, i);
+    close(server->sockets[LISTENER].fd);
+    free(server);
+}

@@ -1,0 +1,20 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The service v2.KeyManagementService, with which Kubernetes' API server protects the seeds of its
+ * data keys (KEP-3299).
+ */
+#ifndef KM_AGENT_KMS_KMS_H
+#define KM_AGENT_KMS_KMS_H
+
+#include "agent/kms/grpc.h"
+#include "cli/client/login.h"
+
+struct kms {
+    struct login *login;
+    const char *key; /* the label of the AES key that encrypts */
+};
+
+/* Returns the service, which borrows `kms`. */
+struct grpc_service kms_service(struct kms *kms);
+
+#endif

@@ -1,0 +1,111 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Runs a request's handler and chooses the status. Only a definite answer gets one. MariaDB never
+ * gets an error status for a key, because it aborts if that happens while it writes; if the
+ * connection is closed instead, it uses the keys in its cache. Any thread.
+ */
+#include "agent/vault/agent.h"
+
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/log_limiter.h"
+
+#include <microhttpd.h>
+#include <string.h>
+
+static unsigned status_of(const struct agent_input *input, enum km_err err)
+{
+    if (agent_is_mariadb_read(input))
+        return AGENT_NO_STATUS;
+
+    switch (err) {
+    case KM_ERR_ARG:
+    case KM_ERR_EXISTS:
+        return MHD_HTTP_BAD_REQUEST;
+    case KM_ERR_DENIED:
+    case KM_ERR_IDENTITY:
+        return MHD_HTTP_FORBIDDEN;
+    case KM_ERR_NOT_FOUND:
+        return MHD_HTTP_NOT_FOUND;
+    case KM_ERR_UNSUPPORTED:
+        return MHD_HTTP_METHOD_NOT_ALLOWED;
+    case KM_ERR_TOO_LARGE:
+        return MHD_HTTP_CONTENT_TOO_LARGE;
+    default:
+        return AGENT_NO_STATUS;
+    }
+}
+
+struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
+                                   const char *reason)
+{
+    unsigned status = status_of(input, err);
+
+    /* Unauthenticated clients have their own limit, so that they cannot suppress other lines. */
+    if (err == KM_ERR_IDENTITY)
+        KM_LOG_LIMITED(KM_LOG_WARN, "refused a request: %s", reason);
+    else if (status != MHD_HTTP_NOT_FOUND && err != KM_ERR_CLOSED)
+        KM_LOG_LIMITED(KM_LOG_WARN, "%.16s %.256s: %s", input->method, input->path, reason);
+
+    return (struct agent_response){status, json_pack("{s:[s]}", "errors", reason)};
+}
+
+enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    Kmw__Object *object = NULL;
+
+    /* Any search will do, whatever it finds. */
+    bool has_failed = login_try_find(agent->login, CKO_DATA, "1", &reply, &object, error) != CLI_OK;
+    bool is_unavailable = has_failed && login_is_unavailable(error);
+
+    agent->is_cluster_unavailable = is_unavailable;
+    return is_unavailable ? KM_ERR_NET : KM_OK;
+}
+
+/* Returns Vault's response envelope around `data`, or NULL if memory runs out. */
+static json_t *envelope_of(const struct agent_route *route, json_t *data)
+{
+    json_t *body = json_pack("{s:s, s:s, s:b, s:i, s:O, s:n, s:n, s:n}", "request_id", "",
+                             "lease_id", "", "renewable", false, "lease_duration", 0, "data", data,
+                             "wrap_info", "warnings", "auth");
+
+    /* Below sys/, Vault has some members at the top, some in `data`, and some in both places. */
+    if (strncmp(route->path, "sys/", 4) == 0 && json_object_update(body, data) != 0) {
+        json_decref(body);
+        return NULL;
+    }
+
+    return body;
+}
+
+struct agent_response agent_answer(struct agent *agent, const struct agent_input *input)
+{
+    static const struct agent_route *const tables[] = {agent_sys_routes, agent_kv_routes,
+                                                       agent_transit_routes, NULL};
+    struct agent_request request;
+    struct km_error error = {0};
+    json_auto_t *data = NULL;
+    json_t *body = NULL;
+
+    enum km_err err = agent_request_parse(input, agent->mount, tables, &request, &error);
+    if (!err)
+        err = request.route->handle(agent, &request, &data, &error);
+    if (json_is_object(data))
+        body = envelope_of(request.route, data);
+    agent_request_fini(&request);
+
+    if (!err && json_is_null(data))
+        return (struct agent_response){MHD_HTTP_NO_CONTENT, NULL};
+    if (!err && !body)
+        return agent_refuse(input, KM_ERR_NOMEM, "out of memory");
+    if (!err)
+        return (struct agent_response){MHD_HTTP_OK, body};
+
+    struct agent_response response = agent_refuse(input, err, error.reason);
+    if (body) {
+        json_decref(response.body);
+        response.body = body;
+    }
+
+    return response;
+}

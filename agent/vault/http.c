@@ -1,0 +1,166 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The agent's HTTP requests, each on its connection's thread. The bearer token is checked before a
+ * body is read.
+ */
+#include "agent/vault/agent.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define BEARER "Bearer "
+#define BODY_MAX ((size_t)128 * 1024)
+
+/* The body of an authenticated request. */
+struct upload {
+    char *data;
+    size_t len;
+    bool is_too_large;
+};
+
+/* --- requests --- */
+
+static const char *header(struct MHD_Connection *connection, const char *name)
+{
+    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
+}
+
+static enum km_err check_headers(struct agent *agent, struct MHD_Connection *connection,
+                                 struct km_error *error)
+{
+    const char *token = header(connection, "X-Vault-Token");
+    const char *authorization = header(connection, "Authorization");
+
+    if (!token && authorization && strncmp(authorization, BEARER, strlen(BEARER)) == 0)
+        token = authorization + strlen(BEARER);
+
+    if (header(connection, "Origin"))
+        return km_fail(error, KM_ERR_IDENTITY, "web pages may not use the agent");
+    if (!local_http_authenticate(&agent->http, connection, token))
+        return km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
+
+    /* The client would pass the response on, in the belief that it contains no secret. */
+    if (header(connection, "X-Vault-Wrap-TTL"))
+        return km_fail(error, KM_ERR_ARG, "the agent cannot wrap responses; omit X-Vault-Wrap-TTL");
+
+    return KM_OK;
+}
+
+static void free_text(void *text)
+{
+    km_wipe(text, strlen(text));
+    free(text);
+}
+
+/* Takes the response's body. MHD_NO makes the library close the connection without writing. */
+static enum MHD_Result respond(struct MHD_Connection *connection, struct agent_response answer)
+{
+    size_t flags = JSON_COMPACT | cli_json_precision(answer.body);
+    char *text = answer.body ? json_dumps(answer.body, flags) : strdup("");
+    struct MHD_Response *response = NULL;
+
+    json_decref(answer.body);
+    if (!text)
+        return MHD_NO;
+
+    if (answer.status != AGENT_NO_STATUS)
+        response =
+            MHD_create_response_from_buffer_with_free_callback(strlen(text), text, free_text);
+    if (!response) {
+        free_text(text);
+        return MHD_NO;
+    }
+
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
+
+    enum MHD_Result result = MHD_queue_response(connection, answer.status, response);
+    MHD_destroy_response(response);
+    return result;
+}
+
+static enum MHD_Result begin_request(struct agent *agent, struct MHD_Connection *connection,
+                                     const struct agent_input *input, void **ret_upload)
+{
+    struct km_error error = {0};
+
+    enum km_err err = check_headers(agent, connection, &error);
+    if (err)
+        return respond(connection, agent_refuse(input, err, error.reason));
+
+    *ret_upload = calloc(1, sizeof(struct upload));
+    return *ret_upload ? MHD_YES : MHD_NO;
+}
+
+/* The excess of a large body is discarded, because no response is possible before its end. */
+static enum MHD_Result append(struct upload *upload, const char *data, size_t len)
+{
+    upload->is_too_large = upload->is_too_large || len > BODY_MAX - upload->len;
+    if (upload->is_too_large)
+        return MHD_YES;
+
+    if (!upload->data)
+        upload->data = malloc(BODY_MAX);
+    if (!upload->data)
+        return MHD_NO;
+
+    memcpy(upload->data + upload->len, data, len);
+    upload->len += len;
+    return MHD_YES;
+}
+
+/* The library calls this after the headers, for each piece of the body, and at the end. */
+static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *path,
+                                  const char *method, const char *http_version, const char *piece,
+                                  size_t *piece_len, void **state)
+{
+    struct agent *agent = arg;
+    struct upload *upload = *state;
+    struct agent_input input = {.method = method, .path = path};
+    size_t len = *piece_len;
+
+    (void)http_version;
+    if (!upload)
+        return begin_request(agent, connection, &input, state);
+
+    *piece_len = 0;
+    if (len > 0)
+        return append(upload, piece, len);
+    if (upload->is_too_large)
+        return respond(connection, agent_refuse(&input, KM_ERR_TOO_LARGE, "the body is too large"));
+
+    input.version = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "version");
+    input.list = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "list");
+    input.body = upload->data;
+    input.body_len = upload->len;
+    input.fd = local_http_socket(connection);
+    return respond(connection, agent_answer(agent, &input));
+}
+
+static void on_request_end(void *arg, struct MHD_Connection *connection, void **state,
+                           enum MHD_RequestTerminationCode code)
+{
+    struct upload *upload = *state;
+
+    (void)arg;
+    (void)connection;
+    (void)code;
+    if (!upload)
+        return;
+
+    km_wipe(upload->data, upload->len);
+    free(upload->data);
+    free(upload);
+    *state = NULL;
+}
+
+/* --- the server --- */
+
+enum km_err agent_http_open(struct agent *agent, const char *address, struct km_error *error)
+{
+    agent->http = (struct local_http){.on_request = on_request,
+                                      .on_request_end = on_request_end,
+                                      .arg = agent,
+                                      .bearer_token = &agent->bearer_token};
+    return local_http_open(&agent->http, address, error);
+}

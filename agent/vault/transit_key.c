@@ -1,0 +1,429 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The keys of the transit API, which are the token's ordinary keys under their labels. No state;
+ * any thread.
+ */
+#include "agent/vault/transit.h"
+
+#include "cli/client/key_request.h"
+#include "cli/client/key_template.h"
+#include "cli/pki/identity.h"
+#include "common/util/array.h"
+
+#include <openssl/pem.h>
+#include <string.h>
+
+#define HMAC_KEY_LEN_MIN 32
+#define HMAC_KEY_LEN_DEFAULT 64 /* some HSMs refuse a key that is shorter than the hash */
+#define HMAC_KEY_LEN_MAX 512
+#define ED25519_KEY_LEN 32
+
+/* The first row is the default. */
+static const struct key_type {
+    const char *name;        /* in Vault */
+    const char *algorithm;   /* in algorithm.def */
+    const char *public_name; /* Vault's name for a public key */
+} types[] = {
+    {"aes256-gcm96", "aes-256", NULL},    {"aes128-gcm96", "aes-128", NULL},
+    {"hmac", "generic-secret", NULL},     {"ed25519", "ed25519", "ed25519"},
+    {"ecdsa-p256", "ec-p256", "P-256"},   {"ecdsa-p384", "ec-p384", "P-384"},
+    {"ecdsa-p521", "ec-p521", "P-521"},   {"rsa-2048", "rsa-2048", "rsa-2048"},
+    {"rsa-3072", "rsa-3072", "rsa-3072"}, {"rsa-4096", "rsa-4096", "rsa-4096"},
+};
+
+/* An algorithm that Vault lacks keeps its own name. */
+static struct key_type type_of(const Kmw__KeyInfo *version)
+{
+    for (size_t i = 0; i < KM_COUNT(types); i++)
+        if (strcmp(types[i].algorithm, version->algorithm) == 0)
+            return types[i];
+
+    return (struct key_type){version->algorithm, version->algorithm, version->algorithm};
+}
+
+/* --- finding --- */
+
+static enum km_err find(struct transit_key *key, uint64_t class, struct km_error *error)
+{
+    if (login_try_find(key->agent->login, class, key->label, &key->found, &key->object, error) !=
+        CLI_OK)
+        return login_classify(error);
+    return KM_OK;
+}
+
+enum km_err transit_key_open(struct transit_key *key, uint64_t likely_class, struct km_error *error)
+{
+    enum km_err err = find(key, likely_class, error);
+    if (err != KM_ERR_NOT_FOUND)
+        return err;
+
+    return find(key, likely_class == CKO_SECRET_KEY ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, error);
+}
+
+void transit_key_close(struct transit_key *key)
+{
+    signer_close(&key->signer);
+    cluster_free_reply(&key->shown);
+    cluster_free_reply(&key->found);
+    *key = (struct transit_key){.agent = key->agent, .label = key->label};
+}
+
+static enum km_err fetch_versions(struct transit_key *key, struct km_error *error)
+{
+    Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
+
+    if (!key->shown && key_request_show(key->agent->login, reference, &key->shown, error) != CLI_OK)
+        return login_classify(error);
+    return KM_OK;
+}
+
+/* Reads the key's present state, replacing what `key` held. */
+static enum km_err load(struct transit_key *key, struct km_error *error)
+{
+    transit_key_close(key);
+
+    enum km_err err = transit_key_open(key, CKO_SECRET_KEY, error);
+    if (err)
+        return err;
+
+    return fetch_versions(key, error);
+}
+
+/* The transit API decrypts with AES keys, and verifies with all others. */
+static bool is_usable(const Kmw__KeyInfo *version)
+{
+    return version->may_verify || (version->key_type == CKK_AES && version->may_process);
+}
+
+static enum km_err check_state(const struct transit_key *key, const Kmw__KeyInfo *version,
+                               struct km_error *error)
+{
+    if (is_usable(version))
+        return KM_OK;
+
+    return km_fail(error, KM_ERR_DENIED,
+                   "version %u of key '%s' has the state %s; see `keymoot key show`",
+                   version->key_version, key->label, key_state_name(version->state));
+}
+
+static const Kmw__KeyInfo *find_version(const struct transit_key *key, uint32_t number)
+{
+    return number > 0 ? key_find_version(key->shown->key_show, number) : key->shown->key_show->key;
+}
+
+enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct km_error *error)
+{
+    enum km_err err = fetch_versions(key, error);
+    if (err)
+        return err;
+
+    /* The server may lag, so refuse only by the leader's state. */
+    const Kmw__KeyInfo *version = find_version(key, number);
+    if (!version || !is_usable(version)) {
+        Kmw__Key reference = key_reference(key->object->id, 0 /* version */);
+        Kmw__Reply *confirmed = NULL;
+
+        if (key_request_show_confirmed(key->agent->login, reference, &confirmed, error) != CLI_OK)
+            return login_classify(error);
+
+        signer_close(&key->signer);
+        cluster_free_reply(&key->shown);
+        key->shown = confirmed;
+        version = find_version(key, number);
+    }
+
+    if (!version)
+        return km_fail(error, KM_ERR_ARG, "key '%s' has no version %u; see `keymoot key show`",
+                       key->label, number);
+
+    /* Signatures are verified in the agent, so no server would refuse a revoked version. */
+    err = check_state(key, version, error);
+    if (err || key->signer.version == version)
+        return err;
+
+    signer_close(&key->signer);
+    if (signer_try_open(key->agent->login, version, &key->signer, error) == CLI_OK)
+        return KM_OK;
+
+    signer_close(&key->signer);
+    return login_classify(error);
+}
+
+enum km_err transit_key_list(struct agent *agent, const struct agent_request *request, json_t **ret,
+                             struct km_error *error)
+{
+    const struct key_selector selector = {.is_by_key = true};
+    struct key_list list = {0};
+    json_auto_t *names = json_array();
+
+    (void)request;
+    if (key_try_find(agent->login, &selector, &list, error) != CLI_OK)
+        return login_classify(error);
+
+    key_list_sort(&list);
+    for (size_t i = 0; i < list.n; i++) {
+        const Kmw__KeyInfo *key = list.keys[i];
+
+        /* No path can name a label that is empty or not UTF-8, so such keys are left out. */
+        json_auto_t *name = json_stringn((const char *)key->label.data, key->label.len);
+        if (json_string_length(name) > 0 && key->class_ != CKO_PUBLIC_KEY)
+            cli_check_allocation(json_array_append(names, name) == 0);
+    }
+
+    key_list_free(&list);
+    if (json_array_size(names) == 0)
+        return km_fail(error, KM_ERR_NOT_FOUND, "token '%s' has no keys, or the policy hides them",
+                       agent->mount);
+
+    *ret = json_pack("{s:O}", "keys", names);
+    return KM_OK;
+}
+
+/* --- describing a key --- */
+
+/* Returns a new string with base64 for Ed25519 and PEM otherwise, or NULL if memory runs out. */
+static json_t *encode_public_key(const EVP_PKEY *key)
+{
+    uint8_t raw[ED25519_KEY_LEN];
+    size_t len = sizeof(raw);
+    json_t *text = NULL;
+
+    if (EVP_PKEY_is_a(key, "ED25519") && EVP_PKEY_get_raw_public_key(key, raw, &len) == 1)
+        return transit_encode(0 /* version */, km_bytes(raw, len), false /* is_url */);
+
+    BIO *bio = BIO_new(BIO_s_mem());
+    if (bio && PEM_write_bio_PUBKEY(bio, key) == 1) {
+        ProtobufCBinaryData pem = identity_bio_bytes(bio);
+
+        text = json_stringn((const char *)pem.data, pem.len);
+    }
+
+    BIO_free(bio);
+    return text;
+}
+
+static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *version,
+                               json_t *versions, struct km_error *error)
+{
+    char number[16];
+    char time[CLI_TIME_SIZE];
+    json_t *entry = NULL;
+
+    if (version->class_ == CKO_SECRET_KEY) {
+        entry = json_integer((json_int_t)(version->created_ms / 1000));
+    } else {
+        enum km_err err = transit_key_select(key, version->key_version, error);
+        if (err)
+            return err;
+
+        entry = json_pack("{s:s, s:s, s:o, s:s, s:s}", "name", type_of(version).public_name,
+                          "creation_time", cli_format_time(version->created_ms, time), "public_key",
+                          encode_public_key(key->signer.public_key), "certificate_chain", "",
+                          "hybrid_public_key", "");
+    }
+
+    snprintf(number, sizeof(number), "%u", version->key_version);
+    if (json_object_set_new(versions, number, entry) != 0)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    return KM_OK;
+}
+
+/* Returns a new object, or NULL if memory runs out. */
+static json_t *describe_properties(const struct transit_key *key, json_t *versions, uint32_t oldest)
+{
+    const Kmw__KeyInfo *current = key->shown->key_show->key;
+    Kmw__Attr *const *attrs = key->object->attrs;
+    size_t n = key->object->n_attrs;
+    bool is_aes = current->key_type == CKK_AES;
+    bool is_pair = current->class_ == CKO_PRIVATE_KEY;
+    json_t *size = NULL;
+
+    if (!is_aes && !is_pair)
+        size = json_integer((json_int_t)km_attr_ulong(attrs, n, CKA_VALUE_LEN, 0));
+
+    /* clang-format off */
+    return json_pack("{s:s, s:s, s:o*, s:O, s:I, s:I, s:b, s:b, s:b, s:b, s:b,"
+                     " s:b, s:b, s:b, s:b, s:i, s:i, s:i}",
+        "name", key->label, "type", type_of(current).name, "key_size", size, "keys", versions,
+        "latest_version", (json_int_t)current->key_version,
+        "min_decryption_version", (json_int_t)oldest,
+        "exportable", current->is_extractable,
+        "imported_key", !km_attr_bool(attrs, n, CKA_LOCAL, false),
+        "supports_encryption", is_aes && km_attr_bool(attrs, n, CKA_ENCRYPT, false),
+        "supports_decryption", is_aes && km_attr_bool(attrs, n, CKA_DECRYPT, false),
+        "supports_signing", is_pair && km_attr_bool(attrs, n, CKA_SIGN, false),
+        "supports_derivation", false, "derived", false, "deletion_allowed", false,
+        "allow_plaintext_backup", false, "auto_rotate_period", 0, "min_available_version", 0,
+        "min_encryption_version", 0);
+    /* clang-format on */
+}
+
+static enum km_err describe(struct transit_key *key, json_t **ret, struct km_error *error)
+{
+    const Kmw__KeyShowReply *show = key->shown->key_show;
+    json_auto_t *versions = json_object();
+    uint32_t oldest = 0;
+
+    /* Clients verify with the listed public keys, so a revoked version must not be among them. They
+     * also expect the current version there, so the request fails if that one is revoked. */
+    enum km_err err = check_state(key, show->key, error);
+
+    for (size_t i = 0; !err && i < show->n_versions; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+
+        if (!is_usable(version) || version->is_prepared)
+            continue;
+        if (oldest == 0)
+            oldest = version->key_version;
+
+        err = add_version(key, version, versions, error);
+    }
+
+    if (!err)
+        *ret = describe_properties(key, versions, oldest);
+    return err;
+}
+
+enum km_err transit_key_read(struct agent *agent, const struct agent_request *request, json_t **ret,
+                             struct km_error *error)
+{
+    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+
+    enum km_err err = load(&key, error);
+    if (err)
+        return err;
+
+    return describe(&key, ret, error);
+}
+
+/* --- creating --- */
+
+static enum km_err choose_algorithm(const json_t *parameters, struct key_algorithm *ret,
+                                    struct km_error *error)
+{
+    const char *name = agent_text(parameters, "type");
+    size_t len = agent_number(parameters, "key_size");
+    size_t i = 0;
+
+    while (i < KM_COUNT(types) && name[0] != '\0' && strcmp(types[i].name, name) != 0)
+        i++;
+    if (i == KM_COUNT(types))
+        return km_fail(error, KM_ERR_ARG,
+                       "`type` is not supported; docs/reference/vault.md lists the types");
+
+    *ret = *key_algorithm_find(types[i].algorithm);
+    if (len == 0 && ret->key_type == CKK_GENERIC_SECRET)
+        len = HMAC_KEY_LEN_DEFAULT;
+    if (len == 0)
+        return KM_OK;
+    if (ret->key_type != CKK_GENERIC_SECRET || len < HMAC_KEY_LEN_MIN || len > HMAC_KEY_LEN_MAX)
+        return km_fail(error, KM_ERR_ARG, "`key_size` is only for the type hmac, from %d to %d",
+                       HMAC_KEY_LEN_MIN, HMAC_KEY_LEN_MAX);
+
+    ret->bits = 8 * len;
+    return KM_OK;
+}
+
+/* Generates the key as `keymoot key create` does, and loads it. */
+static enum km_err generate(struct transit_key *key, const struct key_algorithm *algorithm,
+                            struct km_error *error)
+{
+    const struct new_key_options options = {.label = key->label};
+    struct km_error ignored = {0};
+    struct new_key new_key;
+
+    if (new_key_init(&options, algorithm->key_type, &new_key) != CLI_OK)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot choose the key's id");
+    if (new_key_generate(key->agent->login, &new_key, algorithm, error) == CLI_OK)
+        return load(key, error);
+
+    /* Replicas of an application all create their key when they start, and only one can win. */
+    enum km_err err = login_classify(error);
+    if (err == KM_ERR_DENIED && load(key, &ignored) == KM_OK)
+        return KM_OK;
+    return err;
+}
+
+enum km_err transit_key_create(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    struct key_algorithm algorithm = {0};
+
+    /* Vault has more endpoints here, such as keys/NAME/config. They must not create a key. */
+    if (strchr(key.label, '/'))
+        return km_fail(error, KM_ERR_NOT_FOUND,
+                       "no such path; see Transit in docs/reference/vault.md");
+
+    enum km_err err = choose_algorithm(request->parameters, &algorithm, error);
+    if (!err)
+        err = load(&key, error);
+    if (err == KM_ERR_NOT_FOUND)
+        err = generate(&key, &algorithm, error);
+    if (err)
+        return err;
+
+    const struct key_type type = type_of(key.shown->key_show->key);
+    if (strcmp(type.algorithm, algorithm.name) != 0)
+        return km_fail(error, KM_ERR_EXISTS, "key '%s' exists with the type %s; use another name",
+                       key.label, type.name);
+
+    return describe(&key, ret, error);
+}
+
+/* --- rotating --- */
+
+/* Sends a change, and loads the key again. */
+static enum km_err change(struct transit_key *key, ProtobufCMessage *body, struct km_error *error)
+{
+    Kmw__Request request = km_request_of(body);
+
+    if (login_try_call(key->agent->login, &request, true /* is_change */, NULL, error) != CLI_OK)
+        return login_classify(error);
+
+    return load(key, error);
+}
+
+/* Vault's clients expect a new version to be in use at once, and cannot ask for a promotion. */
+static enum km_err promote_newest(struct transit_key *key, struct km_error *error)
+{
+    const Kmw__KeyShowReply *show = key->shown->key_show;
+    const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];
+    Kmw__Key reference = key_reference(newest->series, newest->key_version);
+    Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
+
+    if (!newest->is_prepared)
+        return KM_OK;
+
+    body.key = &reference;
+
+    enum km_err err = change(key, &body.base, error);
+    if (err == KM_ERR_DENIED)
+        return km_fail(error, err, "version %u was created, but is not in use yet: %s",
+                       reference.version, error->reason);
+    return err;
+}
+
+enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+
+    enum km_err err = load(&key, error);
+    if (err)
+        return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err; /* as in Vault */
+
+    const Kmw__KeyInfo *current = key.shown->key_show->key;
+    Kmw__Key reference = key_reference(current->series, current->key_version);
+
+    body.key = &reference;
+
+    err = change(&key, &body.base, error);
+    if (!err)
+        err = promote_newest(&key, error);
+    if (err)
+        return err;
+
+    return describe(&key, ret, error);
+}

@@ -1,0 +1,225 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Runs a keymoot command for the console, and reads its output line by line. As a process of its
+ * own, a command can be ended at any time, and always reads the current certificate. No shell is
+ * involved. Any thread.
+ */
+#include "config.h"
+
+#include "console/console.h"
+
+#include "cli/client/cluster.h"
+#include "cli/core/process.h"
+#include "common/util/array.h"
+#include "common/util/clock.h"
+#include "common/util/sanitize.h"
+
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define LINE_LEN_MAX ((size_t)1024 * 1024) /* a policy is one line of JSON */
+
+/* The command's standard output or standard error. */
+struct output {
+    int fd; /* -1 after its end */
+    int child_fd;
+    char *buffer; /* LINE_LEN_MAX bytes */
+    size_t len;
+    console_line_fn *on_line;
+    void *arg;
+};
+
+/* --- reading --- */
+
+static bool output_open(struct output *output)
+{
+    int fds[2];
+
+    if (pipe2(fds, O_CLOEXEC) != 0)
+        return false;
+
+    output->fd = fds[0];
+    output->child_fd = fds[1];
+    output->buffer = malloc(LINE_LEN_MAX);
+    cli_check_allocation(output->buffer != NULL);
+    return true;
+}
+
+static void close_fd(int *fd)
+{
+    if (*fd >= 0)
+        close(*fd);
+    *fd = -1;
+}
+
+static void output_close(struct output *output)
+{
+    close_fd(&output->fd);
+    close_fd(&output->child_fd);
+    free(output->buffer);
+}
+
+/* Reads once, and passes on the complete lines. Returns false if one is refused or too long. */
+static bool output_read(struct output *output)
+{
+    ssize_t n = read(output->fd, output->buffer + output->len, LINE_LEN_MAX - output->len);
+    if (n <= 0) {
+        close_fd(&output->fd);
+        return true;
+    }
+
+    char *line = output->buffer;
+    char *end = output->buffer + output->len + n;
+
+    for (char *newline; (newline = memchr(line, '\n', (size_t)(end - line))); line = newline + 1) {
+        *newline = '\0';
+        if (!output->on_line(output->arg, line, (size_t)(newline - line)))
+            return false;
+    }
+
+    output->len = (size_t)(end - line);
+    memmove(output->buffer, line, output->len);
+    return output->len < LINE_LEN_MAX;
+}
+
+/* A console_line_fn. Removes the program's name and the level that km_log adds. */
+static bool keep_message(void *error, const char *line, size_t len)
+{
+    static const char *const prefixes[] = {"keymoot: ", "error: ", "warn: "};
+
+    (void)len;
+    for (size_t i = 0; i < KM_COUNT(prefixes); i++)
+        if (strncmp(line, prefixes[i], strlen(prefixes[i])) == 0)
+            line += strlen(prefixes[i]);
+
+    km_error_set(error, "%s", line);
+    return true;
+}
+
+/* Returns false, with the reason in `error`, if the command must be ended. */
+static bool read_to_end(const struct console *console, struct output *out, struct output *err,
+                        unsigned limit_s, struct km_error *error)
+{
+    int64_t deadline_ms = km_now_ms() + (int64_t)limit_s * 1000;
+
+    while (out->fd >= 0 || err->fd >= 0) {
+        struct pollfd fds[] = {{.fd = out->fd, .events = POLLIN},
+                               {.fd = err->fd, .events = POLLIN},
+                               {.fd = console->stop_fd, .events = POLLIN}};
+        int64_t left_ms = deadline_ms - km_now_ms();
+
+        if (left_ms <= 0) {
+            km_error_set(error, "it did not finish within %u s", limit_s);
+            return false;
+        }
+
+        if (poll(fds, 3, (int)left_ms) <= 0)
+            continue;
+
+        if (fds[2].revents) {
+            km_error_set(error, "the console is stopping");
+            return false;
+        }
+
+        if ((fds[0].revents && !output_read(out)) || (fds[1].revents && !output_read(err))) {
+            km_error_set(error, "the result is too large or malformed");
+            return false;
+        }
+    }
+
+    return true;
+}
+
+/* --- the process --- */
+
+/* Returns as cli_spawn. */
+static pid_t spawn(const struct console *console, const char *const *arguments, int out_fd,
+                   int err_fd, struct km_error *error)
+{
+    const char *argv[CONSOLE_ARGUMENTS_MAX + 5] = {"keymoot"};
+    size_t n = 1;
+    char timeout[32];
+
+    for (; *arguments; arguments++) {
+        assert(n <= CONSOLE_ARGUMENTS_MAX);
+        argv[n++] = *arguments;
+    }
+
+    snprintf(timeout, sizeof(timeout), "--timeout=%u", console->timeout_s);
+    argv[n++] = timeout;
+
+    /* Always name the file, because the current context can change while the console runs. */
+    argv[n++] = "--config";
+    argv[n++] = cluster_find_config(cli_options.config);
+
+    return cli_spawn(argv, (struct cli_streams){CLI_DEV_NULL, out_fd, err_fd}, error);
+}
+
+struct console_outcome console_run(const struct console *console, const char *const *arguments,
+                                   unsigned limit_s, console_line_fn *on_line, void *arg)
+{
+    struct console_outcome outcome = {.code = CLI_FAILED};
+    struct output out = {.fd = -1, .child_fd = -1, .on_line = on_line, .arg = arg};
+    struct output err = {.fd = -1, .child_fd = -1, .on_line = keep_message, .arg = &outcome.error};
+    pid_t pid = -1;
+
+    if (output_open(&out) && output_open(&err))
+        pid = spawn(console, arguments, out.child_fd, err.child_fd, &outcome.error);
+    else
+        km_error_set(&outcome.error, "cannot create a pipe: %s", strerror(errno));
+    if (pid < 0)
+        goto out;
+
+    close_fd(&out.child_fd);
+    close_fd(&err.child_fd);
+
+    bool has_finished = read_to_end(console, &out, &err, limit_s, &outcome.error);
+    if (!has_finished)
+        kill(pid, SIGKILL);
+
+    int status = cli_wait(pid);
+    if (!has_finished)
+        goto out;
+
+    if (status >= 0)
+        outcome.code = (enum cli_exit)status;
+    else
+        km_error_set(&outcome.error, "the command was ended by signal %d", -status);
+
+out:
+    km_sanitize_text(outcome.error.reason);
+    output_close(&out);
+    output_close(&err);
+    return outcome;
+}
+
+static const char *state_of(enum cli_exit code)
+{
+    if (cli_is_refusal(code))
+        return "refused";
+
+    switch (code) {
+    case CLI_OK:
+    case CLI_NONCOMPLIANT:
+        return "ok";
+    case CLI_UNREACHABLE:
+        return "unreachable";
+    default:
+        return "failed";
+    }
+}
+
+json_t *console_result(const struct console_outcome *outcome, json_t *data)
+{
+    json_t *result = json_pack("{s:s, s:s, s:o?}", "state", state_of(outcome->code), "message",
+                               outcome->error.reason, "data", data);
+
+    cli_check_allocation(result != NULL);
+    return result;
+}

@@ -1,0 +1,176 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot console: serves a read-only web page on loopback. The main thread samples the metrics
+ * until the signal to stop.
+ */
+#include "cli/client/cluster.h"
+#include "console/console.h"
+
+#include "common/util/file.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+
+#include <errno.h>
+#include <openssl/rand.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#define DEFAULT_ADDRESS "127.0.0.1:0"
+#define DEFAULT_TIMEOUT_S 5
+#define TOKEN_LEN 32 /* random bytes */
+#define CHART_LIBRARY_MAX ((size_t)4 * 1024 * 1024)
+
+/* Needs no server, so that the console also starts during an outage. */
+static enum cli_exit read_identity(struct console *console)
+{
+    struct km_client_conf conf;
+    struct km_client *client = NULL;
+    struct km_error error = {0};
+
+    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
+    if (code != CLI_OK)
+        return code;
+
+    if (km_client_new(&conf, NULL /* previous */, &client, &error) != KM_OK) {
+        km_client_conf_fini(&conf);
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    }
+
+    struct km_tls *tls = km_client_tls(client);
+    cli_check_allocation(tls != NULL);
+    console->identity = *km_tls_self(tls);
+    km_tls_unref(tls);
+    km_client_free(client);
+
+    enum km_role role = console->identity.role;
+    if (role != KM_ROLE_OPERATOR && role != KM_ROLE_OFFICER && role != KM_ROLE_AUDITOR)
+        return KM_LOG_FAILURE(CLI_DENIED,
+                              "%s cannot use the console; use --config with the certificate of "
+                              "an auditor, officer or operator",
+                              console->identity.who);
+    return CLI_OK;
+}
+
+static enum cli_exit generate_token(struct km_secret *ret)
+{
+    uint8_t random[TOKEN_LEN];
+
+    if (km_secret_new(ret, KM_HEX_SIZE(TOKEN_LEN)) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+    if (RAND_priv_bytes(random, sizeof(random)) != 1)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot generate a token: OpenSSL has no random bytes");
+
+    km_hex_encode(random, sizeof(random), (char *)ret->data, ret->len);
+    km_secret_shrink(ret, 2 * TOKEN_LEN);
+    km_wipe(random, sizeof(random));
+    return CLI_OK;
+}
+
+static void read_chart_library(struct console *console)
+{
+    struct km_error error = {0};
+
+    if (km_file_read(console->chart_path, CHART_LIBRARY_MAX, &console->chart_library,
+                     &console->chart_library_len, &error) != KM_OK)
+        km_log(KM_LOG_WARN,
+               "the page will have no charts: %s; install libjs-chart.js, or use --chart-js",
+               error.reason);
+}
+
+/* Browsers do not send a URL's fragment, neither in a request nor in Referer. */
+static bool print_address(const struct console *console)
+{
+    km_result_set("cluster=%s identity=%s address=%s", console->identity.cluster,
+                  console->identity.who, console->http.authority);
+    if (cli_options.is_json)
+        return km_result_write_secret("access_token", console->bearer_token.data,
+                                      console->bearer_token.len) &&
+               km_result_close(CLI_OK, NULL);
+
+    printf("Read-only console for cluster %s, as %s. Open this address:\n\n"
+           "    http://%s/#token=%.*s\n\n"
+           "It contains the access token, so do not share it. Press Ctrl-C to stop.\n",
+           console->identity.cluster, console->identity.who, console->http.authority,
+           (int)console->bearer_token.len, (const char *)console->bearer_token.data);
+    return fflush(stdout) == 0;
+}
+
+static enum cli_exit serve(struct console *console, const char *address)
+{
+    struct km_error error = {0};
+    sigset_t signals;
+
+    signal(SIGPIPE, SIG_IGN);
+    signal(SIGCHLD, SIG_DFL); /* if it were ignored, the commands would have no exit status */
+    sigemptyset(&signals);
+    sigaddset(&signals, SIGINT);
+    sigaddset(&signals, SIGTERM);
+    sigprocmask(SIG_BLOCK, &signals, NULL);
+
+    console->stop_fd = eventfd(0, EFD_CLOEXEC);
+    if (console->stop_fd < 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create an eventfd: %s", strerror(errno));
+
+    console_sources_open(console);
+
+    enum km_err err = console_http_open(console, address, &error);
+    if (!err) {
+        bool is_serving = print_address(console);
+
+        while (is_serving) {
+            console_sources_sample(console);
+            is_serving = sigtimedwait(&signals, NULL, &(struct timespec){CONSOLE_SAMPLE_S, 0}) < 0;
+        }
+
+        (void)eventfd_write(console->stop_fd, 1);
+        local_http_close(&console->http);
+    }
+
+    console_sources_close(console);
+    close(console->stop_fd);
+    return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
+                                error.reason)
+               : CLI_OK;
+}
+
+enum cli_exit cli_console(void)
+{
+    struct console console = {.timeout_s = DEFAULT_TIMEOUT_S, .chart_path = KM_CHART_JS};
+    const char *address = DEFAULT_ADDRESS;
+    const struct km_option options[] = {
+        {"listen", KM_OPT_TEXT, &address, "HOST:PORT",
+         .help = "a loopback address (default: 127.0.0.1 and a free port)"},
+        {"chart-js", KM_OPT_TEXT, &console.chart_path, "FILE",
+         .help = "the Chart.js library (default: that of the package libjs-chart.js)"},
+        {"timeout", KM_OPT_NUMBER, &console.timeout_s, "SECONDS",
+         .help = "time to wait for a reply (default: 5)", .min = 1, .max = 30},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
+        "certificates, identities, the policy, approvals, alerts and the audit log. It cannot "
+        "change anything. An auditor's or officer's "
+        "certificate shows all of this, and an operator's all but the audit log.\n"
+        "The command prints an address with a random access token, and runs until SIGTERM or "
+        "SIGINT.",
+        "--context prod-auditor",
+    };
+
+    cli_parse(&usage);
+
+    enum cli_exit code = read_identity(&console);
+    if (code == CLI_OK)
+        code = generate_token(&console.bearer_token);
+    if (code == CLI_OK) {
+        read_chart_library(&console);
+        code = serve(&console, address);
+    }
+
+    free(console.chart_library);
+    km_secret_free(&console.bearer_token);
+    return code;
+}
