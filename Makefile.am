@@ -33,6 +33,8 @@ include module/local.mk
 if TOOLS
 include server/local.mk
 include cli/local.mk
+include agent/local.mk
+include console/local.mk
 endif
 include contrib/local.mk
 include docs/local.mk
@@ -51,7 +53,7 @@ EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame
 .PHONY: lint format coverage
 lint: built-sources
 	$(srcdir)/tests/source/lint -std=gnu11 $(DEFS) -I$(abs_top_builddir) -I$(abs_top_srcdir) \
-		$(filter -I% -DKM_%,$(keymoot_CFLAGS))
+		$(filter -I% -DKM_%,$(cli_flags))
 format:
 	$(srcdir)/tests/source/lint --fix
 

@@ -4,28 +4,10 @@
  */
 #include "cli/commands.h"
 
-#include "cli/client/context.h"
-#include "cli/pki/workload.h"
+#include "cli/start/flags.h"
 #include "common/util/log.h"
-#include "common/util/secret.h"
 
 #include <string.h>
-
-/* The words for flags in commands.def. */
-enum {
-    CLUSTER = CLI_TAKES_CLUSTER,
-    TOKEN = CLUSTER | CLI_TAKES_TOKEN,
-    LOGIN = TOKEN | CLI_TAKES_PIN,
-    DATA = CLI_PRINTS_DATA,
-    CONFIRM = CLI_TAKES_CONFIRM,
-    MACHINE = CLI_IS_FOR_MACHINE,
-    LOCKED = CLI_NEEDS_LOCKS,
-    USE = CLI_ONLY_USES_KEYS,
-    RENEW = CLI_RENEWS_FIRST,
-    WAIT = CLI_TAKES_WAIT,
-    THREADED = CLI_IS_THREADED,
-    LINES = CLI_PRINTS_LINES,
-};
 
 const struct cli_command cli_commands[] = {
 #define COMMAND(group, name, run, flags, summary) {group, name, run, flags, summary},
@@ -99,41 +81,6 @@ const struct cli_command *cli_find_command(int n, char **words)
     if (n > 1 && cli_has_subcommands(words[0]))
         return find_exact(words[0], words[1]);
     return find_exact(words[0], "");
-}
-
-static void apply_defaults(const struct km_option *own)
-{
-    const unsigned flags = cli_invocation.command->flags;
-
-    if (!(flags & CLUSTER))
-        return;
-
-    context_default_config();
-
-    /* Finding the default token takes a request, so a workload gets its certificate first. */
-    if (flags & CLI_TAKES_PIN) {
-        enum cli_exit code = workload_prepare(flags & RENEW, flags & MACHINE /* waits */);
-        if (code != CLI_OK)
-            context_give_up(code);
-    }
-
-    context_default_token(own);
-}
-
-enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words)
-{
-    int n_skipped = command->name[0] != '\0';
-
-    /* A container cannot raise its limit on locked memory. */
-    if (!(command->flags & LOCKED))
-        km_secret_allow_unlocked();
-
-    cli_invocation.command = command;
-    cli_invocation.argc = n - n_skipped;
-    cli_invocation.argv = words + n_skipped;
-    cli_invocation.usage_status = CLI_USAGE;
-    cli_invocation.apply_defaults = apply_defaults;
-    return command->run();
 }
 
 void cli_print_commands(FILE *out, const char *group)

@@ -5,7 +5,7 @@
 #ifndef KM_CLI_COMMANDS_H
 #define KM_CLI_COMMANDS_H
 
-#include "cli/core/cli.h"
+#include "cli/start/start.h"
 
 /* The rows of commands.def, followed by {0}. */
 extern const struct cli_command cli_commands[];
@@ -15,9 +15,6 @@ bool cli_has_subcommands(const char *group);
 
 /* Returns the command that the `n` words begin with, or NULL. */
 const struct cli_command *cli_find_command(int n, char **words);
-
-/* Runs `command`, which cli_find_command has returned for the same words. They end with NULL. */
-enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words);
 
 /* Prints the commands of `group`, or the overview of all groups if that is NULL. */
 void cli_print_commands(FILE *out, const char *group);

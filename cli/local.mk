@@ -1,46 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 # keymoot, the administration command.
 bin_PROGRAMS += keymoot
-keymoot_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
-	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
-keymoot_LDADD = $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) \
-	$(SMARTCOLS_LIBS) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SODIUM_LIBS) \
-	$(SYSTEMD_LIBS) -lpthread -ldl
+keymoot_CFLAGS = $(cli_flags)
+keymoot_LDFLAGS = $(cli_link_flags)
+keymoot_LDADD = $(cli_libs) $(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
+keymoot_SOURCES = cli/commands.c cli/commands.h cli/complete.c cli/main.c
+EXTRA_keymoot_DEPENDENCIES = keymoot-agent$(EXEEXT) keymoot-console$(EXEEXT)
 EXTRA_DIST += conf/client.conf
 
-kms_generated = agent/kms/kms.pb-c.c agent/kms/kms.pb-c.h
-nodist_keymoot_SOURCES = $(kms_generated)
-BUILT_SOURCES += $(kms_generated)
-CLEANFILES += $(kms_generated)
-EXTRA_DIST += agent/kms/kms.proto
+# The commands are an archive, from which keymoot, the agent and the console take what they call.
+noinst_LIBRARIES += cli/libkmcli.a
+cli_libkmcli_a_CFLAGS = $(cli_flags)
+cli_flags = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
+	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
+cli_link_flags = $(AM_LDFLAGS) -Wl,--as-needed
+cli_libs = cli/libkmcli.a $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) \
+	$(SODIUM_LIBS) -lpthread -ldl
 
-# The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
-console_files = \
-	console/page/charts.js \
-	console/page/diff.js \
-	console/page/dom.js \
-	console/page/icon.svg \
-	console/page/index.html \
-	console/page/main.js \
-	console/page/problems.js \
-	console/page/style.css \
-	console/page/traffic.js \
-	console/page/view_audit.js \
-	console/page/view_details.js \
-	console/page/view_governance.js \
-	console/page/view_keys.js \
-	console/page/view_overview.js
-EXTRA_DIST += $(console_files)
-BUILT_SOURCES += console/files.inc
-CLEANFILES += console/files.inc
-console/files.inc: $(console_files)
-	$(AM_V_GEN)$(MKDIR_P) $(@D) && for file in $(console_files); do \
-		echo "{\"/$${file##*/}\","; \
-		od -An -v -to1 $(srcdir)/$$file | sed 's/ /\\/g; s/.*/"&"/'; \
-		echo "},"; \
-	done >$@.tmp && mv $@.tmp $@
-
-# So is its style sheet, as one string, for the drills' reports.
+# The console's style sheet is compiled into the program, as one string, for the drills' reports.
 BUILT_SOURCES += cli/drill/style.inc
 CLEANFILES += cli/drill/style.inc
 cli/drill/style.inc: console/page/style.css
@@ -56,30 +33,15 @@ cli/drill/faults.inc: cli/drill/faults.sh
 		-e 's/^\([a-z_]*\)() {$$/{"\1",/p' -e 's/^ .*/"\\n&"/p' -e 's/^}$$/},/p' \
 		$(srcdir)/cli/drill/faults.sh >$@.tmp && mv $@.tmp $@
 
-keymoot_SOURCES = \
-	agent/main.c \
-	agent/vault/agent.h \
-	agent/vault/answer.c \
-	agent/core/cipher.c \
-	agent/core/cipher.h \
-	agent/kms/grpc.c \
-	agent/kms/grpc.h \
-	agent/kms/grpc_server.c \
-	agent/kms/grpc_server.h \
-	agent/vault/http.c \
-	agent/kms/kms.c \
-	agent/kms/kms.h \
-	agent/vault/kv.c \
-	agent/vault/kv.h \
-	agent/vault/kv_versions.c \
-	agent/vault/mariadb.c \
-	agent/vault/request.c \
-	agent/vault/request.h \
-	agent/vault/sys.c \
-	agent/vault/transit.c \
-	agent/vault/transit.h \
-	agent/vault/transit_key.c \
-	agent/vault/transit_sign.c \
+cli_libkmcli_a_SOURCES = \
+	agent/kmip/client.c \
+	agent/kmip/client.h \
+	agent/kmip/tls.c \
+	agent/kmip/tls.h \
+	agent/options.c \
+	agent/options.h \
+	console/options.c \
+	console/options.h \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
 	cli/audit/cluster.h \
@@ -151,16 +113,6 @@ keymoot_SOURCES = \
 	cli/cluster/status.h \
 	cli/cluster/transfer.c \
 	cli/cluster/upgrade.c \
-	cli/commands.c \
-	cli/commands.h \
-	cli/complete.c \
-	console/command.c \
-	console/main.c \
-	console/console.h \
-	console/http.c \
-	console/keys.c \
-	console/query.c \
-	console/sources.c \
 	cli/core/cli.h \
 	cli/core/commands.def \
 	cli/core/daemon.c \
@@ -274,30 +226,11 @@ keymoot_SOURCES = \
 	cli/keys/token_reset_pin.c \
 	cli/keys/token_set.c \
 	cli/keys/token_unlock.c \
-	agent/kmip/attributes.c \
 	cli/kmip/ca.c \
 	cli/kmip/ca.h \
-	agent/kmip/call.h \
-	agent/kmip/cipher.c \
-	agent/kmip/client.c \
-	agent/kmip/client.h \
 	cli/kmip/client_commands.c \
-	agent/kmip/listener.c \
-	agent/kmip/listener.h \
-	agent/kmip/message.c \
-	agent/kmip/message.h \
-	agent/kmip/metrics.c \
-	agent/kmip/metrics.h \
-	agent/kmip/objects.c \
 	cli/kmip/setup.c \
 	cli/kmip/setup.h \
-	agent/kmip/store.c \
-	agent/kmip/tags.def \
-	agent/kmip/tls.c \
-	agent/kmip/tls.h \
-	agent/kmip/ttlv.c \
-	agent/kmip/ttlv.h \
-	cli/main.c \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \
 	cli/pki/csr.c \
@@ -332,4 +265,7 @@ keymoot_SOURCES = \
 	cli/signing/key_public.c \
 	cli/signing/output.c \
 	cli/signing/output.h \
-	cli/signing/sign.c
+	cli/signing/sign.c \
+	cli/start/flags.h \
+	cli/start/start.c \
+	cli/start/start.h

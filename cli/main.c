@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot, the administration command: looks up the subcommand in commands.def and runs it.
- * OpenSSL is initialized without the system's configuration, which might load keymoot's own
- * PKCS#11 module.
  */
 #include "config.h"
 
@@ -10,19 +8,11 @@
 
 #include "cli/core/daemon.h"
 #include "cli/core/pin.h"
-#include "common/util/file.h"
 #include "common/util/log.h"
 
-#include <locale.h>
-#include <openssl/crypto.h>
+#include <errno.h>
 #include <string.h>
-#include <sys/prctl.h>
 #include <unistd.h>
-
-#define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
-
-/* It also holds the random generators of each thread. */
-#define THREADED_SECURE_HEAP (2 * 1024 * 1024)
 
 static bool is_help(const char *word)
 {
@@ -45,22 +35,17 @@ static enum cli_exit print_help(int n, char **words)
     return cli_run_command(command, 3, help);
 }
 
-static enum cli_exit run_command(const struct cli_command *command, int n, char **words)
+/* Executes keymoot-GROUP with the arguments after `words[0]`. Returns only on failure. */
+static enum cli_exit execute_program(const struct cli_command *command, char **words)
 {
-    /* OpenSSL calls mlock. A client command may run under an application's system call filter,
-     * which can end the process for that. */
-    bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
-    bool is_threaded = command->flags & CLI_IS_THREADED;
-    size_t heap_size = is_threaded ? THREADED_SECURE_HEAP : SECURE_HEAP;
-    int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32) : 1;
+    char name[32];
+    char path[PATH_MAX];
 
-    if (status == 0)
-        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
-    if (status == 2 /* not locked */ && is_threaded)
-        km_log(KM_LOG_WARN, "cannot lock memory, so private keys may be written to swap; raise "
-                            "`ulimit -l` to 4096");
-
-    return cli_run_command(command, n, words);
+    snprintf(name, sizeof(name), "keymoot-%s", command->group);
+    words[0] = name;
+    execvpe(cli_find_program(name, path), words, pin_get_environment());
+    return KM_LOG_FAILURE(CLI_FAILED, "cannot execute %s: %s; install it beside this program", name,
+                          strerror(errno));
 }
 
 /* `words` are the `n` arguments after the program's name. */
@@ -82,8 +67,10 @@ static enum cli_exit run(int n, char **words)
         return print_help(n > 1 && is_help(words[1]) ? 0 : n - 1, words + 1);
 
     const struct cli_command *command = cli_find_command(n, words);
+    if (command && (command->flags & CLI_IS_PROGRAM))
+        return execute_program(command, words);
     if (command)
-        return run_command(command, n, words);
+        return cli_run_with_secure_heap(command, n, words);
     if (n > 1 && is_help(words[1]))
         return print_help(1, words);
     if (n > 1 || !cli_has_subcommands(words[0]))
@@ -95,19 +82,6 @@ static enum cli_exit run(int n, char **words)
 
 int main(int argc, char **argv)
 {
-    if (!km_file_reserve_standard_fds())
-        return CLI_FAILED;
-
-    /* In the C locale, libsmartcols would escape non-ASCII characters. */
-    setlocale(LC_CTYPE, "");
-
-    km_terminal_open();
-    if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
-        return CLI_FAILED;
-    if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize OpenSSL; check its installation");
-
-    pin_init();
-    km_tls_key_set_filter(cli_unseal_tls_key);
+    cli_exit_on_failure(cli_start());
     cli_exit(run(argc - 1, argv + 1));
 }

@@ -142,7 +142,7 @@ static bool read_to_end(const struct console *console, struct output *out, struc
 static pid_t spawn(const struct console *console, const char *const *arguments, int out_fd,
                    int err_fd, struct km_error *error)
 {
-    const char *argv[CONSOLE_ARGUMENTS_MAX + 5] = {"keymoot"};
+    const char *argv[CONSOLE_ARGUMENTS_MAX + 5] = {console->program};
     size_t n = 1;
     char timeout[32];
 
@@ -151,7 +151,7 @@ static pid_t spawn(const struct console *console, const char *const *arguments, 
         argv[n++] = *arguments;
     }
 
-    snprintf(timeout, sizeof(timeout), "--timeout=%u", console->timeout_s);
+    snprintf(timeout, sizeof(timeout), "--timeout=%u", console->options.timeout_s);
     argv[n++] = timeout;
 
     /* Always name the file, because the current context can change while the console runs. */

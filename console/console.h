@@ -8,16 +8,16 @@
 #define KM_CONSOLE_CONSOLE_H
 
 #include "cli/core/cli.h"
+#include "common/util/identity.h"
+#include "console/options.h"
 #include "server/net/local_http.h"
 
-#include "common/util/identity.h"
-
 struct console {
-    unsigned timeout_s; /* of each request to the cluster */
+    struct console_options options;
+    const char *program; /* keymoot */
     struct km_identity identity;
     struct km_secret bearer_token;
 
-    const char *chart_path;
     uint8_t *chart_library; /* NULL if it is missing */
     size_t chart_library_len;
 

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot console: serves a read-only web page on loopback. The main thread samples the metrics
+ * keymoot-console: serves a read-only web page on loopback. The main thread samples the metrics
  * until the signal to stop.
  */
-#include "cli/client/cluster.h"
 #include "console/console.h"
 
+#include "cli/client/cluster.h"
+#include "cli/core/daemon.h"
+#include "cli/start/start.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -18,8 +20,6 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#define DEFAULT_ADDRESS "127.0.0.1:0"
-#define DEFAULT_TIMEOUT_S 5
 #define TOKEN_LEN 32 /* random bytes */
 #define CHART_LIBRARY_MAX ((size_t)4 * 1024 * 1024)
 
@@ -73,7 +73,7 @@ static void read_chart_library(struct console *console)
 {
     struct km_error error = {0};
 
-    if (km_file_read(console->chart_path, CHART_LIBRARY_MAX, &console->chart_library,
+    if (km_file_read(console->options.chart_path, CHART_LIBRARY_MAX, &console->chart_library,
                      &console->chart_library_len, &error) != KM_OK)
         km_log(KM_LOG_WARN,
                "the page will have no charts: %s; install libjs-chart.js, or use --chart-js",
@@ -98,7 +98,7 @@ static bool print_address(const struct console *console)
     return fflush(stdout) == 0;
 }
 
-static enum cli_exit serve(struct console *console, const char *address)
+static enum cli_exit serve(struct console *console)
 {
     struct km_error error = {0};
     sigset_t signals;
@@ -116,7 +116,7 @@ static enum cli_exit serve(struct console *console, const char *address)
 
     console_sources_open(console);
 
-    enum km_err err = console_http_open(console, address, &error);
+    enum km_err err = console_http_open(console, console->options.address, &error);
     if (!err) {
         bool is_serving = print_address(console);
 
@@ -136,41 +136,28 @@ static enum cli_exit serve(struct console *console, const char *address)
                : CLI_OK;
 }
 
-enum cli_exit cli_console(void)
+static enum cli_exit run(void)
 {
-    struct console console = {.timeout_s = DEFAULT_TIMEOUT_S, .chart_path = KM_CHART_JS};
-    const char *address = DEFAULT_ADDRESS;
-    const struct km_option options[] = {
-        {"listen", KM_OPT_TEXT, &address, "HOST:PORT",
-         .help = "a loopback address (default: 127.0.0.1 and a free port)"},
-        {"chart-js", KM_OPT_TEXT, &console.chart_path, "FILE",
-         .help = "the Chart.js library (default: that of the package libjs-chart.js)"},
-        {"timeout", KM_OPT_NUMBER, &console.timeout_s, "SECONDS",
-         .help = "time to wait for a reply (default: 5)", .min = 1, .max = 30},
-        {0},
-    };
-    const struct cli_usage usage = {
-        options,
-        "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
-        "certificates, identities, the policy, approvals, alerts and the audit log. It cannot "
-        "change anything. An auditor's or officer's "
-        "certificate shows all of this, and an operator's all but the audit log.\n"
-        "The command prints an address with a random access token, and runs until SIGTERM or "
-        "SIGINT.",
-        "--context prod-auditor",
-    };
+    struct console console = {0};
+    char path[PATH_MAX];
 
-    cli_parse(&usage);
+    console_parse_options(&console.options);
+    console.program = cli_find_program("keymoot", path);
 
     enum cli_exit code = read_identity(&console);
     if (code == CLI_OK)
         code = generate_token(&console.bearer_token);
     if (code == CLI_OK) {
         read_chart_library(&console);
-        code = serve(&console, address);
+        code = serve(&console);
     }
 
     free(console.chart_library);
     km_secret_free(&console.bearer_token);
     return code;
+}
+
+int main(int argc, char **argv)
+{
+    cli_program_main("console", run, argc, argv);
 }

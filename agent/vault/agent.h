@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The parts of `keymoot agent`. http.c receives and authenticates a request, request.c
- * parses it, and answer.c passes it to a handler in sys.c, kv.c or
- * transit.c. Each connection has a thread, on which these functions block.
+ * The agent's server for Vault's API. http.c receives and authenticates a request, request.c parses
+ * it, and answer.c passes it to a handler in sys.c, kv.c or transit.c. Each connection has a
+ * thread, on which these functions block.
  */
 #ifndef KM_AGENT_VAULT_AGENT_H
 #define KM_AGENT_VAULT_AGENT_H

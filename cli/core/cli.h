@@ -63,6 +63,7 @@ enum cli_flag {
     CLI_TAKES_WAIT = 1 << 9,     /* --wait, because the policy can demand approval for it */
     CLI_IS_THREADED = 1 << 10,   /* it has a thread per connection, so it locks more memory */
     CLI_PRINTS_LINES = 1 << 11,  /* it may print JSON lines, among which an error has no place */
+    CLI_IS_PROGRAM = 1 << 12,    /* keymoot-GROUP runs it; its function serves only for help */
 };
 
 /* A row of commands.def: `keymoot GROUP NAME`. `run` begins by calling cli_parse. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Locates keymootd and executes it. Main thread.
+ * Locates keymoot's other programs, and executes keymootd. Main thread.
  */
 #include "cli/core/daemon.h"
 
@@ -18,29 +18,29 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* Paths relative to this program's directory: the same directory, or sbin next to bin. */
-static const char *const places[] = {"keymootd", "../sbin/keymootd"};
+const char *cli_find_program(const char *name, char ret[PATH_MAX])
+{
+    static const char *const places[] = {"", "../sbin/"};
+    char self[PATH_MAX] = "";
+
+    if (readlink("/proc/self/exe", self, sizeof(self) - 1) < 0)
+        return name;
+
+    const char *directory = dirname(self);
+    for (size_t i = 0; i < KM_COUNT(places); i++)
+        if (snprintf(ret, PATH_MAX, "%s/%s%s", directory, places[i], name) < PATH_MAX &&
+            access(ret, X_OK) == 0)
+            return ret;
+
+    return name;
+}
 
 const char *cli_find_daemon(void)
 {
-    static char path[2 * PATH_MAX];
-
+    static char path[PATH_MAX];
     const char *named = getenv("KEYMOOTD");
-    if (named && named[0] != '\0')
-        return named;
 
-    char self[PATH_MAX];
-    ssize_t n = readlink("/proc/self/exe", self, sizeof(self) - 1);
-    self[n > 0 ? n : 0] = '\0';
-
-    const char *directory = dirname(self);
-    for (size_t i = 0; i < KM_COUNT(places); i++) {
-        snprintf(path, sizeof(path), "%s/%s", directory, places[i]);
-        if (access(path, X_OK) == 0)
-            return path;
-    }
-
-    return "keymootd";
+    return named && named[0] != '\0' ? named : cli_find_program("keymootd", path);
 }
 
 void cli_exec_daemon(char **arguments)

@@ -9,6 +9,8 @@
 #include "common/wire/tls_key.h"
 #include "server/backend/storage_key.h"
 
+#include <limits.h>
+
 /* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
 /* clang-format off */
 #define CLI_DEFAULT_SERVER_CONFIG_OPTION(target) \
@@ -18,7 +20,11 @@
 
 #define CLI_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
 
-/* Returns $KEYMOOTD, the path of a keymootd next to this program, or its name; static storage. */
+/* Writes the path of the program `name` in this program's directory, or in sbin next to that, and
+ * returns `ret`. If there is none, returns `name`, for a search in PATH. */
+const char *cli_find_program(const char *name, char ret[PATH_MAX]);
+
+/* Returns $KEYMOOTD, or else what cli_find_program finds for keymootd; static storage. */
 const char *cli_find_daemon(void);
 
 /* Executes keymootd with the NULL-terminated `arguments`. Returns only on failure, which it logs.

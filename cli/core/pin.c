@@ -52,6 +52,11 @@ void pin_init(void)
     unsetenv("KEYMOOT_PIN");
 }
 
+char **pin_get_environment(void)
+{
+    return initial_environment;
+}
+
 const char *pin_get_variable(const char *name)
 {
     for (char **entry = initial_environment; *entry; entry++) {

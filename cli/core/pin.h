@@ -23,6 +23,9 @@
 /* Remembers the environment, and removes KEYMOOT_PIN from it. Call it before the others. */
 void pin_init(void);
 
+/* Returns the environment as it was at pin_init (borrowed). */
+char **pin_get_environment(void);
+
 /* Returns the value that a variable had at pin_init (borrowed), or NULL if it was empty. */
 const char *pin_get_variable(const char *name);
 

@@ -2,6 +2,8 @@
 """The shell suites of the keymoot command, and its start."""
 
 import os
+import re
+import shutil
 import subprocess
 
 import pytest
@@ -41,3 +43,26 @@ def test_the_configuration_of_openssl_is_ignored(tmp_path):
 
     command = [BUILD / "keymoot", "pki", "init", "prod", "--ca-dir", tmp_path / "pki"]
     subprocess.run(command, env=os.environ | {"OPENSSL_CONF": str(configuration)}, check=True)
+
+
+@pytest.mark.parametrize(
+    "program, unused",
+    [
+        ("keymoot", "microhttpd|gnutls|nghttp2"),
+        ("keymoot-agent", "yaml|sqlite|gfshare"),
+        ("keymoot-console", "yaml|sqlite|gfshare|nghttp2|systemd"),
+    ],
+)
+def test_a_program_needs_only_the_libraries_that_it_uses(program, unused):
+    headers = subprocess.check_output(["readelf", "--dynamic", BUILD / program], text=True)
+    assert "[libcrypto" in headers
+    assert re.findall(rf"\[lib({unused})", headers) == []
+
+
+def test_a_missing_program_is_reported(tmp_path):
+    command = [shutil.copy(BUILD / "keymoot", tmp_path), "agent"]
+    environment = os.environ | {"PATH": str(tmp_path)}
+    process = subprocess.run(command, env=environment, capture_output=True, text=True)
+
+    assert process.returncode == 1
+    assert "cannot execute keymoot-agent" in process.stderr

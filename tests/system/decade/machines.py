@@ -30,7 +30,7 @@ cp -a /dev/{null,zero,random,urandom,fd,stdin,stdout,stderr} /mnt/dev
 mkdir -m 1777 /mnt/dev/shm
 mount --bind /mnt/dev /dev
 
-install $build/keymoot /usr/bin
+install $build/keymoot $build/keymoot-agent $build/keymoot-console /usr/bin
 install $build/keymootd $build/keymoot-keys /usr/sbin
 install -Dt /usr/lib/keymoot $build/.libs/keymoot-pkcs11.so
 install -t /usr/lib/keymoot $source/contrib/systemd/{scheduled-backup,ship-audit-log}

@@ -1,0 +1,67 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The agent's options and its help text. Main thread.
+ */
+#include "agent/options.h"
+
+#include "common/util/log.h"
+
+#define DEFAULT_ADDRESS "127.0.0.1:8200"
+#define DEFAULT_TIMEOUT_S 5 /* MariaDB waits 15 s */
+
+enum cli_exit agent_parse_options(struct agent_options *ret)
+{
+    const struct km_option options[] = {
+        {"bearer-file", KM_OPT_TEXT, &ret->bearer_file, "FILE",
+         .help = "the bearer token that programs must send as X-Vault-Token; also env:VARIABLE",
+         .alternatives = "@(kms|kmip)-*"},
+        {"generate", KM_OPT_FLAG, &ret->generates, NULL,
+         .help = "if that file does not exist, create it with a random token and mode 0600"},
+        {"listen", KM_OPT_TEXT, &ret->address, "HOST:PORT",
+         .help = "a loopback address (default: " DEFAULT_ADDRESS ")"},
+        {"vault-ciphertexts", KM_OPT_FLAG, &ret->decrypts_vault_format, NULL,
+         .help = "also decrypt what Vault has encrypted with keys that were imported from it"},
+        {"kms-socket", KM_OPT_PATH, &ret->kms_socket, "PATH",
+         .help = "serve Kubernetes' KMS API on this Unix socket; then --bearer-file is optional"},
+        {"kms-key", KM_OPT_TEXT, &ret->kms_key, "LABEL",
+         .help = "the AES key that encrypts for Kubernetes"},
+        {"kmip-certificate", KM_OPT_PATH, &ret->kmip.certificate_file, "FILE",
+         .help = "serve KMIP with this file from `kmip setup`; then --bearer-file is optional"},
+        {"kmip-listen", KM_OPT_TEXT, &ret->kmip.address, "HOST:PORT",
+         .help = "the address for KMIP (default: port " KMIP_PORT " on all addresses)"},
+        {"kmip-metrics", KM_OPT_TEXT, &ret->kmip.metrics_address, "HOST:PORT",
+         .help = "serve the KMIP gateway's /metrics here, over HTTP and without authentication"},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "Serves the token's secrets through Vault's KV API, version 2, and its keys through "
+        "the transit API. The mount is the token's label. With --kms-socket, it is the KMS v2 "
+        "plugin of Kubernetes' API server. With --kmip-certificate, it is a KMIP gateway. It "
+        "needs a client certificate, and renews it if it was enrolled.\n"
+        "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
+        "closes an HTTP connection without a status, and gives other clients an error. It runs "
+        "until SIGTERM or SIGINT.",
+        "--token db --pin-file db.pin --bearer-file db.bearer --generate",
+    };
+
+    cli_options.timeout_s = DEFAULT_TIMEOUT_S;
+    cli_parse(&usage);
+
+    if (!ret->kms_socket != !ret->kms_key)
+        return KM_LOG_FAILURE(CLI_USAGE, "give both --kms-socket and --kms-key, or neither");
+    if ((ret->kmip.address || ret->kmip.metrics_address) && !ret->kmip.certificate_file)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "--kmip-listen and --kmip-metrics need --kmip-certificate");
+    if (ret->address && !ret->bearer_file)
+        return KM_LOG_FAILURE(CLI_USAGE, "--listen needs --bearer-file");
+    if (ret->bearer_file && !ret->address)
+        ret->address = DEFAULT_ADDRESS;
+
+    return CLI_OK;
+}
+
+enum cli_exit cli_agent(void)
+{
+    return agent_parse_options(&(struct agent_options){0});
+}

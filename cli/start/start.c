@@ -1,0 +1,116 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * OpenSSL is initialized without the system's configuration, which might load keymoot's own
+ * PKCS#11 module. Main thread.
+ */
+#include "cli/start/start.h"
+
+#include "cli/client/context.h"
+#include "cli/core/daemon.h"
+#include "cli/core/pin.h"
+#include "cli/pki/workload.h"
+#include "cli/start/flags.h"
+#include "common/util/file.h"
+#include "common/util/log.h"
+
+#include <assert.h>
+#include <locale.h>
+#include <openssl/crypto.h>
+#include <string.h>
+#include <sys/prctl.h>
+
+#define SECURE_HEAP (64 * 1024) /* OpenSSL's locked memory for private keys */
+
+/* It also holds the random generators of each thread. */
+#define THREADED_SECURE_HEAP (2 * 1024 * 1024)
+
+enum cli_exit cli_start(void)
+{
+    if (!km_file_reserve_standard_fds())
+        return CLI_FAILED;
+
+    /* In the C locale, libsmartcols would escape non-ASCII characters. */
+    setlocale(LC_CTYPE, "");
+
+    km_terminal_open();
+    if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)
+        return CLI_FAILED;
+    if (OPENSSL_init_crypto(OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize OpenSSL; check its installation");
+
+    pin_init();
+    km_tls_key_set_filter(cli_unseal_tls_key);
+    return CLI_OK;
+}
+
+static void apply_defaults(const struct km_option *own)
+{
+    const unsigned flags = cli_invocation.command->flags;
+
+    if (!(flags & CLUSTER))
+        return;
+
+    context_default_config();
+
+    /* Finding the default token takes a request, so a workload gets its certificate first. */
+    if (flags & CLI_TAKES_PIN) {
+        enum cli_exit code = workload_prepare(flags & RENEW, flags & MACHINE /* waits */);
+        if (code != CLI_OK)
+            context_give_up(code);
+    }
+
+    context_default_token(own);
+}
+
+enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words)
+{
+    int n_skipped = command->name[0] != '\0';
+
+    /* A container cannot raise its limit on locked memory. */
+    if (!(command->flags & LOCKED))
+        km_secret_allow_unlocked();
+
+    cli_invocation.command = command;
+    cli_invocation.argc = n - n_skipped;
+    cli_invocation.argv = words + n_skipped;
+    cli_invocation.usage_status = CLI_USAGE;
+    cli_invocation.apply_defaults = apply_defaults;
+    return command->run();
+}
+
+enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n, char **words)
+{
+    /* OpenSSL calls mlock. A client command may run under an application's system call filter,
+     * which can end the process for that. */
+    bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
+    bool is_threaded = command->flags & CLI_IS_THREADED;
+    size_t heap_size = is_threaded ? THREADED_SECURE_HEAP : SECURE_HEAP;
+    int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32) : 1;
+
+    if (status == 0)
+        return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
+    if (status == 2 /* not locked */ && is_threaded)
+        km_log(KM_LOG_WARN, "cannot lock memory, so private keys may be written to swap; raise "
+                            "`ulimit -l` to 4096");
+
+    return cli_run_command(command, n, words);
+}
+
+void cli_program_main(const char *group, enum cli_exit (*run)(void), int argc, char **argv)
+{
+    /* The rows' functions are left out, because they would link every command. */
+    static struct cli_command commands[] = {
+#define COMMAND(group, name, run, flags, summary) {group, name, NULL, flags, summary},
+#include "cli/core/commands.def"
+#undef COMMAND
+    };
+    struct cli_command *command = commands;
+
+    while (strcmp(command->group, group) != 0)
+        command++;
+    assert(command->flags & PROGRAM);
+    command->run = run;
+
+    cli_exit_on_failure(cli_start());
+    cli_exit(cli_run_with_secure_heap(command, argc, argv));
+}

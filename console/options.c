@@ -1,0 +1,42 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The console's options and its help text. Main thread.
+ */
+#include "console/options.h"
+
+#include "cli/core/cli.h"
+
+#define DEFAULT_ADDRESS "127.0.0.1:0"
+#define DEFAULT_TIMEOUT_S 5
+
+void console_parse_options(struct console_options *ret)
+{
+    const struct km_option options[] = {
+        {"listen", KM_OPT_TEXT, &ret->address, "HOST:PORT",
+         .help = "a loopback address (default: 127.0.0.1 and a free port)"},
+        {"chart-js", KM_OPT_TEXT, &ret->chart_path, "FILE",
+         .help = "the Chart.js library (default: that of the package libjs-chart.js)"},
+        {"timeout", KM_OPT_NUMBER, &ret->timeout_s, "SECONDS",
+         .help = "time to wait for a reply (default: 5)", .min = 1, .max = 30},
+        {0},
+    };
+    const struct cli_usage usage = {
+        options,
+        "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
+        "certificates, identities, the policy, approvals, alerts and the audit log. It cannot "
+        "change anything. An auditor's or officer's "
+        "certificate shows all of this, and an operator's all but the audit log.\n"
+        "The command prints an address with a random access token, and runs until SIGTERM or "
+        "SIGINT.",
+        "--context prod-auditor",
+    };
+
+    *ret = (struct console_options){DEFAULT_ADDRESS, KM_CHART_JS, DEFAULT_TIMEOUT_S};
+    cli_parse(&usage);
+}
+
+enum cli_exit cli_console(void)
+{
+    console_parse_options(&(struct console_options){0});
+    return CLI_OK;
+}
