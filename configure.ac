@@ -42,13 +42,13 @@ another version, see server/raft/libraft_internals.h. For clients, use --disable
   AC_CHECK_HEADER([nng/nng.h], [], [AC_MSG_ERROR([nng/nng.h not found: install libnng-dev])])
   AC_CHECK_LIB([nng], [nng_stream_listener_alloc], [AC_SUBST([NNG_LIBS], [-lnng])],
     [AC_MSG_ERROR([libnng 1.5 or later not found: install libnng-dev])])
-  PKG_CHECK_MODULES([SQLITE], [sqlite3 >= 3.40])
-  PKG_CHECK_MODULES([SECCOMP], [libseccomp >= 2.5])])
+  PKG_CHECK_MODULES([SQLITE], [sqlite3 >= 3.40])])
 
 AM_COND_IF([TOOLS], [
   PKG_CHECK_MODULES([MICROHTTPD], [libmicrohttpd >= 0.9.75])
   PKG_CHECK_MODULES([GNUTLS], [gnutls >= 3.7])
   PKG_CHECK_MODULES([SYSTEMD], [libsystemd])
+  PKG_CHECK_MODULES([SECCOMP], [libseccomp >= 2.5])
   PKG_CHECK_MODULES([SMARTCOLS], [smartcols])
   PKG_CHECK_MODULES([GFSHARE], [libgfshare])
   PKG_CHECK_MODULES([SODIUM], [libsodium >= 1.0.18])

@@ -105,6 +105,8 @@ common_libkmtools_la_SOURCES = \
 	common/util/options.h \
 	common/util/result.c \
 	common/util/result.h \
+	common/util/sandbox.c \
+	common/util/sandbox.h \
 	common/util/terminal.c \
 	common/util/terminal.h \
 	common/util/try.h \

@@ -14,12 +14,11 @@ from test_module import POST_QUANTUM, PROGRAMS
 # The names for pkg-config, and a header of each library.
 SERVER_LIBRARIES = {
     "raft": "raft.h", "libuv": "uv.h", "nng": "nng/nng.h", "sqlite3": "sqlite3.h",
-    "libseccomp": "seccomp.h",
 }
 TOOL_LIBRARIES = {
     "libmicrohttpd": "microhttpd.h", "gnutls": "gnutls/gnutls.h", "smartcols": "libsmartcols.h",
     "libsystemd": "systemd/sd-daemon.h", "libgfshare": "libgfshare.h", "libsodium": "sodium.h",
-    "jansson": "jansson.h", "yaml-0.1": "yaml.h",
+    "jansson": "jansson.h", "yaml-0.1": "yaml.h", "libseccomp": "seccomp.h",
 }
 
 SUITES = [

@@ -7,6 +7,7 @@
 #ifndef KM_BACKEND_PROCESS_SANDBOX_H
 #define KM_BACKEND_PROCESS_SANDBOX_H
 
+#include "common/util/sandbox.h"
 #include "server/backend/hsm.h"
 
 /* Confines the HSM process and its descendants permanently. Call it before the process has threads
@@ -35,13 +36,7 @@ void km_sandbox_delay_kill(bool is_delayed);
  * and sets errno on failure. */
 bool km_sandbox_restrict_files(const struct km_hsm_conf *conf);
 
-/* The Landlock part of the other two sandboxes. Returns false and sets errno on failure. */
-bool km_sandbox_allow_only(const char *const *writable);
-
 /* True if `path` is `directory` or below it, after following symbolic links. Neither need exist. */
 bool km_sandbox_is_within(const char *path, const char *directory);
-
-/* What km_sandbox_allow_only leaves readable. The list ends with NULL. */
-extern const char *const km_sandbox_system_paths[];
 
 #endif

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The Landlock rules of the sandboxes. Vendors keep their files anywhere, so the HSM's rules have
+ * The Landlock rules of the HSM process. Vendors keep their files anywhere, so the rules have
  * to be a deny list, but Landlock can only allow. The directories above a protected path therefore
  * get no rule, and each of their other entries gets one. Nothing can be created, renamed or removed
  * in those directories, and files that appear there later are inaccessible.
@@ -16,23 +16,12 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <linux/landlock.h>
-#include <openssl/crypto.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
-#include <time.h>
 #include <unistd.h>
-
-#define RIGHT_REFER (1ULL << 13)    /* Landlock ABI 2 */
-#define RIGHT_TRUNCATE (1ULL << 14) /* Landlock ABI 3 */
-#define FILE_RIGHTS (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
-#define DIRECTORY_RIGHTS                                                                          \
-    (LANDLOCK_ACCESS_FS_REMOVE_DIR | LANDLOCK_ACCESS_FS_REMOVE_FILE |                             \
-     LANDLOCK_ACCESS_FS_MAKE_DIR | LANDLOCK_ACCESS_FS_MAKE_REG | LANDLOCK_ACCESS_FS_MAKE_SYM |    \
-     LANDLOCK_ACCESS_FS_MAKE_FIFO | LANDLOCK_ACCESS_FS_MAKE_SOCK | LANDLOCK_ACCESS_FS_MAKE_CHAR | \
-     LANDLOCK_ACCESS_FS_MAKE_BLOCK)
 
 #define PATHS_MAX 128 /* with the symbolic links that lead to them; also ends a loop of links */
 
@@ -242,7 +231,7 @@ static bool allow_file(const struct rules *rules, char *path, int fd)
     if (protection == READ_ONLY)
         rule.allowed_access = LANDLOCK_ACCESS_FS_READ_FILE;
     else if (!S_ISDIR(file.st_mode))
-        rule.allowed_access &= FILE_RIGHTS | RIGHT_TRUNCATE;
+        rule.allowed_access &= KM_LANDLOCK_FILE_RIGHTS | KM_LANDLOCK_TRUNCATE;
 
     /* EBADFD: a file of an internal file system, which Landlock does not restrict. */
     long rc = syscall(SYS_landlock_add_rule, rules->ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
@@ -290,26 +279,11 @@ static bool allow_entries(const struct rules *rules, char *directory)
     return is_ok;
 }
 
-/* Returns a ruleset that denies all the rights in `*ret_rights`, or -1. */
-static int new_ruleset(uint64_t *ret_rights)
-{
-    long abi = syscall(SYS_landlock_create_ruleset, NULL, 0, LANDLOCK_CREATE_RULESET_VERSION);
-
-    *ret_rights = FILE_RIGHTS | DIRECTORY_RIGHTS;
-    if (abi >= 2)
-        *ret_rights |= RIGHT_REFER;
-    if (abi >= 3)
-        *ret_rights |= RIGHT_TRUNCATE;
-
-    struct landlock_ruleset_attr attr = {.handled_access_fs = *ret_rights};
-    return (int)syscall(SYS_landlock_create_ruleset, &attr, sizeof(attr.handled_access_fs), 0);
-}
-
 static bool enforce(struct rules *rules)
 {
     char root[PATH_MAX] = "";
 
-    rules->ruleset = new_ruleset(&rules->rights);
+    rules->ruleset = km_sandbox_new_ruleset(&rules->rights);
     if (rules->ruleset < 0)
         return false;
 
@@ -339,55 +313,6 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
                  protect(rules, conf->read_only, READ_ONLY) &&
                  protect(rules, programs, READ_ONLY) && enforce(rules);
     free(rules);
-    return is_ok;
-}
-
-/* --- keymoot's own processes --- */
-
-/* Landlock itself protects the files in /proc that expose other processes. */
-const char *const km_sandbox_system_paths[] = {
-    "/dev/null", "/dev/urandom",   "/etc/nsswitch.conf",      "/etc/passwd", "/lib",
-    "/proc",     "/proc/self/exe", "/sys/devices/system/cpu", "/usr/lib",    "/usr/lib64",
-    NULL,
-};
-
-/* A path that cannot be opened gets no rule, and so stays inaccessible. */
-static void allow_paths(int ruleset, const char *const *paths, uint64_t rights)
-{
-    for (; *paths; paths++) {
-        struct landlock_path_beneath_attr rule = {rights, open(*paths, O_PATH | O_CLOEXEC)};
-        struct stat file;
-
-        if (rule.parent_fd < 0)
-            continue;
-
-        if (fstat(rule.parent_fd, &file) != 0 || !S_ISDIR(file.st_mode))
-            rule.allowed_access &= FILE_RIGHTS;
-        syscall(SYS_landlock_add_rule, ruleset, LANDLOCK_RULE_PATH_BENEATH, &rule, 0);
-        close(rule.parent_fd);
-    }
-}
-
-bool km_sandbox_allow_only(const char *const *writable)
-{
-    /* The monitor, or a command that an operator runs later, would follow a symbolic link. */
-    const uint64_t special_files =
-        LANDLOCK_ACCESS_FS_MAKE_SYM | LANDLOCK_ACCESS_FS_MAKE_CHAR | LANDLOCK_ACCESS_FS_MAKE_BLOCK;
-    uint64_t rights;
-
-    /* These read their files on first use. */
-    OPENSSL_init_crypto(OPENSSL_INIT_LOAD_CONFIG, NULL);
-    tzset();
-
-    int ruleset = new_ruleset(&rights);
-    if (ruleset < 0)
-        return false;
-
-    allow_paths(ruleset, km_sandbox_system_paths, LANDLOCK_ACCESS_FS_READ_FILE);
-    allow_paths(ruleset, writable, rights & ~special_files);
-
-    bool is_ok = syscall(SYS_landlock_restrict_self, ruleset, 0) == 0;
-    close(ruleset);
     return is_ok;
 }
 
