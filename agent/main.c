@@ -7,7 +7,7 @@
 #include "agent/kmip/listener.h"
 #include "agent/kms/grpc_server.h"
 #include "agent/kms/kms.h"
-#include "agent/options.h"
+#include "agent/sandbox.h"
 #include "agent/vault/agent.h"
 
 #include "cli/core/pin.h"
@@ -117,10 +117,15 @@ static void report_ready(const struct agent *agent, const struct agent_options *
     sd_notify(0, "READY=1");
 }
 
+static void close_kms_server(struct grpc_server **server)
+{
+    grpc_server_close(*server);
+}
+
 static enum cli_exit serve(struct agent *agent, struct agent_options *options)
 {
     struct kms kms = {agent->login, options->kms_key};
-    struct grpc_server *kms_server = NULL;
+    KM_CLEANUP(close_kms_server) struct grpc_server *kms_server = NULL;
     struct km_error error = {0};
     sigset_t signals;
 
@@ -130,16 +135,19 @@ static enum cli_exit serve(struct agent *agent, struct agent_options *options)
     sigaddset(&signals, SIGTERM);
     sigprocmask(SIG_BLOCK, &signals, NULL);
 
+    /* The sandbox denies new Unix sockets, and confines only the threads that start after it. */
     if (options->kms_socket &&
         grpc_server_open(options->kms_socket, kms_service(&kms), &kms_server, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; choose another --kms-socket",
                               options->kms_socket, error.reason);
 
-    if (options->address && agent_http_open(agent, options->address, &error) != KM_OK) {
-        grpc_server_close(kms_server);
+    KM_TRY(agent_sandbox_enter(options));
+
+    if (kms_server && !grpc_server_start(kms_server))
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot start a thread");
+    if (options->address && agent_http_open(agent, options->address, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
                               error.reason);
-    }
 
     enum cli_exit code = CLI_OK;
     if (options->kmip.certificate_file)
@@ -152,7 +160,6 @@ static enum cli_exit serve(struct agent *agent, struct agent_options *options)
 
     sd_notify(0, "STOPPING=1");
     kmip_listener_close(agent->kmip);
-    grpc_server_close(kms_server);
     if (options->address)
         local_http_close(&agent->http);
     return code;

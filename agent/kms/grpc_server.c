@@ -30,6 +30,7 @@
 struct grpc_server {
     struct grpc_service service;
     pthread_t thread;
+    bool is_started;
     atomic_bool is_stopping;
 
     struct pollfd sockets[CONNECTIONS_MAX + 1];
@@ -155,6 +156,12 @@ enum km_err grpc_server_open(const char *path, struct grpc_service service,
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
 
+    enum km_err err = listen_at(fd, path, error);
+    if (err) {
+        close(fd);
+        return err;
+    }
+
     struct grpc_server *server = cli_calloc(1, sizeof(*server));
 
     server->service = service;
@@ -162,17 +169,14 @@ enum km_err grpc_server_open(const char *path, struct grpc_service service,
         server->sockets[i] = (struct pollfd){.fd = -1, .events = POLLIN};
     server->sockets[LISTENER].fd = fd;
 
-    enum km_err err = listen_at(fd, path, error);
-    if (!err && pthread_create(&server->thread, NULL, run, server) != 0)
-        err = km_fail(error, KM_ERR_IO, "cannot start a thread");
-    if (err) {
-        close(fd);
-        free(server);
-        return err;
-    }
-
     *ret = server;
     return KM_OK;
+}
+
+bool grpc_server_start(struct grpc_server *server)
+{
+    server->is_started = pthread_create(&server->thread, NULL, run, server) == 0;
+    return server->is_started;
 }
 
 void grpc_server_close(struct grpc_server *server)
@@ -183,7 +187,8 @@ void grpc_server_close(struct grpc_server *server)
     /* Shutting the listener down ends the thread's poll. */
     server->is_stopping = true;
     (void)shutdown(server->sockets[LISTENER].fd, SHUT_RDWR);
-    pthread_join(server->thread, NULL);
+    if (server->is_started)
+        pthread_join(server->thread, NULL);
 
     for (size_t i = 0; i < CONNECTIONS_MAX; i++)
         close_connection(server, i);

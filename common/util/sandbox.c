@@ -74,22 +74,23 @@ static const int forbidden[] = {
     /* Landlock does not restrict changes of modes, owners and ACLs, which would open a key file to
        other users. */
     SCMP_SYS(chmod),
-    SCMP_SYS(fchmod),
     SCMP_SYS(fchmodat),
     SCMP_SYS(chown),
-    SCMP_SYS(fchown),
     SCMP_SYS(lchown),
     SCMP_SYS(fchownat),
     SCMP_SYS(setxattr),
-    SCMP_SYS(fsetxattr),
     SCMP_SYS(lsetxattr),
     SCMP_SYS(removexattr),
-    SCMP_SYS(fremovexattr),
     SCMP_SYS(lremovexattr),
     NR_FCHMODAT2,
     NR_SETXATTRAT,
     NR_REMOVEXATTRAT,
 };
+
+/* The same changes through a descriptor. The agent needs them, because a file that it renews keeps
+ * its permissions. */
+static const int open_file_changes[] = {SCMP_SYS(fchmod), SCMP_SYS(fchown), SCMP_SYS(fsetxattr),
+                                        SCMP_SYS(fremovexattr)};
 
 /* Allowed only if the first argument is this process. */
 static const int signals[] = {SYS_kill, SYS_tgkill, SYS_rt_sigqueueinfo, SYS_rt_tgsigqueueinfo};
@@ -123,7 +124,7 @@ static int deny_truncation(scmp_filter_ctx filter)
 }
 
 /* A local service, such as a service manager or an HSM's daemon, would act outside the sandbox. The
- * network process keeps local datagrams, for syslog and sd_notify. */
+ * network process and the agent keep local datagrams, for syslog and sd_notify. */
 static int deny_sockets(scmp_filter_ctx filter, enum km_sandbox_role role)
 {
     _Static_assert((SOCK_STREAM & SOCK_SEQPACKET & ~SOCK_DGRAM) == 1,
@@ -149,6 +150,9 @@ static bool restrict_calls(enum km_sandbox_role role)
     for (size_t i = 0; i < KM_COUNT(forbidden) && rc == 0; i++)
         rc = seccomp_rule_add(filter, DENY, forbidden[i], 0);
 
+    for (size_t i = 0; role != KM_SANDBOX_AGENT && i < KM_COUNT(open_file_changes) && rc == 0; i++)
+        rc = seccomp_rule_add(filter, DENY, open_file_changes[i], 0);
+
     for (size_t i = 0; i < KM_COUNT(signals) && rc == 0; i++)
         rc = seccomp_rule_add(filter, DENY, signals[i], 1,
                               SCMP_A0(SCMP_CMP_NE, (scmp_datum_t)getpid()));
@@ -173,13 +177,16 @@ static bool restrict_calls(enum km_sandbox_role role)
     return rc == 0;
 }
 
-/* A server that runs as root keeps only access to other users' files, and the rights to lock memory
- * and to bind low ports. A unit may grant the last one and forbid dropping it, so the key process,
- * which has no sockets, keeps it too. */
+/* A process that runs as root keeps only access to other users' files, and the rights to lock
+ * memory and to bind low ports. A unit may grant the last one and forbid dropping it, so the key
+ * process, which has no sockets, keeps it too. The agent keeps the right to preserve a file's
+ * owner. */
 static bool drop_capabilities(enum km_sandbox_role role)
 {
     const uint32_t ports = role == KM_SANDBOX_HSM ? 0 : 1u << CAP_NET_BIND_SERVICE;
-    const uint32_t kept = 1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK | ports;
+    const uint32_t owners = role == KM_SANDBOX_AGENT ? 1u << CAP_CHOWN : 0;
+    const uint32_t kept =
+        1u << CAP_DAC_OVERRIDE | 1u << CAP_FOWNER | 1u << CAP_IPC_LOCK | ports | owners;
     struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
     struct __user_cap_data_struct sets[2];
 
@@ -240,7 +247,7 @@ static void allow_paths(int ruleset, const char *const *paths, uint64_t rights)
     }
 }
 
-bool km_sandbox_allow_only(const char *const *writable)
+bool km_sandbox_allow_only(const char *const *readable, const char *const *writable)
 {
     /* The monitor, or a command that an operator runs later, would follow a symbolic link. */
     const uint64_t special_files =
@@ -256,6 +263,7 @@ bool km_sandbox_allow_only(const char *const *writable)
         return false;
 
     allow_paths(ruleset, km_sandbox_system_paths, LANDLOCK_ACCESS_FS_READ_FILE);
+    allow_paths(ruleset, readable, LANDLOCK_ACCESS_FS_READ_FILE);
     allow_paths(ruleset, writable, rights & ~special_files);
 
     bool is_ok = syscall(SYS_landlock_restrict_self, ruleset, 0) == 0;

@@ -13,15 +13,15 @@
 #define KM_LANDLOCK_FILE_RIGHTS (LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_WRITE_FILE)
 #define KM_LANDLOCK_TRUNCATE (1ULL << 14) /* Landlock ABI 3 */
 
-enum km_sandbox_role { KM_SANDBOX_HSM, KM_SANDBOX_KEY, KM_SANDBOX_NETWORK };
+enum km_sandbox_role { KM_SANDBOX_HSM, KM_SANDBOX_KEY, KM_SANDBOX_NETWORK, KM_SANDBOX_AGENT };
 
 /* Gives up the capabilities and system calls that `role` does not need. Returns false on failure.
  * Call it before the Landlock rules are enforced. */
 bool km_sandbox_restrict_calls(enum km_sandbox_role role);
 
-/* Leaves access only to the system paths, and to the `writable` files and directories. The list
- * ends with NULL. Returns false on failure. */
-bool km_sandbox_allow_only(const char *const *writable);
+/* Leaves access only to the system paths, and to the files and directories in the two lists, which
+ * end with NULL. Returns false on failure. */
+bool km_sandbox_allow_only(const char *const *readable, const char *const *writable);
 
 /* What km_sandbox_allow_only leaves readable. The list ends with NULL. */
 extern const char *const km_sandbox_system_paths[];

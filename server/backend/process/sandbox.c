@@ -16,6 +16,8 @@
 
 #define KILL_DELAY_S 15
 
+static const char *const no_paths[] = {NULL};
+
 static bool is_entered;
 static volatile sig_atomic_t parent_pid;
 
@@ -72,7 +74,7 @@ enum km_err km_sandbox_enter(const struct km_hsm_conf *conf, struct km_error *er
 void km_sandbox_enter_key_process(void)
 {
     restrict_process(KM_SANDBOX_KEY);
-    km_sandbox_allow_only((const char *[]){NULL});
+    km_sandbox_allow_only(no_paths, no_paths);
 }
 
 static void warn_without(const char *part)
@@ -87,7 +89,7 @@ void km_sandbox_enter_network_process(const char *const *writable)
 {
     if (!km_sandbox_restrict_calls(KM_SANDBOX_NETWORK))
         warn_without("seccomp");
-    if (!km_sandbox_allow_only(writable))
+    if (!km_sandbox_allow_only(no_paths, writable))
         warn_without("Landlock");
 }
 

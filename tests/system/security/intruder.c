@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Preloaded into a server, this stands for an exploit: SIGUSR2 runs the interpreter $INTRUDER with
- * the script $INTRUDER_SCRIPT, in the sandbox and with all descriptors of the network process.
+ * Preloaded into a server or an agent, this stands for an exploit: SIGUSR2 runs the interpreter
+ * $INTRUDER with the script $INTRUDER_SCRIPT, in the process's sandbox and with its descriptors.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>

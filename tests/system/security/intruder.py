@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs inside the network process's sandbox (intruder.c). It evaluates the expressions in the file
+"""Runs inside a server's or agent's sandbox (intruder.c). It evaluates the expressions in the file
 "attempts", and writes those that succeed to the file "succeeded"."""
 
 import contextlib

@@ -17,6 +17,8 @@ from pathlib import Path
 import pytest
 from fixture import BUILD, USER_PIN, ClusterTest, master_key, mechanism, outcome, process, reference
 from fixture import TEST_POLICY, require_ok, wait_until, wire
+from fixture.agent import Agent
+from fixture.enrollment import enroll
 
 
 class SeparationTest(ClusterTest):
@@ -95,6 +97,23 @@ class Memory(SeparationTest):
                 self.assertEqual(process.find_in_memory(pid, [control, *secrets]), {control})
 
 
+def intruder_environment(directory):
+    """Copies the intruder to a directory in which the sandbox may write."""
+    return {
+        "LD_PRELOAD": str(BUILD / "tests/system/security/intruder.so"),
+        "ASAN_OPTIONS": os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0",
+        "INTRUDER": shutil.copy(sys.executable, directory),
+        "INTRUDER_SCRIPT": shutil.copy(Path(__file__).with_name("intruder.py"), directory),
+    }
+
+
+def successful(victim, directory, attempts):
+    (directory / "attempts").write_text(json.dumps(attempts))
+    victim.send_signal(signal.SIGUSR2)
+    wait_until((directory / "succeeded").exists, "the intruder has finished")
+    return json.loads((directory / "succeeded").read_text())
+
+
 @pytest.mark.root
 @pytest.mark.landlock
 class Intruder(SeparationTest):
@@ -103,22 +122,11 @@ class Intruder(SeparationTest):
         plain = self.cluster.new_token("plain")
         built_in = plain.import_secret(self.marker, SENSITIVE=True, EXTRACTABLE=False)
         self.data = self.server.directory / "data"
-        self.server.environment |= {
-            "LD_PRELOAD": str(BUILD / "tests/system/security/intruder.so"),
-            "ASAN_OPTIONS": os.environ.get("ASAN_OPTIONS", "") + ":verify_asan_link_order=0",
-            "INTRUDER": shutil.copy(sys.executable, self.data),
-            "INTRUDER_SCRIPT": shutil.copy(Path(__file__).with_name("intruder.py"), self.data),
-        }
+        self.server.environment |= intruder_environment(self.data)
         self.cluster.restart()
         self.user = self.user.clone()
         self.assert_key_works()
         self.assert_ok(plain.clone().login().encrypt(built_in))
-
-    def successful(self, attempts):
-        (self.data / "attempts").write_text(json.dumps(attempts))
-        self.server.process.send_signal(signal.SIGUSR2)
-        wait_until((self.data / "succeeded").exists, "the intruder has finished")
-        return json.loads((self.data / "succeeded").read_text())
 
     def test_code_in_the_network_process_reaches_no_key(self):
         master_key.install_next([self.server])
@@ -154,7 +162,7 @@ class Intruder(SeparationTest):
             f"open('{directory}/new', 'x')",
             f"socket.socket(socket.AF_UNIX).connect('{directory}/service')",
         ]
-        self.assertEqual(self.successful(allowed + forbidden), allowed)
+        self.assertEqual(successful(self.server.process, self.data, allowed + forbidden), allowed)
 
         # The intruder can read these files and this memory, after both back ends have used the key.
         text = master_key.key_file(self.server).read_text().strip()
@@ -164,6 +172,40 @@ class Intruder(SeparationTest):
         self.assertEqual({value for value in [control, *keys] if value in files}, {control})
         found = process.find_in_memory(self.server.process.pid, [control, *keys])
         self.assertEqual(found, {control})
+
+
+@pytest.mark.landlock
+class IntruderInTheAgent(ClusterTest):
+    def test_code_in_the_agent_reaches_only_its_own_files(self):
+        cluster = self.start_cluster()
+        cluster.new_token("db")
+        (server,) = cluster.servers
+        own = enroll(cluster, "client/machine")
+        agent = Agent(self, cluster, own / "client.conf")
+        agent.environment |= intruder_environment(own)
+        agent.start()
+
+        service = self.enterContext(socket.socket(socket.AF_UNIX))
+        service.bind(str(own / "service"))
+        service.listen()
+
+        # The intruder is a child of the main thread, so check the other threads too.
+        threads = list(Path(f"/proc/{agent.process.pid}/task").glob("*/status"))
+        filters = {re.search(r"Seccomp_filters:.*", path.read_text())[0] for path in threads}
+        self.assertGreater(len(threads), 1)
+        self.assertEqual(len(filters), 1)
+
+        allowed = ["open('client.crt', 'a')", f"open('{agent.pin_file}')"]
+        forbidden = [
+            f"open('{agent.pin_file}', 'a')",
+            f"open('{master_key.key_file(server)}')",
+            f"os.chmod('{master_key.key_file(server)}', 0o644)",
+            f"open('{cluster.directory}/new', 'x')",
+            "os.posix_spawn('/bin/true', ['true'], {})",
+            f"os.kill({server.process.pid}, 0)",
+            "socket.socket(socket.AF_UNIX).connect('service')",
+        ]
+        self.assertEqual(successful(agent.process, own, allowed + forbidden), allowed)
 
 
 class Files(SeparationTest):
