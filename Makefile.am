@@ -32,6 +32,7 @@ include common/local.mk
 include module/local.mk
 if TOOLS
 include server/local.mk
+include libclient/local.mk
 include cli/local.mk
 include agent/local.mk
 include console/local.mk

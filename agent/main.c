@@ -10,6 +10,7 @@
 #include "agent/sandbox.h"
 #include "agent/vault/agent.h"
 
+#include "cli/client/login.h"
 #include "cli/core/pin.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/workload.h"

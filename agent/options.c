@@ -47,6 +47,7 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
 
     cli_options.timeout_s = DEFAULT_TIMEOUT_S;
     cli_parse(&usage);
+    ret->kmip.timeout_s = cli_options.timeout_s;
 
     if (!ret->kms_socket != !ret->kms_key)
         return KM_LOG_FAILURE(CLI_USAGE, "give both --kms-socket and --kms-key, or neither");

@@ -9,7 +9,7 @@
 #include "cli/commands.h"
 
 #include "cli/client/context.h"
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/policy.h"
 #include "common/util/array.h"

@@ -14,8 +14,8 @@ cli_libkmcli_a_CFLAGS = $(cli_flags)
 cli_flags = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
 cli_link_flags = $(AM_LDFLAGS) -Wl,--as-needed
-cli_libs = cli/libkmcli.a $(server_libs) $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) \
-	$(SODIUM_LIBS) -lpthread -ldl
+cli_libs = cli/libkmcli.a libclient/libkmclient.a $(server_libs) $(CRYPTO_LIBS) \
+	$(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SODIUM_LIBS) -lpthread -ldl
 
 # The console's style sheet is compiled into the program, as one string, for the drills' reports.
 BUILT_SOURCES += cli/drill/style.inc
@@ -77,19 +77,12 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/defaults.c \
 	cli/client/key.c \
 	cli/client/key.h \
-	cli/client/key_request.c \
-	cli/client/key_request.h \
-	cli/client/key_template.c \
-	cli/client/key_template.h \
 	cli/client/login.c \
 	cli/client/login.h \
-	cli/client/secret.c \
-	cli/client/secret.h \
 	cli/client/server_list.c \
 	cli/client/server_list.h \
 	cli/client/signer.c \
 	cli/client/signer.h \
-	cli/client/wrapped_key.h \
 	cli/cluster/add.c \
 	cli/cluster/backup.c \
 	cli/cluster/caller_status.c \
@@ -127,6 +120,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/process.h \
 	cli/core/progress.c \
 	cli/core/progress.h \
+	cli/core/values.c \
 	cli/doctor/cluster.c \
 	cli/doctor/doctor.c \
 	cli/doctor/doctor.h \

@@ -5,8 +5,7 @@
  */
 #include "agent/core/cipher.h"
 
-#include "cli/client/key_request.h"
-#include "cli/envelope/format.h"
+#include "libclient/key_request.h"
 
 #include <openssl/evp.h>
 #include <openssl/rand.h>
@@ -22,6 +21,13 @@ void agent_bytes_free(ProtobufCBinaryData *bytes)
 {
     OPENSSL_clear_free(bytes->data, bytes->len);
     *bytes = (ProtobufCBinaryData){0};
+}
+
+static enum km_err new_data_key(struct km_secret *ret, struct km_error *error)
+{
+    if (km_secret_new(ret, DATA_KEY_LEN) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
+    return KM_OK;
 }
 
 static enum km_err allocate(size_t len, ProtobufCBinaryData *ret, struct km_error *error)
@@ -77,7 +83,7 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
 
     enum km_err err = allocate(plaintext.len + OVERHEAD, &output, error);
     if (!err)
-        err = envelope_new_secret(&data_key, DATA_KEY_LEN, error);
+        err = new_data_key(&data_key, error);
     if (err)
         return err;
 
@@ -112,7 +118,7 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
 
     enum km_err err = allocate(ciphertext.len - OVERHEAD, &output, error);
     if (!err)
-        err = envelope_new_secret(&data_key, DATA_KEY_LEN, error);
+        err = new_data_key(&data_key, error);
     if (err)
         return err;
 

@@ -7,7 +7,7 @@
 #ifndef KM_AGENT_CORE_CIPHER_H
 #define KM_AGENT_CORE_CIPHER_H
 
-#include "cli/client/login.h"
+#include "libclient/login.h"
 
 /* All data is borrowed. */
 struct agent_cipher {

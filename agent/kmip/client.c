@@ -4,7 +4,8 @@
  */
 #include "agent/kmip/client.h"
 
-#include "cli/client/key_template.h"
+#include "cli/core/cli.h"
+#include "libclient/key_template.h"
 #include "common/util/sanitize.h"
 
 #include <string.h>

@@ -6,7 +6,7 @@
 #ifndef KM_AGENT_KMIP_CLIENT_H
 #define KM_AGENT_KMIP_CLIENT_H
 
-#include "cli/client/login.h"
+#include "libclient/login.h"
 
 #include <openssl/x509.h>
 

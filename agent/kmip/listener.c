@@ -15,6 +15,7 @@
 #include "agent/kmip/client.h"
 #include "agent/kmip/metrics.h"
 #include "agent/kmip/tls.h"
+#include "cli/core/cli.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log_limiter.h"
@@ -71,6 +72,7 @@ struct kmip_listener {
     struct login *login;
     const char *certificate_file;
     uint64_t certificate_stamp;
+    unsigned timeout_s;
     SSL_CTX *tls;
     int fd;
     unsigned connections_max; /* of each kind */
@@ -163,7 +165,8 @@ static struct account *account_of(struct kmip_listener *listener, X509 *certific
  * identity's threads, or from registering so many sessions that another's ends before its use. */
 static bool begin_turn(struct connection *connection)
 {
-    const struct timespec until = km_clock_after(CLOCK_MONOTONIC, cli_options.timeout_s * 1000ull);
+    const struct timespec until =
+        km_clock_after(CLOCK_MONOTONIC, connection->listener->timeout_s * 1000ull);
     pthread_mutex_t *lock = &connection->listener->lock;
     struct account *account = connection->account;
     int status = 0;
@@ -546,6 +549,7 @@ enum cli_exit kmip_listener_open(struct login *login, struct kmip_settings *sett
 
     listener->login = login;
     listener->certificate_file = settings->certificate_file;
+    listener->timeout_s = settings->timeout_s;
     listener->fd = -1;
     listener->connections_max = max;
     pthread_mutex_init(&listener->lock, NULL);

@@ -6,7 +6,7 @@
 #ifndef KM_AGENT_KMIP_LISTENER_H
 #define KM_AGENT_KMIP_LISTENER_H
 
-#include "cli/client/login.h"
+#include "libclient/login.h"
 
 #define KMIP_PORT "5696" /* assigned by IANA */
 
@@ -14,6 +14,7 @@ struct kmip_settings {
     const char *certificate_file; /* see kmip_tls_load; it is read again when it changes */
     const char *address;          /* NULL: KMIP_PORT on all addresses */
     const char *metrics_address;  /* may be NULL */
+    unsigned timeout_s;           /* of a message's wait for others of its client */
 };
 
 struct kmip_listener;

@@ -5,11 +5,13 @@
  */
 #include "agent/kmip/call.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
+#include "libclient/key_request.h"
+#include "libclient/key_template.h"
 #include "common/util/clock.h"
 #include "common/util/random_id.h"
 #include "common/util/sanitize.h"
+
+#include <stdio.h>
 
 #define LABEL_SIZE (KM_NAME_MAX + 1 + KMIP_NAME_MAX + 1)
 #define PAUSE_MS 3000

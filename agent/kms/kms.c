@@ -7,7 +7,7 @@
 #include "agent/kms/kms.h"
 
 #include "agent/core/cipher.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 #include "agent/kms/kms.pb-c.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
@@ -15,6 +15,7 @@
 
 #include <byteswap.h>
 #include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 

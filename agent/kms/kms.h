@@ -7,7 +7,7 @@
 #define KM_AGENT_KMS_KMS_H
 
 #include "agent/kms/grpc.h"
-#include "cli/client/login.h"
+#include "libclient/login.h"
 
 struct kms {
     struct login *login;

@@ -8,7 +8,7 @@
 #define KM_AGENT_VAULT_AGENT_H
 
 #include "agent/vault/request.h"
-#include "cli/client/login.h"
+#include "libclient/login.h"
 #include "server/net/local_http.h"
 
 #include "common/util/secret.h"

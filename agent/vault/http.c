@@ -5,6 +5,8 @@
  */
 #include "agent/vault/agent.h"
 
+#include "cli/core/cli.h"
+
 #include <stdlib.h>
 #include <string.h>
 

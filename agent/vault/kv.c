@@ -7,6 +7,8 @@
 
 #include "agent/vault/kv.h"
 
+#include "cli/core/cli.h"
+
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The parts of the agent's key-value API. The functions block; their errors are those of
- * cli/client/secret.h. Any thread.
+ * libclient/secret.h. Any thread.
  */
 #ifndef KM_AGENT_VAULT_KV_H
 #define KM_AGENT_VAULT_KV_H
 
 #include "agent/vault/agent.h"
-#include "cli/client/secret.h"
+#include "libclient/secret.h"
 
 #define KV_PLAIN_FIELD "data" /* the one field of a secret that is not a JSON object */
 

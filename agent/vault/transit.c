@@ -6,7 +6,7 @@
 #include "agent/vault/transit.h"
 
 #include "agent/core/cipher.h"
-#include "cli/envelope/format.h"
+#include "libclient/wrapped_key.h"
 #include "common/pkcs11/attr.h"
 
 #include <openssl/rand.h>

@@ -7,7 +7,7 @@
 #define KM_AGENT_VAULT_TRANSIT_H
 
 #include "agent/vault/agent.h"
-#include "cli/client/signer.h"
+#include "libclient/signer.h"
 
 /* The key of one request. Nothing is kept between requests, so a revocation has effect at once. */
 struct transit_key {

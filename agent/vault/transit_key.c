@@ -5,9 +5,9 @@
  */
 #include "agent/vault/transit.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
-#include "cli/pki/identity.h"
+#include "cli/core/cli.h"
+#include "libclient/key_request.h"
+#include "libclient/key_template.h"
 #include "common/util/array.h"
 
 #include <openssl/pem.h>
@@ -193,9 +193,10 @@ static json_t *encode_public_key(const EVP_PKEY *key)
 
     BIO *bio = BIO_new(BIO_s_mem());
     if (bio && PEM_write_bio_PUBKEY(bio, key) == 1) {
-        ProtobufCBinaryData pem = identity_bio_bytes(bio);
+        char *pem = NULL;
+        long pem_len = BIO_get_mem_data(bio, &pem);
 
-        text = json_stringn((const char *)pem.data, pem.len);
+        text = json_stringn(pem, (size_t)pem_len);
     }
 
     BIO_free(bio);
@@ -311,7 +312,7 @@ static enum km_err choose_algorithm(const json_t *parameters, struct key_algorit
         return km_fail(error, KM_ERR_ARG,
                        "`type` is not supported; docs/reference/vault.md lists the types");
 
-    *ret = *key_algorithm_find(types[i].algorithm);
+    *ret = *key_algorithm_find(types[i].algorithm, NULL);
     if (len == 0 && ret->key_type == CKK_GENERIC_SECRET)
         len = HMAC_KEY_LEN_DEFAULT;
     if (len == 0)
@@ -332,7 +333,7 @@ static enum km_err generate(struct transit_key *key, const struct key_algorithm 
     struct km_error ignored = {0};
     struct new_key new_key;
 
-    if (new_key_init(&options, algorithm->key_type, &new_key) != CLI_OK)
+    if (new_key_try_init(&options, algorithm->key_type, &new_key, NULL) != KM_OK)
         return km_fail(error, KM_ERR_CRYPTO, "cannot choose the key's id");
     if (new_key_generate(key->agent->login, &new_key, algorithm, error) == CLI_OK)
         return load(key, error);

@@ -5,8 +5,8 @@
  */
 #include "cli/client/certificate.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
+#include "libclient/key_request.h"
+#include "cli/client/key.h"
 #include "cli/core/pin.h"
 #include "common/crypto/cert.h"
 #include "common/util/array.h"

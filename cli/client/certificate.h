@@ -7,7 +7,7 @@
 #ifndef KM_CLI_CLIENT_CERTIFICATE_H
 #define KM_CLI_CLIENT_CERTIFICATE_H
 
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
 #include "common/util/expiry.h"
 
 #include <openssl/x509.h>

@@ -10,16 +10,12 @@
 #define KM_CLI_CLIENT_CLUSTER_H
 
 #include "cli/core/cli.h"
-
-#include "common/client/client.h"
-#include "common/wire/message.h"
+#include "libclient/call.h"
 
 #include <limits.h>
 
 #define CLUSTER_RECONFIGURE_S 30 /* default timeout of a membership change */
 #define CLUSTER_STEP_S 8         /* timeout of one request within a longer procedure */
-
-#define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
 
 /* The arguments that select a server. */
 struct cluster_selector {
@@ -59,12 +55,6 @@ void cluster_connect_for_reconfigure(unsigned timeout_s);
 struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
                                       unsigned timeout_ms, bool is_pinned);
 
-/* True if the certificate of `client` has `role`. */
-bool cluster_has_role(struct km_client *client, enum km_role role);
-
-/* True if the certificate of `client` was issued for a JWT. */
-bool cluster_is_workload(struct km_client *client);
-
 /* Returns the name, zone and address of `server` as a line of client.conf. */
 struct km_client_server cluster_address_of(const Kmw__Server *server);
 
@@ -75,18 +65,10 @@ const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE]);
 
 /* --- requests --- */
 
-/* Frees `*reply`, which may be NULL. */
-void cluster_free_reply(Kmw__Reply **reply);
-
-/* Marks a local pointer whose reply is freed when it goes out of scope. */
-#define CLUSTER_AUTO_FREE __attribute__((cleanup(cluster_free_reply)))
-
-/* Sends `request`, which must be safe to retry. Sets `*ret` only if the reply is CKR_OK and has the
- * result that cluster.c lists for the operation, if any. With a NULL `ret`, it drops the reply. */
+/* Sends `request` with call_send, and applies --wait and --dry-run. */
 enum cli_exit cluster_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret);
 
-/* As cluster_call, but returns the reason instead of logging it. The reason ends with the
- * request's id if a server may have executed or refused it. `error` may be NULL. */
+/* As cluster_call, but returns the reason instead of logging it. `error` may be NULL. */
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error);
 
@@ -94,9 +76,6 @@ enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, 
  * the next request, apart from a login, only asks the servers whether they would make its change.
  * The command then exits with their answer. Until then the caller must change nothing itself. */
 void cluster_confirm_or_exit(const char *question);
-
-/* True if two errors have the same reason, apart from the request ids. */
-bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
 
 /* As cluster_try_call, but asks only `server`. The timeout is request->timeout_ms, or a second
  * plus a few round trips. */
@@ -114,11 +93,6 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
 /* Lists the tokens that the caller can see. Sets `*ret`, whose `token_list` is not NULL, only on
  * success. */
 enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret);
-
-/* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
-enum cli_exit cluster_try_find_token(struct km_client *client, const char *label,
-                                     Kmw__Reply **ret_reply, Kmw__TokenInfo **ret,
-                                     struct km_error *error);
 
 /* --- cluster status; `cluster_status` is never NULL in these replies --- */
 

@@ -5,10 +5,8 @@
  */
 #include "cli/client/key.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
+#include "libclient/key_request.h"
 #include "common/pkcs11/cryptoki.h"
-#include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -22,8 +20,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-
-#define INVALID_ID "--id takes the key's CKA_ID in hexadecimal, not '%s'"
 
 static const struct cli_column columns[] = {
     {"TOKEN", "token"},
@@ -66,147 +62,15 @@ static const struct {
     {CKK_GENERIC_SECRET, "secret"},
 };
 
-static const char *const states[] = {
-    [KMW__KEY_STATE__KEY_ACTIVE] = "active",
-    [KMW__KEY_STATE__KEY_SUSPENDED] = "suspended",
-    [KMW__KEY_STATE__KEY_DEACTIVATED] = "deactivated",
-    [KMW__KEY_STATE__KEY_COMPROMISED] = "compromised",
-    [KMW__KEY_STATE__KEY_PRE_ACTIVATION] = "pre-activation",
-    [KMW__KEY_STATE__KEY_DESTROYED] = "destroyed",
-};
-
 /* --- finding --- */
-
-bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)
-{
-    size_t len = strlen(text);
-    if (len == 0 || len % 2 != 0 || len / 2 > max || !km_hex_decode(text, ret, len / 2))
-        return false;
-
-    *ret_len = len / 2;
-    return true;
-}
-
-bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len)
-{
-    if (key_read_hex(text, ret, KEY_ID_MAX, ret_len))
-        return true;
-
-    km_log(KM_LOG_ERROR, INVALID_ID, text);
-    return false;
-}
-
-/* Converts the selector to a search template. Returns false if --id is invalid. */
-static bool build_template(const struct key_selector *selector, struct key_template *template,
-                           uint8_t id[KEY_ID_MAX])
-{
-    size_t len = 0;
-
-    if (selector->id && !key_read_hex(selector->id, id, KEY_ID_MAX, &len))
-        return false;
-
-    key_template_init(template);
-    if (selector->id)
-        key_template_add(template, CKA_ID, id, len);
-    if (selector->label)
-        key_template_add(template, CKA_LABEL, selector->label, strlen(selector->label));
-    if (selector->object)
-        key_template_add(template, CKA_UNIQUE_ID, selector->object, strlen(selector->object));
-    if (selector->wants_certificates)
-        key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
-    if (selector->wants_secrets) {
-        key_template_add_ulong(template, CKA_CLASS, CKO_DATA);
-        key_template_add_bool(template, CKA_KEYMOOT_SECRET, true);
-    }
-
-    return true;
-}
-
-/* Appends the keys in `reply` to the list, which takes ownership of the reply. */
-static void add_page(struct key_list *list, Kmw__Reply *reply)
-{
-    const Kmw__KeyListReply *page = reply->key_list;
-    size_t n_kept = page->n_keys;
-
-    if (list->consume) {
-        list->consume(list->arg, page->keys, page->n_keys);
-        n_kept = 0;
-        if (list->n_replies > 0)
-            kmw__reply__free_unpacked(list->replies[--list->n_replies], NULL);
-    }
-
-    Kmw__Reply **replies = realloc(list->replies, (list->n_replies + 1) * sizeof(*replies));
-    Kmw__KeyInfo **keys = realloc(list->keys, (list->n + n_kept + 1) * sizeof(*keys));
-
-    cli_check_allocation(replies && keys);
-    list->replies = replies;
-    list->keys = keys;
-    list->replies[list->n_replies++] = reply;
-
-    for (size_t i = 0; i < n_kept; i++)
-        list->keys[list->n++] = page->keys[i];
-}
-
-void key_list_free(struct key_list *list)
-{
-    for (size_t i = 0; i < list->n_replies; i++)
-        kmw__reply__free_unpacked(list->replies[i], NULL);
-    free(list->replies);
-    free(list->keys);
-    *list = (struct key_list){0};
-}
-
-/* Sends the requests through `login` or, if that is NULL, through `client` to `token`. */
-static enum cli_exit fetch_pages(struct login *login, struct km_client *client,
-                                 ProtobufCBinaryData token, const struct key_selector *selector,
-                                 struct key_list *ret, struct km_error *error)
-{
-    Kmw__KeyList list = KMW__KEY_LIST__INIT;
-    Kmw__Request request = km_request_of(&list.base);
-    struct key_template template;
-    uint8_t id[KEY_ID_MAX];
-
-    if (!build_template(selector, &template, id)) {
-        km_fail_rv(error, CKR_ARGUMENTS_BAD, INVALID_ID, selector->id);
-        return CLI_USAGE;
-    }
-
-    list.template_ = &template.message;
-    list.by_key = selector->is_by_key;
-    list.series = selector->series;
-    request.token = token;
-
-    do {
-        Kmw__Reply *reply = NULL;
-        enum cli_exit code =
-            login ? login_try_call(login, &request, false /* is_change */, &reply, error)
-                  : cluster_try_call(client, &request, &reply, error);
-
-        if (code != CLI_OK) {
-            key_list_free(ret);
-            return code;
-        }
-
-        list.after = reply->key_list->next;
-        add_page(ret, reply);
-    } while (list.after.len > 0);
-
-    return CLI_OK;
-}
 
 enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
                           const struct key_selector *selector, struct key_list *ret)
 {
     struct km_error error = {0};
-    enum cli_exit code = fetch_pages(NULL, client, token, selector, ret, &error);
+    enum cli_exit code = key_try_find_in(cluster_try_call, client, token, selector, ret, &error);
 
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
-}
-
-enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
-                           struct key_list *ret, struct km_error *error)
-{
-    return fetch_pages(login, NULL, (ProtobufCBinaryData){0}, selector, ret, error);
 }
 
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
@@ -242,14 +106,6 @@ static void drop_by_waiting(struct key_list *list, bool prefers_waiting)
 
     if (n > 0)
         list->n = n;
-}
-
-int key_compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
-{
-    size_t len = MIN(a.len, b.len);
-    int order = len > 0 ? memcmp(a.data, b.data, len) : 0;
-
-    return order != 0 ? order : (a.len > b.len) - (a.len < b.len);
 }
 
 /* Several versions match if the current one was destroyed. The newest then stands for them. */
@@ -337,28 +193,41 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
     return key_require_version(*ret_versions, *number > 0 ? *number : named->key_version);
 }
 
-int key_compare(const void *first, const void *second)
-{
-    const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
-    const Kmw__KeyInfo *b = *(Kmw__KeyInfo *const *)second;
-    int order = key_compare_bytes(a->label, b->label);
+/* --- new keys --- */
 
-    if (order == 0)
-        order = (a->key_version > b->key_version) - (a->key_version < b->key_version);
-    if (order == 0)
-        order = key_compare_bytes(a->cka_id, b->cka_id);
-    if (order == 0)
-        order = (a->class_ < b->class_) - (a->class_ > b->class_);
-    return order != 0 ? order : key_compare_bytes(a->id, b->id);
+const struct key_algorithm *key_algorithm_parse(const char *name)
+{
+    struct km_error error = {0};
+    const struct key_algorithm *algorithm = key_algorithm_find(name, &error);
+
+    return algorithm ? algorithm : KM_LOG_FAILURE(NULL, "%s", error.reason);
 }
 
-void key_list_sort(struct key_list *list)
+enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
+                           struct new_key *ret)
 {
-    if (list->n > 0)
-        qsort(list->keys, list->n, sizeof(*list->keys), key_compare);
+    struct km_error error = {0};
+    enum km_err err = new_key_try_init(options, type, ret, &error);
+
+    if (err)
+        return KM_LOG_FAILURE(err == KM_ERR_ARG ? CLI_USAGE : CLI_FAILED, "%s", error.reason);
+    return CLI_OK;
 }
 
 /* --- printing --- */
+
+void new_key_print(const struct new_key *key, const char *verb, const char *algorithm)
+{
+    const struct new_key_options *options = key->options;
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
+
+    km_hex_encode(key->id, key->id_len, id, sizeof(id));
+
+    km_result_set("token=%s label=%s id=%s algorithm=%s usage=%s", cli_options.token,
+                  options->label, id, algorithm, key->usage);
+    km_print(stdout, "%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
+             cli_options.token, algorithm, key->usage, id);
+}
 
 static const char *type_name(uint64_t type)
 {
@@ -368,11 +237,6 @@ static const char *type_name(uint64_t type)
     }
 
     return "other";
-}
-
-const char *key_state_name(Kmw__KeyState state)
-{
-    return (unsigned)state < KM_COUNT(states) ? states[state] : "unknown";
 }
 
 const char *object_class_name(uint64_t class)

@@ -7,22 +7,7 @@
 #define KM_CLI_CLIENT_KEY_H
 
 #include "cli/client/login.h"
-
-#define KEY_ID_MAX 256 /* the longest CKA_ID that can be given or shown, in bytes */
-
-/* The options that select keys. Each is NULL if it was not given. */
-struct key_selector {
-    const char *label;       /* CKA_LABEL */
-    const char *id;          /* CKA_ID in hexadecimal */
-    const char *object;      /* CKA_UNIQUE_ID */
-    const char *fingerprint; /* in hexadecimal; only for state changes */
-    bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
-    bool wants_certificates; /* instead of keys */
-    bool wants_secrets;      /* instead of keys */
-    bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
-
-    ProtobufCBinaryData series; /* as in kmw.KeyList */
-};
+#include "libclient/key_template.h"
 
 /* clang-format off */
 #define KEY_NAME_OPTIONS(selector) \
@@ -35,31 +20,26 @@ struct key_selector {
      .help = "select one object by CKA_UNIQUE_ID"}
 #define KEY_OUT_OPTION(target) \
     {"out", KM_OPT_OUTPUT, target, "FILE", .help = "the file to write (default: standard output)"}
+#define NEW_KEY_OPTIONS(options) \
+    {"usage", KM_OPT_TEXT, &(options)->usage, "LIST", \
+     .help = "encrypt, decrypt, wrap, sign or derive, or several such as sign,decrypt " \
+             "(default: by algorithm)"}, \
+    {"mechanisms", KM_OPT_TEXT, &(options)->mechanisms, "LIST", \
+     .help = "the only mechanisms that may use the key, such as aes-cbc,aes-cbc-pad; or any"}, \
+    {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
+     .help = "let applications read the value of this secret key"}, \
+    {"extractable", KM_OPT_FLAG, &(options)->is_extractable, NULL, \
+     .help = "let the key be exported in wrapped form"}, \
+    {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}
 /* clang-format on */
 
-struct key_list {
-    Kmw__KeyInfo **keys; /* point into `replies` */
-    size_t n;
-    Kmw__Reply **replies;
-    size_t n_replies;
-
-    /* If this is set, it gets each page instead of the list, which stays empty. */
-    void (*consume)(void *arg, Kmw__KeyInfo *const *keys, size_t n);
-    void *arg;
-};
-
-/* Appends the keys that match `selector` in the token with the id `token` to the list `ret`, in the
- * server's order. Free the list with key_list_free. Returns CLI_OK or the exit status. */
+/* As key_try_find_in, with cluster_try_call. */
 enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
                           const struct key_selector *selector, struct key_list *ret);
 
-/* As key_find_in, in the token of `login`. This also works for clients. */
+/* As key_try_find, but logs the reason. */
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
                                   struct key_list *ret);
-
-/* As key_find_with_login, but logs nothing. Errors: as login_try_call. */
-enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
-                           struct key_list *ret, struct km_error *error);
 
 /* Returns the key that `selector` names, or exits unless there is exactly one. For a pair, that is
  * the private key. A label selects the current version. A command may call this once; the result
@@ -89,24 +69,6 @@ enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const cha
 /* Fails if key_write_pem would fail for the file `path`, whose content stays the same. */
 enum cli_exit key_check_pem_output(const char *path, const char *type);
 
-/* Sorts the list by label, version and class. */
-void key_list_sort(struct key_list *list);
-
-/* Orders two labels or ids, with the result of memcmp. */
-int key_compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b);
-
-/* The order of key_list_sort, for qsort on an array of pointers to Kmw__KeyInfo. */
-int key_compare(const void *first, const void *second);
-
-/* Frees the list's content and zeroes it. */
-void key_list_free(struct key_list *list);
-
-/* Decodes 1 to `max` bytes of hexadecimal. Returns false, without logging, for any other text. */
-bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);
-
-/* Decodes the value of --id. Returns false if it is invalid. */
-bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len);
-
 /* Adds the cells ID, LABEL, CLASS and TYPE of an object to `table`. */
 void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
                     const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type);
@@ -115,9 +77,6 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
 
 /* Describes KeyInfo.erase_ms. Returns `ret` or a static text, which is empty for 0. */
 const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE]);
-
-/* Returns the name of a state in NIST SP 800-57 (static). */
-const char *key_state_name(Kmw__KeyState state);
 
 /* Returns "public", "private", "secret", "certificate" or "data" for a CKO_ class (static). */
 const char *object_class_name(uint64_t class);
@@ -152,5 +111,15 @@ void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool
 
 /* Prints `n` keys as a table or as JSON. */
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);
+
+/* As key_algorithm_find, but logs the reason. */
+const struct key_algorithm *key_algorithm_parse(const char *name);
+
+/* As new_key_try_init, but logs the reason. Returns CLI_OK or the exit status. */
+enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
+                           struct new_key *ret);
+
+/* Prints the result. `verb` begins the sentence, such as "Created". */
+void new_key_print(const struct new_key *key, const char *verb, const char *algorithm);
 
 #endif

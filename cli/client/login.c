@@ -1,66 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests within one token. One thread at a time finds the token and logs in; requests then run
- * concurrently, each with its own copy of the ticket.
+ * Gives a login its configuration and its PIN, as the command's options and environment say.
  */
 #include "cli/client/login.h"
 
-#include "cli/client/key_template.h"
 #include "cli/core/pin.h"
-#include "common/pkcs11/cryptoki.h"
-#include "common/pkcs11/secret_object.h"
-#include "common/pkcs11/waiver.h"
-#include "common/util/file.h"
 #include "common/util/log.h"
-#include "common/util/secret.h"
-#include "common/wire/message.h"
+#include "common/util/try.h"
 
 #include <assert.h>
-#include <pthread.h>
-#include <stdatomic.h>
 #include <stdlib.h>
-#include <string.h>
-#include <sys/stat.h>
-
-#define TICKET_MAX 1024
-
-/* What a request needs to work in the token. */
-struct access {
-    uint64_t attempt; /* the value of login->n_attempts that produced it; 0: there is none */
-    uint8_t token[16];
-    uint8_t ticket[TICKET_MAX];
-    size_t ticket_len;
-};
-
-struct login {
-    struct km_client *client;
-    const char *label;
-    const char *pin_file; /* NULL: the PIN came from the terminal, or there is none */
-    bool is_client;
-    bool has_pin;
-    _Atomic uint64_t n_attempts; /* completed attempts to log in */
-
-    pthread_mutex_t lock; /* protects the rest */
-    struct access access;
-    struct km_secret pin;
-    uint64_t pin_stamp; /* km_file_stamp of the PIN file */
-    bool is_pin_refused;
-    enum cli_exit code; /* the outcome of the last attempt */
-    struct km_error error;
-};
-
-static enum cli_exit (*renew_certificate)(void);
-static _Thread_local const char *on_behalf_of;
-
-void login_act_for(const char *client)
-{
-    on_behalf_of = client;
-}
-
-void login_set_renewal(enum cli_exit (*renew)(void))
-{
-    renew_certificate = renew;
-}
 
 const char *login_pin_file(const char *pin_file)
 {
@@ -74,78 +23,49 @@ const char *login_pin_file(const char *pin_file)
     return from_environment;
 }
 
-/* A pipe can be read only once. */
-static bool has_new_pin_file(const struct login *login)
+static enum km_err read_pin(const char *token, const char *pin_file, struct km_secret *ret,
+                            struct km_error *error)
 {
-    struct stat st;
-
-    return login->pin_file && stat(login->pin_file, &st) == 0 && S_ISREG(st.st_mode) &&
-           km_file_stamp(login->pin_file) != login->pin_stamp;
-}
-
-static enum km_err read_pin(struct login *login, struct km_error *error)
-{
-    struct km_secret pin = KM_SECRET_EMPTY;
     char name[128];
-    uint64_t stamp = login->pin_file ? km_file_stamp(login->pin_file) : 0;
 
-    snprintf(name, sizeof(name), "user PIN of token %s", login->label);
+    snprintf(name, sizeof(name), "user PIN of token %s", token);
 
-    enum km_err err = pin_read(name, login->pin_file, &pin, error);
-    if (err && !login->pin_file)
+    enum km_err err = pin_read(name, pin_file, ret, error);
+    if (err && !pin_file)
         return km_fail(error, err, "%s; name a PIN file with --pin-file%s", error->reason,
                        cli_options.context ? "" : " or KEYMOOT_PIN_FILE, or set KEYMOOT_PIN");
-    if (err)
-        return err;
+    return err;
+}
 
-    login->is_pin_refused &= km_secret_equal(&pin, &login->pin);
-    login->pin_stamp = stamp;
-    km_secret_free(&login->pin);
-    login->pin = km_secret_take(&pin);
-    return KM_OK;
+static void warn_of_unreadable_pin(const struct km_error *error)
+{
+    km_log(KM_LOG_WARN, "%s; using the PIN that was read before", error->reason);
+}
+
+static struct login_hooks hooks = {
+    .send = cluster_try_call,
+    .register_session = cluster_try_register,
+    .read_pin = read_pin,
+    .on_unreadable_pin = warn_of_unreadable_pin,
+};
+
+void login_set_renewal(enum cli_exit (*renew)(void))
+{
+    hooks.renew = renew;
 }
 
 enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret)
 {
+    struct km_client *client = NULL;
     struct km_error error = {0};
 
     /* Requests and replies hold PINs, keys and secrets in ordinary memory. execve undoes this. */
-    if (cli_disable_core_dumps() != CLI_OK)
-        return CLI_FAILED;
+    KM_TRY(cli_disable_core_dumps());
+    KM_TRY(cluster_open(cli_options.config, cli_options.timeout_s, &client));
 
-    struct login *login = cli_calloc(1, sizeof(*login));
-
-    pthread_mutex_init(&login->lock, NULL);
-    login->label = token;
-    login->pin_file = login_pin_file(pin_file);
-
-    enum cli_exit code = cluster_open(cli_options.config, cli_options.timeout_s, &login->client);
-    login->is_client = code == CLI_OK && cluster_has_role(login->client, KM_ROLE_CLIENT);
-
-    /* Nobody would answer a workload's prompt, and the policy may waive its PIN. */
-    login->has_pin = login->is_client && (login->pin_file || !cluster_is_workload(login->client));
-
-    if (login->has_pin && read_pin(login, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
-    if (code != CLI_OK) {
-        login_close(login);
-        return code;
-    }
-
-    *ret = login;
+    if (login_new(client, token, login_pin_file(pin_file), &hooks, ret, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     return CLI_OK;
-}
-
-void login_close(struct login *login)
-{
-    if (!login)
-        return;
-
-    km_client_free(login->client);
-    km_secret_free(&login->pin);
-    pthread_mutex_destroy(&login->lock);
-    km_wipe(login, sizeof(*login));
-    free(login);
 }
 
 static struct login *command_login;
@@ -165,197 +85,6 @@ struct login *login_connect(void)
     return command_login;
 }
 
-bool login_is_client(const struct login *login)
-{
-    return login->is_client;
-}
-
-const struct km_secret *login_get_pin(const struct login *login)
-{
-    return &login->pin;
-}
-
-/* --- logging in; the caller holds the lock --- */
-
-static enum cli_exit send_pin(struct login *login, struct access *access, struct km_error *error)
-{
-    Kmw__Login body = KMW__LOGIN__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-
-    body.user_type = CKU_USER;
-    body.pin = km_bytes(login->pin.data, login->pin.len);
-    request.token = km_bytes(access->token, sizeof(access->token));
-
-    enum cli_exit code = cluster_try_call(login->client, &request, &reply, error);
-    if (code != CLI_OK) {
-        login->is_pin_refused = error->rv == CKR_PIN_INCORRECT;
-        km_error_set(error, "cannot log in to token '%s': %s", login->label, error->reason);
-        return code;
-    }
-
-    const ProtobufCBinaryData ticket = reply->login->ticket;
-    if (ticket.len == 0 || ticket.len > sizeof(access->ticket)) {
-        km_error_set(error, CLUSTER_MALFORMED_REPLY);
-        return CLI_FAILED;
-    }
-
-    access->ticket_len = ticket.len;
-    memcpy(access->ticket, ticket.data, ticket.len);
-    km_wipe(ticket.data, ticket.len);
-    return CLI_OK;
-}
-
-static enum cli_exit get_ticket(struct login *login, const Kmw__TokenInfo *token,
-                                struct access *access, struct km_error *error)
-{
-    if (km_is_pin_waived(token)) {
-        access->ticket_len = KM_WAIVER_TICKET_LEN;
-        memcpy(access->ticket, KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN);
-        return CLI_OK;
-    }
-
-    if (!login->has_pin) {
-        km_error_set(error,
-                     "the policy does not waive the PIN of token '%s' for this workload; ask an "
-                     "officer to add the token to its without_pin, or use --pin-file",
-                     login->label);
-        return CLI_DENIED;
-    }
-
-    return send_pin(login, access, error);
-}
-
-static enum cli_exit log_in(struct login *login, struct access *ret, struct km_error *error)
-{
-    CLUSTER_AUTO_FREE Kmw__Reply *list = NULL;
-    Kmw__TokenInfo *token = NULL;
-
-    if (login->is_client && has_new_pin_file(login) && read_pin(login, error) != KM_OK)
-        km_log(KM_LOG_WARN, "%s; using the PIN that was read before", error->reason);
-
-    /* Repeating a wrong PIN would fill the audit log. */
-    if (login->is_pin_refused) {
-        km_error_set(error, "token '%s' has refused the PIN; correct the PIN file", login->label);
-        return CLI_WRONG_PIN;
-    }
-
-    enum cli_exit code = cluster_try_find_token(login->client, login->label, &list, &token, error);
-    if (code != CLI_OK)
-        return code;
-
-    memcpy(ret->token, token->id.data, sizeof(ret->token));
-    return login->is_client ? get_ticket(login, token, ret, error) : CLI_OK;
-}
-
-/* Replaces `access`, which is zeroed or no longer valid. Threads that waited for an attempt share
- * its failure, so that an outage costs each of them one timeout. */
-static enum cli_exit renew_access(struct login *login, struct access *access,
-                                  struct km_error *error)
-{
-    uint64_t n_before = login->n_attempts;
-
-    pthread_mutex_lock(&login->lock);
-    if (login->access.attempt == access->attempt)
-        login->access = (struct access){0};
-
-    if (login->access.attempt == 0 && (login->n_attempts == n_before || login->code == CLI_OK)) {
-        login->error = (struct km_error){0};
-        login->code = log_in(login, &login->access, &login->error);
-        login->n_attempts++;
-        login->access.attempt = login->code == CLI_OK ? login->n_attempts : 0;
-    }
-
-    enum cli_exit code = login->code;
-    *access = login->access;
-    if (code != CLI_OK) {
-        km_error_set(error, "%s", login->error.reason);
-        error->request = login->error.request;
-    }
-
-    pthread_mutex_unlock(&login->lock);
-    return code;
-}
-
-/* --- requests --- */
-
-static bool has_lost_access(CK_RV rv)
-{
-    return rv == CKR_USER_NOT_LOGGED_IN || rv == CKR_TOKEN_NOT_PRESENT;
-}
-
-static enum cli_exit send_request(struct login *login, struct access *access, Kmw__Request *request,
-                                  Kmw__Reply **ret, struct km_error *error)
-{
-    request->token = km_bytes(access->token, sizeof(access->token));
-    request->ticket = km_bytes(access->ticket, access->ticket_len);
-    if (on_behalf_of)
-        request->on_behalf_of = (char *)on_behalf_of;
-
-    error->rv = CKR_OK;
-    return cluster_try_call(login->client, request, ret, error);
-}
-
-/* `change` is NULL unless the request is one. It is registered if the request has no number yet. */
-static enum cli_exit log_in_and_send(struct login *login, Kmw__Request *request,
-                                     Kmw__Change *change, Kmw__Reply **ret, struct km_error *error)
-{
-    struct access access = {0};
-
-    error->rv = CKR_OK;
-
-    enum cli_exit code = renew_access(login, &access, error);
-    if (code == CLI_OK && change && !request->change) {
-        code = cluster_try_register(login->client, change, error);
-        if (code == CLI_OK)
-            request->change = change;
-    }
-
-    if (code == CLI_OK)
-        code = send_request(login, &access, request, ret, error);
-    else
-        error->rv = CKR_OK; /* it is not the result of `request` */
-
-    /* A change keeps its number, because it may have been made before the login ended. */
-    if (has_lost_access(error->rv)) {
-        code = renew_access(login, &access, error);
-        if (code == CLI_OK)
-            code = send_request(login, &access, request, ret, error);
-    }
-
-    request->token = request->ticket = (ProtobufCBinaryData){0};
-    km_wipe(&access, sizeof(access));
-    return code;
-}
-
-enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
-                             Kmw__Reply **ret, struct km_error *error)
-{
-    Kmw__Change number;
-    Kmw__Change *change = is_change ? &number : NULL;
-
-    enum cli_exit code = log_in_and_send(login, request, change, ret, error);
-
-    /* This refusal is definite only if the cluster also refuses a new certificate. */
-    if (code == CLI_DENIED && renew_certificate &&
-        strcmp(error->request.rule, KM_RULE_NOT_ENROLLED) == 0) {
-        code = renew_certificate();
-        if (code == CLI_OK) {
-            km_client_reload_certificates(login->client, false /* may_change_identity */);
-            code = log_in_and_send(login, request, change, ret, error);
-        } else if (!cli_is_refusal(code)) {
-            error->rv = CKR_DEVICE_ERROR;
-        }
-    }
-
-    if (code != CLI_OK && (error->rv == CKR_OK || has_lost_access(error->rv)))
-        error->rv = cli_is_refusal(code) ? CKR_USER_NOT_LOGGED_IN : CKR_DEVICE_ERROR;
-
-    error->request.exit_status = code;
-    request->change = NULL;
-    return code;
-}
-
 enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
                          Kmw__Reply **ret)
 {
@@ -363,87 +92,4 @@ enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_cha
     enum cli_exit code = login_try_call(login, request, is_change, ret, &error);
 
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
-}
-
-bool login_is_unavailable(const struct km_error *error)
-{
-    return error->rv == CKR_DEVICE_ERROR || error->rv == CKR_USER_NOT_LOGGED_IN;
-}
-
-enum km_err login_classify(const struct km_error *error)
-{
-    switch (error->rv) {
-    case CKR_OK:
-        return KM_ERR_PROTO;
-    case CKR_KEY_HANDLE_INVALID:
-    case CKR_OBJECT_HANDLE_INVALID:
-        return KM_ERR_NOT_FOUND;
-    case CKR_KEYMOOT_VERSION_MISMATCH:
-        return KM_ERR_EXISTS;
-    case CKR_ACTION_PROHIBITED:
-    case CKR_ATTRIBUTE_SENSITIVE:
-    case CKR_DEVICE_MEMORY:
-    case CKR_FUNCTION_NOT_SUPPORTED:
-    case CKR_FUNCTION_REJECTED:
-    case CKR_KEY_FUNCTION_NOT_PERMITTED:
-    case CKR_TEMPLATE_INCONSISTENT:
-    case CKR_TOKEN_WRITE_PROTECTED:
-        return KM_ERR_DENIED;
-    case CKR_AEAD_DECRYPT_FAILED:
-    case CKR_ARGUMENTS_BAD:
-    case CKR_ATTRIBUTE_VALUE_INVALID:
-    case CKR_CURVE_NOT_SUPPORTED:
-    case CKR_DATA_LEN_RANGE:
-    case CKR_ENCRYPTED_DATA_INVALID:
-    case CKR_ENCRYPTED_DATA_LEN_RANGE:
-    case CKR_KEY_SIZE_RANGE:
-    case CKR_KEY_TYPE_INCONSISTENT:
-    case CKR_MECHANISM_INVALID:
-    case CKR_MECHANISM_PARAM_INVALID:
-    case CKR_TEMPLATE_INCOMPLETE:
-        return KM_ERR_ARG;
-    default:
-        return KM_ERR_NET;
-    }
-}
-
-enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
-                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
-{
-    struct key_template template;
-    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
-
-    key_template_init(&template);
-    key_template_add_ulong(&template, CKA_CLASS, class);
-    key_template_add(&template, CKA_LABEL, label, strlen(label));
-
-    body.template_ = &template.message;
-    body.max = 2;
-
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
-
-    size_t n = reply->result_case == KMW__REPLY__RESULT_OBJECTS ? reply->objects->n_objects : 0;
-    if (n == 1) {
-        *ret_reply = reply;
-        *ret = reply->objects->objects[0];
-        return CLI_OK;
-    }
-
-    const char *kind = class == CKO_DATA ? "secret" : "key";
-
-    kmw__reply__free_unpacked(reply, NULL);
-    if (n == 0)
-        km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
-                   "token '%s' has no %s '%s', or the policy hides it from this identity; see "
-                   "`keymoot %s list`",
-                   login->label, kind, label, kind);
-    else
-        km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
-                   "several objects in token '%s' have the label '%s'; rename all but one",
-                   login->label, label);
-    return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;
 }

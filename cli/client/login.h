@@ -1,77 +1,29 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests within one token. With a client certificate, the commands log in with the user PIN, and
- * again whenever the login ends. Other roles do not log in. After login_open, any thread may send
- * requests. The caller frees replies with kmw__reply__free_unpacked(reply, NULL).
+ * The logins of commands. The functions log their errors. Main thread, except for login_call.
  */
 #ifndef KM_CLI_CLIENT_LOGIN_H
 #define KM_CLI_CLIENT_LOGIN_H
 
 #include "cli/client/cluster.h"
-
-struct login;
+#include "libclient/login.h"
 
 /* Returns `pin_file` or, if that is NULL, the source (pin.h) that $KEYMOOT_PIN_FILE or
  * $KEYMOOT_PIN provides (borrowed), or NULL. */
 const char *login_pin_file(const char *pin_file);
 
-/* Prepares requests in the token with the label `token`. A client's PIN is read now, from the
- * login_pin_file of `pin_file` or from the terminal; the first request finds the token and logs in.
- * A workload is never prompted, and sends no PIN where the policy waives it.
- * Borrows the strings. Logs errors. Returns CLI_OK or the exit status. */
+/* Calls login_new with a client for the command's options, and the login_pin_file of `pin_file`.
+ * The PIN comes from the terminal if that is NULL. Returns CLI_OK or the exit status. */
 enum cli_exit login_open(const char *token, const char *pin_file, struct login **ret);
-
-/* Makes all logins call `renew` when the cluster says that the certificate has ended, and repeat
- * the request once if it returns CLI_OK. It runs on the request's thread. */
-void login_set_renewal(enum cli_exit (*renew)(void));
-
-/* Makes this thread's further requests name `client` (borrowed; NULL: none) for the audit log. */
-void login_act_for(const char *client);
 
 /* Opens the login that cli_options describes, or exits. It is closed when the process exits. */
 struct login *login_connect(void);
-
-/* Wipes the PIN and frees `login`. Accepts NULL. */
-void login_close(struct login *login);
-
-/* True if the caller's certificate has the role `client`. */
-bool login_is_client(const struct login *login);
-
-/* Returns the PIN (borrowed), which may be empty. Only while no other thread uses `login`. */
-const struct km_secret *login_get_pin(const struct login *login);
-
-/* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
- * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and
- * error->rv is the result of the refusal of `request`, or CKR_USER_NOT_LOGGED_IN if the token was
- * not found or the login was refused, or CKR_DEVICE_ERROR if the cluster did not answer. A PIN that
- * was refused is not sent again unless its file changes. */
-enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
-                             Kmw__Reply **ret, struct km_error *error);
 
 /* As login_try_call, but logs the reason. */
 enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
                          Kmw__Reply **ret);
 
-/* True if a request failed with `error` because the token cannot be reached, so that any other
- * request would fail too. */
-bool login_is_unavailable(const struct km_error *error);
-
-/* Returns the kind of a request's failure:
- *
- *     KM_ERR_NOT_FOUND  the object or version does not exist, or the policy hides it
- *     KM_ERR_DENIED     the cluster refused: role, policy, approval, quota or the version's state
- *     KM_ERR_EXISTS     check-and-set failed
- *     KM_ERR_ARG        the request's data is invalid or too long, or does not fit the key
- *     KM_ERR_PROTO      the reply is malformed (error->rv is CKR_OK)
- *     KM_ERR_NET        anything else. There is no definite answer: the token is unavailable or a
- *                       rate limit is reached, for example. A change may still take effect. */
-enum km_err login_classify(const struct km_error *error);
-
-/* For clients: finds the one object of `class` (CKO_*) with `label`. For a key with versions, that
- * is the one that applications find. `*ret` points into `*ret_reply`. Errors: as login_try_call;
- * error->rv is CKR_OBJECT_HANDLE_INVALID if there is none, and CKR_TEMPLATE_INCOMPLETE if there are
- * several. */
-enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
-                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
+/* Sets login_hooks.renew for the logins that are opened later. */
+void login_set_renewal(enum cli_exit (*renew)(void));
 
 #endif

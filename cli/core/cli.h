@@ -6,6 +6,7 @@
 #ifndef KM_CLI_CORE_CLI_H
 #define KM_CLI_CORE_CLI_H
 
+#include "libclient/status.h"
 #include "common/util/confirm.h"
 #include "common/util/error.h"
 #include "common/util/options.h"
@@ -22,31 +23,6 @@
 #define CLI_CONF_DIR "/etc/keymoot"
 #define CLI_OPERATOR_CONF CLI_CONF_DIR "/admin/operator.conf"
 #define CLI_PEM_FILE_MAX (1024 * 1024)
-
-/* The exit statuses; docs/reference/cli.md describes them. */
-enum cli_exit {
-    CLI_PROCEED = -1, /* not an exit status: the command may proceed */
-    CLI_OK = 0,
-    CLI_FAILED = 1,
-    CLI_USAGE = 2,
-    CLI_UNREACHABLE = 3,
-    CLI_REFUSED = 4, /* for a reason that has no status below; see cli_is_refusal */
-    CLI_CONF = 5,
-    CLI_NONCOMPLIANT = 6,
-    CLI_WARNINGS_FOUND = 7,
-    CLI_ERRORS_FOUND = 8,
-    CLI_NOT_FOUND = 9,
-    CLI_CONFLICT = 10,
-    CLI_DENIED = 11,
-    CLI_WRONG_PIN = 12,
-    CLI_PENDING = 13,
-};
-
-/* True if `code` means that a request was refused, for whatever reason. */
-static inline bool cli_is_refusal(enum cli_exit code)
-{
-    return code == CLI_REFUSED || (code >= CLI_NOT_FOUND && code <= CLI_PENDING);
-}
 
 /* Which shared options a command takes, and how it runs. */
 enum cli_flag {
@@ -243,9 +219,6 @@ const char *cli_json_text(const json_t *object, const char *name);
 /* Returns the flag for json_dumps with the fewest digits that preserve all numbers in `value`. By
  * default, Jansson writes 19.99 as 19.989999999999998. Any thread. */
 size_t cli_json_precision(const json_t *value);
-
-/* The reason for a failure of km_secret_new. */
-#define CLI_NO_LOCKED_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
 
 /* Logs "out of memory" and exits. */
 _Noreturn void cli_out_of_memory(void);

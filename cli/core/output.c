@@ -7,19 +7,15 @@
 
 #include "cli/core/cli.h"
 
-#include "common/util/log.h"
 #include "common/util/sanitize.h"
 
 #include <assert.h>
-#include <float.h>
 #include <fnmatch.h>
-#include <inttypes.h>
 #include <libsmartcols.h>
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 #include <unistd.h>
 #include <wchar.h>
 
@@ -45,52 +41,10 @@ struct cli_table {
     json_t *row;
 };
 
-void cli_out_of_memory(void)
-{
-    exit(KM_LOG_FAILURE(CLI_FAILED, "out of memory"));
-}
-
-void *cli_calloc(size_t n, size_t size)
-{
-    void *memory = calloc(MAX(n, 1), size);
-
-    cli_check_allocation(memory != NULL);
-    return memory;
-}
-
 void cli_json_print(json_t *value)
 {
     cli_check_allocation(value != NULL);
     km_result_merge(value);
-}
-
-static bool is_exact(json_t *value, int digits)
-{
-    char text[32];
-
-    if (json_is_real(value)) {
-        snprintf(text, sizeof(text), "%.*g", digits, json_real_value(value));
-        return strtod(text, NULL) == json_real_value(value);
-    }
-
-    for (size_t i = 0; i < json_array_size(value); i++)
-        if (!is_exact(json_array_get(value, i), digits))
-            return false;
-
-    for (void *at = json_object_iter(value); at; at = json_object_iter_next(value, at))
-        if (!is_exact(json_object_iter_value(at), digits))
-            return false;
-
-    return true;
-}
-
-size_t cli_json_precision(const json_t *value)
-{
-    int digits = DBL_DIG;
-
-    while (digits < DBL_DECIMAL_DIG && !is_exact((json_t *)value, digits))
-        digits++;
-    return JSON_REAL_PRECISION(digits);
 }
 
 struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json)
@@ -224,32 +178,6 @@ void cli_table_number(struct cli_table *table, json_int_t number)
 
     snprintf(text, sizeof(text), "%" JSON_INTEGER_FORMAT, number);
     add_cell(table, text, json_integer(number));
-}
-
-const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE])
-{
-    time_t seconds = (time_t)(utc_ms / 1000);
-    struct tm utc;
-
-    if (utc_ms == 0 || !gmtime_r(&seconds, &utc) ||
-        strftime(ret, CLI_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &utc) == 0)
-        ret[0] = '\0';
-    return ret;
-}
-
-const char *cli_format_age(uint64_t age_ms, char ret[CLI_TIME_SIZE])
-{
-    const uint64_t minutes = age_ms / 60000;
-
-    if (minutes < 2)
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " s", age_ms / 1000);
-    else if (minutes < 120)
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " minutes", minutes);
-    else if (minutes < 48 * 60)
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " hours", minutes / 60);
-    else
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " days", minutes / 60 / 24);
-    return ret;
 }
 
 void cli_table_time(struct cli_table *table, uint64_t utc_ms)
@@ -427,11 +355,4 @@ void cli_table_free(struct cli_table *table)
     scols_unref_table(table->text);
     json_decref(table->rows);
     free(table);
-}
-
-const char *cli_json_text(const json_t *object, const char *name)
-{
-    const char *text = json_string_value(json_object_get(object, name));
-
-    return text ? text : "";
 }

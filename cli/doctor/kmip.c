@@ -6,6 +6,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/kmip/ca.h"
+#include "cli/client/login.h"
 #include "agent/kmip/listener.h"
 #include "cli/kmip/setup.h"
 #include "agent/kmip/tls.h"

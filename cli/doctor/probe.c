@@ -7,7 +7,7 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/client/certificate.h"
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
 #include "cli/core/daemon.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"

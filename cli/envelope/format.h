@@ -7,7 +7,7 @@
 #ifndef KM_CLI_ENVELOPE_FORMAT_H
 #define KM_CLI_ENVELOPE_FORMAT_H
 
-#include "cli/client/wrapped_key.h"
+#include "libclient/wrapped_key.h"
 #include "cli/core/progress.h"
 
 #include "common/util/secret.h"

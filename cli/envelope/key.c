@@ -6,7 +6,8 @@
  */
 #include "cli/envelope/key.h"
 
-#include "cli/client/key_request.h"
+#include "cli/client/login.h"
+#include "libclient/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"

@@ -99,7 +99,8 @@ static enum cli_exit provide_token(const struct invite_options *opt,
             CLI_DENIED,
             "only an officer can invite; use --context with one from `keymoot context list`");
 
-    enum cli_exit code = cluster_try_find_token(draft->client, opt->token, &reply, &token, &error);
+    enum cli_exit code =
+        call_find_token(cluster_try_call, draft->client, opt->token, &reply, &token, &error);
     if (code == CLI_NOT_FOUND && opt->creates_token)
         return run_token_create(opt);
     if (code != CLI_OK)

@@ -4,7 +4,7 @@
  * and can put the version into service. Repeating an interrupted command is safe. Main thread.
  */
 #include "cli/client/certificate.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"

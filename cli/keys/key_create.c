@@ -107,7 +107,7 @@ enum cli_exit cli_key_create(void)
 
     cli_parse(&usage);
 
-    const struct key_algorithm *algorithm = key_algorithm_find(opt.algorithm);
+    const struct key_algorithm *algorithm = key_algorithm_parse(opt.algorithm);
     if (!algorithm)
         return CLI_USAGE;
 

@@ -7,7 +7,7 @@
 #include "cli/client/signer.h"
 
 #include "cli/client/certificate.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 #include "cli/pki/identity.h"
 #include "common/crypto/issuer.h"
 #include "common/util/array.h"

@@ -4,7 +4,7 @@
  * period. The request names an object that was shown, and never a label. Main thread.
  */
 #include "cli/client/key.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/duration.h"

@@ -4,7 +4,8 @@
  */
 #include "cli/keys/key_existing.h"
 
-#include "cli/client/key_request.h"
+#include "cli/client/login.h"
+#include "libclient/key_request.h"
 #include "common/util/log.h"
 
 enum cli_exit key_check_existing(struct login *login, const struct new_key *key,

@@ -5,7 +5,7 @@
 #ifndef KM_CLI_KEYS_KEY_EXISTING_H
 #define KM_CLI_KEYS_KEY_EXISTING_H
 
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
 
 /* Returns CLI_OK if the secret or private key `stored` has the attributes of `key`, and otherwise
  * CLI_CONFLICT or the status of a failed request, after logging the reason. Needs a client. */

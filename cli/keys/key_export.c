@@ -3,7 +3,8 @@
  * keymoot key trust and key export. Key separation lets a sensitive key leave only under a public
  * key that the token's SO has accepted, so these are two commands with different PINs. Main thread.
  */
-#include "cli/client/key_request.h"
+#include "cli/client/login.h"
+#include "libclient/key_request.h"
 #include "cli/core/pin.h"
 #include "cli/keys/key_file.h"
 #include "cli/keys/key_transfer.h"

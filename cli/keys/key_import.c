@@ -5,7 +5,7 @@
  * repeated after an interruption, it adds the objects that are missing. Main thread.
  */
 #include "cli/client/certificate.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 #include "cli/keys/key_existing.h"
 #include "cli/keys/key_file.h"
 #include "cli/keys/key_import_token.h"
@@ -596,7 +596,7 @@ enum cli_exit cli_key_import(void)
     cli_parse(&usage);
     import.is_token = stat(import.file, &status) == 0 && S_ISDIR(status.st_mode);
     if (import.options.algorithm) {
-        import.algorithm = key_algorithm_find(import.options.algorithm);
+        import.algorithm = key_algorithm_parse(import.options.algorithm);
         if (!import.algorithm)
             return CLI_USAGE;
     }

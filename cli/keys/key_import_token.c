@@ -6,8 +6,8 @@
  */
 #include "cli/keys/key_import_token.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
+#include "libclient/key_request.h"
+#include "cli/client/key.h"
 #include "cli/keys/key_proof.h"
 #include "cli/keys/key_transfer.h"
 #include "cli/keys/softhsm_token.h"

@@ -5,7 +5,7 @@
  */
 #include "cli/keys/key_proof.h"
 
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 #include "cli/client/signer.h"
 #include "common/pkcs11/attr.h"
 

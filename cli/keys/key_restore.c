@@ -609,6 +609,7 @@ static enum cli_exit restore_missing(struct job *job)
 
 static enum cli_exit run(struct job *job)
 {
+    struct km_error error = {0};
     const struct key_selector *selector = &job->selector;
     bool names_key = selector->label || selector->id || selector->object;
 
@@ -620,8 +621,8 @@ static enum cli_exit run(struct job *job)
                               "--new-label needs one key, and --version one key or secret");
     if (job->master_key && !job->reseal)
         return KM_LOG_FAILURE(CLI_USAGE, "--master-key is needed only with --reseal");
-    if (selector->id && !key_read_id(selector->id, job->id, &job->id_len))
-        return CLI_USAGE;
+    if (selector->id && !key_read_id(selector->id, job->id, &job->id_len, &error))
+        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
 
     /* Check the token and the role before the custodians are asked for their shares. */
     enum cli_exit code = cli_disable_core_dumps();

@@ -4,7 +4,7 @@
  * version and the next step. Repeating an interrupted command is safe. Main thread.
  */
 #include "cli/client/certificate.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/policy/policy.h"

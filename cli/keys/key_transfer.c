@@ -4,7 +4,8 @@
  */
 #include "cli/keys/key_transfer.h"
 
-#include "cli/client/key_request.h"
+#include "cli/client/login.h"
+#include "libclient/key_request.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "server/object/metadata.h"

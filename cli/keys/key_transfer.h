@@ -6,7 +6,7 @@
 #ifndef KM_CLI_KEYS_KEY_TRANSFER_H
 #define KM_CLI_KEYS_KEY_TRANSFER_H
 
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
 
 #include "server/object/object.pb-c.h"
 

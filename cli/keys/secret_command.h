@@ -5,7 +5,8 @@
 #ifndef KM_CLI_KEYS_SECRET_COMMAND_H
 #define KM_CLI_KEYS_SECRET_COMMAND_H
 
-#include "cli/client/secret.h"
+#include "cli/client/login.h"
+#include "libclient/secret.h"
 
 /* Rows for option tables. */
 /* clang-format off */

@@ -3,7 +3,7 @@
  * keymoot secret history and destroy, which both show the versions of a secret. Main thread.
  */
 #include "cli/client/key.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 #include "cli/keys/secret_command.h"
 
 #include "common/util/log.h"

@@ -132,7 +132,7 @@ enum cli_exit cli_token_create(void)
 
     /* After a refusal, the request to create the token gets the better explanation. */
     enum cli_exit code =
-        cluster_try_find_token(cluster_connect(), opt.label, &reply, &token, &error);
+        call_find_token(cluster_try_call, cluster_connect(), opt.label, &reply, &token, &error);
     if (code == CLI_OK && cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
         return accept_existing(&opt, token);
     if (code != CLI_OK && !cli_is_refusal(code))

@@ -5,7 +5,7 @@
  */
 #include "cli/kmip/ca.h"
 
-#include "cli/client/key_template.h"
+#include "cli/client/key.h"
 #include "cli/client/signer.h"
 #include "cli/pki/pki.h"
 #include "common/util/hex.h"
@@ -64,7 +64,7 @@ static void create_key(void)
     cli_exit_on_failure(new_key_init(&options, CKK_RSA, &key));
 
     /* The cluster refuses a second key with this label, so use that of a concurrent command. */
-    enum cli_exit code = new_key_generate(ca.login, &key, key_algorithm_find(ALGORITHM), &error);
+    enum cli_exit code = new_key_generate(ca.login, &key, key_algorithm_parse(ALGORITHM), &error);
     kmip_ca_find(ca.login);
 
     if (!ca.key && code != CLI_OK)
@@ -138,7 +138,7 @@ void kmip_ca_issue(const struct kmip_client *subject, const char *alt_names, uns
         cli_exit(KM_LOG_FAILURE(CLI_USAGE, "the KMIP CA expires in %d days; give fewer --days",
                                 pki_days_left(issuer)));
 
-    ret->key = EVP_RSA_gen(key_algorithm_find(ALGORITHM)->bits);
+    ret->key = EVP_RSA_gen(key_algorithm_parse(ALGORITHM)->bits);
     ret->cert = X509_new();
     if (!ret->key || !ret->cert || !add_to_subject(ret->cert, "OU", subject->name_space) ||
         !add_to_subject(ret->cert, "CN", subject->name) ||

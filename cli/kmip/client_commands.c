@@ -6,8 +6,8 @@
  */
 #include "cli/kmip/ca.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
+#include "libclient/key_request.h"
+#include "cli/client/key.h"
 #include "cli/client/signer.h"
 #include "cli/kmip/setup.h"
 #include "cli/pki/identity.h"

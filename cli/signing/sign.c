@@ -5,7 +5,8 @@
  * option, because a signature of 64 bytes would then also be valid for a large file. Main thread.
  */
 #include "cli/core/pin.h"
-#include "cli/client/key_request.h"
+#include "cli/client/login.h"
+#include "libclient/key_request.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
 #include "cli/signing/jwt.h"

@@ -9,7 +9,7 @@
 #include <protobuf-c/protobuf-c.h>
 #include <stdlib.h>
 
-/* Returns the result of a call, an enum km_err or a CK_RV, unless it is KM_OK or CKR_OK. */
+/* Returns the result of a call, an error code or a status, unless it is 0, such as KM_OK. */
 #define KM_TRY(...)                             \
     do {                                        \
         __auto_type try_result = (__VA_ARGS__); \

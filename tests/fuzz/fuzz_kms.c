@@ -10,7 +10,7 @@
 
 #include "agent/core/cipher.h"
 #include "agent/kms/kms.h"
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 #include "common/util/bytes.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"

@@ -40,7 +40,7 @@ HELP_TEXT = re.compile(r"struct cli_usage usage = \{.*?\};", re.DOTALL)
 
 def messages(with_help):
     """Yields the path and the text of each string in the product."""
-    for directory in "agent", "cli", "common", "console", "module", "server":
+    for directory in "agent", "cli", "common", "console", "libclient", "module", "server":
         for path in (SOURCE / directory).rglob("*"):
             if path.suffix in (".c", ".h", ".def", ".js"):
                 code = path.read_text() if with_help else HELP_TEXT.sub("", path.read_text())

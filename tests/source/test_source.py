@@ -35,6 +35,16 @@ def test_the_files_of_the_store_do_not_call_each_other_in_a_cycle():
     graphlib.TopologicalSorter(callees).prepare()  # raises an error that lists a cycle
 
 
+def test_the_client_library_neither_prints_nor_exits():
+    """The table of dependencies keeps it from the command line's options."""
+    command = ["nm", "--undefined-only", "--just-symbols", BUILD / "libclient/libkmclient.a"]
+    used = subprocess.check_output(command, text=True).split()
+    forbidden = r"_?exit|getenv|std(out|err)|puts|(__)?printf(_chk)?|km_(log|print|result|wait).*"
+
+    assert "km_client_try_call" in used
+    assert [name for name in used if re.fullmatch(forbidden, name)] == []
+
+
 def test_every_template_for_an_hsm_passes_through_the_quirks():
     call = re.compile(r"f->C_(CreateObject|GenerateKey|GenerateKeyPair|DeriveKey|UnwrapKey)\(")
     callers = {path.name for path in SOURCE.glob("server/**/*.c") if call.search(path.read_text())}
@@ -42,7 +52,7 @@ def test_every_template_for_an_hsm_passes_through_the_quirks():
 
 
 def product_files_with(pattern):
-    tops = "common", "module", "server", "cli", "agent", "console"
+    tops = "common", "module", "server", "libclient", "cli", "agent", "console"
     paths = (path for top in tops for path in SOURCE.glob(f"{top}/**/*.c"))
     return {str(path.relative_to(SOURCE)) for path in paths if re.search(pattern, path.read_text())}
 

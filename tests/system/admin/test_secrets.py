@@ -512,8 +512,8 @@ class Credentials(SecretCommandTest):
 
         self.cluster.new_token("db")
         agent = Agent(self, self.cluster)
-        agent.pin_file, agent.bearer_file = "env:PIN", "env:BEARER"
-        agent.environment |= {"PIN": USER_PIN.decode(), "BEARER": "x" * 16 + "\r\n"}
+        agent.pin_file, agent.bearer_file = "env:KEYMOOT_PIN", "env:BEARER"
+        agent.environment |= {"KEYMOOT_PIN": USER_PIN.decode(), "BEARER": "x" * 16 + "\r\n"}
         headers = {"X-Vault-Token": "x" * 16}
         agent.start()
         self.assertEqual(agent.status("POST", "db/data/a", {"data": {"a": 1}}, headers), 200)

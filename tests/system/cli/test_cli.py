@@ -49,8 +49,8 @@ def test_the_configuration_of_openssl_is_ignored(tmp_path):
     "program, unused",
     [
         ("keymoot", "microhttpd|gnutls|nghttp2"),
-        ("keymoot-agent", "yaml|sqlite|gfshare"),
-        ("keymoot-console", "yaml|sqlite|gfshare|nghttp2|systemd"),
+        ("keymoot-agent", "smartcols|yaml|sqlite|gfshare"),
+        ("keymoot-console", "smartcols|yaml|sqlite|gfshare|nghttp2|systemd"),
     ],
 )
 def test_a_program_needs_only_the_libraries_that_it_uses(program, unused):

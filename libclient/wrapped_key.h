@@ -3,8 +3,8 @@
  * A data key that the cluster has encrypted with AES-GCM, as encrypted files and the agent's
  * ciphertexts store it.
  */
-#ifndef KM_CLI_CLIENT_WRAPPED_KEY_H
-#define KM_CLI_CLIENT_WRAPPED_KEY_H
+#ifndef KM_LIBCLIENT_WRAPPED_KEY_H
+#define KM_LIBCLIENT_WRAPPED_KEY_H
 
 #include <stdint.h>
 

@@ -3,19 +3,19 @@
  * The attributes of new keys. A template sets every usage, so that the defaults of attr.def cannot
  * give a key a second purpose. No state.
  */
-#include "cli/client/key_template.h"
+#include "libclient/key_template.h"
 
 #include "common/pkcs11/mech.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/array.h"
-#include "common/util/hex.h"
-#include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <assert.h>
 #include <ctype.h>
 #include <openssl/rand.h>
+#include <stdio.h>
 #include <string.h>
 
 #define RANDOM_ID_LEN 8
@@ -108,7 +108,7 @@ static void append_name(char names[NAMES_SIZE], const char *name)
     snprintf(names + len, NAMES_SIZE - len, " %s", name);
 }
 
-const struct key_algorithm *key_algorithm_find(const char *name)
+const struct key_algorithm *key_algorithm_find(const char *name, struct km_error *error)
 {
     char names[NAMES_SIZE] = "";
 
@@ -119,11 +119,12 @@ const struct key_algorithm *key_algorithm_find(const char *name)
             append_name(names, algorithms[i].name);
     }
 
-    km_log(KM_LOG_ERROR, "there is no algorithm '%s'; choose one of:%s", name, names);
+    km_error_set(error, "there is no algorithm '%s'; choose one of:%s", name, names);
     return NULL;
 }
 
-static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name, size_t len)
+static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name, size_t len,
+                                              struct km_error *error)
 {
     char names[NAMES_SIZE] = "";
 
@@ -136,8 +137,8 @@ static const struct key_purpose *find_purpose(CK_KEY_TYPE type, const char *name
         append_name(names, purposes[i].name);
     }
 
-    km_log(KM_LOG_ERROR, "--usage %.*s does not fit this algorithm; choose one of:%s", (int)len,
-           name, names);
+    km_error_set(error, "--usage %.*s does not fit this algorithm; choose one of:%s", (int)len,
+                 name, names);
     return NULL;
 }
 
@@ -161,10 +162,10 @@ static const struct km_mech *find_mechanism(const char *text, size_t len)
     return NULL;
 }
 
-static enum cli_exit read_mechanisms(const char *list, struct new_key *key)
+static enum km_err read_mechanisms(const char *list, struct new_key *key, struct km_error *error)
 {
     if (!list || strcmp(list, "any") == 0)
-        return CLI_OK;
+        return KM_OK;
 
     for (;;) {
         size_t len = strcspn(list, ",");
@@ -172,13 +173,13 @@ static enum cli_exit read_mechanisms(const char *list, struct new_key *key)
 
         if (!mech ||
             (mech->key_type != KM_KEY_TYPE_ANY && !km_mech_accepts_key_type(mech, key->type)))
-            return KM_LOG_FAILURE(CLI_USAGE,
-                                  "'%.*s' is not a mechanism for this algorithm; see "
-                                  "docs/reference/mechanisms.md",
-                                  (int)len, list);
+            return km_fail(error, KM_ERR_ARG,
+                           "'%.*s' is not a mechanism for this algorithm; see "
+                           "docs/reference/mechanisms.md",
+                           (int)len, list);
         if (key->mechanisms_len == sizeof(key->mechanisms))
-            return KM_LOG_FAILURE(CLI_USAGE, "--mechanisms takes at most %d names",
-                                  KEY_MECHANISMS_MAX);
+            return km_fail(error, KM_ERR_ARG, "--mechanisms takes at most %d names",
+                           KEY_MECHANISMS_MAX);
 
         const ProtobufCBinaryData listed = km_bytes(key->mechanisms, key->mechanisms_len);
         if (listed.len == 0 || !km_attr_allows(&listed, mech->type)) {
@@ -187,22 +188,22 @@ static enum cli_exit read_mechanisms(const char *list, struct new_key *key)
         }
 
         if (list[len] == '\0')
-            return CLI_OK;
+            return KM_OK;
         list += len + 1;
     }
 }
 
 /* Also sets the default mechanisms: those of all the usages, or any if one of them has no limit. */
-static enum cli_exit read_usages(const char *list, struct new_key *key)
+static enum km_err read_usages(const char *list, struct new_key *key, struct km_error *error)
 {
     bool is_limited = !key->options->mechanisms;
 
     for (;;) {
         size_t len = strcspn(list, ",");
-        const struct key_purpose *purpose = find_purpose(key->type, list, len);
+        const struct key_purpose *purpose = find_purpose(key->type, list, len, error);
 
-        if (!purpose || read_mechanisms(purpose->mechanisms, key) != CLI_OK)
-            return CLI_USAGE;
+        if (!purpose || read_mechanisms(purpose->mechanisms, key, error) != KM_OK)
+            return KM_ERR_ARG;
 
         key->purposes |= UINT64_C(1) << (purpose - purposes);
         is_limited &= purpose->mechanisms != NULL;
@@ -214,29 +215,29 @@ static enum cli_exit read_usages(const char *list, struct new_key *key)
 
     if (!is_limited)
         key->mechanisms_len = 0;
-    return CLI_OK;
+    return KM_OK;
 }
 
-static enum cli_exit choose_id(const char *text, struct new_key *key)
+static enum km_err choose_id(const char *text, struct new_key *key, struct km_error *error)
 {
     if (text)
-        return key_read_id(text, key->id, &key->id_len) ? CLI_OK : CLI_USAGE;
+        return key_read_id(text, key->id, &key->id_len, error) ? KM_OK : KM_ERR_ARG;
 
     key->id_len = RANDOM_ID_LEN;
     if (RAND_bytes(key->id, RANDOM_ID_LEN) != 1)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot generate random bytes");
-    return CLI_OK;
+        return km_fail(error, KM_ERR_CRYPTO, "cannot generate random bytes");
+    return KM_OK;
 }
 
-enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
-                           struct new_key *ret)
+enum km_err new_key_try_init(const struct new_key_options *options, CK_KEY_TYPE type,
+                             struct new_key *ret, struct km_error *error)
 {
     *ret = (struct new_key){.options = options, .type = type};
 
     if (!km_is_printable(options->label))
-        return KM_LOG_FAILURE(CLI_USAGE, "a label takes UTF-8 without control characters");
+        return km_fail(error, KM_ERR_ARG, "a label takes UTF-8 without control characters");
     if (options->is_readable && km_key_type_is_asymmetric(type))
-        return KM_LOG_FAILURE(CLI_USAGE, "--readable is only for secret keys, such as aes-256");
+        return km_fail(error, KM_ERR_ARG, "--readable is only for secret keys, such as aes-256");
 
     ret->usage = options->usage;
     for (size_t i = 0; !ret->usage && i < KM_COUNT(purposes); i++)
@@ -244,10 +245,9 @@ enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE ty
             ret->usage = purposes[i].name;
     assert(ret->usage);
 
-    enum cli_exit code = read_usages(ret->usage, ret);
-    if (code == CLI_OK)
-        code = read_mechanisms(options->mechanisms, ret);
-    return code == CLI_OK ? choose_id(options->id, ret) : code;
+    KM_TRY(read_usages(ret->usage, ret, error));
+    KM_TRY(read_mechanisms(options->mechanisms, ret, error));
+    return choose_id(options->id, ret, error);
 }
 
 /* --- new keys --- */
@@ -291,19 +291,6 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
         key_template_add_bool(ret, CKA_EXTRACTABLE,
                               options->is_readable || options->is_extractable);
     }
-}
-
-void new_key_print(const struct new_key *key, const char *verb, const char *algorithm)
-{
-    const struct new_key_options *options = key->options;
-    char id[KM_HEX_SIZE(KEY_ID_MAX)];
-
-    km_hex_encode(key->id, key->id_len, id, sizeof(id));
-
-    km_result_set("token=%s label=%s id=%s algorithm=%s usage=%s", cli_options.token,
-                  options->label, id, algorithm, key->usage);
-    km_print(stdout, "%s key '%s' in token '%s': %s, usage %s, id %s.\n", verb, options->label,
-             cli_options.token, algorithm, key->usage, id);
 }
 
 /* --- generating --- */

@@ -2,7 +2,7 @@
  *
  * Builds the requests about one key or secret, and checks their replies. No state; any thread.
  */
-#include "cli/client/key_request.h"
+#include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/wire/message.h"

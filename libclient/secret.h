@@ -5,10 +5,10 @@
  *
  * On failure, they fill `error` and return KM_ERR_NOMEM or a result of login_classify.
  */
-#ifndef KM_CLI_CLIENT_SECRET_H
-#define KM_CLI_CLIENT_SECRET_H
+#ifndef KM_LIBCLIENT_SECRET_H
+#define KM_LIBCLIENT_SECRET_H
 
-#include "cli/client/login.h"
+#include "libclient/login.h"
 
 #include "common/pkcs11/secret_object.h"
 #include "common/util/secret.h"

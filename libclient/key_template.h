@@ -1,13 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Templates, and the attributes that `keymoot key create` and `keymoot key import` give a new key.
- * Functions without a struct km_error log their errors. Any thread, except for new_key_print.
+ * Templates, and the attributes of new keys. Any thread.
  */
-#ifndef KM_CLI_CLIENT_KEY_TEMPLATE_H
-#define KM_CLI_CLIENT_KEY_TEMPLATE_H
+#ifndef KM_LIBCLIENT_KEY_TEMPLATE_H
+#define KM_LIBCLIENT_KEY_TEMPLATE_H
 
-#include "cli/client/key.h"
-
+#include "libclient/key_list.h"
 #include "common/pkcs11/attr.h"
 
 #define KEY_TEMPLATE_MAX 40   /* attributes */
@@ -41,8 +39,8 @@ struct key_algorithm {
     bool is_legacy;
 };
 
-/* Returns the algorithm with this name (static), or NULL if there is none. */
-const struct key_algorithm *key_algorithm_find(const char *name);
+/* Returns the algorithm with this name (static), or NULL with `error`, which may be NULL. */
+const struct key_algorithm *key_algorithm_find(const char *name, struct km_error *error);
 
 /* The options of a new key. Each is NULL or false if it was not given. */
 struct new_key_options {
@@ -54,20 +52,6 @@ struct new_key_options {
     bool is_readable;
     bool is_extractable;
 };
-
-/* clang-format off */
-#define NEW_KEY_OPTIONS(options) \
-    {"usage", KM_OPT_TEXT, &(options)->usage, "LIST", \
-     .help = "encrypt, decrypt, wrap, sign or derive, or several such as sign,decrypt " \
-             "(default: by algorithm)"}, \
-    {"mechanisms", KM_OPT_TEXT, &(options)->mechanisms, "LIST", \
-     .help = "the only mechanisms that may use the key, such as aes-cbc,aes-cbc-pad; or any"}, \
-    {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
-     .help = "let applications read the value of this secret key"}, \
-    {"extractable", KM_OPT_FLAG, &(options)->is_extractable, NULL, \
-     .help = "let the key be exported in wrapped form"}, \
-    {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}
-/* clang-format on */
 
 /* What the options mean for a key of one type. */
 struct new_key {
@@ -81,9 +65,9 @@ struct new_key {
     size_t mechanisms_len;
 };
 
-/* Checks `options`, which are borrowed, for a key of `type`. Returns CLI_OK or the exit status. */
-enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
-                           struct new_key *ret);
+/* Checks `options`, which are borrowed, for a key of `type`. Errors: KM_ERR_ARG, KM_ERR_CRYPTO. */
+enum km_err new_key_try_init(const struct new_key_options *options, CK_KEY_TYPE type,
+                             struct new_key *ret, struct km_error *error) KM_CHECKED;
 
 /* Initializes `ret` with the attributes of the key's object of `class`, except for its size and its
  * value. The template borrows from `key`. */
@@ -93,8 +77,5 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
  * algorithm. Errors: as login_try_call. */
 enum cli_exit new_key_generate(struct login *login, const struct new_key *key,
                                const struct key_algorithm *algorithm, struct km_error *error);
-
-/* Prints the result. `verb` begins the sentence, such as "Created". */
-void new_key_print(const struct new_key *key, const char *verb, const char *algorithm);
 
 #endif

@@ -3,10 +3,10 @@
  * The requests for secrets. The servers look up names, so reading the current version is one
  * request that cannot miss it while a new one is added. No state; any thread.
  */
-#include "cli/client/secret.h"
+#include "libclient/secret.h"
 
-#include "cli/client/key_request.h"
-#include "cli/client/key_template.h"
+#include "libclient/key_request.h"
+#include "libclient/key_template.h"
 #include "common/util/random_id.h"
 #include "common/wire/message.h"
 

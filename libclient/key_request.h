@@ -4,11 +4,11 @@
  * errors are those of login_try_call, or CLI_FAILED with CKR_OK in error->rv if the reply is
  * malformed. The caller frees replies with kmw__reply__free_unpacked(reply, NULL). Any thread.
  */
-#ifndef KM_CLI_CLIENT_KEY_REQUEST_H
-#define KM_CLI_CLIENT_KEY_REQUEST_H
+#ifndef KM_LIBCLIENT_KEY_REQUEST_H
+#define KM_LIBCLIENT_KEY_REQUEST_H
 
-#include "cli/client/login.h"
-#include "cli/client/wrapped_key.h"
+#include "libclient/login.h"
+#include "libclient/wrapped_key.h"
 #include "common/util/secret.h"
 
 /* Returns a reference to a version (0: none is selected) of the key that the object or series `id`

@@ -1,0 +1,69 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Finds the keys of a token. Any thread.
+ */
+#ifndef KM_LIBCLIENT_KEY_LIST_H
+#define KM_LIBCLIENT_KEY_LIST_H
+
+#include "libclient/login.h"
+
+#define KEY_ID_MAX 256 /* the longest CKA_ID that can be given or shown, in bytes */
+
+/* The options that select keys. Each is NULL if it was not given. */
+struct key_selector {
+    const char *label;       /* CKA_LABEL */
+    const char *id;          /* CKA_ID in hexadecimal */
+    const char *object;      /* CKA_UNIQUE_ID */
+    const char *fingerprint; /* in hexadecimal; only for state changes */
+    bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
+    bool wants_certificates; /* instead of keys */
+    bool wants_secrets;      /* instead of keys */
+    bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
+
+    ProtobufCBinaryData series; /* as in kmw.KeyList */
+};
+
+struct key_list {
+    Kmw__KeyInfo **keys; /* point into `replies` */
+    size_t n;
+    Kmw__Reply **replies;
+    size_t n_replies;
+
+    /* If this is set, it gets each page instead of the list, which stays empty. */
+    void (*consume)(void *arg, Kmw__KeyInfo *const *keys, size_t n);
+    void *arg;
+};
+
+/* Appends the keys that match `selector` to the list `ret`, in the server's order. Free the list
+ * with key_list_free. Errors: as login_try_call; CLI_USAGE for an invalid id. */
+enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
+                           struct key_list *ret, struct km_error *error);
+
+/* As key_try_find, without a login, in the token with the id `token`. */
+enum cli_exit key_try_find_in(call_fn call, struct km_client *client, ProtobufCBinaryData token,
+                              const struct key_selector *selector, struct key_list *ret,
+                              struct km_error *error);
+
+/* Sorts the list by label, version and class. */
+void key_list_sort(struct key_list *list);
+
+/* Orders two labels or ids, with the result of memcmp. */
+int key_compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b);
+
+/* The order of key_list_sort, for qsort on an array of pointers to Kmw__KeyInfo. */
+int key_compare(const void *first, const void *second);
+
+/* Frees the list's content and zeroes it. */
+void key_list_free(struct key_list *list);
+
+/* Decodes 1 to `max` bytes of hexadecimal. Returns false for any other text. */
+bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len);
+
+/* Decodes a CKA_ID in hexadecimal. Returns false, with `error`, if it is invalid. */
+bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len,
+                 struct km_error *error);
+
+/* Returns the name of a state in NIST SP 800-57 (static). */
+const char *key_state_name(Kmw__KeyState state);
+
+#endif

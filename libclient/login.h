@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Requests within one token. With a client certificate, a login sends the user PIN, and does so
+ * again whenever the login ends. Other roles do not log in. After login_new, any thread may send
+ * requests. The caller frees replies with kmw__reply__free_unpacked(reply, NULL).
+ */
+#ifndef KM_LIBCLIENT_LOGIN_H
+#define KM_LIBCLIENT_LOGIN_H
+
+#include "libclient/call.h"
+#include "common/util/secret.h"
+
+struct login;
+
+/* What a login needs from its program. The functions run on the thread of a request. */
+struct login_hooks {
+    call_fn send;
+
+    /* Registers a client session, and fills `ret` for its first change. */
+    enum cli_exit (*register_session)(struct km_client *client, Kmw__Change *ret,
+                                      struct km_error *error);
+
+    /* Reads the PIN of `token` from `pin_file`, which may be NULL. The login frees `ret`. */
+    enum km_err (*read_pin)(const char *token, const char *pin_file, struct km_secret *ret,
+                            struct km_error *error);
+
+    /* Learns that a changed PIN file cannot be read. The login keeps the previous PIN. */
+    void (*on_unreadable_pin)(const struct km_error *error);
+
+    /* Renews a certificate that the cluster says has ended. After CLI_OK, the request is repeated
+     * once. It may be NULL. */
+    enum cli_exit (*renew)(void);
+};
+
+/* Prepares requests in the token with the label `token`. A client's PIN is read now; the first
+ * request finds the token and logs in. A workload needs no PIN where the policy waives it. Takes
+ * `client`, also on failure, and borrows the strings. Errors: KM_ERR_NOMEM, those of read_pin. */
+enum km_err login_new(struct km_client *client, const char *token, const char *pin_file,
+                      const struct login_hooks *hooks, struct login **ret,
+                      struct km_error *error) KM_CHECKED;
+
+/* Makes this thread's further requests name `client` (borrowed; NULL: none) for the audit log. */
+void login_act_for(const char *client);
+
+/* Wipes the PIN and frees `login`. Accepts NULL. */
+void login_close(struct login *login);
+
+/* True if the caller's certificate has the role `client`. */
+bool login_is_client(const struct login *login);
+
+/* Returns the PIN (borrowed), which may be empty. Only while no other thread uses `login`. */
+const struct km_secret *login_get_pin(const struct login *login);
+
+/* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
+ * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and
+ * error->rv is the result of the refusal of `request`, or CKR_USER_NOT_LOGGED_IN if the token was
+ * not found or the login was refused, or CKR_DEVICE_ERROR if the cluster did not answer. A PIN that
+ * was refused is not sent again unless its file changes. */
+enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
+                             Kmw__Reply **ret, struct km_error *error);
+
+/* True if a request failed with `error` because the token cannot be reached, so that any other
+ * request would fail too. */
+bool login_is_unavailable(const struct km_error *error);
+
+/* Returns the kind of a request's failure:
+ *
+ *     KM_ERR_NOT_FOUND  the object or version does not exist, or the policy hides it
+ *     KM_ERR_DENIED     the cluster refused: role, policy, approval, quota or the version's state
+ *     KM_ERR_EXISTS     check-and-set failed
+ *     KM_ERR_ARG        the request's data is invalid or too long, or does not fit the key
+ *     KM_ERR_PROTO      the reply is malformed (error->rv is CKR_OK)
+ *     KM_ERR_NET        anything else. There is no definite answer: the token is unavailable or a
+ *                       rate limit is reached, for example. A change may still take effect. */
+enum km_err login_classify(const struct km_error *error);
+
+/* For clients: finds the one object of `class` (CKO_*) with `label`. For a key with versions, that
+ * is the one that applications find. `*ret` points into `*ret_reply`. Errors: as login_try_call;
+ * error->rv is CKR_OBJECT_HANDLE_INVALID if there is none, and CKR_TEMPLATE_INCOMPLETE if there are
+ * several. */
+enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
+                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
+
+#endif

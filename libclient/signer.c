@@ -1,0 +1,345 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Chooses a mechanism for a key, and converts between the cluster's signatures and OpenSSL's. The
+ * public key of a pair comes from the private key's object, because anyone can create a public key
+ * with the same label. No state.
+ */
+#include "libclient/signer.h"
+
+#include "libclient/key_request.h"
+#include "common/crypto/ecdsa.h"
+#include "common/crypto/issuer.h"
+#include "common/crypto/rsa.h"
+#include "common/pkcs11/attr.h"
+#include "common/util/array.h"
+#include "common/wire/message.h"
+#include "common/wire/x509.h"
+
+#include <strings.h>
+
+#define NONE CK_UNAVAILABLE_INFORMATION
+
+static const struct scheme {
+    enum km_mech_scheme scheme;
+    CK_MECHANISM_TYPE bare; /* makes the same signature from a hash; some keys allow only this */
+} schemes[] = {
+    {KM_MS_PKCS1, CKM_RSA_PKCS}, {KM_MS_PSS, CKM_RSA_PKCS_PSS},
+    {KM_MS_ECDSA, CKM_ECDSA},    {KM_MS_MESSAGE, NONE},
+    {KM_MS_HMAC, NONE},          {KM_MS_CMAC, NONE},
+};
+
+/* --- the key --- */
+
+static const Kmw__Object *get_object(const struct signer *signer)
+{
+    return signer->reply->objects->objects[0];
+}
+
+static ProtobufCBinaryData get_attribute(const struct signer *signer, CK_ATTRIBUTE_TYPE type)
+{
+    const Kmw__Object *object = get_object(signer);
+    const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, type);
+
+    return attr ? attr->value : (ProtobufCBinaryData){0};
+}
+
+enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
+                              struct km_error *error)
+{
+    *ret = (struct signer){.login = login, .version = version};
+
+    enum cli_exit code =
+        key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, error);
+    if (code != CLI_OK || version->class_ == CKO_SECRET_KEY)
+        return code;
+
+    ret->public_key = km_x509_decode_public_key(get_attribute(ret, CKA_PUBLIC_KEY_INFO));
+    if (ret->public_key)
+        return CLI_OK;
+
+    km_fail_rv(error, CKR_KEY_TYPE_INCONSISTENT,
+               "cannot decode the key's CKA_PUBLIC_KEY_INFO; check that OpenSSL on this machine "
+               "supports %s",
+               version->algorithm);
+    return CLI_FAILED;
+}
+
+void signer_close(struct signer *signer)
+{
+    EVP_PKEY_free(signer->public_key);
+    cluster_free_reply(&signer->reply);
+    *signer = (struct signer){0};
+}
+
+/* --- the mechanism --- */
+
+static const struct scheme *find_scheme(const struct km_mech *mech)
+{
+    for (size_t i = 0; i < KM_COUNT(schemes); i++)
+        if (schemes[i].scheme == mech->scheme)
+            return &schemes[i];
+
+    return NULL;
+}
+
+static bool allows(const struct signer *signer, CK_MECHANISM_TYPE type)
+{
+    ProtobufCBinaryData allowed = get_attribute(signer, CKA_ALLOWED_MECHANISMS);
+
+    return km_attr_allows(&allowed, type);
+}
+
+static bool is_for_signatures(const struct signer *signer)
+{
+    const Kmw__Object *object = get_object(signer);
+
+    return km_attr_bool(object->attrs, object->n_attrs, CKA_SIGN, false) ||
+           km_attr_bool(object->attrs, object->n_attrs, CKA_VERIFY, false);
+}
+
+static bool is_candidate(const struct signer *signer, const struct km_mech *mech)
+{
+    const struct scheme *scheme = find_scheme(mech);
+
+    if (!scheme || !km_mech_accepts_key_type(mech, signer->version->key_type))
+        return false;
+    if (mech->type == scheme->bare || mech->param == KM_MP_MAC_LEN || mech->digest == CKM_SHA_1)
+        return false;
+
+    return allows(signer, mech->type) || allows(signer, scheme->bare);
+}
+
+static bool has_hash(const struct km_mech *mech, const char *hash)
+{
+    return mech->md && strcasecmp(mech->md, hash) == 0;
+}
+
+static const char *usual_hash(const struct signer *signer)
+{
+    int bits = signer->version->key_type == CKK_EC ? EVP_PKEY_get_bits(signer->public_key) : 0;
+
+    if (bits > 384)
+        return "SHA512";
+    return bits > 256 ? "SHA384" : "SHA256";
+}
+
+const struct km_mech *signer_find_mechanism(const struct signer *signer,
+                                            struct signer_choice choice)
+{
+    size_t n = 0;
+    const struct km_mech *mechs = km_mechs(&n);
+    const struct km_mech *fallback = NULL;
+
+    if (!is_for_signatures(signer))
+        return NULL;
+
+    /* The table has PKCS #1 v1.5 before PSS. */
+    for (const struct km_mech *mech = mechs; mech < mechs + n; mech++) {
+        if (!is_candidate(signer, mech) || (choice.is_pss && mech->scheme != KM_MS_PSS))
+            continue;
+
+        if (has_hash(mech, choice.hash ? choice.hash : usual_hash(signer)))
+            return mech;
+        if (!fallback && !choice.hash)
+            fallback = mech;
+    }
+
+    return fallback;
+}
+
+const EVP_MD *signer_get_hash(const struct signer *signer)
+{
+    return signer->mech->digest == NONE ? NULL : EVP_get_digestbyname(signer->mech->md);
+}
+
+ProtobufCBinaryData signer_input(const struct signer *signer, ProtobufCBinaryData message,
+                                 uint8_t buffer[EVP_MAX_MD_SIZE])
+{
+    const EVP_MD *md = signer_get_hash(signer);
+    unsigned len = 0;
+
+    if (!md)
+        return message;
+
+    if (EVP_Digest(message.data, message.len, buffer, &len, md, NULL) != 1)
+        len = 0;
+    return km_bytes(buffer, len);
+}
+
+/* --- with the public key --- */
+
+bool signer_set_padding(const struct signer *signer, EVP_PKEY_CTX *ctx)
+{
+    const EVP_MD *md = signer_get_hash(signer);
+
+    if (signer->mech->key_type != CKK_RSA)
+        return true;
+
+    struct km_rsa_padding padding = {signer->mech->scheme, md, md, (unsigned)EVP_MD_get_size(md)};
+    return km_rsa_set_padding(ctx, &padding);
+}
+
+static bool verify_hash(const struct signer *signer, ProtobufCBinaryData hash,
+                        ProtobufCBinaryData signature)
+{
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(signer->public_key, NULL);
+    size_t order_len = ((size_t)EVP_PKEY_get_bits(signer->public_key) + 7) / 8;
+    bool is_valid = ctx && EVP_PKEY_verify_init(ctx) == 1 && signer_set_padding(signer, ctx);
+
+    if (is_valid && signer->mech->scheme == KM_MS_PSS && signer->accepts_any_salt)
+        is_valid = EVP_PKEY_CTX_set_rsa_pss_saltlen(ctx, RSA_PSS_SALTLEN_AUTO) == 1;
+
+    if (is_valid && signer->mech->scheme == KM_MS_ECDSA && signer->is_for_jwt)
+        is_valid = signature.len == 2 * order_len &&
+                   km_ecdsa_verify(ctx, order_len, hash.data, hash.len, signature.data,
+                                   signature.len) == CKR_OK;
+    else if (is_valid)
+        is_valid = EVP_PKEY_verify(ctx, signature.data, signature.len, hash.data, hash.len) == 1;
+
+    EVP_PKEY_CTX_free(ctx);
+    return is_valid;
+}
+
+static bool verify_locally(const struct signer *signer, ProtobufCBinaryData input,
+                           ProtobufCBinaryData signature)
+{
+    if (signer_get_hash(signer))
+        return verify_hash(signer, input, signature);
+
+    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    bool is_valid =
+        ctx && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, signer->public_key) == 1 &&
+        EVP_DigestVerify(ctx, signature.data, signature.len, input.data, input.len) == 1;
+
+    EVP_MD_CTX_free(ctx);
+    return is_valid;
+}
+
+/* --- in the cluster --- */
+
+static enum cli_exit fail_for_memory(struct km_error *error)
+{
+    km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
+    return CLI_FAILED;
+}
+
+static bool lacks_hash(const struct signer *signer, ProtobufCBinaryData input)
+{
+    return signer_get_hash(signer) && input.len == 0;
+}
+
+/* Encodes a DigestInfo (RFC 8017 9.2), and returns its length, or 0 if memory runs out. Free `*ret`
+ * with OPENSSL_free. */
+static size_t encode_digest_info(const EVP_MD *md, ProtobufCBinaryData hash, uint8_t **ret)
+{
+    X509_SIG *info = X509_SIG_new();
+    X509_ALGOR *algorithm = NULL;
+    ASN1_OCTET_STRING *digest = NULL;
+    int len = 0;
+
+    if (!info)
+        return 0;
+
+    X509_SIG_getm(info, &algorithm, &digest);
+    if (X509_ALGOR_set0(algorithm, OBJ_nid2obj(EVP_MD_get_type(md)), V_ASN1_NULL, NULL) == 1 &&
+        ASN1_OCTET_STRING_set(digest, hash.data, (int)hash.len) == 1)
+        len = i2d_X509_SIG(info, ret);
+
+    X509_SIG_free(info);
+    return len > 0 ? (size_t)len : 0;
+}
+
+/* Verifies `mac`, or signs if that is NULL. */
+static enum cli_exit request(const struct signer *signer, ProtobufCBinaryData input,
+                             const ProtobufCBinaryData *mac, Kmw__Reply **ret,
+                             struct km_error *error)
+{
+    const struct km_mech *mech = signer->mech;
+    Kmw__Key key = key_reference(signer->version->id, 0 /* version */);
+    Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
+    Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
+    uint8_t *digest_info = NULL;
+
+    mechanism.type = allows(signer, mech->type) ? mech->type : find_scheme(mech)->bare;
+    if (mech->scheme == KM_MS_PSS) {
+        mechanism.hash = mech->digest;
+        mechanism.mgf = km_hash_by_name(mech->md)->mgf;
+        mechanism.salt_len = (uint32_t)input.len;
+    }
+
+    if (mechanism.type == CKM_RSA_PKCS) {
+        input.len = encode_digest_info(signer_get_hash(signer), input, &digest_info);
+        input.data = digest_info;
+        if (input.len == 0)
+            return fail_for_memory(error);
+    }
+
+    body.operation = KMW__CRYPTO_REQUEST__OPERATION__SIGN;
+    body.key = &key;
+    body.mechanism = &mechanism;
+    body.data = input;
+    body.data_is_digest = mechanism.type == mech->type && signer_get_hash(signer);
+    if (mac) {
+        body.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
+        body.signature = *mac;
+    }
+
+    enum cli_exit code =
+        key_request_use(signer->login, &body, get_object(signer)->needs_hsm, ret, error);
+    OPENSSL_free(digest_info);
+    return code;
+}
+
+enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                              ProtobufCBinaryData *ret, struct km_error *error)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+
+    *ret = (ProtobufCBinaryData){0};
+    if (lacks_hash(signer, input))
+        return fail_for_memory(error);
+
+    enum cli_exit code = request(signer, input, NULL /* mac */, &reply, error);
+    if (code != CLI_OK)
+        return code;
+
+    ProtobufCBinaryData value = reply->use->data;
+    if (signer->mech->scheme == KM_MS_ECDSA && !signer->is_for_jwt)
+        ret->len = (size_t)km_ecdsa_encode_der(value.data, value.len, &ret->data);
+    else
+        *ret = km_bytes(OPENSSL_memdup(value.data, value.len), value.len);
+    if (!ret->data)
+        return fail_for_memory(error);
+
+    if (!signer->public_key || verify_locally(signer, input, *ret))
+        return CLI_OK;
+
+    km_error_set(error,
+                 "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); check the "
+                 "server's back end",
+                 km_openssl_reason());
+    return CLI_FAILED;
+}
+
+enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
+                            ProtobufCBinaryData signature, bool *ret_is_valid,
+                            struct km_error *error)
+{
+    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+
+    if (lacks_hash(signer, input))
+        return fail_for_memory(error);
+
+    if (signer->public_key) {
+        *ret_is_valid = verify_locally(signer, input, signature);
+        return CLI_OK;
+    }
+
+    enum cli_exit code = request(signer, input, &signature, &reply, error);
+    if (code != CLI_OK && error->rv != CKR_SIGNATURE_INVALID &&
+        error->rv != CKR_SIGNATURE_LEN_RANGE)
+        return code;
+
+    *ret_is_valid = code == CLI_OK;
+    return CLI_OK;
+}

@@ -1,0 +1,65 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Signing and verifying with one version of a key, for files, JWTs and certificates. Errors are as
+ * for login_try_call. Any thread.
+ */
+#ifndef KM_LIBCLIENT_SIGNER_H
+#define KM_LIBCLIENT_SIGNER_H
+
+#include "libclient/login.h"
+#include "common/pkcs11/mech.h"
+
+#include <openssl/x509.h>
+
+/* The user's demands on the mechanism. {0} leaves the choice to the key. */
+struct signer_choice {
+    const char *hash; /* OpenSSL's name, in any case */
+    bool is_pss;
+};
+
+struct signer {
+    struct login *login;
+    const Kmw__KeyInfo *version;
+    Kmw__Reply *reply;          /* has the version's attributes */
+    EVP_PKEY *public_key;       /* NULL for a secret key */
+    const struct km_mech *mech; /* the caller sets it; see signer_find_mechanism */
+    bool is_for_jwt;            /* an ECDSA signature is r and s instead of DER */
+    bool accepts_any_salt;      /* when verifying with PSS */
+};
+
+#define SIGNER_AUTO_CLOSE __attribute__((cleanup(signer_close)))
+
+/* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
+enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
+                              struct km_error *error);
+
+/* Frees the content of `signer`. A zeroed struct is fine. */
+void signer_close(struct signer *signer);
+
+/* Returns the mechanism that the key allows and `choice` demands, or NULL. */
+const struct km_mech *signer_find_mechanism(const struct signer *signer,
+                                            struct signer_choice choice);
+
+/* Returns the hash that the mechanism signs, or NULL if it needs the whole message. */
+const EVP_MD *signer_get_hash(const struct signer *signer);
+
+/* Sets the mechanism's RSA padding, if it has one. The salt of PSS is as long as the hash, as JWTs
+ * and public CAs require. Returns false on failure. */
+bool signer_set_padding(const struct signer *signer, EVP_PKEY_CTX *ctx);
+
+/* Returns the input of signer_try_sign and signer_verify: `message`, or its hash in `buffer`. If
+ * memory runs out, the hash is empty, and those functions fail. */
+ProtobufCBinaryData signer_input(const struct signer *signer, ProtobufCBinaryData message,
+                                 uint8_t buffer[EVP_MAX_MD_SIZE]);
+
+/* Lets the cluster sign `input`. Free ret->data with OPENSSL_free, also after a failure. */
+enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
+                              ProtobufCBinaryData *ret, struct km_error *error);
+
+/* Checks a signature here, or a MAC in the cluster. A mismatch is not a failure. The caller checks
+ * the version's may_verify. */
+enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
+                            ProtobufCBinaryData signature, bool *ret_is_valid,
+                            struct km_error *error);
+
+#endif
