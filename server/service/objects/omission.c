@@ -24,10 +24,13 @@ bool km_omission_check(const struct km_call *call, struct km_omission *omission,
     else if (decision.has_allow_rule)
         interest = KM_INTEREST_RULE;
 
-    if (omission->rule && interest <= omission->interest)
+    bool is_owner = !request->key && strcmp(request->token->owner, call->identity->uri) == 0;
+    bool is_preferred = interest == omission->interest && is_owner && !omission->is_owner;
+    if (omission->rule && interest <= omission->interest && !is_preferred)
         return false;
 
-    *omission = (struct km_omission){.rule = decision.rule, .interest = interest};
+    *omission =
+        (struct km_omission){.rule = decision.rule, .interest = interest, .is_owner = is_owner};
     if (request->key)
         memcpy(omission->object, request->key->metadata->id.data, KM_ID_LEN);
     else
@@ -48,11 +51,14 @@ enum km_flow km_omission_report(struct km_call *call, const struct km_omission *
     call->access.rule = omission->rule;
     call->audit.is_denied_by_omission = is_wanted && is_empty;
 
-    if (omission->token) {
+    if (!omission->token)
+        return km_resolve_hidden(call, km_store_object(call->service->store, omission->object));
+
+    /* Name no token that has nothing to do with the caller, or the record looks like probing. */
+    if (is_wanted || omission->is_owner) {
         call->resolved.token = *omission->token;
         call->audit.is_token_hidden = true;
-        return KM_FLOW_CONTINUE;
     }
 
-    return km_resolve_hidden(call, km_store_object(call->service->store, omission->object));
+    return KM_FLOW_CONTINUE;
 }

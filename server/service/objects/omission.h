@@ -16,11 +16,13 @@ enum km_interest {
     KM_INTEREST_NAMED,
 };
 
-/* The first hidden token or object with the strongest interest. Starts zeroed. */
+/* The hidden token or object with the strongest interest. Among equals, it is a token that the
+ * caller owns, or else the first. Starts zeroed. */
 struct km_omission {
     const char *rule; /* NULL: nothing is hidden */
     enum km_interest interest;
     const struct km_token *token; /* a hidden token, or NULL for an object */
+    bool is_owner;                /* the caller owns `token` */
     uint8_t object[KM_ID_LEN];
 };
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a list or a search leaves out, and what officers learn about it."""
 
-from fixture import USER_PIN, ClusterTest, ck, made, wait_until
+from fixture import SO_PIN, USER_PIN, ClusterTest, ck, made, wait_until
 from fixture.audit import Auditor
 
 POLICY = """\
@@ -57,6 +57,19 @@ class Omissions(ClusterTest):
             [(name, "token.list") for name in ("mail-moved", "mail-ended", "stranger")]
             + [("mail-moved", "object.find")],
         )
+
+    def test_a_record_names_the_callers_own_token_and_no_unrelated_one(self):
+        officer = self.cluster.officer()
+        for name in "stranger", "moved":
+            body = {"label": name, "owner": f"client/{name}"}
+            body |= {"so_pin": SO_PIN, "user_pin": USER_PIN}
+            self.assert_ok(officer.call(token_create=body))
+
+        for name in "stranger", "moved", "tokenless":
+            self.cluster.connect(f"client/{name}").list_tokens()
+
+        labels = [record.get("token_label") for record in self.denials()]
+        self.assertEqual(labels, ["stranger", "moved", None])
 
     def test_a_command_names_the_token_that_it_wants(self):
         config = self.cluster.config("client/mail")
