@@ -161,7 +161,9 @@ struct km_verdict km_policy_evaluate(const struct km_policy *policy, const struc
         return deny(KM_RULE_DEFAULT, NULL, "no rule allows the request");
     if (rule->forbids)
         return deny(rule->id, rule, NULL);
-    if (query->token && is_token_hidden(policy, query))
+
+    /* A token that is yet to be created need not be visible. */
+    if (query->token && query->action != KM_ACTION_CREATE_TOKEN && is_token_hidden(policy, query))
         return deny(KM_RULE_DEFAULT, NULL,
                     "the class is not for this token, so the token is hidden");
 
