@@ -158,6 +158,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/governance/identity_invite.c \
 	cli/governance/identity_list.c \
 	cli/governance/identity_revoke.c \
+	cli/governance/policy_access.c \
+	cli/governance/policy_access.h \
 	cli/governance/policy_apply.c \
 	cli/governance/policy_check.c \
 	cli/governance/policy_draft.c \

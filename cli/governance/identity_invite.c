@@ -7,6 +7,7 @@
 
 #include "cli/core/pin.h"
 #include "cli/core/process.h"
+#include "cli/governance/policy_access.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
@@ -256,6 +257,8 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
         km_print(stdout,
                  "Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
                  draft.out);
+    if (code == CLI_OK && opt->token)
+        policy_warn_of_hidden_token(draft.client, opt->who, opt->token);
 
     km_secret_free(&pin);
     X509_free(cert);

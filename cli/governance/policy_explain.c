@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot policy explain: decides a hypothetical request with the servers' code, and shows why the
- * rules that come close do not match. Main thread.
+ * rules that come close do not match. Without an action, it lists an identity's access. Main
+ * thread.
  */
 #include "cli/client/context.h"
 #include "cli/client/key.h"
+#include "cli/governance/policy_access.h"
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 
@@ -42,6 +44,8 @@ struct near_rule {
 struct explanation {
     char source[48]; /* of the cluster's policy */
     struct km_verdict verdict;
+    const char *hidden_by; /* the rule for which the servers do not find the token or key */
+    bool depends_on_source;
     struct near_rule near[NEAR_RULES_MAX];
     size_t n_near;
     json_t *further; /* the effects of some such requests that change the decision */
@@ -49,7 +53,25 @@ struct explanation {
 
 /* --- the query --- */
 
-/* Asks the cluster for the class of --key and for the owner of its token. */
+static const Kmw__TokenListReply *fetch_tokens(void)
+{
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+
+    return cluster_call_or_exit(&body.base)->token_list;
+}
+
+/* The token may be one that is only planned, so it need not exist. */
+static void look_up_owner(struct km_query *query)
+{
+    const char *owner = policy_find_owner(fetch_tokens(), query->token);
+
+    if (owner[0] == '\0')
+        km_log(KM_LOG_WARN, "found no owner of token '%s'; if it is %s, add --owner", query->token,
+               query->who);
+    query->is_owner = strcmp(owner, query->who) == 0;
+}
+
+/* Asks the cluster for the class of --key. */
 static enum cli_exit look_up_key(struct arguments *arguments)
 {
     const struct key_selector selector = {.label = arguments->key};
@@ -60,10 +82,7 @@ static enum cli_exit look_up_key(struct arguments *arguments)
 
     context_require_token();
     query->token = cli_options.token;
-
-    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), query->token);
     query->class = key_require_one(login_connect(), &selector)->key_class;
-    query->is_owner |= strcmp(token->owner, query->who) == 0;
     return CLI_OK;
 }
 
@@ -79,7 +98,7 @@ static enum cli_exit complete_query(struct arguments *arguments)
     if (role == KM_ROLE_SERVER)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "servers are not subject to the rules; name another caller");
-    if (!km_parse_action(arguments->action, &query->action))
+    if (arguments->action && !km_parse_action(arguments->action, &query->action))
         return KM_LOG_FAILURE(CLI_USAGE, "--action: expected one action, such as sign or "
                                          "create-token; docs/reference/policy.md lists them");
 
@@ -92,12 +111,21 @@ static enum cli_exit complete_query(struct arguments *arguments)
     if (arguments->at && !km_parse_time(arguments->at, &query->now_ms))
         return KM_LOG_FAILURE(CLI_USAGE, "--at: expected " KM_TIME_SYNTAX);
 
+    if (!arguments->action && (query->token || query->class || query->is_owner || arguments->key))
+        return KM_LOG_FAILURE(CLI_USAGE, "--token, --key, --owner and --class need --action");
+    if (!arguments->action)
+        return CLI_OK;
+
     enum cli_exit code = arguments->key ? look_up_key(arguments) : CLI_OK;
     if (code != CLI_OK)
         return code;
 
     if (km_query_complete(query, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+
+    bool is_offline = arguments->file && !arguments->key;
+    if (query->token && !query->is_owner && query->action != KM_ACTION_CREATE_TOKEN && !is_offline)
+        look_up_owner(query);
     return CLI_OK;
 }
 
@@ -208,10 +236,23 @@ static json_t *list_further_effects(const struct km_policy *policy, const struct
     return rows;
 }
 
+/* The servers look for the token and the key before they ask the rules about the action. */
+static const char *find_hiding_rule(const struct km_policy *policy, struct km_query query)
+{
+    if (!query.token || query.action == KM_ACTION_CREATE_TOKEN)
+        return NULL;
+
+    if (query.action == KM_ACTION_CREATE || query.action == KM_ACTION_IMPORT)
+        query.class = NULL;
+    return policy_find_hiding_rule(policy, query);
+}
+
 static void explain(const struct km_policy *policy, const struct km_query *query,
                     struct explanation *explanation)
 {
     explanation->verdict = km_policy_evaluate(policy, query);
+    explanation->hidden_by = find_hiding_rule(policy, *query);
+    explanation->depends_on_source = policy_depends_on_source(policy, *query);
     explanation->further = list_further_effects(policy, query, explanation->verdict.outcome);
     if (strcmp(explanation->verdict.rule_id, KM_RULE_ROLE) == 0 ||
         strcmp(explanation->verdict.rule_id, KM_RULE_DESTRUCTION) == 0)
@@ -262,8 +303,9 @@ static void print_text(const struct km_policy *policy, const char *source,
     printf("Policy:    %s\n", source);
     if (strchr(km_actions_text(verdict->actions, actions), ' '))
         printf("Counts as: %s\n", actions);
-    printf("Decision:  %s\n",
-           verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome]);
+    printf("Decision:  %s%s\n",
+           verdict->approval ? "allow, once approved" : km_verdict_names[verdict->outcome],
+           explanation->depends_on_source ? ", except from some addresses (see --source)" : "");
 
     int column = printf("Rule:      %s", verdict->rule_id);
     if (verdict->rule)
@@ -274,6 +316,9 @@ static void print_text(const struct km_policy *policy, const char *source,
 
     if (verdict->rule && verdict->rule->reason)
         printf("Reason:    %s\n", verdict->rule->reason);
+    if (explanation->hidden_by)
+        printf("Hidden by: %s; to the caller, the token or key does not exist\n",
+               explanation->hidden_by);
     if (verdict->approval)
         print_approval(policy, verdict->approval);
     if (verdict->approval && (verdict->actions & KM_ACTION_BIT(KM_ACTION_BACKUP)))
@@ -301,11 +346,17 @@ static void print_json(const struct explanation *explanation)
         cli_check_allocation(json_array_append_new(near_rules, row) == 0);
     }
 
-    cli_json_print(json_pack("{s:s, s:s, s:s?, s:s?, s:o, s:O}", "decision",
-                             km_verdict_names[verdict->outcome], "rule", verdict->rule_id, "cause",
-                             verdict->cause, "approval",
-                             verdict->approval ? verdict->approval->id : NULL, "near_rules",
-                             near_rules, "further_actions", explanation->further));
+    /* clang-format off */
+    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:o, s:O}",
+        "decision", km_verdict_names[verdict->outcome],
+        "depends_on_source", explanation->depends_on_source,
+        "rule", verdict->rule_id,
+        "cause", verdict->cause,
+        "hidden_by", explanation->hidden_by,
+        "approval", verdict->approval ? verdict->approval->id : NULL,
+        "near_rules", near_rules,
+        "further_actions", explanation->further));
+    /* clang-format on */
 }
 
 static enum cli_exit run(const struct arguments *arguments)
@@ -317,6 +368,12 @@ static enum cli_exit run(const struct arguments *arguments)
                                          : load_from_cluster(&explanation, &policy);
     if (code != CLI_OK)
         return code;
+
+    if (!arguments->action) {
+        policy_print_access(policy, arguments->query, fetch_tokens());
+        km_policy_free(policy);
+        return CLI_OK;
+    }
 
     warn_of_unknown_class(policy, arguments->query.class);
     explain(policy, &arguments->query, &explanation);
@@ -338,12 +395,13 @@ enum cli_exit cli_policy_explain(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &query->who, "ROLE/NAME", .help = "the caller", .is_required = true},
         {"action", KM_OPT_TEXT, &arguments.action, "ACTION",
-         .help = "an action of the policy, such as sign", .is_required = true},
+         .help = "an action of the policy, such as sign (default: list all access)"},
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "the token; required for actions on tokens and keys"},
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL",
-         .help = "take --class and --owner from this key in the cluster"},
-        {"owner", KM_OPT_FLAG, &query->is_owner, NULL, .help = "the caller owns the token"},
+         .help = "take --class from this key in the cluster"},
+        {"owner", KM_OPT_FLAG, &query->is_owner, NULL,
+         .help = "assume that the caller owns the token (default: ask the cluster, unless --file)"},
         {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
         {"source", KM_OPT_TEXT, &arguments.from, "ADDRESS", .help = "the source address"},
         {"at", KM_OPT_TEXT, &arguments.at, "TIME",
@@ -356,9 +414,11 @@ enum cli_exit cli_policy_explain(void)
         options,
         "The command prints the decision, the deciding rule, any approval that is needed, further "
         "actions that such a request can count as, and why similar rules do not match. It covers "
-        "roles, rules, waiting periods and approvals, but not algorithms, limits, PINs or the "
-        "attributes and states of keys. It assumes that a token holds keys of each of its classes. "
-        "The exit status is 0 for any decision.",
+        "roles, rules, waiting periods and approvals, but not algorithms, limits, PINs, "
+        "suspended or blocked identities, or the attributes and states of keys. It assumes that a "
+        "token holds keys of each of its classes. The exit status is 0 for any decision.\n"
+        "Without --action, it lists the rules that name the caller, and what they allow in each "
+        "token of the cluster that the caller owns or sees.",
         "client/web-1 --action sign --token web --source 192.0.2.7",
     };
 

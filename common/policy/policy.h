@@ -307,6 +307,9 @@ size_t km_query_expand(struct km_query query, enum km_role role,
 /* True if `entry` demands votes for `query`. */
 bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct km_query *query);
 
+/* True if objects in the token with this label can get the class. */
+bool km_class_covers_token(const struct km_key_class *class, const char *token);
+
 /* Returns the class of a new object (borrowed), or NULL. `label` has `label_len` arbitrary bytes.
  */
 const struct km_key_class *km_policy_classify(const struct km_policy *policy, const char *token,

@@ -37,9 +37,6 @@ struct km_policy_private {
     size_t n_tests;
 };
 
-/* True if objects in the token with this label can get the class. */
-bool km_class_covers_token(const struct km_key_class *class, const char *token);
-
 /* Checks that some officer can change the policy from `now_ms` on. Errors: as km_policy_check. */
 enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now_ms,
                                     struct km_error *error) KM_CHECKED;

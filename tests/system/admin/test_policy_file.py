@@ -246,14 +246,14 @@ class Online(ClusterTest):
         slot = user.list_tokens().tokens[0].slot
 
         def explain(action, *options):
-            query = ["client/app", "--token", "shared", "--owner", "--source", "127.0.0.1"]
+            query = ["client/app", "--token", "shared", "--source", "127.0.0.1"]
             query += ["--action", action, *options]
             return json.loads(cluster.run("policy", "explain", "--json", *query))
 
         self.assertEqual(explain("encrypt", "--class", "card")["decision"], "allow")
         self.assert_ok(user.encrypt(card, GCM_NEW_IV))
 
-        # A label supplies the key's class and the token's owner.
+        # A label supplies the key's class.
         by_label = "policy explain client/app --token shared --key card-1 --json --action".split()
         for action, rule in ("destroy", "keep"), ("create", "own"):
             self.assertEqual(json.loads(cluster.run(*by_label, action))["rule"], rule)
