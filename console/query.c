@@ -48,6 +48,7 @@ static const struct console_query {
      NULL},
     {"chain", DOCUMENT, {"certificate", "show", "--json"}, {"token=", "object="}, NULL},
     {"identity", DOCUMENT, {"identity", "list", "--json"}, {NULL}, "name"},
+    {"access", DOCUMENT, {"policy", "explain", "--json"}, {NULL}, "name"},
     {"policy", DOCUMENT, {"policy", "show", "--json"}, {"version=", "report-only"}, NULL},
     {"approval", DOCUMENT, {"approval", "show", "--json"}, {NULL}, "id"},
 };

@@ -291,6 +291,41 @@ function credentialTable(result) {
   ], result.data.identities);
 }
 
+function accessCards(result) {
+  if (result.state !== "ok") return sourceNotice(result, "its tokens and rules");
+
+  const { access, rules } = result.data;
+  const allowedCell = (row) =>
+    (row.hidden_by ? [badge("critical", "hidden"), " by ", code(row.hidden_by)] : row.allowed);
+
+  return [
+    card("Tokens",
+      access.length === 0 ? empty("It owns no token, and the policy lets it see none.") : [
+        table("Tokens", [
+          ["Token", (row) => anchor(link("keys", { token: row.token }), row.token)],
+          ["Owner", (row) => identityLink(row.owner)],
+          ["Scope", (row) => row.scope],
+          ["Allowed", allowedCell, "text"],
+          ["With approval", (row) => row.with_approval, "text"],
+          ["From some addresses", (row) => row.by_source, "text"],
+        ], access),
+        omissionNote(result, "access", "policy explain"),
+        footnote("By the rules in force at this time. Tokens that you cannot see are left out."),
+      ]),
+    card("Rules", rules.length === 0 ? empty("No rule names it, so every request is denied.") : [
+      table("Rules", [
+        ["Rule", (row) => [anchor("#policy", row.rule), muted(` line ${row.line}`)]],
+        ["Effect", (row) => badge(row.effect === "allow" ? "good" : "critical", row.effect)],
+        ["Actions", (row) => row.actions, "text"],
+        ["Tokens", (row) => row.tokens, "text"],
+        ["Classes", (row) => row.classes, "text"],
+        ["Conditions", (row) => row.conditions, "text"],
+      ], rules),
+      omissionNote(result, "rules", "policy explain"),
+    ]),
+  ];
+}
+
 export function identityPage(context) {
   const { parameters: { name }, query, sources } = context;
   const alerts = sources.alerts.data?.alerts.filter(({ identity }) => identity === name) ?? [];
@@ -301,6 +336,7 @@ export function identityPage(context) {
       `Its rule is \`${rule}\`.${blocked ? " It blocks this identity." : ""}`)),
     /^(client|operator|officer|auditor|issuer)\//.test(name) &&
       card("Certificates and invitations", credentialTable(query("identity", { name }))),
+    /^(client|operator|officer|auditor)\//.test(name) && accessCards(query("access", { name })),
     activity(context, { identity: name }, BY_OBJECT),
   ];
 

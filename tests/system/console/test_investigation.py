@@ -90,6 +90,7 @@ class Investigation(Steps, ProductionCase):
         page.follow("www.example.com", "Certificates / www", "version 2, current")
         self.visit("Version 1", "certificate", "version 1, previous", f"{SIGNATURES} times")
         self.visit("client/web-1", "identity", "offline CA", "Keys and secrets used", "denied")
+        page.wait_for("class tls", "hidden by default-deny", "web-sign")
         page.follow("www", "Keys / www", "2 current")
 
         for view, row in ("certificates", "www.example.com"), ("identities", "officer/ana"):
