@@ -128,6 +128,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/doctor/local.c \
 	cli/doctor/probe.c \
 	cli/doctor/server_list.c \
+	cli/doctor/token.c \
 	cli/drill/command.c \
 	cli/drill/drill.c \
 	cli/drill/drill.def \

@@ -277,7 +277,7 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
 
     kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
-        km_error_set(error, "there is no token '%s'; see `keymoot token list`", label);
+        km_error_set(error, "there is no token '%s', or the policy hides it from this identity; see `keymoot token list`", label);
     else
         km_error_set(error, "more than one token has the label '%s'", label);
     return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;

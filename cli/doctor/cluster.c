@@ -61,7 +61,9 @@ static void report_unreachable(struct doctor *doctor, const struct doctor_view *
     else if (probe->err == KM_ERR_DENIED && is_joining(doctor))
         doctor_remedy(doctor, JOIN_REMEDY);
     else if (probe->err == KM_ERR_DENIED)
-        doctor_remedy(doctor, "ask an officer whether `keymoot identity list` shows %s as revoked",
+        doctor_remedy(doctor,
+                      "ask an officer whether `keymoot identity list` shows %s as revoked or "
+                      "suspended, or `keymoot alerts list` as blocked",
                       km_tls_self(view->tls)->who);
     else
         doctor_remedy(doctor, START_REMEDY, server->name, server->address);

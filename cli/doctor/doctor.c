@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot doctor: finds this machine's configuration files, runs the table of checks and prints the
- * results. It changes nothing. Main thread.
+ * results. It changes no file. Main thread.
  */
 #include "config.h"
 
@@ -38,6 +38,7 @@ static const struct {
     {"peer-ports", doctor_check_peer_ports},
     {"health", doctor_check_health},
     {"warnings", doctor_check_warnings},
+    {"token", doctor_check_token},
     {"pins", doctor_check_pins},
     {"clocks", doctor_check_clocks},
     {"round-trips", doctor_check_round_trips},
@@ -291,7 +292,8 @@ enum cli_exit cli_doctor(void)
         options,
         "Checks this machine as a server, an application machine or both, and prints a remedy for "
         "each problem. An administrator's certificate adds the checks of the whole cluster. Run it "
-        "as root on a server, and as the application's user elsewhere. It changes nothing.\n"
+        "as root on a server, and as the application's user elsewhere. It changes no file, but "
+        "logs in to the token of the application's context.\n"
         "The exit status is 0 if all is well, 7 after warnings and 8 after errors.",
         "--context prod-operator",
     };

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot doctor. It first gathers facts (probe.c and `keymootd --check`), and then runs the
- * checks in the table of doctor.c, of which only that of KMIP sends requests. Main thread.
+ * checks in the table of doctor.c, of which only those that log in send requests. Main thread.
  */
 #ifndef KM_CLI_DOCTOR_DOCTOR_H
 #define KM_CLI_DOCTOR_DOCTOR_H
@@ -154,12 +154,13 @@ void doctor_check_disk(struct doctor *doctor);
 /* For doctor_check_backup: warns of missing files and risky settings in backup.conf. */
 void doctor_check_backup_timer(struct doctor *doctor);
 
-/* --- the cluster (cluster.c and server_list.c); likewise --- */
+/* --- the cluster (cluster.c, server_list.c and token.c); likewise --- */
 
 void doctor_check_client_ports(struct doctor *doctor);
 void doctor_check_peer_ports(struct doctor *doctor);
 void doctor_check_health(struct doctor *doctor);
 void doctor_check_warnings(struct doctor *doctor);
+void doctor_check_token(struct doctor *doctor);
 void doctor_check_pins(struct doctor *doctor);
 void doctor_check_clocks(struct doctor *doctor);
 void doctor_check_round_trips(struct doctor *doctor);

@@ -12,7 +12,7 @@ import types
 
 import pytest
 
-from fixture import BUILD, TEST_POLICY, ClusterTest, wait_until
+from fixture import BUILD, TEST_POLICY, USER_PIN, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
@@ -27,6 +27,10 @@ from fixture.remedy import advised
 
 WARNINGS = 7
 ERRORS = 8
+
+ONLY_ADMINISTRATORS = """format: 1
+rules: [{id: administrators, who: [operator/*, officer/*], allow: all}]
+"""
 
 
 def replace_in(path, old, new):
@@ -156,6 +160,36 @@ class Machines(DoctorTest):
         remedy = self.finds("warning", "pins", "locked for client/app", *self.admin)
         self.apply(f"{remedy.split('`')[1]} --config {self.directory}/officer.conf")
         self.finds("ok", "pins")
+
+    def test_a_wrong_pin_a_hidden_token_and_a_blocked_identity(self):
+        self.start()
+        user = self.cluster.new_token()
+        pin = self.directory / "shared.pin"
+        pin.touch(0o600)
+        self.environment["KEYMOOT_CONTEXT_DIR"] = contexts = str(self.directory / "contexts")
+        keymoot = f"KEYMOOT_CONTEXT_DIR={contexts} keymoot"
+        options = f"--config {self.directory}/client.conf --token shared --pin-file {pin}"
+
+        pin.write_bytes(USER_PIN)
+        self.apply(f"{keymoot} context add app {options}; {keymoot} context use app")
+        self.finds("ok", "token", "login to token 'shared' works")
+
+        pin.write_bytes(b"wrong PIN")
+        self.finds("error", "token", "cannot log in", "--context", "app")
+        for number in range(8):
+            user.try_pin(b"guess %d" % number)
+        self.finds("skipped", "token", "too many attempts")
+        self.finds("ok", "pins")
+
+        self.cluster.apply_policy(ONLY_ADMINISTRATORS)
+        self.assertIn("policy explain client/app", self.finds("error", "token", "policy hides"))
+        shutil.rmtree(contexts)
+        self.finds("error", "token", "sees no token")
+
+        alert = "alerts: [{id: probing, when: denials, rate: 1/h, block: true}]"
+        self.cluster.apply_policy(ONLY_ADMINISTRATORS + alert)
+        wait_until(lambda: user.find().reason.count("blocked"), "the identity is blocked")
+        self.assertIn("alerts list", self.finds("error", "client-ports", "blocked"))
 
     def test_permissions(self):
         (server,) = self.start()

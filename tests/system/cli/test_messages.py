@@ -64,7 +64,7 @@ class Messages(ApprovalTest):
             (APP, "cluster status", 11, "an operator may do that, so use --con"),
             (APP, f"key show none {login}", 9, "no such key.*; see `keymoot key list`"),
             (APP, f"secret get none {login}", 9, "no such secret.*; see `keymoot secret list`"),
-            (OFFICER, "key list --token none", 9, "no token 'none'; see"),
+            (OFFICER, "key list --token none", 9, "no token 'none', or the policy hides it.*; see"),
             (OPERATOR, "cluster remove --id 9", 9, "no server 9; see"),
             (APP, f"key csr k --subject /CN=k {login}", 11, "suspended; see"),
             (OFFICER, "policy apply /none", 5, "cannot read /none: .*; check the path"),
