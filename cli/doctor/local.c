@@ -189,11 +189,15 @@ static void check_not_writable(struct doctor *doctor, const char *path)
         doctor_remedy(doctor, "chmod o-w %s", path);
     }
 
-    snprintf(copy, sizeof(copy), "%s", path);
-    const char *parent = dirname(copy);
-    if (stat(parent, &st) == 0 && (st.st_mode & S_IWOTH) && !(st.st_mode & S_ISVTX)) {
-        doctor_add(doctor, DOCTOR_ERROR, "every user can replace the files in %s", parent);
-        doctor_remedy(doctor, "chmod o-w %s", parent);
+    if (!km_path_absolute(path, copy))
+        return;
+
+    for (char *parent = copy; parent[strspn(parent, "/")] != '\0';) {
+        parent = dirname(parent);
+        if (stat(parent, &st) == 0 && (st.st_mode & S_IWOTH) && !(st.st_mode & S_ISVTX)) {
+            doctor_add(doctor, DOCTOR_ERROR, "every user can replace the files in %s", parent);
+            doctor_remedy(doctor, "chmod o-w %s", parent);
+        }
     }
 }
 

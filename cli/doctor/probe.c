@@ -10,6 +10,7 @@
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
 #include "common/pkcs11/attr.h"
+#include "common/policy/policy.h"
 #include "common/util/clock.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
@@ -233,7 +234,8 @@ static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
     struct km_error error = {0};
 
     if (cluster_try_call(client, &request, &reply, &error) == CLI_OK)
-        probe->has_starter_policy = reply->policy->version == 0;
+        probe->has_starter_policy =
+            km_bytes_equal(reply->policy->text, km_text_bytes(km_starter_policy));
 }
 
 static void fetch_status(struct km_client *client, struct doctor_probe *probe)

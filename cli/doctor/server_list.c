@@ -17,12 +17,12 @@ static const char *zone_of(const struct doctor_view *view, const struct doctor_p
     return member ? member->zone : probe->server.zone;
 }
 
-/* Returns a server outside `zone`, which may be empty, that has answered; or NULL. */
+/* Returns a server outside `zone`, which may be empty, that is serving; or NULL. */
 static const struct doctor_probe *find_outside(const struct doctor_view *view, const char *zone,
                                                bool is_configured)
 {
     DOCTOR_EACH_PROBE (probe, view)
-        if (probe->list && probe->is_configured == is_configured &&
+        if (probe->list && probe->list->is_serving && probe->is_configured == is_configured &&
             !doctor_is_former_member(view, probe) && strcmp(zone_of(view, probe), zone) != 0)
             return probe;
     return NULL;
@@ -34,7 +34,7 @@ static void check_list(struct doctor *doctor, const struct doctor_view *view)
     const struct doctor_probe *first = find_outside(view, "", true /* is_configured */);
 
     if (!first) {
-        doctor_add(doctor, DOCTOR_SKIPPED, "%s: no server has answered", view->path);
+        doctor_add(doctor, DOCTOR_SKIPPED, "%s: none of its servers is serving", view->path);
         return;
     }
 

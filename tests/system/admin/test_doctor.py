@@ -191,12 +191,20 @@ class Machines(DoctorTest):
         wait_until(lambda: user.find().reason.count("blocked"), "the identity is blocked")
         self.assertIn("alerts list", self.finds("error", "client-ports", "blocked"))
 
+    def test_the_starter_policy_after_a_rollback(self):
+        self.start(policy=TEST_POLICY)
+        self.assertNotIn("starter policy", self.doctor(*self.admin).stdout)
+
+        self.apply(f"keymoot policy rollback 0 --yes --config {self.directory}/officer.conf")
+        self.finds("warning", "warnings", "starter policy", *self.admin)
+
     def test_permissions(self):
         (server,) = self.start()
         for path, mode, status, text, directory in [
             (self.pki / "app.key", 0o644, "error", "open to every user", self.directory),
             (self.directory / "client.conf", 0o666, "error", "can change", self.directory),
             (self.pki, 0o777, "error", "can replace", self.directory),
+            (self.directory, 0o777, "error", "can replace", server.directory),
             (server.directory / "data", 0o755, "warning", "open to every user", server.directory),
         ]:
             self.directory = directory
@@ -362,6 +370,7 @@ class Servers(DoctorTest):
         b.kill()
         self.finds("error", "zones", "quorum is lost: 1 of 3", *self.admin)
         self.finds("error", "health", "server a is not serving: .*majority")
+        self.finds("skipped", "server-list", "none of its servers is serving", *self.admin)
 
     def test_silent_servers_are_waited_for_at_the_same_time(self):
         (server,) = self.start()
