@@ -33,6 +33,7 @@ static const struct cli_column columns[] = {
     {"LAG", "lag"},
     {"LEVEL", "feature_level"},
     {"HSM", "hsm"},
+    {"RELEASE", "release"},
     {"ADDRESS", "address"},
     {NULL, "peer_address"},
     {NULL, "applied"},
@@ -118,6 +119,7 @@ static void add_row(struct cli_table *table, const struct cluster_report *report
     add_lag(table, report->status, server);
     cli_table_number(table, server->feature_level);
     add_hsm(table, own);
+    cli_table_cell(table, "%s", own ? own->release : "");
     cli_table_cell(table, "%s", server->address);
 
     cli_table_cell(table, "%s", server->peer_address);

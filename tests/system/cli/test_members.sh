@@ -29,10 +29,11 @@ status_has() {
 }
 
 the_status_lists_every_server_and_the_leader() {
-    local address=127.0.0.1:$((port + 2))
+    local address=127.0.0.1:$((port + 2)) release='[0-9]+\.[^ ]+'
     expect 0 "cluster quickstart, leader $(current_leader)," cluster status
-    grep -qE 'ID NAME ZONE ROLE +LEADER UP +SERVING +LAG LEVEL HSM +ADDRESS' "$output"
-    grep -qE "^ 2 b +b +voter +(yes|no) +yes +(yes|no) +[0-9]+ +$level none +$address$" "$output"
+    grep -qE 'ID NAME ZONE ROLE +LEADER UP +SERVING +LAG LEVEL HSM +RELEASE +ADDRESS' "$output"
+    grep -qE "^ 2 b +b +voter +(yes|no) +yes +(yes|no) +[0-9]+ +$level none +$release +$address$" \
+        "$output"
 
     status_has '.servers | map([.id, .name, .role]) ==
         [[1, "a", "voter"], [2, "b", "voter"], [3, "c", "voter"]]'

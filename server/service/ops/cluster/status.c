@@ -192,6 +192,7 @@ static enum km_flow execute_status(struct km_call *call)
     km_store_digest(service->store, digest, &digest_index);
     kmw__cluster_status_reply__init(out);
     out->cluster = (char *)service->conf.cluster;
+    out->release = (char *)PACKAGE_VERSION;
     out->term = status.term;
     out->commit_index = status.commit_index;
     out->leader = status.leader;
