@@ -304,15 +304,13 @@ struct generation {
     struct key_template public_template;
 };
 
-/* An algorithm that names no parameter set has the first one of its key type. */
 static void add_param_set(const struct key_algorithm *algorithm, struct key_template *template)
 {
     size_t n = 0;
     const struct km_param_set *sets = km_param_sets(&n);
 
     for (const struct km_param_set *set = sets; set < sets + n; set++) {
-        if (set->key_type != algorithm->key_type ||
-            (algorithm->param_set && strcmp(set->name, algorithm->param_set) != 0))
+        if (strcmp(set->name, algorithm->param_set) != 0)
             continue;
 
         if (set->ckp != 0)

@@ -141,7 +141,7 @@ class Signatures(Commands, KeyTest):
     @pytest.mark.minutes
     def test_slh_dsa(self):
         self.start()
-        self.create("slh-dsa", "--algorithm", "slh-dsa")
+        self.create("slh-dsa", "--algorithm", "slh-dsa-shake-128f")
         self.check_pair("slh-dsa", None, options=f"--timeout {TIMEOUT_S:.0f}")
 
     @pytest.mark.openssl35
