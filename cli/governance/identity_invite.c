@@ -31,14 +31,12 @@ struct invite_options {
     bool is_forced;
 
     char new_pin_file[ARGUMENT_SIZE];
-    char new_so_pin_file[ARGUMENT_SIZE];
 };
 
-/* The names include the cluster, so that tokens of two clusters do not get the same PINs. */
-static void name_pin_files(struct invite_options *opt, const char *cluster)
+/* The name includes the cluster, so that tokens of two clusters do not get the same PIN. */
+static void name_pin_file(struct invite_options *opt, const char *cluster)
 {
     snprintf(opt->new_pin_file, ARGUMENT_SIZE, "%s-%s.pin", cluster, opt->token);
-    snprintf(opt->new_so_pin_file, ARGUMENT_SIZE, "%s-%s.so-pin", cluster, opt->token);
     if (!opt->pin_file)
         opt->pin_file = opt->new_pin_file;
 }
@@ -52,18 +50,17 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
     /* clang-format off */
     const char *const arguments[] = {
         "keymoot", "token", "create", opt->token, "--owner", opt->who, "--generate",
-        "--so-pin-file", opt->new_so_pin_file, "--pin-file", opt->pin_file,
+        "--pin-file", opt->pin_file,
         "--config", cluster_find_config(cli_options.config),
         cli_options.timeout_s ? timeout : NULL, NULL,
     };
     /* clang-format on */
 
-    /* These may be the PINs of a destroyed token, or of a cluster with the same name. */
-    if (km_file_exists(opt->new_pin_file) || km_file_exists(opt->new_so_pin_file))
+    /* This may be the PIN of a destroyed token, or of a cluster with the same name. */
+    if (km_file_exists(opt->new_pin_file))
         return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "%s or %s exists, but the token does not; move them away, and repeat this command",
-            opt->new_pin_file, opt->new_so_pin_file);
+            CLI_FAILED, "%s exists, but the token does not; move it away, and repeat this command",
+            opt->new_pin_file);
 
     /* Both commands read the PIN, so this one would find a pipe empty. */
     struct stat st;
@@ -233,7 +230,7 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
 
     enum cli_exit code = invitation_draft_open(&draft, name, opt->out, opt->is_forced);
     if (code == CLI_OK && opt->creates_token)
-        name_pin_files(opt, draft.file.cluster);
+        name_pin_file(opt, draft.file.cluster);
     if (code == CLI_OK && opt->token)
         code = provide_token(opt, &draft);
     if (code == CLI_OK && opt->token)
@@ -277,7 +274,7 @@ enum cli_exit cli_identity_invite(void)
         {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
          .help = "deliver that token's user PIN (default with --create-token: a new one)"},
         {"create-token", KM_OPT_FLAG, &opt.creates_token, NULL,
-         .help = "create the token, with random PINs in CLUSTER-LABEL.pin and .so-pin"},
+         .help = "create the token, with a random PIN in CLUSTER-LABEL.pin"},
         INVITATION_OUT_OPTION(&opt.out),
         INVITATION_VALID_OPTION(&opt.valid_ms),
         {"days", KM_OPT_NUMBER, &opt.days, "DAYS",

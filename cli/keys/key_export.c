@@ -118,7 +118,8 @@ enum cli_exit cli_key_trust(void)
         options,
         "Whoever has the private key can then receive the token's extractable keys, as far as the "
         "policy allows `export`. End that with `keymoot key destroy`.\n"
-        "The command requires a client certificate and the SO PIN.",
+        "The command requires a client certificate and the SO PIN, which an officer sets with "
+        "`keymoot token reset-pin --so`.",
         "kms.pem --token pay --label kms",
     };
     Kml__Metadata *recipient = NULL;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot token create: creates a token with both PINs, ready for its owner to log in. Main thread.
+ * keymoot token create: creates a token that is ready for its owner to log in. Main thread.
  */
 #include "cli/client/cluster.h"
 #include "cli/core/pin.h"
@@ -87,7 +87,10 @@ static enum cli_exit create(const struct options *opt)
     struct km_secret user_pin = KM_SECRET_EMPTY;
 
     struct km_client *client = cluster_connect();
-    enum cli_exit code = pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin);
+    enum cli_exit code = CLI_OK;
+
+    if (opt->so_pin_file)
+        code = pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin);
     if (code == CLI_OK)
         code = pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin);
 
@@ -111,7 +114,7 @@ enum cli_exit cli_token_create(void)
         {"owner", KM_OPT_TEXT, &opt.owner, "ROLE/NAME", .help = "the application, as client/NAME",
          .is_required = true},
         {"so-pin-file", KM_OPT_TEXT, &opt.so_pin_file, "FILE",
-         .help = "file with the SO PIN (default: ask on the terminal)"},
+         .help = "file with the SO PIN (default: one that nobody knows)"},
         {"pin-file", KM_OPT_TEXT, &opt.user_pin_file, "FILE",
          .help = "file with the user PIN (default: ask on the terminal)"},
         PIN_GENERATE_OPTION(&opt.generates),
@@ -119,9 +122,10 @@ enum cli_exit cli_token_create(void)
     };
     const struct cli_usage usage = {
         options,
-        "The command requires an officer certificate. Give the application only the user PIN: the "
-        "SO PIN can erase the token. The policy decides what the owner and others may do in it.",
-        "web --owner client/web-1 --generate --so-pin-file web.so-pin --pin-file web.pin",
+        "The command requires an officer certificate. The policy decides what the owner and others "
+        "may do in the token. Applications need only the user PIN. The SO PIN can erase the token; "
+        "`keymoot token reset-pin --so` sets one later.",
+        "web --owner client/web-1 --generate --pin-file web.pin",
     };
 
     cli_parse(&usage);

@@ -88,6 +88,7 @@ class Contexts(BootstrapTest):
         self.refuse("no token 'web'", f"{INVITE} --token web")
         self.refuse("from a pipe", f"{INVITE} --token web --create-token --pin-file /dev/stdin")
         self.succeed(f"{INVITE} --token web --create-token")
+        self.assertEqual([path.name for path in self.directory.glob("*pin")], ["prod-web.pin"])
         self.refuse("exists already", f"{INVITE} --token web --create-token")
         self.refuse("exists already", f"{INVITE} --token web --create-token --pin-file new.pin")
 
@@ -196,7 +197,7 @@ class Contexts(BootstrapTest):
         planted = self.directory / "prod-new.pin"
         planted.touch(0o600)
         planted.write_text("a planted PIN")
-        self.refuse("move them away", f"{INVITE} --replace --token new --create-token")
+        self.refuse("move it away", f"{INVITE} --replace --token new --create-token")
         if os.geteuid() == 0:
             os.chown(planted, NOBODY, -1)
             reset = "token reset-pin web --generate --yes --context prod-officer"

@@ -160,18 +160,23 @@ class Creation(TokenTest):
         create = ["token", "create", "web", "--owner", "client/app", "--config", self.config]
 
         terminal = Terminal(*create)
-        terminal.answer(b"new SO PIN: ", SO_PIN)
-        terminal.answer(b"new SO PIN again: ", b"mistyped")
+        terminal.answer(b"new user PIN: ", USER_PIN)
+        terminal.answer(b"new user PIN again: ", b"mistyped")
         self.assertEqual(terminal.finish(), 1)
         self.assertEqual(self.listing()["tokens"], [])
 
         terminal = Terminal(*create)
-        for name, pin in ((b"SO", SO_PIN), (b"user", USER_PIN)):
-            terminal.answer(b"new %s PIN: " % name, pin)
-            terminal.answer(b"new %s PIN again: " % name, pin)
+        terminal.answer(b"new user PIN: ", USER_PIN)
+        terminal.answer(b"new user PIN again: ", USER_PIN)
         self.assertEqual(terminal.finish(), 0, terminal.output)
         self.assertNotIn(b"pin of the", terminal.output)
-        self.owner_of("web").login().as_so()
+
+        # Nobody knows the SO PIN until an officer sets it.
+        user = self.owner_of("web").login()
+        for pin in b"", USER_PIN, bytes(32):
+            self.assertNotEqual(user.try_pin(pin, ck.CKU_SO).rv, ck.CKR_OK)
+        self.token("reset-pin", "web", "--so", "--yes", "--pin-file", self.pin_file("so", SO_PIN))
+        user.as_so()
 
     def test_a_revoked_owner_is_reported(self):
         self.start()

@@ -60,11 +60,8 @@ class Application:
         )
 
     def create_token(self, label, machine):
-        command = (
-            "keymoot token create {} --owner client/{} --generate "
-            "--so-pin-file {}.so-pin --pin-file {}.pin"
-        )
-        self.site.officer.follow("cli.md", command, label, machine.name, label, label)
+        command = "keymoot token create {} --owner client/{} --generate --pin-file {}.pin"
+        self.site.officer.follow("cli.md", command, label, machine.name, label)
         self.site.officer.shell(f"scp -p {label}.pin {machine.name}:")
 
 
@@ -336,8 +333,7 @@ class Kmip(Application):
 
         site.officer.follow(
             self.GUIDE,
-            "keymoot token create kmip --owner client/nobody --generate "
-            "--so-pin-file kmip.so-pin --pin-file kmip.pin",
+            "keymoot token create kmip --owner client/nobody --generate --pin-file kmip.pin",
         )
         self.invite(self.machine, "kmip-1", "--token kmip --pin-file kmip.pin")
         self.follow(f"keymoot enroll --dir {self.DIRECTORY} <kmip-1.invitation")

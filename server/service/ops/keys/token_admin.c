@@ -9,6 +9,7 @@
 #include "server/service/ops/pkcs11/token.h"
 #include "server/store/store_table.h"
 
+#include <openssl/rand.h>
 #include <string.h>
 
 /* Parses "client/NAME". Only clients own tokens and try PINs. */
@@ -44,17 +45,27 @@ static enum km_flow parse_create(struct km_call *call)
     KM_STEP(parse_client(call, in->owner, &owner));
     km_call_audit_text(call, "owner", in->owner);
 
-    KM_STEP(km_pin_check_len(call, &in->so_pin));
+    if (in->so_pin.len > 0)
+        KM_STEP(km_pin_check_len(call, &in->so_pin));
     return km_pin_check_len(call, &in->user_pin);
 }
 
 static enum km_flow execute_create(struct km_call *call)
 {
     const Kmw__TokenCreate *in = call->in->token_create;
+    uint8_t random[32];
+    const ProtobufCBinaryData so_pin =
+        in->so_pin.len > 0 ? in->so_pin : km_bytes(random, sizeof(random));
     struct km_identity owner;
 
     KM_STEP(parse_client(call, in->owner, &owner));
-    return km_token_create(call, 0 /* the free slot */, owner.uri, &in->so_pin, &in->user_pin);
+    if (RAND_priv_bytes(random, sizeof(random)) != 1)
+        return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
+
+    enum km_flow flow =
+        km_token_create(call, 0 /* the free slot */, owner.uri, &so_pin, &in->user_pin);
+    km_wipe(random, sizeof(random));
+    return flow;
 }
 
 /* True if the name is revoked, and no key has been enrolled for it since. */
