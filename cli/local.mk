@@ -198,6 +198,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/key_proof.h \
 	cli/keys/key_restore.c \
 	cli/keys/key_rotate.c \
+	cli/keys/key_rotate.h \
 	cli/keys/key_show.c \
 	cli/keys/key_sorter.c \
 	cli/keys/key_sorter.h \

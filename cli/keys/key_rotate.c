@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot key rotate, promote and retire. Each sends one change, and then reports the state of the
- * version and the next step. Repeating an interrupted command is safe. Main thread.
+ * keymoot key rotate and promote, and the retirement of a version. Each sends one change, and then
+ * reports the state of the version and the next step. Repeating an interrupted command is safe.
+ * Main thread.
  */
+#include "cli/keys/key_rotate.h"
+
 #include "cli/client/certificate.h"
 #include "libclient/key_request.h"
-
 #include "common/pkcs11/cryptoki.h"
 #include "common/policy/policy.h"
 #include "common/util/clock.h"
@@ -421,8 +423,6 @@ static enum cli_exit retire(struct command *command)
     Kmw__Key key = reference_to(command, command->version);
     Kmw__KeyRetire body = KMW__KEY_RETIRE__INIT;
 
-    if (command->version == 0)
-        return KM_LOG_FAILURE(CLI_USAGE, "name the version with --version; see `keymoot key show`");
     if (key_find_version(command->before, command->version)->is_current)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u is the current version; rotate the key or promote "
@@ -441,20 +441,9 @@ static enum cli_exit retire(struct command *command)
     return CLI_OK;
 }
 
-enum cli_exit cli_key_retire(void)
+enum cli_exit key_retire_version(const struct key_selector *selector, unsigned version)
 {
-    struct command command = {0};
-    const struct km_option options[] = {
-        COMMON_OPTIONS(&command, "the version, which must not be the current one"),
-        {0},
-    };
-    const struct cli_usage usage = {
-        options,
-        "The version no longer signs, encrypts, wraps or derives. It still decrypts, unwraps and "
-        "verifies. This cannot be undone.\n" ROLE_TEXT,
-        "tls --token web --version 1",
-    };
+    struct command command = {.selector = *selector, .version = version};
 
-    cli_parse(&usage);
     return run(&command, retire);
 }

@@ -3,7 +3,7 @@
  * keymoot key suspend, resume and revoke. These commands return once the new state is in effect
  * on every server. Main thread.
  */
-#include "cli/client/key.h"
+#include "cli/keys/key_rotate.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
@@ -285,8 +285,9 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
 
     if (cluster_has_role(client, KM_ROLE_CLIENT))
         return KM_LOG_FAILURE(CLI_DENIED,
-                              "the role client may not change a key's state; use "
-                              "--config with an officer's certificate, or `keymoot key retire`");
+                              "the role client may not change a key's state; use --config with an "
+                              "officer's certificate, or retire an old version with `keymoot key "
+                              "revoke --deactivated --process` and --version");
 
     body.state = state;
     body.may_process = opt->may_process;
@@ -342,9 +343,20 @@ enum cli_exit cli_key_revoke(void)
          .help = "mark the key as deactivated instead of compromised"},
         {0},
     };
-    const struct cli_usage usage = {options, "This cannot be undone.\n" STATE_TEXT ROLE_TEXT,
-                                    "tls --token web"};
+    const struct cli_usage usage = {
+        options,
+        "This cannot be undone.\n" STATE_TEXT
+        "With --version, --deactivated and --process, the command retires an old version of a key, "
+        "and refuses the current one. A client may do that with the token's user PIN. Everything "
+        "else requires an officer certificate.",
+        "tls --token web",
+    };
+
     cli_parse(&usage);
+    if (is_deactivated && opt.may_process && opt.version > 0 && !opt.selector.fingerprint &&
+        !opt.secret)
+        return key_retire_version(&opt.selector, opt.version);
+
     Kmw__KeyState state =
         is_deactivated ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_COMPROMISED;
 

@@ -38,7 +38,7 @@ const struct km_further_effect km_further_effects[] = {
     FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), EXPORT, true, "if it can reveal other keys"),
     FURTHER(CLIENT, BIT(UNWRAP) | BIT(DERIVE), IMPORT, false, "if the result is a token key"),
     FURTHER(CLIENT, BIT(MODIFY), DESTROY, true, "if the change cannot be undone"),
-    FURTHER(CLIENT, BIT(REVOKE), DESTROY, true, "with key retire"),
+    FURTHER(CLIENT, BIT(REVOKE), DESTROY, true, "if it retires a version"),
     FURTHER(CLIENT, BIT(ROTATE), CREATE, false, "if it supplies a secret's value"),
     FURTHER(OFFICER, BIT(ROTATE), CREATE, false, "if it changes a secret's format"),
     FURTHER(OFFICER, BIT(ROTATE), REVOKE, false, "with --compromised"),
@@ -94,7 +94,7 @@ static struct km_verdict deny(const char *rule_id, const struct km_rule *rule, c
 static const char *skips_wait(const struct km_policy *policy, const struct km_query *query,
                               enum km_role role)
 {
-    /* A KMIP key can still be revoked. km_further_effects covers `key retire`. */
+    /* A KMIP key can still be revoked. km_further_effects covers a retirement. */
     if (query->action == KM_ACTION_REVOKE)
         return NULL;
 

@@ -183,7 +183,7 @@ class Certificates(Steps, ClusterTest):
         refusal = self.store(first, f"--promote --out {out}", status=4)
         for command in advised(refusal, "key promote"), ["key promote --version 2"]:
             self.cli(" ".join([*command, "www"]))
-        self.cli("key retire www --version 1 --yes")
+        self.cli("key revoke www --version 1 --deactivated --process --yes")
         self.assertIn("deactivated", self.store(first, f"--out {out}", status=4))
         self.assertEqual(out.read_text(), second + self.issuer)
 

@@ -92,9 +92,9 @@ class DryRuns(ApprovalTest):
         for identity, line, reason in (
             (APP, "key destroy key", "rule no"),
             (APP, "secret destroy db", "rule no"),
-            (APP, "key retire key --version 1", "rule no"),
+            (APP, "key revoke key --version 1 --deactivated --process", "rule no"),
             ("officer/chi", "key rotate key --compromised", "rule no"),
-            (ANA, "key retire revoked --version 1", "is suspended"),
+            (ANA, "key revoke revoked --version 1 --deactivated --process", "is suspended"),
             (OPERATOR, "key revoke key", "role"),
             (ANA, "key restore lost --from {backup}", "quota exceeded"),
             (OPERATOR, "token destroy shared", "role"),
@@ -134,7 +134,7 @@ class DryRuns(ApprovalTest):
         for identity, line, warning in (
             (APP, "key destroy key", ""),
             (APP, "secret destroy db", ""),
-            (APP, "key retire key --version 1", ""),
+            (APP, "key revoke key --version 1 --deactivated --process", ""),
             (ANA, "key rotate key --compromised", ""),
             (ANA, "key revoke key", ""),
             (ANA, f"key revoke --fingerprint {'0' * 32}", "no object on the token"),

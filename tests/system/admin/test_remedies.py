@@ -303,7 +303,7 @@ class OneServer(RemedyTest):
 
         message = self.refusal(APP, "key", "revoke", *TOKEN, "--label", "tls", "--yes")
         first = ["--label", "tls", "--version", "1", "--yes"]
-        self.follow(message, "key retire", *TOKEN, *first, who=OFFICER)
+        self.follow(message, "key revoke", *TOKEN, *first, who=OFFICER)
         self.output(APP, "key", "csr", *tls, "--subject", "/CN=tls")
 
         message = self.output(OFFICER, "key", "revoke", *TOKEN, "--label", "tls", "--dry-run")

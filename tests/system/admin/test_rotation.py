@@ -13,6 +13,7 @@ from fixture.guide import GuideTest
 from fixture.rotation import GCM_ONLY, RotationTest, new_version, version
 
 OFFICER = "officer/officer"
+RETIRE = ["--deactivated", "--process", "--version"]
 
 
 def classes(**rotations):
@@ -77,7 +78,7 @@ class Modes(CommandCase):
         self.assertEqual(self.find(b"tls", ck.CKO_PUBLIC_KEY).key_version, 2)
         self.assert_ok(self.user.sign(old))
 
-        self.key("retire", "tls", "--version", "1", "--yes")
+        self.key("revoke", "tls", *RETIRE, "1", "--yes")
         self.assert_refused(self.user.sign(old), "KEY_FUNCTION_NOT_PERMITTED")
         ecdsa = mechanism("ECDSA")
         self.assert_ok(self.user.use("VERIFY", old_public, ecdsa, bytes(32), signature=signature))
@@ -95,7 +96,7 @@ class Modes(CommandCase):
             self.assertEqual(len(set(ciphertexts)), 3)
             self.assertEqual(self.find(label.encode()).id == key.id, mode == "transparent")
 
-            self.key("retire", label, "--version", "1", "--yes")
+            self.key("revoke", label, *RETIRE, "1", "--yes")
             for number, ciphertext in enumerate(ciphertexts, 1):
                 self.assert_ok(self.decrypt(version(key, number), ciphertext))
 
@@ -190,9 +191,9 @@ class Modes(CommandCase):
 
         self.assertEqual(self.find(b"k").id, key.id)
         self.assert_command_fails(self.attempt("promote", "k"), "no prepared version")
-        self.assert_command_fails(self.attempt("retire", "k", "--version", "1"), "current")
+        self.assert_command_fails(self.attempt("revoke", "k", *RETIRE, "1"), "current")
         self.assert_command_fails(
-            self.attempt("retire", "k", "--version", "7"), "no version 7", status=9
+            self.attempt("revoke", "k", *RETIRE, "7"), "no version 7", status=9
         )
         self.assertEqual(self.key_json("rotate", "k")["version"], 3)
 

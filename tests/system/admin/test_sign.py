@@ -234,7 +234,7 @@ class Signatures(Commands, KeyTest):
             self.ok("rotate", key)
             self.sign(key)
             self.ok("promote", key)
-            self.ok("retire", key, "--version", "1", "--yes")
+            self.ok("revoke", key, "--version", "1", "--deactivated", "--process", "--yes")
             self.assertEqual(self.verify(key), 1)
             self.assert_invalid(f"{key} --version 2")
             self.cli(f"sign --key {key} --version 1", status=EXIT_DENIED)

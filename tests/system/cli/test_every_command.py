@@ -185,7 +185,8 @@ class Walk:
         self.step(f"key uri www {CLIENT}", "uri")
         self.step(f"key rotate www {CLIENT}", "version=2 changed=true")
         self.step(f"key promote www {CLIENT}", "is_current=true")
-        self.step(f"key retire www --version 1 --dry-run {CLIENT}", "version=1 dry_run=true")
+        retire = "key revoke www --version 1 --deactivated --process"
+        self.step(f"{retire} --dry-run {CLIENT}", "version=1 dry_run=true")
         self.step(f"key show www {CLIENT}", "versions")
         self.step(f"key list {CLIENT}", "keys")
         for verb in "suspend", "resume", "revoke --dry-run", "revoke --yes":

@@ -149,7 +149,7 @@ class Nginx(Application):
         wait_until(lambda: not old_workers & self.workers(), "the old workers have exited")
 
         self.job.follow(recipe, "keymoot key promote {} --token {}", *key)
-        retire = "keymoot key retire {} --token {} --version {} --yes"
+        retire = "keymoot key revoke {} --token {} --version {} --deactivated --process --yes"
         self.job.follow(guide, retire, *key, old)
 
     def workers(self):

@@ -78,7 +78,8 @@ def add_keys(cluster, user):
         options += ["--out", cluster.directory / "file.enc"]
         cluster.run_as_owner(token, "encrypt", *options, stdin=sample.PLAINTEXT)
     cluster.run_as_owner(token, "key", "rotate", "--label", "files")
-    cluster.run_as_owner(token, "key", "retire", "--label", "files", "--version", "1", "--yes")
+    retired = ["--version", "1", "--deactivated", "--process"]
+    cluster.run_as_owner(token, "key", "revoke", "--label", "files", *retired, "--yes")
 
     hmac = {"TOKEN": True, "VALUE_LEN": 32, "SIGN": True, "LABEL": b"hmac"}
     made(user.generate(mechanism("GENERIC_SECRET_KEY_GEN"), **hmac))

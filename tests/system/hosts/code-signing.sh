@@ -87,7 +87,7 @@ signers_work_at_each_step_of_a_rotation() {
     signing_step signing-certificate.sh
     signers_use second
 
-    keymoot key retire release --token shared --version 1 --yes
+    keymoot key revoke release --token shared --version 1 --deactivated --process --yes
     signers_use second
 
     keymoot key destroy release --token shared --version 1 --yes

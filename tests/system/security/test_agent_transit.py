@@ -101,7 +101,7 @@ class Transit(ProductionCase):
         self.set_up()
         for key in "aes", "ec", "mac":
             self.post(f"keys/{key}/rotate")
-            self.key_command("retire", key, "--version", "1", "--yes")
+            self.key_command("revoke", key, "--version", "1", "--deactivated", "--process", "--yes")
         self.check_version_1(200)
         self.post("sign/ec", 403, input=TEXT, key_version=1)
 

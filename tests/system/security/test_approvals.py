@@ -829,8 +829,9 @@ class Versions(ApprovalTest):
             self.assert_ok(officer.rotate(self.user.generate_aes(), compromised_version=1))
 
             options = ["--token", "shared", "--label", "card-1", "--yes"]
+            options += ["--deactivated", "--process"]
             text = self.command_needs_approval(
-                "officer/chi", "key", "retire", *options, "--version", "1"
+                "officer/chi", "key", "revoke", *options, "--version", "1"
             )
             self.assertIn("permanently retire version 1 of secret key 'card-1'", text)
 
