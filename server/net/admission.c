@@ -60,6 +60,7 @@ static void unwatch(struct km_admission *admission, struct km_admission_entry *e
         return;
 
     entry->is_watched = false;
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): a head without `next` is alone */
     DL_DELETE(admission->watched, entry);
 }
 
@@ -73,6 +74,7 @@ static void exempt(struct km_admission *admission, struct km_admission_entry *en
 
     entry->counted_in = NULL;
     admission->n_counted--;
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): a head without `next` is alone */
     DL_DELETE2(source->entries, entry, prev_in_source, next_in_source);
     if (--source->n_entries == 0) {
         HASH_DEL(admission->sources, source);
