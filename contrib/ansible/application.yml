@@ -35,7 +35,7 @@
       ansible.builtin.command:
         cmd: >-
           keymoot token create {{ token }} --owner {{ identity }} --generate
-          --so-pin-file {{ token }}.so-pin --pin-file {{ token }}.pin --json {{ as_officer }}
+          --pin-file {{ token }}.pin --json {{ as_officer }}
         chdir: "{{ officer_dir }}"
       delegate_to: localhost
       register: result
