@@ -93,7 +93,7 @@ enum cli_exit cli_status(void)
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    struct km_identity self;
+    struct km_identity self = {0};
     bool is_serving = false;
 
     cli_parse(&usage);
