@@ -37,9 +37,7 @@ static void wipe_and_free(void *memory)
 
 static enum cli_exit read_bearer_token(const struct agent_options *options, struct km_secret *ret)
 {
-    enum cli_exit code = pin_obtain("bearer token", options->bearer_file, options->generates, ret);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(pin_obtain("bearer token", options->bearer_file, options->generates, ret));
 
     bool is_valid = ret->len >= BEARER_TOKEN_MIN;
     for (size_t i = 0; i < ret->len; i++)

@@ -11,6 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <openssl/rand.h>
@@ -30,9 +31,7 @@ static enum cli_exit read_identity(struct console *console)
     struct km_client *client = NULL;
     struct km_error error = {0};
 
-    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(cli_options.config, &conf));
 
     if (km_client_new(&conf, NULL /* previous */, &client, &error) != KM_OK) {
         km_client_conf_fini(&conf);

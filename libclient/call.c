@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -258,9 +259,7 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
     Kmw__Reply *reply = NULL;
     size_t n = 0;
 
-    enum cli_exit code = call_list_tokens(call, client, label, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(call_list_tokens(call, client, label, &reply, error));
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         Kmw__TokenInfo *token = reply->token_list->tokens[i];
@@ -277,7 +276,10 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
 
     kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
-        km_error_set(error, "there is no token '%s', or the policy hides it from this identity; see `keymoot token list`", label);
+        km_error_set(error,
+                     "there is no token '%s', or the policy hides it from this identity; see "
+                     "`keymoot token list`",
+                     label);
     else
         km_error_set(error, "more than one token has the label '%s'", label);
     return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;

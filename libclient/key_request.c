@@ -5,6 +5,7 @@
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <sodium.h>
@@ -39,9 +40,7 @@ static enum cli_exit show(struct login *login, Kmw__Key key, uint64_t min_index,
     body.key = &key;
     request.min_index = min_index;
 
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
     if (!reply->key_show->key || reply->key_show->n_versions == 0)
         return reject_reply(reply, error);
@@ -82,9 +81,7 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
     body.key = &key;
     body.cancels = cancels;
 
-    enum cli_exit code = login_try_call(login, &request, true /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(login_try_call(login, &request, true /* is_change */, &reply, error));
 
     *ret_erase_ms = 0;
     if (reply->result_case == KMW__REPLY__RESULT_KEY_LIST)
@@ -104,9 +101,7 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
 
     body.key = &key;
 
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
     if (reply->objects->n_objects != 1)
         return reject_reply(reply, error);
 
@@ -148,10 +143,10 @@ enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping
     body.data = data;
     body.rewrap = wrapping->rewrap;
 
-    enum cli_exit code = key_request_use(login, &body, wrapping->needs_hsm, ret, error);
-    if (code == CLI_OK && wrapping->key.version == 0)
+    KM_TRY(key_request_use(login, &body, wrapping->needs_hsm, ret, error));
+    if (wrapping->key.version == 0)
         wrapping->key.version = (*ret)->use->key_version;
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrapping,
@@ -161,9 +156,7 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
     ProtobufCBinaryData data = km_bytes(data_key->data, data_key->len);
     Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = key_request_gcm(login, wrapping, NULL /* iv */, data, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(key_request_gcm(login, wrapping, NULL /* iv */, data, &reply, error));
 
     ProtobufCBinaryData result = reply->use->data;
     size_t iv_len = result.len - sizeof(ret->ciphertext);
@@ -195,9 +188,7 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
         return CLI_FAILED;
     }
 
-    enum cli_exit code = key_request_gcm(login, wrapping, &iv, data, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(key_request_gcm(login, wrapping, &iv, data, &reply, error));
 
     ProtobufCBinaryData result = reply->use->data;
     bool is_valid = result.len == data_key->len && reply->use->key_version == wrapping->key.version;

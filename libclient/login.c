@@ -194,10 +194,7 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
         return CLI_WRONG_PIN;
     }
 
-    enum cli_exit code =
-        call_find_token(login->hooks.send, login->client, login->label, &list, &token, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(call_find_token(login->hooks.send, login->client, login->label, &list, &token, error));
 
     memcpy(ret->token, token->id.data, sizeof(ret->token));
     return login->is_client ? get_ticket(login, token, ret, error) : CLI_OK;
@@ -368,9 +365,7 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
     body.template_ = &template.message;
     body.max = 2;
 
-    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
     size_t n = reply->result_case == KMW__REPLY__RESULT_OBJECTS ? reply->objects->n_objects : 0;
     if (n == 1) {

@@ -5,6 +5,7 @@
  */
 #include "libclient/secret.h"
 
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
 #include "common/util/random_id.h"
@@ -87,13 +88,9 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
     body.with_secrets = true;
     request.export_id = km_random_id(); /* retries share an approval */
 
-    enum km_err err = name_secret(name, version, &key, error);
-    if (!err)
-        err = send_request(login, &request, false /* is_change */, &reply, error);
-    if (!err)
-        err = take_value(reply, ret, error);
-
-    return err;
+    KM_TRY(name_secret(name, version, &key, error));
+    KM_TRY(send_request(login, &request, false /* is_change */, &reply, error));
+    return take_value(reply, ret, error);
 }
 
 /* --- put --- */
@@ -114,9 +111,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
     body.has_expectation = update->checks_version;
     body.expect_newest = update->checks_version ? update->expected_version : 0;
 
-    enum km_err err = send_request(login, &request, true /* is_change */, &reply, error);
-    if (err)
-        return err;
+    KM_TRY(send_request(login, &request, true /* is_change */, &reply, error));
 
     if (!object_of(reply)) {
         kmw__reply__free_unpacked(reply, NULL);
@@ -285,9 +280,7 @@ enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
 {
     Kmw__Key key;
 
-    enum km_err err = name_secret(name, 0 /* version */, &key, error);
-    if (err)
-        return err;
+    KM_TRY(name_secret(name, 0 /* version */, &key, error));
 
     return key_request_show(login, key, ret, error) == CLI_OK ? KM_OK : login_classify(error);
 }
@@ -299,9 +292,7 @@ enum km_err secret_delete(struct login *login, const char *name, uint32_t versio
 {
     Kmw__Key key;
 
-    enum km_err err = name_secret(name, version, &key, error);
-    if (err)
-        return err;
+    KM_TRY(name_secret(name, version, &key, error));
 
     enum cli_exit code = key_request_destroy(login, key, cancels, ret_erase_ms, error);
     return code == CLI_OK ? KM_OK : login_classify(error);

@@ -6,6 +6,7 @@
  */
 #include "libclient/signer.h"
 
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "common/crypto/ecdsa.h"
 #include "common/crypto/issuer.h"
@@ -48,10 +49,9 @@ enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, 
 {
     *ret = (struct signer){.login = login, .version = version};
 
-    enum cli_exit code =
-        key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, error);
-    if (code != CLI_OK || version->class_ == CKO_SECRET_KEY)
-        return code;
+    KM_TRY(key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, error));
+    if (version->class_ == CKO_SECRET_KEY)
+        return CLI_OK;
 
     ret->public_key = km_x509_decode_public_key(get_attribute(ret, CKA_PUBLIC_KEY_INFO));
     if (ret->public_key)
@@ -299,9 +299,7 @@ enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData i
     if (lacks_hash(signer, input))
         return fail_for_memory(error);
 
-    enum cli_exit code = request(signer, input, NULL /* mac */, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(request(signer, input, NULL /* mac */, &reply, error));
 
     ProtobufCBinaryData value = reply->use->data;
     if (signer->mech->scheme == KM_MS_ECDSA && !signer->is_for_jwt)

@@ -5,6 +5,7 @@
  */
 #include "agent/core/cipher.h"
 
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 
 #include <openssl/evp.h>
@@ -81,13 +82,12 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
     struct km_secret data_key = KM_SECRET_EMPTY;
     AGENT_AUTO_FREE ProtobufCBinaryData output = {0};
 
-    enum km_err err = allocate(plaintext.len + OVERHEAD, &output, error);
-    if (!err)
-        err = new_data_key(&data_key, error);
-    if (err)
-        return err;
+    KM_TRY(allocate(plaintext.len + OVERHEAD, &output, error));
+    KM_TRY(new_data_key(&data_key, error));
 
     struct wrapped_key *wrapped = (struct wrapped_key *)output.data;
+
+    enum km_err err = KM_OK;
     if (RAND_priv_bytes(data_key.data, DATA_KEY_LEN) != 1 ||
         !convert(true /* encrypts */, &data_key, cipher->associated_data, plaintext,
                  output.data + sizeof(*wrapped)))
@@ -116,12 +116,10 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
 
-    enum km_err err = allocate(ciphertext.len - OVERHEAD, &output, error);
-    if (!err)
-        err = new_data_key(&data_key, error);
-    if (err)
-        return err;
+    KM_TRY(allocate(ciphertext.len - OVERHEAD, &output, error));
+    KM_TRY(new_data_key(&data_key, error));
 
+    enum km_err err = KM_OK;
     if (key_request_unwrap(cipher->login, &wrapping, wrapped, &data_key, error) != CLI_OK)
         err = login_classify(error);
     else if (!convert(false /* encrypts */, &data_key, cipher->associated_data,

@@ -7,6 +7,7 @@
 #include "agent/kms/kms.h"
 
 #include "agent/core/cipher.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "agent/kms/kms.pb-c.h"
 #include "common/pkcs11/cryptoki.h"
@@ -143,11 +144,8 @@ static enum km_err execute_status(void *kms, const void *message, struct grpc_ca
     char key_id[KEY_ID_SIZE] = "";
 
     (void)message;
-    enum km_err err = encrypt_seed(kms, km_bytes("", 0), &ciphertext, key_id, error);
-    if (!err)
-        err = decrypt_seed(kms, key_id, ciphertext, &plaintext, error);
-    if (err)
-        return err;
+    KM_TRY(encrypt_seed(kms, km_bytes("", 0), &ciphertext, key_id, error));
+    KM_TRY(decrypt_seed(kms, key_id, ciphertext, &plaintext, error));
 
     response.version = (char *)"v2";
     response.healthz = (char *)"ok";
@@ -163,9 +161,7 @@ static enum km_err execute_encrypt(void *kms, const void *message, struct grpc_c
     Kms__EncryptResponse response = KMS__ENCRYPT_RESPONSE__INIT;
     char key_id[KEY_ID_SIZE] = "";
 
-    enum km_err err = encrypt_seed(kms, request->plaintext, &response.ciphertext, key_id, error);
-    if (err)
-        return err;
+    KM_TRY(encrypt_seed(kms, request->plaintext, &response.ciphertext, key_id, error));
 
     response.key_id = key_id;
     grpc_respond(call, &response.base);
@@ -179,10 +175,7 @@ static enum km_err execute_decrypt(void *kms, const void *message, struct grpc_c
     const Kms__DecryptRequest *request = message;
     Kms__DecryptResponse response = KMS__DECRYPT_RESPONSE__INIT;
 
-    enum km_err err =
-        decrypt_seed(kms, request->key_id, request->ciphertext, &response.plaintext, error);
-    if (err)
-        return err;
+    KM_TRY(decrypt_seed(kms, request->key_id, request->ciphertext, &response.plaintext, error));
 
     grpc_respond(call, &response.base);
     agent_bytes_free(&response.plaintext);

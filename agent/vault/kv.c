@@ -8,6 +8,7 @@
 #include "agent/vault/kv.h"
 
 #include "cli/core/cli.h"
+#include "common/util/try.h"
 
 #include <pthread.h>
 #include <stdlib.h>
@@ -39,9 +40,7 @@ enum km_err kv_read(struct login *login, const char *name, uint32_t version, jso
 {
     struct secret_value value = {0};
 
-    enum km_err err = secret_get(login, name, version, &value, error);
-    if (err)
-        return err;
+    KM_TRY(secret_get(login, name, version, &value, error));
 
     json_t *fields = fields_of(&value);
     km_secret_free(&value.bytes);
@@ -90,10 +89,8 @@ static enum km_err store(struct login *login, const char *name, json_t *fields,
     const Kmw__Object *stored = NULL;
 
     /* Any other value under such a name could never be read. */
-    enum km_err err =
-        agent_is_mariadb_name(name) ? agent_mariadb_check_key(name, fields, error) : KM_OK;
-    if (err)
-        return err;
+    if (agent_is_mariadb_name(name))
+        KM_TRY(agent_mariadb_check_key(name, fields, error));
 
     size_t flags = JSON_COMPACT | cli_json_precision(fields);
     char *text = json_object_size(fields) > 0 ? json_dumps(fields, flags) : strdup(EMPTY_FIELDS);
@@ -107,7 +104,7 @@ static enum km_err store(struct login *login, const char *name, json_t *fields,
 
     update.data = value.data;
     update.len = value.len;
-    err = secret_put(login, name, &update, &reply, &stored, error);
+    enum km_err err = secret_put(login, name, &update, &reply, &stored, error);
     km_wipe(text, strlen(text));
     free(text);
 
@@ -171,9 +168,7 @@ static enum km_err handle_write(struct agent *agent, const struct agent_request 
     struct secret_update update = {0};
     json_t *fields = NULL;
 
-    enum km_err err = parse_write(request, &fields, &update, error);
-    if (err)
-        return err;
+    KM_TRY(parse_write(request, &fields, &update, error));
 
     return store_after_latest(agent->login, request->name, fields, update,
                               true /* may_be_deleted */, ret, error);
@@ -209,13 +204,9 @@ static enum km_err patch_once(struct agent *agent, const struct agent_request *r
     json_auto_t *old = NULL;
     json_t *patch = NULL;
 
-    enum km_err err = parse_write(request, &patch, &update, error);
-    if (!err)
-        err = kv_check_not_deleted(agent->login, request->name, SECRET_CURRENT, ret, error);
-    if (!err)
-        err = kv_read(agent->login, request->name, SECRET_CURRENT, &old, error);
-    if (err)
-        return err;
+    KM_TRY(parse_write(request, &patch, &update, error));
+    KM_TRY(kv_check_not_deleted(agent->login, request->name, SECRET_CURRENT, ret, error));
+    KM_TRY(kv_read(agent->login, request->name, SECRET_CURRENT, &old, error));
 
     uint32_t version = agent_number(json_object_get(old, "metadata"), "version");
     if (update.checks_version && update.expected_version != version)

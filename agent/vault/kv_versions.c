@@ -8,6 +8,7 @@
 #include "agent/vault/kv.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 
 #include <openssl/crypto.h>
 #include <string.h>
@@ -53,11 +54,8 @@ enum km_err kv_history_init(struct login *login, const char *name, struct kv_his
                             struct km_error *error)
 {
     /* Read the markers last, or a marker that is added in between would look like a value. */
-    enum km_err err = secret_show(login, name, &ret->reply, error);
-    if (!err)
-        err = secret_list_markers(login, name, &ret->markers, error);
-    if (err)
-        return err;
+    KM_TRY(secret_show(login, name, &ret->reply, error));
+    KM_TRY(secret_list_markers(login, name, &ret->markers, error));
 
     const Kmw__KeyShowReply *show = ret->reply->key_show;
 
@@ -134,9 +132,7 @@ enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t
 {
     KV_HISTORY_AUTO_FINI struct kv_history history = {0};
 
-    enum km_err err = kv_history_init(login, name, &history, error);
-    if (err)
-        return err;
+    KM_TRY(kv_history_init(login, name, &history, error));
 
     const Kmw__KeyInfo *version =
         number == SECRET_CURRENT ? history.latest : find_version(&history, number);
@@ -175,9 +171,7 @@ enum km_err kv_handle_metadata(struct agent *agent, const struct agent_request *
     uint64_t created_ms = 0;
     uint64_t updated_ms = 0;
 
-    enum km_err err = kv_history_init(agent->login, request->name, &history, error);
-    if (err)
-        return err;
+    KM_TRY(kv_history_init(agent->login, request->name, &history, error));
 
     const Kmw__KeyShowReply *show = history.reply->key_show;
     for (size_t i = 0; i < show->n_versions; i++) {
@@ -238,11 +232,10 @@ static enum km_err append(const struct change *change, struct secret_update upda
     update.checks_version = true;
     update.expected_version = change->history->newest;
 
-    enum km_err err = secret_put(change->login, change->name, &update, &reply, &stored, error);
-    if (!err)
-        err = kv_history_init(change->login, change->name, &after, error);
-    if (err || after.current >= stored->key_version)
-        return err;
+    KM_TRY(secret_put(change->login, change->name, &update, &reply, &stored, error));
+    KM_TRY(kv_history_init(change->login, change->name, &after, error));
+    if (after.current >= stored->key_version)
+        return KM_OK;
     if (after.waiting != 0)
         return check_nothing_waits(&after, error);
 
@@ -266,9 +259,9 @@ static enum km_err delete_version(const struct change *change, const Kmw__KeyInf
                        "can be undone; keep it, or destroy it",
                        version->key_version);
 
-    enum km_err err = check_nothing_waits(change->history, error);
-    if (err || change->history->deleted_ms != 0)
-        return err;
+    KM_TRY(check_nothing_waits(change->history, error));
+    if (change->history->deleted_ms != 0)
+        return KM_OK;
 
     return append(change, marker, error);
 }
@@ -282,20 +275,18 @@ static enum km_err undelete_version(const struct change *change, const Kmw__KeyI
     if (version != change->history->latest || version->erase_ms != 0)
         return KM_OK;
 
-    enum km_err err = check_nothing_waits(change->history, error);
-    if (err || change->history->deleted_ms == 0)
-        return err;
+    KM_TRY(check_nothing_waits(change->history, error));
+    if (change->history->deleted_ms == 0)
+        return KM_OK;
 
-    err = secret_get(change->login, change->name, version->key_version, &value, error);
-    if (err)
-        return err;
+    KM_TRY(secret_get(change->login, change->name, version->key_version, &value, error));
 
     const struct secret_update copy = {
         .data = value.bytes.data,
         .len = value.bytes.len,
         .has_fields = value.has_fields,
     };
-    err = append(change, copy, error);
+    enum km_err err = append(change, copy, error);
     km_secret_free(&value.bytes);
     return err;
 }
@@ -307,12 +298,11 @@ static enum km_err destroy_version(const struct change *change, const Kmw__KeyIn
     uint64_t erase_ms = 0;
 
     /* The cluster destroys the current version only with the whole secret, so delete it first. */
-    enum km_err err = needs_marker ? delete_version(change, version, error) : KM_OK;
-    if (err)
-        return err;
+    if (needs_marker)
+        KM_TRY(delete_version(change, version, error));
 
-    err = secret_delete(change->login, change->name, version->key_version, false /* cancels */,
-                        &erase_ms, error);
+    enum km_err err = secret_delete(change->login, change->name, version->key_version,
+                                    false /* cancels */, &erase_ms, error);
     if (err == KM_ERR_DENIED && needs_marker)
         return km_fail(error, err, "version %u is now deleted, but not destroyed: %s",
                        version->key_version, error->reason);
@@ -387,9 +377,8 @@ static enum km_err check_no_copy_remains(const struct change *change, const json
 {
     const struct kv_history *history = change->history;
     const Kmw__KeyShowReply *show = history->reply->key_show;
-    enum km_err err = KM_OK;
 
-    for (size_t i = 0; i < show->n_versions && !err; i++) {
+    for (size_t i = 0; i < show->n_versions; i++) {
         const Kmw__KeyInfo *named = show->versions[i];
 
         if (!contains(numbers, named->key_version) || is_marker(history, named) ||
@@ -403,16 +392,16 @@ static enum km_err check_no_copy_remains(const struct change *change, const json
         while (is_linked_to_next(history, last))
             last++;
 
-        for (size_t j = first; j <= last && !err; j++) {
+        for (size_t j = first; j <= last; j++) {
             const Kmw__KeyInfo *other = show->versions[j];
 
             if (!contains(numbers, other->key_version) && !is_marker(history, other) &&
                 !is_destroyed(other))
-                err = check_differs(change, named->key_version, other->key_version, error);
+                KM_TRY(check_differs(change, named->key_version, other->key_version, error));
         }
     }
 
-    return err;
+    return KM_OK;
 }
 
 /* Applies a change to the request's `versions`, or for DELETE to the latest one. Like Vault, this
@@ -428,24 +417,22 @@ static enum km_err change_versions(struct agent *agent, const struct agent_reque
     if (strcmp(request->route->method, "DELETE") != 0 && json_array_size(numbers) == 0)
         return km_fail(error, KM_ERR_ARG, "`versions` is missing or empty; name at least one");
 
-    enum km_err err = kv_history_init(agent->login, request->name, &history, error);
-    if (!err && apply == destroy_version)
-        err = check_no_copy_remains(&change, numbers, error);
-    if (err)
-        return err;
+    KM_TRY(kv_history_init(agent->login, request->name, &history, error));
+    if (apply == destroy_version)
+        KM_TRY(check_no_copy_remains(&change, numbers, error));
     if (!numbers)
         return apply(&change, history.latest, error);
 
     /* The current version comes last, so that it stays as it is if another is refused. */
-    for (size_t i = 0; i < history.reply->key_show->n_versions && !err; i++) {
+    for (size_t i = 0; i < history.reply->key_show->n_versions; i++) {
         const Kmw__KeyInfo *version = history.reply->key_show->versions[i];
 
         if (contains(numbers, version->key_version) && !is_erased(version) &&
             !is_marker(&history, version))
-            err = apply(&change, version, error);
+            KM_TRY(apply(&change, version, error));
     }
 
-    return err;
+    return KM_OK;
 }
 
 enum km_err kv_handle_delete(struct agent *agent, const struct agent_request *request, json_t **ret,

@@ -8,6 +8,7 @@
 #include "agent/vault/request.h"
 
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <ctype.h>
@@ -344,9 +345,7 @@ enum km_err agent_request_parse(const struct agent_input *input, const char *mou
     if (!km_is_printable(input->path))
         return km_fail(error, KM_ERR_ARG, "the path contains control characters or invalid UTF-8");
 
-    enum km_err err = find_route(tables, mount, ret, error);
-    if (err)
-        return err;
+    KM_TRY(find_route(tables, mount, ret, error));
 
     ret->parameters = parameters_of(input, ret->route);
     return agent_convert(ret->parameters, ret->route->parameters, error);

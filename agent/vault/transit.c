@@ -6,6 +6,7 @@
 #include "agent/vault/transit.h"
 
 #include "agent/core/cipher.h"
+#include "common/util/try.h"
 #include "libclient/wrapped_key.h"
 #include "common/pkcs11/attr.h"
 
@@ -81,14 +82,10 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
                        "yourself with a key from `datakey`",
                        max_kib);
 
-    enum km_err err = init_cipher(key, item, &cipher, error);
-    if (err)
-        return err;
+    KM_TRY(init_cipher(key, item, &cipher, error));
 
     cipher.rewrap = rewrap;
-    err = agent_encrypt(&cipher, plaintext, &ciphertext, error);
-    if (err)
-        return err;
+    KM_TRY(agent_encrypt(&cipher, plaintext, &ciphertext, error));
 
     size_t len = MAGIC_LEN + ciphertext.len;
     AGENT_AUTO_FREE ProtobufCBinaryData marked = {.len = len, .data = OPENSSL_malloc(len)};
@@ -118,9 +115,7 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
 {
     struct agent_cipher cipher;
 
-    enum km_err err = init_cipher(key, item, &cipher, error);
-    if (err)
-        return err;
+    KM_TRY(init_cipher(key, item, &cipher, error));
 
     json_auto_t *decoded =
         agent_decode_versioned(agent_text(item, "ciphertext"), false /* is_url */, &cipher.version);
@@ -138,7 +133,7 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
         return agent_decrypt(&cipher, data, ret, error);
 
     /* An IV without padding matches 1 in 256 of Vault's ciphertexts, so try that last. */
-    err = agent_decrypt_vault_format(&cipher, data, ret, error);
+    enum km_err err = agent_decrypt_vault_format(&cipher, data, ret, error);
     if (err == KM_ERR_ARG && begins_with_wrapped_key(data, 16 /* iv_len */))
         return agent_decrypt(&cipher, data, ret, error);
     return err;
@@ -157,9 +152,7 @@ static enum km_err decrypt_item(struct transit_key *key, const json_t *item, jso
     AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
     uint32_t version;
 
-    enum km_err err = open_ciphertext(key, item, &plaintext, &version, error);
-    if (err)
-        return err;
+    KM_TRY(open_ciphertext(key, item, &plaintext, &version, error));
 
     *ret = json_pack("{s:o}", "plaintext",
                      transit_encode(0 /* version */, plaintext, false /* is_url */));
@@ -173,9 +166,7 @@ static enum km_err rewrap_item(struct transit_key *key, const json_t *item, json
     AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
     Kmw__Rewrap rewrap = KMW__REWRAP__INIT;
 
-    enum km_err err = open_ciphertext(key, item, &plaintext, &rewrap.from_version, error);
-    if (err)
-        return err;
+    KM_TRY(open_ciphertext(key, item, &plaintext, &rewrap.from_version, error));
 
     return make_ciphertext(key, item, plaintext, &rewrap, ret, error);
 }

@@ -6,6 +6,7 @@
 #include "agent/vault/transit.h"
 
 #include "cli/core/cli.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
 #include "common/util/array.h"
@@ -82,9 +83,7 @@ static enum km_err load(struct transit_key *key, struct km_error *error)
 {
     transit_key_close(key);
 
-    enum km_err err = transit_key_open(key, CKO_SECRET_KEY, error);
-    if (err)
-        return err;
+    KM_TRY(transit_key_open(key, CKO_SECRET_KEY, error));
 
     return fetch_versions(key, error);
 }
@@ -113,9 +112,7 @@ static const Kmw__KeyInfo *find_version(const struct transit_key *key, uint32_t 
 
 enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct km_error *error)
 {
-    enum km_err err = fetch_versions(key, error);
-    if (err)
-        return err;
+    KM_TRY(fetch_versions(key, error));
 
     /* The server may lag, so refuse only by the leader's state. */
     const Kmw__KeyInfo *version = find_version(key, number);
@@ -137,9 +134,9 @@ enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct 
                        key->label, number);
 
     /* Signatures are verified in the agent, so no server would refuse a revoked version. */
-    err = check_state(key, version, error);
-    if (err || key->signer.version == version)
-        return err;
+    KM_TRY(check_state(key, version, error));
+    if (key->signer.version == version)
+        return KM_OK;
 
     signer_close(&key->signer);
     if (signer_try_open(key->agent->login, version, &key->signer, error) == CLI_OK)
@@ -213,9 +210,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
     if (version->class_ == CKO_SECRET_KEY) {
         entry = json_integer((json_int_t)(version->created_ms / 1000));
     } else {
-        enum km_err err = transit_key_select(key, version->key_version, error);
-        if (err)
-            return err;
+        KM_TRY(transit_key_select(key, version->key_version, error));
 
         entry = json_pack("{s:s, s:s, s:o, s:s, s:s}", "name", type_of(version).public_name,
                           "creation_time", cli_format_time(version->created_ms, time), "public_key",
@@ -267,9 +262,9 @@ static enum km_err describe(struct transit_key *key, json_t **ret, struct km_err
 
     /* Clients verify with the listed public keys, so a revoked version must not be among them. They
      * also expect the current version there, so the request fails if that one is revoked. */
-    enum km_err err = check_state(key, show->key, error);
+    KM_TRY(check_state(key, show->key, error));
 
-    for (size_t i = 0; !err && i < show->n_versions; i++) {
+    for (size_t i = 0; i < show->n_versions; i++) {
         const Kmw__KeyInfo *version = show->versions[i];
 
         if (!is_usable(version) || version->is_prepared)
@@ -277,12 +272,11 @@ static enum km_err describe(struct transit_key *key, json_t **ret, struct km_err
         if (oldest == 0)
             oldest = version->key_version;
 
-        err = add_version(key, version, versions, error);
+        KM_TRY(add_version(key, version, versions, error));
     }
 
-    if (!err)
-        *ret = describe_properties(key, versions, oldest);
-    return err;
+    *ret = describe_properties(key, versions, oldest);
+    return KM_OK;
 }
 
 enum km_err transit_key_read(struct agent *agent, const struct agent_request *request, json_t **ret,
@@ -290,9 +284,7 @@ enum km_err transit_key_read(struct agent *agent, const struct agent_request *re
 {
     TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
 
-    enum km_err err = load(&key, error);
-    if (err)
-        return err;
+    KM_TRY(load(&key, error));
 
     return describe(&key, ret, error);
 }
@@ -420,11 +412,8 @@ enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *
 
     body.key = &reference;
 
-    err = change(&key, &body.base, error);
-    if (!err)
-        err = promote_newest(&key, error);
-    if (err)
-        return err;
+    KM_TRY(change(&key, &body.base, error));
+    KM_TRY(promote_newest(&key, error));
 
     return describe(&key, ret, error);
 }

@@ -7,6 +7,7 @@
 #include "agent/vault/transit.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <string.h>
 
@@ -103,13 +104,9 @@ static enum km_err choose_mechanism(struct transit_key *key, const json_t *item,
 static enum km_err prepare(struct transit_key *key, const json_t *item, struct message *message,
                            struct km_error *error)
 {
-    enum km_err err = check_options(item, error);
-    if (!err)
-        err = transit_key_select(key, message->version, error);
-    if (!err)
-        err = choose_mechanism(key, item, message->is_for_hmac, error);
-    if (err)
-        return err;
+    KM_TRY(check_options(item, error));
+    KM_TRY(transit_key_select(key, message->version, error));
+    KM_TRY(choose_mechanism(key, item, message->is_for_hmac, error));
 
     const EVP_MD *md = signer_get_hash(&key->signer);
 
@@ -135,9 +132,7 @@ static enum km_err sign(struct transit_key *key, const json_t *item, bool is_for
     };
     AGENT_AUTO_FREE ProtobufCBinaryData signature = {0};
 
-    enum km_err err = prepare(key, item, &message, error);
-    if (err)
-        return err;
+    KM_TRY(prepare(key, item, &message, error));
     if (signer_try_sign(&key->signer, message.input, &signature, error) != CLI_OK)
         return login_classify(error);
 
@@ -178,9 +173,7 @@ enum km_err transit_verify(struct transit_key *key, const json_t *item, json_t *
     if (!decoded)
         return km_fail(error, KM_ERR_ARG, "`%s` must be vault:vVERSION: and base64", name);
 
-    enum km_err err = prepare(key, item, &message, error);
-    if (err)
-        return err;
+    KM_TRY(prepare(key, item, &message, error));
 
     ProtobufCBinaryData value = km_bytes(json_string_value(decoded), json_string_length(decoded));
     if (signer_verify(&key->signer, message.input, value, &is_valid, error) != CLI_OK)

@@ -7,6 +7,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/audit/copy.h"
 
 #include <inttypes.h>
@@ -309,9 +310,7 @@ enum cli_exit audit_cluster_open(struct audit_cluster *cluster)
     /* An ordinary client learns which servers have been removed and must not be trusted. */
     km_client_disconnect(cluster_connect());
 
-    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(cli_options.config, &conf));
 
     cluster->sources = cli_calloc(AUDIT_SOURCES_MAX, sizeof(*cluster->sources));
     for (size_t i = 0; i < conf.n_servers; i++)

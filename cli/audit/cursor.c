@@ -7,6 +7,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -101,10 +102,8 @@ enum km_err audit_cursor_read(struct audit_cursor *cursor, const char *path, str
 {
     uint8_t *text = NULL;
     size_t len = 0;
-    enum km_err err = km_file_read(path, FILE_MAX, &text, &len, error);
 
-    if (err)
-        return err;
+    KM_TRY(km_file_read(path, FILE_MAX, &text, &len, error));
 
     json_t *object = json_loadb((const char *)text, len, 0, NULL);
     json_t *logs = NULL;

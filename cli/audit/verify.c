@@ -12,6 +12,7 @@
 #include "common/audit/verifier.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <openssl/x509.h>
@@ -191,9 +192,7 @@ static enum cli_exit load_ca(struct verification *run)
 
 static enum cli_exit load_checkpoints(struct verification *run)
 {
-    enum cli_exit code = load_ca(run);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(load_ca(run));
 
     strcpy(run->source, "checkpoints");
     if (!audit_path_read(run->checkpoints, add_checkpoint, run))
@@ -339,10 +338,10 @@ static enum cli_exit verify(struct verification *run, struct audit_cluster *clus
         return audit_report_verify(run->report, run->trusted, run->cluster);
     }
 
-    enum cli_exit code = run->checkpoints ? load_checkpoints(run) : CLI_OK;
+    if (run->checkpoints)
+        KM_TRY(load_checkpoints(run));
 
-    if (code == CLI_OK)
-        code = run->export ? verify_export(run) : audit_cluster_open(cluster);
+    enum cli_exit code = run->export ? verify_export(run) : audit_cluster_open(cluster);
     if (code != CLI_OK)
         return code;
 

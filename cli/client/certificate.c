@@ -5,6 +5,7 @@
  */
 #include "cli/client/certificate.h"
 
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/client/key.h"
 #include "cli/core/pin.h"
@@ -246,9 +247,9 @@ enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret)
     if (!path)
         return CLI_OK;
 
-    enum cli_exit code = key_check_pem_output(path, PEM_STRING_X509);
-    if (code != CLI_OK || stat(path, &st) != 0 || st.st_size == 0)
-        return code;
+    KM_TRY(key_check_pem_output(path, PEM_STRING_X509));
+    if (stat(path, &st) != 0 || st.st_size == 0)
+        return CLI_OK;
     if (certificate_read_file(path, ret) != CLI_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot check the old %s; move it away", path);
     return CLI_OK;

@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <inttypes.h>
@@ -97,17 +98,15 @@ enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_cli
 {
     KM_WAITING_FOR(ANY_REPLY);
     struct km_client_conf conf;
-    enum cli_exit code = cluster_read_conf(config, &conf);
 
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(config, &conf));
+
     if (timeout_s != 0)
         conf.timeout_ms = conf.attempt_timeout_ms = timeout_s * 1000;
 
-    code = open_conf(config, &conf, ret);
-    if (code == CLI_OK)
-        km_client_check_servers(*ret, true /* may_give_up */);
-    return code;
+    KM_TRY(open_conf(config, &conf, ret));
+    km_client_check_servers(*ret, true /* may_give_up */);
+    return CLI_OK;
 }
 
 struct km_client *cluster_connect(void)
@@ -206,9 +205,7 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
     if (is_dry_run_due) /* it needs no session */
         return CLI_OK;
 
-    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_try_call(client, &request, &reply, error));
 
     ret->session = reply->client_register->session;
     ret->history = reply->history;
@@ -264,10 +261,9 @@ enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, str
     Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
     Kmw__Request request = km_request_of(&status.base);
 
-    enum cli_exit code = cluster_try_call(client, &request, ret, error);
-    if (code == CLI_OK)
-        remember_round_trips((*ret)->cluster_status);
-    return code;
+    KM_TRY(cluster_try_call(client, &request, ret, error));
+    remember_round_trips((*ret)->cluster_status);
+    return CLI_OK;
 }
 
 static enum status_rank rank(const Kmw__ClusterStatusReply *status)
@@ -473,10 +469,8 @@ static enum cli_exit fetch_progress(cluster_progress_fn progress_of, const void 
                                     enum cluster_progress *ret)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    enum cli_exit code = cluster_fetch_status(cluster_connect(), &reply);
 
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_fetch_status(cluster_connect(), &reply));
 
     *ret = reply->cluster_status->lease_valid ? progress_of(reply->cluster_status, arg)
                                               : CLUSTER_UNKNOWN;

@@ -13,6 +13,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -77,12 +78,12 @@ static enum km_err find_path(const char *name, const char *suffix, char ret[PATH
 
 static enum km_err find_existing(const char *name, char ret[PATH_MAX], struct km_error *error)
 {
-    enum km_err err = find_path(name, SUFFIX, ret, error);
+    KM_TRY(find_path(name, SUFFIX, ret, error));
 
-    if (!err && !km_file_exists(ret))
+    if (!km_file_exists(ret))
         return km_fail(error, KM_ERR_NOT_FOUND,
                        "there is no context '%s'; see `keymoot context list`", name);
-    return err;
+    return KM_OK;
 }
 
 bool context_exists(const char *name)
@@ -100,12 +101,10 @@ static enum km_err write_file(const char *name, const char *suffix, const char *
 
     snprintf(dir, sizeof(dir), "%s", find_directory());
 
-    enum km_err err = find_path(name, suffix, path, error);
-    if (!err)
-        err = km_directory_create(dirname(dir), error);
-    if (!err)
-        err = km_directory_create(find_directory(), error);
-    return err ? err : km_file_write(path, 0600, text, strlen(text), KM_FILE_REPLACE, error);
+    KM_TRY(find_path(name, suffix, path, error));
+    KM_TRY(km_directory_create(dirname(dir), error));
+    KM_TRY(km_directory_create(find_directory(), error));
+    return km_file_write(path, 0600, text, strlen(text), KM_FILE_REPLACE, error);
 }
 
 /* Writes the fingerprint of the first CA in the file `path` that has the fingerprint `wanted`, or
@@ -132,11 +131,12 @@ static bool find_ca(const char *path, const char *wanted, char ret[CA_SIZE])
 enum km_err context_read(const char *name, struct context *ret, struct km_error *error)
 {
     char path[PATH_MAX];
-    enum km_err err = find_existing(name, path, error);
 
-    if (!err && !cli_is_own_file(path))
-        err = km_fail(error, KM_ERR_CONF, "another user can change %s; remove it", path);
-    return err ? err : km_conf_read(path, rows, ret, error);
+    KM_TRY(find_existing(name, path, error));
+
+    if (!cli_is_own_file(path))
+        return km_fail(error, KM_ERR_CONF, "another user can change %s; remove it", path);
+    return km_conf_read(path, rows, ret, error);
 }
 
 void context_fini(struct context *context)
@@ -229,12 +229,12 @@ enum km_err context_remove(const char *name, struct km_error *error)
     char path[PATH_MAX];
     bool is_current = strcmp(name, context_current()) == 0;
 
-    enum km_err err = is_current ? context_use("", error) : KM_OK;
-    if (!err)
-        err = find_existing(name, path, error);
-    if (!err && unlink(path) != 0)
+    if (is_current)
+        KM_TRY(context_use("", error));
+    KM_TRY(find_existing(name, path, error));
+    if (unlink(path) != 0)
         return km_fail(error, KM_ERR_IO, "cannot remove %s: %s", path, strerror(errno));
-    return err;
+    return KM_OK;
 }
 
 enum km_err context_use(const char *name, struct km_error *error)

@@ -13,6 +13,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/revocation.h"
 
 #include <byteswap.h>
@@ -41,9 +42,7 @@ static enum km_err open_document(const char *path, struct document *ret, struct 
     size_t len = 0;
 
     *ret = (struct document){0};
-    enum km_err err = km_file_edit_begin(&ret->edit, path, FILE_MAX, &old, &len, error);
-    if (err)
-        return err;
+    KM_TRY(km_file_edit_begin(&ret->edit, path, FILE_MAX, &old, &len, error));
 
     bool has_newline = len > 0 && old[len - 1] == '\n';
     cli_check_allocation(asprintf(&ret->text, "%s%s", old, has_newline ? "" : "\n") >= 0);

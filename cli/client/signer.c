@@ -5,6 +5,7 @@
 #include "cli/client/signer.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <openssl/core_names.h>
 
@@ -125,9 +126,7 @@ enum cli_exit signer_sign_certificate(const struct signer *signer, X509 *cert)
     const X509_ALGOR *algorithm = NULL;
     uint8_t *body = NULL;
 
-    enum cli_exit code = identify(signer, (X509_ALGOR *)X509_get0_tbs_sigalg(cert));
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(identify(signer, (X509_ALGOR *)X509_get0_tbs_sigalg(cert)));
 
     int len = i2d_re_X509_tbs(cert, &body);
     X509_get0_signature(&signature, &algorithm, cert);

@@ -14,6 +14,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls.h"
 #include "server/recovery/contents.h"
@@ -99,10 +100,7 @@ static enum cli_exit read_identities(struct job *job)
     const struct km_client_conf *conf = &job->conf;
     struct km_error error = {0};
 
-    enum cli_exit code = cluster_read_conf(cli_options.config, &job->conf);
-
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(cli_options.config, &job->conf));
 
     if (job->custodian_paths &&
         custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares) != KM_OK)
@@ -127,9 +125,7 @@ static enum cli_exit fetch_piece(struct job *job, Kmw__Backup *body, Kmw__Reply 
     if (body->offset == 0)
         request.timeout_ms = UINT32_MAX; /* as long as the client allows */
 
-    enum cli_exit code = cluster_call(cluster_connect(), &request, ret);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_call(cluster_connect(), &request, ret));
 
     uint64_t total = job->first->backup->len;
     size_t len = (*ret)->backup->data.len;
@@ -242,9 +238,7 @@ static enum km_err describe_snapshot(struct job *job)
 {
     Kmw__BackupHeader *header = &job->header;
 
-    enum km_err err = read_summary(job);
-    if (err)
-        return err;
+    KM_TRY(read_summary(job));
 
     header->history = job->summary->history;
     header->index = job->summary->index;
@@ -446,9 +440,7 @@ static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
 {
     struct km_error error = {0};
 
-    enum km_err err = check_history(job);
-    if (err)
-        return err;
+    KM_TRY(check_history(job));
 
     if (read_own_file(job, ret) != KM_OK ||
         ret->header->content_id.len != sizeof(job->content_id) ||

@@ -7,6 +7,7 @@
 #include "cli/core/pin.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 static const struct cli_column columns[] = {
     {"SERVER", "name"}, {"ZONE", "zone"},       {"ADDRESS", "address"},
@@ -103,11 +104,8 @@ enum cli_exit cli_status(void)
     fflush(stdout);
 
     /* Only a server with a lease lists the members. Listing the tokens fails over to one. */
-    enum cli_exit code = cluster_list_tokens(cluster_connect(), NULL);
-    if (code == CLI_OK)
-        code = cluster_call(cluster_connect(), &request, &reply);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_list_tokens(cluster_connect(), NULL));
+    KM_TRY(cluster_call(cluster_connect(), &request, &reply));
 
     struct cli_table *table = cli_table_new("servers", columns, cli_options.is_json);
     for (size_t i = 0; i < reply->server_list->n_servers; i++)

@@ -12,6 +12,7 @@
 #include "common/backup/file.h"
 #include "common/util/log.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 
 #include <glob.h>
 #include <openssl/cms.h>
@@ -74,13 +75,13 @@ static enum km_err add_custodian(const char *path, const struct km_client_conf *
     if (n == KM_SHARES_MAX)
         return km_fail(error, KM_ERR_CONF, "too many custodians: %d at most", KM_SHARES_MAX);
 
-    enum km_err err = read_custodian(path, conf, &list[n], error);
-    for (unsigned i = 0; i < n && !err; i++)
+    KM_TRY(read_custodian(path, conf, &list[n], error));
+    for (unsigned i = 0; i < n; i++)
         if (is_same_custodian(&list[i], &list[n]))
-            err = km_fail(error, KM_ERR_CONF,
-                          "%s repeats the name or key of %s; name each custodian once", path,
-                          list[i].identity.uri);
-    return err;
+            return km_fail(error, KM_ERR_CONF,
+                           "%s repeats the name or key of %s; name each custodian once", path,
+                           list[i].identity.uri);
+    return KM_OK;
 }
 
 static enum km_err read_all(const char *paths, const struct km_client_conf *conf,

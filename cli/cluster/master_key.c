@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 
@@ -526,10 +527,7 @@ static enum cli_exit retire(const struct survey *survey)
 
         cluster_confirm_or_exit("Retire the old master keys now?");
 
-        enum cli_exit code =
-            run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
-        if (code != CLI_OK)
-            return code;
+        KM_TRY(run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check));
     }
 
     puts("The cluster accepts no old master key.");

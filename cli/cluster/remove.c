@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/revocation.h"
 
 #include <inttypes.h>
@@ -161,9 +162,8 @@ static enum cli_exit wait_for_revocation(Kmw__Request *request, const char *name
 
     for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
         Kmw__Reply *reply = cluster_fetch_status_except(name);
-        enum cli_exit code = reply ? CLI_OK : cluster_fetch_status(cluster_connect(), &reply);
-        if (code != CLI_OK)
-            return code;
+        if (!reply)
+            KM_TRY(cluster_fetch_status(cluster_connect(), &reply));
 
         const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
         if (reply->cluster_status->lease_valid && (!server || server->is_revoked)) {
@@ -185,10 +185,8 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
 {
     /* This step may have to wait for the lease of another server that is down. */
     struct km_client *client = NULL;
-    enum cli_exit code = cluster_open(cli_options.config, timeout_s, &client);
 
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_open(cli_options.config, timeout_s, &client));
 
     ProtobufCBinaryData *notice = &request->cluster_remove->notice;
     struct km_tls *tls = km_client_tls(client);
@@ -201,7 +199,7 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
     if (err)
         km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
                km_err_text(err));
-    code = err ? CLI_FAILED : cluster_call(client, request, NULL);
+    enum cli_exit code = err ? CLI_FAILED : cluster_call(client, request, NULL);
 
     free(notice->data);
     km_tls_unref(tls);
@@ -219,11 +217,9 @@ static enum cli_exit remove_server(const Kmw__Server *server, unsigned timeout_s
 
     body.id = server->id;
 
-    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, server);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_reconfigure(&request, timeout_s, progress_of, server));
 
-    code = wait_for_revocation(&request, server->name, timeout_s, &reply);
+    enum cli_exit code = wait_for_revocation(&request, server->name, timeout_s, &reply);
     if (code == CLI_OK)
         printf("server %s (%" PRIu64 ") was removed\n", server->name, server->id);
 

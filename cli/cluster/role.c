@@ -5,6 +5,8 @@
  */
 #include "cli/client/cluster.h"
 
+#include "common/util/try.h"
+
 #include <inttypes.h>
 #include <string.h>
 
@@ -40,10 +42,9 @@ static enum cli_exit assign(const char *role, const char *text)
     assign.role = (char *)role;
     km_result_set("id=%" PRIu64 " name=%s role=%s", server->id, server->name, role);
 
-    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, &assign);
-    if (code == CLI_OK)
-        printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, role);
-    return code;
+    KM_TRY(cluster_reconfigure(&request, timeout_s, progress_of, &assign));
+    printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, role);
+    return CLI_OK;
 }
 
 enum cli_exit cli_cluster_promote(void)

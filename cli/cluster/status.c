@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 #include "common/wire/timers.h"
 
 #include <inttypes.h>
@@ -563,11 +564,10 @@ enum cli_exit cli_cluster_status(void)
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
-    enum cli_exit code = cluster_fetch_status(cluster_connect(), &reply);
-    if (code == CLI_OK)
-        print_report(reply->cluster_status, cli_options.is_json);
+    KM_TRY(cluster_fetch_status(cluster_connect(), &reply));
+    print_report(reply->cluster_status, cli_options.is_json);
 
-    return code;
+    return CLI_OK;
 }
 
 void cluster_print_settings(const Kmw__ClusterSettings *settings)

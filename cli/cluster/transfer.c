@@ -6,6 +6,7 @@
 #include "cli/client/cluster.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -95,10 +96,9 @@ static enum cli_exit transfer_to(const Kmw__Server *server, unsigned timeout_s)
     transfer.id = server->id;
     km_result_set("server=%s id=%" PRIu64 " zone=%s", server->name, server->id, server->zone);
 
-    enum cli_exit code = cluster_reconfigure(&request, timeout_s, progress_of, &transfer);
-    if (code == CLI_OK)
-        printf("server %s in zone %s is the leader\n", server->name, server->zone);
-    return code;
+    KM_TRY(cluster_reconfigure(&request, timeout_s, progress_of, &transfer));
+    printf("server %s in zone %s is the leader\n", server->name, server->zone);
+    return CLI_OK;
 }
 
 static void warn_about_preferred_zone(const Kmw__ClusterSettings *settings,
@@ -137,8 +137,9 @@ enum cli_exit cli_cluster_transfer(void)
     const Kmw__ClusterStatusReply *status = cluster_require_status();
     const Kmw__Server *server = choose(status, &target);
 
-    enum cli_exit code = server ? transfer_to(server, timeout_s) : CLI_REFUSED;
-    if (code == CLI_OK)
-        warn_about_preferred_zone(status->settings, server);
-    return code;
+    if (!server)
+        return CLI_REFUSED;
+    KM_TRY(transfer_to(server, timeout_s));
+    warn_about_preferred_zone(status->settings, server);
+    return CLI_OK;
 }

@@ -11,6 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/backend/secret_source.h"
 
 #include <errno.h>
@@ -297,9 +298,7 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
                            "%s does not exist; add --generate to create it with a random %s",
                            pin_source_name(path), name);
 
-        enum km_err err = generate(path, error);
-        if (err)
-            return err;
+        KM_TRY(generate(path, error));
 
         printf("Wrote a random %s to %s.\n", name, path);
     } else if (generates) {

@@ -14,6 +14,7 @@
 #include "common/util/clock.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/sp.h"
 #include "common/wire/x509.h"
 
@@ -88,9 +89,7 @@ static enum km_err read_server_conf(struct doctor_view *view)
 {
     struct km_client_server self;
 
-    enum km_err err = km_conf_read_subset(view->path, server_rows, view, &view->error);
-    if (err)
-        return err;
+    KM_TRY(km_conf_read_subset(view->path, server_rows, view, &view->error));
 
     cli_prepare_key_file(NULL, view->path);
 
@@ -104,11 +103,11 @@ static enum km_err read_server_conf(struct doctor_view *view)
 
 static enum km_err read_client_conf(struct doctor_view *view)
 {
-    enum km_err err = km_client_conf_read(view->path, &view->conf, &view->error);
+    KM_TRY(km_client_conf_read(view->path, &view->conf, &view->error));
 
-    for (size_t i = 0; !err && i < view->conf.n_servers; i++)
+    for (size_t i = 0; i < view->conf.n_servers; i++)
         add_probe(view, &view->conf.servers[i], "", true /* is_configured */);
-    return err;
+    return KM_OK;
 }
 
 void doctor_view_read(struct doctor_view *view, const char *path, bool is_server)
@@ -192,10 +191,7 @@ static enum km_err fetch_list(struct km_client *client, const struct task *task)
 
     request.timeout_ms = task->timeout_ms;
 
-    enum km_err err =
-        km_client_probe(client, &request, &probe->list_reply, &probe->identity, &probe->error);
-    if (err)
-        return err;
+    KM_TRY(km_client_probe(client, &request, &probe->list_reply, &probe->identity, &probe->error));
 
     const Kmw__Reply *reply = probe->list_reply;
     if (reply->rv != 0 || reply->result_case != KMW__REPLY__RESULT_SERVER_LIST)

@@ -8,6 +8,7 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -108,10 +109,10 @@ static enum km_err prepare_fault(const struct session *session, const struct dri
     if (drill->target == TARGET_CERTIFICATE && !session->options.certificate)
         return km_fail(error, KM_ERR_DENIED, "the server's files are unknown; add --certificate");
 
-    enum km_err err = drill_choose_targets(ret, target, error);
-    if (!err && drill->target == TARGET_CERTIFICATE)
-        err = drill_issue_expired(ret, error);
-    return err;
+    KM_TRY(drill_choose_targets(ret, target, error));
+    if (drill->target == TARGET_CERTIFICATE)
+        KM_TRY(drill_issue_expired(ret, error));
+    return KM_OK;
 }
 
 static struct drill_report new_report(size_t n, bool is_all)
@@ -145,9 +146,7 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     struct km_error error = {0};
     struct drill_fault fault;
 
-    enum cli_exit code = session_open(session);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(session_open(session));
 
     enum km_err err = prepare_fault(session, drill, target, &fault, &error);
     if (err)
@@ -155,7 +154,7 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
                               error.reason);
 
     drill_print_commands(&fault);
-    code = cli_confirm("Run the drill?");
+    enum cli_exit code = cli_confirm("Run the drill?");
     for (size_t i = 0; code != CLI_PROCEED && i < fault.n_targets; i++)
         km_result_append("targets", "server=%s zone=%s", fault.targets[i]->name,
                          fault.targets[i]->zone);
@@ -358,14 +357,12 @@ static enum cli_exit run_all(struct session *session)
                                   "--skip: there is no drill '%s'; see `keymoot drill run --help`",
                                   skipped->items[i]);
 
-    enum cli_exit code = session_open(session);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(session_open(session));
 
     struct plan plan = {.report = new_report(N_DRILLS + 1, true /* is_all */)};
     make_plan(session, &plan);
 
-    code = cli_confirm("Run these drills?");
+    enum cli_exit code = cli_confirm("Run these drills?");
     for (size_t i = 0; code != CLI_PROCEED && i < plan.report.n; i++)
         km_result_append("plan", "drill=%s skipped=%s", plan.report.results[i].drill,
                          plan.report.results[i].skipped);

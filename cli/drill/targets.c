@@ -6,6 +6,7 @@
 #include "cli/drill/drill.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <netdb.h>
@@ -185,7 +186,6 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
 {
     const Kmw__ClusterStatusReply *status = fault->status;
     const enum drill_target kind = fault->drill->target;
-    enum km_err err = KM_OK;
     size_t n_voters = 0;
     size_t n_left = 0;
 
@@ -212,9 +212,9 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
     if (kind == TARGET_HSM)
         return check_hsm_target(fault, error);
 
-    for (size_t i = 0; kind == TARGET_ZONE && i < fault->n_targets && !err; i++)
-        err = check_isolation(fault, fault->targets[i], error);
-    return err;
+    for (size_t i = 0; kind == TARGET_ZONE && i < fault->n_targets; i++)
+        KM_TRY(check_isolation(fault, fault->targets[i], error));
+    return KM_OK;
 }
 
 /* --- health --- */
@@ -264,16 +264,15 @@ static enum km_err check_server(const Kmw__Server *server, uint64_t commit_index
 enum km_err drill_check_health(struct km_error *error)
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    enum km_err err = KM_OK;
 
     if (cluster_try_status(cluster_connect(), &reply, error) != CLI_OK)
         return KM_ERR_BUSY;
 
     const Kmw__ClusterStatusReply *status = reply->cluster_status;
     if (status->leader == 0)
-        err = km_fail(error, KM_ERR_BUSY, "there is no leader");
-    for (size_t i = 0; i < status->n_servers && !err; i++)
-        err = check_server(status->servers[i], status->commit_index, error);
+        return km_fail(error, KM_ERR_BUSY, "there is no leader");
+    for (size_t i = 0; i < status->n_servers; i++)
+        KM_TRY(check_server(status->servers[i], status->commit_index, error));
 
-    return err;
+    return KM_OK;
 }

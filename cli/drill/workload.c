@@ -8,6 +8,7 @@
 #include "cli/core/pin.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -208,10 +209,10 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
     }
 
     CK_SESSION_HANDLE session = load->workers[0].session;
-    enum cli_exit code = log_in(load, session, options->pin_file);
-    if (code == CLI_OK)
-        code = find_key(load, session);
-    return code == CLI_OK ? create_object(load, session) : code;
+
+    KM_TRY(log_in(load, session, options->pin_file));
+    KM_TRY(find_key(load, session));
+    return create_object(load, session);
 }
 
 enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)

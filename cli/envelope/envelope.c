@@ -9,6 +9,7 @@
 #include "cli/client/context.h"
 #include "cli/core/pin.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 struct arguments {
     struct envelope_io_options io;
@@ -68,20 +69,17 @@ static enum cli_exit create_header(const struct arguments *arguments, struct env
 static enum cli_exit encrypt_file(const struct arguments *arguments, struct envelope_io *io,
                                   struct km_error *error)
 {
-    struct km_secret state = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret state = KM_SECRET_EMPTY;
     struct envelope_header header;
-    enum cli_exit code = create_header(arguments, &header, &state, error);
 
-    if (code == CLI_OK) {
-        struct envelope_stream stream = envelope_io_start(io, "encrypting");
+    KM_TRY(create_header(arguments, &header, &state, error));
 
-        if (envelope_io_write(io, &header, sizeof(header), error) ||
-            envelope_encrypt(&state, &stream, error))
-            code = CLI_FAILED;
-    }
+    struct envelope_stream stream = envelope_io_start(io, "encrypting");
 
-    km_secret_free(&state);
-    return code;
+    if (envelope_io_write(io, &header, sizeof(header), error) ||
+        envelope_encrypt(&state, &stream, error))
+        return CLI_FAILED;
+    return CLI_OK;
 }
 
 enum cli_exit cli_encrypt(void)
@@ -141,9 +139,7 @@ static enum cli_exit decrypt_file(const struct arguments *arguments, struct enve
     if (envelope_io_read_header(io->input_fd, &header, error) != KM_OK)
         return CLI_FAILED;
 
-    enum cli_exit code = unwrap(arguments, &header, &data_key, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(unwrap(arguments, &header, &data_key, error));
 
     struct envelope_stream stream = envelope_io_start(io, "decrypting");
     enum km_err err = envelope_decrypt(&header, &data_key, &stream, error);

@@ -10,6 +10,7 @@
 #include "cli/core/cli.h"
 #include "common/util/file.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <endian.h>
@@ -219,15 +220,12 @@ enum km_err envelope_decrypt(const struct envelope_header *header, const struct 
                              const struct envelope_stream *stream, struct km_error *error)
 {
     struct km_secret state = KM_SECRET_EMPTY;
-    enum km_err err =
-        envelope_new_secret(&state, crypto_secretstream_xchacha20poly1305_statebytes(), error);
 
-    if (err)
-        return err;
+    KM_TRY(envelope_new_secret(&state, crypto_secretstream_xchacha20poly1305_statebytes(), error));
 
     crypto_secretstream_xchacha20poly1305_init_pull((void *)state.data, header->stream,
                                                     data_key->data);
-    err = convert_all(decrypt_chunk, &state, stream, error);
+    enum km_err err = convert_all(decrypt_chunk, &state, stream, error);
 
     km_secret_free(&state);
     return err;

@@ -11,6 +11,7 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -108,9 +109,7 @@ enum cli_exit envelope_io_open(struct envelope_io *io, const struct envelope_io_
         .input_fd = STDIN_FILENO,
     };
 
-    enum cli_exit code = open_input(io);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(open_input(io));
 
     if (!is_standard_stream(options->output))
         return open_draft(io);

@@ -7,6 +7,7 @@
 #include "cli/envelope/key.h"
 
 #include "cli/client/login.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/log.h"
@@ -23,12 +24,12 @@ enum cli_exit envelope_open_token(const char *label, const char *pin_file,
     if (sodium_init() < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize libsodium");
 
-    enum cli_exit code = login_open(label, pin_file, &ret->login);
-    if (code == CLI_OK && !login_is_client(ret->login))
+    KM_TRY(login_open(label, pin_file, &ret->login));
+    if (!login_is_client(ret->login))
         return KM_LOG_FAILURE(CLI_DENIED,
                               "only clients can use keys; use --context or --config with a "
                               "certificate of the role client");
-    return code;
+    return CLI_OK;
 }
 
 /* --- finding keys --- */
@@ -229,15 +230,15 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
                               struct km_secret *ret, struct km_error *error)
 {
     struct wrapping_key wrapping = {.key = reference_to(key)};
-    enum cli_exit code = check_aad(header, aad, error);
 
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(check_aad(header, aad, error));
+
     if (envelope_new_secret(ret, ENVELOPE_KEY_LEN, error) != KM_OK)
         return CLI_FAILED;
 
     wrapping.aad = new_associated_data(header, aad);
-    code = key_request_unwrap(token->login, &wrapping, &header->wrapped_key, ret, error);
+    enum cli_exit code =
+        key_request_unwrap(token->login, &wrapping, &header->wrapped_key, ret, error);
     free(wrapping.aad.data);
     if (code == CLI_OK)
         return CLI_OK;

@@ -12,6 +12,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -68,15 +69,14 @@ static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct mov
         return CLI_OK;
 
     move->old_token = &from->token;
-    enum cli_exit code =
-        envelope_choose_key(&move->old_header, from->token.label,
-                            from->key_label ? &from->key : NULL, &move->old_key, error);
-    if (code != CLI_OK || to->key_label)
-        return code;
+    KM_TRY(envelope_choose_key(&move->old_header, from->token.label,
+                               from->key_label ? &from->key : NULL, &move->old_key, error));
+    if (to->key_label)
+        return CLI_OK;
 
-    code = envelope_find_current(&from->token, &move->old_key, &move->new_key, error);
-    if (code != CLI_OK || move->new_key.is_current)
-        return code;
+    KM_TRY(envelope_find_current(&from->token, &move->old_key, &move->new_key, error));
+    if (move->new_key.is_current)
+        return CLI_OK;
 
     km_error_set(error,
                  "the current version of key '%s' was destroyed; name another key with --to-key",
@@ -88,10 +88,7 @@ static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct mov
 static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move,
                           struct km_error *error)
 {
-    enum cli_exit code = choose_keys(rewrap, fd, move, error);
-
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(choose_keys(rewrap, fd, move, error));
 
     return envelope_unwrap(move->old_token, &move->old_key, rewrap->aad, &move->old_header,
                            &move->data_key, error);
@@ -112,22 +109,17 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
                                  struct km_error *error)
 {
     const struct envelope_token *new_token = &rewrap->to.token;
-    struct km_secret check = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret check = KM_SECRET_EMPTY;
     Kmw__Rewrap replaced = KMW__REWRAP__INIT;
 
     if (envelope_is_same_key(&move->old_key, &move->new_key))
         replaced.from_version = move->old_key.version;
     move->new_header = move->old_header;
 
-    enum cli_exit code =
-        envelope_wrap(new_token, &move->new_key, rewrap->aad, &move->data_key,
-                      rewrap->is_forced ? NULL : &replaced, &move->new_header, error);
-    if (code == CLI_OK)
-        code = envelope_unwrap(new_token, &move->new_key, rewrap->aad, &move->new_header, &check,
-                               error);
-
-    km_secret_free(&check);
-    return code;
+    KM_TRY(envelope_wrap(new_token, &move->new_key, rewrap->aad, &move->data_key,
+                         rewrap->is_forced ? NULL : &replaced, &move->new_header, error));
+    return envelope_unwrap(new_token, &move->new_key, rewrap->aad, &move->new_header, &check,
+                           error);
 }
 
 /* --- a pipe --- */
@@ -185,12 +177,10 @@ static enum km_err check_data(const struct rewrap *rewrap, int fd, const struct 
 static enum cli_exit try_move(const struct rewrap *rewrap, int fd, struct move *move,
                               struct km_error *error)
 {
-    enum cli_exit code = plan(rewrap, fd, move, error);
+    KM_TRY(plan(rewrap, fd, move, error));
 
-    if (code == CLI_OK && !is_up_to_date(move))
-        code = make_header(rewrap, move, error);
-    if (code != CLI_OK)
-        return code;
+    if (!is_up_to_date(move))
+        KM_TRY(make_header(rewrap, move, error));
     if (!rewrap->is_header_only && check_data(rewrap, fd, move, error) != KM_OK)
         return CLI_FAILED;
     if (is_up_to_date(move))

@@ -7,6 +7,7 @@
 #include "cli/core/diff.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -297,9 +298,7 @@ enum cli_exit cli_approval_show(void)
 
 static enum cli_exit approve(uint64_t id)
 {
-    enum cli_exit code = show(id);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(show(id));
 
     cluster_confirm_or_exit("Approve this change?");
 

@@ -10,6 +10,7 @@
 #include "cli/governance/policy_access.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <fnmatch.h>
@@ -310,9 +311,7 @@ enum cli_exit cli_identity_invite(void)
         return KM_LOG_FAILURE(CLI_FAILED, "another user could replace the PIN files in this "
                                           "directory; change to one of your own");
 
-    enum cli_exit code = identity_parse(opt.who, &identity);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(identity_parse(opt.who, &identity));
     if (identity.role != KM_ROLE_CLIENT)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "only clients can be invited; administrators get their certificates "

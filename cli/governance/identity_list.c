@@ -9,6 +9,7 @@
 #include "common/policy/syntax.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -55,9 +56,7 @@ static enum cli_exit fetch(const char *only, struct listing *listing)
 
     for (;;) {
         Kmw__Reply *reply = NULL;
-        enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
-        if (code != CLI_OK)
-            return code;
+        KM_TRY(cluster_call(cluster_connect(), &request, &reply));
 
         listing->pages = reallocarray(listing->pages, listing->n_pages + 1, sizeof(reply));
         cli_check_allocation(listing->pages != NULL);
@@ -153,13 +152,13 @@ enum cli_exit identity_list_names(json_t *names)
 
 enum cli_exit identity_print_active_keys(const char *who)
 {
-    struct listing listing = {0};
+    KM_CLEANUP(listing_fini) struct listing listing = {0};
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
     size_t n = 0;
 
-    enum cli_exit code = fetch(who, &listing);
+    KM_TRY(fetch(who, &listing));
 
-    for (size_t i = 0; code == CLI_OK && i < listing.n; i++) {
+    for (size_t i = 0; i < listing.n; i++) {
         const Kmw__IdentityInfo *info = listing.entries[i];
 
         if (strcmp(info->state, "active") == 0) {
@@ -169,11 +168,9 @@ enum cli_exit identity_print_active_keys(const char *who)
         }
     }
 
-    if (code == CLI_OK && n == 0)
+    if (n == 0)
         puts("the cluster has seen no other active key of it");
-
-    listing_fini(&listing);
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_identity_list(void)
@@ -197,13 +194,12 @@ enum cli_exit cli_identity_list(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = only && !km_is_issuer(only) ? identity_parse(only, &identity) : CLI_OK;
-    if (code != CLI_OK)
-        return code;
+    if (only && !km_is_issuer(only))
+        KM_TRY(identity_parse(only, &identity));
 
-    code = identity_print(only, cli_options.is_json, &n);
-    if (code == CLI_OK && n == 0 && !cli_options.is_json)
+    KM_TRY(identity_print(only, cli_options.is_json, &n));
+    if (n == 0 && !cli_options.is_json)
         printf("the cluster has not seen %s\n", only ? only : "any identity");
 
-    return code;
+    return CLI_OK;
 }

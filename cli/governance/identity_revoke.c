@@ -8,6 +8,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <string.h>
@@ -151,9 +152,7 @@ enum cli_exit cli_identity_revoke(void)
     if (km_is_issuer(opt.who) || opt.is_for_jwts)
         return revoke_identity(&opt);
 
-    enum cli_exit code = identity_parse(opt.who, &identity);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(identity_parse(opt.who, &identity));
 
     return identity.role == KM_ROLE_SERVER ? revoke_server(&opt, identity.name)
                                            : revoke_identity(&opt);

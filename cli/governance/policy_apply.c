@@ -10,6 +10,7 @@
 #include "cli/governance/policy_usage.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <inttypes.h>
@@ -116,11 +117,8 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
         return CLI_OK;
     }
 
-    enum cli_exit code = print_diff(change, text);
-    if (code == CLI_OK)
-        code = print_warnings(text);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(print_diff(change, text));
+    KM_TRY(print_warnings(text));
 
     if (!change->is_report_only)
         print_impact(change, text);

@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 
@@ -40,15 +41,11 @@ enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
 
 enum cli_exit policy_file_load(const char *path, struct km_policy **ret)
 {
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
-    enum cli_exit code = policy_file_read(path, &text, &len);
-    if (code == CLI_OK)
-        code = policy_parse(path, text, len, ret);
-
-    free(text);
-    return code;
+    KM_TRY(policy_file_read(path, &text, &len));
+    return policy_parse(path, text, len, ret);
 }
 
 enum cli_exit policy_check(const char *name, const struct km_policy *policy)

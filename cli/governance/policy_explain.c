@@ -17,6 +17,7 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -116,9 +117,8 @@ static enum cli_exit complete_query(struct arguments *arguments)
     if (!arguments->action)
         return CLI_OK;
 
-    enum cli_exit code = arguments->key ? look_up_key(arguments) : CLI_OK;
-    if (code != CLI_OK)
-        return code;
+    if (arguments->key)
+        KM_TRY(look_up_key(arguments));
 
     if (km_query_complete(query, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);

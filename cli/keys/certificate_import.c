@@ -4,6 +4,7 @@
  * and can put the version into service. Repeating an interrupted command is safe. Main thread.
  */
 #include "cli/client/certificate.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
@@ -40,9 +41,7 @@ static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *ke
 /* Sets job->version, and orders the chain. */
 static enum cli_exit find_version(struct job *job)
 {
-    enum cli_exit code = key_find_with_login(job->login, &job->selector, &job->keys);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(key_find_with_login(job->login, &job->selector, &job->keys));
 
     for (size_t i = 0; i < job->keys.n; i++) {
         const Kmw__KeyInfo *key = job->keys.keys[i];
@@ -108,10 +107,9 @@ static enum cli_exit add_issuers(struct job *job)
     if (sk_X509_num(job->chain) > 1 || certificate_has_signed(own, own))
         return CLI_OK;
 
-    enum cli_exit code =
-        certificate_chain_complete(job->login, job->version, job->replaced, job->chain);
-    if (code != CLI_OK || sk_X509_num(job->chain) > 1)
-        return code;
+    KM_TRY(certificate_chain_complete(job->login, job->version, job->replaced, job->chain));
+    if (sk_X509_num(job->chain) > 1)
+        return CLI_OK;
 
     certificate_name_text(X509_get_issuer_name(own), issuer);
     if (sk_X509_num(job->replaced) > 1)
@@ -154,9 +152,7 @@ static enum cli_exit store(struct job *job)
     char expiry[CLI_TIME_SIZE];
     bool is_changed = false;
 
-    enum cli_exit code = certificate_chain_store(job->login, version, job->chain, &is_changed);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(certificate_chain_store(job->login, version, job->chain, &is_changed));
 
     unsigned n_issuers = (unsigned)sk_X509_num(job->chain) - 1;
 
@@ -188,9 +184,7 @@ static enum cli_exit promote(const struct job *job)
                               previous->key_version);
 
     body.key = &key;
-    enum cli_exit code = login_call(job->login, &request, true /* is_change */, NULL);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(login_call(job->login, &request, true /* is_change */, NULL));
 
     km_result_set("is_current=%d previous_version=%u", true, previous->key_version);
     if (!previous->is_current)
@@ -205,31 +199,23 @@ static enum cli_exit promote(const struct job *job)
 
 static enum cli_exit run(struct job *job)
 {
-    enum cli_exit code = certificate_read_file(job->file, &job->chain);
-
-    if (code == CLI_OK)
-        code = find_version(job);
-    if (code == CLI_OK)
-        code = certificate_read_output(job->out, &job->replaced);
-    if (code == CLI_OK)
-        code = check_version(job);
-    if (code == CLI_OK)
-        code = add_issuers(job);
-    for (int i = 0; code == CLI_OK && i < sk_X509_num(job->chain); i++)
-        code = check_dates(job, sk_X509_value(job->chain, i));
-    if (code == CLI_OK)
-        code = store(job);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(certificate_read_file(job->file, &job->chain));
+    KM_TRY(find_version(job));
+    KM_TRY(certificate_read_output(job->out, &job->replaced));
+    KM_TRY(check_version(job));
+    KM_TRY(add_issuers(job));
+    for (int i = 0; i < sk_X509_num(job->chain); i++)
+        KM_TRY(check_dates(job, sk_X509_value(job->chain, i)));
+    KM_TRY(store(job));
 
     if (job->promotes && !job->version->is_current)
-        code = promote(job);
+        KM_TRY(promote(job));
     else if (job->version->is_prepared)
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
 
-    if (code == CLI_OK && job->out)
-        code = certificate_chain_write(job->out, job->chain);
-    return code;
+    if (job->out)
+        KM_TRY(certificate_chain_write(job->out, job->chain));
+    return CLI_OK;
 }
 
 enum cli_exit cli_certificate_import(void)

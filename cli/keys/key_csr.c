@@ -7,6 +7,7 @@
 #include "cli/client/signer.h"
 
 #include "cli/client/certificate.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/pki/identity.h"
 #include "common/crypto/issuer.h"
@@ -154,13 +155,13 @@ static enum cli_exit default_subject(const GENERAL_NAMES *alt_names, X509_NAME *
 
 static enum cli_exit parse_names(const struct csr_options *opt, struct names *names)
 {
-    enum cli_exit code = parse_alt_names(&opt->alt_names, names->alt_names);
+    KM_TRY(parse_alt_names(&opt->alt_names, names->alt_names));
 
-    if (code == CLI_OK && opt->subject)
+    if (opt->subject)
         return parse_subject(opt->subject, names->subject);
-    if (code == CLI_OK && opt->alt_names.n > 0)
+    if (opt->alt_names.n > 0)
         return default_subject(names->alt_names, names->subject);
-    return code;
+    return CLI_OK;
 }
 
 static void free_names(struct names *names)
@@ -398,21 +399,17 @@ static enum cli_exit run(struct csr_options *opt, struct names *names)
     const Kmw__KeyShowReply *show = NULL;
     const Kmw__KeyInfo *key = key_require_selected(login, &opt->selector, &opt->version, &show);
     SIGNER_AUTO_CLOSE struct signer signer = {0};
-    enum cli_exit code = CLI_OK;
 
     if (!opt->subject && opt->alt_names.n == 0)
-        code = inherit_names(opt, login, show, names);
-    if (code == CLI_OK)
-        code = open_key(opt, login, key, &signer);
+        KM_TRY(inherit_names(opt, login, show, names));
+    KM_TRY(open_key(opt, login, key, &signer));
 
-    if (code == CLI_OK && opt->is_for_new_version) {
+    if (opt->is_for_new_version) {
         signer_close(&signer);
         key = prepare_version(login, key);
-        code = open_key(opt, login, key, &signer);
+        KM_TRY(open_key(opt, login, key, &signer));
     }
 
-    if (code != CLI_OK)
-        return code;
     if (opt->version == 0)
         warn_of_prepared_version(show, key);
 

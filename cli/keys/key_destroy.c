@@ -4,6 +4,7 @@
  * period. The request names an object that was shown, and never a label. Main thread.
  */
 #include "cli/client/key.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
@@ -259,11 +260,8 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 {
     char time[CLI_TIME_SIZE];
 
-    enum cli_exit code = check_whole_key(opt, target);
-    if (code == CLI_OK)
-        code = check_version(opt, target);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(check_whole_key(opt, target));
+    KM_TRY(check_version(opt, target));
 
     explain(opt, target);
     print_remaining(login, opt, target, false /* wants_certificates */);

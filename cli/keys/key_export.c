@@ -4,6 +4,7 @@
  * key that the token's SO has accepted, so these are two commands with different PINs. Main thread.
  */
 #include "cli/client/login.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/core/pin.h"
 #include "cli/keys/key_file.h"
@@ -71,9 +72,7 @@ static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pi
     Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
 
-    enum cli_exit code = log_in_as_so(token, pin_file, &login);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(log_in_as_so(token, pin_file, &login));
 
     /* Exports name the recipient by its label, so no client may move that to another one. */
     key_template_of(key, recipient, &template);
@@ -122,8 +121,8 @@ enum cli_exit cli_key_trust(void)
         "`keymoot token reset-pin --so`.",
         "kms.pem --token pay --label kms",
     };
-    Kml__Metadata *recipient = NULL;
-    struct key_list list = {0};
+    KM_CLEANUP(km_message_freep) Kml__Metadata *recipient = NULL;
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
     struct new_key key;
 
     cli_parse(&usage);
@@ -133,20 +132,14 @@ enum cli_exit cli_key_trust(void)
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
     const struct key_selector selector = {.label = opt.label};
 
-    enum cli_exit code = key_find_in(cluster_connect(), token->id, &selector, &list);
-    if (code == CLI_OK && list.n > 0)
-        code = KM_LOG_FAILURE(CLI_CONFLICT,
+    KM_TRY(key_find_in(cluster_connect(), token->id, &selector, &list));
+    if (list.n > 0)
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "the token already has a key '%s'; choose another label", opt.label);
-    if (code == CLI_OK)
-        code = read_recipient(file, &recipient);
-    if (code == CLI_OK)
-        code = store_recipient(token, pin_file, &key, recipient);
-    if (code == CLI_OK)
-        print_recipient(opt.label, recipient);
-
-    kml__metadata__free_unpacked(recipient, NULL);
-    key_list_free(&list);
-    return code;
+    KM_TRY(read_recipient(file, &recipient));
+    KM_TRY(store_recipient(token, pin_file, &key, recipient));
+    print_recipient(opt.label, recipient);
+    return CLI_OK;
 }
 
 /* --- export --- */
@@ -194,9 +187,7 @@ static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    enum cli_exit code = request_wrap(login, version, wrapping, &reply);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(request_wrap(login, version, wrapping, &reply));
 
     const ProtobufCBinaryData wrapped = reply->use->data;
     if (km_file_write(path, 0600, wrapped.data, wrapped.len, KM_FILE_CREATE, &error) != KM_OK)

@@ -5,6 +5,7 @@
  * repeated after an interruption, it adds the objects that are missing. Main thread.
  */
 #include "cli/client/certificate.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/keys/key_existing.h"
 #include "cli/keys/key_file.h"
@@ -146,15 +147,13 @@ static enum cli_exit read_input(struct import *import)
     if (import->wrapping.label)
         return key_file_read(import->file, &import->bundle.secret);
 
-    enum cli_exit code = key_file_decode(import->file, import->passphrase_file,
-                                         import->algorithm != NULL, &import->bundle);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(key_file_decode(import->file, import->passphrase_file, import->algorithm != NULL,
+                           &import->bundle));
     if (!import->bundle.pkey)
         return check_secret(import);
 
-    code = convert_pair(import);
-    return code == CLI_OK ? read_chain(import) : code;
+    KM_TRY(convert_pair(import));
+    return read_chain(import);
 }
 
 /* --- the secret or private key --- */
@@ -317,14 +316,14 @@ static enum cli_exit find_stored(struct import *import)
  * recognizes the result of an interrupted command. */
 static enum cli_exit prepare_unwrapping(struct import *import)
 {
-    enum cli_exit code = key_wrapping_find(import->login, CKO_PRIVATE_KEY, &import->wrapping);
+    KM_TRY(key_wrapping_find(import->login, CKO_PRIVATE_KEY, &import->wrapping));
 
-    if (code == CLI_OK && !km_secret_type_is_known(import->key.type))
-        code = find_stored(import);
-    if (code != CLI_OK || import->list.n == 0)
-        return code;
+    if (!km_secret_type_is_known(import->key.type))
+        KM_TRY(find_stored(import));
+    if (import->list.n == 0)
+        return CLI_OK;
 
-    code = unwrap_key(import, false /* is_kept */);
+    enum cli_exit code = unwrap_key(import, false /* is_kept */);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "the token already has a key with this label, and cannot "
                                     "compare it with the input; choose another label");
@@ -362,36 +361,32 @@ static enum cli_exit check_stored(const struct import *import)
                               "the token has this key, but it is scheduled for "
                               "destruction; `keymoot key destroy --cancel` restores it");
 
-    enum cli_exit code = CLI_OK;
-
     if (!import->predecessor)
-        code = key_check_existing(import->login, &import->key, import->stored);
-    if (code == CLI_OK && import->bundle.certificates)
-        code = check_stored_chain(import);
-    return code;
+        KM_TRY(key_check_existing(import->login, &import->key, import->stored));
+    if (import->bundle.certificates)
+        KM_TRY(check_stored_chain(import));
+    return CLI_OK;
 }
 
 /* Sets import->stored. */
 static enum cli_exit store_key(struct import *import)
 {
-    enum cli_exit code = import->public_part ? find_stored(import) : CLI_OK;
-    if (code != CLI_OK)
-        return code;
+    if (import->public_part)
+        KM_TRY(find_stored(import));
     if (import->stored)
         return check_stored(import);
 
     if (import->wrapping.label)
-        code = unwrap_key(import, true /* is_kept */);
+        KM_TRY(unwrap_key(import, true /* is_kept */));
     else if (import->predecessor)
-        code = create_version(import);
+        KM_TRY(create_version(import));
     else
-        code = create_key(import);
+        KM_TRY(create_key(import));
 
-    if (code == CLI_OK)
-        code = find_stored(import);
-    if (code == CLI_OK && !import->stored)
+    KM_TRY(find_stored(import));
+    if (!import->stored)
         return KM_LOG_FAILURE(CLI_FAILED, "the new key is not listed; see `keymoot key list`");
-    return code;
+    return CLI_OK;
 }
 
 /* --- the other objects --- */
@@ -476,22 +471,16 @@ static enum cli_exit run(struct import *import)
 {
     bool is_changed = false;
 
-    enum cli_exit code = read_input(import);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(read_input(import));
 
     CK_KEY_TYPE type =
         import->algorithm ? import->algorithm->key_type : import->public_part->key_type;
 
-    code = new_key_init(&import->options, type, &import->key);
-    if (code == CLI_OK && import->wrapping.label)
-        code = prepare_unwrapping(import);
-    if (code == CLI_OK)
-        code = store_key(import);
-    if (code == CLI_OK)
-        code = store_rest(import, &is_changed);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(new_key_init(&import->options, type, &import->key));
+    if (import->wrapping.label)
+        KM_TRY(prepare_unwrapping(import));
+    KM_TRY(store_key(import));
+    KM_TRY(store_rest(import, &is_changed));
 
     const char *verb = import->created ? "Imported" : "Completed";
     int n_certificates = sk_X509_num(import->bundle.certificates);

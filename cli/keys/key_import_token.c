@@ -6,6 +6,7 @@
  */
 #include "cli/keys/key_import_token.h"
 
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/client/key.h"
 #include "cli/keys/key_proof.h"
@@ -385,9 +386,8 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
     key_template_add(&template, type, name.data, name.len);
     body.template_ = &template.message;
 
-    enum cli_exit code =
-        login_try_call(migration->login, &request, false /* is_change */, &reply, error);
-    for (size_t i = 0; code == CLI_OK && i < reply->objects->n_objects; i++) {
+    KM_TRY(login_try_call(migration->login, &request, false /* is_change */, &reply, error));
+    for (size_t i = 0; i < reply->objects->n_objects; i++) {
         const Kmw__Object *other = reply->objects->objects[i];
         bool competes =
             km_attr_ulong(other->attrs, other->n_attrs, CKA_CLASS, CKO_DATA) == object->class_ ||
@@ -401,7 +401,7 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
         }
     }
 
-    return code;
+    return CLI_OK;
 }
 
 static enum cli_exit create(const struct migration *migration, const struct softhsm_object *object,
@@ -421,16 +421,16 @@ static enum cli_exit create(const struct migration *migration, const struct soft
     body.template_ = &template.message;
     request.dry_run = is_dry_run;
 
-    enum cli_exit code =
-        login_try_call(migration->login, &request, !request.dry_run /* is_change */, ret, error);
-    if (code != CLI_OK || (*ret)->result_case != KMW__REPLY__RESULT_OBJECTS)
-        return code;
+    KM_TRY(
+        login_try_call(migration->login, &request, !request.dry_run /* is_change */, ret, error));
+    if ((*ret)->result_case != KMW__REPLY__RESULT_OBJECTS)
+        return CLI_OK;
 
     if ((*ret)->objects->needs_unused_label)
-        code = check_unique(migration, metadata, CKA_LABEL, error);
-    if (code == CLI_OK && (*ret)->objects->needs_unused_id)
-        code = check_unique(migration, metadata, CKA_ID, error);
-    return code;
+        KM_TRY(check_unique(migration, metadata, CKA_LABEL, error));
+    if ((*ret)->objects->needs_unused_id)
+        KM_TRY(check_unique(migration, metadata, CKA_ID, error));
+    return CLI_OK;
 }
 
 /* Sets `is_unreadable`. Fails if that is unknown, because a read could raise an alert. */
@@ -444,10 +444,10 @@ static enum cli_exit check_readable(struct migration *migration,
         !km_metadata_bool(object->metadata, CKA_PRIVATE, true))
         return CLI_OK;
 
-    enum cli_exit code = create(migration, object, true /* is_dry_run */, &reply, error);
-    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_OBJECTS)
+    KM_TRY(create(migration, object, true /* is_dry_run */, &reply, error));
+    if (reply->result_case == KMW__REPLY__RESULT_OBJECTS)
         migration->is_unreadable = reply->objects->is_unreadable;
-    return code;
+    return CLI_OK;
 }
 
 /* An adopted key looks like a copy, but would be lost with the SoftHSMv2 token. */
@@ -456,10 +456,7 @@ static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stor
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code =
-        key_request_show(login, key_reference(stored->id, 0 /* version */), &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(key_request_show(login, key_reference(stored->id, 0 /* version */), &reply, error));
 
     const Kmw__KeyInfo *version = key_find_version(reply->key_show, stored->key_version);
     if (version && strcmp(version->backend, "adopted") != 0)
@@ -522,15 +519,10 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
         return prove(migration, object, stored, outcome);
     }
 
-    code = check_name(migration, object->metadata, CKA_LABEL, &outcome->error);
-    if (code == CLI_OK)
-        code = check_name(migration, object->metadata, CKA_ID, &outcome->error);
-    if (code == CLI_OK)
-        code = check_its_key(migration, object->metadata, &outcome->error);
-    if (code == CLI_OK)
-        code = create(migration, object, migration->is_dry_run, &created, &outcome->error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(check_name(migration, object->metadata, CKA_LABEL, &outcome->error));
+    KM_TRY(check_name(migration, object->metadata, CKA_ID, &outcome->error));
+    KM_TRY(check_its_key(migration, object->metadata, &outcome->error));
+    KM_TRY(create(migration, object, migration->is_dry_run, &created, &outcome->error));
 
     entry->is_accepted = migration->is_dry_run;
     outcome->result = migration->is_dry_run ? "would import" : "imported";
@@ -538,9 +530,7 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
         return CLI_OK;
 
     /* Look for the copy as an application or a later run would. */
-    code = find_copy(migration, object, &found, &stored, &outcome->error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(find_copy(migration, object, &found, &stored, &outcome->error));
     if (!stored) {
         km_error_set(&outcome->error, "the copy cannot be found; see `keymoot key list`");
         return CLI_FAILED;

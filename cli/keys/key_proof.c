@@ -5,6 +5,7 @@
  */
 #include "cli/keys/key_proof.h"
 
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/client/signer.h"
 #include "common/pkcs11/attr.h"
@@ -91,10 +92,7 @@ static enum cli_exit prove_by_encrypting(struct login *login, const Kmw__Object 
                                .needs_hsm = key->needs_hsm};
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code =
-        key_request_gcm(login, &aes, NULL /* iv */, km_text_bytes(TEXT), &reply, error);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(key_request_gcm(login, &aes, NULL /* iv */, km_text_bytes(TEXT), &reply, error));
     if (!is_encryption_of(value, reply->use->data))
         return fail_proof(error);
 
@@ -117,9 +115,7 @@ enum cli_exit key_prove(struct login *login, const Kmw__Object *key, ProtobufCBi
         return CLI_OK;
 
     if (km_attr_bool(key->attrs, key->n_attrs, CKA_SIGN, false)) {
-        enum cli_exit code = signer_try_open(login, &info, &signer, error);
-        if (code != CLI_OK)
-            return code;
+        KM_TRY(signer_try_open(login, &info, &signer, error));
 
         signer.mech = signer_find_mechanism(&signer, (struct signer_choice){0});
         if (signer.mech)

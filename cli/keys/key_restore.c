@@ -11,6 +11,7 @@
 #include "common/backup/shares.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/secret_source.h"
@@ -99,33 +100,24 @@ static enum km_err read_master_keys(struct job *job)
 static enum km_err open_old_backend(struct job *job, struct km_store *store,
                                     ProtobufCBinaryData included)
 {
-    Kml__ClusterState *cluster = km_store_cluster(store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(store);
 
     if (!job->old_key.data && included.len > 0 &&
         km_secret_new(&job->old_key, included.len) == KM_OK)
         memcpy(job->old_key.data, included.data, included.len);
 
-    enum km_err err = km_builtin_open(&job->old_key, &job->old_backend);
-    if (!err)
-        err = km_keyring_load(job->old_backend->keyring, NULL, cluster->master_key);
-
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    return err;
+    KM_TRY(km_builtin_open(&job->old_key, &job->old_backend));
+    return km_keyring_load(job->old_backend->keyring, NULL, cluster->master_key);
 }
 
 /* Seals the value of `record` under the current master key. The caller frees `ret->data`. */
 static enum km_err reseal(const struct job *job, const Kml__Object *record,
                           ProtobufCBinaryData *ret)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
-    enum km_err err =
-        km_keyring_unseal(job->old_backend->keyring, &record->metadata, &record->seal, &value);
-    if (!err)
-        err = km_keyring_seal(job->new_backend->keyring, &record->metadata, &value, ret);
-
-    km_secret_free(&value);
-    return err;
+    KM_TRY(km_keyring_unseal(job->old_backend->keyring, &record->metadata, &record->seal, &value));
+    return km_keyring_seal(job->new_backend->keyring, &record->metadata, &value, ret);
 }
 
 /* Moves the tag of `object` to the current master key, in place. The half of the key that
@@ -625,16 +617,14 @@ static enum cli_exit run(struct job *job)
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
 
     /* Check the token and the role before the custodians are asked for their shares. */
-    enum cli_exit code = cli_disable_core_dumps();
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cli_disable_core_dumps());
     job->token = cluster_require_token(cluster_connect(), cli_options.token);
     if (!cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
         return KM_LOG_FAILURE(CLI_DENIED, "restoring a key needs the role officer; check --config");
     if (read_backup(job) != KM_OK)
         return CLI_FAILED;
 
-    code = restore_missing(job);
+    enum cli_exit code = restore_missing(job);
     if (code == CLI_OK || cli_is_refusal(code))
         print_all_obstacles(job);
     return code;

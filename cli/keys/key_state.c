@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #define FINGERPRINT_LEN 16
@@ -225,26 +226,20 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
 {
     const struct key_selector *selector = &opt->selector;
     ProtobufCBinaryData ids[KEYS_MAX];
-    struct key_list list = {0};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
     const Kmw__TokenInfo *token = cluster_require_token(client, cli_options.token);
 
-    enum cli_exit code = key_find_in(client, token->id, selector, &list);
+    KM_TRY(key_find_in(client, token->id, selector, &list));
+    KM_TRY(check_selection(selector, &list, cli_options.is_json));
 
-    if (code == CLI_OK)
-        code = check_selection(selector, &list, cli_options.is_json);
+    const Kmw__KeyInfo *key = newest_version(&list);
 
-    if (code == CLI_OK) {
-        const Kmw__KeyInfo *key = newest_version(&list);
-
-        body.fingerprint = key->fingerprint;
-        body.ids = ids;
-        for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
-            ids[body.n_ids++] = list.keys[i]->id;
-        code = change(token, opt, body);
-    }
-
-    key_list_free(&list);
-    return code;
+    body.fingerprint = key->fingerprint;
+    body.ids = ids;
+    for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
+        ids[body.n_ids++] = list.keys[i]->id;
+    KM_TRY(change(token, opt, body));
+    return CLI_OK;
 }
 
 static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt,

@@ -3,6 +3,7 @@
  * keymoot secret history and destroy, which both show the versions of a secret. Main thread.
  */
 #include "cli/client/key.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/keys/secret_command.h"
 
@@ -72,11 +73,10 @@ enum cli_exit cli_secret_history(void)
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
-    enum cli_exit code = fetch_versions(login_connect(), name, &reply);
-    if (code == CLI_OK)
-        print_versions(reply->key_show, 0 /* number */, cli_options.is_json);
+    KM_TRY(fetch_versions(login_connect(), name, &reply));
+    print_versions(reply->key_show, 0 /* number */, cli_options.is_json);
 
-    return code;
+    return CLI_OK;
 }
 
 /* --- delete --- */
@@ -86,9 +86,7 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
 {
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = fetch_versions(login, options->name, &reply);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(fetch_versions(login, options->name, &reply));
 
     if (options->version != 0 && !key_find_version(reply->key_show, options->version))
         return KM_LOG_FAILURE(CLI_NOT_FOUND,

@@ -7,6 +7,7 @@
 #include "cli/keys/softhsm_object.h"
 
 #include "common/crypto/curve_template.h"
+#include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "common/util/clock.h"
 #include "server/backend/builtin/crypto.h"
@@ -133,19 +134,16 @@ static enum km_err take_attr(struct softhsm_object *object, const Kmw__Attr *att
 static enum km_err take_attrs(struct softhsm_object *object, struct km_error *error)
 {
     Kmw__Template all = {.attrs = object->file.attrs, .n_attrs = object->file.n_attrs};
-    enum km_err err = KM_OK;
 
-    for (size_t i = 0; i < all.n_attrs && !err; i++)
-        err = check_attr(all.attrs[i], error);
-    if (err)
-        return err;
+    for (size_t i = 0; i < all.n_attrs; i++)
+        KM_TRY(check_attr(all.attrs[i], error));
 
     km_template_translate_curve(&all);
     object->metadata->key_type = km_attr_subtype(all.attrs, all.n_attrs);
 
-    for (size_t i = 0; i < all.n_attrs && !err; i++)
-        err = take_attr(object, all.attrs[i]);
-    return err;
+    for (size_t i = 0; i < all.n_attrs; i++)
+        KM_TRY(take_attr(object, all.attrs[i]));
+    return KM_OK;
 }
 
 /* --- what follows from the value --- */
@@ -153,18 +151,14 @@ static enum km_err take_attrs(struct softhsm_object *object, struct km_error *er
 static CK_RV describe_asymmetric(struct softhsm_object *object, struct km_error *error)
 {
     Kml__Metadata *metadata = object->metadata;
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
 
     /* The servers check an RSA key's factors against its modulus, which is slow. */
     if (metadata->class_ == CKO_PUBLIC_KEY || metadata->key_type == CKK_RSA)
         return km_pubkey_complete(metadata, error);
 
-    CK_RV rv = km_pair_build(metadata, object->secrets, object->n_secrets, &pkey, error);
-    if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata, error);
-
-    EVP_PKEY_free(pkey);
-    return rv;
+    KM_TRY(km_pair_build(metadata, object->secrets, object->n_secrets, &pkey, error));
+    return km_pubkey_describe(pkey, metadata, error);
 }
 
 static CK_RV describe_secret(struct softhsm_object *object, struct km_error *error)
@@ -233,11 +227,8 @@ static enum km_err describe_certificate(Kml__Metadata *metadata)
 
 static enum km_err convert(struct softhsm_object *object, struct km_error *error)
 {
-    enum km_err err = km_metadata_new(&object->metadata);
-    if (!err)
-        err = read_name(object);
-    if (err)
-        return err;
+    KM_TRY(km_metadata_new(&object->metadata));
+    KM_TRY(read_name(object));
 
     /* The servers choose it. */
     km_metadata_remove(object->metadata, CKA_UNIQUE_ID);
@@ -249,9 +240,9 @@ static enum km_err convert(struct softhsm_object *object, struct km_error *error
                        "keymoot lacks this type of object; replace it, and see \"Differences from "
                        "SoftHSMv2\" in docs/reference/migration.md");
 
-    err = take_attrs(object, error);
-    if (err || object->metadata->class_ == CKO_DATA)
-        return err;
+    KM_TRY(take_attrs(object, error));
+    if (object->metadata->class_ == CKO_DATA)
+        return KM_OK;
     if (object->metadata->class_ == CKO_CERTIFICATE)
         return describe_certificate(object->metadata);
     return describe_key(object, error);

@@ -7,6 +7,7 @@
 
 #include "cli/core/pin.h"
 #include "common/util/file.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -122,11 +123,8 @@ enum km_err softhsm_token_open(const char *directory, const char *pin_file,
 {
     *ret = (struct softhsm_token){.directory = directory};
 
-    enum km_err err = check_directory(directory, error);
-    if (!err)
-        err = unlock(ret, pin_file, error);
-    if (err)
-        return err;
+    KM_TRY(check_directory(directory, error));
+    KM_TRY(unlock(ret, pin_file, error));
 
     int n = scandir(directory, &ret->files, is_object_file, alphasort);
     if (n < 0)

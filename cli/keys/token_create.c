@@ -7,6 +7,7 @@
 
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <inttypes.h>
@@ -32,26 +33,23 @@ static enum cli_exit send_request(struct km_client *client, const struct options
     body.so_pin = km_bytes(so_pin->data, so_pin->len);
     body.user_pin = km_bytes(user_pin->data, user_pin->len);
 
-    enum cli_exit code = cluster_call_once(client, &request, &reply);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_call_once(client, &request, &reply));
 
     if (reply->token_init->token)
         printf("Created token '%s' for %s in slot %" PRIu64 ".\n", opt->label, opt->owner,
                reply->token_init->token->slot);
     else
-        code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
+        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
-    if (code == CLI_OK)
-        km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
-                      reply->token_init->token->slot, true);
-    if (code == CLI_OK && reply->token_init->is_owner_revoked)
+    km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
+                  reply->token_init->token->slot, true);
+    if (reply->token_init->is_owner_revoked)
         km_log(KM_LOG_WARN,
                "%s is revoked, and cannot use the token until it has enrolled again; see `keymoot "
                "identity invite`",
                opt->owner);
 
-    return code;
+    return CLI_OK;
 }
 
 static bool would_generate(const struct options *opt, const char *pin_file)
@@ -83,26 +81,19 @@ static enum cli_exit accept_existing(const struct options *opt, const Kmw__Token
 
 static enum cli_exit create(const struct options *opt)
 {
-    struct km_secret so_pin = KM_SECRET_EMPTY;
-    struct km_secret user_pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret so_pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret user_pin = KM_SECRET_EMPTY;
 
     struct km_client *client = cluster_connect();
-    enum cli_exit code = CLI_OK;
 
     if (opt->so_pin_file)
-        code = pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin);
-    if (code == CLI_OK)
-        code = pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin);
+        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin));
+    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin));
 
     /* The application could otherwise erase the token. */
-    if (code == CLI_OK && km_secret_equal(&so_pin, &user_pin))
-        code = KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
-    if (code == CLI_OK)
-        code = send_request(client, opt, &so_pin, &user_pin);
-
-    km_secret_free(&so_pin);
-    km_secret_free(&user_pin);
-    return code;
+    if (km_secret_equal(&so_pin, &user_pin))
+        return KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
+    return send_request(client, opt, &so_pin, &user_pin);
 }
 
 enum cli_exit cli_token_create(void)

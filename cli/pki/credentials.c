@@ -13,6 +13,7 @@
 #include "cli/client/server_list.h"
 #include "cli/core/daemon.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/config/conf.h"
 
 #include <glob.h>
@@ -49,12 +50,10 @@ static enum km_err add_server(struct credentials *list, const char *path, struct
 {
     struct km_server_conf conf;
 
-    enum km_err err = km_server_conf_read(path, &conf, error);
-    if (err)
-        return err;
+    KM_TRY(km_server_conf_read(path, &conf, error));
 
     cli_prepare_key_file(NULL, path);
-    err = add(list, conf.certificate, conf.key, conf.ca, error);
+    enum km_err err = add(list, conf.certificate, conf.key, conf.ca, error);
     km_server_conf_fini(&conf);
     return err;
 }

@@ -7,20 +7,16 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 static enum km_err create_ca(const char *dir, const char *cluster, const struct pki_paths *paths,
                              bool is_forced, struct km_error *error)
 {
-    struct km_issuer ca = {0};
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
 
-    enum km_err err = km_directory_create(dir, error);
-    if (!err)
-        err = km_issuer_init(&ca, cluster, PKI_CA_DAYS, error);
-    if (!err)
-        err = pki_pair_write(paths, ca.cert, ca.key, is_forced, error);
-
-    km_issuer_fini(&ca);
-    return err;
+    KM_TRY(km_directory_create(dir, error));
+    KM_TRY(km_issuer_init(&ca, cluster, PKI_CA_DAYS, error));
+    return pki_pair_write(paths, ca.cert, ca.key, is_forced, error);
 }
 
 enum cli_exit cli_pki_init(void)

@@ -13,6 +13,7 @@
 #include "cli/pki/pki.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <glob.h>
@@ -134,15 +135,11 @@ static bool has_key(const struct pki_paths *paths, X509 *cert)
 
 static enum km_err copy_file(const char *from, const char *to, struct km_error *error)
 {
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
-    enum km_err err = km_file_read(from, CLI_PEM_FILE_MAX, &text, &len, error);
-    if (!err)
-        err = km_file_write(to, 0644, text, len, KM_FILE_CREATE, error);
-
-    free(text);
-    return err;
+    KM_TRY(km_file_read(from, CLI_PEM_FILE_MAX, &text, &len, error));
+    return km_file_write(to, 0644, text, len, KM_FILE_CREATE, error);
 }
 
 static enum km_err write_conf(const char *path, const struct km_identity *id,
@@ -150,9 +147,7 @@ static enum km_err write_conf(const char *path, const struct km_identity *id,
 {
     struct pki_paths names;
 
-    enum km_err err = pki_paths_init(&names, NULL, id->name, error);
-    if (err)
-        return err;
+    KM_TRY(pki_paths_init(&names, NULL, id->name, error));
 
     BIO *text = client_settings_format(&(struct client_settings){
         .comment = "Written by `keymoot pki install`. `keymoot renew` updates the servers.",
@@ -165,7 +160,7 @@ static enum km_err write_conf(const char *path, const struct km_identity *id,
     });
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
 
-    err = km_file_write(path, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, error);
+    enum km_err err = km_file_write(path, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, error);
     BIO_free(text);
     return err;
 }
@@ -243,12 +238,12 @@ static enum km_err set_up(const struct job *job, X509 *cert, const struct km_ide
         return km_fail(error, KM_ERR_NOT_FOUND,
                        "%s does not exist; name the CA's certificate with --ca", ca);
 
-    enum km_err err = write_chain(job, cert, has_ca ? ca : job->ca, paths->cert, error);
-    if (!err && !has_ca)
-        err = copy_file(job->ca, ca, error);
-    if (!err && id->role != KM_ROLE_SERVER && id->role != KM_ROLE_CUSTODIAN)
-        err = configure(job, id, error);
-    return err;
+    KM_TRY(write_chain(job, cert, has_ca ? ca : job->ca, paths->cert, error));
+    if (!has_ca)
+        KM_TRY(copy_file(job->ca, ca, error));
+    if (id->role != KM_ROLE_SERVER && id->role != KM_ROLE_CUSTODIAN)
+        KM_TRY(configure(job, id, error));
+    return KM_OK;
 }
 
 /* --- the command --- */

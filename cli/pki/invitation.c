@@ -11,6 +11,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/backend/keyring.h"
 #include "server/backend/seal.h"
 
@@ -80,11 +81,8 @@ enum cli_exit invitation_draft_open(struct invitation_draft *draft, const char *
 {
     *draft = (struct invitation_draft){.file = KMW__INVITATION_FILE__INIT, .is_forced = is_forced};
 
-    enum cli_exit code = choose_paths(draft, name, out);
-    if (code == CLI_OK)
-        code = cluster_read_conf(cli_options.config, &draft->conf);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(choose_paths(draft, name, out));
+    KM_TRY(cluster_read_conf(cli_options.config, &draft->conf));
 
     draft->client = cluster_connect();
     draft->file.cluster = draft->conf.cluster;
@@ -110,9 +108,7 @@ static EVP_PKEY *read_pending_key(const char *path, char *passphrase)
 static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PKEY **ret,
                                       struct km_error *error)
 {
-    enum km_err err = km_issuer_generate_key(ret, error);
-    if (err)
-        return err;
+    KM_TRY(km_issuer_generate_key(ret, error));
 
     const EVP_CIPHER *cipher = passphrase[0] != '\0' ? EVP_aes_256_cbc() : NULL;
     BIO *pem = BIO_new(BIO_s_secmem());
@@ -121,8 +117,8 @@ static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PK
         pem && PEM_write_bio_PKCS8PrivateKey(pem, *ret, cipher, NULL, 0, NULL, passphrase) == 1);
 
     ProtobufCBinaryData text = identity_bio_bytes(pem);
-    err = km_file_write_pending(path, NULL /* replaced */, 0600, text.data, text.len,
-                                KM_FILE_REPLACE, error);
+    enum km_err err = km_file_write_pending(path, NULL /* replaced */, 0600, text.data, text.len,
+                                            KM_FILE_REPLACE, error);
     BIO_free(pem);
     return err;
 }
@@ -151,9 +147,7 @@ static enum cli_exit fetch_servers(struct invitation_draft *draft)
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
 
-    enum cli_exit code = cluster_call(draft->client, &request, &draft->servers);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_call(draft->client, &request, &draft->servers));
 
     const Kmw__ServerListReply *list = draft->servers->server_list;
     if (list->n_servers == 0)
@@ -170,17 +164,16 @@ static enum km_err write_text(const struct invitation_draft *draft, ProtobufCBin
 {
     km_result_set("file=%s", is_to_stdout(draft) ? "" : draft->out);
     if (!is_to_stdout(draft)) {
-        enum km_err err =
-            km_file_write_pending(draft->pending, draft->is_forced ? draft->out : NULL, 0600,
-                                  text.data, text.len, KM_FILE_REPLACE, error);
+        KM_TRY(km_file_write_pending(draft->pending, draft->is_forced ? draft->out : NULL, 0600,
+                                     text.data, text.len, KM_FILE_REPLACE, error));
 
         /* The approval is used up, so keep the .pending file if another program created the --out
          * file during --wait. */
-        if (!err && !draft->is_forced && km_file_exists(draft->out))
+        if (!draft->is_forced && km_file_exists(draft->out))
             return km_fail(error, KM_ERR_EXISTS,
                            "%s has been created meanwhile; the invitation is in %s instead",
                            draft->out, draft->pending);
-        return err ? err : km_file_rename(draft->pending, draft->out, error);
+        return km_file_rename(draft->pending, draft->out, error);
     }
 
     if (unlink(draft->pending) != 0 && errno != ENOENT)
@@ -194,9 +187,7 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
 {
     struct km_error error = {0};
 
-    enum cli_exit code = fetch_servers(draft);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(fetch_servers(draft));
 
     draft->certificate = identity_certificate_pem(cert);
     draft->key = identity_key_pem(key);
@@ -319,13 +310,9 @@ void memory_file_close(struct memory_file *file)
 enum cli_exit invitation_files_open(const Kmw__InvitationFile *invitation,
                                     struct invitation_files *ret)
 {
-    enum cli_exit code = memory_file_open(invitation->key, &ret->key);
-    if (code == CLI_OK)
-        code = memory_file_open(invitation->certificate, &ret->certificate);
-    if (code == CLI_OK)
-        code = memory_file_open(invitation->ca, &ret->ca);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(memory_file_open(invitation->key, &ret->key));
+    KM_TRY(memory_file_open(invitation->certificate, &ret->certificate));
+    KM_TRY(memory_file_open(invitation->ca, &ret->ca));
 
     BIO *text = client_settings_format(&(struct client_settings){
         .comment = "For an invitation.",
@@ -337,7 +324,7 @@ enum cli_exit invitation_files_open(const Kmw__InvitationFile *invitation,
         .n_servers = invitation->n_servers,
     });
 
-    code = memory_file_open(identity_bio_bytes(text), &ret->config);
+    enum cli_exit code = memory_file_open(identity_bio_bytes(text), &ret->config);
     BIO_free(text);
     return code;
 }

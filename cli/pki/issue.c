@@ -12,6 +12,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
@@ -150,11 +151,8 @@ static enum km_err get_key(const struct issue_options *opt, const struct km_iden
 {
     bool is_custodian = false;
 
-    if (opt->is_forced) {
-        enum km_err err = check_replaceable(id, paths->cert, &is_custodian, error);
-        if (err)
-            return err;
-    }
+    if (opt->is_forced)
+        KM_TRY(check_replaceable(id, paths->cert, &is_custodian, error));
 
     if (opt->csr)
         return pki_csr_read_key(opt->csr, id->uri, ret, error);
@@ -289,10 +287,7 @@ struct cert_file {
 /* The caller frees the content of `ret`, also after a failure. */
 static enum km_err read_cert_file(const char *path, struct cert_file *ret, struct km_error *error)
 {
-    enum km_err err =
-        km_file_edit_begin(&ret->edit, path, CLI_PEM_FILE_MAX, &ret->data, &ret->len, error);
-    if (err)
-        return err;
+    KM_TRY(km_file_edit_begin(&ret->edit, path, CLI_PEM_FILE_MAX, &ret->data, &ret->len, error));
 
     const char *text = (const char *)ret->data;
     const char *begin = strstr(text, PEM_BEGIN);

@@ -7,6 +7,7 @@
 
 #include "cli/core/cli.h"
 #include "cli/pki/identity.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -193,13 +194,9 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
 {
     struct pki_paths paths;
 
-    enum km_err err = pki_paths_init(&paths, dir, "ca", error);
-    if (!err)
-        err = read_cert(paths.cert, &ret->cert, error);
-    if (!err)
-        err = pki_read_key(paths.key, &ret->key, error);
-    if (err)
-        return err;
+    KM_TRY(pki_paths_init(&paths, dir, "ca", error));
+    KM_TRY(read_cert(paths.cert, &ret->cert, error));
+    KM_TRY(pki_read_key(paths.key, &ret->key, error));
 
     if (X509_check_private_key(ret->cert, ret->key) != 1) {
         ERR_clear_error();
@@ -256,23 +253,22 @@ enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *
     bool has_key = km_file_exists(paths->key);
     bool has_pending = km_file_exists(pending);
 
-    enum km_err err = pki_pair_check(paths, is_forced, error);
-    if (err)
-        return err;
+    KM_TRY(pki_pair_check(paths, is_forced, error));
 
     BIO *pem = identity_certificate_pem(cert);
     ProtobufCBinaryData text = identity_bio_bytes(pem);
 
-    err = km_file_write_pending(pending, paths->cert, 0644, text.data, text.len,
-                                replace_if(has_pending), error);
+    enum km_err err = km_file_write_pending(pending, paths->cert, 0644, text.data, text.len,
+                                            replace_if(has_pending), error);
     BIO_free(pem);
+    if (err)
+        return err;
 
     /* Without --force, the owner of a leftover key must not get the new one. */
-    if (!err && has_key && !is_forced)
+    if (has_key && !is_forced)
         unlink(paths->key);
-    if (!err)
-        err = km_pem_write_key(paths->key, key, replace_if(has_key && is_forced), error);
-    if (!err && km_file_rename(pending, paths->cert, error) != KM_OK)
-        err = km_fail(error, KM_ERR_IO, "%s; run the command again", error->reason);
-    return err;
+    KM_TRY(km_pem_write_key(paths->key, key, replace_if(has_key && is_forced), error));
+    if (km_file_rename(pending, paths->cert, error) != KM_OK)
+        return km_fail(error, KM_ERR_IO, "%s; run the command again", error->reason);
+    return KM_OK;
 }

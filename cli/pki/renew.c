@@ -11,6 +11,7 @@
 
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 
 #include <glob.h>
 #include <openssl/pem.h>
@@ -114,14 +115,12 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
                               "`keymoot enroll --force`",
                               renewal->path);
 
-    enum cli_exit code = cluster_open(renewal->config, cli_options.timeout_s, &client);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_open(renewal->config, cli_options.timeout_s, &client));
 
     EVP_PKEY *key = X509_get0_pubkey(renewal->cert);
     body.public_key = identity_public_key(key);
 
-    code = cluster_call(client, &request, &reply);
+    enum cli_exit code = cluster_call(client, &request, &reply);
     if (code == CLI_OK)
         code = identity_take_certificate(reply, identity->who, key, &cert);
     if (code == CLI_OK)
@@ -166,12 +165,10 @@ static enum cli_exit renew(struct renewal *renewal)
 {
     struct km_client_conf conf;
 
-    enum cli_exit code = cluster_read_conf(renewal->config, &conf);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(renewal->config, &conf));
 
     renewal->path = conf.certificate;
-    code = conf.jwt ? renew_workload(renewal) : renew_enrolled(renewal);
+    enum cli_exit code = conf.jwt ? renew_workload(renewal) : renew_enrolled(renewal);
 
     km_client_conf_fini(&conf);
     return code;

@@ -18,6 +18,7 @@
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -57,12 +58,12 @@ static struct km_identity first_identity;
 
 static enum km_err read_jwt(const char *source, struct km_secret *ret, struct km_error *error)
 {
-    enum km_err err = pin_read_up_to(KM_JWT_MAX, "JWT", source, ret, error);
+    KM_TRY(pin_read_up_to(KM_JWT_MAX, "JWT", source, ret, error));
 
     /* A wrong path may lead to another secret, so send only what begins like JSON in base64. */
-    if (!err && (ret->len < 2 || memcmp(ret->data, "ey", 2) != 0))
+    if (ret->len < 2 || memcmp(ret->data, "ey", 2) != 0)
         return km_fail(error, KM_ERR_CONF, "%s contains no JWT; check what writes it", source);
-    return err;
+    return KM_OK;
 }
 
 /* By this machine's clock. False if the claims cannot be read. */

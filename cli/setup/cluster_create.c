@@ -10,6 +10,7 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "server/backend/secret_source.h"
 #include "server/recovery/known_servers.h"
 
@@ -29,26 +30,21 @@ static enum km_err open_ca(const struct setup *setup, struct km_issuer *ret, str
     struct setup_path dir = setup_path(setup, "admin/pki");
     struct pki_paths paths;
 
-    enum km_err err = pki_paths_init(&paths, dir.text, "ca", error);
-    if (!err)
-        err = km_directory_create(setup_path(setup, "admin").text, error);
-    if (!err)
-        err = km_directory_create(dir.text, error);
-    if (err)
-        return err;
+    KM_TRY(pki_paths_init(&paths, dir.text, "ca", error));
+    KM_TRY(km_directory_create(setup_path(setup, "admin").text, error));
+    KM_TRY(km_directory_create(dir.text, error));
 
     if (!km_file_exists(paths.cert)) {
-        err = km_issuer_init(ret, setup->cluster, PKI_CA_DAYS, error);
-        return err ? err
-                   : pki_pair_write(&paths, ret->cert, ret->key, false /* is_forced */, error);
+        KM_TRY(km_issuer_init(ret, setup->cluster, PKI_CA_DAYS, error));
+        return pki_pair_write(&paths, ret->cert, ret->key, false /* is_forced */, error);
     }
 
-    err = pki_ca_read(dir.text, ret, error);
-    if (!err && strcmp(ret->cluster, setup->cluster) != 0)
+    KM_TRY(pki_ca_read(dir.text, ret, error));
+    if (strcmp(ret->cluster, setup->cluster) != 0)
         return km_fail(error, KM_ERR_EXISTS,
                        "%s is not the CA of cluster %s and was left as it is; choose another --dir",
                        paths.cert, setup->cluster);
-    return err;
+    return KM_OK;
 }
 
 /* Writes the certificate and a new key of ROLE/NAME to `paths`, in place of any existing ones. */
@@ -77,16 +73,12 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     struct pki_paths paths;
     char conf[32];
 
-    enum km_err err = pki_paths_init(&names, NULL, role, error);
-    if (!err)
-        err = pki_paths_init(&paths, setup_path(setup, "admin").text, role, error);
+    KM_TRY(pki_paths_init(&names, NULL, role, error));
+    KM_TRY(pki_paths_init(&paths, setup_path(setup, "admin").text, role, error));
 
     /* A copy of admin/ from a lost server can have a key that only its hardware decrypted. */
-    if (!err && (!km_file_exists(paths.cert) ||
-                 km_tls_key_protection(paths.key, NULL) != KM_PROTECTION_NONE))
-        err = issue(ca, role, ADMIN_NAME, &paths, error);
-    if (err)
-        return err;
+    if (!km_file_exists(paths.cert) || km_tls_key_protection(paths.key, NULL) != KM_PROTECTION_NONE)
+        KM_TRY(issue(ca, role, ADMIN_NAME, &paths, error));
 
     BIO *text = client_settings_format(&(struct client_settings){
         .comment = "Written by `keymoot cluster create`. `keymoot cluster invite` adds servers.",
@@ -101,8 +93,8 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
 
     snprintf(conf, sizeof(conf), "admin/%s.conf", role);
-    err = km_file_write(setup_path(setup, conf).text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE,
-                        error);
+    enum km_err err = km_file_write(setup_path(setup, conf).text, 0644, bytes.data, bytes.len,
+                                    KM_FILE_REPLACE, error);
     BIO_free(text);
     return err;
 }
@@ -260,13 +252,11 @@ static enum cli_exit create(struct setup *setup)
             "server %s has joined cluster %s, which exists already; use another machine or --dir",
             setup->self->name, setup->cluster);
 
-    enum cli_exit code = setup->is_done ? CLI_OK : create_files(setup);
-    if (code == CLI_OK)
-        code = setup_start(setup, &is_started);
-    if (code == CLI_OK && is_started && km_file_exists(config.text))
-        code = setup_await_serving(setup, config.text, &n_members);
-    if (code != CLI_OK)
-        return code;
+    if (!setup->is_done)
+        KM_TRY(create_files(setup));
+    KM_TRY(setup_start(setup, &is_started));
+    if (is_started && km_file_exists(config.text))
+        KM_TRY(setup_await_serving(setup, config.text, &n_members));
 
     km_result_set("started=%d", is_started);
     if (n_members > 0)

@@ -12,6 +12,7 @@
 #include "common/util/duration.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 #include "server/backend/keyring.h"
@@ -77,29 +78,25 @@ static enum cli_exit read_master_key(struct invite *job)
 /* Issues the server's certificate with the CA in `dir`. `*ret` gets the chain, leaf first. */
 static enum cli_exit issue_certificate(struct invite *job, const char *dir, STACK_OF(X509) * *ret)
 {
-    struct km_issuer ca = {0};
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
     X509 *cert = NULL;
-    enum cli_exit code;
 
     if (!km_file_exists(dir))
-        code = KM_LOG_FAILURE(
+        return KM_LOG_FAILURE(
             CLI_FAILED,
             "%s does not exist; name the CA's directory with --ca-dir, or use --certified", dir);
-    else if (pki_ca_read(dir, &ca, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
-    else
-        code = invitation_draft_pending_key(&job->draft, &job->master_key, &job->tls_key);
+    if (pki_ca_read(dir, &ca, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    if (code == CLI_OK && pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name,
-                                      job->tls_key, &cert, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
-    if (code == CLI_OK)
-        cli_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
-                             X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
+    KM_TRY(invitation_draft_pending_key(&job->draft, &job->master_key, &job->tls_key));
 
-    km_issuer_fini(&ca);
-    return code;
+    if (pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name, job->tls_key, &cert,
+                    &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    cli_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
+                         X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
+    return CLI_OK;
 }
 
 static enum cli_exit read_pair(struct invite *job, STACK_OF(X509) * *ret)
@@ -245,14 +242,12 @@ static enum cli_exit invite(struct invite *job)
     struct invitation_draft *draft = &job->draft;
     char duration[KM_DURATION_TEXT_MAX];
 
-    enum cli_exit code = member_options_read(&job->member, &job->server);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(member_options_read(&job->member, &job->server));
 
     job->server.role = job->is_standby ? "standby" : "voter";
     km_result_set("server=%s role=%s valid_ms=%u", job->server.name, job->server.role,
                   job->valid_ms);
-    code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced);
+    enum cli_exit code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced);
     if (code == CLI_OK)
         code = cli_disable_core_dumps();
     if (code == CLI_OK)

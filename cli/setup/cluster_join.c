@@ -11,6 +11,7 @@
 #include "cli/setup/setup.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
@@ -142,14 +143,10 @@ static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData sea
 {
     struct setup *setup = &job->setup;
 
-    enum cli_exit code =
-        invitation_unseal(job->invitation, seal_key, &setup->master_key, &setup->tls_key);
-    if (code == CLI_OK)
-        code = check_existing_master_key(setup);
-    if (code == CLI_OK && setup->is_done) /* otherwise setup_finish stores them */
-        code = setup_store_keys(setup);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(invitation_unseal(job->invitation, seal_key, &setup->master_key, &setup->tls_key));
+    KM_TRY(check_existing_master_key(setup));
+    if (setup->is_done) /* otherwise setup_finish stores them */
+        KM_TRY(setup_store_keys(setup));
 
     /* Where server.conf exists, the certificate marks the end of this step, so it comes last. */
     return setup_store_certificates(setup, job->invitation->ca,
@@ -251,40 +248,31 @@ static enum cli_exit join(struct join *job)
 
     job->claim_path = setup_path(setup, SETUP_PENDING_CLAIM);
 
-    enum cli_exit code = check_existing_files(job);
-    if (code == CLI_OK && setup->is_done && !km_file_exists(job->claim_path.text)) {
+    KM_TRY(check_existing_files(job));
+    if (setup->is_done && !km_file_exists(job->claim_path.text)) {
         printf("Server %s has joined already.\n", setup->self->name);
         return setup_start(setup, &is_started);
     }
 
-    if (code == CLI_OK)
-        code = choose_claim(job);
-    if (code == CLI_OK)
-        code = invitation_files_open(job->invitation, &job->files);
-    if (code == CLI_OK)
-        code = cluster_open(job->files.config.path, 0 /* timeout_s */, &job->client);
-    if (code == CLI_OK && !(setup->is_done && has_invited_certificate(job)))
-        code = create_files(job);
-    if (code == CLI_OK)
-        code = setup_start(setup, &is_started);
+    KM_TRY(choose_claim(job));
+    KM_TRY(invitation_files_open(job->invitation, &job->files));
+    KM_TRY(cluster_open(job->files.config.path, 0 /* timeout_s */, &job->client));
+    if (!(setup->is_done && has_invited_certificate(job)))
+        KM_TRY(create_files(job));
+    KM_TRY(setup_start(setup, &is_started));
 
     /* A repeated command waits, because the server may have been started a moment ago. */
-    if (code == CLI_OK && !is_started && !job->awaits_start && !setup->is_done)
+    if (!is_started && !job->awaits_start && !setup->is_done)
         return KM_LOG_FAILURE(CLI_UNREACHABLE,
                               "server %s is set up, but cannot join while it is not running; start "
                               "it, and repeat this command",
                               setup->self->name);
-    if (code == CLI_OK && !is_started)
+    if (!is_started)
         fprintf(stderr, "Waiting %u s for it; you can also start it and repeat this command.\n",
                 setup->options.timeout_s);
-    if (code == CLI_OK)
-        code = setup_await_listening(setup);
-    if (code == CLI_OK)
-        code = await_role(job);
-    if (code == CLI_OK)
-        code = setup_await_serving(setup, job->files.config.path, &n_members);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(setup_await_listening(setup));
+    KM_TRY(await_role(job));
+    KM_TRY(setup_await_serving(setup, job->files.config.path, &n_members));
 
     unlink(job->claim_path.text);
     print_outcome(setup, n_members);

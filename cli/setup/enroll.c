@@ -18,6 +18,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <pwd.h>
@@ -150,14 +151,12 @@ static enum cli_exit refuse_to_replace(const char *path)
 static enum km_err create_pending_key(struct enrollment *job, const struct km_file_edit *edit,
                                       struct km_error *error)
 {
-    enum km_err err = km_issuer_generate_key(&job->key, error);
-    if (err)
-        return err;
+    KM_TRY(km_issuer_generate_key(&job->key, error));
 
     BIO *pem = identity_key_pem(job->key);
     ProtobufCBinaryData text = identity_bio_bytes(pem);
 
-    err = km_file_edit_create(edit, 0600, text.data, text.len, error);
+    enum km_err err = km_file_edit_create(edit, 0600, text.data, text.len, error);
     BIO_free(pem);
     return err;
 }
@@ -328,11 +327,11 @@ static enum km_err install_private(const struct enrollment *job, const char *pat
 {
     struct km_file_edit edit;
 
-    enum km_err err = install(path, 0600, content, error);
-    if (err || !job->user)
-        return err;
+    KM_TRY(install(path, 0600, content, error));
+    if (!job->user)
+        return KM_OK;
 
-    err = open_file(path, &edit, error);
+    enum km_err err = open_file(path, &edit, error);
     if (!err && fchown(edit.fd, job->uid, job->gid) != 0)
         err = km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", path, job->user,
                       strerror(errno));

@@ -16,6 +16,7 @@
 #include "common/util/conf.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -84,9 +85,7 @@ static enum km_err read_ca(struct job *job, const struct jwt_options *options,
 {
     STACK_OF(X509) *certs = NULL;
 
-    enum km_err err = pki_read_certs(options->ca, &certs, error);
-    if (err)
-        return err;
+    KM_TRY(pki_read_certs(options->ca, &certs, error));
 
     pki_ca_cluster(sk_X509_value(certs, 0), job->cluster);
     sk_X509_pop_free(certs, X509_free);
@@ -184,9 +183,7 @@ static enum km_err claim_directory(const struct job *job, const char *dir, struc
     if (mkdir(dir, 0755) != 0 && errno != EEXIST)
         return km_fail(error, KM_ERR_IO, "cannot create %s: %s", dir, strerror(errno));
 
-    enum km_err err = workload_check_owner(job->ca_path, error);
-    if (err)
-        return err;
+    KM_TRY(workload_check_owner(job->ca_path, error));
 
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0 || flock(fd, LOCK_EX) != 0)

@@ -14,6 +14,7 @@
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
@@ -442,30 +443,22 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     if (setup->options.timeout_s == 0)
         setup->options.timeout_s = TIMEOUT_S;
 
-    enum cli_exit code = cli_disable_core_dumps();
-    if (code == CLI_OK)
-        code = choose_directories(setup);
-    if (code == CLI_OK)
-        code = choose_user(setup);
-    if (code == CLI_OK)
-        code = setup_choose_listen_addresses(setup);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cli_disable_core_dumps());
+    KM_TRY(choose_directories(setup));
+    KM_TRY(choose_user(setup));
+    KM_TRY(setup_choose_listen_addresses(setup));
 
     setup->is_done = km_file_exists(setup_path(setup, "server.conf").text);
     if (setup->is_done)
         return check_existing_conf(setup);
 
-    code = check_settings(setup);
-    if (code == CLI_OK)
-        code = choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options));
-    if (code == CLI_OK)
-        code = check_data_dir(setup);
-    if (code == CLI_OK)
-        code = setup_check_ports(setup);
-    if (code == CLI_OK && setup->options.hsm_pin_file)
-        code = read_hsm_pin(setup);
-    return code == CLI_OK ? create_directories(setup) : code;
+    KM_TRY(check_settings(setup));
+    KM_TRY(choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options)));
+    KM_TRY(check_data_dir(setup));
+    KM_TRY(setup_check_ports(setup));
+    if (setup->options.hsm_pin_file)
+        KM_TRY(read_hsm_pin(setup));
+    return create_directories(setup);
 }
 
 void setup_close(struct setup *setup)
@@ -547,15 +540,13 @@ static enum km_err store_tls_key(struct setup *setup, const char *master_key_pat
 {
     struct km_storage_key storage;
 
-    enum km_err err = km_master_key_file_storage(master_key_path, &storage, error);
-    if (!err)
-        err = km_storage_seal(&storage, &setup->tls_key, error);
-    if (err)
-        return err;
+    KM_TRY(km_master_key_file_storage(master_key_path, &storage, error));
+    KM_TRY(km_storage_seal(&storage, &setup->tls_key, error));
 
     setup_act_as_server(setup, true);
-    err = km_file_write(setup_path(setup, "server/server.key").text, 0600, setup->tls_key.data,
-                        setup->tls_key.len, KM_FILE_REPLACE, error);
+    enum km_err err =
+        km_file_write(setup_path(setup, "server/server.key").text, 0600, setup->tls_key.data,
+                      setup->tls_key.len, KM_FILE_REPLACE, error);
     setup_act_as_server(setup, false);
     return err;
 }

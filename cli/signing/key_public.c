@@ -9,6 +9,7 @@
 
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <arpa/inet.h>
@@ -192,11 +193,8 @@ static enum cli_exit write_jwks(const struct command *command, BIO *out)
             (command->version > 0 && command->version != version->key_version))
             continue;
 
-        enum cli_exit code = signer_open(command->key.login, version, &key);
-        if (code == CLI_OK)
-            code = append_jwk(&key, json_object_get(set, "keys"));
-        if (code != CLI_OK)
-            return code;
+        KM_TRY(signer_open(command->key.login, version, &key));
+        KM_TRY(append_jwk(&key, json_object_get(set, "keys")));
     }
 
     char *text = json_dumps(set, JSON_INDENT(2));

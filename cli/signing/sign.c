@@ -6,6 +6,7 @@
  */
 #include "cli/core/pin.h"
 #include "cli/client/login.h"
+#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
@@ -172,9 +173,7 @@ static enum cli_exit sign_jwt(struct command *command, ProtobufCBinaryData claim
 {
     json_auto_t *token = NULL;
 
-    enum cli_exit code = jwt_sign(&command->signer, claims, command->valid_ms, &token);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(jwt_sign(&command->signer, claims, command->valid_ms, &token));
 
     report_signer(&command->signer);
     return output_write(&command->io, OUTPUT_CREDENTIAL, "jwt",
@@ -258,18 +257,18 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
     CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
-    enum cli_exit code = try_versions(command, command->versions, NULL, input, signature, ret);
-    if (code != CLI_OK || *ret != 0)
-        return code;
+    KM_TRY(try_versions(command, command->versions, NULL, input, signature, ret));
+    if (*ret != 0)
+        return CLI_OK;
 
     /* The server may lag, so the leader may know a further version. */
-    code = key_request_show_confirmed(command->signer.login, key, &reply, &error);
+    enum cli_exit code = key_request_show_confirmed(command->signer.login, key, &reply, &error);
     if (code != CLI_OK)
         return cli_fail_in(code, &error, "cannot verify %s", command->io.input_name);
 
-    code = try_versions(command, reply->key_show, command->versions, input, signature, ret);
-    if (code != CLI_OK || *ret != 0)
-        return code;
+    KM_TRY(try_versions(command, reply->key_show, command->versions, input, signature, ret));
+    if (*ret != 0)
+        return CLI_OK;
 
     return KM_LOG_FAILURE(CLI_FAILED,
                           "the signature of %s is not valid: the data was changed, or signed with "
