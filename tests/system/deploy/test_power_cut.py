@@ -65,6 +65,7 @@ BIND = "bind9/bookworm-backports bind9-libs/bookworm-backports bind9-utils/bookw
 DIG = "bind9-dnsutils/bookworm-backports bind9-host/bookworm-backports"
 DIG += " bind9-libs/bookworm-backports"
 MARIADB = "mariadb-server mariadb-plugin-hashicorp-key-management"
+UWSGI = "uwsgi-plugin-python3"
 LUKS = "opensc systemd-cryptsetup"
 TOOLS = "./keymoot-tools_*.deb"
 MODULE = "./keymoot-pkcs11_*.deb"
@@ -84,7 +85,7 @@ RECIPES = [
     Recipe("sshd", "OpenSSH", "ssh", "openssh-server openssh-client"),
     Recipe("bind", "BIND", "named", BIND, f"{PROVIDER} {DIG}"),
     Recipe("powerdns", "PowerDNS", "pdns", "pdns-server pdns-backend-bind", DIG, **NO_RELOAD),
-    Recipe("barbican", "OpenStack Barbican", "barbican-api", "barbican-api", **NO_RELOAD),
+    Recipe("barbican", "OpenStack Barbican", "barbican-api", "barbican-api", UWSGI, **NO_RELOAD),
     Recipe("luks", "", "unlock-pgdata", "cryptsetup-bin", LUKS, "shop", **KEEPS_KEY, **ONESHOT),
     Recipe("mariadb", "", "mariadb", MARIADB, token="db", **KEEPS_KEY, **NO_RELOAD),
     Recipe("vault", "", "vault", "", token="db", has_own_upgrade=True, **KEEPS_KEY),
