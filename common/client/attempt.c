@@ -251,8 +251,10 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
     case KMW__REPLY__VERDICT__BUSY:
         km_failures_add(&call->failures, server, KM_ERR_BUSY, "busy: %s", reply->reason);
 
-        /* Stay with the spare (see km_attempt_run), but keep the time for two other attempts. */
-        call->stays = call->is_on_spare && call->deadline - km_now_ms() > 2 * call->attempt_ms;
+        /* Stay with the spare (see km_attempt_run), but keep the time for two other attempts. An
+         * unconfirmed refusal ends the call after this round, so the round must be complete. */
+        call->stays = call->is_on_spare && !call->refusal &&
+                      call->deadline - km_now_ms() > 2 * call->attempt_ms;
         if (!call->stays)
             km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         break;
