@@ -109,7 +109,7 @@ class HsmInput(ClusterTest):
         with fake_hsm.setting(server, "own-params"):
             self.assert_ok(sign(32))
             self.assert_refused(sign(20), "MECHANISM_PARAM_INVALID", "salt length")
-            self.assert_refused(user.encrypt(aes, gcm), "MECHANISM_PARAM_INVALID", "given IV")
+            self.assert_refused(user.encrypt(aes, gcm), "MECHANISM_PARAM_INVALID", "given GCM IV")
 
             # The HSM's own IV is as good as the server's.
             gcm.generate_iv = True
