@@ -322,6 +322,8 @@ enum cli_exit cli_identity_invite(void)
     if (accept_existing(&opt, identity.name))
         return CLI_OK;
 
-    km_result_set("valid_ms=%u changed=%d", opt.valid_ms, true);
-    return run(&opt, identity.name);
+    km_result_set("valid_ms=%u", opt.valid_ms);
+    KM_TRY(run(&opt, identity.name));
+    km_result_set("changed=%d", true);
+    return CLI_OK;
 }

@@ -30,6 +30,11 @@ static const Kmw__KeyInfo *find_equivalent(const struct key_list *list, const ch
     if (!found || strcmp(found->algorithm, algorithm) != 0 || strcmp(found->origin, "generated"))
         return NULL;
 
+    /* Whoever has the PIN could have replaced the public key. */
+    for (size_t i = 0; i < list->n; i++)
+        if (!km_bytes_equal(list->keys[i]->fingerprint, found->fingerprint))
+            return NULL;
+
     bool is_usable = found->state == KMW__KEY_STATE__KEY_ACTIVE ||
                      found->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
     return is_usable && found->erase_ms == 0 && found->cka_id.len <= KEY_ID_MAX ? found : NULL;

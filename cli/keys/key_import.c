@@ -360,6 +360,9 @@ static enum cli_exit check_stored(const struct import *import)
         return KM_LOG_FAILURE(CLI_CONFLICT,
                               "the token has this key, but it is scheduled for "
                               "destruction; `keymoot key destroy --cancel` restores it");
+    if (import->stored->state == KMW__KEY_STATE__KEY_COMPROMISED)
+        return KM_LOG_FAILURE(CLI_CONFLICT, "the token has this key, but it is revoked as "
+                                            "compromised; use a new key");
 
     if (!import->predecessor)
         KM_TRY(key_check_existing(import->login, &import->key, import->stored));

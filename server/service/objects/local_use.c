@@ -52,15 +52,15 @@ static bool is_supervised(const struct km_policy *policy, const struct km_query 
 }
 
 /* True if the policy allows `operation` and does not supervise it. `mech` is NULL for an export. */
-static bool is_unrestricted(const struct km_call *call, enum km_operation_type operation,
-                            const struct km_mech *mech)
+static bool is_unrestricted(const struct km_call *call, const struct km_policy_object *key,
+                            enum km_operation_type operation, const struct km_mech *mech)
 {
     static const Kmw__Mechanism no_param = KMW__MECHANISM__INIT;
     struct km_policy_request request = {
         .operation = operation,
         .mech = mech,
         .param = mech ? &no_param : NULL,
-        .key = &call->resolved.keys[KM_KEY_MAIN]->policy_object,
+        .key = key,
     };
     struct km_effects effects;
 
@@ -86,6 +86,11 @@ static bool is_unrestricted(const struct km_call *call, enum km_operation_type o
     return true;
 }
 
+bool km_may_export_freely(const struct km_call *call, const struct km_policy_object *object)
+{
+    return is_unrestricted(call, object, KM_OPERATION_OBJECT_EXPORT, NULL);
+}
+
 Kmw__LocalUse km_local_use_decide(const struct km_call *call, uint64_t type)
 {
     const Kml__Metadata *key = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
@@ -96,11 +101,12 @@ Kmw__LocalUse km_local_use_decide(const struct km_call *call, uint64_t type)
         return use;
     if (!key->is_session || key->class_ != CKO_SECRET_KEY || call->resolved.token.is_strict)
         return use;
-    if (!is_unrestricted(call, KM_OPERATION_OBJECT_EXPORT, NULL))
+    const struct km_policy_object *object = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
+    if (!km_may_export_freely(call, object))
         return use;
 
-    use.may_encrypt = is_unrestricted(call, KM_OPERATION_ENCRYPT, mech);
-    use.may_decrypt = is_unrestricted(call, KM_OPERATION_DECRYPT, mech);
+    use.may_encrypt = is_unrestricted(call, object, KM_OPERATION_ENCRYPT, mech);
+    use.may_decrypt = is_unrestricted(call, object, KM_OPERATION_DECRYPT, mech);
     if (use.may_encrypt || use.may_decrypt)
         use.lifetime_ms =
             (uint32_t)km_policy_token_settings(call->policy, call->resolved.token.label)

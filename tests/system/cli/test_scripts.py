@@ -6,7 +6,7 @@ import json
 import subprocess
 from pathlib import Path
 
-from fixture import BUILD, USER_PIN, master_key
+from fixture import BUILD, USER_PIN, ck, master_key
 from fixture.approval import ApprovalTest, entry
 from fixture.environment import TIMEOUT_S
 
@@ -15,7 +15,10 @@ LOGIN = "--token shared --pin-file pin"
 STATUSES = {"unavailable": 3, "not_found": 9, "conflict": 10, "denied": 11, "wrong_pin": 12}
 STATUSES["pending"] = 13
 RULES = """\
+rate_limits:
+  - {id: few-reads, who: client/third, action: [export], rate: 1/h}
 rules:
+  - {id: third, who: client/third, token: shared, allow: [use, create, import, rotate, export]}
   - {id: frozen, who: client/other, forbid: [export]}
 """
 
@@ -100,9 +103,29 @@ class Scripts(ApprovalTest):
 
         for value in "one", "two", "one":
             self.assert_converges(APP, f"secret put db {LOGIN}", value)
+        self.check_that_a_planted_key_is_not_accepted()
         self.check_that_a_writer_cannot_test_a_guess()
 
     def check_that_a_writer_cannot_test_a_guess(self):
         self.assertTrue(self.result("client/other", f"secret put db {LOGIN}", "one")["changed"])
+        self.assertTrue(self.result("client/third", f"secret put db {LOGIN}", "one")["changed"])
         for _ in range(2):
             self.assertTrue(self.result(APP, f"secret put card-1 {LOGIN}", "one")["changed"])
+
+    def check_that_a_planted_key_is_not_accepted(self):
+        def find(label, object_class):
+            return self.user.find(LABEL=label.encode(), CLASS=object_class).objects.objects[0]
+
+        for label, option in ("read", "--readable"), ("wrapped", "--extractable"):
+            self.result(APP, f"key create {label} {option} {LOGIN}")
+            key = find(label, ck.CKO_SECRET_KEY)
+            self.assert_ok(self.user.set(key, SENSITIVE=True, EXTRACTABLE=False))
+            self.error("conflict", APP, f"key create {label} {LOGIN}")
+
+        # Applications would verify signatures with the public key of another pair.
+        line = f"key create pair --algorithm ec-p256 --id 02 {LOGIN}"
+        self.result(APP, line)
+        self.assert_ok(self.user.destroy(find("pair", ck.CKO_PUBLIC_KEY)))
+        foreign, _ = self.user.generate_ec({"TOKEN": True}, TOKEN=True)
+        self.assert_ok(self.user.set(foreign, LABEL=b"pair", ID=b"\x02"))
+        self.error("conflict", APP, line)

@@ -10,6 +10,7 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
+#include "server/service/objects/local_use.h"
 #include "server/service/objects/secret_generate.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
@@ -236,20 +237,14 @@ static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
     return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, error.reason);
 }
 
-/* A comparison reveals something of the value, so it needs the rights of a reader. */
-static bool may_read_freely(const struct km_call *call, const struct km_resolved_object *version)
+/* A comparison reveals something of the value, so it needs the rights of a reader. A version that
+ * is not active is replaced, whatever its value. */
+static bool may_compare(const struct km_call *call, const struct km_policy_object *version)
 {
-    for (size_t i = 0; i < call->access.n_queries; i++) {
-        struct km_query query = call->access.queries[i];
-
-        query.action = KM_ACTION_EXPORT;
-        for (size_t k = 0; k < call->policy->n_approvals; k++)
-            if (km_approval_rule_matches(&call->policy->approvals[k], &query))
-                return false;
-    }
-
-    return km_call_may(call, KM_OPERATION_OBJECT_SEE, &version->policy_object) &&
-           km_call_may(call, KM_OPERATION_OBJECT_EXPORT, &version->policy_object);
+    if (version->state != KML__KEY_STATUS__STATE__ACTIVE)
+        return false;
+    return km_call_may(call, KM_OPERATION_OBJECT_SEE, version) &&
+           km_may_export_freely(call, version);
 }
 
 /* Replies with the current version if the request would only repeat it. */
@@ -262,7 +257,7 @@ static enum km_flow skip_equal(struct km_call *call, const struct put *put)
     struct km_error error = {0};
 
     if (!in->skips_equal || put->format || !put->previous.stored ||
-        previous->version.number != put->secret.current || !may_read_freely(call, &put->previous))
+        previous->version.number != put->secret.current || !may_compare(call, previous))
         return KM_FLOW_CONTINUE;
     if (km_metadata_bool(previous->metadata, CKA_KEYMOOT_HAS_FIELDS, false /* absent */) !=
         (bool)in->has_fields)
