@@ -161,7 +161,7 @@ class Page(ClusterTest):
         self.check_all_views("empty")
 
         operands = ["first", "--owner", "client/app", "--generate"]
-        for name in "so-pin", "user-pin":
+        for name in "so-pin", "pin":
             operands += [f"--{name}-file", self.cluster.directory / name]
         self.cluster.run(*remedy, *operands, config=self.cluster.config("officer/officer"))
         self.assertIn("first", self.cluster.run("token", "list"))
