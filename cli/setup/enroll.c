@@ -21,6 +21,7 @@
 #include "common/util/try.h"
 
 #include <errno.h>
+#include <openssl/pem.h>
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
@@ -340,7 +341,29 @@ static enum km_err install_private(const struct enrollment *job, const char *pat
     return err;
 }
 
-static enum cli_exit write_files(const struct enrollment *job)
+/* Replaces job->cert with the installed certificate and returns true, if that is still usable. */
+static bool keep_certificate(struct enrollment *job)
+{
+    KM_CLEANUP(km_file_edit_end) struct km_file_edit edit;
+    KM_CLEANUP(km_freep) uint8_t *data = NULL;
+    size_t len = 0;
+
+    if (km_file_edit_begin(&edit, job->paths[CERTIFICATE], FILE_MAX, &data, &len, NULL) != KM_OK)
+        return false;
+
+    BIO *pem = BIO_new_mem_buf(data, (int)len);
+    X509 *cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, (char *)"") : NULL;
+    bool is_usable = cert && X509_check_private_key(cert, job->key) == 1 &&
+                     X509_cmp_current_time(X509_get0_notAfter(cert)) > 0;
+
+    BIO_free(pem);
+    X509_free(is_usable ? job->cert : cert);
+    if (is_usable)
+        job->cert = cert;
+    return is_usable;
+}
+
+static enum cli_exit write_files(struct enrollment *job)
 {
     struct km_error error = {0};
     char expiry[PKI_TIME_SIZE];
@@ -350,13 +373,13 @@ static enum cli_exit write_files(const struct enrollment *job)
 
     /* What a finished run wrote may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
-    bool was_complete = km_file_exists(job->paths[CERTIFICATE]) &&
-                        (job->pin_file[0] == '\0' || km_file_exists(job->pin_file));
+    bool keeps_certificate = was_finished && keep_certificate(job);
+    bool has_pin = job->pin_file[0] == '\0' || km_file_exists(job->pin_file);
 
     enum km_err err = install_private(job, job->paths[KEY], identity_bio_bytes(key), &error);
     if (!err && job->pin_file[0] != '\0')
         err = install_private(job, job->pin_file, job->invitation->pin, &error);
-    if (!err)
+    if (!err && !keeps_certificate)
         err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
     if (!err && !was_finished && !setup_file_equals(job->paths[CA], job->invitation->ca))
         err = install(job->paths[CA], 0644, job->invitation->ca, &error);
@@ -389,7 +412,7 @@ static enum cli_exit write_files(const struct enrollment *job)
     km_result_set("identity=%s expires=%s config=%s certificate=%s key=%s pin_file=%s",
                   job->identity.who, expiry, job->paths[CONFIG], job->paths[CERTIFICATE],
                   job->paths[KEY], job->pin_file);
-    km_result_set("changed=%d", !was_finished || !was_complete);
+    km_result_set("changed=%d", !keeps_certificate || !has_pin);
 
     if (strcmp(job->dir, CLI_CONF_DIR) == 0)
         km_print(stdout,

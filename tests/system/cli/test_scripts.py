@@ -88,7 +88,11 @@ class Scripts(ApprovalTest):
         invite = "identity invite client/web --token web --pin-file web.pin"
         self.assert_converges(OFFICER, invite)
         self.error("conflict", OFFICER, "identity invite client/web")
-        self.assert_converges(None, "enroll web.invitation --dir web")
+        enroll = "enroll web.invitation --dir web"
+        self.assert_converges(None, enroll)
+        certificate = Path("web/client.crt").read_text()
+        self.assertFalse(self.result(None, enroll)["changed"])
+        self.assertEqual(Path("web/client.crt").read_text(), certificate)
         self.assertFalse(self.result(OFFICER, invite)["changed"])
         self.error("conflict", OFFICER, f"{invite} --out another")
 
