@@ -21,7 +21,6 @@
 #include "common/util/try.h"
 
 #include <errno.h>
-#include <openssl/pem.h>
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
@@ -352,10 +351,12 @@ static bool keep_certificate(struct enrollment *job)
         return false;
 
     BIO *pem = BIO_new_mem_buf(data, (int)len);
-    X509 *cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, (char *)"") : NULL;
+    STACK_OF(X509) *chain = pki_parse_certs(pem);
+    X509 *cert = sk_X509_shift(chain);
     bool is_usable = cert && X509_check_private_key(cert, job->key) == 1 &&
                      X509_cmp_current_time(X509_get0_notAfter(cert)) > 0;
 
+    sk_X509_pop_free(chain, X509_free);
     BIO_free(pem);
     X509_free(is_usable ? job->cert : cert);
     if (is_usable)
