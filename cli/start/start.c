@@ -98,7 +98,7 @@ enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n,
 
 void cli_program_main(const char *group, enum cli_exit (*run)(void), int argc, char **argv)
 {
-    /* The rows' functions are left out, because they would link every command. */
+    /* This table has no handlers. Naming them would link all commands into every program. */
     static struct cli_command commands[] = {
 #define COMMAND(group, name, run, flags, summary) {group, name, NULL, flags, summary},
 #include "cli/core/commands.def"

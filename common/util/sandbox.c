@@ -123,8 +123,9 @@ static int deny_truncation(scmp_filter_ctx filter)
     return rc;
 }
 
-/* A local service, such as a service manager or an HSM's daemon, would act outside the sandbox. The
- * network process and the agent keep local datagrams, for syslog and sd_notify. */
+/* Unix sockets are restricted, because an intruder could ask a local service, such as systemd or an
+ * HSM's daemon, to act outside the sandbox. The network process and the agent may still use Unix
+ * datagram sockets, for syslog and sd_notify. */
 static int deny_sockets(scmp_filter_ctx filter, enum km_sandbox_role role)
 {
     _Static_assert((SOCK_STREAM & SOCK_SEQPACKET & ~SOCK_DGRAM) == 1,
