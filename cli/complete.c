@@ -60,7 +60,7 @@ static void offer_contexts(void)
 static void offer_tokens(void)
 {
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++)
         offer_name(reply->token_list->tokens[i]->label);
@@ -70,13 +70,13 @@ static void offer_tokens(void)
 static void offer_labels(struct key_template *template)
 {
     Kmw__TokenList all = KMW__TOKEN_LIST__INIT;
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = fetch(&all.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *tokens = fetch(&all.base);
 
     for (size_t i = 0; i < tokens->token_list->n_tokens; i++) {
         const Kmw__TokenInfo *token = tokens->token_list->tokens[i];
         Kmw__KeyList body = KMW__KEY_LIST__INIT;
         Kmw__Request request = km_request_of(&body.base);
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
         if (cli_options.token && strcmp(cli_options.token, token->label) != 0)
             continue;
@@ -118,7 +118,7 @@ static void offer_secrets(void)
 static void offer_servers(void)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
 
     for (size_t i = 0; i < reply->server_list->n_servers; i++)
         offer_name(reply->server_list->servers[i]->name);
@@ -127,7 +127,7 @@ static void offer_servers(void)
 static void offer_zones(void)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
 
     for (size_t i = 0; i < reply->server_list->n_servers; i++)
         offer_name(reply->server_list->servers[i]->zone);
@@ -141,7 +141,7 @@ static void offer_identities(void)
     if (cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
         return;
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
     for (size_t i = 0; i < reply->identity_list->n_entries; i++)
         offer_name(reply->identity_list->entries[i]->who);
 }
@@ -149,7 +149,7 @@ static void offer_identities(void)
 static void offer_open_approvals(void)
 {
     Kmw__ApprovalList body = KMW__APPROVAL_LIST__INIT;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
     char id[WORD_SIZE];
 
     for (size_t i = 0; i < reply->approvals->n_approvals; i++) {

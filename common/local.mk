@@ -101,6 +101,7 @@ common_libkmtools_la_SOURCES = \
 	common/util/confirm.h \
 	common/util/log_limiter.c \
 	common/util/log_limiter.h \
+	common/util/openssl_cleanup.h \
 	common/util/options.c \
 	common/util/options.h \
 	common/util/result.c \

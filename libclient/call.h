@@ -1,22 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Single requests to the cluster. Like all of libclient/, these functions read no options, print
- * nothing and do not exit. The caller frees replies, usually through CLUSTER_AUTO_FREE. Any thread.
+ * nothing and do not exit. The caller frees replies, usually through
+ * KM_CLEANUP(cluster_free_reply). Any thread.
  */
 #ifndef KM_LIBCLIENT_CALL_H
 #define KM_LIBCLIENT_CALL_H
 
 #include "libclient/status.h"
 #include "common/client/client.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
 
 /* Frees `*reply`, which may be NULL. */
 void cluster_free_reply(Kmw__Reply **reply);
-
-/* Marks a local pointer whose reply is freed when it goes out of scope. */
-#define CLUSTER_AUTO_FREE __attribute__((cleanup(cluster_free_reply)))
 
 /* True if the certificate of `client` has `role`. */
 bool cluster_has_role(struct km_client *client, enum km_role role);

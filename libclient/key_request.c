@@ -76,7 +76,7 @@ enum cli_exit key_request_destroy(struct login *login, Kmw__Key key, bool cancel
 {
     Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.key = &key;
     body.cancels = cancels;

@@ -135,7 +135,7 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
 {
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.user_type = CKU_USER;
     body.pin = km_bytes(login->pin.data, login->pin.len);
@@ -182,7 +182,7 @@ static enum cli_exit get_ticket(struct login *login, const Kmw__TokenInfo *token
 
 static enum cli_exit log_in(struct login *login, struct access *ret, struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *list = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *list = NULL;
     Kmw__TokenInfo *token = NULL;
 
     if (login->is_client && has_new_pin_file(login) && read_pin(login, error) != KM_OK)

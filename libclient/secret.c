@@ -82,7 +82,7 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
     Kmw__Key key;
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.key = &key;
     body.with_secrets = true;

@@ -293,7 +293,7 @@ static enum cli_exit request(const struct signer *signer, ProtobufCBinaryData in
 enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData input,
                               ProtobufCBinaryData *ret, struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     *ret = (ProtobufCBinaryData){0};
     if (lacks_hash(signer, input))
@@ -323,7 +323,7 @@ enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData inp
                             ProtobufCBinaryData signature, bool *ret_is_valid,
                             struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (lacks_hash(signer, input))
         return fail_for_memory(error);

@@ -27,8 +27,6 @@ struct signer {
     bool accepts_any_salt;      /* when verifying with PSS */
 };
 
-#define SIGNER_AUTO_CLOSE __attribute__((cleanup(signer_close)))
-
 /* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
 enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
                               struct km_error *error);

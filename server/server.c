@@ -12,6 +12,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "server/audit/audit.h"
 #include "server/backend/hsm.h"

@@ -80,7 +80,7 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
 {
     struct wrapping_key wrapping = wrapping_key_of(cipher);
     struct km_secret data_key = KM_SECRET_EMPTY;
-    AGENT_AUTO_FREE ProtobufCBinaryData output = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
 
     KM_TRY(allocate(plaintext.len + OVERHEAD, &output, error));
     KM_TRY(new_data_key(&data_key, error));
@@ -111,7 +111,7 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     const struct wrapped_key *wrapped = (const struct wrapped_key *)ciphertext.data;
     struct wrapping_key wrapping = wrapping_key_of(cipher);
     struct km_secret data_key = KM_SECRET_EMPTY;
-    AGENT_AUTO_FREE ProtobufCBinaryData output = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
 
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
@@ -141,7 +141,7 @@ enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
                                        struct km_error *error)
 {
     struct wrapping_key wrapping = wrapping_key_of(cipher);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (ciphertext.len < IV_LEN + TAG_LEN)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);

@@ -25,8 +25,6 @@ struct agent_cipher {
 /* Wipes and frees `bytes`, which is empty or from OPENSSL_malloc, and makes it empty. */
 void agent_bytes_free(ProtobufCBinaryData *bytes);
 
-#define AGENT_AUTO_FREE __attribute__((cleanup(agent_bytes_free)))
-
 /* Encrypts `plaintext` (PROTOCOL.md, "The agent's ciphertexts"). The result does not contain the
  * version, which the caller must record. */
 enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,

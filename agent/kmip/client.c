@@ -38,7 +38,7 @@ enum km_err kmip_client_check(struct login *login, const X509 *cert, struct km_e
 {
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     char label[KMIP_CLIENT_LABEL_SIZE];
     struct key_template template;
     struct kmip_client client;

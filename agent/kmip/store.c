@@ -225,7 +225,7 @@ enum kmip_result kmip_store_export(struct kmip_call *call)
 {
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Key key = reference_of(call);
 
     body.key = &key;
@@ -253,7 +253,7 @@ enum kmip_result kmip_store_export(struct kmip_call *call)
 enum kmip_result kmip_store_use(struct kmip_call *call, Kmw__CryptoRequest body,
                                 ProtobufCBinaryData *ret)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Key key = reference_of(call);
 
     body.key = &key;

@@ -84,8 +84,8 @@ static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,
                                 ProtobufCBinaryData *ret, char ret_key_id[KEY_ID_SIZE],
                                 struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *shown = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *shown = NULL;
     Kmw__Object *key = NULL;
 
     if (seed.len > PLAINTEXT_MAX)
@@ -139,8 +139,8 @@ static enum km_err execute_status(void *kms, const void *message, struct grpc_ca
                                   struct km_error *error)
 {
     Kms__StatusResponse response = KMS__STATUS_RESPONSE__INIT;
-    AGENT_AUTO_FREE ProtobufCBinaryData ciphertext = {0};
-    AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData ciphertext = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData plaintext = {0};
     char key_id[KEY_ID_SIZE] = "";
 
     (void)message;

@@ -51,7 +51,7 @@ struct agent_response agent_refuse(const struct agent_input *input, enum km_err 
 
 enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
     /* Any search will do, whatever it finds. */

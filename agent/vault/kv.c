@@ -85,7 +85,7 @@ static enum km_err handle_read(struct agent *agent, const struct agent_request *
 static enum km_err store(struct login *login, const char *name, json_t *fields,
                          struct secret_update update, json_t **ret, struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
     /* Any other value under such a name could never be read. */
@@ -142,7 +142,7 @@ static enum km_err store_after_latest(struct login *login, const char *name, jso
                                       struct secret_update update, bool may_be_deleted,
                                       json_t **ret, struct km_error *error)
 {
-    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    KM_CLEANUP(kv_history_fini) struct kv_history history = {0};
 
     enum km_err err = store(login, name, fields, update, ret, error);
     if (err != KM_ERR_EXISTS)

@@ -30,8 +30,6 @@ struct kv_history {
     uint64_t deleted_ms;        /* UTC; 0 unless `current` is a marker */
 };
 
-#define KV_HISTORY_AUTO_FINI __attribute__((cleanup(kv_history_fini)))
-
 /* Fills the zeroed `ret` without reading a value. Call kv_history_fini also after a failure. */
 enum km_err kv_history_init(struct login *login, const char *name, struct kv_history *ret,
                             struct km_error *error) KM_CHECKED;

@@ -130,7 +130,7 @@ static json_t *describe_state(const struct kv_history *history, const Kmw__KeyIn
 enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t number,
                                  json_t **ret, struct km_error *error)
 {
-    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    KM_CLEANUP(kv_history_fini) struct kv_history history = {0};
 
     KM_TRY(kv_history_init(login, name, &history, error));
 
@@ -166,7 +166,7 @@ enum km_err kv_handle_config(struct agent *agent, const struct agent_request *re
 enum km_err kv_handle_metadata(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
-    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    KM_CLEANUP(kv_history_fini) struct kv_history history = {0};
     json_auto_t *versions = json_object();
     uint64_t created_ms = 0;
     uint64_t updated_ms = 0;
@@ -225,8 +225,8 @@ static enum km_err check_nothing_waits(const struct kv_history *history, struct 
 static enum km_err append(const struct change *change, struct secret_update update,
                           struct km_error *error)
 {
-    KV_HISTORY_AUTO_FINI struct kv_history after = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(kv_history_fini) struct kv_history after = {0};
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     const Kmw__Object *stored = NULL;
 
     update.checks_version = true;
@@ -410,7 +410,7 @@ static enum km_err check_no_copy_remains(const struct change *change, const json
 static enum km_err change_versions(struct agent *agent, const struct agent_request *request,
                                    change_fn *apply, struct km_error *error)
 {
-    KV_HISTORY_AUTO_FINI struct kv_history history = {0};
+    KM_CLEANUP(kv_history_fini) struct kv_history history = {0};
     const struct change change = {agent->login, request->name, &history};
     const json_t *numbers = json_object_get(request->parameters, "versions");
 

@@ -72,7 +72,7 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
                                    ProtobufCBinaryData plaintext, Kmw__Rewrap *rewrap, json_t **ret,
                                    struct km_error *error)
 {
-    AGENT_AUTO_FREE ProtobufCBinaryData ciphertext = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData ciphertext = {0};
     size_t max_kib = rewrap ? REWRAP_MAX_KIB : TEXT_MAX_KIB;
     struct agent_cipher cipher;
 
@@ -88,7 +88,8 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
     KM_TRY(agent_encrypt(&cipher, plaintext, &ciphertext, error));
 
     size_t len = MAGIC_LEN + ciphertext.len;
-    AGENT_AUTO_FREE ProtobufCBinaryData marked = {.len = len, .data = OPENSSL_malloc(len)};
+    KM_CLEANUP(agent_bytes_free)
+    ProtobufCBinaryData marked = {.len = len, .data = OPENSSL_malloc(len)};
     if (!marked.data)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
@@ -149,7 +150,7 @@ static enum km_err encrypt_item(struct transit_key *key, const json_t *item, jso
 static enum km_err decrypt_item(struct transit_key *key, const json_t *item, json_t **ret,
                                 struct km_error *error)
 {
-    AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData plaintext = {0};
     uint32_t version;
 
     KM_TRY(open_ciphertext(key, item, &plaintext, &version, error));
@@ -163,7 +164,7 @@ static enum km_err decrypt_item(struct transit_key *key, const json_t *item, jso
 static enum km_err rewrap_item(struct transit_key *key, const json_t *item, json_t **ret,
                                struct km_error *error)
 {
-    AGENT_AUTO_FREE ProtobufCBinaryData plaintext = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData plaintext = {0};
     Kmw__Rewrap rewrap = KMW__REWRAP__INIT;
 
     KM_TRY(open_ciphertext(key, item, &plaintext, &rewrap.from_version, error));
@@ -274,7 +275,7 @@ static enum km_err use_key(const struct use *use, struct agent *agent,
                            struct km_error *error)
 {
     const json_t *batch = json_object_get(request->parameters, "batch_input");
-    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
     char *slash = strchr(request->name, '/');
 
     if (use->takes_hash && slash) {

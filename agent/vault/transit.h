@@ -19,8 +19,6 @@ struct transit_key {
     struct signer signer;
 };
 
-#define TRANSIT_AUTO_CLOSE __attribute__((cleanup(transit_key_close)))
-
 /* --- transit_key.c --- */
 
 /* Finds the secret or private key with key->label. It tries `likely_class` (CKO_*) first. */

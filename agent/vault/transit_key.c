@@ -282,7 +282,7 @@ static enum km_err describe(struct transit_key *key, json_t **ret, struct km_err
 enum km_err transit_key_read(struct agent *agent, const struct agent_request *request, json_t **ret,
                              struct km_error *error)
 {
-    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
 
     KM_TRY(load(&key, error));
 
@@ -340,7 +340,7 @@ static enum km_err generate(struct transit_key *key, const struct key_algorithm 
 enum km_err transit_key_create(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
-    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
     struct key_algorithm algorithm = {0};
 
     /* Vault has more endpoints here, such as keys/NAME/config. They must not create a key. */
@@ -400,7 +400,7 @@ static enum km_err promote_newest(struct transit_key *key, struct km_error *erro
 enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
-    TRANSIT_AUTO_CLOSE struct transit_key key = {.agent = agent, .label = request->name};
+    KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
 
     enum km_err err = load(&key, error);

@@ -130,7 +130,7 @@ static enum km_err sign(struct transit_key *key, const json_t *item, bool is_for
         .is_for_hmac = is_for_hmac,
         .version = agent_number(item, "key_version"),
     };
-    AGENT_AUTO_FREE ProtobufCBinaryData signature = {0};
+    KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData signature = {0};
 
     KM_TRY(prepare(key, item, &message, error));
     if (signer_try_sign(&key->signer, message.input, &signature, error) != CLI_OK)

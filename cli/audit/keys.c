@@ -57,7 +57,7 @@ static const char *claim(struct audit_keys *keys, const char *token, const char 
 
 static void look_up_series(struct audit_keys *keys, const char *token, const char *id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
     Kmw__Request request = km_request_of(&body.base);

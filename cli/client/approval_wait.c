@@ -120,7 +120,7 @@ static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error
 {
     Kmw__ApprovalList body = KMW__APPROVAL_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.id = waiter->id;
 

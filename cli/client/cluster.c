@@ -199,7 +199,7 @@ enum cli_exit cluster_try_register(struct km_client *client, Kmw__Change *ret,
 {
     Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     kmw__change__init(ret);
     if (is_dry_run_due) /* it needs no session */
@@ -438,7 +438,7 @@ bool cluster_find_other_history(const Kmw__ClusterStatusReply *status, struct km
         if (cluster_is_member(status, conf.servers[i].name))
             continue;
 
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = fetch_single_status(&conf.servers[i]);
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch_single_status(&conf.servers[i]);
         is_found = reply && serves_other_history(reply->cluster_status, status->history);
         if (is_found)
             km_error_set(ret, "there are two clusters named %s: server %s has another history",
@@ -468,7 +468,7 @@ Kmw__Reply *cluster_fetch_status_except(const char *name)
 static enum cli_exit fetch_progress(cluster_progress_fn progress_of, const void *arg,
                                     enum cluster_progress *ret)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     KM_TRY(cluster_fetch_status(cluster_connect(), &reply));
 

@@ -2,8 +2,8 @@
  *
  * Requests to the cluster. Functions that return enum cli_exit return CLI_OK or the exit status.
  * They log the reason for a failure, unless they take a struct km_error. The caller frees replies,
- * usually through CLUSTER_AUTO_FREE. `config` is the path of client.conf; NULL stands for
- * $KEYMOOT_CONF or the default path. Functions without it use the command's. Main thread only,
+ * usually through KM_CLEANUP(cluster_free_reply). `config` is the path of client.conf; NULL stands
+ * for $KEYMOOT_CONF or the default path. Functions without it use the command's. Main thread only,
  * except for the cluster_try_ functions that take a client and fetch no status.
  */
 #ifndef KM_CLI_CLIENT_CLUSTER_H

@@ -527,7 +527,7 @@ static enum cli_exit record_backup(const struct job *job, const Kmw__BackupHeade
     uint32_t key_sets[KM_KEYSETS_MAX];
     Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
     Kmw__Request request = km_request_of(&done.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     done.index = header->index;
     done.has_master_key = header->has_master_key;

@@ -69,7 +69,7 @@ static bool add_server(struct cli_table *table, const Kmw__Server *server)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     bool is_up = cluster_try_call_server(server, &request, &reply, NULL) == CLI_OK;
     bool is_serving = is_up && reply->server_list->is_serving;
@@ -93,7 +93,7 @@ enum cli_exit cli_status(void)
     };
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_identity self = {0};
     bool is_serving = false;
 

@@ -134,7 +134,7 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
     ProtobufCBinaryData certificates[KM_SHARES_MAX] = {0};
     Kmw__Backup body = KMW__BACKUP__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_client *client = NULL;
 
     if (cluster_open(config, cli_options.timeout_s, &client) != CLI_OK)

@@ -85,7 +85,7 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     static const Kmw__HsmAdoptReply nothing = KMW__HSM_ADOPT_REPLY__INIT;
     struct km_error error = {0};
     Kmw__Request request = km_request_of(&adoption->body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     request.token = adoption->token->id;
     request.dry_run = cli_options.confirm.dry_run;

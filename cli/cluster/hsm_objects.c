@@ -85,7 +85,7 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
     *ret = (struct hsm_objects){0};
     enum cli_exit code = open_client(config, &ret->client);
     while (code == CLI_OK) {
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
         code = cluster_call(ret->client, &request, &reply);
 

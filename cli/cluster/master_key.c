@@ -342,7 +342,7 @@ static enum cli_exit generate_key(const struct survey *survey,
                                   uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     enum cli_exit code = CLI_OK;
 
     for (size_t i = 0; i < survey->n_members; i++)

@@ -60,7 +60,7 @@ static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw
     struct km_error error = {.reason = "it is down; see `keymoot cluster status`"};
     Kmw__Metrics body = KMW__METRICS__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     enum cli_exit code =
         server->is_up ? cluster_try_call_server(server, &request, &reply, &error) : CLI_UNREACHABLE;

@@ -43,7 +43,7 @@ static void print_hsms(const Kmw__Server *server)
 {
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     bool has_hsm = false;
     size_t n_working = 0;
 
@@ -213,7 +213,7 @@ static enum cli_exit remove_server(const Kmw__Server *server, unsigned timeout_s
 {
     Kmw__ClusterRemove body = KMW__CLUSTER_REMOVE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.id = server->id;
 

@@ -561,7 +561,7 @@ enum cli_exit cli_cluster_status(void)
         "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
         "--context prod-operator",
     };
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
     KM_TRY(cluster_fetch_status(cluster_connect(), &reply));

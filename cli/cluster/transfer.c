@@ -31,8 +31,8 @@ static bool can_lead(const Kmw__Server *server, struct km_error *error)
         return false;
     }
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply =
-        server->is_up ? cluster_fetch_server_status(server) : NULL;
+    KM_CLEANUP(cluster_free_reply)
+    Kmw__Reply *reply = server->is_up ? cluster_fetch_server_status(server) : NULL;
     const char *problem = reply ? reply->cluster_status->problem : "it is not reachable";
 
     km_error_set(error, "%s", problem);

@@ -226,7 +226,7 @@ static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
 {
     Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
     if (cluster_try_call(client, &request, &reply, &error) == CLI_OK)
@@ -339,7 +339,7 @@ static bool search_token(struct doctor_view *view, struct km_client *client,
     request.token = token->id;
 
     while (km_now_ms() < deadline_ms) {
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
         struct km_error error = {0};
 
         enum cli_exit code = cluster_try_call(client, &request, &reply, &error);

@@ -70,7 +70,7 @@ static enum cli_exit refresh_status(struct session *session)
 static enum cli_exit session_open(struct session *session)
 {
     const char *load_config = session->options.load.conf;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_client *application = NULL;
 
     /* Resolve the default now, because the load will set KEYMOOT_CONF for the module. */

@@ -77,7 +77,7 @@ static void *run_watcher(void *arg)
     while (!watcher->stop) {
         Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
         Kmw__Request request = km_request_of(&body.base);
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
         if (cluster_try_call(watcher->client, &request, &reply, NULL) == CLI_OK)
             note_status(watcher, reply->cluster_status);

@@ -187,7 +187,7 @@ static bool compare_token(struct comparison *comparison, struct km_client *clien
 
 static bool compare_tokens(struct comparison *comparison, struct km_client *client)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     bool is_complete = cluster_list_tokens(client, &reply) == CLI_OK;
 
     for (size_t i = 0; is_complete && i < reply->token_list->n_tokens; i++)
@@ -217,7 +217,7 @@ static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct dri
 {
     struct comparison comparison = {result, .n_ids = strlen(rehearsal->ids_hex) / 2 / ID_LEN};
     struct km_client *client = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     json_int_t n = -1;
 
     comparison.ids = cli_calloc(comparison.n_ids + 1, ID_LEN);

@@ -47,7 +47,7 @@ enum cli_exit drill_check_status(const Kmw__ClusterStatusReply *status)
 /* Returns the number of HSMs that `server` needs for a new key, or 0 if it has no working HSM. */
 static unsigned hsms_needed_by(const Kmw__Server *server)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = cluster_fetch_server_status(server);
     const Kmw__HsmStatus *hsm = reply ? reply->cluster_status->hsm : NULL;
 
     return hsm && cluster_is_hsm_working(hsm) ? MAX(hsm->min_hsms, 1) : 0;
@@ -221,7 +221,7 @@ enum km_err drill_choose_targets(struct drill_fault *fault, const char *name,
 
 bool drill_reports_problem(const Kmw__Server *server)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = cluster_fetch_server_status(server);
     return reply && reply->cluster_status->problem[0] != '\0';
 }
 
@@ -257,13 +257,13 @@ static enum km_err check_server(const Kmw__Server *server, uint64_t commit_index
     if (strcmp(server->role, "spare") == 0) /* it has no copy of the log */
         return KM_OK;
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = cluster_fetch_server_status(server);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = cluster_fetch_server_status(server);
     return check_own_status(server, reply ? reply->cluster_status : NULL, commit_index, error);
 }
 
 enum km_err drill_check_health(struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (cluster_try_status(cluster_connect(), &reply, error) != CLI_OK)
         return KM_ERR_BUSY;

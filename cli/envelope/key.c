@@ -55,7 +55,7 @@ static Kmw__Key reference_to(const struct envelope_key *key)
 bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
 {
     struct km_error error = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (key_request_show(token->login, reference_to(key), &reply, &error) != CLI_OK)
         return false;
@@ -69,7 +69,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
                                     struct km_error *error)
 {
     struct envelope_key found = *key;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     enum cli_exit code = key_request_show(token->login, reference_to(key), &reply, error);
     if (code != CLI_OK) {
@@ -92,7 +92,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
 enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
                                 struct envelope_key *ret, struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
     enum cli_exit code =

@@ -49,7 +49,8 @@ static Kmw__Reply *call(Kmw__Request__OpCase op, uint64_t id)
 /* Extends the `n_digits` hexadecimal digits in `*id` to the one id that begins with them. */
 static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
+    KM_CLEANUP(cluster_free_reply)
+    Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
     const uint64_t prefix = *id;
     size_t n = 0;
 
@@ -222,7 +223,8 @@ static int compare_age(const void *a, const void *b)
 
 static enum cli_exit list(bool shows_all)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
+    KM_CLEANUP(cluster_free_reply)
+    Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
     size_t n = 0;
 
     const Kmw__ApprovalListReply *all = reply->approvals;
@@ -269,7 +271,7 @@ enum cli_exit cli_approval_list(void)
 
 static enum cli_exit show(uint64_t id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, id);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, id);
 
     /* An officer must see the change before confirming a vote. */
     print_json(reply->approvals->approvals[0]);
@@ -302,7 +304,7 @@ static enum cli_exit approve(uint64_t id)
 
     cluster_confirm_or_exit("Approve this change?");
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
 
     const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
     unsigned missing = approval_votes_missing(approval);
@@ -338,7 +340,7 @@ enum cli_exit cli_approval_approve(void)
 
 static enum cli_exit reject(uint64_t id)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_REJECT, id);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_REJECT, id);
 
     print_json(reply->approvals->approvals[0]);
     if (strcmp(reply->approvals->approvals[0]->state, "used") == 0)

@@ -89,7 +89,7 @@ static enum cli_exit provide_token(const struct invite_options *opt,
                                    const struct invitation_draft *draft)
 {
     struct km_error error = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *token = NULL;
 
     /* Find this mistake before any PIN file is written. */
@@ -138,7 +138,7 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
 {
     Kmw__IdentityInvite body = KMW__IDENTITY_INVITE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.who = (char *)opt->who;
     body.public_key = identity_public_key(key);

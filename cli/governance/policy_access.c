@@ -101,8 +101,8 @@ void policy_warn_of_hidden_token(struct km_client *client, const char *who, cons
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
     Kmw__PolicyGet get = KMW__POLICY_GET__INIT;
     Kmw__Request request = km_request_of(&list.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *tokens = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *tokens = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_policy *policy = NULL;
     struct km_error error = {0};
 

@@ -256,7 +256,7 @@ static void read_logs(struct usage *usage, struct audit_cluster *cluster)
 static void read_lists(struct usage *usage)
 {
     const struct km_policy *policy = usage->in_force;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     char name[KM_WHO_MAX];
 
     if (identity_list_names(usage->identities) != CLI_OK ||

@@ -365,7 +365,7 @@ static void warn_of_prepared_version(const Kmw__KeyShowReply *show, const Kmw__K
 static const Kmw__KeyInfo *prepare_version(struct login *login, const Kmw__KeyInfo *key)
 {
     static Kmw__Reply *versions;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Key reference = key_reference(key->id, 0 /* version */);
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -398,7 +398,7 @@ static enum cli_exit run(struct csr_options *opt, struct names *names)
     struct login *login = signer_connect();
     const Kmw__KeyShowReply *show = NULL;
     const Kmw__KeyInfo *key = key_require_selected(login, &opt->selector, &opt->version, &show);
-    SIGNER_AUTO_CLOSE struct signer signer = {0};
+    KM_CLEANUP(signer_close) struct signer signer = {0};
 
     if (!opt->subject && opt->alt_names.n == 0)
         KM_TRY(inherit_names(opt, login, show, names));

@@ -11,7 +11,7 @@
 enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
                                  const Kmw__KeyInfo *stored)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct key_template template;
     struct km_error error = {0};
 

@@ -67,7 +67,7 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
 static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pin_file,
                                      const struct new_key *key, const Kml__Metadata *recipient)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *login = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *login = NULL;
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
     Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
@@ -174,7 +174,7 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
 static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version,
                                 struct key_wrapping *wrapping, const char *path)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_file_draft draft;
     struct km_error error = {0};
 

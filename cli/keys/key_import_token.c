@@ -264,7 +264,7 @@ static enum cli_exit compare(const struct migration *migration, const struct sof
         Kmw__Key key = key_reference(stored->id, 0 /* version */);
         Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
         Kmw__Request request = km_request_of(&body.base);
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
         body.key = &key;
         body.with_secrets = true;
@@ -376,7 +376,7 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
     bool is_key = km_metadata_find(object, CKA_KEY_TYPE) != NULL;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct key_template template;
 
     if (name.len == 0 || object->class_ == CKO_DATA)
@@ -437,7 +437,7 @@ static enum cli_exit create(const struct migration *migration, const struct soft
 static enum cli_exit check_readable(struct migration *migration,
                                     const struct softhsm_object *object, struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     migration->is_unreadable = false;
     if (object->metadata->class_ != CKO_DATA ||
@@ -454,7 +454,7 @@ static enum cli_exit check_readable(struct migration *migration,
 static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stored,
                                     struct km_error *error)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     KM_TRY(key_request_show(login, key_reference(stored->id, 0 /* version */), &reply, error));
 
@@ -496,8 +496,8 @@ static enum cli_exit prove(struct migration *migration, const struct softhsm_obj
 static enum cli_exit transfer(struct migration *migration, struct entry *entry,
                               const struct softhsm_object *object, struct outcome *outcome)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *found = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *created = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *found = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *created = NULL;
     const Kmw__Object *stored = NULL;
 
     enum cli_exit code = check_readable(migration, object, &outcome->error);

@@ -90,7 +90,7 @@ static enum cli_exit prove_by_encrypting(struct login *login, const Kmw__Object 
 {
     struct wrapping_key aes = {.key = key_reference(key->id, key->key_version),
                                .needs_hsm = key->needs_hsm};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     KM_TRY(key_request_gcm(login, &aes, NULL /* iv */, km_text_bytes(TEXT), &reply, error));
     if (!is_encryption_of(value, reply->use->data))
@@ -105,7 +105,7 @@ enum cli_exit key_prove(struct login *login, const Kmw__Object *key, ProtobufCBi
 {
     const Kmw__Attr *allowed = km_attr_find(key->attrs, key->n_attrs, CKA_ALLOWED_MECHANISMS);
     Kmw__KeyInfo info = KMW__KEY_INFO__INIT;
-    SIGNER_AUTO_CLOSE struct signer signer = {0};
+    KM_CLEANUP(signer_close) struct signer signer = {0};
 
     info.id = key->id;
     info.class_ = km_attr_ulong(key->attrs, key->n_attrs, CKA_CLASS, CKO_PRIVATE_KEY);

@@ -375,7 +375,7 @@ static enum cli_exit send_request(struct job *job, struct object *objects, size_
     ProtobufCBinaryData packed[KM_OBJECTS_PER_COMMAND];
     Kmw__KeyRestore body = KMW__KEY_RESTORE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     for (size_t i = 0; i < n; i++)
         if (!objects[i].is_refused)

@@ -70,7 +70,7 @@ enum cli_exit cli_secret_history(void)
         {0},
     };
     const struct cli_usage usage = {options, NULL, "db/password --token web"};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
     KM_TRY(fetch_versions(login_connect(), name, &reply));
@@ -84,7 +84,7 @@ enum cli_exit cli_secret_history(void)
 /* Exits if the user declines. */
 static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
 {
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     KM_TRY(fetch_versions(login, options->name, &reply));
 

@@ -105,7 +105,7 @@ static enum cli_exit store(struct login *login, const struct put_options *option
                            struct secret_update update)
 {
     struct km_error error = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     const Kmw__Object *object = NULL;
 
     update.checks_version = options->expected_version != NO_EXPECTATION;

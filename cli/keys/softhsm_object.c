@@ -7,6 +7,7 @@
 #include "cli/keys/softhsm_object.h"
 
 #include "common/crypto/curve_template.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "common/util/clock.h"

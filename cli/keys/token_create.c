@@ -26,7 +26,7 @@ static enum cli_exit send_request(struct km_client *client, const struct options
 {
     Kmw__TokenCreate body = KMW__TOKEN_CREATE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.label = (char *)opt->label;
     body.owner = (char *)opt->owner;
@@ -121,7 +121,7 @@ enum cli_exit cli_token_create(void)
 
     cli_parse(&usage);
 
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *token = NULL;
     struct km_error error = {0};
 

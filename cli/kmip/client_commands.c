@@ -215,7 +215,7 @@ static void report_sharing(struct login *login)
 {
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error error = {0};
     const char *last = "";
 

@@ -74,7 +74,7 @@ enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData
 {
     Kmw__IdentityExchange body = KMW__IDENTITY_EXCHANGE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_client *client = NULL;
     struct km_identity identity;
 

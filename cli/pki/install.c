@@ -202,7 +202,7 @@ static enum km_err configure(const struct job *job, const struct km_identity *id
 {
     char path[PKI_PATH_MAX];
     char pending[PKI_PATH_MAX + 16];
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     snprintf(path, sizeof(path), "%s/%s.conf", job->list.dir, id->name);
     snprintf(pending, sizeof(pending), "%s.pending", path);

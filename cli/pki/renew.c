@@ -98,7 +98,7 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
     Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
     Kmw__Request request = km_request_of(&body.base);
     struct km_client *client = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     X509 *cert = NULL;
     long long now_s = (long long)time(NULL);
 

@@ -205,7 +205,7 @@ static bool is_refused(struct workload *workload)
 {
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error ignored = {0};
     struct km_client_conf conf;
 

@@ -186,7 +186,7 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
 {
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     cli_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);

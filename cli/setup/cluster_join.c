@@ -156,7 +156,7 @@ static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData sea
 static enum cli_exit create_files(struct join *job)
 {
     struct km_error error = {0};
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     enum cli_exit code = send_claim(job, false /* is_ready */, &reply, &error);
     if (code != CLI_OK)

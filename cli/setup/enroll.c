@@ -217,7 +217,7 @@ static enum cli_exit request_certificate(struct enrollment *job)
     Kmw__Request request = km_request_of(&body.base);
     struct km_error error = {0};
     struct km_client *client = NULL;
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.public_key = identity_public_key(job->key);
     body.is_retry = job->is_retry;

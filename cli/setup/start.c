@@ -246,7 +246,7 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
     /* A server without a lease lists no members. */
     do {
         struct km_client *client = cluster_open_server(config, &server, ATTEMPT_MS, true);
-        CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
         if (!client)
             return CLI_CONF;

@@ -187,7 +187,7 @@ static enum cli_exit write_jwks(const struct command *command, BIO *out)
 
     for (size_t i = 0; i < command->versions->n_versions; i++) {
         const Kmw__KeyInfo *version = command->versions->versions[i];
-        SIGNER_AUTO_CLOSE struct signer key = {0};
+        KM_CLEANUP(signer_close) struct signer key = {0};
 
         if (!version->may_verify ||
             (command->version > 0 && command->version != version->key_version))

@@ -221,7 +221,7 @@ static enum cli_exit try_versions(const struct command *command, const Kmw__KeyS
     for (size_t i = versions->n_versions; i-- > 0;) {
         const Kmw__KeyInfo *version = versions->versions[i];
         const Kmw__KeyInfo *known = tried ? key_find_version(tried, version->key_version) : NULL;
-        SIGNER_AUTO_CLOSE struct signer signer = {0};
+        KM_CLEANUP(signer_close) struct signer signer = {0};
         struct km_error error = {0};
         bool is_valid = false;
 
@@ -254,7 +254,7 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
                                   ProtobufCBinaryData signature, uint32_t *ret)
 {
     const Kmw__Key key = key_reference(command->versions->key->id, 0 /* version */);
-    CLUSTER_AUTO_FREE Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
     KM_TRY(try_versions(command, command->versions, NULL, input, signature, ret));

@@ -10,6 +10,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/hex.h"
+#include "common/util/openssl_cleanup.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
 #include "module/core/new_template.h"
