@@ -27,9 +27,6 @@ const char *km_approval_final_state(struct km_store *store, const Kml__Approval 
 /* True if `who` (ROLE/NAME) requested the approval, with the key that has the fingerprint `key`. */
 bool km_approval_is_from(const Kml__Approval *approval, const char *who, ProtobufCBinaryData key);
 
-/* True if the approval is unused, or was used by `attempt`; see kml.ApprovalUse. */
-bool km_approval_admits(const Kml__Approval *approval, ProtobufCBinaryData attempt);
-
 /* Returns a copy of an approval, or NULL. The caller frees it with
  * kml__approval__free_unpacked(approval, NULL). */
 Kml__Approval *km_store_approval(struct km_store *store, uint64_t id);

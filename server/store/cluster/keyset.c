@@ -8,6 +8,7 @@
 #include "server/store/state/object.h"
 
 #include "server/object/hsm_seal_format.h"
+#include "common/util/try.h"
 #include "server/object/keyset_list.h"
 
 #include <inttypes.h>
@@ -36,8 +37,10 @@ static void list_sets(const struct km_state *state, struct km_keyset_list *ret)
             ret->n++;
 }
 
-static void count_records(const struct km_state *state, struct km_keyset_list *list)
+/* Like list_sets, and counts the records under each set. */
+static void count_sets(const struct km_state *state, struct km_keyset_list *list)
 {
+    list_sets(state, list);
     for (size_t i = 0; i < list->n; i++) {
         uint32_t number = list->sets[i].number;
 
@@ -50,9 +53,7 @@ static uint64_t count_records_below(const struct km_state *state, uint64_t numbe
     struct km_keyset_list list;
     uint64_t count = 0;
 
-    list_sets(state, &list);
-    count_records(state, &list);
-
+    count_sets(state, &list);
     for (size_t i = 0; i < list.n && list.sets[i].number < number; i++)
         count += list.sets[i].records;
     return count;
@@ -66,7 +67,7 @@ static uint32_t current_number(const Kml__ClusterState *cluster)
 bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryData *data)
 {
     struct km_keyset_list list;
-
+    KM_CLEANUP(km_message_freep)
     Kmh__Seal *seal = km_hsm_seal_decode(data->data, data->len, &km_xallocator);
 
     if (!seal)
@@ -74,11 +75,8 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
 
     list_sets(state, &list);
     const struct km_keyset_info *set = km_keyset_list_find(&list, seal->set);
-    bool is_listed = set && !set->is_retired && seal->set_id.len == KM_KEYSET_CHECK_LEN &&
-                     km_keyset_has_key(set, KM_KR_MAC, seal->set_id.data);
-
-    kmh__seal__free_unpacked(seal, NULL);
-    return is_listed;
+    return set && !set->is_retired && seal->set_id.len == KM_KEYSET_CHECK_LEN &&
+           km_keyset_has_key(set, KM_KR_MAC, seal->set_id.data);
 }
 
 /* --- commands --- */
@@ -132,45 +130,39 @@ static bool backup_needs_only(const Kml__BackupRecord *backup, const Kml__KeySet
     return true;
 }
 
-static bool may_retire(const struct km_state *state, uint32_t current, struct km_error *error)
+static bool may_retire(const struct km_state *state, uint32_t current, struct km_outcome *ret)
 {
     const Kml__ClusterState *cluster = state->cluster;
 
-    if (current == 0 || current != current_number(cluster)) {
-        km_error_set(error, "key set %u is not the current one; see keymoot hsm status", current);
-        return false;
-    }
+    if (current == 0 || current != current_number(cluster))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "key set %u is not the current one; see keymoot hsm status", current);
 
     uint64_t left = count_records_below(state, current);
-    if (left > 0) {
-        km_error_set(error,
-                     "%" PRIu64 " keys still need an older key set than %u; see keymoot hsm status",
-                     left, current);
-        return false;
-    }
+    if (left > 0)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "%" PRIu64
+                         " keys still need an older key set than %u; see keymoot hsm status",
+                         left, current);
 
     const Kml__KeySet *set = cluster->key_sets[cluster->n_key_sets - 1];
     if (backup_needs_only(cluster->last_backup, set))
         return true;
-
     if (backup_needs_only(cluster->pending_backup, set))
-        km_error_set(error, "no spare HSM is known to have key set %u; " KM_SPARE_REMEDY, current);
-    else
-        km_error_set(
-            error,
-            "there is no backup since all keys moved to key set %u; run keymoot backup create "
-            "--master-key FILE first",
-            current);
-    return false;
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "no spare HSM is known to have key set %u; " KM_SPARE_REMEDY, current);
+
+    return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                     "there is no backup since all keys moved to key set %u; run keymoot backup "
+                     "create --master-key FILE first",
+                     current);
 }
 
 bool km_apply_key_set_retire(struct km_state *state, const Kml__KeySetRetire *body,
                              struct km_outcome *ret)
 {
-    struct km_error cause = {0};
-
-    if (!may_retire(state, body->current, &cause))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED, "%s", cause.reason);
+    if (!may_retire(state, body->current, ret))
+        return false;
 
     for (size_t i = 0; i + 1 < state->cluster->n_key_sets; i++)
         state->cluster->key_sets[i]->is_retired = true;
@@ -206,8 +198,7 @@ void km_store_keysets(struct km_store *store, struct km_keyset_list *ret)
 void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret)
 {
     pthread_rwlock_rdlock(&store->lock);
-    list_sets(store->state, ret);
-    count_records(store->state, ret);
+    count_sets(store->state, ret);
     pthread_rwlock_unlock(&store->lock);
 }
 
@@ -229,8 +220,13 @@ bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *s
 
 bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_error *error)
 {
+    struct km_outcome outcome = {0};
+
     pthread_rwlock_rdlock(&store->lock);
-    bool is_allowed = may_retire(store->state, current, error);
+    bool is_allowed = may_retire(store->state, current, &outcome);
     pthread_rwlock_unlock(&store->lock);
+
+    if (!is_allowed)
+        km_error_set(error, "%s", outcome.error.reason);
     return is_allowed;
 }

@@ -221,9 +221,10 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
         after.is_generated = before->envelopes.len >= KM_MASTER_CHECK_LEN &&
                              km_master_check_is(after.check, before->envelopes.data);
         after.envelopes.len = 0;
+        if (after.n_old_keys > 0)
+            after.old_keys[0]->replaced_ms = state->time_ms;
     }
-    if (is_switch && after.n_old_keys > 0)
-        after.old_keys[0]->replaced_ms = state->time_ms;
+
     put_keys(state, &after);
     return true;
 }

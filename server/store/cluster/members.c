@@ -7,6 +7,7 @@
  */
 #include "server/store/store_members.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/store/cluster/cluster.h"
@@ -213,12 +214,11 @@ bool km_apply_server_revoke(struct km_state *state, const Kml__ServerRevoke *bod
 
 static bool notice_names(ProtobufCBinaryData packed, const Kml__ServerRecord *server)
 {
+    KM_CLEANUP(km_message_freep)
     Kmw__Revocation *notice = kmw__revocation__unpack(&km_xallocator, packed.len, packed.data);
-    bool is_match = notice && strcmp(notice->name, server->name) == 0 &&
-                    km_bytes_cmp(notice->tls_keys, server->tls_keys) == 0;
 
-    kmw__revocation__free_unpacked(notice, &km_xallocator);
-    return is_match;
+    return notice && strcmp(notice->name, server->name) == 0 &&
+           km_bytes_cmp(notice->tls_keys, server->tls_keys) == 0;
 }
 
 bool km_apply_server_notice(struct km_state *state, const Kml__ServerNotice *body,

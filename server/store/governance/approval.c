@@ -52,7 +52,8 @@ bool km_approval_is_from(const Kml__Approval *approval, const char *who, Protobu
     return strcmp(approval->requester, who) == 0 && km_bytes_cmp(approval->requester_key, key) == 0;
 }
 
-bool km_approval_admits(const Kml__Approval *approval, ProtobufCBinaryData attempt)
+/* True if the approval is unused, or was used by `attempt`; see kml.ApprovalUse. */
+static bool admits(const Kml__Approval *approval, ProtobufCBinaryData attempt)
 {
     return !approval->is_used || km_bytes_cmp(approval->attempt, attempt) == 0;
 }
@@ -69,13 +70,6 @@ static const Kml__Approval *get(const struct km_state *state, uint64_t id)
     uint64_t key = htobe64(id);
 
     return km_table_get(state, KM_TABLE_APPROVALS, &key, sizeof(key));
-}
-
-static void drop(struct km_state *state, uint64_t id)
-{
-    uint64_t key = htobe64(id);
-
-    km_table_remove(state, KM_TABLE_APPROVALS, &key, sizeof(key));
 }
 
 static bool is_open(const struct km_state *state, const Kml__Approval *approval)
@@ -113,13 +107,6 @@ static void count(struct share *share, const Kml__Approval *approval, bool is_fi
         share->oldest_finished = approval;
 }
 
-static bool is_requester_revoked(const struct km_state *state, const Kml__Approval *approval)
-{
-    const Kml__Credential requester = requester_of(approval);
-
-    return km_identity_standing(state, &requester) == KM_STANDING_REVOKED;
-}
-
 /* A workload can have any number of keys, so its replicas count as one identity. */
 static bool has_same_requester(const Kml__Approval *approval, const Kml__Approval *other)
 {
@@ -133,8 +120,9 @@ static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *valu
     struct survey *survey = arg;
     const Kml__Approval *approval = value;
     const Kml__Approval *wanted = survey->wanted;
+    const Kml__Credential requester = requester_of(approval);
     bool is_finished = approval->is_used || !is_open(survey->state, approval) ||
-                       is_requester_revoked(survey->state, approval);
+                       km_identity_standing(survey->state, &requester) == KM_STANDING_REVOKED;
 
     (void)key;
     survey->has_duplicate |= !is_finished && km_bytes_cmp(approval->digest, wanted->digest) == 0;
@@ -160,7 +148,8 @@ static bool make_room(struct km_state *state, const struct survey *survey, struc
                          "`keymoot approval list`, and reject some",
                          is_own_limit ? "identity" : "role", full->n);
 
-    drop(state, full->oldest_finished->id);
+    uint64_t key = htobe64(full->oldest_finished->id);
+    km_table_remove(state, KM_TABLE_APPROVALS, &key, sizeof(key));
     return true;
 }
 
@@ -281,7 +270,7 @@ bool km_apply_approval_use(struct km_state *state, const Kml__ApprovalUse *body,
     const Kml__Approval *stored = get(state, body->id);
     uint64_t retry_end_ms = time_after(state, KM_APPROVAL_RETRY_MS);
 
-    if (!stored || !is_open(state, stored) || !km_approval_admits(stored, body->attempt))
+    if (!stored || !is_open(state, stored) || !admits(stored, body->attempt))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the approval has just been used or ended");
     if (stored->is_used)
         return true;
@@ -324,7 +313,7 @@ static bool match_approval(void *arg, ProtobufCBinaryData key, const void *value
     (void)key;
     if (km_bytes_cmp(approval->digest, search->digest) != 0 ||
         !km_approval_is_open(approval, search->policy_version, search->now_ms) ||
-        !km_approval_admits(approval, search->attempt))
+        !admits(approval, search->attempt))
         return true;
 
     search->id = approval->id;

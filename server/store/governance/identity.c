@@ -292,13 +292,6 @@ static bool refuse_malformed(struct km_outcome *ret)
     return km_refuse(ret, CKR_ARGUMENTS_BAD, "malformed identity command");
 }
 
-static bool refuse_too_many_keys(struct km_outcome *ret)
-{
-    return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                     "%d keys of this identity are revoked already; revoke the whole identity",
-                     KM_IDENTITY_KEYS_MAX);
-}
-
 /* True for the commands that a suspended approver's requests can cause; see KM_ROW_SUSPENDED. */
 static bool is_part_of_vote(const Kml__Command *command)
 {
@@ -545,7 +538,9 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
 
     Kml__IdentityKey *entry = draft_key(&draft, body->key);
     if (!entry)
-        return refuse_too_many_keys(ret);
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "%d keys of this identity are revoked already; revoke the whole identity",
+                         KM_IDENTITY_KEYS_MAX);
 
     for (size_t i = 0; i < draft.record.n_keys; i++)
         if (invitation.may_replace && &draft.keys[i] != entry && !draft.keys[i].revocation)
@@ -638,18 +633,9 @@ enum km_err km_store_check_enrolled(struct km_store *store, const struct km_iden
 Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
                                                   const Kml__Credential *credential)
 {
-    Kml__ServerInvitation *copy = NULL;
-
     pthread_rwlock_rdlock(&store->lock);
     const Kml__ServerInvitation *record = km_server_invitation_find(store->state, credential);
-    if (record) {
-        uint8_t *packed = km_xcalloc(kml__server_invitation__get_packed_size(record));
-        size_t len = kml__server_invitation__pack(record, packed);
-
-        copy = kml__server_invitation__unpack(NULL, len, packed);
-        free(packed);
-    }
-
+    Kml__ServerInvitation *copy = record ? km_message_dup(&record->base) : NULL;
     pthread_rwlock_unlock(&store->lock);
     return copy;
 }

@@ -8,6 +8,7 @@
 
 #include <openssl/sha.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define INVITATIONS_MAX 64
 #define ADDRESS_MAX 767 /* bytes of a member's address string */
@@ -44,23 +45,14 @@ static bool remove_if_expired(void *arg, ProtobufCBinaryData name, const void *v
     return true;
 }
 
-static bool has_invitation(const struct km_state *state, const char *name)
+static const Kml__ServerInvitation *find(const struct km_state *state, const char *name)
 {
-    return km_table_get(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name)) != NULL;
-}
-
-/* Returns the id of an unfinished join, which may be in that server's files already, or 0. */
-static uint64_t unused_id(const struct km_state *state, const char *name)
-{
-    const Kml__ServerInvitation *old =
-        km_table_get(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name));
-
-    return old && !km_server_record(state->cluster, old->id) ? old->id : 0;
+    return km_table_get(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name));
 }
 
 static bool withdraw(struct km_state *state, const char *name, struct km_outcome *ret)
 {
-    if (!has_invitation(state, name))
+    if (!find(state, name))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "there is no invitation for server %s", name);
 
     km_table_remove(state, KM_TABLE_SERVER_INVITATIONS, name, strlen(name));
@@ -92,10 +84,13 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
                          "the master key is not the cluster's; see `keymoot master-key status`, "
                          "and name the right file with --master-key");
 
-    record.id = unused_id(state, body->name);
+    /* Keep the id of an unfinished join, which may be in that server's files already. */
+    const Kml__ServerInvitation *old = find(state, body->name);
+    if (old && !km_server_record(state->cluster, old->id))
+        record.id = old->id;
+
     km_table_each(state, KM_TABLE_SERVER_INVITATIONS, remove_if_expired, state);
-    if (!has_invitation(state, body->name) &&
-        state->tables[KM_TABLE_SERVER_INVITATIONS].n >= INVITATIONS_MAX)
+    if (!find(state, body->name) && state->tables[KM_TABLE_SERVER_INVITATIONS].n >= INVITATIONS_MAX)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "%d servers are invited already; withdraw an invitation", INVITATIONS_MAX);
 
@@ -120,8 +115,7 @@ static bool note_id(void *arg, ProtobufCBinaryData name, const void *value)
     const Kml__ServerInvitation *record = value;
 
     (void)name;
-    if (record->id > *highest)
-        *highest = record->id;
+    *highest = MAX(*highest, record->id);
     return true;
 }
 
@@ -131,8 +125,7 @@ static bool note_audit_id(void *arg, ProtobufCBinaryData key, const void *value)
     const Kml__AuditHead *head = value;
 
     (void)key;
-    if (head->server > *highest)
-        *highest = head->server;
+    *highest = MAX(*highest, head->server);
     return true;
 }
 
@@ -142,8 +135,7 @@ static uint64_t next_id(const struct km_state *state)
     uint64_t highest = 0;
 
     for (size_t i = 0; i < state->cluster->n_servers; i++)
-        if (state->cluster->servers[i]->id > highest)
-            highest = state->cluster->servers[i]->id;
+        highest = MAX(highest, state->cluster->servers[i]->id);
 
     /* A recovery clears the ids in those records, but keeps the former members' audit logs. */
     km_table_each(state, KM_TABLE_AUDIT_HEADS, note_audit_id, &highest);

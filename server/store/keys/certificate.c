@@ -8,6 +8,7 @@
 
 #include "common/crypto/cert.h"
 #include "common/pkcs11/attr.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/state/object.h"
 #include "server/store/store_series.h"
@@ -26,12 +27,12 @@
 static ProtobufCBinaryData attribute_of(ProtobufCBinaryData metadata, CK_ATTRIBUTE_TYPE wanted)
 {
     struct km_packed rest = {metadata.data, metadata.data + metadata.len};
-    struct km_packed value;
+    ProtobufCBinaryData value;
     uint64_t type;
 
     while (km_packed_read_attr(&rest, &type, &value))
-        if (type == wanted && value.at)
-            return km_bytes(value.at, (size_t)(value.end - value.at));
+        if (type == wanted && value.data)
+            return value;
 
     return km_text_bytes("");
 }
@@ -199,7 +200,7 @@ struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store,
 {
     struct km_certificate_expiry expiry = {0};
     struct survey survey = {store, now_s, &expiry, filter, arg, NULL};
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     size_t n = 0;
 
     if (km_store_tokens(store, &tokens, &n) != KM_OK)
@@ -211,6 +212,5 @@ struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store,
             1 + km_store_each_certificate(store, tokens[i].id, note_expiry, &survey);
     }
 
-    free(tokens);
     return expiry;
 }

@@ -184,8 +184,9 @@ bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *b
 
     if (body->wait_ms == 0)
         erase(state, token, body->ids, body->n_ids);
-    for (size_t i = 0; i < body->n_ids && body->wait_ms > 0; i++)
-        schedule(state, body, body->ids[i]);
+    else
+        for (size_t i = 0; i < body->n_ids; i++)
+            schedule(state, body, body->ids[i]);
 
     note_changes(state, token, body->ids, body->n_ids, ret);
     return true;

@@ -196,7 +196,7 @@ static void change_whole_key(struct km_state *state, struct km_token_state *toke
     if (!old)
         return;
 
-    Kml__Series *series = km_series_copy(old);
+    Kml__Series *series = km_xmessage_dup(&old->base);
 
     series->is_suspended = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
     km_series_put(state, series);

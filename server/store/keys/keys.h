@@ -27,10 +27,8 @@ struct km_state_name km_whole_key_state_name(const struct km_token_state *token,
                                              ProtobufCBinaryData id,
                                              const struct km_record *record);
 
-/* Returns a copy that can be edited, and that km_series_put frees. */
-Kml__Series *km_series_copy(const Kml__Series *series);
-
-/* Stores `series`, or removes it if it lists no object, and frees the argument. */
+/* Stores `series`, or removes it if it lists no object. Frees the argument, which is a copy from
+ * km_xmessage_dup. */
 void km_series_put(struct km_state *state, Kml__Series *series);
 
 /* Removes destroyed objects from their series, if they have one, and removes a series that has no

@@ -7,6 +7,7 @@
 #include "server/store/governance/governance.h"
 #include "server/store/keys/keys.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <assert.h>
@@ -21,13 +22,28 @@ static struct km_token_state *expect_token_of(const struct km_state *state,
     return km_expect_token(state, &id, instance, ret);
 }
 
-static bool expect_key_set(const struct km_state *state, const Kml__Object *object,
-                           struct km_outcome *ret)
+/* Returns a record for `object`, and the token instance that it names; or refuses and returns
+ * NULL. */
+static struct km_record *make_record(const struct km_state *state, const Kml__Object *object,
+                                     uint64_t *ret_instance, struct km_outcome *ret)
 {
-    if (!km_state_has_keyset_of(state, &object->seal))
-        return km_refuse(ret, CKR_FUNCTION_REJECTED,
-                         "the key is sealed under a retired or unknown HSM key set");
-    return true;
+    struct km_error cause = {0};
+
+    if (!km_state_has_keyset_of(state, &object->seal)) {
+        km_refuse(ret, CKR_FUNCTION_REJECTED,
+                  "the key is sealed under a retired or unknown HSM key set");
+        return NULL;
+    }
+    if (!km_expect_master_key(state, object, ret))
+        return NULL;
+
+    KM_CLEANUP(km_freep) struct km_record *record = km_record_alloc(object);
+    if (km_record_parse(record, ret_instance, &cause) != KM_OK) {
+        km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
+        return NULL;
+    }
+
+    return KM_TAKE(record);
 }
 
 struct creation {
@@ -51,16 +67,11 @@ static bool is_new(const struct km_state *state, const struct creation *creation
 static bool prepare_object(const struct km_state *state, const Kml__Object *object,
                            struct creation *creation, struct km_outcome *ret)
 {
-    struct km_record *record;
-    struct km_error cause = {0};
     uint64_t instance;
 
-    if (!expect_key_set(state, object, ret))
+    struct km_record *record = make_record(state, object, &instance, ret);
+    if (!record)
         return false;
-    if (!km_expect_master_key(state, object, ret))
-        return false;
-    if (km_record_new(object, &record, &instance, &cause) != KM_OK)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
 
     creation->records[creation->n++] = record;
     km_record_set_created(record, state->index);
@@ -328,19 +339,15 @@ static bool charge_replacement(struct km_state *state, const struct km_record *o
 bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body,
                              struct km_outcome *ret)
 {
-    struct km_record *record = NULL;
     struct km_token_state *token = NULL;
-    struct km_error cause = {0};
     uint64_t instance;
 
     if (!body->object)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has no object");
-    if (!expect_key_set(state, body->object, ret))
+
+    struct km_record *record = make_record(state, body->object, &instance, ret);
+    if (!record)
         return false;
-    if (!km_expect_master_key(state, body->object, ret))
-        return false;
-    if (km_record_new(body->object, &record, &instance, &cause) != KM_OK)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "%s", cause.reason);
 
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
     const ProtobufCBinaryData id = km_bytes(record->object.id, KM_ID_LEN);

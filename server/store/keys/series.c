@@ -18,6 +18,14 @@ const Kml__Series *km_series_find(const struct km_state *state, const uint8_t *i
     return km_table_get(state, KM_TABLE_SERIES, id, id_len);
 }
 
+/* Returns the series that contains the object `id`, or NULL. */
+static const Kml__Series *linked_series(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+
+    return link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+}
+
 Kml__SeriesVersion *km_series_version(const Kml__Series *series, uint32_t number)
 {
     for (size_t i = series->n_versions; i-- > 0;)
@@ -62,20 +70,9 @@ bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_
 bool km_series_is_current(const struct km_state *state, const uint8_t id[KM_ID_LEN])
 {
     const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-    const Kml__Series *series =
-        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+    const Kml__Series *series = linked_series(state, id);
 
     return series && series->current == link->number;
-}
-
-/* Returns the series that has this id or contains the object with this id, or NULL. */
-static const Kml__Series *series_of(const struct km_state *state, const uint8_t id[KM_ID_LEN])
-{
-    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-
-    if (link)
-        return km_series_find(state, link->series.data, link->series.len);
-    return km_series_find(state, id, KM_ID_LEN);
 }
 
 struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN])
@@ -87,7 +84,7 @@ struct km_version km_store_version_of(struct km_store *store, const uint8_t id[K
     pthread_rwlock_rdlock(&store->lock);
     const Kml__VersionLink *link =
         km_table_get(store->state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-    const Kml__Series *series = link ? series_of(store->state, id) : NULL;
+    const Kml__Series *series = link ? linked_series(store->state, id) : NULL;
     const Kml__SeriesVersion *version = series ? km_series_version(series, link->number) : NULL;
 
     if (version && series->id.len == KM_ID_LEN) {
@@ -128,8 +125,10 @@ static struct km_record *find_version_record(const struct km_state *state,
                                              const uint8_t id[KM_ID_LEN], uint32_t number)
 {
     struct km_record *named = km_record_find(state, id, KM_ID_LEN);
-    const Kml__Series *series = series_of(state, id);
+    const Kml__Series *series = linked_series(state, id);
 
+    if (!series)
+        series = km_series_find(state, id, KM_ID_LEN);
     if (!series)
         return number == 1 ? named : NULL;
 
@@ -150,12 +149,9 @@ const struct km_object *km_store_version_object(struct km_store *store, const ui
                                                 uint32_t number)
 {
     pthread_rwlock_rdlock(&store->lock);
-    struct km_record *record = find_version_record(store->state, id, number);
-    if (record)
-        atomic_fetch_add(&record->refs, 1);
+    const struct km_object *object = km_record_ref(find_version_record(store->state, id, number));
     pthread_rwlock_unlock(&store->lock);
-
-    return record ? &record->object : NULL;
+    return object;
 }
 
 /* --- the names of state entries --- */
@@ -195,18 +191,6 @@ struct km_state_name km_whole_key_state_name(const struct km_token_state *token,
 }
 
 /* --- changing a series --- */
-
-Kml__Series *km_series_copy(const Kml__Series *series)
-{
-    size_t len = kml__series__get_packed_size(series);
-    uint8_t *packed = km_xcalloc(len + 1);
-
-    kml__series__pack(series, packed);
-
-    Kml__Series *copy = kml__series__unpack(&km_xallocator, len, packed);
-    free(packed);
-    return copy;
-}
 
 const Kml__Series *km_series_used_numbers(const struct km_state *state, const Kml__Series *series)
 {
@@ -271,7 +255,7 @@ static void unlist_object(Kml__SeriesVersion *version, ProtobufCBinaryData id)
 static void remove_from_series(struct km_state *state, const Kml__Series *old,
                                const ProtobufCBinaryData *ids, size_t n)
 {
-    Kml__Series *series = km_series_copy(old);
+    Kml__Series *series = km_xmessage_dup(&old->base);
 
     for (size_t i = 0; i < n; i++) {
         const Kml__VersionLink *link =
@@ -294,10 +278,7 @@ static void remove_from_series(struct km_state *state, const Kml__Series *old,
 void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData *ids, size_t n)
 {
     for (size_t i = 0; i < n; i++) {
-        const Kml__VersionLink *link =
-            km_table_get(state, KM_TABLE_VERSION_LINKS, ids[i].data, ids[i].len);
-        const Kml__Series *series =
-            link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+        const Kml__Series *series = linked_series(state, ids[i].data);
 
         if (series)
             remove_from_series(state, series, ids + i, n - i);
@@ -306,10 +287,7 @@ void km_series_remove_objects(struct km_state *state, const ProtobufCBinaryData 
 
 size_t km_series_erase(struct km_state *state, const uint8_t id[KM_ID_LEN])
 {
-    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
-    const Kml__Series *series =
-        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
-
+    const Kml__Series *series = linked_series(state, id);
     if (!series)
         return 0;
 

@@ -22,15 +22,6 @@
 #define GAP_CHOICES 1000u
 #define NUMBER_MAX (INT32_MAX - GAP_UNIT * (GAP_CHOICES + 2))
 
-static ProtobufCBinaryData copy_bytes(const void *data, size_t len)
-{
-    ProtobufCBinaryData copy = {len, km_xcalloc(len + 1)};
-
-    if (len > 0)
-        memcpy(copy.data, data, len);
-    return copy;
-}
-
 static void make_current(Kml__Series *series, Kml__SeriesVersion *version)
 {
     series->current = version->number;
@@ -239,7 +230,7 @@ static void link_object(struct km_state *state, const Kml__Series *series,
     link.number = version->number;
     km_table_put(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN, &link.base);
     version->ids = km_xrealloc(version->ids, (version->n_ids + 1) * sizeof(*version->ids));
-    version->ids[version->n_ids++] = copy_bytes(id, KM_ID_LEN);
+    version->ids[version->n_ids++] = km_xbytes_dup(id, KM_ID_LEN);
 }
 
 static void continue_numbers(const struct km_state *state, Kml__Series *series,
@@ -248,7 +239,7 @@ static void continue_numbers(const struct km_state *state, Kml__Series *series,
     const char *label = km_token_find(state, secret->object.token, KM_ID_LEN)->token.label;
     const struct km_state_name name = km_secret_state_name_of_hash(label, secret->label_hash);
 
-    series->name_hash = copy_bytes(name.id, NAME_HASH_LEN);
+    series->name_hash = km_xbytes_dup(name.id, NAME_HASH_LEN);
 
     const Kml__Series *used = km_series_used_numbers(state, series);
     if (used) {
@@ -265,7 +256,7 @@ static Kml__Series *new_series(ProtobufCBinaryData id, Kml__Series__Mode mode,
     empty.id = id;
     empty.token = km_bytes(record->object.token, KM_ID_LEN);
     empty.mode = mode;
-    return km_series_copy(&empty);
+    return km_xmessage_dup(&empty.base);
 }
 
 static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *body,
@@ -281,7 +272,7 @@ static Kml__Series *begin_series(struct km_state *state, const Kml__NewVersion *
     Kml__SeriesVersion *first = append_version(state, series, body->first->creator);
     const struct km_record *key = km_record_find(state, body->series.data, KM_ID_LEN);
 
-    series->first_name = copy_bytes(&key->object.state_name, sizeof(key->object.state_name));
+    series->first_name = km_xbytes_dup(&key->object.state_name, sizeof(key->object.state_name));
     first->created_ms = body->first->created_ms;
     first->created_index = key->created_index;
     for (size_t i = 0; i < body->first->n_ids; i++)
@@ -296,7 +287,7 @@ void km_series_add_version(struct km_state *state, const Kml__NewVersion *body,
                            struct km_record *const *records, size_t n)
 {
     const Kml__Series *old = km_series_find(state, body->series.data, body->series.len);
-    Kml__Series *series = old ? km_series_copy(old) : begin_series(state, body, records[0]);
+    Kml__Series *series = old ? km_xmessage_dup(&old->base) : begin_series(state, body, records[0]);
     Kml__SeriesVersion *version = append_version(state, series, body->creator);
     bool is_first = series->current == 0;
 
@@ -335,7 +326,7 @@ bool km_apply_version_promote(struct km_state *state, const Kml__VersionPromote 
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the current version is suspended or revoked; ask an officer");
 
-    Kml__Series *series = km_series_copy(old);
+    Kml__Series *series = km_xmessage_dup(&old->base);
 
     make_current(series, km_series_version(series, body->number));
     note_change(state, series);
@@ -499,7 +490,7 @@ static Kml__Series *restore_series(struct km_state *state, const Kml__VersionPla
     if (first != record && is_in_token(first, record->object.token) && !is_linked(state, first))
         link_first(state, series, first);
 
-    series->first_name = copy_bytes(place->first_name.data, place->first_name.len);
+    series->first_name = km_xbytes_dup(place->first_name.data, place->first_name.len);
     series->current = series->newest = place->current;
     series->newest_index = 0;
     return series;
@@ -517,7 +508,7 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
         return;
 
     /* A second public key of one version stays outside the series, as a copy does. */
-    Kml__Series *series = old ? km_series_copy(old) : restore_series(state, place, record);
+    Kml__Series *series = old ? km_xmessage_dup(&old->base) : restore_series(state, place, record);
     if (is_linked(state, record) || !has_room(state, series, place->number, &record->object)) {
         km_series_put(state, series);
         return;
@@ -588,7 +579,7 @@ static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *va
     if (!has_change)
         return true;
 
-    Kml__Series *series = km_series_copy(old);
+    Kml__Series *series = km_xmessage_dup(&old->base);
 
     for (size_t i = 0; i < series->n_versions; i++) {
         Kml__SeriesVersion *version = series->versions[i];

@@ -10,6 +10,7 @@
  *
  * Commands are applied on the event loop thread, under the store's write lock.
  */
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/governance/governance.h"
@@ -23,7 +24,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define KM_COMMAND(NAME, member, type, level)                                     \
+#define KM_COMMAND(NAME, member, type, level, flags)                              \
     static bool run_##member(struct km_state *state, const Kml__Command *command, \
                              struct km_outcome *ret)                              \
     {                                                                             \
@@ -32,14 +33,27 @@
 #include "server/store/command.def"
 #undef KM_COMMAND
 
+/* The flags of command.def. */
+enum {
+    /* The command has no secret that the state lacks, and removes none except through
+     * km_record_drop. */
+    NO_SECRETS = 1,
+
+    /* The handler honors km_outcome.trial. The other commands of dry runs are refused only if
+     * another change overtakes them. */
+    HAS_TRIAL = 2,
+};
+
 struct row {
     Kml__Command__BodyCase body;
     uint32_t level;
+    unsigned flags;
     bool (*run)(struct km_state *state, const Kml__Command *command, struct km_outcome *ret);
 };
 
 static const struct row rows[] = {
-#define KM_COMMAND(NAME, member, type, level) {KML__COMMAND__BODY_##NAME, level, run_##member},
+#define KM_COMMAND(NAME, member, type, level, flags) \
+    {KML__COMMAND__BODY_##NAME, level, flags, run_##member},
 #include "server/store/command.def"
 #undef KM_COMMAND
 };
@@ -64,14 +78,12 @@ static bool object_has_unknown(const Kml__Object *object)
     if (object->charged_to.len > 0 || object->created_index != 0) /* defined in snapshots only */
         return true;
 
+    KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata =
         kml__metadata__unpack(&km_xallocator, object->metadata.len, object->metadata.data);
-    if (!metadata)
-        return false; /* the handler refuses it */
 
-    bool has_unknown = km_has_unknown_fields(&metadata->base);
-    kml__metadata__free_unpacked(metadata, &km_xallocator);
-    return has_unknown;
+    /* The handler refuses metadata that cannot be unpacked. */
+    return metadata && km_has_unknown_fields(&metadata->base);
 }
 
 static bool any_object_has_unknown(const Kml__Command *command)
@@ -115,17 +127,13 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
     if (len > KM_COMMAND_MAX)
         return km_fail(error, KM_ERR_CORRUPT, "command too large");
 
+    KM_CLEANUP(km_message_freep)
     Kml__Command *command = kml__command__unpack(&km_xallocator, len, data);
     if (!command)
         return km_fail(error, KM_ERR_CORRUPT, "malformed command");
 
-    enum km_err err = check_command(command, feature_level, error);
-    if (err) {
-        kml__command__free_unpacked(command, &km_xallocator);
-        return err;
-    }
-
-    *ret = command;
+    KM_TRY(check_command(command, feature_level, error));
+    *ret = KM_TAKE(command);
     return KM_OK;
 }
 
@@ -143,18 +151,10 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
     if (outcome->n_ids)
         result->ids = km_xcalloc(outcome->n_ids * sizeof(result->ids[0]));
 
-    for (; result->n_ids < outcome->n_ids; result->n_ids++) {
-        ProtobufCBinaryData *id = &result->ids[result->n_ids];
-        id->data = km_xcalloc(KM_ID_LEN);
-        id->len = KM_ID_LEN;
-        memcpy(id->data, outcome->ids[result->n_ids], KM_ID_LEN);
-    }
-
-    if (outcome->session_half.len > 0) {
-        result->session_half.data = km_xcalloc(outcome->session_half.len);
-        result->session_half.len = outcome->session_half.len;
-        memcpy(result->session_half.data, outcome->session_half.data, outcome->session_half.len);
-    }
+    for (size_t i = 0; i < outcome->n_ids; i++)
+        result->ids[result->n_ids++] = km_xbytes_dup(outcome->ids[i], KM_ID_LEN);
+    if (outcome->session_half.len > 0)
+        result->session_half = km_xbytes_dup(outcome->session_half.data, outcome->session_half.len);
 
     return result;
 }
@@ -230,52 +230,13 @@ bool km_apply_tick(struct km_state *state, const Kml__Tick *body, struct km_outc
     return true;
 }
 
-/* False if the command has no secret that the state lacks, and removes none except through
- * km_record_drop. Even a refused or repeated command leaves its content in the log. */
+/* True if the log may now have a secret that the state lacks. Even a refused or repeated command
+ * leaves its content in the log. */
 static bool may_leave_secrets(const Kml__Command *command, bool has_succeeded)
 {
-    switch (command->body_case) {
-    case KML__COMMAND__BODY_OBJECT_CREATE:
+    if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
         return !has_succeeded || command->object_create->session_half.len > 0;
-    case KML__COMMAND__BODY_ALERT_CLEAR:
-    case KML__COMMAND__BODY_ALERT_RAISE:
-    case KML__COMMAND__BODY_APPROVAL_REQUEST:
-    case KML__COMMAND__BODY_APPROVAL_USE:
-    case KML__COMMAND__BODY_APPROVAL_VOTE:
-    case KML__COMMAND__BODY_AUDIT_HEAD:
-    case KML__COMMAND__BODY_AUTO_PROMOTE:
-    case KML__COMMAND__BODY_BACKUP_RECORD:
-    case KML__COMMAND__BODY_CLIENT_REGISTER:
-    case KML__COMMAND__BODY_CREATION_FENCE:
-    case KML__COMMAND__BODY_DESTRUCTION_CANCEL:
-    case KML__COMMAND__BODY_FEATURE_LEVEL:
-    case KML__COMMAND__BODY_HISTORY_BEGIN:
-    case KML__COMMAND__BODY_IDENTITY_ENROLL:
-    case KML__COMMAND__BODY_IDENTITY_INVITE:
-    case KML__COMMAND__BODY_IDENTITY_REVOKE:
-    case KML__COMMAND__BODY_IDENTITY_SEEN:
-    case KML__COMMAND__BODY_KEY_SET_SPARE:
-    case KML__COMMAND__BODY_KEY_STATE:
-    case KML__COMMAND__BODY_LEASE_SETTLED:
-    case KML__COMMAND__BODY_MASTER_KEY_REPORT:
-    case KML__COMMAND__BODY_OBJECTS_USED:
-    case KML__COMMAND__BODY_OBJECT_DESTROY:
-    case KML__COMMAND__BODY_PIN_ATTEMPT:
-    case KML__COMMAND__BODY_POLICY_CHANGE:
-    case KML__COMMAND__BODY_SERVER_BIND:
-    case KML__COMMAND__BODY_SERVER_CLAIM:
-    case KML__COMMAND__BODY_SERVER_INVITE:
-    case KML__COMMAND__BODY_SERVER_MOVE:
-    case KML__COMMAND__BODY_SERVER_NOTICE:
-    case KML__COMMAND__BODY_SETTINGS_CHANGE:
-    case KML__COMMAND__BODY_TICK:
-    case KML__COMMAND__BODY_TOKEN_SET:
-    case KML__COMMAND__BODY_TOKEN_UNLOCK:
-    case KML__COMMAND__BODY_VERSION_PROMOTE:
-        return false;
-    default:
-        return true;
-    }
+    return !(row_of(command)->flags & NO_SECRETS);
 }
 
 /* Returns false if the command was refused or is a retry. */
@@ -306,28 +267,13 @@ static bool execute(struct km_state *state, const Kml__Command *command, Kml__Re
     return outcome.error.rv == CKR_OK;
 }
 
-/* True if the handler honors km_outcome.trial. The other commands of dry runs are refused only if
- * another change overtakes them. */
-static bool has_trial(const Kml__Command *command)
-{
-    switch (command->body_case) {
-    case KML__COMMAND__BODY_APPROVAL_VOTE:
-    case KML__COMMAND__BODY_IDENTITY_REVOKE:
-    case KML__COMMAND__BODY_KEY_STATE:
-    case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
-    case KML__COMMAND__BODY_OBJECT_CREATE:
-        return true;
-    default:
-        return false;
-    }
-}
-
 bool km_store_try(struct km_store *store, const Kml__Command *command, struct km_trial *ret)
 {
+    const struct row *row = row_of(command);
     struct km_outcome outcome = {.trial = ret};
 
     *ret = (struct km_trial){0};
-    if (!has_trial(command))
+    if (!row || !(row->flags & HAS_TRIAL))
         return true;
 
     /* Other readers share the state, so set the command and the time in a shallow copy. */
@@ -335,7 +281,7 @@ bool km_store_try(struct km_store *store, const Kml__Command *command, struct km
     struct km_state view = *store->state;
     view.command = command;
     view.time_ms = command->time_ms;
-    bool is_accepted = row_of(command)->run(&view, command, &outcome);
+    bool is_accepted = row->run(&view, command, &outcome);
     pthread_rwlock_unlock(&store->lock);
 
     ret->error = outcome.error;

@@ -31,11 +31,6 @@ struct reader {
     bool has_digest;
 };
 
-static void free_message(ProtobufCMessage **message)
-{
-    protobuf_c_message_free_unpacked(*message, &km_xallocator);
-}
-
 /* Unpacks one message, which the caller frees, also after a failure. Returns KM_ERR_VERSION if it
  * has unknown fields. */
 static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
@@ -62,7 +57,7 @@ static void take_record(struct reader *r, struct km_record *record)
 
 static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
 {
-    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
+    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
 
     KM_TRY(unpack(&kml__object__descriptor, data, len, &message));
     take_record(r, km_record_alloc((const Kml__Object *)message));
@@ -82,12 +77,9 @@ struct slice {
 static void *parse_slice(void *arg)
 {
     struct slice *slice = arg;
-    enum km_err err = KM_OK;
 
-    for (struct km_addition *at = slice->at; at < slice->end && !err; at++)
-        err = km_record_parse(at->record, &at->instance, NULL);
-
-    slice->err = err;
+    for (struct km_addition *at = slice->at; at < slice->end && !slice->err; at++)
+        slice->err = km_record_parse(at->record, &at->instance, NULL);
     return NULL;
 }
 
@@ -172,7 +164,7 @@ static enum km_err add_objects(struct reader *r)
 
 static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
 {
-    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
+    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
 
     KM_TRY(unpack(&kml__client__descriptor, data, len, &message));
 
@@ -186,7 +178,7 @@ static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t 
 
 static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t len)
 {
-    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
+    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
 
     KM_TRY(unpack(&kml__cluster_state__descriptor, data, len, &message));
 
@@ -220,7 +212,7 @@ static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCB
 
 static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, size_t len)
 {
-    KM_CLEANUP(free_message) ProtobufCMessage *message = NULL;
+    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
 
     KM_TRY(unpack(&kml__table_entry__descriptor, data, len, &message));
 

@@ -66,29 +66,19 @@ static void put_bytes(struct writer *w, unsigned field, const void *data, size_t
     put(w, data, len);
 }
 
-static size_t bytes_size(size_t len)
+/* Returns the size of a field of `len` bytes, with its tag and length. */
+static size_t field_size(size_t len)
 {
     uint8_t scratch[10];
-    return len ? 1 + km_varint_write(scratch, len) + len : 0;
+    return 1 + km_varint_write(scratch, len) + len;
 }
 
-/* Writes a nested message as a field. */
-static void put_message(struct writer *w, unsigned field, const ProtobufCMessage *message)
+/* Writes the fields of a message, without a tag. */
+static void put_fields(struct writer *w, const ProtobufCMessage *message)
 {
-    size_t len = protobuf_c_message_get_packed_size(message);
-
-    put_tag(w, field, len);
-    uint8_t *out = reserve(w, len);
+    uint8_t *out = reserve(w, protobuf_c_message_get_packed_size(message));
     if (out)
         protobuf_c_message_pack(message, out);
-}
-
-/* Writes the nonzero scalar fields of a snapshot. */
-static void put_scalars(struct writer *w, const Kml__Snapshot *scalars)
-{
-    uint8_t *out = reserve(w, kml__snapshot__get_packed_size(scalars));
-    if (out)
-        kml__snapshot__pack(scalars, out);
 }
 
 struct part_list {
@@ -101,20 +91,8 @@ static void add_object(void *arg, struct km_tree_node *node)
 {
     struct part_list *list = arg;
     struct km_record *record = KM_TREE_OF(node, struct km_record, by_id);
-    atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
+    km_record_ref(record);
     list->parts[list->n++] = (struct km_snapshot_part){record->bytes, record->len};
-}
-
-/* Returns a Client message without the results, which are its last field. */
-static Kml__Client client_message(const struct km_client_session *client)
-{
-    Kml__Client message = KML__CLIENT__INIT;
-
-    message.session = client->session;
-    message.identity = client->group->identity;
-    message.last_ms = client->last_ms;
-    message.acked = client->floor;
-    return message;
 }
 
 static Kml__ClientResult result_message(const struct km_client_result *result)
@@ -129,40 +107,39 @@ static Kml__ClientResult result_message(const struct km_client_result *result)
 static size_t result_size(const struct km_client_result *result)
 {
     const Kml__ClientResult message = result_message(result);
-    uint8_t scratch[10];
-    return kml__client_result__get_packed_size(&message) + 1 +
-           km_varint_write(scratch, result->len) + result->len;
+    return kml__client_result__get_packed_size(&message) + field_size(result->len);
 }
 
 static void put_client(void *arg, struct km_tree_node *node)
 {
     struct writer *w = arg;
     const struct km_client_session *client = KM_TREE_OF(node, struct km_client_session, by_session);
-    const Kml__Client message = client_message(client);
-    size_t own = kml__client__get_packed_size(&message);
-    size_t len = own;
+    Kml__Client message = KML__CLIENT__INIT;
 
+    message.session = client->session;
+    message.identity = client->group->identity;
+    message.last_ms = client->last_ms;
+    message.acked = client->floor;
+
+    /* The results are the last field, and are packed already. */
+    size_t len = kml__client__get_packed_size(&message);
     for (size_t i = 0; i < client->n; i++)
-        len += bytes_size(result_size(client->results[i]));
+        len += field_size(result_size(client->results[i]));
     put_tag(w, KM_SNAPSHOT_CLIENTS, len);
-
-    uint8_t *out = reserve(w, own);
-    if (out)
-        kml__client__pack(&message, out);
+    put_fields(w, &message.base);
 
     for (size_t i = 0; i < client->n; i++) {
         const Kml__ClientResult result = result_message(client->results[i]);
         put_tag(w, CLIENT_RESULTS, result_size(client->results[i]));
-        out = reserve(w, kml__client_result__get_packed_size(&result));
-        if (out)
-            kml__client_result__pack(&result, out);
+        put_fields(w, &result.base);
         put_bytes(w, CLIENT_RESULT_RESULT, client->results[i]->packed, client->results[i]->len);
     }
 }
 
 static void put_table_entry(void *arg, const Kml__TableEntry *entry)
 {
-    put_message(arg, KM_SNAPSHOT_ENTRIES, &entry->base);
+    put_tag(arg, KM_SNAPSHOT_ENTRIES, kml__table_entry__get_packed_size(entry));
+    put_fields(arg, &entry->base);
 }
 
 void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
@@ -193,7 +170,7 @@ enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part *
     first.feature_level = state->feature_level;
     first.next_slot = state->next_slot;
     put(&before, km_snapshot_magic, sizeof(km_snapshot_magic));
-    put_scalars(&before, &first);
+    put_fields(&before, &first.base);
     km_tables_encode(state, put_table_entry, &before);
     km_tree_each(state->clients, put_client, &after);
     put_bytes(&after, KM_SNAPSHOT_DIGEST, digest, sizeof(digest));

@@ -35,21 +35,6 @@ static void notify_removed(struct km_store *store)
         store->on_removed(store->on_removed_arg);
 }
 
-static int lock_init(pthread_rwlock_t *lock)
-{
-    pthread_rwlockattr_t attr;
-    int rc = pthread_rwlockattr_init(&attr);
-
-    if (rc)
-        return rc;
-
-    rc = pthread_rwlockattr_setkind_np(&attr, PTHREAD_RWLOCK_PREFER_WRITER_NONRECURSIVE_NP);
-    if (!rc)
-        rc = pthread_rwlock_init(lock, &attr);
-    pthread_rwlockattr_destroy(&attr);
-    return rc;
-}
-
 struct km_store *km_store_new(void)
 {
     struct km_store *store = calloc(1, sizeof(*store));
@@ -57,12 +42,12 @@ struct km_store *km_store_new(void)
         return NULL;
 
     store->state = km_state_new();
-    if (!store->state || lock_init(&store->lock)) {
-        km_state_free(store->state);
+    if (!store->state) {
         free(store);
         return NULL;
     }
 
+    store->lock = (pthread_rwlock_t)PTHREAD_RWLOCK_WRITER_NONRECURSIVE_INITIALIZER_NP;
     publish(store);
     return store;
 }
@@ -80,18 +65,15 @@ void km_store_free(struct km_store *store)
 enum km_err km_store_check(const struct km_store *store, const uint8_t *data, size_t len,
                            struct km_error *error)
 {
-    Kml__Command *command = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Command *command = NULL;
 
-    KM_TRY(km_command_decode(data, len, km_store_feature_level(store), &command, error));
-
-    kml__command__free_unpacked(command, &km_xallocator);
-    return KM_OK;
+    return km_command_decode(data, len, km_store_feature_level(store), &command, error);
 }
 
 enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t *data, size_t len,
                            Kml__Result **ret)
 {
-    Kml__Command *command = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Command *command = NULL;
 
     if (index <= store->state->index)
         return KM_ERR_CORRUPT;
@@ -103,8 +85,6 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
     publish(store);
     notify_removed(store);
     pthread_rwlock_unlock(&store->lock);
-
-    kml__command__free_unpacked(command, &km_xallocator);
     return KM_OK;
 }
 
@@ -124,10 +104,13 @@ uint64_t km_store_object_bytes(const struct km_store *store)
     return store->state->object_bytes;
 }
 
-static enum km_err join(struct km_snapshot_part *parts, size_t n, uint8_t **ret, size_t *ret_len)
+enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret_len)
 {
+    struct km_snapshot_part *parts;
+    size_t n;
     size_t len = 0;
 
+    KM_TRY(km_store_snapshot_parts(store, &parts, &n));
     for (size_t i = 0; i < n; i++)
         len += parts[i].len;
 
@@ -145,15 +128,6 @@ static enum km_err join(struct km_snapshot_part *parts, size_t n, uint8_t **ret,
     *ret = data;
     *ret_len = len;
     return KM_OK;
-}
-
-enum km_err km_store_snapshot(struct km_store *store, uint8_t **ret, size_t *ret_len)
-{
-    struct km_snapshot_part *parts;
-    size_t n;
-
-    KM_TRY(km_store_snapshot_parts(store, &parts, &n));
-    return join(parts, n, ret, ret_len);
 }
 
 void km_store_end_history(struct km_store *store, bool is_recovery)
@@ -294,25 +268,20 @@ enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t n
                             const char *identity, const uint8_t hash[32], Kml__Result **ret)
 {
     struct km_client_result *first = NULL;
-    enum km_err err = KM_ERR_DENIED;
-    Kml__Result *result = NULL;
 
     pthread_rwlock_rdlock(&store->lock);
-    switch (km_client_classify(store->state, session, number, identity, hash, KM_DIGEST_LEN, &first,
-                               NULL)) {
-    case KM_CLIENT_NEW:
-        err = KM_ERR_NOT_FOUND;
-        break;
-    case KM_CLIENT_DONE:
-        result = kml__result__unpack(NULL, first->len, first->packed);
-        err = result ? KM_OK : KM_ERR_NOMEM;
-        break;
-    case KM_CLIENT_REFUSED:
-        break;
-    }
-
+    enum km_request_status status = km_client_classify(store->state, session, number, identity,
+                                                       hash, KM_DIGEST_LEN, &first, NULL);
+    Kml__Result *result = first ? kml__result__unpack(NULL, first->len, first->packed) : NULL;
     pthread_rwlock_unlock(&store->lock);
-    if (!err)
-        *ret = result;
-    return err;
+
+    if (status == KM_CLIENT_NEW)
+        return KM_ERR_NOT_FOUND;
+    if (status == KM_CLIENT_REFUSED)
+        return KM_ERR_DENIED;
+    if (!result)
+        return KM_ERR_NOMEM;
+
+    *ret = result;
+    return KM_OK;
 }

@@ -151,11 +151,6 @@ static struct km_client_session *client_insert(struct km_state *state, uint64_t 
     return client;
 }
 
-static struct km_client_session *least_recently_used(struct km_tree_node *idle)
-{
-    return KM_TREE_OF(km_tree_first(idle), struct km_client_session, by_idle);
-}
-
 static struct km_client_session *least_recently_used_of(const struct km_client_group *group)
 {
     return KM_TREE_OF(km_tree_first(group->idle), struct km_client_session, by_group_idle);
@@ -181,18 +176,6 @@ static struct km_client_session *choose_eviction(const struct km_state *state,
     return least_recently_used_of(group);
 }
 
-/* Registers a session for `identity`, evicting another one if a limit is reached. */
-static struct km_client_session *add_client(struct km_state *state, uint64_t session,
-                                            const char *identity)
-{
-    const struct km_client_group *group = group_find(state, identity);
-    if (group && group->n >= KM_CLIENTS_PER_IDENTITY)
-        km_client_drop(state, least_recently_used_of(group));
-    else if (state->n_clients >= KM_CLIENTS_MAX)
-        km_client_drop(state, choose_eviction(state, group));
-    return client_insert(state, session, identity, state->time_ms, 0 /* floor */);
-}
-
 static void result_free(struct km_state *state, struct km_client_session *client,
                         struct km_client_result *result)
 {
@@ -213,7 +196,8 @@ static void client_free(struct km_state *state, struct km_client_session *client
     free(client);
 }
 
-void km_client_drop(struct km_state *state, struct km_client_session *client)
+/* Removes and frees a session with its cached results. */
+static void client_drop(struct km_state *state, struct km_client_session *client)
 {
     struct km_client_group *group = client->group;
 
@@ -235,19 +219,20 @@ void km_client_trim(struct km_state *state, const char *identity)
 
     while ((group = group_find(state, identity)) &&
            group->result_bytes > KM_RESULT_BYTES_PER_IDENTITY)
-        km_client_drop(state, least_recently_used_of(group));
+        client_drop(state, least_recently_used_of(group));
 }
 
 void km_client_expire(struct km_state *state)
 {
     for (size_t steps = 0; steps < KM_STEPS_PER_COMMAND; steps++) {
-        struct km_client_session *client = least_recently_used(state->idle);
+        struct km_client_session *client =
+            KM_TREE_OF(km_tree_first(state->idle), struct km_client_session, by_idle);
 
         if (!client || state->time_ms - client->last_ms <= KM_CLIENT_TTL_MS)
             return;
 
         steps += client->n;
-        km_client_drop(state, client);
+        client_drop(state, client);
     }
 }
 
@@ -359,20 +344,6 @@ enum km_request_status km_client_classify(const struct km_state *state, uint64_t
     return KM_CLIENT_NEW;
 }
 
-static struct km_client_result **result_insert_at(struct km_client_session *client, uint64_t number)
-{
-    if (client->n == client->cap) {
-        client->cap = client->cap ? client->cap * 2 : 1;
-        client->results = km_xrealloc(client->results, client->cap * sizeof(client->results[0]));
-    }
-
-    size_t i = result_position(client, number);
-    memmove(client->results + i + 1, client->results + i,
-            (client->n - i) * sizeof(client->results[0]));
-    client->n++;
-    return &client->results[i];
-}
-
 /* Packs a result and accounts for it. The caller puts it into the client's list. */
 static struct km_client_result *result_new(struct km_state *state, struct km_client_session *client,
                                            uint64_t number, const uint8_t *hash,
@@ -405,7 +376,16 @@ void km_client_cache_result(struct km_state *state, struct km_client_session *cl
         set_floor(state, client, oldest);
     }
 
-    *result_insert_at(client, number) = result;
+    if (client->n == client->cap) {
+        client->cap = client->cap ? client->cap * 2 : 1;
+        client->results = km_xrealloc(client->results, client->cap * sizeof(client->results[0]));
+    }
+
+    size_t i = result_position(client, number);
+    memmove(client->results + i + 1, client->results + i,
+            (client->n - i) * sizeof(client->results[0]));
+    client->results[i] = result;
+    client->n++;
 }
 
 struct session_half_expiry {
@@ -459,15 +439,6 @@ void km_client_rewind(struct km_state *state)
     km_tree_each(state->clients, rewind_client, state);
 }
 
-static bool restore_result(struct km_state *state, struct km_client_session *client,
-                           const Kml__ClientResult *from, uint64_t above)
-{
-    if (from->number <= above || from->hash.len != KM_DIGEST_LEN || !from->result)
-        return false;
-    km_client_cache_result(state, client, from->number, from->hash.data, from->result);
-    return true;
-}
-
 bool km_client_restore(struct km_state *state, const Kml__Client *from)
 {
     const struct km_client_group *group = group_find(state, from->identity);
@@ -484,9 +455,12 @@ bool km_client_restore(struct km_state *state, const Kml__Client *from)
         client_insert(state, from->session, from->identity, from->last_ms, from->acked);
     uint64_t above = from->acked;
     for (size_t i = 0; i < from->n_results; i++) {
-        if (!restore_result(state, client, from->results[i], above))
+        const Kml__ClientResult *cached = from->results[i];
+
+        if (cached->number <= above || cached->hash.len != KM_DIGEST_LEN || !cached->result)
             return false;
-        above = from->results[i]->number;
+        km_client_cache_result(state, client, cached->number, cached->hash.data, cached->result);
+        above = cached->number;
     }
 
     return true;
@@ -498,7 +472,14 @@ bool km_apply_client_register(struct km_state *state, const Kml__ClientRegister 
     if (!km_text_fits(body->identity, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "identity empty or too long");
 
+    const struct km_client_group *group = group_find(state, body->identity);
+    if (group && group->n >= KM_CLIENTS_PER_IDENTITY)
+        client_drop(state, least_recently_used_of(group));
+    else if (state->n_clients >= KM_CLIENTS_MAX)
+        client_drop(state, choose_eviction(state, group));
+
     /* The log index is unique, so it serves as the session number. */
-    ret->session = add_client(state, state->index, body->identity)->session;
+    client_insert(state, state->index, body->identity, state->time_ms, 0 /* floor */);
+    ret->session = state->index;
     return true;
 }

@@ -57,9 +57,6 @@ enum km_request_status km_client_classify(const struct km_state *state, uint64_t
                                           struct km_client_result **ret_result,
                                           struct km_error *error);
 
-/* Removes and frees a session with its cached results. */
-void km_client_drop(struct km_state *state, struct km_client_session *client);
-
 /* Marks the session as used now, and discards its results up to number `acked`. */
 void km_client_touch(struct km_state *state, struct km_client_session *client, uint64_t acked);
 

@@ -5,9 +5,11 @@
  * through a bug or disk corruption. It does not resist an attacker who can choose the records. See
  * state.h for the locking rules.
  */
+#include "common/util/bytes.h"
 #include "common/util/sha256.h"
 #include "server/store/state/state.h"
 
+#include <endian.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,12 +23,6 @@ static void check_crypto(int ok)
     abort();
 }
 
-static void put_u64(uint8_t out[8], uint64_t value)
-{
-    for (int i = 0; i < 8; i++)
-        out[i] = (uint8_t)(value >> (8 * i));
-}
-
 void km_hash_begin(struct km_state *state, char kind)
 {
     check_crypto(EVP_DigestInit_ex2(state->hash, state->sha256, NULL));
@@ -35,9 +31,9 @@ void km_hash_begin(struct km_state *state, char kind)
 
 void km_hash_u64(struct km_state *state, uint64_t value)
 {
-    uint8_t bytes[8];
-    put_u64(bytes, value);
-    check_crypto(EVP_DigestUpdate(state->hash, bytes, sizeof(bytes)));
+    uint64_t bytes = htole64(value);
+
+    check_crypto(EVP_DigestUpdate(state->hash, &bytes, sizeof(bytes)));
 }
 
 void km_hash_bytes(struct km_state *state, const void *data, size_t len)
@@ -87,14 +83,16 @@ void km_sum_sub(struct km_sum *sum, const struct km_sum *term)
 void km_state_digest(const struct km_state *state, uint8_t ret[KM_DIGEST_LEN])
 {
     static const char magic[8] = "KMSTORE";
-    uint8_t bytes[8 + 8 * 8];
-    const uint64_t words[8] = {state->index,       state->time_ms,     state->feature_level,
-                               state->next_slot,   state->sum.word[0], state->sum.word[1],
-                               state->sum.word[2], state->sum.word[3]};
+    uint8_t bytes[sizeof(magic) + 4 * 8 + sizeof(state->sum)];
+    struct km_writer w = {bytes, 0};
 
-    memcpy(bytes, magic, sizeof(magic));
-    for (int i = 0; i < 8; i++)
-        put_u64(bytes + 8 + 8 * i, words[i]);
+    km_put(&w, magic, sizeof(magic));
+    km_put_uint(&w, state->index, 8);
+    km_put_uint(&w, state->time_ms, 8);
+    km_put_uint(&w, state->feature_level, 8);
+    km_put_uint(&w, state->next_slot, 8);
+    for (int i = 0; i < 4; i++)
+        km_put_uint(&w, state->sum.word[i], 8);
 
-    km_sha256(bytes, sizeof(bytes), ret);
+    km_sha256(bytes, w.len, ret);
 }

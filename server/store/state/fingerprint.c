@@ -127,19 +127,16 @@ const struct km_object *km_store_next_copy(struct km_store *store,
         record = next_secret_copy(token, fingerprint, after);
     else if (token)
         record = km_fingerprint_next(token, fingerprint, after);
-    if (record)
-        atomic_fetch_add_explicit(&((struct km_record *)(size_t)record)->refs, 1,
-                                  memory_order_relaxed);
-
+    const struct km_object *copy = km_record_ref(record);
     pthread_rwlock_unlock(&store->lock);
 
-    if (!record)
+    if (!copy)
         return NULL;
 
     cursor->is_started = true;
-    cursor->class = record->object.class;
-    memcpy(cursor->id, record->object.id, KM_ID_LEN);
-    return &record->object;
+    cursor->class = copy->class;
+    memcpy(cursor->id, copy->id, KM_ID_LEN);
+    return copy;
 }
 
 bool km_state_locate_key(const struct km_state *state, struct km_state_name name,

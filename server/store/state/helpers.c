@@ -5,13 +5,18 @@
  */
 #include "server/store/state/state.h"
 
+#include "common/wire/message.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-static void *out_of_memory(void)
+static void *check_allocation(void *p)
 {
+    if (p)
+        return p;
+
     fprintf(stderr, "keymootd: out of memory while applying the log; "
                     "aborting to avoid diverging from the other servers\n");
     abort();
@@ -19,27 +24,37 @@ static void *out_of_memory(void)
 
 void *km_xcalloc(size_t size)
 {
-    void *p = calloc(1, size);
-    return p ? p : out_of_memory();
+    return check_allocation(calloc(1, size));
 }
 
 void *km_xrealloc(void *old, size_t size)
 {
-    void *p = realloc(old, size);
-    return p ? p : out_of_memory();
+    return check_allocation(realloc(old, size));
 }
 
 char *km_xstrdup(const char *text)
 {
-    char *p = strdup(text);
-    return p ? p : out_of_memory();
+    return check_allocation(strdup(text));
+}
+
+ProtobufCBinaryData km_xbytes_dup(const void *data, size_t len)
+{
+    ProtobufCBinaryData copy = {len, km_xcalloc(len + 1)};
+
+    if (len > 0)
+        memcpy(copy.data, data, len);
+    return copy;
+}
+
+void *km_xmessage_dup(const ProtobufCMessage *message)
+{
+    return check_allocation(km_message_dup(message));
 }
 
 static void *xallocator_alloc(void *arg, size_t size)
 {
     (void)arg;
-    void *p = malloc(size ? size : 1);
-    return p ? p : out_of_memory();
+    return check_allocation(malloc(size ? size : 1));
 }
 
 static void xallocator_free(void *arg, void *p)

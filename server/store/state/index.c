@@ -100,11 +100,6 @@ static struct km_class_index *class_get_or_add(struct km_token_state *token, uin
     return &token->classes[token->n_classes++];
 }
 
-static void class_remove(struct km_token_state *token, struct km_class_index *class)
-{
-    *class = token->classes[--token->n_classes];
-}
-
 static struct km_sum record_sum(struct km_state *state, const struct km_record *record)
 {
     km_hash_begin(state, 'O');
@@ -203,7 +198,7 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
     km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_remove(&class->objects, &record->by_class, cmp_class);
     if (--class->n == 0)
-        class_remove(token, class);
+        *class = token->classes[--token->n_classes];
     if (record->has_cka_id)
         km_tree_remove(&token->by_cka_id, &record->by_cka_id, cmp_cka_id);
     if (record->has_label)
@@ -220,12 +215,9 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 const struct km_object *km_store_object(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     pthread_rwlock_rdlock(&store->lock);
-    struct km_record *record = km_record_find(store->state, id, KM_ID_LEN);
-    if (record)
-        atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
-
+    const struct km_object *object = km_record_ref(km_record_find(store->state, id, KM_ID_LEN));
     pthread_rwlock_unlock(&store->lock);
-    return record ? &record->object : NULL;
+    return object;
 }
 
 /* --- search --- */
@@ -279,9 +271,11 @@ static void search_init(struct search *search, Kml__Attr *const *template, size_
 static struct km_record *next_of_class(const struct search *search,
                                        const struct km_class_index *class)
 {
+    if (!class)
+        return NULL;
+
     struct km_tree_node *node =
-        class ? km_tree_above(class->objects, &search->at.by_class, !search->is_started, cmp_class)
-              : NULL;
+        km_tree_above(class->objects, &search->at.by_class, !search->is_started, cmp_class);
     return KM_TREE_OF(node, struct km_record, by_class);
 }
 
@@ -370,15 +364,12 @@ static bool add_wanted(struct search *search, const Kml__Attr *attr)
  * equal. */
 static bool match_attr(struct km_packed *metadata, const Kml__Attr *wanted)
 {
-    struct km_packed value;
+    ProtobufCBinaryData value;
     uint64_t type;
 
-    while (km_packed_read_attr(metadata, &type, &value) && type <= wanted->type) {
+    while (km_packed_read_attr(metadata, &type, &value) && type <= wanted->type)
         if (type == wanted->type)
-            return (size_t)(value.end - value.at) == wanted->value.len &&
-                   (wanted->value.len == 0 ||
-                    memcmp(value.at, wanted->value.data, wanted->value.len) == 0);
-    }
+            return km_bytes_equal(value, wanted->value);
 
     return false;
 }
@@ -415,14 +406,12 @@ bool km_record_name_is_used(const struct km_state *state, const struct km_token_
     const struct km_object *object = &record->object;
     struct km_packed metadata = {object->metadata, object->metadata + object->metadata_len};
     Kml__Attr name = KML__ATTR__INIT;
-    struct km_packed value = {NULL, NULL};
     struct search search;
 
     while (name.type != type)
-        if (!km_packed_read_attr(&metadata, &name.type, &value))
+        if (!km_packed_read_attr(&metadata, &name.type, &name.value))
             return false;
 
-    name.value = km_bytes(value.at, (size_t)(value.end - value.at));
     if (type == CKA_ID && name.value.len == 0)
         return false;
 
@@ -459,8 +448,7 @@ static size_t fetch_candidates(struct km_store *store, const uint8_t token_id[KM
         if (!record)
             break;
 
-        atomic_fetch_add_explicit(&record->refs, 1, memory_order_relaxed);
-        ret[n++] = &record->object;
+        ret[n++] = km_record_ref(record);
     }
 
     pthread_rwlock_unlock(&store->lock);

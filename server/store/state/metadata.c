@@ -32,7 +32,7 @@ enum {
 /* Reads one field. `*ret_value` is the value of a varint or the length of a byte string, whose
  * content is `*ret_bytes`. Returns false at the end or on malformed input. */
 static inline bool read_field(struct km_packed *c, uint64_t *ret_number,
-                              struct km_packed *ret_bytes, uint64_t *ret_value)
+                              ProtobufCBinaryData *ret_bytes, uint64_t *ret_value)
 {
     uint64_t tag;
 
@@ -40,33 +40,33 @@ static inline bool read_field(struct km_packed *c, uint64_t *ret_number,
         return false;
 
     *ret_number = tag >> 3;
-    *ret_bytes = (struct km_packed){NULL, NULL};
+    *ret_bytes = (ProtobufCBinaryData){0};
     if ((tag & 7) == KM_WIRE_VARINT)
         return true;
     if ((tag & 7) != KM_WIRE_BYTES || *ret_value > (uint64_t)(c->end - c->at))
         return false;
 
-    *ret_bytes = (struct km_packed){c->at, c->at + *ret_value};
+    *ret_bytes = km_bytes(c->at, *ret_value);
     c->at += *ret_value;
     return true;
 }
 
 bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
-                         struct km_packed *ret_value)
+                         ProtobufCBinaryData *ret_value)
 {
     uint64_t number;
     uint64_t value;
-    struct km_packed attr;
-    struct km_packed bytes;
+    ProtobufCBinaryData bytes;
 
     do {
-        if (!read_field(metadata, &number, &attr, &value))
+        if (!read_field(metadata, &number, &bytes, &value))
             return false;
     } while (number != METADATA_ATTRS);
 
     *ret_type = 0; /* proto3 omits zero values, and CKA_CLASS is 0 */
-    *ret_value = (struct km_packed){NULL, NULL};
+    *ret_value = (ProtobufCBinaryData){0};
 
+    struct km_packed attr = {metadata->at - bytes.len, metadata->at};
     while (attr.at < attr.end) {
         if (!read_field(&attr, &number, &bytes, &value))
             return false;
@@ -79,14 +79,14 @@ bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
     return true;
 }
 
-static struct km_fingerprint fingerprint_of(const struct km_packed *bytes)
+static struct km_fingerprint fingerprint_of(ProtobufCBinaryData source)
 {
     uint8_t digest[KM_DIGEST_LEN];
 
-    if (bytes->at == bytes->end)
+    if (source.len == 0)
         return (struct km_fingerprint){.len = 0};
 
-    km_sha256(bytes->at, (size_t)(bytes->end - bytes->at), digest);
+    km_sha256(source.data, source.len, digest);
     return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
 }
 
@@ -106,18 +106,18 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
                                         size_t metadata_len)
 {
     struct km_packed c = {metadata, metadata + metadata_len};
-    struct km_packed bytes;
+    ProtobufCBinaryData bytes;
     uint64_t number;
     uint64_t value;
 
     while (class == CKO_SECRET_KEY && read_field(&c, &number, &bytes, &value))
         if (number == METADATA_SECRET_ID)
-            return fingerprint_of(&bytes);
+            return fingerprint_of(bytes);
 
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) &&
            km_packed_read_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
-            return fingerprint_of(&bytes);
+            return fingerprint_of(bytes);
 
     return (struct km_fingerprint){.len = 0};
 }
@@ -133,9 +133,7 @@ struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata)
         if (metadata->attrs[i]->type == CKA_PUBLIC_KEY_INFO)
             source = metadata->attrs[i]->value;
 
-    if (source.len == 0)
-        return (struct km_fingerprint){.len = 0};
-    return fingerprint_of(&(struct km_packed){source.data, source.data + source.len});
+    return fingerprint_of(source);
 }
 
 struct km_charge km_record_charge(const struct km_record *record)
@@ -143,16 +141,16 @@ struct km_charge km_record_charge(const struct km_record *record)
     const struct km_object *object = &record->object;
     struct km_charge charge = {record->charged_to, object->seal_len + NUMBERS_CHARGE};
     struct km_packed metadata = {object->metadata, object->metadata + object->metadata_len};
-    struct km_packed bytes;
+    ProtobufCBinaryData bytes;
     uint64_t number;
     uint64_t len;
 
     for (const uint8_t *start = metadata.at; read_field(&metadata, &number, &bytes, &len);
          start = metadata.at) {
-        if (bytes.at)
+        if (bytes.data)
             charge.bytes += (uint64_t)(metadata.at - start);
         if (number == METADATA_OWNER && charge.identity.len == 0)
-            charge.identity = km_bytes(bytes.at, len);
+            charge.identity = bytes;
     }
 
     return charge;
@@ -243,7 +241,7 @@ static bool take_canonical_attr(struct km_packed *metadata, struct km_stored_att
 static void skip_to_attrs(struct km_packed *metadata)
 {
     struct km_packed next = *metadata;
-    struct km_packed bytes;
+    ProtobufCBinaryData bytes;
     uint64_t number;
     uint64_t value;
 
@@ -341,11 +339,9 @@ static enum km_err read_stored(ProtobufCBinaryData packed, uint8_t *rest,
 enum km_err km_metadata_read_stored(ProtobufCBinaryData packed, struct km_stored_metadata *ret,
                                     struct km_error *error)
 {
-    uint8_t *buffer = km_xrealloc(NULL, 2 * packed.len + 1);
-    enum km_err err = read_stored(packed, buffer, &km_xallocator, ret, error);
+    KM_CLEANUP(km_freep) uint8_t *buffer = km_xrealloc(NULL, 2 * packed.len + 1);
 
-    free(buffer);
-    return err;
+    return read_stored(packed, buffer, &km_xallocator, ret, error);
 }
 
 bool km_metadata_is_well_formed(ProtobufCBinaryData packed, bool is_session)

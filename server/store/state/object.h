@@ -41,7 +41,7 @@ struct km_packed {
 
 /* Reads the next attribute of packed metadata. Returns false at the end. */
 bool km_packed_read_attr(struct km_packed *metadata, uint64_t *ret_type,
-                         struct km_packed *ret_value);
+                         ProtobufCBinaryData *ret_value);
 
 /* Metadata whose attributes point into the packed form. Unpacking those would take most of the time
  * of a restart. */
@@ -72,16 +72,17 @@ struct km_charge km_record_charge(const struct km_record *record);
 
 /* --- record.c --- */
 
-/* Validates `object` and creates a record from it. `*ret_instance` is the token instance that
- * its metadata names. The caller releases the record with km_object_unref(&(*ret)->object).
- * Errors: KM_ERR_VERSION (unknown fields in the metadata), KM_ERR_CORRUPT. */
-enum km_err km_record_new(const Kml__Object *object, struct km_record **ret, uint64_t *ret_instance,
-                          struct km_error *error) KM_CHECKED;
-
-/* The two steps of km_record_new. The second may run on any thread, and does not free `record`. */
+/* Returns a record with a copy of `object`, for km_record_parse. The caller releases it with
+ * km_object_unref(&record->object). */
 struct km_record *km_record_alloc(const Kml__Object *object);
+
+/* Validates the object and sets the record's fields from it. `*ret_instance` is the token instance
+ * that its metadata names. Any thread. Errors: KM_ERR_VERSION (unknown fields), KM_ERR_CORRUPT. */
 enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
                             struct km_error *error) KM_CHECKED;
+
+/* Returns a new reference to the record's object, or NULL if `record` is NULL. */
+const struct km_object *km_record_ref(const struct km_record *record);
 
 /* Sets the log index at which the object was created. The record must not be in the store yet. */
 void km_record_set_created(struct km_record *record, uint64_t index);

@@ -4,6 +4,7 @@
  * A record holds its object in snapshot format, so that a snapshot need not copy it. See
  * state.h for the locking rules.
  */
+#include "common/util/bytes.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -16,14 +17,13 @@
 #include <string.h>
 #include <sys/param.h>
 
-/* Field numbers from object.proto, and lengths of their encodings */
+/* Field numbers from object.proto, and the length of the last field */
 enum {
     OBJECT_METADATA = 1,
     OBJECT_SEAL = 2,
     OBJECT_CHARGED_TO = 4,
     OBJECT_CREATED_INDEX = 5,
     CREATED_INDEX_LEN = 1 + 8, /* tag and value */
-    TAG_MAX = 1 + 10
 };
 
 uint64_t km_name_hash(const uint8_t *data, size_t len)
@@ -49,54 +49,47 @@ static void index_attr(struct km_record *record, const struct km_stored_attr *at
     }
 }
 
-/* Writes the tag and length of a field of `len` bytes. Returns the number of bytes written. */
-static size_t put_field(uint8_t out[TAG_MAX], unsigned field, size_t len)
+/* Writes the tag and length of a field whose `len` bytes the caller writes next. */
+static void put_tag(struct km_writer *w, unsigned field, size_t len)
 {
-    size_t n = km_varint_write(out, field << 3 | KM_WIRE_BYTES);
-    return n + km_varint_write(out + n, len);
+    uint8_t varint[10];
+
+    km_put(w, varint, km_varint_write(varint, field << 3 | KM_WIRE_BYTES));
+    km_put(w, varint, km_varint_write(varint, len));
 }
 
-/* Allocates a record and serializes the object into it in snapshot format. The caller sets the
- * remaining fields. */
-static struct km_record *new_record(const uint8_t *metadata, size_t metadata_len,
-                                    const uint8_t *seal, size_t seal_len,
-                                    ProtobufCBinaryData charged_to)
+/* Writes a field, unless it is empty. Returns the offset of its content. */
+static size_t put_field(struct km_writer *w, unsigned field, ProtobufCBinaryData content)
 {
-    uint8_t charged_tag[TAG_MAX];
-    uint8_t before[TAG_MAX];
-    uint8_t inner[TAG_MAX];
-    uint8_t between[TAG_MAX];
-    size_t metadata_at = put_field(inner, OBJECT_METADATA, metadata_len);
-    size_t seal_at = seal_len ? put_field(between, OBJECT_SEAL, seal_len) : 0;
-    size_t charged_at =
-        charged_to.len ? put_field(charged_tag, OBJECT_CHARGED_TO, charged_to.len) : 0;
-    size_t len = metadata_at + metadata_len + seal_at + seal_len + charged_at + charged_to.len +
-                 CREATED_INDEX_LEN;
-    size_t at = put_field(before, KM_SNAPSHOT_OBJECTS, len);
-    struct km_record *record = km_xcalloc(sizeof(*record) + at + len);
+    if (content.len > 0)
+        put_tag(w, field, content.len);
+    km_put(w, content.data, content.len);
+    return w->len - content.len;
+}
 
-    record->len = at + len;
-    memcpy(record->bytes, before, at);
-    memcpy(record->bytes + at, inner, metadata_at);
-    record->object.metadata = record->bytes + at + metadata_at;
-    if (metadata_len)
-        memcpy(record->bytes + at + metadata_at, metadata, metadata_len);
-    record->object.metadata_len = metadata_len;
-    at += metadata_at + metadata_len;
-    record->object.seal = record->bytes + at + seal_at;
-    record->object.seal_len = seal_len;
-    if (seal_len) {
-        memcpy(record->bytes + at, between, seal_at);
-        memcpy(record->bytes + at + seal_at, seal, seal_len);
-    }
+struct km_record *km_record_alloc(const Kml__Object *from)
+{
+    struct km_writer size = {NULL, CREATED_INDEX_LEN};
 
-    at += seal_at + seal_len;
-    if (charged_to.len) {
-        memcpy(record->bytes + at, charged_tag, charged_at);
-        record->charged_to.data =
-            memcpy(record->bytes + at + charged_at, charged_to.data, charged_to.len);
-        record->charged_to.len = charged_to.len;
-    }
+    put_field(&size, OBJECT_METADATA, from->metadata);
+    put_field(&size, OBJECT_SEAL, from->seal);
+    put_field(&size, OBJECT_CHARGED_TO, from->charged_to);
+
+    size_t object_len = size.len;
+    put_tag(&size, KM_SNAPSHOT_OBJECTS, object_len);
+
+    struct km_record *record = km_xcalloc(sizeof(*record) + size.len);
+    struct km_writer w = {record->bytes, 0};
+
+    put_tag(&w, KM_SNAPSHOT_OBJECTS, object_len);
+    record->object.metadata = record->bytes + put_field(&w, OBJECT_METADATA, from->metadata);
+    record->object.metadata_len = from->metadata.len;
+    record->object.seal = record->bytes + put_field(&w, OBJECT_SEAL, from->seal);
+    record->object.seal_len = from->seal.len;
+    record->charged_to.data = record->bytes + put_field(&w, OBJECT_CHARGED_TO, from->charged_to);
+    record->charged_to.len = from->charged_to.len;
+    record->len = size.len;
+    km_record_set_created(record, from->created_index);
 
     atomic_init(&record->refs, 1);
     atomic_init(&record->is_removed, false);
@@ -130,26 +123,17 @@ void km_record_set_created(struct km_record *record, uint64_t index)
 
 struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBinaryData identity)
 {
-    const struct km_object *from = &old->object;
-    struct km_record *record =
-        new_record(from->metadata, from->metadata_len, from->seal, from->seal_len, identity);
-    struct km_object *object = &record->object;
+    Kml__Object from = km_object_record(&old->object);
+    uint64_t instance;
 
-    memcpy(object->id, from->id, KM_ID_LEN);
-    memcpy(object->token, from->token, KM_ID_LEN);
-    object->version = from->version;
-    object->class = from->class;
-    object->key_type = from->key_type;
-    object->is_private = from->is_private;
-    object->fingerprint = from->fingerprint;
-    object->state_name = from->state_name;
-    record->has_cka_id = old->has_cka_id;
-    record->has_label = old->has_label;
-    record->is_kmip = old->is_kmip;
-    record->revocation = old->revocation;
-    record->cka_id_hash = old->cka_id_hash;
-    record->label_hash = old->label_hash;
-    km_record_set_created(record, old->created_index);
+    from.charged_to = identity;
+    from.created_index = old->created_index;
+
+    struct km_record *record = km_record_alloc(&from);
+    enum km_err err = km_record_parse(record, &instance, NULL);
+
+    assert(!err); /* `old` has the same metadata */
+    (void)err;
     return record;
 }
 
@@ -167,15 +151,6 @@ struct km_record *km_record_borrow(const struct km_record *old)
 const struct km_record *km_record_of_part(const struct km_snapshot_part *part)
 {
     return (struct km_record *)((char *)part->base - offsetof(struct km_record, bytes));
-}
-
-struct km_record *km_record_alloc(const Kml__Object *from)
-{
-    struct km_record *record = new_record(from->metadata.data, from->metadata.len, from->seal.data,
-                                          from->seal.len, from->charged_to);
-
-    km_record_set_created(record, from->created_index);
-    return record;
 }
 
 static void free_fields(struct km_stored_metadata *stored)
@@ -211,22 +186,18 @@ enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
     return KM_OK;
 }
 
-enum km_err km_record_new(const Kml__Object *from, struct km_record **ret, uint64_t *ret_instance,
-                          struct km_error *error)
-{
-    struct km_record *record = km_record_alloc(from);
-
-    enum km_err err = km_record_parse(record, ret_instance, error);
-    if (err)
-        free(record);
-    else
-        *ret = record;
-    return err;
-}
-
 static struct km_record *record_of(const struct km_object *object)
 {
     return (struct km_record *)((char *)(size_t)object - offsetof(struct km_record, object));
+}
+
+const struct km_object *km_record_ref(const struct km_record *record)
+{
+    if (!record)
+        return NULL;
+
+    atomic_fetch_add_explicit(&record_of(&record->object)->refs, 1, memory_order_relaxed);
+    return &record->object;
 }
 
 void km_object_unref(const struct km_object *object)

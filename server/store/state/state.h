@@ -108,6 +108,12 @@ void *km_xrealloc(void *old, size_t size);
 /* Like strdup, but aborts on failure. */
 char *km_xstrdup(const char *text);
 
+/* Copies `len` bytes for a message that km_xallocator frees. Aborts on failure. */
+ProtobufCBinaryData km_xbytes_dup(const void *data, size_t len);
+
+/* Like km_message_dup, but aborts on failure. */
+void *km_xmessage_dup(const ProtobufCMessage *message);
+
 /* A protobuf-c allocator that aborts on failure, so that a failed unpack always means malformed
  * input. It is compatible with the default allocator. */
 extern ProtobufCAllocator km_xallocator;
@@ -203,7 +209,7 @@ void km_tables_free(struct km_state *state);
 
 /* One handler per row of command.def. It returns false if it refused the command, with the
  * reason in `ret`. It cannot fail in any other way. */
-#define KM_COMMAND(NAME, member, type, level) \
+#define KM_COMMAND(NAME, member, type, level, flags) \
     bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
 #include "server/store/command.def"
 #undef KM_COMMAND

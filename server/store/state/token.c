@@ -229,36 +229,21 @@ bool km_store_token(struct km_store *store, const uint8_t id[KM_ID_LEN], struct 
     return token != NULL;
 }
 
-struct copies {
-    struct km_token *tokens;
-    size_t n;
-};
-
-static void copy_token(void *arg, struct km_tree_node *node)
-{
-    struct copies *copies = arg;
-    copies->tokens[copies->n++] = KM_TREE_OF(node, struct km_token_state, by_slot)->token;
-}
-
 enum km_err km_store_tokens(struct km_store *store, struct km_token **ret, size_t *ret_n)
 {
-    struct copies copies = {NULL, 0};
-    enum km_err err = KM_OK;
+    const struct km_token_state *token = NULL;
 
     pthread_rwlock_rdlock(&store->lock);
-    if (store->state->n_tokens) {
-        copies.tokens = calloc(store->state->n_tokens, sizeof(*copies.tokens));
-        if (copies.tokens)
-            km_tree_each(store->state->slots, copy_token, &copies);
-        else
-            err = KM_ERR_NOMEM;
-    }
-
+    size_t n = store->state->n_tokens;
+    struct km_token *copies = n > 0 ? calloc(n, sizeof(*copies)) : NULL;
+    for (size_t i = 0; copies && (token = km_token_next(store->state, token)); i++)
+        copies[i] = token->token;
     pthread_rwlock_unlock(&store->lock);
-    if (err)
-        return err;
 
-    *ret = copies.tokens;
-    *ret_n = copies.n;
+    if (n > 0 && !copies)
+        return KM_ERR_NOMEM;
+
+    *ret = copies;
+    *ret_n = n;
     return KM_OK;
 }

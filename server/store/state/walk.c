@@ -45,22 +45,20 @@ bool km_store_walk_token(struct km_store *store, const uint8_t token[KM_ID_LEN],
 enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *position,
                                km_visit_fn *visit, void *arg)
 {
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     size_t n = 0;
-    bool continues = true;
 
     KM_TRY(km_store_tokens(store, &tokens, &n));
 
-    for (size_t i = 0; i < n && continues; i++) {
+    for (size_t i = 0; i < n; i++) {
         if (tokens[i].slot > position->slot)
             *position = (struct km_walk_position){.slot = tokens[i].slot};
-        if (tokens[i].slot == position->slot)
-            continues = walk_token_from(store, tokens[i].id, position, visit, arg);
+        if (tokens[i].slot == position->slot &&
+            !walk_token_from(store, tokens[i].id, position, visit, arg))
+            return KM_OK;
     }
 
-    if (continues)
-        *position = (struct km_walk_position){0};
-    free(tokens);
+    *position = (struct km_walk_position){0};
     return KM_OK;
 }
 
