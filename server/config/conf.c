@@ -8,6 +8,7 @@
 #include "common/util/array.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/timers.h"
 #include "server/backend/secret_source.h"
 
@@ -62,82 +63,42 @@ static enum km_err each_hsm(void *target, const char *name, const char *value,
     return km_conf_hsm_add(&((struct km_server_conf *)target)->hsm, name, value, error);
 }
 
-#define AT(field) offsetof(struct km_server_conf, field)
-#define TEXT(name)           \
-    {.section = "default",   \
-     .key = #name,           \
-     .kind = KM_CONF_STRING, \
-     .offset = AT(name),     \
-     .is_required = true}
-#define OPTIONAL_TEXT(name) \
-    {.section = "default", .key = #name, .kind = KM_CONF_STRING, .offset = AT(name)}
-#define PATH(name)         \
-    {.section = "default", \
-     .key = #name,         \
-     .kind = KM_CONF_PATH, \
-     .offset = AT(name),   \
-     .is_required = true}
-#define NUMBER(name, low, high, text) \
-    {.section = "default",            \
-     .key = #name,                    \
-     .kind = KM_CONF_UINT,            \
-     .offset = AT(name),              \
-     .min = low,                      \
-     .max = high,                     \
-     .init = text}
+/* The fields of a row for the key `name`, whose value goes to the member of the same name. */
+#define KEY(name, type)                                         \
+    .section = "default", .key = #name, .kind = KM_CONF_##type, \
+    .offset = offsetof(struct km_server_conf, name)
 #define IN_POLICY(where, name) {.section = where, .key = name, .kind = KM_CONF_POLICY}
+
 static const struct km_conf_row rows[] = {
-    TEXT(cluster),
-    TEXT(name),
-    {.section = "default",
-     .key = "id",
-     .kind = KM_CONF_UINT,
-     .offset = AT(id),
-     .is_required = true,
-     .min = 1,
-     .max = 0x7fffffff},
-    TEXT(zone),
-    TEXT(address),
-    TEXT(peer_address),
-    OPTIONAL_TEXT(listen_address),
-    OPTIONAL_TEXT(peer_listen_address),
-    OPTIONAL_TEXT(http_address),
-    PATH(data_dir),
-    {.section = "default",
-     .key = "watermark_dir",
-     .kind = KM_CONF_PATH,
-     .offset = AT(watermark_dir)},
-    PATH(certificate),
-    PATH(key),
-    PATH(ca),
-    TEXT(master_key),
-    OPTIONAL_TEXT(next_master_key),
-    {.section = "default",
-     .key = "log",
-     .kind = KM_CONF_STRING,
-     .offset = AT(log),
-     .init = "stderr"},
-    {.section = "default",
-     .key = "log_level",
-     .kind = KM_CONF_CHOICE,
-     .offset = AT(log_level),
-     .choices = "error|warn|info|debug",
-     .init = "info"},
-    {.section = "default",
-     .key = "audit",
-     .kind = KM_CONF_CHOICE,
-     .offset = AT(audit),
-     .choices = "batched|each",
-     .init = "batched"},
-    NUMBER(initial_election_ms, KM_ELECTION_MIN_MS, KM_ELECTION_MAX_MS, "1500"),
-    NUMBER(workers, 0, 1024, "0"),
-    NUMBER(blocking_workers, 4, 1024, "64"),
-    NUMBER(queue_max, 16, 1000000, "4096"),
-    NUMBER(request_timeout_ms, 100, 60000, "5000"),
+    {KEY(cluster, STRING), .is_required = true},
+    {KEY(name, STRING), .is_required = true},
+    {KEY(id, UINT), .is_required = true, .min = 1, .max = 0x7fffffff},
+    {KEY(zone, STRING), .is_required = true},
+    {KEY(address, STRING), .is_required = true},
+    {KEY(peer_address, STRING), .is_required = true},
+    {KEY(listen_address, STRING)},
+    {KEY(peer_listen_address, STRING)},
+    {KEY(http_address, STRING)},
+    {KEY(data_dir, PATH), .is_required = true},
+    {KEY(watermark_dir, PATH)},
+    {KEY(certificate, PATH), .is_required = true},
+    {KEY(key, PATH), .is_required = true},
+    {KEY(ca, PATH), .is_required = true},
+    {KEY(master_key, STRING), .is_required = true},
+    {KEY(next_master_key, STRING)},
+    {KEY(log, STRING), .init = "stderr"},
+    {KEY(log_level, CHOICE), .choices = "error|warn|info|debug", .init = "info"},
+    {KEY(audit, CHOICE), .choices = "batched|each", .init = "batched"},
+    {KEY(initial_election_ms, UINT), .min = KM_ELECTION_MIN_MS, .max = KM_ELECTION_MAX_MS,
+     .init = "1500"},
+    {KEY(workers, UINT), .min = 0, .max = 1024, .init = "0"},
+    {KEY(blocking_workers, UINT), .min = 4, .max = 1024, .init = "64"},
+    {KEY(queue_max, UINT), .min = 16, .max = 1000000, .init = "4096"},
+    {KEY(request_timeout_ms, UINT), .min = 100, .max = 60000, .init = "5000"},
     IN_POLICY("default", "sha1_signatures"),
-    NUMBER(erase_within_s, 1, 3600, "600"),
-    NUMBER(connections_max, 1, 1000000, "65536"),
-    NUMBER(handshake_ms, 1000, 60000, "5000"),
+    {KEY(erase_within_s, UINT), .min = 1, .max = 3600, .init = "600"},
+    {KEY(connections_max, UINT), .min = 1, .max = 1000000, .init = "65536"},
+    {KEY(handshake_ms, UINT), .min = 1000, .max = 60000, .init = "5000"},
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
     IN_POLICY("access", NULL),
     IN_POLICY("key_separation", NULL),
@@ -216,23 +177,11 @@ static enum km_err check_settings(const struct km_server_conf *conf, struct km_e
     if (!km_is_name(conf->zone))
         return fail_key("zone", KM_NAME_SYNTAX, error);
 
-    if (check_addresses(conf, error) != KM_OK)
-        return KM_ERR_CONF;
-
+    KM_TRY(check_addresses(conf, error));
     if (!is_log_target(conf->log))
         return fail_key("log", "stderr, syslog, none or an absolute file name", error);
 
     return check_members(conf, error);
-}
-
-static enum km_err validate(const char *path, struct km_server_conf *conf, struct km_error *error)
-{
-    struct km_error cause = {0};
-
-    if (check_settings(conf, &cause) != KM_OK ||
-        !km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
-        return km_fail(error, KM_ERR_CONF, "%s: %s", path, cause.reason);
-    return KM_OK;
 }
 
 /* Returns `path` without trailing slashes and with `suffix` appended, malloc'ed; or NULL. */
@@ -299,17 +248,27 @@ static bool list_protected_paths(const char *conf_path, struct km_server_conf *c
            copy_paths(conf->hsm.read_only, read_only, KM_COUNT(read_only));
 }
 
+/* Reads `path` into `conf`, which the caller frees also after a failure. */
+static enum km_err read_and_check(const char *path, struct km_server_conf *conf,
+                                  struct km_error *error)
+{
+    struct km_error cause = {0};
+
+    KM_TRY(km_conf_read(path, rows, conf, error));
+    if (!set_defaults(conf) || !list_protected_paths(path, conf))
+        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
+    if (check_settings(conf, &cause) != KM_OK ||
+        !km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
+        return km_fail(error, KM_ERR_CONF, "%s: %s", path, cause.reason);
+    return KM_OK;
+}
+
 enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
                                 struct km_error *error)
 {
     memset(ret, 0, sizeof(*ret));
 
-    enum km_err err = km_conf_read(path, rows, ret, error);
-    if (!err && !(set_defaults(ret) && list_protected_paths(path, ret)))
-        err = km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
-    if (!err)
-        err = validate(path, ret, error);
-
+    enum km_err err = read_and_check(path, ret, error);
     ret->path = path;
     ret->model = "keymoot";
     if (err)
@@ -320,9 +279,7 @@ enum km_err km_server_conf_read(const char *path, struct km_server_conf *ret,
 enum km_err km_server_conf_read_hsm(const char *path, struct km_server_conf *ret,
                                     struct km_error *error)
 {
-    static const struct km_conf_row cluster[] = {
-        {"default", "cluster", KM_CONF_STRING, .offset = offsetof(struct km_server_conf, cluster)},
-        {0}};
+    static const struct km_conf_row cluster[] = {{KEY(cluster, STRING)}, {0}};
     static const struct km_conf_row hsm[] = {
         {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm}, {0}};
 

@@ -7,6 +7,7 @@
 #include "server/config/conf_hsm.h"
 
 #include "common/util/conf.h"
+#include "common/util/try.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -109,8 +110,8 @@ enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     if (!strncmp(name, ENVIRONMENT, strlen(ENVIRONMENT)))
         return append(hsm->environment, name + strlen(ENVIRONMENT), value, error);
 
-    enum km_err err = km_hsm_quirk_set(&scratch, name, value, error);
-    return err != KM_OK ? err : append(hsm->quirks, name, value, error);
+    KM_TRY(km_hsm_quirk_set(&scratch, name, value, error));
+    return append(hsm->quirks, name, value, error);
 }
 
 static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)

@@ -106,10 +106,11 @@ enum km_err km_service_user_enter(const struct km_server_conf *conf, bool create
     const struct passwd *user = getpwuid(owner.st_uid);
     gid_t gid = user ? user->pw_gid : owner.st_gid;
 
-    if (creates_dirs)
+    if (creates_dirs) {
         KM_TRY(km_service_directory_create(conf->data_dir, owner.st_uid, gid, error));
-    if (creates_dirs)
         KM_TRY(km_service_directory_create(conf->watermark_dir, owner.st_uid, gid, error));
+    }
+
     if (!switch_user(owner.st_uid, gid, user ? user->pw_name : NULL))
         return km_fail(error, KM_ERR_IO,
                        "cannot switch to user %u, who owns the server's files: %s; run the command "

@@ -28,6 +28,12 @@
 #define FORMAT_VERSION 5
 #define FILE_MAX 1024
 
+char *km_disk_path(const char *directory, const char *name, char ret[PATH_MAX])
+{
+    snprintf(ret, PATH_MAX, "%.4000s/%s", directory, name);
+    return ret;
+}
+
 enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd, struct km_error *error)
 {
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -143,7 +149,7 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
 {
     char text[FILE_MAX + 1];
     char expected[FILE_MAX];
-    int fd = openat(dir_fd, KM_DISK_IDENTITY_FILE, O_RDONLY | O_CLOEXEC);
+    KM_CLEANUP(km_closep) int fd = openat(dir_fd, KM_DISK_IDENTITY_FILE, O_RDONLY | O_CLOEXEC);
 
     if (fd < 0 && errno == ENOENT)
         return km_fail(error, KM_ERR_NOT_FOUND,
@@ -154,10 +160,8 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
         return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(errno));
 
     ssize_t n = read(fd, text, FILE_MAX);
-    int saved = errno;
-    close(fd);
     if (n < 0)
-        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(saved));
+        return km_fail(error, KM_ERR_IO, KM_DISK_IDENTITY_FILE ": %s", strerror(errno));
 
     text[n] = 0;
 
@@ -173,11 +177,11 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
                        ": format %d was written by a newer keymoot; install that release",
                        version);
     if (version > 0 && version < FORMAT_VERSION)
-        return km_fail(error, KM_ERR_VERSION,
-                       "%s: data format %d is from a development version and cannot be upgraded; "
-                       "run the version that "
-                       "wrote it, or create a new cluster in another directory",
-                       dir, version);
+        return km_fail(
+            error, KM_ERR_VERSION,
+            "%s: data format %d is from a development version and cannot be upgraded; "
+            "run the version that wrote it, or create a new cluster in another directory",
+            dir, version);
 
     int fields = sscanf(
         text,
@@ -185,12 +189,9 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
         &version, identity.cluster, &id, identity.name, instance, &crc);
     identity.server_id = id;
 
-    bool is_ok = fields == 6 && km_hex_decode(instance, identity.instance, KM_DISK_INSTANCE_LEN);
-
     /* Formatting the parsed values must reproduce the file exactly, including its checksum. */
-    is_ok = is_ok && format_identity(&identity, expected) == (size_t)n &&
-            memcmp(text, expected, (size_t)n) == 0;
-    if (!is_ok)
+    if (fields != 6 || !km_hex_decode(instance, identity.instance, KM_DISK_INSTANCE_LEN) ||
+        format_identity(&identity, expected) != (size_t)n || memcmp(text, expected, (size_t)n) != 0)
         return km_fail(error, KM_ERR_CORRUPT,
                        KM_DISK_IDENTITY_FILE
                        ": the file is damaged; rebuild this server under a new id");

@@ -9,6 +9,8 @@
 
 #include "server/disk/watermark.h"
 
+#include <limits.h>
+
 #define KM_DISK_NAME_MAX 64
 #define KM_DISK_IDENTITY_FILE "identity"
 #define KM_DISK_DATABASE_FILE "raft.db"
@@ -20,6 +22,9 @@ struct km_disk_identity {
     /* A random id, chosen during provisioning. The database and the watermark contain it too. */
     uint8_t instance[KM_DISK_INSTANCE_LEN];
 };
+
+/* Writes "`directory`/`name`" to `ret`, and returns `ret`. */
+char *km_disk_path(const char *directory, const char *name, char ret[PATH_MAX]);
 
 /* Opens `dir` and locks it until `*ret_fd` is closed. Errors: KM_ERR_NOT_FOUND, KM_ERR_BUSY,
  * KM_ERR_IO. */

@@ -30,16 +30,11 @@ void km_disk_full_stop_waiting(void)
     atomic_store(&is_waiting_disabled, true);
 }
 
-static bool has_no_space(int error)
-{
-    return error == ENOSPC || error == EDQUOT;
-}
-
 ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at)
 {
     ssize_t n;
 
-    while ((n = pwrite(fd, data, len, at)) < 0 && has_no_space(errno) &&
+    while ((n = pwrite(fd, data, len, at)) < 0 && (errno == ENOSPC || errno == EDQUOT) &&
            !atomic_load(&is_waiting_disabled)) {
         if (!atomic_exchange(&is_waiting, true))
             km_log(KM_LOG_ERROR,

@@ -8,6 +8,7 @@
  */
 #include "server/disk/disk_load.h"
 
+#include "common/util/try.h"
 #include "server/disk/crc32c.h"
 
 #include <assert.h>
@@ -43,13 +44,16 @@ size_t km_disk_chunk_len(uint64_t len, uint64_t n)
     return left < KM_SQL_CHUNK_LEN ? (size_t)left : KM_SQL_CHUNK_LEN;
 }
 
-enum km_err km_disk_snapshot_new(struct km_sql_snapshot *row, struct raft_snapshot **ret)
+KM_DEFINE_CLEANUP(free_snapshot, struct raft_snapshot, km_disk_snapshot_free)
+KM_DEFINE_CLEANUP(free_raft_memory, void, raft_free)
+
+enum km_err km_disk_snapshot_new(const struct km_sql_snapshot *row, struct raft_snapshot **ret)
 {
-    enum km_err err = KM_ERR_NOMEM;
-    struct raft_snapshot *snapshot = raft_calloc(1, sizeof(*snapshot));
+    KM_CLEANUP(free_raft_memory) void *configuration = row->configuration.base;
+    KM_CLEANUP(free_snapshot) struct raft_snapshot *snapshot = raft_calloc(1, sizeof(*snapshot));
 
     if (!snapshot)
-        goto out;
+        return KM_ERR_NOMEM;
 
     raft_configuration_init(&snapshot->configuration);
     snapshot->index = row->index;
@@ -58,75 +62,56 @@ enum km_err km_disk_snapshot_new(struct km_sql_snapshot *row, struct raft_snapsh
     snapshot->n_bufs = 1;
     snapshot->bufs = raft_calloc(1, sizeof(*snapshot->bufs));
     if (!snapshot->bufs)
-        goto out;
+        return KM_ERR_NOMEM;
 
-    snapshot->bufs[0].base = raft_malloc(row->len + 1);
+    snapshot->bufs[0] = (struct raft_buffer){raft_malloc(row->len + 1), row->len};
     if (!snapshot->bufs[0].base)
-        goto out;
+        return KM_ERR_NOMEM;
+    if (raft_configuration_decode(&row->configuration, &snapshot->configuration) != 0)
+        return KM_ERR_CORRUPT;
 
-    snapshot->bufs[0].len = row->len;
-    if (raft_configuration_decode(&row->configuration, &snapshot->configuration) != 0) {
-        err = KM_ERR_CORRUPT;
-        goto out;
-    }
-
-    *ret = snapshot;
-    snapshot = NULL;
-    err = KM_OK;
-
-out:
-    raft_free(row->configuration.base);
-    row->configuration.base = NULL;
-    km_disk_snapshot_free(snapshot);
-    return err;
+    *ret = KM_TAKE(snapshot);
+    return KM_OK;
 }
 
 static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_snapshot **ret,
                                  struct km_error *error)
 {
+    KM_CLEANUP(free_snapshot) struct raft_snapshot *snapshot = NULL;
     struct km_sql_snapshot row = {0};
-    struct raft_snapshot *snapshot = NULL;
-    enum km_err err = km_sql_get_snapshot(sql, id, &row);
+    uint32_t crc = 0;
 
+    enum km_err err = km_sql_get_snapshot(sql, id, &row);
     if (err == KM_ERR_NOT_FOUND)
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: the snapshot's row is missing: the snapshot is damaged; " REBUILD);
     if (err)
         return km_fail(error, err, "raft.db: %s", sql->error.reason);
 
-    uint64_t len = row.len;
-    uint64_t n_chunks = row.n_chunks;
-    uint32_t expected = row.data_crc;
-    uint32_t crc = 0;
-
     err = km_disk_snapshot_new(&row, &snapshot);
     if (err == KM_ERR_CORRUPT)
         return km_fail(error, err, "raft.db: cannot decode the snapshot's configuration; " REBUILD);
     if (err)
-        return km_fail(error, err, "raft.db: snapshot of %llu bytes: out of memory", (ull)len);
-    if (n_chunks != (len + KM_SQL_CHUNK_LEN - 1) / KM_SQL_CHUNK_LEN)
-        err = km_fail(error, KM_ERR_CORRUPT,
-                      "raft.db: the snapshot of %llu bytes has %llu chunks; " REBUILD, (ull)len,
-                      (ull)n_chunks);
+        return km_fail(error, err, "raft.db: snapshot of %llu bytes: out of memory", (ull)row.len);
+    if (row.n_chunks != (row.len + KM_SQL_CHUNK_LEN - 1) / KM_SQL_CHUNK_LEN)
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: the snapshot of %llu bytes has %llu chunks; " REBUILD,
+                       (ull)row.len, (ull)row.n_chunks);
 
-    for (uint64_t n = 0; !err && n < n_chunks; n++) {
+    for (uint64_t n = 0; n < row.n_chunks; n++) {
         uint8_t *chunk = (uint8_t *)snapshot->bufs[0].base + n * KM_SQL_CHUNK_LEN;
-        size_t chunk_len = km_disk_chunk_len(len, n);
+        size_t chunk_len = km_disk_chunk_len(row.len, n);
+
         err = km_sql_get_chunk(sql, id, n, chunk, chunk_len);
         if (err)
-            err = km_fail(error, err, "raft.db: %s", sql->error.reason);
-        else
-            crc = km_crc32c(crc, chunk, chunk_len);
+            return km_fail(error, err, "raft.db: %s", sql->error.reason);
+        crc = km_crc32c(crc, chunk, chunk_len);
     }
 
-    if (!err && crc != expected)
-        err = km_fail(error, KM_ERR_CORRUPT, "raft.db: the snapshot's checksum differs; " REBUILD);
-    if (err) {
-        km_disk_snapshot_free(snapshot);
-        return err;
-    }
+    if (crc != row.data_crc)
+        return km_fail(error, KM_ERR_CORRUPT, "raft.db: the snapshot's checksum differs; " REBUILD);
 
-    *ret = snapshot;
+    *ret = KM_TAKE(snapshot);
     return KM_OK;
 }
 
@@ -169,17 +154,14 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
     }
 
     if (type == RAFT_CHANGE) {
-        struct raft_configuration configuration;
-        raft_configuration_init(&configuration);
+        KM_CLEANUP(raft_configuration_close) struct raft_configuration configuration = {0};
+
         if (raft_configuration_decode(&entry.buf, &configuration) != 0) {
-            raft_configuration_close(&configuration);
             raft_free(entry.buf.base);
             return km_fail(error, KM_ERR_CORRUPT,
                            "raft.db: entry %llu: cannot decode its configuration; " REBUILD,
                            (ull)index);
         }
-
-        raft_configuration_close(&configuration);
     }
 
     entry_loader->term = term;
@@ -291,20 +273,17 @@ enum km_err km_disk_load(struct km_sql *sql, const struct km_sql_meta *meta,
                          const struct km_watermark *watermark, struct km_disk_state *ret,
                          struct km_error *error)
 {
+    KM_CLEANUP(km_disk_state_free)
     struct km_disk_state state = {
         .term = meta->term, .voted_for = meta->vote, .start_index = meta->first};
-    enum km_err err = KM_OK;
 
     if (meta->snapshot != 0)
-        err = load_snapshot(sql, meta->snapshot, &state.snapshot, error);
-    err = err ? err : load_entries(sql, &state, error);
-    err = err ? err : check_consistency(&state, error);
-    err = err ? err : check_watermark(&state, watermark, error);
-    if (err) {
-        km_disk_state_free(&state);
-        return err;
-    }
+        KM_TRY(load_snapshot(sql, meta->snapshot, &state.snapshot, error));
+    KM_TRY(load_entries(sql, &state, error));
+    KM_TRY(check_consistency(&state, error));
+    KM_TRY(check_watermark(&state, watermark, error));
 
     *ret = state;
+    state = (struct km_disk_state){0};
     return KM_OK;
 }

@@ -23,7 +23,7 @@ void km_disk_snapshot_free(struct raft_snapshot *snapshot);
 
 /* Allocates a snapshot from its database row, with an unfilled buffer for the data in bufs[0].
  * Always frees row->configuration. Errors: KM_ERR_CORRUPT (invalid configuration), KM_ERR_NOMEM. */
-enum km_err km_disk_snapshot_new(struct km_sql_snapshot *row,
+enum km_err km_disk_snapshot_new(const struct km_sql_snapshot *row,
                                  struct raft_snapshot **ret) KM_CHECKED;
 
 /* Returns the size of chunk `n` of a snapshot of `len` bytes. */

@@ -546,18 +546,11 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
                                 uint64_t server_id, const char *name, uv_loop_t *loop,
                                 struct km_disk **ret, struct km_error *error)
 {
-    struct sqlite_disk *disk = calloc(1, sizeof(*disk));
-    if (!disk) {
-        km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
-        return KM_ERR_NOMEM;
-    }
+    KM_CLEANUP(km_freep) struct sqlite_disk *disk = calloc(1, sizeof(*disk));
+    if (!disk)
+        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
 
-    enum km_err err =
-        km_disk_writer_open(dir, watermark_dir, cluster, server_id, name, &disk->writer, error);
-    if (err) {
-        free(disk);
-        return err;
-    }
+    KM_TRY(km_disk_writer_open(dir, watermark_dir, cluster, server_id, name, &disk->writer, error));
 
     pthread_mutex_init(&disk->lock, NULL);
     km_cond_init_monotonic(&disk->work);
@@ -569,19 +562,16 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
     disk->async.data = disk;
     atomic_store(&disk->capacity, km_disk_writer_capacity(&disk->writer));
     if (uv_async_init(loop, &disk->async, on_async) != 0) {
-        km_error_set(error, "uv_async_init failed");
         km_disk_writer_close(&disk->writer);
-        free(disk);
-        return KM_ERR_IO;
+        return km_fail(error, KM_ERR_IO, "uv_async_init failed");
     }
 
     if (!km_thread_start(&disk->thread, NULL, "km-disk", storage_main, disk)) {
-        km_error_set(error, "cannot start the storage thread");
         km_disk_writer_close(&disk->writer);
-        uv_close((uv_handle_t *)&disk->async, free_unstarted);
-        return KM_ERR_NOMEM;
+        uv_close((uv_handle_t *)&KM_TAKE(disk)->async, free_unstarted);
+        return km_fail(error, KM_ERR_NOMEM, "cannot start the storage thread");
     }
 
-    *ret = &disk->base;
+    *ret = &KM_TAKE(disk)->base;
     return KM_OK;
 }

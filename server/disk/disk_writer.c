@@ -20,6 +20,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -52,16 +53,8 @@ static void check_watermark(struct km_disk_writer *writer, enum km_err err)
 
 /* --- opening and loading --- */
 
-static enum km_err check_files(const struct km_disk_writer *writer, struct km_error *error)
-{
-    if (faccessat(writer->dir_fd, KM_DISK_DATABASE_FILE, F_OK, 0) != 0)
-        return km_fail(error, errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
-                       KM_DISK_DATABASE_FILE
-                       ": %s, but the directory was initialized: votes and entries "
-                       "are lost; rebuild this server under a new id",
-                       errno == ENOENT ? "file missing" : strerror(errno));
-    return KM_OK;
-}
+static const struct km_disk_writer closed_writer = {.dir_fd = -1,
+                                                    .watermark = {.fd = -1, .copy_fd = -1}};
 
 /* How open_writer uses the directory. The last two take no lock and change no file. */
 enum access { ACCESS_WRITE, ACCESS_READ, ACCESS_READ_WITHOUT_DATABASE };
@@ -81,81 +74,72 @@ static enum km_err open_watermark(struct km_disk_writer *writer, const char *wat
     return KM_OK;
 }
 
-static enum km_err open_database(struct km_disk_writer *writer, const uint8_t *instance,
-                                 enum access access, struct km_error *error)
+/* The caller closes `writer`, also after a failure. */
+static enum km_err open_writer(const char *dir, const char *watermark_dir, const char *cluster,
+                               uint64_t server_id, const char *name, enum access access,
+                               struct km_disk_writer *writer, struct km_error *error)
 {
+    struct km_disk_identity identity = {0};
+
+    *writer = closed_writer;
+    writer->dir = strdup(dir);
+    if (!writer->dir)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    if (access == ACCESS_WRITE)
+        KM_TRY(km_disk_directory_open(dir, &writer->dir_fd, error));
+    else
+        KM_TRY(km_disk_directory_open_unlocked(dir, &writer->dir_fd, error));
+
+    KM_TRY(km_disk_identity_read(writer->dir_fd, dir, &identity, error));
+    if (strcmp(identity.cluster, cluster) != 0 || identity.server_id != server_id ||
+        strcmp(identity.name, name) != 0)
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s: belongs to server %llu (%s) of cluster %s, but this is server %llu (%s) "
+            "of cluster %s",
+            dir, (unsigned long long)identity.server_id, identity.name, identity.cluster,
+            (unsigned long long)server_id, name, cluster);
+    if (faccessat(writer->dir_fd, KM_DISK_DATABASE_FILE, F_OK, 0) != 0)
+        return km_fail(error, errno == ENOENT ? KM_ERR_CORRUPT : KM_ERR_IO,
+                       KM_DISK_DATABASE_FILE
+                       ": %s, but the directory was initialized: votes and entries "
+                       "are lost; rebuild this server under a new id",
+                       errno == ENOENT ? "file missing" : strerror(errno));
+
+    KM_TRY(open_watermark(writer, watermark_dir, access, error));
     if (access == ACCESS_READ_WITHOUT_DATABASE)
         return KM_OK;
 
-    KM_TRY(km_sql_open(writer->dir, instance, access == ACCESS_READ, &writer->sql, &writer->meta,
+    KM_TRY(km_sql_open(dir, identity.instance, access == ACCESS_READ, &writer->sql, &writer->meta,
                        error));
-
-    return km_watermark_check_vote(&writer->watermark, instance, writer->meta.term,
+    return km_watermark_check_vote(&writer->watermark, identity.instance, writer->meta.term,
                                    writer->meta.vote, error);
-}
-
-static enum km_err open_writer(const char *dir, const char *watermark_dir, const char *cluster,
-                               uint64_t server_id, const char *name, enum access access,
-                               struct km_disk_writer *ret, struct km_error *error)
-{
-    struct km_disk_identity identity = {0};
-    struct km_disk_writer writer = {
-        .dir_fd = -1, .watermark = {.fd = -1, .copy_fd = -1}, .dir = strdup(dir)};
-    enum km_err err = writer.dir ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
-
-    if (!err && access == ACCESS_WRITE)
-        err = km_disk_directory_open(dir, &writer.dir_fd, error);
-    else if (!err)
-        err = km_disk_directory_open_unlocked(dir, &writer.dir_fd, error);
-
-    err = err ? err : km_disk_identity_read(writer.dir_fd, dir, &identity, error);
-    if (!err && (strcmp(identity.cluster, cluster) != 0 || identity.server_id != server_id ||
-                 strcmp(identity.name, name) != 0))
-        err = km_fail(error, KM_ERR_CONF,
-                      "%s: belongs to server %llu (%s) of cluster %s, but this is server %llu (%s) "
-                      "of cluster %s",
-                      dir, (unsigned long long)identity.server_id, identity.name, identity.cluster,
-                      (unsigned long long)server_id, name, cluster);
-
-    err = err ? err : check_files(&writer, error);
-    err = err ? err : open_watermark(&writer, watermark_dir, access, error);
-    err = err ? err : open_database(&writer, identity.instance, access, error);
-    if (err) {
-        km_disk_writer_close(&writer);
-        return err;
-    }
-
-    *ret = writer;
-    return KM_OK;
 }
 
 enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, struct km_disk_writer *ret,
                                 struct km_error *error)
 {
-    KM_TRY(open_writer(dir, watermark_dir, cluster, server_id, name, ACCESS_WRITE, ret, error));
+    enum km_err err =
+        open_writer(dir, watermark_dir, cluster, server_id, name, ACCESS_WRITE, ret, error);
 
-    /* SQLite's hook holds a pointer to the structure, which has just been copied. */
-    km_sql_rebind(&ret->sql);
-    return KM_OK;
+    if (err)
+        km_disk_writer_close(ret);
+    return err;
 }
 
 enum km_err km_disk_inspect(const char *dir, const char *watermark_dir, const char *cluster,
                             uint64_t server_id, const char *name, struct km_disk_state *ret,
                             struct km_error *error)
 {
+    KM_CLEANUP(km_disk_writer_close) struct km_disk_writer reader = closed_writer;
     enum access access = ret ? ACCESS_READ : ACCESS_READ_WITHOUT_DATABASE;
-    struct km_disk_writer reader;
 
-    enum km_err err =
-        open_writer(dir, watermark_dir, cluster, server_id, name, access, &reader, error);
-    if (err)
-        return err;
-
-    if (ret)
-        err = km_disk_load(&reader.sql, &reader.meta, &reader.watermark, ret, error);
-    km_disk_writer_close(&reader);
-    return err;
+    KM_TRY(open_writer(dir, watermark_dir, cluster, server_id, name, access, &reader, error));
+    if (!ret)
+        return KM_OK;
+    return km_disk_load(&reader.sql, &reader.meta, &reader.watermark, ret, error);
 }
 
 void km_disk_writer_close(struct km_disk_writer *writer)
@@ -163,12 +147,9 @@ void km_disk_writer_close(struct km_disk_writer *writer)
     free(writer->put.chunk);
     km_sql_close(&writer->sql);
     km_watermark_close(&writer->watermark);
-    if (writer->dir_fd >= 0)
-        close(writer->dir_fd);
-
+    km_closep(&writer->dir_fd);
     free(writer->dir);
-    memset(writer, 0, sizeof(*writer));
-    writer->dir_fd = writer->watermark.fd = -1;
+    *writer = closed_writer;
 }
 
 static void write_watermark(struct km_disk_writer *writer, bool is_synced)
@@ -343,8 +324,7 @@ static size_t next_chunk(struct km_disk_put *put)
 
     while (len < KM_SQL_CHUNK_LEN && put->buf < put->snapshot->n_bufs) {
         const struct raft_buffer *buf = &put->snapshot->bufs[put->buf];
-        size_t n = buf->len - put->offset < KM_SQL_CHUNK_LEN - len ? buf->len - put->offset
-                                                                   : KM_SQL_CHUNK_LEN - len;
+        size_t n = MIN(buf->len - put->offset, KM_SQL_CHUNK_LEN - len);
         if (n > 0)
             memcpy(put->chunk + len, (const uint8_t *)buf->base + put->offset, n);
 
@@ -454,9 +434,7 @@ struct raft_snapshot *km_disk_writer_get_step(struct km_disk_writer *writer)
     if (get->crc != get->expected)
         km_disk_stop_process(writer->dir, KM_DISK_DATABASE_FILE, "the snapshot's checksum differs");
 
-    struct raft_snapshot *snapshot = get->snapshot;
-    get->snapshot = NULL;
-    return snapshot;
+    return KM_TAKE(get->snapshot);
 }
 
 /* --- maintenance --- */

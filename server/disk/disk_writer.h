@@ -56,8 +56,8 @@ struct km_disk_writer {
 /* Logs that writing the file `what` in `dir` failed for `reason`, and exits with KM_DISK_EXIT. */
 _Noreturn void km_disk_stop_process(const char *dir, const char *what, const char *reason);
 
-/* Locks `dir`, checks its identity, and opens the database and the watermark. See
- * km_disk_sqlite_open for the arguments and errors. */
+/* Locks `dir`, checks its identity, and opens the database and the watermark. SQLite keeps a
+ * pointer into `ret`, so do not move it. See km_disk_sqlite_open for the arguments and errors. */
 enum km_err km_disk_writer_open(const char *dir, const char *watermark_dir, const char *cluster,
                                 uint64_t server_id, const char *name, struct km_disk_writer *ret,
                                 struct km_error *error) KM_CHECKED;

@@ -7,6 +7,7 @@
 #include "server/disk/peer_watermarks.h"
 
 #include "common/util/bytes.h"
+#include "common/util/try.h"
 #include "server/disk/crc32c.h"
 
 #include <errno.h>
@@ -92,8 +93,8 @@ enum km_err km_peer_watermarks_write(int dir_fd, uint64_t sequence,
     uint8_t slot[SLOT_LEN] = {0};
     struct km_writer body = {slot + HEADER_LEN, 0};
     struct km_writer header = {slot, 0};
+    KM_CLEANUP(km_closep)
     int fd = openat(dir_fd, KM_PEER_WATERMARKS_FILE, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
-    int saved;
 
     if (fd < 0)
         return KM_ERR_IO;
@@ -112,11 +113,7 @@ enum km_err km_peer_watermarks_write(int dir_fd, uint64_t sequence,
     km_put_uint(&header, km_crc32c((uint32_t)sequence, slot + HEADER_LEN, body.len), 4);
     errno = ENOSPC; /* reported if the write is short */
 
-    bool is_ok =
-        pwrite(fd, slot, sizeof(slot), (off_t)(sequence % 2 * SLOT_LEN)) == (ssize_t)sizeof(slot) &&
-        fdatasync(fd) == 0;
-    saved = errno;
-    close(fd);
-    errno = saved;
-    return is_ok ? KM_OK : KM_ERR_IO;
+    if (pwrite(fd, slot, sizeof(slot), (off_t)(sequence % 2 * SLOT_LEN)) != (ssize_t)sizeof(slot))
+        return KM_ERR_IO;
+    return fdatasync(fd) == 0 ? KM_OK : KM_ERR_IO;
 }

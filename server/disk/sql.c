@@ -52,6 +52,9 @@ static enum km_err failed(struct km_sql *sql)
 
 /* --- running statements --- */
 
+KM_DEFINE_CLEANUP(reset, sqlite3_stmt, sqlite3_reset)
+KM_DEFINE_CLEANUP(finalize, sqlite3_stmt, sqlite3_finalize)
+
 static void bind_u64(sqlite3_stmt *stmt, int column, uint64_t value)
 {
     int rc = sqlite3_bind_int64(stmt, column, (int64_t)value);
@@ -70,10 +73,9 @@ static void bind_blob(sqlite3_stmt *stmt, int column, const void *data, size_t l
 
 static enum km_err run(struct km_sql *sql, enum km_sql_statement which)
 {
-    sqlite3_stmt *stmt = sql->statement[which];
-    enum km_err err = sqlite3_step(stmt) == SQLITE_DONE ? KM_OK : failed(sql);
-    sqlite3_reset(stmt);
-    return err;
+    KM_CLEANUP(reset) sqlite3_stmt *stmt = sql->statement[which];
+
+    return sqlite3_step(stmt) == SQLITE_DONE ? KM_OK : failed(sql);
 }
 
 static enum km_err run_u64(struct km_sql *sql, enum km_sql_statement which, uint64_t value)
@@ -82,17 +84,14 @@ static enum km_err run_u64(struct km_sql *sql, enum km_sql_statement which, uint
     return run(sql, which);
 }
 
-/* Steps to the first row. After KM_OK, the caller resets the statement. Returns KM_ERR_NOT_FOUND
- * if there are no rows. */
-static enum km_err first_row(struct km_sql *sql, sqlite3_stmt *stmt)
+/* Steps to the next row. Returns KM_ERR_NOT_FOUND if there is none. */
+static enum km_err next_row(struct km_sql *sql, sqlite3_stmt *stmt)
 {
     int rc = sqlite3_step(stmt);
     if (rc == SQLITE_ROW)
         return KM_OK;
 
-    enum km_err err = rc == SQLITE_DONE ? KM_ERR_NOT_FOUND : failed(sql);
-    sqlite3_reset(stmt);
-    return err;
+    return rc == SQLITE_DONE ? KM_ERR_NOT_FOUND : failed(sql);
 }
 
 static uint64_t column_u64(sqlite3_stmt *stmt, int column)
@@ -172,17 +171,16 @@ static enum km_err execute(struct km_sql *sql, const char *text)
 /* Fails unless the first row of `pragma` is `expected`. */
 static enum km_err expect(struct km_sql *sql, const char *pragma, const char *expected)
 {
-    sqlite3_stmt *stmt = NULL;
-    enum km_err err =
-        sqlite3_prepare_v2(sql->db, pragma, -1, &stmt, NULL) == SQLITE_OK ? KM_OK : failed(sql);
+    KM_CLEANUP(finalize) sqlite3_stmt *stmt = NULL;
 
-    err = err ? err : first_row(sql, stmt);
-    const char *found = err ? NULL : (const char *)sqlite3_column_text(stmt, 0);
-    if (!err && (!found || strcmp(found, expected) != 0))
-        err = km_fail(&sql->error, KM_ERR_CORRUPT, "%s: %s", pragma, found ? found : "no result");
+    if (sqlite3_prepare_v2(sql->db, pragma, -1, &stmt, NULL) != SQLITE_OK)
+        return failed(sql);
+    KM_TRY(next_row(sql, stmt));
 
-    sqlite3_finalize(stmt);
-    return err;
+    const char *found = (const char *)sqlite3_column_text(stmt, 0);
+    if (!found || strcmp(found, expected) != 0)
+        return km_fail(&sql->error, KM_ERR_CORRUPT, "%s: %s", pragma, found ? found : "no result");
+    return KM_OK;
 }
 
 static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
@@ -190,10 +188,8 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
     char path[4096];
 
     if ((size_t)snprintf(path, sizeof(path), "%s/" KM_DISK_DATABASE_FILE "-journal", dir) >=
-        sizeof(path)) {
-        km_error_set(&sql->error, "path too long");
-        return KM_ERR_ARG;
-    }
+        sizeof(path))
+        return km_fail(&sql->error, KM_ERR_ARG, "path too long");
 
     /* The database uses no rollback journal. An intruder's could name any file, such as the master
      * key, for SQLite to delete during a command that has no sandbox. */
@@ -208,21 +204,22 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
     sqlite3_db_config(sql->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
 
     /* Setting EXCLUSIVE before the first access avoids the shared-memory file. */
-    enum km_err err = execute(
+    KM_TRY(execute(
         sql, "PRAGMA locking_mode=EXCLUSIVE; PRAGMA cell_size_check=ON; PRAGMA page_size=4096;"
-             "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY; PRAGMA secure_delete=ON;");
-    err = err ? err : expect(sql, "PRAGMA journal_mode=WAL", "wal");
-    err = err ? err : execute(sql, "PRAGMA synchronous=FULL; PRAGMA journal_size_limit=67108864;");
-    err = err ? err : expect(sql, "PRAGMA synchronous", "2");
+             "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY; PRAGMA secure_delete=ON;"));
+    KM_TRY(expect(sql, "PRAGMA journal_mode=WAL", "wal"));
+    KM_TRY(execute(sql, "PRAGMA synchronous=FULL; PRAGMA journal_size_limit=67108864;"));
+    KM_TRY(expect(sql, "PRAGMA synchronous", "2"));
 
     /* SQLite itself would report this only at the first write. */
-    if (err == KM_OK && sqlite3_db_readonly(sql->db, "main") == 1)
-        err = km_fail(&sql->error, KM_ERR_CORRUPT,
-                      "cannot be written: check its owner and permissions; if they are correct, "
-                      "its header is damaged: rebuild this server under a new id");
+    if (sqlite3_db_readonly(sql->db, "main") == 1)
+        return km_fail(&sql->error, KM_ERR_CORRUPT,
+                       "cannot be written: check its owner and permissions; if they are correct, "
+                       "its header is damaged: rebuild this server under a new id");
 
-    km_sql_rebind(sql);
-    return err;
+    /* The hook replaces SQLite's automatic checkpoints, which discard their errors. */
+    sqlite3_wal_hook(sql->db, on_wal_commit, sql);
+    return KM_OK;
 }
 
 /* Takes no lock, and creates and changes no file. */
@@ -251,12 +248,6 @@ static enum km_err connect_read_only(struct km_sql *sql, const char *dir)
     sqlite3_db_config(sql->db, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
     return execute(sql, "PRAGMA locking_mode=EXCLUSIVE; PRAGMA cell_size_check=ON;"
                         "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY;");
-}
-
-void km_sql_rebind(struct km_sql *sql)
-{
-    /* The hook replaces SQLite's automatic checkpoints, which discard their errors. */
-    sqlite3_wal_hook(sql->db, on_wal_commit, sql);
 }
 
 static enum km_err prepare(struct km_sql *sql)
@@ -294,18 +285,24 @@ void km_sql_close(struct km_sql *sql)
     memset(sql, 0, sizeof(*sql));
 }
 
-enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struct km_error *error)
+static enum km_err create(struct km_sql *sql, const char *dir, const struct km_sql_meta *meta)
 {
-    struct km_sql sql = {.seed = km_crc32c(0, meta->instance, sizeof(meta->instance))};
     char pragma[64];
 
     snprintf(pragma, sizeof(pragma), "PRAGMA application_id=%d", APPLICATION_ID);
-    enum km_err err = connect_to(&sql, dir, SQLITE_OPEN_CREATE);
-    err = err ? err : execute(&sql, pragma);
-    err = err ? err : execute(&sql, schema);
-    err = err ? err : prepare(&sql);
-    err = err ? err : km_sql_put_meta(&sql, meta);
-    err = err ? err : km_sql_accept(&sql);
+    KM_TRY(connect_to(sql, dir, SQLITE_OPEN_CREATE));
+    KM_TRY(execute(sql, pragma));
+    KM_TRY(execute(sql, schema));
+    KM_TRY(prepare(sql));
+    KM_TRY(km_sql_put_meta(sql, meta));
+    return km_sql_accept(sql);
+}
+
+enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struct km_error *error)
+{
+    struct km_sql sql = {.seed = km_crc32c(0, meta->instance, sizeof(meta->instance))};
+
+    enum km_err err = create(&sql, dir, meta);
     if (err)
         km_error_set(error, KM_DISK_DATABASE_FILE ": cannot create it: %s", sql.error.reason);
 
@@ -313,11 +310,15 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta, struc
     return err;
 }
 
-static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_INSTANCE_LEN],
-                            struct km_sql_meta *ret)
+/* Verifies a database that has just been opened, prepares the statements, and reads `meta`. */
+static enum km_err verify(struct km_sql *sql, const uint8_t instance[KM_DISK_INSTANCE_LEN],
+                          struct km_sql_meta *ret)
 {
-    sqlite3_stmt *stmt = sql->statement[KM_SQL_META_GET];
-    enum km_err err = first_row(sql, stmt);
+    KM_TRY(expect(sql, "PRAGMA quick_check(1)", "ok"));
+    KM_TRY(prepare(sql));
+
+    KM_CLEANUP(reset) sqlite3_stmt *stmt = sql->statement[KM_SQL_META_GET];
+    enum km_err err = next_row(sql, stmt);
 
     if (err == KM_ERR_NOT_FOUND)
         return km_fail(&sql->error, KM_ERR_CORRUPT, "meta row missing");
@@ -334,7 +335,7 @@ static enum km_err get_meta(struct km_sql *sql, const uint8_t instance[KM_DISK_I
 
     memcpy(meta.instance, instance, sizeof(meta.instance));
     bool is_intact = columns_are(stmt, "ibiiiii") && column_u64(stmt, 6) == meta_crc(sql, &meta);
-    sqlite3_reset(stmt);
+
     if (format > KM_SQL_FORMAT && format < 1000)
         return km_fail(&sql->error, KM_ERR_VERSION,
                        "format %llu was written by a newer keymoot; install that release",
@@ -360,9 +361,8 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE
     ret->seed = km_crc32c(0, instance, KM_DISK_INSTANCE_LEN);
 
     enum km_err err = is_read_only ? connect_read_only(ret, dir) : connect_to(ret, dir, 0);
-    err = err ? err : expect(ret, "PRAGMA quick_check(1)", "ok");
-    err = err ? err : prepare(ret);
-    err = err ? err : get_meta(ret, instance, ret_meta);
+    if (!err)
+        err = verify(ret, instance, ret_meta);
     if (err) {
         /* SQLite's own messages lack a remedy, so add one. */
         bool is_damaged = err == KM_ERR_CORRUPT && !km_remedy_of(ret->error.reason);
@@ -444,57 +444,42 @@ enum km_err km_sql_put_entry(struct km_sql *sql, uint64_t index, const struct ra
 
 enum km_err km_sql_each_entry(struct km_sql *sql, uint64_t first, km_sql_entry_fn each, void *arg)
 {
-    sqlite3_stmt *stmt = sql->statement[KM_SQL_ENTRY_EACH];
+    KM_CLEANUP(reset) sqlite3_stmt *stmt = sql->statement[KM_SQL_ENTRY_EACH];
+    enum km_err err;
 
     bind_u64(stmt, 1, first);
-    enum km_err err = first_row(sql, stmt);
-    if (err)
-        return err == KM_ERR_NOT_FOUND ? KM_OK : err;
-
-    for (;;) {
+    while ((err = next_row(sql, stmt)) == KM_OK) {
         uint64_t index = column_u64(stmt, 0);
         uint64_t term = column_u64(stmt, 1);
         uint64_t type = column_u64(stmt, 2);
         const void *data = sqlite3_column_blob(stmt, 3);
         size_t len = (size_t)sqlite3_column_bytes(stmt, 3);
+
         if (!columns_are(stmt, "iiibi") ||
             column_u64(stmt, 4) != entry_crc(sql, index, term, type, data, len))
-            err = km_fail(&sql->error, KM_ERR_CORRUPT,
-                          "entry %llu: checksum differs: the log is damaged; rebuild this server "
-                          "under a new id",
-                          (unsigned long long)index);
-        else if (type != RAFT_COMMAND && type != RAFT_BARRIER && type != RAFT_CHANGE)
-            err = km_fail(&sql->error, KM_ERR_CORRUPT, "entry %llu: unknown type %llu",
-                          (unsigned long long)index, (unsigned long long)type);
-        else
-            err = each(arg, index, term, (int)type, data, len);
-        if (err)
-            break;
-
-        int rc = sqlite3_step(stmt);
-        if (rc == SQLITE_DONE)
-            break;
-        if (rc != SQLITE_ROW) {
-            err = failed(sql);
-            break;
-        }
+            return km_fail(&sql->error, KM_ERR_CORRUPT,
+                           "entry %llu: checksum differs: the log is damaged; rebuild this server "
+                           "under a new id",
+                           (unsigned long long)index);
+        if (type != RAFT_COMMAND && type != RAFT_BARRIER && type != RAFT_CHANGE)
+            return km_fail(&sql->error, KM_ERR_CORRUPT, "entry %llu: unknown type %llu",
+                           (unsigned long long)index, (unsigned long long)type);
+        KM_TRY(each(arg, index, term, (int)type, data, len));
     }
 
-    sqlite3_reset(stmt);
-    return err;
+    return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 }
 
 /* Runs a statement that selects one integer for `key`. */
 static enum km_err select_u64(struct km_sql *sql, enum km_sql_statement which, uint64_t key,
                               uint64_t *ret)
 {
-    sqlite3_stmt *stmt = sql->statement[which];
+    KM_CLEANUP(reset) sqlite3_stmt *stmt = sql->statement[which];
 
     bind_u64(stmt, 1, key);
-    KM_TRY(first_row(sql, stmt));
+    KM_TRY(next_row(sql, stmt));
 
     *ret = column_u64(stmt, 0);
-    sqlite3_reset(stmt);
     return KM_OK;
 }
 
@@ -527,10 +512,10 @@ enum km_err km_sql_put_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, 
 enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, void *ret,
                              size_t len)
 {
-    sqlite3_stmt *stmt = sql->statement[KM_SQL_CHUNK_GET];
+    KM_CLEANUP(reset) sqlite3_stmt *stmt = sql->statement[KM_SQL_CHUNK_GET];
 
     bind_u64(stmt, 1, CHUNK_ID(snapshot, n));
-    enum km_err err = first_row(sql, stmt);
+    enum km_err err = next_row(sql, stmt);
     if (err == KM_ERR_NOT_FOUND)
         return km_fail(&sql->error, KM_ERR_CORRUPT,
                        "snapshot chunk %llu is missing: the snapshot is damaged; rebuild this "
@@ -543,15 +528,13 @@ enum km_err km_sql_get_chunk(struct km_sql *sql, uint64_t snapshot, uint64_t n, 
     size_t found = (size_t)sqlite3_column_bytes(stmt, 0);
     if (!columns_are(stmt, "bi") || found != len ||
         column_u64(stmt, 1) != chunk_crc(sql, CHUNK_ID(snapshot, n), data, found))
-        err = km_fail(&sql->error, KM_ERR_CORRUPT,
-                      "snapshot chunk %llu: checksum differs: the snapshot is damaged; rebuild "
-                      "this server under a new id",
-                      (unsigned long long)n);
-    else
-        memcpy(ret, data, len);
+        return km_fail(&sql->error, KM_ERR_CORRUPT,
+                       "snapshot chunk %llu: checksum differs: the snapshot is damaged; rebuild "
+                       "this server under a new id",
+                       (unsigned long long)n);
 
-    sqlite3_reset(stmt);
-    return err;
+    memcpy(ret, data, len);
+    return KM_OK;
 }
 
 enum km_err km_sql_put_snapshot(struct km_sql *sql, const struct km_sql_snapshot *snapshot)
@@ -572,12 +555,10 @@ enum km_err km_sql_put_snapshot(struct km_sql *sql, const struct km_sql_snapshot
 
 enum km_err km_sql_get_snapshot(struct km_sql *sql, uint64_t id, struct km_sql_snapshot *ret)
 {
-    sqlite3_stmt *stmt = sql->statement[KM_SQL_SNAPSHOT_GET];
+    KM_CLEANUP(reset) sqlite3_stmt *stmt = sql->statement[KM_SQL_SNAPSHOT_GET];
 
     bind_u64(stmt, 1, id);
-    enum km_err err = first_row(sql, stmt);
-    if (err)
-        return err;
+    KM_TRY(next_row(sql, stmt));
 
     struct km_sql_snapshot snapshot = {
         .id = id,
@@ -590,21 +571,17 @@ enum km_err km_sql_get_snapshot(struct km_sql *sql, uint64_t id, struct km_sql_s
         .n_chunks = column_u64(stmt, 5),
         .data_crc = (uint32_t)column_u64(stmt, 6),
     };
-    void *copy = NULL;
     if (!columns_are(stmt, "iiibiiii") || column_u64(stmt, 6) > UINT32_MAX ||
         column_u64(stmt, 7) != snapshot_crc(sql, &snapshot))
-        err = km_fail(&sql->error, KM_ERR_CORRUPT,
-                      "snapshot row: checksum differs: the snapshot is damaged; rebuild this "
-                      "server under a new id");
-    else if (!(copy = raft_malloc(snapshot.configuration.len + 1)))
-        err = KM_ERR_NOMEM;
-    else
-        memcpy(copy, snapshot.configuration.base, snapshot.configuration.len);
+        return km_fail(&sql->error, KM_ERR_CORRUPT,
+                       "snapshot row: checksum differs: the snapshot is damaged; rebuild this "
+                       "server under a new id");
 
-    sqlite3_reset(stmt);
-    if (err)
-        return err;
+    void *copy = raft_malloc(snapshot.configuration.len + 1);
+    if (!copy)
+        return KM_ERR_NOMEM;
 
+    memcpy(copy, snapshot.configuration.base, snapshot.configuration.len);
     snapshot.configuration.base = copy;
     *ret = snapshot;
     return KM_OK;
@@ -612,18 +589,17 @@ enum km_err km_sql_get_snapshot(struct km_sql *sql, uint64_t id, struct km_sql_s
 
 enum km_err km_sql_delete_unfinished(struct km_sql *sql, uint64_t snapshot)
 {
-    enum km_err err = run_u64(sql, KM_SQL_CHUNK_CUT, CHUNK_ID(snapshot + 1, 0));
-    return err ? err : run_u64(sql, KM_SQL_SNAPSHOT_CUT, snapshot);
+    KM_TRY(run_u64(sql, KM_SQL_CHUNK_CUT, CHUNK_ID(snapshot + 1, 0)));
+    return run_u64(sql, KM_SQL_SNAPSHOT_CUT, snapshot);
 }
 
 enum km_err km_sql_collect(struct km_sql *sql, uint64_t first, uint64_t snapshot, bool *ret_done)
 {
     int before = sqlite3_total_changes(sql->db);
-    enum km_err err = run_u64(sql, KM_SQL_ENTRY_COLLECT, first);
 
-    err = err ? err : run_u64(sql, KM_SQL_CHUNK_COLLECT, CHUNK_ID(snapshot, 0));
-    err = err ? err : run_u64(sql, KM_SQL_SNAPSHOT_COLLECT, snapshot);
-    if (!err)
-        *ret_done = sqlite3_total_changes(sql->db) == before;
-    return err;
+    KM_TRY(run_u64(sql, KM_SQL_ENTRY_COLLECT, first));
+    KM_TRY(run_u64(sql, KM_SQL_CHUNK_COLLECT, CHUNK_ID(snapshot, 0)));
+    KM_TRY(run_u64(sql, KM_SQL_SNAPSHOT_COLLECT, snapshot));
+    *ret_done = sqlite3_total_changes(sql->db) == before;
+    return KM_OK;
 }

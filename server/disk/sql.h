@@ -68,8 +68,8 @@ enum km_err km_sql_create(const char *dir, const struct km_sql_meta *meta,
                           struct km_error *error) KM_CHECKED;
 
 /* Opens an existing database, runs SQLite's integrity check, and verifies that it belongs to
- * `instance`. With `is_read_only`, it takes no lock and changes no file. Can also fail with
- * KM_ERR_VERSION. */
+ * `instance`. With `is_read_only`, it takes no lock and changes no file. `ret` must not be moved.
+ * Can also fail with KM_ERR_VERSION. */
 enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE_LEN],
                         bool is_read_only, struct km_sql *ret, struct km_sql_meta *ret_meta,
                         struct km_error *error) KM_CHECKED;
@@ -86,9 +86,6 @@ enum km_err km_sql_scrub(struct km_sql *sql) KM_CHECKED;
 
 /* Closes the database. Accepts a zeroed structure. */
 void km_sql_close(struct km_sql *sql);
-
-/* Registers the structure's new address with SQLite after it has been copied. */
-void km_sql_rebind(struct km_sql *sql);
 
 /* Begin and commit a write transaction. */
 enum km_err km_sql_begin(struct km_sql *sql) KM_CHECKED;

@@ -6,6 +6,7 @@
  */
 #include "server/disk/watermark.h"
 
+#include "common/util/try.h"
 #include "server/disk/crc32c.h"
 #include "server/disk/disk_full.h"
 
@@ -73,6 +74,7 @@ static bool write_slot(int fd, const struct slot *slot)
 
 enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *state)
 {
+    KM_CLEANUP(km_closep)
     int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
         return KM_ERR_IO;
@@ -80,10 +82,6 @@ enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *sta
     struct slot slots[] = {encode_slot(0, state), encode_slot(1, state)};
     bool is_ok = ftruncate(fd, 2 * SLOT_DISTANCE) == 0 && write_slot(fd, &slots[0]) &&
                  write_slot(fd, &slots[1]) && fsync(fd) == 0;
-    int saved = errno;
-
-    close(fd);
-    errno = saved;
     return is_ok ? KM_OK : KM_ERR_IO;
 }
 
@@ -132,7 +130,7 @@ static bool read_slots(int fd, struct slots *ret)
 static void open_copy(const char *copy_dir, int flags, struct km_watermark *watermark)
 {
     struct slots slots;
-    int dir_fd = -1;
+    KM_CLEANUP(km_closep) int dir_fd = -1;
 
     if (!(flags & O_CREAT) || mkdir(copy_dir, 0700) == 0 || errno == EEXIST)
         dir_fd = open(copy_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -140,9 +138,6 @@ static void open_copy(const char *copy_dir, int flags, struct km_watermark *wate
         return;
 
     watermark->copy_fd = openat(dir_fd, KM_WATERMARK_FILE, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
-    int saved = errno;
-    close(dir_fd);
-    errno = saved;
     if (watermark->copy_fd < 0 || !read_slots(watermark->copy_fd, &slots) ||
         slots.n_readable == 0 || slots.sequence <= watermark->sequence ||
         memcmp(slots.state.instance, watermark->state.instance,
@@ -157,45 +152,39 @@ static void open_copy(const char *copy_dir, int flags, struct km_watermark *wate
 static enum km_err open_files(int dir_fd, const char *copy_dir, int copy_flags,
                               struct km_watermark *ret, struct km_error *error)
 {
+    KM_CLEANUP(km_closep) int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CLOEXEC);
     struct slots slots;
-    enum km_err err = KM_ERR_CORRUPT;
-    struct km_watermark watermark = {.fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CLOEXEC),
-                                     .copy_fd = -1};
 
-    if (watermark.fd < 0 && errno == ENOENT) {
-        km_error_set(error, "mark: file missing: votes and entries may be missing too; rebuild "
-                            "this server under a new id");
-        return KM_ERR_CORRUPT;
-    }
+    if (fd < 0 && errno == ENOENT)
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "mark: file missing: votes and entries may be missing too; rebuild "
+                       "this server under a new id");
+    if (fd < 0)
+        return km_fail(error, KM_ERR_IO, "mark: %s", strerror(errno));
 
-    if (watermark.fd < 0) {
-        km_error_set(error, "mark: %s", strerror(errno));
-        return KM_ERR_IO;
-    }
+    if (!read_slots(fd, &slots))
+        return km_fail(error, KM_ERR_IO, "mark: cannot read: %s", strerror(errno));
+    if (slots.has_newer_format)
+        return km_fail(error, KM_ERR_VERSION,
+                       "mark: the watermark file was written by a newer keymoot; install that "
+                       "release");
+    if (slots.n_readable == 0)
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "mark: checksum differs in both slots: the file is damaged; rebuild "
+                       "this server under a new id");
 
-    if (!read_slots(watermark.fd, &slots)) {
-        km_error_set(error, "mark: cannot read: %s", strerror(errno));
-        err = KM_ERR_IO;
-    } else if (slots.has_newer_format) {
-        km_error_set(error, "mark: the watermark file was written by a newer keymoot; install that "
-                            "release");
-        err = KM_ERR_VERSION;
-    } else if (slots.n_readable == 0) {
-        km_error_set(error, "mark: checksum differs in both slots: the file is damaged; rebuild "
-                            "this server under a new id");
-    } else {
-        watermark.sequence = slots.sequence;
-        watermark.state = slots.state;
-        watermark.is_damaged = slots.n_readable < 2;
-        if (copy_dir)
-            open_copy(copy_dir, copy_flags, &watermark);
+    *ret = (struct km_watermark){
+        .fd = fd,
+        .copy_fd = -1,
+        .sequence = slots.sequence,
+        .state = slots.state,
+        .is_damaged = slots.n_readable < 2,
+    };
+    fd = -1;
 
-        *ret = watermark;
-        return KM_OK;
-    }
-
-    close(watermark.fd);
-    return err;
+    if (copy_dir)
+        open_copy(copy_dir, copy_flags, ret);
+    return KM_OK;
 }
 
 enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
@@ -236,8 +225,8 @@ enum km_err km_watermark_lower(struct km_watermark *watermark, uint64_t last, ui
     state.last_term = last_term;
 
     /* Sync each write separately, so that a power failure cannot tear both slots. */
-    enum km_err err = km_watermark_write(watermark, &state, true);
-    return err ? err : km_watermark_write(watermark, &state, true);
+    KM_TRY(km_watermark_write(watermark, &state, true));
+    return km_watermark_write(watermark, &state, true);
 }
 
 enum km_err km_watermark_sync(struct km_watermark *watermark)
@@ -260,39 +249,30 @@ enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
 {
     const struct km_watermark_state *state = &watermark->state;
 
-    if (memcmp(state->instance, instance, KM_DISK_INSTANCE_LEN) != 0) {
-        km_error_set(error,
-                     "mark: belongs to another data directory than raft.db and the identity file");
-        return KM_ERR_CORRUPT;
-    }
-
-    if (term < state->term) {
-        km_error_set(error,
-                     "raft.db: the term is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
-                     "; rebuild this server under a new id",
-                     (unsigned long long)term, km_watermark_name(watermark),
-                     (unsigned long long)state->term);
-        return KM_ERR_CORRUPT;
-    }
-
-    if (term == state->term && state->vote != 0 && vote != state->vote) {
-        km_error_set(
-            error,
+    if (memcmp(state->instance, instance, KM_DISK_INSTANCE_LEN) != 0)
+        return km_fail(
+            error, KM_ERR_CORRUPT,
+            "mark: belongs to another data directory than raft.db and the identity file");
+    if (term < state->term)
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "raft.db: the term is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
+                       "; rebuild this server under a new id",
+                       (unsigned long long)term, km_watermark_name(watermark),
+                       (unsigned long long)state->term);
+    if (term == state->term && state->vote != 0 && vote != state->vote)
+        return km_fail(
+            error, KM_ERR_CORRUPT,
             "raft.db: the vote of term %llu is %llu, but %s says %llu: " KM_WATERMARK_DATA_LOST
             "; rebuild this server under a new id",
             (unsigned long long)term, (unsigned long long)vote, km_watermark_name(watermark),
             (unsigned long long)state->vote);
-        return KM_ERR_CORRUPT;
-    }
 
     return KM_OK;
 }
 
 void km_watermark_close(struct km_watermark *watermark)
 {
-    if (watermark->fd >= 0)
-        close(watermark->fd);
-    if (watermark->copy_fd >= 0)
-        close(watermark->copy_fd);
+    km_closep(&watermark->fd);
+    km_closep(&watermark->copy_fd);
     watermark->fd = watermark->copy_fd = -1;
 }

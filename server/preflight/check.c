@@ -221,14 +221,6 @@ static void print_summary(const char *path, const struct km_server_conf *conf,
     printf("\n%s", km_conf_hsm_limits(&conf->hsm));
 }
 
-static void print_json(const struct report *report)
-{
-    json_t *running = report->has_run_checks ? json_boolean(report->is_running) : json_null();
-
-    km_result_merge(json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running", running,
-                              "results", report->results));
-}
-
 int km_check_main(const char *path, const char *user, bool is_json)
 {
     struct report report = {.results = is_json ? json_array() : NULL};
@@ -257,10 +249,14 @@ int km_check_main(const char *path, const char *user, bool is_json)
     if (report.has_run_checks && has_packaged_unit(path))
         check_sandbox(&conf, &report);
 
-    if (is_json)
-        print_json(&report);
-    else
+    if (is_json) {
+        json_t *running = report.has_run_checks ? json_boolean(report.is_running) : json_null();
+
+        km_result_merge(json_pack("{s:s, s:o, s:o}", "user", km_preflight_user(), "running",
+                                  running, "results", report.results));
+    } else {
         print_summary(path, &conf, &report);
+    }
 
     km_server_conf_fini(&conf);
     if (report.n_errors > report.is_uninitialized)

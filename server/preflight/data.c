@@ -7,7 +7,7 @@
 
 #include "common/util/array.h"
 #include "common/util/file.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
 #include "server/net/hello.h"
@@ -17,7 +17,6 @@
 #include "server/store/store_members.h"
 
 #include <glob.h>
-#include <openssl/evp.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -46,24 +45,15 @@ static const struct {
     {"audit/*.jsonl.zst", R_OK},
 };
 
-static char *join(const char *directory, const char *name, char ret[PATH_MAX])
-{
-    snprintf(ret, PATH_MAX, "%.4000s/%s", directory, name);
-    return ret;
-}
-
 static enum km_err check_last_match(const char *data_dir, const char *pattern, int mode,
                                     struct km_error *error)
 {
     char path[PATH_MAX];
-    glob_t found = {0};
-    enum km_err err = KM_OK;
+    KM_CLEANUP(globfree) glob_t found = {0};
 
-    if (glob(join(data_dir, pattern, path), GLOB_NOESCAPE, NULL, &found) == 0)
-        err = km_preflight_access_in(data_dir, found.gl_pathv[found.gl_pathc - 1], mode, error);
-
-    globfree(&found);
-    return err;
+    if (glob(km_disk_path(data_dir, pattern, path), GLOB_NOESCAPE, NULL, &found) != 0)
+        return KM_OK;
+    return km_preflight_access_in(data_dir, found.gl_pathv[found.gl_pathc - 1], mode, error);
 }
 
 enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_error *error)
@@ -82,35 +72,28 @@ enum km_err km_preflight_data_access(struct km_preflight *preflight, struct km_e
 static enum km_err check_member_key(const struct km_server_conf *conf, struct km_error *error)
 {
     char path[PATH_MAX];
-    EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
 
-    if (!km_file_exists(join(conf->data_dir, "raft/" KM_MEMBER_KEY_FILE, path)))
+    if (!km_file_exists(km_disk_path(conf->data_dir, "raft/" KM_MEMBER_KEY_FILE, path)))
         return KM_OK;
-
-    enum km_err err = km_member_key_open(join(conf->data_dir, "raft", path), &key, error);
-    EVP_PKEY_free(key);
-    return err;
+    return km_member_key_open(km_disk_path(conf->data_dir, "raft", path), &key, error);
 }
+
+KM_DEFINE_CLEANUP(free_store, struct km_store, km_store_free)
 
 static enum km_err load_state(struct km_preflight *preflight, struct km_error *error)
 {
-    struct km_disk_state state = {0};
-    struct km_store *store = km_store_new();
+    KM_CLEANUP(free_store) struct km_store *store = km_store_new();
+    KM_CLEANUP(km_disk_state_free) struct km_disk_state state = {0};
 
     if (!store)
         return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
 
-    enum km_err err = km_data_dir_inspect(preflight->conf, &state, error);
-    if (!err)
-        err = km_io_check_state(&state, error);
-    if (!err)
-        err = km_data_dir_replay(&state, store, error);
-    if (!err)
-        preflight->cluster = km_store_cluster(store);
-
-    km_disk_state_free(&state);
-    km_store_free(store);
-    return err;
+    KM_TRY(km_data_dir_inspect(preflight->conf, &state, error));
+    KM_TRY(km_io_check_state(&state, error));
+    KM_TRY(km_data_dir_replay(&state, store, error));
+    preflight->cluster = km_store_cluster(store);
+    return KM_OK;
 }
 
 static bool is_database_large(const struct km_server_conf *conf)
@@ -118,7 +101,7 @@ static bool is_database_large(const struct km_server_conf *conf)
     char path[PATH_MAX];
     struct stat st;
 
-    return stat(join(conf->data_dir, "raft/" KM_DISK_DATABASE_FILE, path), &st) == 0 &&
+    return stat(km_disk_path(conf->data_dir, "raft/" KM_DISK_DATABASE_FILE, path), &st) == 0 &&
            st.st_size > RUNNING_DATABASE_BYTES_MAX;
 }
 
@@ -152,7 +135,7 @@ enum km_err km_preflight_watermark(struct km_preflight *preflight, struct km_err
 
     enum km_err err = km_preflight_access_or_create(dir, DIRECTORY, error);
     if (!err)
-        err = km_preflight_access(join(dir, KM_WATERMARK_FILE, path), R_OK | W_OK, error);
+        err = km_preflight_access(km_disk_path(dir, KM_WATERMARK_FILE, path), R_OK | W_OK, error);
     if (err)
         km_error_set(error, "the server cannot detect a rollback of its data: %s", error->reason);
     return err;

@@ -8,6 +8,7 @@
 
 #include "server/preflight/ports.h"
 
+#include "common/util/try.h"
 #include "server/net/listener.h"
 
 #include <errno.h>
@@ -69,14 +70,9 @@ int km_ports_announce(const struct km_server_conf *conf)
 static bool is_announced(const struct km_server_conf *conf, int port)
 {
     struct flock lock = {.l_type = F_WRLCK, .l_start = port, .l_len = port != 0};
-    int fd = open_data_dir(conf);
+    KM_CLEANUP(km_closep) int fd = open_data_dir(conf);
 
-    if (fd < 0)
-        return false;
-
-    bool is_locked = fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
-    close(fd);
-    return is_locked;
+    return fd >= 0 && fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
 bool km_ports_are_announced(const struct km_server_conf *conf)
@@ -88,17 +84,11 @@ bool km_ports_are_announced(const struct km_server_conf *conf)
 static int try_bind(const struct endpoint *endpoint)
 {
     const int on = 1;
-    int fd = socket(endpoint->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    KM_CLEANUP(km_closep) int fd = socket(endpoint->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
-    if (fd < 0)
+    if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0)
         return errno;
-
-    bool is_bound = setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) == 0 &&
-                    bind(fd, &endpoint->any, sizeof(endpoint->storage)) == 0;
-    int cause = is_bound ? 0 : errno;
-
-    close(fd);
-    return cause;
+    return bind(fd, &endpoint->any, sizeof(endpoint->storage)) == 0 ? 0 : errno;
 }
 
 static const char *remedy_for(int cause)

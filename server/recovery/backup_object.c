@@ -5,6 +5,7 @@
  */
 #include "server/recovery/backup_object.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/store_series.h"
 
@@ -20,11 +21,7 @@
 enum km_backend_result km_backup_tag_key(struct km_backend *backend, uint32_t generation,
                                          uint8_t ret[KM_BACKUP_TAG_KEY_LEN])
 {
-    enum km_backend_result result =
-        backend->ops->mac(backend, "backup", KM_MAC_FIRST, NULL, 0, ret);
-
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(backend->ops->mac(backend, "backup", KM_MAC_FIRST, NULL, 0, ret));
     return backend->ops->mac(backend, "backup", generation, NULL, 0,
                              ret + KM_BACKUP_TAG_KEY_LEN / 2);
 }
@@ -41,12 +38,9 @@ enum km_err km_backup_object_tag(const Kml__BackupObject *object,
     record.seal = covered.tag = (ProtobufCBinaryData){0};
     covered.record = &record;
 
-    uint8_t *packed = malloc(kml__backup_object__get_packed_size(&covered));
-    bool is_done = packed && HMAC(EVP_sha256(), key, KM_BACKUP_TAG_KEY_LEN, packed,
-                                  kml__backup_object__pack(&covered, packed), mac, NULL);
-
-    free(packed);
-    if (!is_done)
+    KM_CLEANUP(km_freep) uint8_t *packed = malloc(kml__backup_object__get_packed_size(&covered));
+    if (!packed || !HMAC(EVP_sha256(), key, KM_BACKUP_TAG_KEY_LEN, packed,
+                         kml__backup_object__pack(&covered, packed), mac, NULL))
         return KM_ERR_NOMEM;
 
     memcpy(ret, mac, KM_BACKUP_TAG_LEN);
@@ -162,8 +156,8 @@ enum km_err km_backup_each_object(ProtobufCBinaryData snapshot, struct km_store 
     assert(tags_len <= snapshot.len); /* each object takes more room than its tag */
     walk.tag = snapshot.data + snapshot.len - tags_len;
 
-    enum km_err err = km_store_walk(store, describe, &walk);
-    return err ? err : walk.err;
+    KM_TRY(km_store_walk(store, describe, &walk));
+    return walk.err;
 }
 
 static enum km_err fill_tag(void *key, const Kml__BackupObject *object)

@@ -8,6 +8,7 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/backend/keyring.h"
 #include "server/backend/secret_source.h"
@@ -43,36 +44,33 @@ static bool compute_content_id(struct km_store *store, const Kml__ClusterState *
                                uint32_t key_set, uint8_t ret[SHA256_DIGEST_LENGTH])
 {
     const uint64_t numbers[] = {cluster->master_key->version, key_set};
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     size_t n_tokens = 0;
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    bool is_ok = ctx && km_store_tokens(store, &tokens, &n_tokens) == KM_OK &&
-                 EVP_DigestInit(ctx, EVP_sha256()) &&
-                 EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
-                 EVP_DigestUpdate(ctx, cluster->history.data, cluster->history.len);
+    if (!ctx || km_store_tokens(store, &tokens, &n_tokens) != KM_OK)
+        return false;
+    if (!EVP_DigestInit(ctx, EVP_sha256()) || !EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) ||
+        !EVP_DigestUpdate(ctx, cluster->history.data, cluster->history.len))
+        return false;
 
-    for (size_t i = 0; i < n_tokens && is_ok; i++) {
+    for (size_t i = 0; i < n_tokens; i++) {
         const uint64_t version[] = {tokens[i].slot, tokens[i].instance, tokens[i].version};
 
-        is_ok = EVP_DigestUpdate(ctx, version, sizeof(version));
+        if (!EVP_DigestUpdate(ctx, version, sizeof(version)))
+            return false;
     }
 
-    is_ok = is_ok && EVP_DigestFinal(ctx, ret, NULL);
-
-    EVP_MD_CTX_free(ctx);
-    free(tokens);
-    return is_ok;
+    return EVP_DigestFinal(ctx, ret, NULL);
 }
 
-static enum km_err summarize(struct km_store *store, const Kml__ClusterState *cluster,
-                             ProtobufCBinaryData *ret)
+enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *ret)
 {
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(store);
     Kmw__BackupHeader header = KMW__BACKUP_HEADER__INIT;
     uint8_t content_id[SHA256_DIGEST_LENGTH];
     struct km_keyset_list key_sets;
     struct km_keyset_message key_sets_message;
-    uint8_t *packed = NULL;
 
     if (!cluster->master_key || cluster->master_key->check.len == 0)
         return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
@@ -87,34 +85,20 @@ static enum km_err summarize(struct km_store *store, const Kml__ClusterState *cl
     header.master_key_check = cluster->master_key->check;
     header.content_id = km_bytes(content_id, sizeof(content_id));
 
-    if (compute_content_id(store, cluster, km_keyset_list_newest(&key_sets), content_id))
-        packed = malloc(kmw__backup_header__get_packed_size(&header));
-    if (!packed)
+    if (!compute_content_id(store, cluster, km_keyset_list_newest(&key_sets), content_id) ||
+        km_message_pack(&header.base, ret) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
-
-    *ret = km_bytes(packed, kmw__backup_header__pack(&header, packed));
     return KM_OK;
-}
-
-enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *ret)
-{
-    Kml__ClusterState *cluster = km_store_cluster(store);
-    enum km_err err = summarize(store, cluster, ret);
-
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    return err;
 }
 
 enum km_err km_contents_describe(struct km_store *store, char ret[KM_CONTENTS_TEXT_MAX])
 {
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     char time[KM_UTC_TEXT_MAX];
     size_t n_tokens;
 
     if (km_store_tokens(store, &tokens, &n_tokens) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
-
-    free(tokens);
 
     snprintf(ret, KM_CONTENTS_TEXT_MAX,
              "tokens: %zu, objects: %zu, last change: %s (index %" PRIu64 ")", n_tokens,
@@ -248,15 +232,13 @@ enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const
     enum km_err err = KM_OK;
 
     for (size_t i = 0; i < KM_COUNT(clusters); i++) {
-        struct km_secret key = KM_SECRET_EMPTY;
+        KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
         err = km_master_key_file_decode(path, content.data, content.len, clusters[i], &key, error);
         if (!err && km_contents_needs_master_key(header, &key)) {
             *ret = km_secret_take(&key);
             return KM_OK;
         }
-
-        km_secret_free(&key);
     }
 
     if (err)
@@ -274,16 +256,17 @@ enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const
 enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const char *path,
                                         struct km_secret *ret, struct km_secret *ret_content)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
     struct km_error error = {0};
 
     enum km_err err = km_master_key_file_read(path, &content, &error);
     if (!err)
         err = km_contents_decode_master_key(header, path, km_bytes(content.data, content.len), ret,
                                             &error);
-    if (!err && ret_content)
-        *ret_content = km_secret_take(&content);
+    if (err)
+        return KM_LOG_FAILURE(err, "%s", error.reason);
 
-    km_secret_free(&content);
-    return err ? KM_LOG_FAILURE(err, "%s", error.reason) : KM_OK;
+    if (ret_content)
+        *ret_content = km_secret_take(&content);
+    return KM_OK;
 }

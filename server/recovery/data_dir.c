@@ -45,22 +45,18 @@ static const struct {
     [KM_ORIGIN_RECOVER] = {"recover", "raft.new-recover", "cluster.recover"},
 };
 
-static char *join(const char *directory, const char *name, char ret[PATH_MAX])
-{
-    snprintf(ret, PATH_MAX, "%.4000s/%.64s", directory, name);
-    return ret;
-}
+KM_DEFINE_CLEANUP(close_directory, DIR, closedir)
 
 static char *staging_path(const struct km_data_dir *dir, enum km_origin origin, char ret[PATH_MAX])
 {
-    return join(dir->conf->data_dir, origins[origin].staging, ret);
+    return km_disk_path(dir->conf->data_dir, origins[origin].staging, ret);
 }
 
 static void set_paths(const struct km_server_conf *conf, struct km_data_dir *ret)
 {
     *ret = (struct km_data_dir){.conf = conf, .lock_fd = -1};
-    join(conf->data_dir, LOG_NAME, ret->log);
-    join(conf->data_dir, KM_OLD_LOG_NAME, ret->old_log);
+    km_disk_path(conf->data_dir, LOG_NAME, ret->log);
+    km_disk_path(conf->data_dir, KM_OLD_LOG_NAME, ret->old_log);
 }
 
 enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_dir *ret)
@@ -73,8 +69,7 @@ enum km_err km_data_dir_open(const struct km_server_conf *conf, struct km_data_d
 
 void km_data_dir_close(struct km_data_dir *dir)
 {
-    if (dir->lock_fd >= 0)
-        close(dir->lock_fd);
+    km_closep(&dir->lock_fd);
     dir->lock_fd = -1;
 }
 
@@ -109,17 +104,13 @@ static char *format_origin(const struct km_server_conf *conf, const struct km_ne
 static enum km_err write_origin(struct km_data_dir *dir, const char *staging,
                                 const struct km_new_log *log)
 {
+    KM_CLEANUP(km_freep) char *text = format_origin(dir->conf, log);
     char path[PATH_MAX];
-
-    char *text = format_origin(dir->conf, log);
 
     if (!text)
         return km_fail(&dir->error, KM_ERR_NOMEM, "out of memory");
-
-    enum km_err err = km_file_write(join(staging, "origin", path), 0600, text, strlen(text),
-                                    KM_FILE_CREATE, &dir->error);
-    free(text);
-    return err;
+    return km_file_write(km_disk_path(staging, "origin", path), 0600, text, strlen(text),
+                         KM_FILE_CREATE, &dir->error);
 }
 
 static enum km_err read_origin(struct km_data_dir *dir, char **ret)
@@ -128,25 +119,20 @@ static enum km_err read_origin(struct km_data_dir *dir, char **ret)
     uint8_t *data = NULL;
     size_t len;
 
-    enum km_err err =
-        km_file_read(join(dir->log, "origin", path), ORIGIN_MAX, &data, &len, &dir->error);
-
+    KM_TRY(
+        km_file_read(km_disk_path(dir->log, "origin", path), ORIGIN_MAX, &data, &len, &dir->error));
     *ret = (char *)data;
-    return err;
+    return KM_OK;
 }
 
 static bool has_same_origin(struct km_data_dir *dir, const struct km_new_log *log)
 {
-    char *expected = format_origin(dir->conf, log);
-    char *found = NULL;
-    bool is_same = false;
+    KM_CLEANUP(km_freep) char *expected = format_origin(dir->conf, log);
+    KM_CLEANUP(km_freep) char *found = NULL;
 
-    if (expected && read_origin(dir, &found) == KM_OK)
-        is_same = strcmp(found + strcspn(found, "\n"), expected + strcspn(expected, "\n")) == 0;
-
-    free(expected);
-    free(found);
-    return is_same;
+    if (!expected || read_origin(dir, &found) != KM_OK)
+        return false;
+    return strcmp(found + strcspn(found, "\n"), expected + strcspn(expected, "\n")) == 0;
 }
 
 /* --- checks --- */
@@ -154,25 +140,22 @@ static bool has_same_origin(struct km_data_dir *dir, const struct km_new_log *lo
 /* An empty directory does not count: rename(2) replaces it. */
 static bool has_log(const struct km_data_dir *dir)
 {
-    size_t entries = 0;
-
-    DIR *stream = opendir(dir->log);
+    KM_CLEANUP(close_directory) DIR *stream = opendir(dir->log);
 
     if (!stream)
         return km_file_exists(dir->log);
 
     for (const struct dirent *entry = readdir(stream); entry; entry = readdir(stream))
-        entries += strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0;
-    closedir(stream);
-    return entries > 0;
+        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
+            return true;
+    return false;
 }
 
 bool km_data_dir_has_log(const struct km_server_conf *conf)
 {
     char path[PATH_MAX];
 
-    snprintf(path, sizeof(path), "%s/" LOG_NAME, conf->data_dir);
-    return km_file_exists(path);
+    return km_file_exists(km_disk_path(conf->data_dir, LOG_NAME, path));
 }
 
 bool km_data_dir_is_half_recovered(const struct km_data_dir *dir)
@@ -244,18 +227,16 @@ enum km_err km_data_dir_check(struct km_data_dir *dir, const struct km_new_log *
  * because after a conflict the leader would then overwrite committed entries. */
 static enum km_err fail_superseded(struct km_data_dir *dir, const char *marker)
 {
-    uint8_t *reason = NULL;
+    KM_CLEANUP(km_freep) uint8_t *reason = NULL;
     size_t len = 0;
     bool has_reason =
         km_file_read(marker, SUPERSEDED_LEN_MAX, &reason, &len, &dir->error) == KM_OK && len > 0;
 
-    enum km_err err =
-        km_fail(&dir->error, KM_ERR_CONF,
-                "%s: this server must stay stopped: %s. `keymoot recover --dry-run` shows what it "
-                "has; move the data to a safe place before you join with a new id",
-                dir->conf->data_dir, has_reason ? (char *)reason : "see docs/reference/backup.md");
-    free(reason);
-    return err;
+    return km_fail(
+        &dir->error, KM_ERR_CONF,
+        "%s: this server must stay stopped: %s. `keymoot recover --dry-run` shows what it "
+        "has; move the data to a safe place before you join with a new id",
+        dir->conf->data_dir, has_reason ? (char *)reason : "see docs/reference/backup.md");
 }
 
 enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
@@ -263,7 +244,7 @@ enum km_err km_data_dir_check_complete(struct km_data_dir *dir)
     char staging[PATH_MAX];
     char path[PATH_MAX];
 
-    if (km_file_exists(join(dir->log, SUPERSEDED_NAME, path)))
+    if (km_file_exists(km_disk_path(dir->log, SUPERSEDED_NAME, path)))
         return fail_superseded(dir, path);
 
     if (has_log(dir))
@@ -303,7 +284,7 @@ enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_stor
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
         uint64_t index = state->start_index + i;
-        Kml__Result *result = NULL;
+        KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
         if (entry->type != RAFT_COMMAND || index <= km_store_index(store))
             continue;
@@ -316,8 +297,6 @@ enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_stor
                            "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
                            "wrote it, install that release",
                            index, km_err_text(err));
-
-        kml__result__free_unpacked(result, NULL);
     }
 
     return KM_OK;
@@ -392,38 +371,44 @@ static enum km_err write_database(struct km_data_dir *dir, const char *staging,
     return err;
 }
 
+/* Returns the members of `log` as libraft's configuration, and its store as the one buffer. */
+static enum km_err encode_snapshot(const struct km_new_log *log, struct raft_snapshot *snapshot)
+{
+    char packed[KM_MEMBER_PACKED_MAX];
+    uint8_t *data = NULL;
+
+    for (size_t i = 0; i < log->n_members; i++) {
+        KM_TRY(km_member_pack(&log->members[i], packed));
+        if (raft_configuration_add(&snapshot->configuration, log->members[i].id, packed,
+                                   RAFT_VOTER) != 0)
+            return KM_ERR_NOMEM;
+    }
+
+    if (!log->store)
+        return KM_OK;
+
+    KM_TRY(km_store_snapshot(log->store, &data, &snapshot->bufs[0].len));
+    snapshot->bufs[0].base = data;
+    snapshot->n_bufs = 1;
+    snapshot->index = km_store_index(log->store);
+    snapshot->configuration_index = snapshot->index;
+    return KM_OK;
+}
+
 static enum km_err write_content(struct km_data_dir *dir, const char *staging,
                                  const struct km_new_log *log)
 {
     struct raft_buffer content = {0};
     struct raft_snapshot snapshot = {.term = 1, .bufs = &content};
-    char packed[KM_MEMBER_PACKED_MAX];
-    uint8_t *data = NULL;
-    enum km_err err = KM_OK;
 
-    raft_configuration_init(&snapshot.configuration);
-    for (size_t i = 0; i < log->n_members && !err; i++) {
-        err = km_member_pack(&log->members[i], packed);
-        if (!err && raft_configuration_add(&snapshot.configuration, log->members[i].id, packed,
-                                           RAFT_VOTER) != 0)
-            err = KM_ERR_NOMEM;
-    }
-
-    if (!err && log->store) {
-        err = km_store_snapshot(log->store, &data, &content.len);
-        content.base = data;
-        snapshot.n_bufs = 1;
-        snapshot.index = km_store_index(log->store);
-        snapshot.configuration_index = snapshot.index;
-    }
-
+    enum km_err err = encode_snapshot(log, &snapshot);
     if (err)
         km_error_set(&dir->error, "cannot encode the members and the state: %s", km_err_text(err));
     else
         err = write_database(dir, staging, &snapshot);
 
     raft_configuration_close(&snapshot.configuration);
-    free(data);
+    free(content.base);
     return err;
 }
 
@@ -445,34 +430,19 @@ static enum km_err copy_member_key(struct km_data_dir *dir, const char *staging)
     uint8_t *key = NULL;
     size_t len = 0;
 
-    enum km_err err = km_file_read(join(dir->log, KM_MEMBER_KEY_FILE, path), KM_MEMBER_KEY_LEN,
-                                   &key, &len, &dir->error);
+    enum km_err err = km_file_read(km_disk_path(dir->log, KM_MEMBER_KEY_FILE, path),
+                                   KM_MEMBER_KEY_LEN, &key, &len, &dir->error);
 
     /* Without an intact key, the server generates a new one. */
     if (err == KM_ERR_NOT_FOUND || err == KM_ERR_TOO_LARGE)
         return KM_OK;
     if (!err && len == KM_MEMBER_KEY_LEN)
-        err = km_file_write(join(staging, KM_MEMBER_KEY_FILE, path), 0600, key, len, KM_FILE_CREATE,
-                            &dir->error);
+        err = km_file_write(km_disk_path(staging, KM_MEMBER_KEY_FILE, path), 0600, key, len,
+                            KM_FILE_CREATE, &dir->error);
 
     km_wipe(key, len);
     free(key);
     return err;
-}
-
-static enum km_err build(struct km_data_dir *dir, const char *staging, const struct km_new_log *log)
-{
-    const struct km_server_conf *conf = dir->conf;
-
-    KM_TRY(remove_staging(dir));
-    KM_TRY(km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error));
-    if (log->members)
-        KM_TRY(write_content(dir, staging, log));
-    if (log->origin == KM_ORIGIN_RECOVER)
-        KM_TRY(copy_member_key(dir, staging));
-    if (log->supersedes_old_log)
-        KM_TRY(km_old_log_supersede(dir->log, staging, &dir->error));
-    return write_origin(dir, staging, log);
 }
 
 /* The server ignores a directory in audit/copies whose name is not a number. */
@@ -482,7 +452,7 @@ static enum km_err set_aside_copy(struct km_data_dir *dir, const char *copies, c
     char to[PATH_MAX];
     unsigned n = 0;
 
-    join(copies, id, from);
+    km_disk_path(copies, id, from);
     do
         snprintf(to, sizeof(to), "%.4000s.old-%u", from, ++n);
     while (access(to, F_OK) == 0);
@@ -500,31 +470,52 @@ static enum km_err set_aside_copy(struct km_data_dir *dir, const char *copies, c
 static enum km_err set_aside_audit_copies(struct km_data_dir *dir, struct km_store *store)
 {
     char copies[PATH_MAX];
-    enum km_err err = KM_OK;
 
-    DIR *stream = opendir(join(dir->conf->data_dir, "audit/copies", copies));
+    KM_CLEANUP(close_directory)
+    DIR *stream = opendir(km_disk_path(dir->conf->data_dir, "audit/copies", copies));
     if (!stream && errno == ENOENT)
         return KM_OK;
     if (!stream)
         return km_fail(&dir->error, KM_ERR_IO, "cannot read %s: %s", copies, strerror(errno));
 
-    for (const struct dirent *entry; !err && (entry = readdir(stream));) {
+    for (const struct dirent *entry = readdir(stream); entry; entry = readdir(stream)) {
         struct km_audit_chain head;
         char *end;
         uint64_t server = strtoull(entry->d_name, &end, 10);
 
         km_store_audit_head(store, server, &head.sequence, head.hash);
         if (*end == '\0' && head.sequence == 0)
-            err = set_aside_copy(dir, copies, entry->d_name);
+            KM_TRY(set_aside_copy(dir, copies, entry->d_name));
     }
 
-    closedir(stream);
-    return err;
+    return KM_OK;
+}
+
+static enum km_err build(struct km_data_dir *dir, const struct km_new_log *log)
+{
+    const struct km_server_conf *conf = dir->conf;
+    char staging[PATH_MAX];
+
+    staging_path(dir, log->origin, staging);
+    KM_TRY(remove_staging(dir));
+    KM_TRY(km_disk_provision(staging, conf->cluster, conf->id, conf->name, &dir->error));
+    if (log->members)
+        KM_TRY(write_content(dir, staging, log));
+    if (log->origin == KM_ORIGIN_RECOVER)
+        KM_TRY(copy_member_key(dir, staging));
+    if (log->supersedes_old_log)
+        KM_TRY(km_old_log_supersede(dir->log, staging, &dir->error));
+    KM_TRY(write_origin(dir, staging, log));
+
+    if (log->store)
+        KM_TRY(set_aside_audit_copies(dir, log->store));
+    if (log->origin == KM_ORIGIN_RECOVER)
+        KM_TRY(km_file_rename(dir->log, dir->old_log, &dir->error));
+    return km_file_rename(staging, dir->log, &dir->error);
 }
 
 enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log *log)
 {
-    char staging[PATH_MAX];
     bool is_done = false;
 
     KM_TRY(km_directory_create(dir->conf->data_dir, &dir->error));
@@ -535,14 +526,7 @@ enum km_err km_data_dir_create(struct km_data_dir *dir, const struct km_new_log 
     if (is_done)
         return KM_OK;
 
-    enum km_err err = build(dir, staging_path(dir, log->origin, staging), log);
-    if (!err && log->store)
-        err = set_aside_audit_copies(dir, log->store);
-    if (!err && log->origin == KM_ORIGIN_RECOVER)
-        err = km_file_rename(dir->log, dir->old_log, &dir->error);
-    if (!err)
-        err = km_file_rename(staging, dir->log, &dir->error);
-
+    enum km_err err = build(dir, log);
     if (err)
         km_error_set(&dir->error, "%s; fix the cause and run `keymoot %s` again", dir->error.reason,
                      origins[log->origin].command);
@@ -602,24 +586,22 @@ static enum km_err audit_origin(char *origin, struct km_audit *audit)
 enum km_err km_data_dir_activate(struct km_data_dir *dir, struct km_audit *audit)
 {
     char path[PATH_MAX];
-    char *origin = NULL;
+    KM_CLEANUP(km_freep) char *origin = NULL;
 
-    enum km_err err = remove_staging(dir);
+    KM_TRY(remove_staging(dir));
 
-    if (!err)
-        err = read_origin(dir, &origin);
+    enum km_err err = read_origin(dir, &origin);
     if (err)
         return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 
     err = audit_origin(origin, audit);
-    free(origin);
     if (err)
         return km_fail(&dir->error, err, "cannot write to the audit log: %s", km_err_text(err));
 
     /* The command may have ended between its rename and the sync. */
     KM_TRY(km_file_sync_parent(dir->log, &dir->error));
 
-    if (unlink(join(dir->log, "origin", path)) != 0)
+    if (unlink(km_disk_path(dir->log, "origin", path)) != 0)
         return km_fail(&dir->error, KM_ERR_IO, "cannot remove %s/raft/origin: %s",
                        dir->conf->data_dir, strerror(errno));
     return km_file_sync_parent(path, &dir->error);
@@ -630,6 +612,6 @@ enum km_err km_data_dir_mark_superseded(const struct km_server_conf *conf, const
 {
     char path[PATH_MAX];
 
-    return km_file_write(join(conf->data_dir, LOG_NAME "/" SUPERSEDED_NAME, path), 0600, reason,
-                         strlen(reason), KM_FILE_REPLACE, error);
+    return km_file_write(km_disk_path(conf->data_dir, LOG_NAME "/" SUPERSEDED_NAME, path), 0600,
+                         reason, strlen(reason), KM_FILE_REPLACE, error);
 }

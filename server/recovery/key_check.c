@@ -18,6 +18,7 @@
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
 #include "common/util/result.h"
+#include "common/util/try.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -98,16 +99,11 @@ enum km_err km_key_check_sets(struct km_backend *hsm, const Kmw__BackupHeader *h
 static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t class,
                                           const Kml__Object *record, struct km_error *error)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
-    enum km_backend_result result;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
     if (class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY)
-        result = km_builtin_check_key(builtin, record, error);
-    else
-        result = builtin->ops->reveal(builtin, record, &value, error);
-
-    km_secret_free(&value);
-    return result;
+        return km_builtin_check_key(builtin, record, error);
+    return builtin->ops->reveal(builtin, record, &value, error);
 }
 
 static void print_key(const char *verdict, struct km_store *store, const struct km_object *object,

@@ -29,6 +29,13 @@ void km_known_servers_add(struct km_known_servers *known, const char *name, cons
     server->source = source;
 }
 
+void km_known_servers_add_members(struct km_known_servers *known, const struct km_server_conf *conf)
+{
+    for (size_t i = 0; i < conf->n_members; i++)
+        km_known_servers_add(known, conf->members[i].name, conf->members[i].peer_address,
+                             "[members]");
+}
+
 void km_known_servers_read(struct km_known_servers *known, const char *path, const char *cluster)
 {
     static const char *const files[] = {"admin/operator.conf", "admin/officer.conf",

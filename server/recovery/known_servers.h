@@ -32,6 +32,10 @@ struct km_known_servers {
 void km_known_servers_add(struct km_known_servers *known, const char *name, const char *address,
                           const char *source);
 
+/* Adds the servers under [members] in `conf`. */
+void km_known_servers_add_members(struct km_known_servers *known,
+                                  const struct km_server_conf *conf);
+
 /* Adds the servers of `cluster` from the clients' configurations beside the server.conf at
  * `path`. Unreadable files are ignored, so call it before dropping privileges. */
 void km_known_servers_read(struct km_known_servers *known, const char *path, const char *cluster);

@@ -101,7 +101,7 @@ static enum km_err skip_entry(struct recovery *recovery, uint64_t index)
 static enum km_err replay_entry(struct recovery *recovery, uint64_t index,
                                 const struct raft_buffer *entry)
 {
-    Kml__Result *result = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
     struct km_error cause = {0};
 
     if (km_store_check(recovery->store, entry->base, entry->len, &cause) != KM_OK) {
@@ -112,8 +112,6 @@ static enum km_err replay_entry(struct recovery *recovery, uint64_t index,
     enum km_err err = km_store_apply(recovery->store, index, entry->base, entry->len, &result);
     if (err)
         return KM_LOG_FAILURE(err, "cannot apply entry %" PRIu64 ": %s", index, km_err_text(err));
-
-    kml__result__free_unpacked(result, NULL);
     return KM_OK;
 }
 
@@ -169,7 +167,7 @@ static enum km_err check_others_are_stopped(struct recovery *recovery, const str
 {
     const struct km_server_conf *conf = recovery->conf;
     const struct raft_configuration *members = old_members(recovery);
-    Kml__ClusterState *cluster = km_store_cluster(recovery->store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(recovery->store);
     struct km_known_servers known = {0};
     struct km_error error = {0};
     struct km_member member;
@@ -182,11 +180,7 @@ static enum km_err check_others_are_stopped(struct recovery *recovery, const str
             km_known_servers_add(&known, member.name, member.peer_address, "the log");
     }
 
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    for (size_t i = 0; i < conf->n_members; i++)
-        km_known_servers_add(&known, conf->members[i].name, conf->members[i].peer_address,
-                             "[members]");
-
+    km_known_servers_add_members(&known, conf);
     if (km_known_servers_check(&known, conf->name, self, 1, &error) == KM_OK)
         return KM_OK;
     if (!recovery->options->ignore_running && !recovery->options->confirm.dry_run)
@@ -270,13 +264,6 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
                "erased from it, so remove it when you no longer need it.\n");
 }
 
-static void reset_policy(struct km_store *store)
-{
-    ProtobufCBinaryData text = km_text_bytes(km_starter_policy);
-
-    km_store_replace_policy(store, text, "reset by keymoot recover");
-}
-
 static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
 {
     char summary[KM_CONTENTS_TEXT_MAX + 100];
@@ -299,7 +286,8 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
                  recovery->first_skipped, recovery->last_skipped);
 
     if (recovery->options->reset_policy) {
-        reset_policy(recovery->store);
+        km_store_replace_policy(recovery->store, km_text_bytes(km_starter_policy),
+                                "reset by keymoot recover");
         snprintf(summary + strlen(summary), sizeof(summary) - strlen(summary), "; policy reset");
     }
 

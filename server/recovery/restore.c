@@ -149,14 +149,11 @@ static enum km_err prepare_storage_key(struct job *job)
 /* No backup has the TLS key, and the restored server would wait for it in vain. */
 static enum km_err check_tls_key(const struct km_server_conf *conf, struct km_error *error)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
-    enum km_err err = KM_OK;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    if (km_tls_key_protection(conf->key, NULL) != KM_PROTECTION_NONE)
-        err = km_tls_key_file_read(conf->key, &key, error);
-
-    km_secret_free(&key);
-    return err;
+    if (km_tls_key_protection(conf->key, NULL) == KM_PROTECTION_NONE)
+        return KM_OK;
+    return km_tls_key_file_read(conf->key, &key, error);
 }
 
 /* Reads the files that the command line names, which may be readable only by root, and continues as
@@ -165,10 +162,9 @@ static enum km_err read_inputs(struct job *job)
 {
     const char *path = job->options->master_key;
     struct km_error error = {0};
+    enum km_err err = KM_OK;
 
-    enum km_err err = read_header(job);
-    if (err)
-        return err;
+    KM_TRY(read_header(job));
 
     bool will_write = job->is_restore && job->backup.header->has_master_key;
     job->has_key_file = path && km_file_exists(path);
@@ -182,13 +178,15 @@ static enum km_err read_inputs(struct job *job)
                "if that device is lost but the server's data is not, add --master-key-only, which "
                "keeps the data; otherwise rename %s and repeat this command",
                path);
+    if (err)
+        return err;
 
-    if (!err && job->is_restore && check_tls_key(job->conf, &error) != KM_OK)
+    if (job->is_restore && check_tls_key(job->conf, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s; " KM_LOST_TLS_KEY_ADVICE, error.reason);
-    if (!err && job->conf &&
+    if (job->conf &&
         km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
-    return err;
+    return KM_OK;
 }
 
 /* Checked before the custodians are asked for their shares. */
@@ -351,7 +349,7 @@ static enum km_err check_included_file(struct job *job)
 static enum km_err check_others_are_stopped(struct job *job)
 {
     const struct km_server_conf *conf = job->conf;
-    Kml__ClusterState *cluster = km_store_cluster(job->store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(job->store);
     struct km_error error = {0};
     struct km_member member;
 
@@ -360,11 +358,7 @@ static enum km_err check_others_are_stopped(struct job *job)
             km_member_unpack(cluster->servers[i]->address, &member) == KM_OK)
             km_known_servers_add(&job->known, member.name, member.peer_address, "the backup");
 
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    for (size_t i = 0; i < conf->n_members; i++)
-        km_known_servers_add(&job->known, conf->members[i].name, conf->members[i].peer_address,
-                             "[members]");
-
+    km_known_servers_add_members(&job->known, conf);
     if (km_known_servers_check(&job->known, conf->name, job->members, job->n_members, &error) ==
         KM_OK)
         return KM_OK;
@@ -429,10 +423,11 @@ static enum km_err decrypt(struct job *job)
     if (err)
         return err;
 
-    if (job->backup.header->has_master_key)
+    if (job->backup.header->has_master_key) {
         KM_TRY(take_included_master_key(job));
-    if (job->backup.header->has_master_key)
         KM_TRY(check_included_file(job));
+    }
+
     KM_TRY(km_contents_load(job->payload.snapshot, &job->store));
     return km_contents_describe(job->store, job->summary);
 }
@@ -796,10 +791,9 @@ enum km_err km_restore(const struct km_server_conf *conf, const struct km_offlin
 static enum km_err compare_key_with_store(const struct job *job, struct km_store *store)
 {
     const Kmw__BackupHeader *header = job->backup.header;
-    Kml__ClusterState *cluster = km_store_cluster(store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(store);
     const ProtobufCBinaryData needed = km_cluster_master_key(cluster)->check;
     char text[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
-    enum km_err err = KM_OK;
 
     /* A server that was down during a rotation catches up with only the new key. */
     bool is_behind =
@@ -808,22 +802,23 @@ static enum km_err compare_key_with_store(const struct job *job, struct km_store
     if (needed.len == 0)
         printf("%s has no data to compare the key with.\n", job->conf->data_dir);
     else if (!is_behind && !km_bytes_equal(header->master_key_check, needed))
-        err = KM_LOG_FAILURE(
+        return KM_LOG_FAILURE(
             KM_ERR_DENIED,
             "the data in %s needs the master key %s, which %s does not have; use a backup that "
             "was taken with --master-key since the last rotation, or " LOST_KEY_HINT,
             job->conf->data_dir, km_hex_encode(needed.data, needed.len, text, sizeof(text)),
             job->options->from);
 
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    return err;
+    return KM_OK;
 }
+
+KM_DEFINE_CLEANUP(free_store, struct km_store, km_store_free)
 
 static enum km_err compare_key_with_data(const struct job *job)
 {
-    struct km_disk_state state = {0};
+    KM_CLEANUP(free_store) struct km_store *store = km_store_new();
+    KM_CLEANUP(km_disk_state_free) struct km_disk_state state = {0};
     struct km_error error = {0};
-    struct km_store *store = km_store_new();
 
     if (!store)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
@@ -831,33 +826,24 @@ static enum km_err compare_key_with_data(const struct job *job)
     enum km_err err = km_data_dir_inspect(job->conf, &state, &error);
     if (!err)
         err = km_data_dir_replay(&state, store, &error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return KM_LOG_FAILURE(
+            err,
+            "cannot compare the key with the data: %s; if the server is running, repeat this "
+            "command",
+            error.reason);
 
-    if (!err || err == KM_ERR_NOT_FOUND)
-        err = compare_key_with_store(job, store);
-    else
-        km_log(KM_LOG_ERROR,
-               "cannot compare the key with the data: %s; if the server is running, repeat this "
-               "command",
-               error.reason);
-
-    km_disk_state_free(&state);
-    km_store_free(store);
-    return err;
+    return compare_key_with_store(job, store);
 }
 
 static bool holds_backups_key(const struct job *job, const char *path)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    bool is_held =
-        km_master_key_file_read(path, &content, NULL) == KM_OK &&
-        km_contents_decode_master_key(job->backup.header, path, km_bytes(content.data, content.len),
-                                      &key, NULL) == KM_OK;
-
-    km_secret_free(&key);
-    km_secret_free(&content);
-    return is_held;
+    return km_master_key_file_read(path, &content, NULL) == KM_OK &&
+           km_contents_decode_master_key(job->backup.header, path,
+                                         km_bytes(content.data, content.len), &key, NULL) == KM_OK;
 }
 
 /* The steps that may need root: reading the backup, and using the TPM. */
@@ -912,12 +898,11 @@ static enum km_err restore_key_file(struct job *job)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
     KM_TRY(compare_key_with_data(job));
-    if (!job->has_key_file)
+    if (!job->has_key_file) {
         KM_TRY(check_key_is_writable(path));
-    if (!job->has_key_file)
         KM_TRY(decrypt(job));
-    if (!job->has_key_file)
         KM_TRY(set_aside(path));
+    }
     KM_TRY(write_master_key(job));
 
     km_print(stdout, "%s %s the backup's master key. No data was changed.\n", path,
@@ -934,7 +919,7 @@ enum km_err km_restore_master_key(const struct km_server_conf *conf,
                                   const struct km_offline_options *options)
 {
     struct km_offline_options completed = *options;
-    struct job job = {.conf = conf, .options = &completed, .is_restore = true};
+    KM_CLEANUP(job_fini) struct job job = {.conf = conf, .options = &completed, .is_restore = true};
     char path[PATH_MAX];
 
     if (options->alone || options->ignore_running || options->allow_unusable_keys)
@@ -948,8 +933,5 @@ enum km_err km_restore_master_key(const struct km_server_conf *conf,
                               "keymoot does not write to %s; name a file with --master-key",
                               conf->master_key);
 
-    enum km_err err = restore_key_file(&job);
-
-    job_fini(&job);
-    return err;
+    return restore_key_file(&job);
 }
