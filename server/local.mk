@@ -213,32 +213,24 @@ server_only_sources = \
 	server/disk/watermark.c \
 	server/disk/watermark.h \
 	server/jobs/alert_commit.c \
-	server/jobs/alert_commit.h \
 	server/jobs/audit_copier.c \
 	server/jobs/audit_copier.h \
 	server/jobs/audit_upkeep.c \
-	server/jobs/audit_upkeep.h \
 	server/jobs/destruction.c \
-	server/jobs/destruction.h \
 	server/jobs/environment.h \
 	server/jobs/housekeeping.c \
-	server/jobs/housekeeping.h \
 	server/jobs/jobs.c \
 	server/jobs/jobs.h \
+	server/jobs/jobs_private.h \
 	server/jobs/key_rotation.c \
-	server/jobs/key_rotation.h \
 	server/jobs/keyset_rotation.c \
-	server/jobs/keyset_rotation.h \
 	server/jobs/leader_zone.c \
-	server/jobs/leader_zone.h \
 	server/jobs/master_key_rotation.c \
-	server/jobs/master_key_rotation.h \
 	server/jobs/rewrap.c \
 	server/jobs/rewrap.h \
 	server/jobs/scheduler.c \
 	server/jobs/scheduler.h \
 	server/jobs/voter_promotion.c \
-	server/jobs/voter_promotion.h \
 	server/net/client_listener.c \
 	server/net/client_listener.h \
 	server/net/dialer.c \

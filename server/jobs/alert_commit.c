@@ -4,7 +4,7 @@
  * An alert is logged before it is proposed, so that it leaves a trace without a quorum too. Reports
  * stay queued until they are committed. Runs on a job thread.
  */
-#include "server/jobs/alert_commit.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"
@@ -157,10 +157,9 @@ unsigned km_job_commit_alerts(void *arg)
         audit_alert(env->audit, &state->reports[i].last);
     }
 
-    if (!propose(state, n))
-        return PAUSE_MS;
+    if (propose(state, n))
+        for (size_t i = 0; i < n; i++)
+            km_alert_queue_remove(queue, &state->reports[i]);
 
-    for (size_t i = 0; i < n; i++)
-        km_alert_queue_remove(queue, &state->reports[i]);
     return PAUSE_MS;
 }

@@ -13,6 +13,7 @@
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/audit/copy.h"
 #include "server/service/state/policy_cache.h"
@@ -310,6 +311,7 @@ bool km_audit_copier_run(struct km_audit_copier *copier, uint64_t head)
     const struct km_job_env *env = copier->env;
     struct km_replica_status status;
 
+    KM_CLEANUP(km_freep)
     struct round *round = km_service_peer_checker(env->service) ? malloc(sizeof(*round)) : NULL;
     if (!round)
         return true;
@@ -321,10 +323,7 @@ bool km_audit_copier_run(struct km_audit_copier *copier, uint64_t head)
     round->applied = status.applied;
 
     const struct km_member *self = find_member(round, env->server_id);
-    bool is_current = !self || copy_to_holders(copier, round, *self);
-
-    free(round);
-    return is_current;
+    return !self || copy_to_holders(copier, round, *self);
 }
 
 void km_audit_copier_fini(struct km_audit_copier *copier)

@@ -3,7 +3,7 @@
  * Passes the audit head up to the replicated log, and the committed head and the policy's limits
  * down to the audit log. These are two jobs, because a proposal can block for seconds.
  */
-#include "server/jobs/audit_upkeep.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/wire/message.h"
 #include "server/disk/directory.h"
@@ -32,7 +32,6 @@ unsigned km_job_commit_audit_head(void *arg)
     const struct km_job_env *env = upkeep->env;
     Kml__AuditHead body = KML__AUDIT_HEAD__INIT;
     Kml__Command command = km_command_of(&body.base);
-    Kml__Result *result = NULL;
     uint8_t hash[KM_AUDIT_HASH_LEN];
 
     km_audit_head(env->audit, &body.sequence, hash);
@@ -48,8 +47,8 @@ unsigned km_job_commit_audit_head(void *arg)
     body.server = env->server_id;
     body.hash = km_bytes(hash, sizeof(hash));
 
-    if (km_service_propose(env->service, &command, TIMEOUT_MS, &result) == KM_OK)
-        kml__result__free_unpacked(result, NULL);
+    enum km_err err = km_service_propose(env->service, &command, TIMEOUT_MS, NULL);
+    (void)err; /* the next round proposes a head again */
     return period_ms;
 }
 

@@ -4,8 +4,9 @@
  * matter how many leaders try. Each server then removes native keys from its HSM, as after any
  * destruction (housekeeping.c). Runs on a job thread.
  */
-#include "server/jobs/destruction.h"
+#include "server/jobs/jobs_private.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/call/audit.h"
@@ -69,6 +70,7 @@ static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN
 static enum km_err audit(const struct km_job_env *env, const struct km_object *object,
                          const Kml__Result *result)
 {
+    KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
     if (!metadata)
         return KM_ERR_NOMEM;
@@ -92,10 +94,9 @@ static enum km_err audit(const struct km_job_env *env, const struct km_object *o
     memcpy(key.id, object->id, KM_ID_LEN);
     memcpy(key.fingerprint, object->fingerprint.data, sizeof(key.fingerprint));
 
-    enum km_err err = result ? km_service_audit_result(env->service, event, result)
-                             : km_service_audit_proposal(env->service, event);
-    kml__metadata__free_unpacked(metadata, NULL);
-    return err;
+    if (result)
+        return km_service_audit_result(env->service, event, result);
+    return km_service_audit_proposal(env->service, event);
 }
 
 static bool audit_all(const struct km_job_env *env, const struct erasure *erasure,
@@ -112,7 +113,7 @@ static bool erase(const struct km_job_env *env, struct erasure *erasure)
 {
     Kml__DestructionFinish body = KML__DESTRUCTION_FINISH__INIT;
     Kml__Command command = km_command_of(&body.base);
-    Kml__Result *result = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
     body.token = km_bytes(erasure->objects[0]->token, KM_ID_LEN);
     body.ids = erasure->ids;
@@ -122,9 +123,7 @@ static bool erase(const struct km_job_env *env, struct erasure *erasure)
         km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
         return false;
 
-    bool is_audited = audit_all(env, erasure, result);
-    kml__result__free_unpacked(result, NULL);
-    return is_audited;
+    return audit_all(env, erasure, result);
 }
 
 /* Erases the objects of the key `id` that are due. Returns false if the round should end. */
@@ -146,13 +145,8 @@ static bool advance_time(const struct km_job_env *env)
 {
     Kml__Tick body = KML__TICK__INIT;
     Kml__Command command = km_command_of(&body.base);
-    Kml__Result *result = NULL;
 
-    if (km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
-        return false;
-
-    kml__result__free_unpacked(result, NULL);
-    return true;
+    return km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, NULL) == KM_OK;
 }
 
 unsigned km_job_finish_destructions(void *arg)

@@ -3,7 +3,7 @@
  * Short periodic jobs. A command that fails is not retried at once; the next round proposes it
  * again if it is still needed.
  */
-#include "server/jobs/housekeeping.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/util/clock.h"
 #include "server/disk/old_log.h"
@@ -25,17 +25,6 @@
 #define RESTART_RECHECK_MS 60000 /* after a failed check */
 #define WIPE_BATCH 64
 #define BACKUP_IDLE_MIN_MS 5000
-
-static bool propose(const struct km_job_env *env, Kml__Command *command)
-{
-    Kml__Result *result = NULL;
-
-    if (km_service_propose(env->service, command, PROPOSAL_TIMEOUT_MS, &result))
-        return false;
-
-    kml__result__free_unpacked(result, NULL);
-    return true;
-}
 
 unsigned km_job_wipe_keys(void *arg)
 {
@@ -79,7 +68,7 @@ static bool propose_tick(const struct km_job_env *env, unsigned session_half_age
     Kml__Command command = km_command_of(&body.base);
 
     body.session_half_age_ms = session_half_age_ms;
-    return propose(env, &command);
+    return km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, NULL) == KM_OK;
 }
 
 static void tick_if_idle(struct km_housekeeping *state)
@@ -97,9 +86,9 @@ static void tick_if_idle(struct km_housekeeping *state)
         propose_tick(env, 0);
 }
 
-/* The store keeps the session half of a key pair to answer a retry. A client
- * destroys a session key without telling the servers, so that copy expires by age, after one to one
- * and a half erase periods. */
+/* The store keeps the session half of a key pair to answer a retry. A client destroys a session key
+ * without telling the servers, so the store's copy expires after one to one and a half erase
+ * periods. */
 static void expire_session_halves(struct km_housekeeping *state)
 {
     const struct km_job_env *env = state->env;

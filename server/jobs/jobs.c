@@ -6,16 +6,9 @@
 #include "server/jobs/jobs.h"
 
 #include "server/backend/router.h"
-#include "server/jobs/alert_commit.h"
-#include "server/jobs/audit_upkeep.h"
-#include "server/jobs/destruction.h"
-#include "server/jobs/housekeeping.h"
-#include "server/jobs/key_rotation.h"
-#include "server/jobs/keyset_rotation.h"
-#include "server/jobs/leader_zone.h"
-#include "server/jobs/master_key_rotation.h"
+#include "server/jobs/jobs_private.h"
 #include "server/jobs/scheduler.h"
-#include "server/jobs/voter_promotion.h"
+#include "common/util/try.h"
 #include "server/service/state/keyset_status.h"
 
 #include <stdlib.h>
@@ -96,7 +89,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
 {
     bool has_hsm = km_router_hsm(env->backend) != NULL;
 
-    struct km_jobs *jobs = calloc(1, sizeof(*jobs));
+    KM_CLEANUP(km_freep) struct km_jobs *jobs = calloc(1, sizeof(*jobs));
     if (!jobs)
         return KM_ERR_NOMEM;
 
@@ -111,18 +104,13 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->keys.env = &jobs->env;
     jobs->keysets.env = &jobs->env;
 
-    enum km_err err = start_scheduler(jobs, has_hsm);
-    if (err) {
-        free(jobs);
-        return err;
-    }
-
+    KM_TRY(start_scheduler(jobs, has_hsm));
     km_store_watch_removed(env->store, on_objects_removed, jobs->scheduler);
     if (has_hsm)
         km_keyset_status_watch(km_service_keyset_status(env->service), on_keyset_refresh,
                                jobs->scheduler);
 
-    *ret = jobs;
+    *ret = KM_TAKE(jobs);
     return KM_OK;
 }
 

@@ -8,12 +8,13 @@
  * cannot be rotated is therefore tried once in each interval. The same visit counts the
  * noncompliant keys for the metrics. Runs on a job thread.
  */
-#include "server/jobs/key_rotation.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
@@ -47,17 +48,14 @@ struct round {
 
 /* --- one key --- */
 
-static bool is_active(struct km_store *store, const struct km_object *object)
-{
-    return km_store_key_state(store, object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
-}
-
 /* True if `version` of the key `id` waits for a promotion or a backup. */
 static bool is_pending(struct km_store *store, const uint8_t id[KM_ID_LEN],
                        const Kml__SeriesVersion *version)
 {
     const struct km_object *object = km_store_version_object(store, id, version->number);
-    bool is_pending = version->is_prepared && object && is_active(store, object);
+    bool is_pending =
+        version->is_prepared && object &&
+        km_store_key_state(store, object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
 
     km_object_unref(object);
     return is_pending;
@@ -76,19 +74,14 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
     if (due_ms == 0 || due_ms > round->horizon_ms)
         return 0;
 
-    Kml__Series *series = km_store_series(store, object->id);
+    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, object->id);
     if (!series)
         return 1;
 
     const Kml__SeriesVersion *last = km_series_last(series);
-    bool is_due =
-        last &&
-        km_rotation_due_ms(class, last->created_ms, round->horizon_ms) <= round->horizon_ms &&
-        !is_pending(store, object->id, last);
-    uint32_t newest = is_due ? series->newest : 0;
-
-    kml__series__free_unpacked(series, NULL);
-    return newest;
+    if (!last || km_rotation_due_ms(class, last->created_ms, round->horizon_ms) > round->horizon_ms)
+        return 0;
+    return is_pending(store, object->id, last) ? 0 : series->newest;
 }
 
 static void send_request(struct round *round, const struct km_object *object, Kmw__Request *request)

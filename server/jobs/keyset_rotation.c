@@ -5,10 +5,11 @@
  * the unwrapping keys that `keymoot hsm rotate` left in the HSM where it ran, so usually one
  * server does all of it. Runs on a job thread.
  */
-#include "server/jobs/keyset_rotation.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/util/log.h"
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -134,7 +135,7 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
     Kml__KeySet set = KML__KEY_SET__INIT;
     Kml__KeySetAdd body = KML__KEY_SET_ADD__INIT;
     Kml__Command command = km_command_of(&body.base);
-    Kml__Result *result = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
     set.number = info.number;
     set.check_values = km_bytes(info.checks, sizeof(info.checks));
@@ -153,7 +154,6 @@ static bool propose_set(struct km_keyset_rotation *rotation, struct km_keyset_in
     else if (result->rv != CKR_FUNCTION_REJECTED) /* otherwise another server was faster */
         KM_LOG_LIMITED(KM_LOG_ERROR, "cannot add key set %u: %s", info.number, result->reason);
 
-    kml__result__free_unpacked(result, NULL);
     return is_added;
 }
 
@@ -225,8 +225,8 @@ static void set_problem(struct km_keyset_rotation *rotation, const char *problem
     publish(rotation);
 }
 
-/* Counts the records under sets older than `newest`, in `in_log` and in the report. Skips the
- * walk over the store if there is no such set. */
+/* Counts the records under each set in `in_log`, and reports those under sets older than `newest`.
+ */
 static void count_records_left(struct km_keyset_rotation *rotation, struct km_keyset_list *in_log,
                                unsigned newest)
 {
@@ -260,7 +260,6 @@ static unsigned advance_rotation(struct km_keyset_rotation *rotation,
     struct km_error warning = {0};
     struct km_keyset_list in_log;
 
-    km_store_keysets(rotation->env->store, &in_log);
     count_records_left(rotation, &in_log, km_keyset_list_newest(in_hsm));
 
     unsigned current = km_keyset_list_newest(&in_log);
@@ -282,7 +281,6 @@ unsigned km_job_rotate_keysets(void *arg)
     struct km_keyset_rotation *rotation = arg;
     static const struct km_peer_hsms no_peers;
     struct km_hsm_status status;
-    unsigned period_ms = PERIOD_MS;
 
     if (!km_replica_has_lease(rotation->env->replica))
         return STARTING_MS;
@@ -300,17 +298,17 @@ unsigned km_job_rotate_keysets(void *arg)
     if (status.state == KM_HSM_REFUSED)
         set_problem(rotation, status.reason, true /* is_refused */);
 
+    KM_CLEANUP(km_freep)
     struct km_peer_hsms *peers =
         km_peer_check_keysets(km_service_peer_checker(rotation->env->service));
     if (!peers)
-        return period_ms;
+        return PERIOD_MS;
 
     count_peers(rotation, peers);
-    km_hsm_status(km_router_hsm(rotation->env->backend),
-                  &status); /* the survey may have taken seconds */
-    if (status.state == KM_HSM_UP)
-        period_ms = advance_rotation(rotation, &status.sets, peers);
 
-    free(peers);
-    return period_ms;
+    /* Asking the peers may have taken seconds, so read the status again. */
+    km_hsm_status(km_router_hsm(rotation->env->backend), &status);
+    if (status.state != KM_HSM_UP)
+        return PERIOD_MS;
+    return advance_rotation(rotation, &status.sets, peers);
 }

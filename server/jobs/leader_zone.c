@@ -5,7 +5,7 @@
  * long after each request, so that a server that cannot keep the leadership does not cause one
  * election after another. Runs on a job thread.
  */
-#include "server/jobs/leader_zone.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/client/client.h"
 #include "common/util/clock.h"

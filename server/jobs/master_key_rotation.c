@@ -6,11 +6,12 @@
  * Each step follows from the store alone and is checked by the state machine, so any server can
  * continue after any interruption. Runs on a job thread.
  */
-#include "server/jobs/master_key_rotation.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/auth/login.h"
 #include "server/jobs/rewrap.h"
@@ -31,14 +32,10 @@
 
 static bool propose(const struct km_job_env *env, Kml__Command *command)
 {
-    Kml__Result *result = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
-    if (km_service_propose(env->service, command, PROPOSAL_MS, &result))
-        return false;
-
-    bool is_done = result->rv == CKR_OK;
-    kml__result__free_unpacked(result, NULL);
-    return is_done;
+    return km_service_propose(env->service, command, PROPOSAL_MS, &result) == KM_OK &&
+           result->rv == CKR_OK;
 }
 
 /* --- a new cluster, and a wrong key --- */
@@ -336,8 +333,6 @@ unsigned km_job_rotate_master_key(void *arg)
     if (!km_replica_has_lease(env->replica))
         return lacks_key ? BOOTSTRAP_MS : IDLE_MS;
 
-    Kml__ClusterState *cluster = km_store_cluster(env->store);
-    unsigned delay_ms = run_with_lease(env, rotation, cluster);
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    return delay_ms;
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(env->store);
+    return run_with_lease(env, rotation, cluster);
 }

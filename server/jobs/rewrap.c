@@ -14,7 +14,6 @@
 #include <errno.h>
 #include <semaphore.h>
 #include <stdatomic.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define SLOTS 64 /* limits the proposals in flight */

@@ -5,7 +5,7 @@
  * Each step follows from the current membership alone, so a new leader continues where the old one
  * stopped. Runs on a job thread.
  */
-#include "server/jobs/voter_promotion.h"
+#include "server/jobs/jobs_private.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"

@@ -10,7 +10,7 @@
 #include "common/util/clock.h"
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
-#include "server/jobs/master_key_rotation.h"
+#include "server/jobs/jobs_private.h"
 #include "server/service/state/health.h"
 #include "server/util/thread.h"
 #include "tests/fuzz/fuzz.h"

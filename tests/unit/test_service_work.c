@@ -6,7 +6,7 @@
 #include "tests/unit/server_fixture.h"
 
 #include "common/wire/message.h"
-#include "server/jobs/housekeeping.h"
+#include "server/jobs/jobs_private.h"
 #include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
 #include "server/store/store_last_use.h"
