@@ -177,21 +177,18 @@ enum km_err km_codec_encode_snapshot_header(const struct raft_message *message, 
 enum km_err km_codec_check_configuration(const uint8_t *data, size_t len)
 {
     struct km_reader r = {data, len, false};
-    uint64_t n;
 
     /* libraft's format: version 1, the number of servers, and for each server its id,
      * NUL-terminated address and role. The whole is padded to a multiple of 8 bytes. */
     if (km_get_uint(&r, 1) != 1)
         return KM_ERR_PROTO;
 
-    n = km_get_bounded(&r, 8, KM_CODEC_SERVERS_MAX);
+    uint64_t n = km_get_bounded(&r, 8, KM_CODEC_SERVERS_MAX);
     for (uint64_t i = 0; i < n && !r.is_bad; i++) {
-        const uint8_t *end;
-
         if (km_get_uint(&r, 8) == 0)
             return KM_ERR_PROTO;
 
-        end = r.len > 0 ? memchr(r.data, 0, r.len) : NULL;
+        const uint8_t *end = r.len > 0 ? memchr(r.data, 0, r.len) : NULL;
         if (!end || (size_t)(end - r.data) > KM_CODEC_ADDRESS_MAX)
             return KM_ERR_PROTO;
 
@@ -202,11 +199,12 @@ enum km_err km_codec_check_configuration(const uint8_t *data, size_t len)
     return r.is_bad || n == 0 || r.len >= 8 ? KM_ERR_PROTO : KM_OK;
 }
 
+KM_DEFINE_CLEANUP(free_entries, struct raft_entry, raft_free)
+KM_DEFINE_CLEANUP(free_batch, uint8_t, raft_free)
+
 static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *args)
 {
-    struct km_reader headers;
     uint64_t total = 0;
-    uint8_t *batch = NULL;
 
     args->term = km_get_uint(r, 8);
     args->prev_log_index = km_get_uint(r, 8);
@@ -218,7 +216,7 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         (args->prev_log_index == 0) != (args->prev_log_term == 0))
         return KM_ERR_PROTO;
 
-    headers = *r;
+    struct km_reader headers = *r;
     if (!km_get(r, (size_t)args->n_entries * ENTRY_HEADER_LEN))
         return KM_ERR_PROTO;
 
@@ -235,50 +233,43 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
     if (args->n_entries == 0)
         return KM_OK;
 
-    args->entries = raft_calloc(args->n_entries, sizeof(*args->entries));
-
     /* Allocate a batch even if all entries are empty: libraft frees entries[0].batch. */
-    batch = raft_malloc(total + 1);
-    if (!args->entries || !batch) {
-        raft_free(batch);
-        raft_free(args->entries);
-        args->entries = NULL;
+    KM_CLEANUP(free_entries)
+    struct raft_entry *entries = raft_calloc(args->n_entries, sizeof(*entries));
+    KM_CLEANUP(free_batch) uint8_t *batch = raft_malloc(total + 1);
+    if (!entries || !batch)
         return KM_ERR_NOMEM;
-    }
 
     memcpy(batch, r->data, total);
     for (size_t i = 0, offset = 0; i < args->n_entries; i++) {
-        struct raft_entry *entry = &args->entries[i];
-        uint64_t type;
+        struct raft_entry *entry = &entries[i];
 
         entry->term = km_get_uint(&headers, 8);
-        type = km_get_uint(&headers, 1);
+        uint64_t type = km_get_uint(&headers, 1);
         entry->buf.len = km_get_uint(&headers, 4);
         entry->buf.base = batch + offset;
         entry->batch = batch;
         offset += entry->buf.len;
-        if (entry->term == 0 || entry->term > args->term || type < RAFT_COMMAND ||
-            type > RAFT_CHANGE || (type == RAFT_CHANGE && i > 0) ||
-            (type == RAFT_CHANGE &&
-             km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
-            raft_free(batch);
-            raft_free(args->entries);
-            args->entries = NULL;
-            return KM_ERR_PROTO;
-        }
 
+        if (entry->term == 0 || entry->term > args->term || type < RAFT_COMMAND ||
+            type > RAFT_CHANGE)
+            return KM_ERR_PROTO;
+        if (type == RAFT_CHANGE &&
+            (i > 0 || km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK))
+            return KM_ERR_PROTO;
         entry->type = (enum raft_entry_type)type;
     }
 
     (void)km_get(r, total);
+    entries[0].batch = KM_TAKE(batch);
+    args->entries = KM_TAKE(entries);
     return KM_OK;
 }
 
-static enum km_err get_snapshot(struct km_reader *r, struct raft_install_snapshot *args)
+/* The caller frees the contents of `args`, also after a failure. */
+static bool get_snapshot(struct km_reader *r, struct raft_install_snapshot *args)
 {
     char address[KM_CODEC_ADDRESS_MAX + 1];
-    const uint8_t *data;
-    uint64_t n;
 
     raft_configuration_init(&args->conf);
     args->data.base = NULL;
@@ -286,10 +277,11 @@ static enum km_err get_snapshot(struct km_reader *r, struct raft_install_snapsho
     args->last_index = km_get_uint(r, 8);
     args->last_term = km_get_uint(r, 8);
     args->conf_index = km_get_uint(r, 8);
-    n = km_get_bounded(r, 4, KM_CODEC_SERVERS_MAX);
+
+    uint64_t n = km_get_bounded(r, 4, KM_CODEC_SERVERS_MAX);
     if (r->is_bad || args->last_index == 0 || args->last_index > UINT64_MAX / 2 ||
         args->last_term == 0 || args->conf_index > args->last_index || n == 0)
-        return KM_ERR_PROTO;
+        return false;
 
     for (uint64_t i = 0; i < n; i++) {
         uint64_t id = km_get_uint(r, 8);
@@ -298,30 +290,25 @@ static enum km_err get_snapshot(struct km_reader *r, struct raft_install_snapsho
         const uint8_t *text = km_get(r, len);
 
         if (!text || id == 0 || memchr(text, 0, len))
-            goto bad;
+            return false;
 
         memcpy(address, text, len);
         address[len] = 0;
         if (raft_configuration_add(&args->conf, id, address, role) != 0)
-            goto bad;
+            return false;
     }
 
     args->data.len = km_get_bounded(r, 4, KM_CODEC_SNAPSHOT_MAX);
-    data = km_get(r, args->data.len);
+    const uint8_t *data = km_get(r, args->data.len);
     if (!data)
-        goto bad;
+        return false;
 
     args->data.base = raft_malloc(args->data.len + 1);
     if (!args->data.base)
-        goto bad;
+        return false;
 
     memcpy(args->data.base, data, args->data.len);
-    return KM_OK;
-
-bad:
-    raft_configuration_close(&args->conf);
-    raft_configuration_init(&args->conf);
-    return KM_ERR_PROTO;
+    return true;
 }
 
 bool km_codec_is_term_sane(const uint8_t *data, size_t len, raft_term current_term)
@@ -337,13 +324,11 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
 {
     struct km_reader r = {data, len, false};
     struct raft_message m = {0};
-    enum km_err err = KM_OK;
-    uint64_t type;
 
     if (km_get_uint(&r, 1) != KM_CODEC_VERSION)
         return r.is_bad ? KM_ERR_PROTO : KM_ERR_VERSION;
 
-    type = km_get_uint(&r, 1);
+    uint64_t type = km_get_uint(&r, 1);
     if (r.is_bad || type < RAFT_APPEND_ENTRIES || type > RAFT_TIMEOUT_NOW)
         return KM_ERR_PROTO;
 
@@ -368,7 +353,7 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
         break;
     case RAFT_APPEND_ENTRIES:
         m.append_entries.version = (unsigned char)km_get_uint(&r, 1);
-        err = get_entries(&r, &m.append_entries);
+        KM_TRY(get_entries(&r, &m.append_entries));
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
         m.append_entries_result.version = (unsigned char)km_get_uint(&r, 1);
@@ -380,7 +365,8 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
         break;
     case RAFT_INSTALL_SNAPSHOT:
         m.install_snapshot.version = (unsigned char)km_get_uint(&r, 1);
-        err = get_snapshot(&r, &m.install_snapshot);
+        if (!get_snapshot(&r, &m.install_snapshot))
+            r.is_bad = true;
         break;
     case RAFT_TIMEOUT_NOW:
         m.timeout_now.version = (unsigned char)km_get_uint(&r, 1);
@@ -390,8 +376,6 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
         break;
     }
 
-    if (err != KM_OK)
-        return err;
     if (r.is_bad || r.len != 0) {
         km_codec_free(&m);
         return KM_ERR_PROTO;

@@ -7,6 +7,8 @@
  * write fails, and no disk callback runs inside a method. Runs on the event loop.
  */
 #include "common/util/log.h"
+#include "common/util/try.h"
+#include "server/disk/disk_load.h"
 #include "server/raft/io_private.h"
 
 #include <assert.h>
@@ -135,13 +137,10 @@ raft_index km_io_configuration(const struct km_disk_state *state, struct raft_co
 
 static bool starts_as_sole_voter(const struct km_io *io)
 {
-    struct raft_configuration configuration;
-    bool is_sole;
+    KM_CLEANUP(raft_configuration_close) struct raft_configuration configuration = {0};
 
     km_io_configuration(&io->state, &configuration);
-    is_sole = km_io_is_sole_voter(io, &configuration);
-    raft_configuration_close(&configuration);
-    return is_sole;
+    return km_io_is_sole_voter(io, &configuration);
 }
 
 static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
@@ -420,17 +419,7 @@ void km_io_free(struct km_io *io)
 
     km_snapshot_sender_reset(&io->sender);
     km_snapshot_receiver_reset(&io->receiver);
-
-    for (size_t i = 0; i < io->state.n_entries; i++)
-        raft_free(io->state.entries[i].buf.base);
-    raft_free(io->state.entries);
-    if (io->state.snapshot) {
-        raft_configuration_close(&io->state.snapshot->configuration);
-        raft_free(io->state.snapshot->bufs[0].base);
-        raft_free(io->state.snapshot->bufs);
-        raft_free(io->state.snapshot);
-    }
-
+    km_disk_state_free(&io->state);
     free(io);
 }
 
@@ -442,21 +431,13 @@ enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error
 
     if (state->start_index == 0 || (!snapshot && state->start_index != 1) ||
         (snapshot && state->start_index > snapshot->index + 1) ||
-        (snapshot && last < snapshot->index)) {
-        km_error_set(error, "the Raft log does not continue the snapshot");
-        return KM_ERR_CORRUPT;
-    }
-
-    if (state->term == 0 && (state->voted_for != 0 || snapshot || state->n_entries != 0)) {
-        km_error_set(error, "the Raft state has entries or a vote, but no term");
-        return KM_ERR_CORRUPT;
-    }
-
+        (snapshot && last < snapshot->index))
+        return km_fail(error, KM_ERR_CORRUPT, "the Raft log does not continue the snapshot");
+    if (state->term == 0 && (state->voted_for != 0 || snapshot || state->n_entries != 0))
+        return km_fail(error, KM_ERR_CORRUPT, "the Raft state has entries or a vote, but no term");
     if (snapshot && (snapshot->index == 0 || snapshot->term == 0 || snapshot->term > state->term ||
-                     snapshot->n_bufs != 1 || snapshot->configuration.n == 0)) {
-        km_error_set(error, "the snapshot's metadata is damaged");
-        return KM_ERR_CORRUPT;
-    }
+                     snapshot->n_bufs != 1 || snapshot->configuration.n == 0))
+        return km_fail(error, KM_ERR_CORRUPT, "the snapshot's metadata is damaged");
 
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
@@ -466,10 +447,8 @@ enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error
             entry->type < RAFT_COMMAND || entry->type > RAFT_CHANGE ||
             (is_first && entry->type != RAFT_CHANGE) ||
             (entry->type == RAFT_CHANGE &&
-             km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK)) {
-            km_error_set(error, "entry %llu is damaged", state->start_index + i);
-            return KM_ERR_CORRUPT;
-        }
+             km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK))
+            return km_fail(error, KM_ERR_CORRUPT, "entry %llu is damaged", state->start_index + i);
 
         term = entry->term;
     }

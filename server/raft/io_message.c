@@ -9,6 +9,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 void km_io_send_part(struct km_io *io, const struct raft_message *message, unsigned first,
                      unsigned n, raft_term ack_term)
@@ -141,15 +142,12 @@ static void skip_compacted(struct km_io *io, struct raft_append_entries *args)
 {
     struct raft *raft = km_io_core(io);
     raft_index covered = km_raft_snapshot_index(raft);
-    unsigned n;
 
     if (args->prev_log_index >= covered || args->prev_log_index > km_raft_compacted_index(raft) ||
         KM_MUTANT(KM_MUTANT_BUG_N))
         return;
 
-    n = covered - args->prev_log_index < args->n_entries
-            ? (unsigned)(covered - args->prev_log_index)
-            : args->n_entries;
+    unsigned n = (unsigned)MIN(covered - args->prev_log_index, args->n_entries);
     args->prev_log_index = covered;
     args->prev_log_term = km_raft_snapshot_term(raft);
     args->n_entries -= n;

@@ -7,7 +7,6 @@
 #include "common/util/log.h"
 #include "server/raft/io_private.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #define GET_PAUSE_US 1000000              /* minimum interval between snapshot reads */
@@ -114,8 +113,6 @@ static void update_sender(struct km_io *io)
 
 bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft_message *message)
 {
-    enum km_err err;
-
     if (message->install_snapshot.last_index == DUMMY_INDEX ||
         io->sender.stage != KM_SENDING_NONE || io->sending_req)
         return false;
@@ -133,8 +130,9 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
     if (message->install_snapshot.last_index == io->got_index && !KM_MUTANT(KM_MUTANT_BUG_A))
         message->install_snapshot.last_term = io->got_term;
 
-    err = km_snapshot_sender_start(&io->sender, message, io->platform->random(io->platform) | 1,
-                                   io->platform->boottime_us(io->platform));
+    enum km_err err =
+        km_snapshot_sender_start(&io->sender, message, io->platform->random(io->platform) | 1,
+                                 io->platform->boottime_us(io->platform));
     if (err != KM_OK) {
         km_log(KM_LOG_WARN, "raft: cannot send a snapshot to server %llu: %s", message->server_id,
                km_err_text(err));
@@ -193,20 +191,18 @@ enum km_err km_io_receive_chunk(struct km_io *io, uint64_t id, const char *addre
                                 void (*on_leader_message)(void *arg, raft_term term))
 {
     struct km_peer_control reply;
-    bool is_complete;
-    enum km_err err = KM_OK;
 
     if (!io->recv || io->is_closing)
         return KM_OK;
 
-    is_complete = km_snapshot_receiver_add(&io->receiver, id, chunk, &reply);
+    bool is_complete = km_snapshot_receiver_add(&io->receiver, id, chunk, &reply);
     io->events->send_control(io->arg, id, KM_PEER_CHUNK_REPLY, &reply);
-    if (is_complete) {
-        err =
-            km_io_receive(io, id, address, io->receiver.data, io->receiver.len, on_leader_message);
-        km_snapshot_receiver_reset(&io->receiver);
-    }
+    if (!is_complete)
+        return KM_OK;
 
+    enum km_err err =
+        km_io_receive(io, id, address, io->receiver.data, io->receiver.len, on_leader_message);
+    km_snapshot_receiver_reset(&io->receiver);
     return err;
 }
 

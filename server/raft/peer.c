@@ -41,19 +41,17 @@ enum km_err km_peer_header_decode(const uint8_t *data, size_t len, struct km_pee
 {
     struct km_reader r = {data, len, false};
     struct km_peer_header header;
-    uint64_t version;
-    uint64_t kind;
 
     if (km_get_uint(&r, 1) != MAGIC)
         return KM_ERR_PROTO;
 
-    version = km_get_uint(&r, 1);
+    uint64_t version = km_get_uint(&r, 1);
     if (r.is_bad)
         return KM_ERR_PROTO;
     if (version != KM_PEER_VERSION)
         return KM_ERR_VERSION;
 
-    kind = km_get_uint(&r, 2);
+    uint64_t kind = km_get_uint(&r, 2);
     header.feature_level = (uint32_t)km_get_uint(&r, 4);
     header.settings = km_get_uint(&r, 8);
     header.incarnation = km_get_uint(&r, 8);

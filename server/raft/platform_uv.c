@@ -5,6 +5,8 @@
  */
 #include "server/raft/platform_uv.h"
 
+#include "common/util/clock.h"
+
 #include <assert.h>
 #include <stdlib.h>
 #include <sys/random.h>
@@ -21,26 +23,21 @@ struct uv_platform {
     int n_open; /* handles that are not closed yet */
 };
 
-static uint64_t read_clock(clockid_t id, uint64_t per_second)
-{
-    struct timespec now;
-    int rv = clock_gettime(id, &now);
-
-    assert(rv == 0);
-    (void)rv;
-    return (uint64_t)now.tv_sec * per_second + (uint64_t)now.tv_nsec / (1000000000 / per_second);
-}
-
 static uint64_t boottime_us(struct km_platform *base)
 {
+    struct timespec now;
+    int rv = clock_gettime(CLOCK_BOOTTIME, &now);
+
     (void)base;
-    return read_clock(CLOCK_BOOTTIME, 1000000);
+    assert(rv == 0);
+    (void)rv;
+    return (uint64_t)now.tv_sec * 1000000 + (uint64_t)now.tv_nsec / 1000;
 }
 
 static uint64_t utc_ms(struct km_platform *base)
 {
     (void)base;
-    return read_clock(CLOCK_REALTIME, 1000);
+    return km_utc_ms();
 }
 
 static uint64_t random_u64(struct km_platform *base)

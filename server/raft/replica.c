@@ -144,21 +144,28 @@ static void observe_raft(struct km_replica *replica)
     }
 }
 
-bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request)
+enum km_err km_replica_post(struct km_replica *replica, struct km_inbox_item item)
 {
-    bool is_open;
+    assert((item.proposal != NULL) + (item.read != NULL) + (item.change != NULL) == 1);
 
-    assert((request->proposal != NULL) + (request->read != NULL) + (request->change != NULL) == 1);
+    struct km_inbox_item *copy = malloc(sizeof(*copy));
+    if (!copy)
+        return KM_ERR_NOMEM;
+    *copy = item;
 
     pthread_mutex_lock(&replica->lock);
-    is_open = !replica->is_inbox_closed;
+    bool is_open = !replica->is_inbox_closed;
     if (is_open)
-        STAILQ_INSERT_TAIL(&replica->inbox, request, link);
-
+        STAILQ_INSERT_TAIL(&replica->inbox, copy, link);
     pthread_mutex_unlock(&replica->lock);
-    if (is_open)
-        replica->platform->wake(replica->platform);
-    return is_open;
+
+    if (!is_open) {
+        free(copy);
+        return KM_ERR_CLOSED;
+    }
+
+    replica->platform->wake(replica->platform);
+    return KM_OK;
 }
 
 void km_replica_take_inbox(struct km_replica *replica)

@@ -75,9 +75,8 @@ static void check_local_clock(struct km_replica *replica, uint64_t own_ms, uint6
 
     if (is_wrong && !was_wrong)
         km_log(KM_LOG_ERROR,
-               "this server's clock is %" PRIu64
-               " s %s the cluster's; it serves no requests until the "
-               "system time is corrected",
+               "this server's clock is %" PRIu64 " s %s the cluster's; it serves no requests until "
+               "the system time is corrected",
                error_ms / 1000, own_ms > cluster_ms ? "ahead of" : "behind");
     if (was_wrong && !is_wrong)
         km_log(KM_LOG_WARN, "this server's clock agrees with the cluster's again");
@@ -126,7 +125,7 @@ static const struct km_replica_peer *choose_successor(struct km_replica *replica
 
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct raft_server *server = &configuration->servers[i];
-        const struct km_replica_peer *peer = km_replica_peer(replica, server->id, false);
+        const struct km_replica_peer *peer = km_replica_peer(replica, server->id);
 
         if (peer && server->role == RAFT_VOTER && may_lead(replica, peer) &&
             (!best || peer->applied > best->applied))

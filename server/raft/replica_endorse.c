@@ -10,6 +10,7 @@
 #include "server/raft/replica_private.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
 #include "server/util/thread.h"
@@ -41,6 +42,7 @@ struct km_endorsement_request {
 static ProtobufCBinaryData endorse(struct km_replica *replica, const uint8_t *nonce)
 {
     const Kml__ClusterState *cluster = replica->keys.cluster;
+    KM_CLEANUP(km_freep)
     ProtobufCBinaryData *notices = calloc(cluster->n_servers + 1, sizeof(*notices));
     struct km_endorsed endorsed = {
         .nonce = nonce, .history = km_replica_history_tag(replica), .notices = notices};
@@ -52,10 +54,7 @@ static ProtobufCBinaryData endorse(struct km_replica *replica, const uint8_t *no
         if (cluster->servers[i]->notice.len > 0)
             notices[endorsed.n_notices++] = cluster->servers[i]->notice;
 
-    ProtobufCBinaryData packed =
-        km_endorsement_sign(replica->link->ops->get_tls(replica->link), &endorsed);
-    free(notices);
-    return packed;
+    return km_endorsement_sign(replica->link->ops->get_tls(replica->link), &endorsed);
 }
 
 void km_endorsements_on_request(struct km_replica *replica, uint64_t from,

@@ -5,10 +5,9 @@
  * entries, followed by a scrub of the database. Each server does this by itself, whatever its role.
  *
  * At the end of each period, the obsolete index is recorded, and the index recorded a period
- * earlier is erased. The entries of
- * the last period thus stay, and a follower that lags a little needs no snapshot. After a start the
- * age of the entries is unknown, so they are erased as soon as the server has caught up. Loop
- * thread.
+ * earlier is erased. The entries of the last period thus stay, and a follower that lags a little
+ * needs no snapshot. After a start the age of the entries is unknown, so they are erased as soon as
+ * the server has caught up. Runs on the event loop.
  */
 #include "server/raft/replica_private.h"
 

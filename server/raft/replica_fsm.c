@@ -11,6 +11,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 /* Snapshots are at least (number of objects / SNAPSHOT_SHARE) entries apart. A restart replays
  * up to that many, and an entry takes several times as long as an object in a snapshot. */
@@ -81,11 +82,8 @@ static void adjust_trailing(struct km_replica *replica)
                    "trailing must not be 0, which the disk takes for an installed snapshot");
     uint64_t entries = replica->conf.snapshot_trailing;
 
-    if (replica->log_bytes > LOG_BYTES_TARGET) {
-        uint64_t fitting = replica->log_commands * LOG_BYTES_TARGET / replica->log_bytes;
-        if (fitting < entries)
-            entries = fitting;
-    }
+    if (replica->log_bytes > LOG_BYTES_TARGET)
+        entries = MIN(entries, replica->log_commands * LOG_BYTES_TARGET / replica->log_bytes);
 
     raft_set_snapshot_trailing(replica->raft,
                                (unsigned)km_erasure_begin_snapshot(replica, entries));
@@ -96,10 +94,9 @@ static void adjust_trailing(struct km_replica *replica)
  * quota limits. */
 void km_fsm_adjust_threshold(struct km_replica *replica)
 {
-    size_t entries = km_store_object_count(replica->store) / SNAPSHOT_SHARE;
+    size_t entries = MAX(km_store_object_count(replica->store) / SNAPSHOT_SHARE,
+                         replica->conf.snapshot_threshold);
 
-    if (entries < replica->conf.snapshot_threshold)
-        entries = replica->conf.snapshot_threshold;
     if (replica->log_bytes > LOG_BYTES_TARGET + km_store_object_bytes(replica->store) ||
         km_erasure_needs_snapshot(replica))
         entries = 1;
@@ -113,7 +110,6 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     struct km_replica *replica = fsm->data;
     struct km_snapshot_part *parts = NULL;
     size_t n = 0;
-    enum km_err err;
 
     _Static_assert(sizeof(struct km_snapshot_part) == sizeof(struct raft_buffer) &&
                        offsetof(struct km_snapshot_part, len) == offsetof(struct raft_buffer, len),
@@ -122,14 +118,13 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     /* A configuration entry has been applied, but libraft has not marked it as committed yet, so
      * the snapshot would store the previous configuration (bug L in workarounds.md). libraft
      * retries at the next event. */
-    if (km_raft_uncommitted_configuration_index(replica->raft) != 0 &&
-        km_raft_uncommitted_configuration_index(replica->raft) <=
-            raft_last_applied(replica->raft) &&
+    raft_index uncommitted = km_raft_uncommitted_configuration_index(replica->raft);
+    if (uncommitted != 0 && uncommitted <= raft_last_applied(replica->raft) &&
         !KM_MUTANT(KM_MUTANT_BUG_L))
         return RAFT_BUSY;
 
     replica->snapshot_start_us = km_replica_now_us(replica);
-    err = km_store_snapshot_parts(replica->store, &parts, &n);
+    enum km_err err = km_store_snapshot_parts(replica->store, &parts, &n);
     replica->snapshot_pause_us = km_replica_now_us(replica) - replica->snapshot_start_us;
     if (err != KM_OK || n > UINT_MAX) {
         km_log(KM_LOG_WARN, "raft: cannot take a snapshot: %s", km_err_text(err));

@@ -20,11 +20,6 @@
 
 #define RETRY_US 1000000
 
-static bool starts_with(ProtobufCBinaryData bytes, const uint8_t *prefix, size_t len)
-{
-    return bytes.len >= len && memcmp(bytes.data, prefix, len) == 0;
-}
-
 static bool get_keys(struct km_replica *replica, uint64_t id, struct km_link_keys *ret)
 {
     return replica->link->ops->get_keys && replica->link->ops->get_keys(replica->link, id, ret);
@@ -209,7 +204,8 @@ static bool bind_if_changed(struct km_replica *replica, const struct raft_server
         body.member_key = km_bytes(keys.member_key, KM_MEMBER_KEY_LEN);
         body.tls_key = km_bytes(keys.tls_key, KM_TLS_KEY_LEN);
         is_current = is_current && record->member_key.len > 0 &&
-                     starts_with(record->tls_keys, keys.tls_key, KM_TLS_KEY_LEN);
+                     record->tls_keys.len >= KM_TLS_KEY_LEN &&
+                     memcmp(record->tls_keys.data, keys.tls_key, KM_TLS_KEY_LEN) == 0;
     }
 
     if (is_current || (record && record->is_removed) ||
@@ -228,7 +224,7 @@ static bool submit_next(struct km_replica *replica)
     const Kml__ClusterState *cluster = replica->keys.cluster;
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
 
-    /* the disks were full when this leader was elected */
+    /* The first attempt fails if the disks are full when this leader is elected. */
     if (cluster->history.len != KM_HISTORY_LEN) {
         km_proposals_begin_history(replica, on_recorded);
         return true;

@@ -14,6 +14,8 @@
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/try.h"
+
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
@@ -24,10 +26,8 @@
 
 /* --- start --- */
 
-static void on_wake(void *arg)
+static void advance(void *replica)
 {
-    struct km_replica *replica = arg;
-
     km_replica_advance(replica);
 }
 
@@ -44,20 +44,15 @@ static void io_send_control(void *arg, uint64_t id, int kind, const struct km_pe
 static bool io_is_reachable(void *arg, uint64_t id)
 {
     struct km_replica *replica = arg;
-    const struct km_replica_peer *peer = km_replica_peer(replica, id, false);
+    const struct km_replica_peer *peer = km_replica_peer(replica, id);
 
     return peer && km_replica_has_heard(replica, peer, HEARD_US);
-}
-
-static void io_on_disk_event(void *arg)
-{
-    km_replica_advance(arg);
 }
 
 static const struct km_io_events io_events = {.send = io_send,
                                               .send_control = io_send_control,
                                               .is_reachable = io_is_reachable,
-                                              .on_disk_event = io_on_disk_event};
+                                              .on_disk_event = advance};
 
 static enum km_err start_raft(struct km_replica *replica, struct km_error *error)
 {
@@ -66,10 +61,9 @@ static enum km_err start_raft(struct km_replica *replica, struct km_error *error
     assert(!replica->is_started && replica->phase == KM_RUNNING);
 
     int rv = raft_start(raft);
-    if (rv != 0) {
-        km_error_set(error, "cannot start Raft: %s %s", raft_strerror(rv), raft_errmsg(raft));
-        return KM_ERR_CORRUPT;
-    }
+    if (rv != 0)
+        return km_fail(error, KM_ERR_CORRUPT, "cannot start Raft: %s %s", raft_strerror(rv),
+                       raft_errmsg(raft));
 
     replica->is_started = true;
     replica->seen_state = RAFT_FOLLOWER;
@@ -108,25 +102,20 @@ static void free_replica(struct km_replica *replica)
     free(replica);
 }
 
+KM_DEFINE_CLEANUP(free_replicap, struct km_replica, free_replica)
+
 enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platform *platform,
                              struct km_disk *disk, struct km_link *link, struct km_store *store,
                              void (*on_fatal)(void *arg, const char *reason), void *arg,
                              struct km_replica **ret, struct km_error *error)
 {
-    struct km_disk_state state;
-    struct km_replica *replica = NULL;
-    enum km_err err;
+    struct km_disk_state state = {0};
 
-    memset(&state, 0, sizeof(state));
-    err = disk->ops->load(disk, &state, error);
-    if (err != KM_OK)
-        return err;
+    /* After an error the loaded state is leaked, but the server exits anyway. */
+    KM_TRY(disk->ops->load(disk, &state, error));
+    KM_TRY(km_io_check_state(&state, error));
 
-    err = km_io_check_state(&state, error);
-    if (err != KM_OK)
-        return err; /* the loaded state is leaked, but the server exits anyway */
-
-    replica = calloc(1, sizeof(*replica));
+    KM_CLEANUP(free_replicap) struct km_replica *replica = calloc(1, sizeof(*replica));
     if (!replica)
         return KM_ERR_NOMEM;
 
@@ -138,9 +127,8 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     replica->raft = km_raft_new();
     replica->self_address = strdup(conf->self_address);
     replica->configured_peers = calloc(conf->n_peers + 1, sizeof(*replica->configured_peers));
-    err = KM_ERR_NOMEM;
     if (!replica->raft || !replica->self_address || !replica->configured_peers)
-        goto out;
+        return KM_ERR_NOMEM;
 
     for (size_t i = 0; i < conf->n_peers; i++)
         replica->configured_peers[i] = conf->peers[i];
@@ -176,15 +164,12 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     /* These servers must accept our watermark before libraft starts. */
     replica->learned_index = km_io_configuration(&state, &replica->learned);
     km_member_keys_init(replica, &state);
-    err = km_io_new(platform, disk, &state, &io_events, replica, &replica->io);
-    if (err != KM_OK)
-        goto out;
+    KM_TRY(km_io_new(platform, disk, &state, &io_events, replica, &replica->io));
 
     km_fsm_init(replica);
-    err = KM_ERR_NOMEM;
     if (raft_init(replica->raft, km_io_raft(replica->io), &replica->fsm, conf->id,
                   conf->self_address) != 0)
-        goto out;
+        return KM_ERR_NOMEM;
 
     km_raft_set_user_data(replica->raft, replica);
 
@@ -199,19 +184,16 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     link->ops->listen(link, &km_replica_link_events, replica);
     km_replica_link_members(replica);
-    platform->set_wake(platform, on_wake, replica);
-    err = conf->skip_boot_wait ? start_raft(replica, error) : KM_OK;
-    if (err != KM_OK) {
+    platform->set_wake(platform, advance, replica);
+
+    enum km_err err = conf->skip_boot_wait ? start_raft(replica, error) : KM_OK;
+    if (err) {
         platform->set_timer(platform, 0, NULL, NULL);
-        goto out;
+        return err;
     }
 
-    *ret = replica;
+    *ret = KM_TAKE(replica);
     return KM_OK;
-
-out:
-    free_replica(replica);
-    return err;
 }
 
 /* --- stop --- */

@@ -4,9 +4,11 @@
  * transfers of leadership. A follower forwards them to the leader, which runs one at a time.
  *
  * Each step is derived from the current configuration, so repeating an interrupted addition
- * resumes it. Runs on the event loop, except for km_member_change and its wrappers.
+ * resumes it. Runs on the event loop, except for km_member_change.
  */
 #include "server/raft/replica_private.h"
+
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -83,7 +85,7 @@ static void on_changed(struct raft_change *req, int status)
     } else if (status != 0) {
         finish(change, KM_ERR_UNDECIDED);
     } else if (change->operation == KM_MEMBER_REMOVE) {
-        struct km_replica_peer *peer = km_replica_peer(replica, change->id, false);
+        struct km_replica_peer *peer = km_replica_peer(replica, change->id);
 
         if (peer) {
             peer->removal_notice_until_us = now_us + KM_REPLICA_REMOVAL_NOTICE_MS * 1000;
@@ -140,7 +142,7 @@ static void start_draining(struct km_member_change *change, const struct raft_se
                            uint64_t now_us)
 {
     struct km_replica *replica = change->replica;
-    const struct km_replica_peer *peer = km_replica_peer(replica, change->id, false);
+    const struct km_replica_peer *peer = km_replica_peer(replica, change->id);
 
     if (!server) {
         finish(change, KM_ERR_NOT_FOUND);
@@ -166,7 +168,7 @@ static void start_draining(struct km_member_change *change, const struct raft_se
 static void give_up_draining(struct km_member_change *change, uint64_t now_us)
 {
     uint64_t election_us = 1000 * (uint64_t)change->replica->election_ms;
-    struct km_replica_peer *peer = km_replica_peer(change->replica, change->id, false);
+    struct km_replica_peer *peer = km_replica_peer(change->replica, change->id);
 
     if (peer)
         peer->next_drain_us = now_us + DRAIN_PAUSE_ELECTIONS * election_us;
@@ -302,45 +304,44 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
         change->retry_us = now_us + RETRY_US;
 }
 
-void km_changes_on_request(struct km_replica *replica, uint64_t from,
-                           const struct km_peer_control *control)
+static enum km_err accept_request(struct km_replica *replica, uint64_t from,
+                                  const struct km_peer_control *control)
 {
-    struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
-    struct km_member_change *change = NULL;
     struct km_member member;
 
-    refusal.err = KM_ERR_NOT_LEADER;
     if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING ||
         !km_replica_is_member(replica, from))
-        goto refuse;
-
-    refusal.err = KM_ERR_ARG;
+        return KM_ERR_NOT_LEADER;
     if (control->code < KM_MEMBER_ADD || control->code > KM_MEMBER_LEAD ||
         control->len >= KM_MEMBER_PACKED_MAX || control->index == 0)
-        goto refuse;
+        return KM_ERR_ARG;
 
-    change = calloc(1, sizeof(*change));
-    refusal.err = KM_ERR_NOMEM;
+    KM_CLEANUP(km_freep) struct km_member_change *change = calloc(1, sizeof(*change));
     if (!change)
-        goto refuse;
-
-    memcpy(change->address, control->bytes, control->len);
-    refusal.err = KM_ERR_ARG;
-    if (is_addition((enum km_member_operation)control->code) &&
-        (km_member_unpack(change->address, &member) != KM_OK ||
-         km_member_pack(&member, change->address) != KM_OK))
-        goto refuse;
+        return KM_ERR_NOMEM;
 
     change->operation = (enum km_member_operation)control->code;
     change->id = control->index;
     change->requester = from;
     change->request_id = control->id;
-    km_changes_add(replica, change);
-    return;
+    memcpy(change->address, control->bytes, control->len);
+    if (is_addition(change->operation)) {
+        KM_TRY(km_member_unpack(change->address, &member));
+        KM_TRY(km_member_pack(&member, change->address));
+    }
 
-refuse:
-    free(change);
-    km_replica_send_control(replica, from, KM_PEER_CHANGE_REPLY, &refusal);
+    km_changes_add(replica, KM_TAKE(change));
+    return KM_OK;
+}
+
+void km_changes_on_request(struct km_replica *replica, uint64_t from,
+                           const struct km_peer_control *control)
+{
+    struct km_peer_control refusal = {.id = control->id,
+                                      .err = accept_request(replica, from, control)};
+
+    if (refusal.err)
+        km_replica_send_control(replica, from, KM_PEER_CHANGE_REPLY, &refusal);
 }
 
 static void send_removal_notices(struct km_replica *replica, uint64_t now_us)
@@ -467,12 +468,9 @@ void km_changes_fail(struct km_replica *replica)
 void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,
                       const char *address, unsigned deadline_ms, km_propose_cb cb, void *arg)
 {
-    struct km_inbox_item *request = calloc(1, sizeof(*request));
     struct km_member_change *change = calloc(1, sizeof(*change));
 
-    if (!request || !change) {
-        free(request);
-        free(change);
+    if (!change) {
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
@@ -483,23 +481,10 @@ void km_member_change(struct km_replica *replica, enum km_member_operation opera
     change->deadline_us = km_replica_now_us(replica) + 1000 * (uint64_t)deadline_ms;
     change->cb = cb;
     change->arg = arg;
-    request->change = change;
-    if (km_replica_post(replica, request))
-        return;
 
-    free(request);
-    free(change);
-    cb(arg, KM_ERR_CLOSED, 0, NULL);
-}
-
-void km_member_add(struct km_replica *replica, uint64_t id, const char *address,
-                   unsigned deadline_ms, km_propose_cb cb, void *arg)
-{
-    km_member_change(replica, KM_MEMBER_ADD, id, address, deadline_ms, cb, arg);
-}
-
-void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms,
-                      km_propose_cb cb, void *arg)
-{
-    km_member_change(replica, KM_MEMBER_REMOVE, id, "", deadline_ms, cb, arg);
+    enum km_err err = km_replica_post(replica, (struct km_inbox_item){.change = change});
+    if (err) {
+        free(change);
+        cb(arg, err, 0, NULL);
+    }
 }

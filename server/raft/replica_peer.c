@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Maintains the list of peers, and sends and receives their messages. A message is accepted only
- * if its protocol version matches this server's, and it is newer than all
- * earlier messages from that peer. Runs on the event loop.
+ * if its protocol version matches this server's, and it is newer than all earlier messages from
+ * that peer. Runs on the event loop.
  */
 #include "server/raft/replica_private.h"
 
@@ -72,19 +72,23 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret)
     return KM_OK;
 }
 
-struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id, bool may_add)
+struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id)
 {
-    struct km_replica_peer *peer;
-
     for (size_t i = 0; i < replica->n_peers; i++)
         if (replica->peers[i].id == id)
             return &replica->peers[i];
-    if (!may_add || replica->n_peers == KM_REPLICA_PEERS_MAX)
-        return NULL;
+    return NULL;
+}
+
+struct km_replica_peer *km_replica_peer_get_or_add(struct km_replica *replica, uint64_t id)
+{
+    struct km_replica_peer *peer = km_replica_peer(replica, id);
+
+    if (peer || replica->n_peers == KM_REPLICA_PEERS_MAX)
+        return peer;
 
     peer = &replica->peers[replica->n_peers++];
-    memset(peer, 0, sizeof(*peer));
-    peer->id = id;
+    *peer = (struct km_replica_peer){.id = id};
     return peer;
 }
 
@@ -122,7 +126,7 @@ static void add_peers(struct km_replica *replica, const struct raft_configuratio
     for (unsigned i = 0; i < configuration->n && i < KM_REPLICA_MEMBERS_MAX; i++) {
         const struct raft_server *server = &configuration->servers[i];
         struct km_replica_peer *peer =
-            server->id != replica->conf.id ? km_replica_peer(replica, server->id, true) : NULL;
+            server->id != replica->conf.id ? km_replica_peer_get_or_add(replica, server->id) : NULL;
 
         if (!peer)
             continue;
@@ -303,7 +307,7 @@ static void record_leader_stamp(struct km_replica *replica)
 void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind kind, uint8_t *data,
                      size_t len, raft_term ack_term)
 {
-    struct km_replica_peer *peer = km_replica_peer(replica, id, true);
+    struct km_replica_peer *peer = km_replica_peer_get_or_add(replica, id);
     uint64_t now_us = km_replica_now_us(replica);
     struct km_peer_header header = {
         .kind = kind,
@@ -492,18 +496,16 @@ static enum km_err pass_to_raft(struct km_replica *replica, struct km_replica_pe
 static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 {
     struct km_replica *replica = arg;
-    struct km_replica_peer *peer = km_replica_peer(replica, id, true);
+    struct km_replica_peer *peer = km_replica_peer_get_or_add(replica, id);
     struct km_peer_header header;
     uint64_t now_us = km_replica_now_us(replica);
-    uint64_t incarnation;
-    enum km_err err;
 
     if (replica->phase == KM_CLOSING || replica->is_fatal || !peer || id == replica->conf.id)
         return;
     if (peer->removal_notice_until_us != 0 || km_member_keys_is_removed(replica, id))
         return;
 
-    err = km_peer_header_decode(data, len, &header);
+    enum km_err err = km_peer_header_decode(data, len, &header);
     if (err == KM_ERR_VERSION) {
         log_rejection(replica, peer,
                       "it uses another version of the peer protocol; run the same keymoot release "
@@ -515,7 +517,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
     }
 
-    incarnation = km_peer_order_incarnation(&peer->order);
+    uint64_t incarnation = km_peer_order_incarnation(&peer->order);
     if (!km_peer_order_accept(&peer->order, &header, now_us, 500 * (uint64_t)replica->election_ms))
         return;
     if (header.incarnation != incarnation) {
@@ -577,7 +579,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 
     /* Look the peer up again: km_replica_advance may have changed the list. */
     if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {
-        peer = km_replica_peer(replica, id, true);
+        peer = km_replica_peer_get_or_add(replica, id);
         if (peer)
             on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
                        len - KM_PEER_HEADER_LEN);
@@ -588,7 +590,7 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
 static void on_state(void *arg, uint64_t id, bool is_up)
 {
     struct km_replica *replica = arg;
-    struct km_replica_peer *peer = km_replica_peer(replica, id, false);
+    struct km_replica_peer *peer = km_replica_peer(replica, id);
 
     if (peer)
         peer->is_up = is_up;
@@ -604,7 +606,7 @@ static void on_state(void *arg, uint64_t id, bool is_up)
 
 static void on_connect_error(void *arg, uint64_t id, const char *reason)
 {
-    struct km_replica_peer *peer = km_replica_peer(arg, id, false);
+    struct km_replica_peer *peer = km_replica_peer(arg, id);
 
     if (!peer)
         return;
@@ -621,8 +623,7 @@ static bool is_excluded_by_majority(struct km_replica *replica)
     unsigned n_excluding = 0;
 
     for (unsigned i = 0; i < configuration->n; i++) {
-        const struct km_replica_peer *peer =
-            km_replica_peer(replica, configuration->servers[i].id, false);
+        const struct km_replica_peer *peer = km_replica_peer(replica, configuration->servers[i].id);
 
         if (configuration->servers[i].role == RAFT_VOTER) {
             n_voters++;
@@ -644,7 +645,7 @@ bool km_replica_hears_other_history(const struct km_replica *replica)
 static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excluded)
 {
     struct km_replica *replica = arg;
-    struct km_replica_peer *peer = km_replica_peer(replica, id, false);
+    struct km_replica_peer *peer = km_replica_peer(replica, id);
     char message[KM_LINK_REASON_MAX + 100];
 
     if (id == 0) {

@@ -352,9 +352,9 @@ bool km_replica_is_ready(const struct km_replica *replica);
 /* Returns the id of the current leader, or 0 if it is unknown. */
 uint64_t km_replica_leader(struct km_replica *replica);
 
-/* [any] Queues `request` for the event loop, which takes ownership. Returns false, leaving it
- * with the caller, if the replica is stopping. */
-bool km_replica_post(struct km_replica *replica, struct km_inbox_item *request);
+/* [any] Queues a copy of `item` for the event loop, which takes over the request in it. After an
+ * error the caller still owns that request. Errors: KM_ERR_NOMEM, KM_ERR_CLOSED. */
+enum km_err km_replica_post(struct km_replica *replica, struct km_inbox_item item) KM_CHECKED;
 
 /* Moves the posted requests to the lists of proposals, reads and changes. */
 void km_replica_take_inbox(struct km_replica *replica);
@@ -380,9 +380,11 @@ void km_fsm_adjust_threshold(struct km_replica *replica);
 
 /* --- replica_peer.c --- */
 
-/* Returns the peer `id`, adding it if `may_add` is set. Returns NULL if it is unknown or the
- * table is full. km_replica_link_members invalidates the pointer. */
-struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id, bool may_add);
+/* Returns the peer `id`, or NULL. km_replica_link_members invalidates the pointer. */
+struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id);
+
+/* The same, but adds an unknown peer unless the table is full. */
+struct km_replica_peer *km_replica_peer_get_or_add(struct km_replica *replica, uint64_t id);
 
 /* Rebuilds the list of peers from the known configurations, and passes it to the lease and the
  * link. */
@@ -600,14 +602,6 @@ void km_reads_on_reply(struct km_replica *replica, uint64_t from,
                        const struct km_peer_control *control);
 
 /* --- replica_member.c --- */
-
-/* [any] The asynchronous form of km_replica_add, for a voter with the packed `address`. */
-void km_member_add(struct km_replica *replica, uint64_t id, const char *address,
-                   unsigned deadline_ms, km_propose_cb cb, void *arg);
-
-/* [any] The asynchronous form of km_replica_remove. */
-void km_member_remove(struct km_replica *replica, uint64_t id, unsigned deadline_ms,
-                      km_propose_cb cb, void *arg);
 
 /* [any] Starts any membership change. `address` is empty unless the operation adds a member. */
 void km_member_change(struct km_replica *replica, enum km_member_operation operation, uint64_t id,

@@ -13,20 +13,17 @@
 
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/raft/io_private.h"
 
 #include <assert.h>
 #include <stdlib.h>
 
-/* Frees `proposal` with its command and result. Accepts NULL. */
 static void proposal_free(struct km_proposal *proposal)
 {
-    if (!proposal)
-        return;
     kml__command__free_unpacked(proposal->command, NULL);
     kml__result__free_unpacked(proposal->result, NULL);
-
     free(proposal);
 }
 
@@ -34,21 +31,16 @@ static void reply_to_requester(struct km_proposal *proposal, enum km_err err)
 {
     struct km_peer_control control = {
         .id = proposal->request_id, .err = err, .index = proposal->index};
-    uint8_t *packed = NULL;
+    ProtobufCBinaryData packed = {0};
 
-    if (err == KM_OK) {
-        control.len = kml__result__get_packed_size(proposal->result);
-        packed = malloc(control.len + 1);
-        if (!packed)
-            control = (struct km_peer_control){.id = proposal->request_id, .err = KM_ERR_UNDECIDED};
-        else
-            kml__result__pack(proposal->result, packed);
-        control.bytes = packed;
-    }
+    if (err == KM_OK && km_message_pack(&proposal->result->base, &packed) != KM_OK)
+        control = (struct km_peer_control){.id = proposal->request_id, .err = KM_ERR_UNDECIDED};
 
+    control.bytes = packed.data;
+    control.len = packed.len;
     km_replica_send_control(proposal->replica, proposal->requester, KM_PEER_PROPOSE_REPLY,
                             &control);
-    free(packed);
+    free(packed.data);
 }
 
 /* Reports the outcome and frees the proposal. New requests from the callback go through the
@@ -162,8 +154,7 @@ static void on_applied(struct raft_apply *req, int status, void *result)
 
     assert(applied && applied->result);
     proposal->index = km_raft_apply_index(req);
-    proposal->result = applied->result;
-    applied->result = NULL;
+    proposal->result = KM_TAKE(applied->result);
 
     bool waits_for_leases = proposal->waits_for_leases || does_revoke(proposal->command);
     if (waits_for_leases || proposal->requester != 0 || affects_reads(proposal->command))
@@ -250,7 +241,6 @@ static void propose(struct km_proposal *proposal)
 {
     struct km_replica *replica = proposal->replica;
     struct raft_buffer buf;
-    int rv;
 
     if (!is_level_allowed(replica, proposal->command, replica->conf.id)) {
         finish(proposal, KM_ERR_VERSION);
@@ -275,7 +265,7 @@ static void propose(struct km_proposal *proposal)
     proposal->term = raft_current_term(replica->raft);
     proposal->state = KM_PROPOSAL_IN_RAFT;
     raft_set_capacity_threshold(replica->raft, KM_REPLICA_RESERVE_KIB);
-    rv = raft_apply(replica->raft, &proposal->apply, &buf, 1, on_applied);
+    int rv = raft_apply(replica->raft, &proposal->apply, &buf, 1, on_applied);
     if (!KM_MUTANT(KM_MUTANT_BUG_S))
         /* Barriers and membership changes may use the reserve (bug S in workarounds.md). */
         raft_set_capacity_threshold(replica->raft, 0);
@@ -298,12 +288,8 @@ static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml_
 void km_proposals_submit(struct km_replica *replica, Kml__Command *command, km_propose_cb cb)
 {
     struct km_proposal *proposal = km_io_check_alloc(calloc(1, sizeof(*proposal)));
-    uint8_t *packed = km_io_check_alloc(malloc(kml__command__get_packed_size(command)));
 
-    proposal->command =
-        km_io_check_alloc(kml__command__unpack(NULL, kml__command__pack(command, packed), packed));
-    free(packed);
-
+    proposal->command = km_io_check_alloc(km_message_dup(&command->base));
     proposal->cb = cb ? cb : ignore_result;
     proposal->arg = replica;
     proposal->replica = replica;
@@ -408,36 +394,38 @@ static bool is_leader_only(const Kml__Command *command)
            command->body_case == KML__COMMAND__BODY_LEASE_SETTLED;
 }
 
-void km_proposals_on_request(struct km_replica *replica, uint64_t from,
-                             const struct km_peer_control *control)
+static enum km_err accept_request(struct km_replica *replica, uint64_t from,
+                                  const struct km_peer_control *control)
 {
-    struct km_peer_control refusal = {.id = control->id, .err = KM_ERR_NOMEM};
-    struct km_proposal *proposal = NULL;
-
     if (raft_state(replica->raft) != RAFT_LEADER || replica->phase != KM_RUNNING ||
-        !km_replica_is_member(replica, from)) {
-        refusal.err = KM_ERR_NOT_LEADER;
-        goto refuse;
-    }
+        !km_replica_is_member(replica, from))
+        return KM_ERR_NOT_LEADER;
 
-    proposal = calloc(1, sizeof(*proposal));
+    struct km_proposal *proposal = calloc(1, sizeof(*proposal));
     if (!proposal)
-        goto refuse;
+        return KM_ERR_NOMEM;
 
     proposal->command = kml__command__unpack(NULL, control->len, control->bytes);
-    refusal.err = KM_ERR_PROTO;
-    if (!proposal->command || is_leader_only(proposal->command))
-        goto refuse;
+    if (!proposal->command || is_leader_only(proposal->command)) {
+        proposal_free(proposal);
+        return KM_ERR_PROTO;
+    }
 
     proposal->requester = from;
     proposal->request_id = control->id;
     proposal->waits_for_leases = control->code == 1;
     km_proposals_add(replica, proposal);
-    return;
+    return KM_OK;
+}
 
-refuse:
-    proposal_free(proposal);
-    km_replica_send_control(replica, from, KM_PEER_PROPOSE_REPLY, &refusal);
+void km_proposals_on_request(struct km_replica *replica, uint64_t from,
+                             const struct km_peer_control *control)
+{
+    struct km_peer_control refusal = {.id = control->id,
+                                      .err = accept_request(replica, from, control)};
+
+    if (refusal.err)
+        km_replica_send_control(replica, from, KM_PEER_PROPOSE_REPLY, &refusal);
 }
 
 /* --- on every server --- */
@@ -478,10 +466,10 @@ static void run(struct km_proposal *proposal, uint64_t now_us)
             finish(proposal, KM_ERR_UNDECIDED);
         break;
     case KM_PROPOSAL_LEASE_WAIT:
+        /* Fail after losing leadership, because the next leader's grants are unknown here. */
         if (raft_state(replica->raft) != RAFT_LEADER ||
             raft_current_term(replica->raft) != proposal->term)
-            finish(proposal,
-                   KM_ERR_UNDECIDED); /* this server does not know the next leader's grants */
+            finish(proposal, KM_ERR_UNDECIDED);
         else if (is_wait_over(proposal, now_us))
             finish(proposal, KM_OK);
         else if (is_late) /* retries must not accumulate during a long lease */
@@ -500,12 +488,11 @@ void km_proposals_run(struct km_replica *replica)
 {
     struct km_proposal *proposal;
     struct km_proposal *next;
-    uint64_t now_us;
 
     if (TAILQ_EMPTY(&replica->proposals))
         return;
 
-    now_us = km_replica_now_us(replica);
+    uint64_t now_us = km_replica_now_us(replica);
     for (proposal = TAILQ_FIRST(&replica->proposals); proposal; proposal = next) {
         next = TAILQ_NEXT(proposal, link);
         run(proposal, now_us);
@@ -539,14 +526,10 @@ void km_proposals_fail(struct km_replica *replica)
 static void post(struct km_replica *replica, Kml__Command *command, bool waits_for_leases,
                  km_propose_cb cb, void *arg)
 {
-    struct km_inbox_item *request = calloc(1, sizeof(*request));
-    struct km_proposal *proposal = calloc(1, sizeof(*proposal));
+    struct km_proposal *proposal = command ? calloc(1, sizeof(*proposal)) : NULL;
 
-    if (!request || !proposal || !command) {
-        free(request);
-        free(proposal);
+    if (!proposal) {
         kml__command__free_unpacked(command, NULL);
-
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
@@ -555,37 +538,24 @@ static void post(struct km_replica *replica, Kml__Command *command, bool waits_f
     proposal->waits_for_leases = waits_for_leases;
     proposal->cb = cb;
     proposal->arg = arg;
-    request->proposal = proposal;
-    if (km_replica_post(replica, request))
-        return;
 
-    proposal_free(proposal);
-    free(request);
-    cb(arg, KM_ERR_CLOSED, 0, NULL);
+    enum km_err err = km_replica_post(replica, (struct km_inbox_item){.proposal = proposal});
+    if (err) {
+        proposal_free(proposal);
+        cb(arg, err, 0, NULL);
+    }
 }
 
 void km_replica_propose(struct km_replica *replica, Kml__Command *command, km_propose_cb cb,
                         void *arg)
 {
-    post(replica, command, false, cb, arg);
+    post(replica, command, false /* waits_for_leases */, cb, arg);
 }
 
 void km_replica_propose_lease_wait(struct km_replica *replica, km_propose_cb cb, void *arg)
 {
-    Kml__Command *command = malloc(sizeof(*command));
-    Kml__Tick *tick = malloc(sizeof(*tick));
+    Kml__Tick body = KML__TICK__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
-    if (!command || !tick) {
-        free(command);
-        free(tick);
-        cb(arg, KM_ERR_NOMEM, 0, NULL);
-        return;
-    }
-
-    kml__command__init(command);
-    kml__tick__init(tick);
-    command->version = KM_LOG_VERSION;
-    command->body_case = KML__COMMAND__BODY_TICK;
-    command->tick = tick;
-    post(replica, command, true, cb, arg);
+    post(replica, km_message_dup(&command.base), true /* waits_for_leases */, cb, arg);
 }

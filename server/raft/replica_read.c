@@ -2,8 +2,8 @@
  *
  * Linearizable reads. A read obtains the leader's commit index and completes once this server
  * has applied it. A leader that is certain to be the only one (lease.c) supplies the index itself.
- * A follower has one
- * request to the leader in flight, which covers all reads that arrived before it was sent.
+ * A follower has one request to the leader in flight, which covers all reads that arrived before it
+ * was sent.
  *
  * A strict read does not depend on clocks (Raft dissertation 6.4). The leader of term T asks the
  * voters whether they are still in T, in a round that starts after the read arrived. A server
@@ -40,8 +40,7 @@ static void move_all(struct km_pending_reads *from, struct km_pending_reads *to,
 
 void km_reads_add(struct km_replica *replica, struct km_pending_read *read)
 {
-    if (read->deadline_us == 0)
-        read->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
+    read->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
     read->since_us = km_replica_now_us(replica);
     TAILQ_INSERT_TAIL(&replica->reads, read, link);
     if (++replica->n_reads > KM_REPLICA_READS_MAX)
@@ -74,7 +73,7 @@ static void send_reply(struct km_replica *replica, uint64_t to, uint64_t id, enu
 void km_reads_on_request(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control)
 {
-    struct km_replica_peer *peer = km_replica_peer(replica, from, true);
+    struct km_replica_peer *peer = km_replica_peer_get_or_add(replica, from);
     uint64_t since_us = control->code == 1 ? km_replica_now_us(replica) : 0;
 
     if (!peer || raft_state(replica->raft) != RAFT_LEADER) {
@@ -98,7 +97,7 @@ static void count_round(struct km_replica *replica, uint64_t round_us)
 
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct raft_server *server = &configuration->servers[i];
-        const struct km_replica_peer *peer = km_replica_peer(replica, server->id, false);
+        const struct km_replica_peer *peer = km_replica_peer(replica, server->id);
 
         if (server->role != RAFT_VOTER)
             continue;
@@ -168,7 +167,7 @@ void km_reads_on_confirm(struct km_replica *replica, uint64_t from,
 void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
                                const struct km_peer_control *control)
 {
-    struct km_replica_peer *peer = km_replica_peer(replica, from, false);
+    struct km_replica_peer *peer = km_replica_peer(replica, from);
 
     if (!peer || control->index != replica->round_term || control->id > replica->round_us ||
         raft_state(replica->raft) != RAFT_LEADER ||
@@ -301,38 +300,27 @@ void km_reads_run(struct km_replica *replica)
 
 void km_reads_fail(struct km_replica *replica)
 {
-    struct km_pending_reads *const lists[] = {&replica->reads, &replica->requested,
-                                              &replica->indexed};
-
-    /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it misses that TAILQ_REMOVE moves the head */
-    for (size_t i = 0; i < 3; i++)
-        while (!TAILQ_EMPTY(lists[i]))
-            finish(replica, lists[i], TAILQ_FIRST(lists[i]), KM_ERR_CLOSED);
-    /* NOLINTEND(clang-analyzer-unix.Malloc) */
+    finish_expired(replica, &replica->reads, UINT64_MAX, KM_ERR_CLOSED);
+    finish_expired(replica, &replica->requested, UINT64_MAX, KM_ERR_CLOSED);
+    finish_expired(replica, &replica->indexed, UINT64_MAX, KM_ERR_CLOSED);
 }
 
 static void post_read(struct km_replica *replica, bool is_strict, km_propose_cb cb, void *arg)
 {
-    struct km_inbox_item *request = calloc(1, sizeof(*request));
-    struct km_pending_read *read = calloc(1, sizeof(*read));
+    struct km_pending_read *read = malloc(sizeof(*read));
 
-    if (!request || !read) {
-        free(request);
-        free(read);
+    if (!read) {
         cb(arg, KM_ERR_NOMEM, 0, NULL);
         return;
     }
 
-    read->is_strict = is_strict;
-    read->cb = cb;
-    read->arg = arg;
-    request->read = read;
-    if (km_replica_post(replica, request))
-        return;
+    *read = (struct km_pending_read){.is_strict = is_strict, .cb = cb, .arg = arg};
 
-    free(request);
-    free(read);
-    cb(arg, KM_ERR_CLOSED, 0, NULL);
+    enum km_err err = km_replica_post(replica, (struct km_inbox_item){.read = read});
+    if (err) {
+        free(read);
+        cb(arg, err, 0, NULL);
+    }
 }
 
 void km_replica_read(struct km_replica *replica, km_propose_cb cb, void *arg)

@@ -58,8 +58,8 @@ static bool is_idle(struct km_replica *replica, uint64_t silence_us)
     return true;
 }
 
-/* Heartbeats are sent on ticks and are most of an idle server's work, so it ticks less often. Three
- * idle ticks, after which a follower notices a silent leader, must fit into half an election
+/* Lengthens the tick of an idle server, because the heartbeats on each tick are most of its work.
+ * Three idle ticks, after which a follower notices a silent leader, must fit into half an election
  * timeout. Two, which is the greatest age of its lease, must fit into a tenth of the lease. */
 void km_settings_adjust_tick(struct km_replica *replica)
 {
@@ -194,8 +194,9 @@ static uint64_t newly_expired_server(const struct km_replica *replica)
         return 0;
 
     struct km_lease_wait wait = km_replica_lease_wait(replica, 0);
-    return km_lease_former_members_are_past(&replica->lease, &wait, wait.applied_us) ? record->id
-                                                                                     : 0;
+    if (!km_lease_former_members_are_past(&replica->lease, &wait, wait.applied_us))
+        return 0;
+    return record->id;
 }
 
 static void submit_expired(struct km_replica *replica, uint64_t id)

@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define QUORUM_LOSS_DELAY_US 1000000                  /* a shorter loss of quorum is not reported */
 #define SILENCE_MAX_US (3 * KM_WATERMARK_INTERVAL_US) /* between two servers that do not lead */
@@ -35,7 +36,7 @@ bool km_replica_has_quorum(struct km_replica *replica)
     if (leader == replica->conf.id)
         return km_lease_confirmed_us(&replica->lease, now_us) + election_us > now_us;
 
-    const struct km_replica_peer *peer = km_replica_peer(replica, leader, false);
+    const struct km_replica_peer *peer = km_replica_peer(replica, leader);
     return peer && km_replica_has_heard(replica, peer, election_us);
 }
 
@@ -82,8 +83,7 @@ static uint32_t round_trip_us(const struct km_replica_peer *peer)
     uint32_t shortest_us = peer->round_trips_us[0];
 
     for (size_t i = 1; i < peer->n_round_trips && i < KM_REPLICA_ROUND_TRIPS; i++)
-        if (peer->round_trips_us[i] < shortest_us)
-            shortest_us = peer->round_trips_us[i];
+        shortest_us = MIN(shortest_us, peer->round_trips_us[i]);
 
     return shortest_us;
 }
@@ -113,22 +113,20 @@ void km_replica_publish(struct km_replica *replica)
 
     pthread_mutex_lock(&replica->lock);
     for (unsigned i = 0; i < configuration->n && status.n_members < KM_REPLICA_MEMBERS_MAX; i++) {
+        const struct raft_server *server = &configuration->servers[i];
         struct km_member *member = &replica->status_members[status.n_members];
-        const struct km_replica_peer *peer =
-            km_replica_peer(replica, configuration->servers[i].id, false);
-        bool is_self = configuration->servers[i].id == replica->conf.id;
-        const char *address = km_server_address(replica->keys.cluster, configuration->servers[i].id,
-                                                configuration->servers[i].address);
+        const struct km_replica_peer *peer = km_replica_peer(replica, server->id);
+        const char *address = km_server_address(replica->keys.cluster, server->id, server->address);
+        bool is_self = server->id == replica->conf.id;
 
         if (km_member_unpack(address, member) != KM_OK)
             continue;
 
-        member->id = configuration->servers[i].id;
-        member->role = configuration->servers[i].role;
+        member->id = server->id;
+        member->role = server->role;
         member->is_leader = member->id == status.leader;
 
         member->is_up = is_self || (peer && km_replica_is_peer_up(replica, peer));
-        member->down_reason[0] = 0;
         if (!member->is_up && peer)
             describe_down_peer(peer, now_us, member->down_reason);
 
@@ -158,8 +156,7 @@ void km_replica_status(struct km_replica *replica, struct km_replica_status *ret
 {
     pthread_mutex_lock(&replica->lock);
     *ret = replica->status;
-    if (ret->n_members > max)
-        ret->n_members = max;
+    ret->n_members = MIN(ret->n_members, max);
 
     for (size_t i = 0; i < ret->n_members; i++)
         ret_members[i] = replica->status_members[i];

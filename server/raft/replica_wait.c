@@ -55,7 +55,6 @@ static void waiter_free(struct waiter *waiter)
 static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
 {
     struct waiter *waiter = arg;
-    bool is_abandoned;
 
     pthread_mutex_lock(&waiter->lock);
     waiter->err = err;
@@ -67,7 +66,7 @@ static void on_done(void *arg, enum km_err err, uint64_t index, const Kml__Resul
     }
 
     waiter->is_done = true;
-    is_abandoned = waiter->is_abandoned;
+    bool is_abandoned = waiter->is_abandoned;
     pthread_cond_signal(&waiter->cond);
     pthread_mutex_unlock(&waiter->lock);
     if (is_abandoned)
@@ -80,7 +79,6 @@ static enum km_err wait_for(struct waiter *waiter, unsigned deadline_ms, enum km
                             uint64_t *ret_index, Kml__Result **ret)
 {
     struct timespec end = km_clock_after(CLOCK_MONOTONIC, deadline_ms);
-    enum km_err err;
     int rc = 0;
 
     pthread_mutex_lock(&waiter->lock);
@@ -93,13 +91,12 @@ static enum km_err wait_for(struct waiter *waiter, unsigned deadline_ms, enum km
     }
 
     pthread_mutex_unlock(&waiter->lock);
-    err = waiter->err;
+
+    enum km_err err = waiter->err;
     if (err == KM_OK && ret_index)
         *ret_index = waiter->index;
-    if (err == KM_OK && ret) {
-        *ret = waiter->result;
-        waiter->result = NULL;
-    }
+    if (err == KM_OK && ret)
+        *ret = KM_TAKE(waiter->result);
 
     waiter_free(waiter);
     return err;
@@ -119,37 +116,32 @@ enum km_err km_replica_change(struct km_replica *replica, Kml__Command *command,
     return wait_for(waiter, deadline_ms, KM_ERR_UNDECIDED, ret_index, ret);
 }
 
-enum km_err km_replica_sync(struct km_replica *replica, unsigned deadline_ms)
+/* Starts a request that has no arguments and no result, and waits for it. */
+static enum km_err start_and_wait(struct km_replica *replica, unsigned deadline_ms,
+                                  void (*start)(struct km_replica *, km_propose_cb, void *))
 {
     struct waiter *waiter = waiter_new();
 
     if (!waiter)
         return KM_ERR_NOMEM;
 
-    km_replica_read(replica, on_done, waiter);
+    start(replica, on_done, waiter);
     return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+}
+
+enum km_err km_replica_sync(struct km_replica *replica, unsigned deadline_ms)
+{
+    return start_and_wait(replica, deadline_ms, km_replica_read);
 }
 
 enum km_err km_replica_sync_strict(struct km_replica *replica, unsigned deadline_ms)
 {
-    struct waiter *waiter = waiter_new();
-
-    if (!waiter)
-        return KM_ERR_NOMEM;
-
-    km_replica_confirm(replica, on_done, waiter);
-    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    return start_and_wait(replica, deadline_ms, km_replica_confirm);
 }
 
 enum km_err km_replica_await_revocations(struct km_replica *replica, unsigned deadline_ms)
 {
-    struct waiter *waiter = waiter_new();
-
-    if (!waiter)
-        return KM_ERR_NOMEM;
-
-    km_replica_propose_lease_wait(replica, on_done, waiter);
-    return wait_for(waiter, deadline_ms, KM_ERR_TIMEOUT, NULL, NULL);
+    return start_and_wait(replica, deadline_ms, km_replica_propose_lease_wait);
 }
 
 /* True if the member `id` can gain or lose its vote: a majority of the resulting voters, including

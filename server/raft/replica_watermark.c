@@ -80,7 +80,7 @@ static struct km_peer_watermark *add(struct km_replica *replica, uint64_t id)
         at = replica->n_peer_watermarks++;
     else
         while (at + 1 < replica->n_peer_watermarks &&
-               km_replica_peer(replica, replica->peer_watermarks[at].id, false))
+               km_replica_peer(replica, replica->peer_watermarks[at].id))
             at++;
 
     replica->peer_watermarks[at] = (struct km_peer_watermark){.id = id};
@@ -148,7 +148,7 @@ void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
                                    const struct km_peer_control *control)
 {
     struct km_peer_watermark watermark = decode_watermark(from, control);
-    struct km_replica_peer *peer = km_replica_peer(replica, from, false);
+    struct km_replica_peer *peer = km_replica_peer(replica, from);
 
     if (peer)
         peer->has_no_space = control->err == KM_ERR_FULL;
@@ -161,7 +161,7 @@ void km_watermarks_on_announcement(struct km_replica *replica, uint64_t from,
 void km_watermarks_on_reply(struct km_replica *replica, uint64_t from,
                             const struct km_peer_control *control)
 {
-    struct km_replica_peer *peer = km_replica_peer(replica, from, false);
+    struct km_replica_peer *peer = km_replica_peer(replica, from);
     struct km_peer_watermark known = decode_watermark(from, control);
     struct km_peer_watermark own = km_io_watermark(replica->io);
     char reason[400];
@@ -223,7 +223,7 @@ bool km_watermarks_have_quorum(struct km_replica *replica)
 
     for (unsigned i = 0; i < configuration->n; i++) {
         const struct raft_server *server = &configuration->servers[i];
-        const struct km_replica_peer *peer = km_replica_peer(replica, server->id, false);
+        const struct km_replica_peer *peer = km_replica_peer(replica, server->id);
         bool has_replied = server->id == replica->conf.id || (peer && peer->has_replied) ||
                            KM_MUTANT(KM_MUTANT_NO_PEER_WATERMARKS);
 

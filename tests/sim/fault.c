@@ -111,7 +111,8 @@ void remove_member(const struct node *at_node, struct node *node)
 {
     sim.is_changing = true;
     node->is_leaving = true;
-    km_member_remove(at_node->incarnation->replica, node->id, 4000, on_changed, node);
+    km_member_change(at_node->incarnation->replica, KM_MEMBER_REMOVE, node->id, "", 4000,
+                     on_changed, node);
 }
 
 static bool knows_only_removed_servers(const struct incarnation *incarnation)
@@ -150,7 +151,8 @@ static void add(void *arg)
     sim.is_changing = true;
     trace("adding member %llu, requested at server %llu", (unsigned long long)node->id,
           (unsigned long long)at_node->id);
-    km_member_add(at_node->incarnation->replica, node->id, node->address, 6000, on_changed, node);
+    km_member_change(at_node->incarnation->replica, KM_MEMBER_ADD, node->id, node->address, 6000,
+                     on_changed, node);
 }
 
 void change_members(void)

@@ -503,8 +503,8 @@ static void promotion_missed(struct node *leader)
     struct node *joiner = node_new();
 
     server_boot(joiner, true);
-    km_member_add(leader->incarnation->replica, joiner->id, joiner->address, 6000, ignore_result,
-                  NULL);
+    km_member_change(leader->incarnation->replica, KM_MEMBER_ADD, joiner->id, joiner->address, 6000,
+                     ignore_result, NULL);
     at(sim.now, NULL, interrupt_promotion, voter != NULL && chance(0.5) ? voter : joiner);
 }
 
