@@ -201,9 +201,8 @@ const char *km_conf_hsm_limits(const struct km_conf_hsm *hsm)
     if (hsm->conf.quirks.mode == KM_HSM_NATIVE)
         return "native mode: a new key is usable once the HSMs have cloned it; the HSMs must be of "
                "one family and must clone keys themselves\n";
-
-    return hsm->falls_back_to_builtin
-               ? "wrap mode: keys that the HSM cannot wrap are stored by the built-in back end "
-                 "(unsupported = builtin)\n"
-               : "wrap mode: keys that the HSM cannot wrap are refused (unsupported = refuse)\n";
+    if (hsm->falls_back_to_builtin)
+        return "wrap mode: keys that the HSM cannot wrap are stored by the built-in back end "
+               "(unsupported = builtin)\n";
+    return "wrap mode: keys that the HSM cannot wrap are refused (unsupported = refuse)\n";
 }

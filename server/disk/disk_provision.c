@@ -13,7 +13,6 @@
 #include <errno.h>
 #include <libgen.h>
 #include <fcntl.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>

@@ -12,8 +12,6 @@
 #include "server/disk/directory.h"
 
 #include <limits.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define PROOF_NAME "supersedes"

@@ -11,7 +11,6 @@
 #include "server/disk/directory.h"
 
 #include <assert.h>
-#include <errno.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>

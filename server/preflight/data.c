@@ -17,8 +17,6 @@
 #include "server/store/store_members.h"
 
 #include <glob.h>
-#include <stdio.h>
-#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 

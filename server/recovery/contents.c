@@ -18,7 +18,6 @@
 #include <inttypes.h>
 #include <openssl/evp.h>
 #include <stdio.h>
-#include <stdlib.h>
 
 #define NEED_COLUMN 12
 

@@ -148,10 +148,12 @@ static bool check_record(void *arg, const struct km_object *object)
     }
 
     struct km_backend *backend = needs_hsm ? check->hsm : check->builtin;
+    enum km_backend_result result;
 
-    enum km_backend_result result = needs_hsm
-                                        ? km_hsm_check_key(backend, &record, &error)
-                                        : try_builtin(backend, object->class, &record, &error);
+    if (needs_hsm)
+        result = km_hsm_check_key(backend, &record, &error);
+    else
+        result = try_builtin(backend, object->class, &record, &error);
 
     if (result == KM_BE_OK) {
         check->counts.working++;

@@ -52,14 +52,14 @@ void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_
                          uint8_t ret_hash[32])
 {
     const uint64_t key = htobe64(server);
-    Kml__AuditHead *head = km_store_table_get(store, KM_TABLE_AUDIT_HEADS, &key, sizeof(key));
 
-    *ret_sequence = 0;
     memset(ret_hash, 0, KM_DIGEST_LEN);
-    if (!head)
-        return;
 
-    *ret_sequence = head->sequence;
-    memcpy(ret_hash, head->hash.data, KM_DIGEST_LEN);
-    kml__audit_head__free_unpacked(head, NULL);
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__AuditHead *head =
+        km_table_get(store->state, KM_TABLE_AUDIT_HEADS, &key, sizeof(key));
+    *ret_sequence = head ? head->sequence : 0;
+    if (head)
+        memcpy(ret_hash, head->hash.data, KM_DIGEST_LEN);
+    pthread_rwlock_unlock(&store->lock);
 }

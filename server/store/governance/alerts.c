@@ -52,9 +52,10 @@ static const Kml__Alert *find_by_rule(const Kml__AlertList *list, const char *ru
     return NULL;
 }
 
+/* `list` may be NULL. */
 static const Kml__Alert *find_blocking(const Kml__AlertList *list)
 {
-    for (size_t i = 0; i < list->n_alerts; i++)
+    for (size_t i = 0; list && i < list->n_alerts; i++)
         if (list->alerts[i]->blocks)
             return list->alerts[i];
     return NULL;
@@ -203,20 +204,15 @@ enum km_alert_state km_store_alert_state(struct km_store *store, const char *who
     return state;
 }
 
-static bool copy_blocking_rule(void *ret_rule, ProtobufCBinaryData key, const void *list)
-{
-    const Kml__Alert *alert = find_blocking(list);
-
-    (void)key;
-    if (alert)
-        snprintf(ret_rule, KM_NAME_MAX + 1, "%s", alert->rule);
-    return alert != NULL;
-}
-
 bool km_store_is_blocked(struct km_store *store, const char *who, char ret_rule[KM_NAME_MAX + 1])
 {
-    return km_store_table_peek(store, KM_TABLE_ALERTS, who, strlen(who), copy_blocking_rule,
-                               ret_rule);
+    pthread_rwlock_rdlock(&store->lock);
+    const Kml__Alert *alert = find_blocking(alerts_of(store->state, who));
+    if (alert)
+        snprintf(ret_rule, KM_NAME_MAX + 1, "%s", alert->rule);
+    pthread_rwlock_unlock(&store->lock);
+
+    return alert != NULL;
 }
 
 struct visitor {

@@ -217,7 +217,9 @@ bool km_apply_approval_vote(struct km_state *state, const Kml__ApprovalVote *bod
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "no such approval, or no voter");
 
     bool is_rejected = stored->rejected_by[0] != '\0';
-    if (body->rejects ? is_rejected : !is_rejected && has_voted(stored, body->voter))
+    if (body->rejects && is_rejected)
+        return true;
+    if (!body->rejects && !is_rejected && has_voted(stored, body->voter))
         return true;
     if (!is_open(state, stored) || (stored->is_used && !body->rejects))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,

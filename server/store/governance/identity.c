@@ -12,7 +12,6 @@
 #include "server/store/governance/governance.h"
 #include "server/store/state/object.h"
 
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 

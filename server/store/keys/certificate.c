@@ -15,7 +15,6 @@
 
 #include <openssl/err.h>
 #include <openssl/x509.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define COPIES_EXAMINED_MAX 64

@@ -10,7 +10,6 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 
-#include <assert.h>
 #include <string.h>
 
 /* Returns the record's token if its instance is `instance`; else refuses and returns NULL. */
@@ -127,12 +126,10 @@ static bool check_label(const struct km_state *state, const struct creation *cre
                         struct km_outcome *ret)
 {
     if (is_name_used(state, creation, CKA_LABEL))
-        return KM_REFUSE_TAKEN(
-            ret, CKR_ACTION_PROHIBITED,
-            "the token already has a key with this label; choose another label, or "
-            "see `keymoot key list`; if that key is scheduled for destruction, "
-            "`keymoot key destroy --cancel` restores it");
-
+        return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
+                               "the token already has a key with this label; choose another label, "
+                               "or see `keymoot key list`; if that key is scheduled for "
+                               "destruction, `keymoot key destroy --cancel` restores it");
     return true;
 }
 

@@ -138,8 +138,9 @@ bool km_apply_token_init(struct km_state *state, const Kml__TokenInit *body, str
     if (!km_text_fits(body->owner, KM_STORE_IDENTITY_MAX))
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "owner empty or too long");
 
-    return body->expect_instance == 0 ? token_create(state, body, ret)
-                                      : token_reinit(state, body, ret);
+    if (body->expect_instance == 0)
+        return token_create(state, body, ret);
+    return token_reinit(state, body, ret);
 }
 
 /* The slot is never used again, so an application cannot mistake another token for this one. */

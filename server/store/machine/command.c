@@ -21,7 +21,6 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #define KM_COMMAND(NAME, member, type, level, flags)                              \

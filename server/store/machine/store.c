@@ -7,6 +7,7 @@
  * Invariant: `index` is published after the change that it identifies, so a reader that has seen
  * an index also sees all changes up to it.
  */
+#define _GNU_SOURCE /* PTHREAD_RWLOCK_WRITER_NONRECURSIVE_INITIALIZER_NP */
 #include "common/util/try.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/keys/keys.h"

@@ -6,7 +6,6 @@
 
 #include "common/util/try.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #define PAGE_OBJECTS 64
