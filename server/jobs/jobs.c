@@ -5,10 +5,10 @@
  */
 #include "server/jobs/jobs.h"
 
+#include "common/util/try.h"
 #include "server/backend/router.h"
 #include "server/jobs/jobs_private.h"
 #include "server/jobs/scheduler.h"
-#include "common/util/try.h"
 #include "server/service/state/keyset_status.h"
 
 #include <stdlib.h>

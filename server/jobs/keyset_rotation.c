@@ -225,8 +225,7 @@ static void set_problem(struct km_keyset_rotation *rotation, const char *problem
     publish(rotation);
 }
 
-/* Counts the records under each set in `in_log`, and reports those under sets older than `newest`.
- */
+/* Counts each set's records into `in_log`, and reports those under sets older than `newest`. */
 static void count_records_left(struct km_keyset_rotation *rotation, struct km_keyset_list *in_log,
                                unsigned newest)
 {

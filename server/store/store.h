@@ -336,8 +336,7 @@ void km_store_count_keysets(struct km_store *store, struct km_keyset_list *ret);
 /* Returns false if `seal` uses an HSM key set that is retired or that the log does not list. */
 bool km_store_has_keyset_of(struct km_store *store, const ProtobufCBinaryData *seal);
 
-/* Returns true if a KeySetRetire with `current` would succeed now; otherwise sets `error`.
- * Visits every object. */
+/* Returns true if a KeySetRetire with `current` would succeed now; otherwise sets `error`. */
 bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_error *error);
 
 /* Copies the token `id` to `ret`. Returns false if it does not exist. */
@@ -474,8 +473,8 @@ struct km_trial {
     Kml__KeyStatus__State states[KM_OBJECTS_PER_COMMAND]; /* of the objects that it restores */
 };
 
-/* True if the store would now apply `command`. Changes nothing. Only the commands that
- * machine/command.c lists in has_trial are examined, and all others pass. */
+/* True if the store would now apply `command`. Changes nothing. Only the commands marked
+ * HAS_TRIAL in command.def are examined, and all others pass. */
 bool km_store_try(struct km_store *store, const Kml__Command *command, struct km_trial *ret);
 
 /* A token that contains a given key, or has suspended or revoked it. */

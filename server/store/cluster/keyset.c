@@ -7,8 +7,8 @@
 #include "server/store/cluster/cluster.h"
 #include "server/store/state/object.h"
 
-#include "server/object/hsm_seal_format.h"
 #include "common/util/try.h"
+#include "server/object/hsm_seal_format.h"
 #include "server/object/keyset_list.h"
 
 #include <inttypes.h>

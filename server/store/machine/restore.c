@@ -77,9 +77,12 @@ struct slice {
 static void *parse_slice(void *arg)
 {
     struct slice *slice = arg;
+    enum km_err err = KM_OK;
 
-    for (struct km_addition *at = slice->at; at < slice->end && !slice->err; at++)
-        slice->err = km_record_parse(at->record, &at->instance, NULL);
+    for (struct km_addition *at = slice->at; at < slice->end && !err; at++)
+        err = km_record_parse(at->record, &at->instance, NULL);
+
+    slice->err = err;
     return NULL;
 }
 
