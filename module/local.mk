@@ -66,7 +66,6 @@ module_libkmmodule_la_SOURCES = \
 	module/core/lock.h \
 	module/core/mechanism.c \
 	module/core/mechanism.h \
-	module/core/mechanism_derive.c \
 	module/core/message_param.c \
 	module/core/message_param.h \
 	module/core/new_template.c \

@@ -24,12 +24,9 @@
 
 static bool is_sensitive_key(const struct km_cached_object *cached)
 {
-    Kmw__Attr **attrs = cached->object->attrs;
-    size_t n = cached->object->n_attrs;
-
     return (cached->class == CKO_PRIVATE_KEY || cached->class == CKO_SECRET_KEY) &&
-           (km_attr_bool(attrs, n, CKA_SENSITIVE, true) ||
-            !km_attr_bool(attrs, n, CKA_EXTRACTABLE, false));
+           (km_cached_bool(cached, CKA_SENSITIVE, true) ||
+            !km_cached_bool(cached, CKA_EXTRACTABLE, false));
 }
 
 static bool is_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
@@ -43,7 +40,7 @@ static bool is_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE t
 static bool must_fetch_secret(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
 {
     return is_secret(cached, type) && !is_sensitive_key(cached) &&
-           !km_attr_find(cached->object->attrs, cached->object->n_attrs, type);
+           !km_attr_value_of(cached->object, type);
 }
 
 static bool can_change(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type)
@@ -53,11 +50,11 @@ static bool can_change(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE 
     return row && (row->flags & KM_AF_SET);
 }
 
-/* Fills one entry of the application's template from `attrs`. */
-static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *const *attrs,
-                            size_t n, CK_ATTRIBUTE *entry)
+/* Fills one entry of the application's template from `source`. */
+static CK_RV copy_attribute(const struct km_cached_object *cached, const Kmw__Object *source,
+                            CK_ATTRIBUTE *entry)
 {
-    const Kmw__Attr *attr = km_attr_find(attrs, n, entry->type);
+    const Kmw__Attr *attr = km_attr_find(source->attrs, source->n_attrs, entry->type);
     CK_RV rv = CKR_ATTRIBUTE_TYPE_INVALID;
 
     if (is_secret(cached, entry->type) && is_sensitive_key(cached))
@@ -70,14 +67,13 @@ static CK_RV copy_attribute(const struct km_cached_object *cached, Kmw__Attr *co
 }
 
 /* Fills every entry that can be filled, and returns the first error. */
-static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *const *attrs,
-                             size_t n, CK_ATTRIBUTE *template, CK_ULONG count)
+static CK_RV copy_attributes(const struct km_cached_object *cached, const Kmw__Object *source,
+                             CK_ATTRIBUTE *template, CK_ULONG count)
 {
     CK_RV rv = CKR_OK;
-    CK_RV one;
 
     for (CK_ULONG i = 0; i < count; i++) {
-        one = copy_attribute(cached, attrs, n, &template[i]);
+        CK_RV one = copy_attribute(cached, source, &template[i]);
         if (rv == CKR_OK)
             rv = one;
     }
@@ -90,63 +86,55 @@ static CK_RV copy_attributes(const struct km_cached_object *cached, Kmw__Attr *c
 static CK_RV copy_with_secrets(struct km_session *session, const struct km_cached_object *cached,
                                CK_ATTRIBUTE *template, CK_ULONG count)
 {
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
-
-    rv = km_remote_get_secrets(session, cached, &reply);
+    KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
+    CK_RV rv = km_remote_get_secrets(session, cached, &reply);
 
     /* A suspended or revoked key is treated as sensitive, and so is a value that the policy
      * withholds. */
     if (rv == CKR_KEY_FUNCTION_NOT_PERMITTED) {
-        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
-                             count);
+        rv = copy_attributes(cached, cached->object, template, count);
         return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_ATTRIBUTE_SENSITIVE : rv;
     }
 
     KM_TRY(rv);
-    rv = copy_attributes(cached, reply->objects->objects[0]->attrs,
-                         reply->objects->objects[0]->n_attrs, template, count);
-    km_reply_free_secret(reply);
-    return rv;
+    return copy_attributes(cached, reply->objects->objects[0], template, count);
 }
 
 CK_RV km_object_secret_value(struct km_session *session, CK_OBJECT_HANDLE handle,
                              struct km_buffer *ret)
 {
-    const Kmw__Attr *value;
-    struct km_cached_object *cached = NULL;
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
+    KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
     CK_RV rv = km_remote_get_object(session, handle, false /* may_be_stale */, &cached);
 
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
-    if (cached->class == CKO_SECRET_KEY && !is_sensitive_key(cached))
-        rv = km_remote_get_secrets(session, cached, &reply);
-    else
-        rv = KM_REFUSAL(CKR_KEY_INDIGESTIBLE, "C_DigestKey needs a secret key that is readable");
+    if (cached->class != CKO_SECRET_KEY || is_sensitive_key(cached))
+        return KM_REFUSAL(CKR_KEY_INDIGESTIBLE, "C_DigestKey needs a secret key that is readable");
 
-    km_cached_object_unref(cached);
-    KM_TRY(rv);
-    value = km_attr_find(reply->objects->objects[0]->attrs, reply->objects->objects[0]->n_attrs,
-                         CKA_VALUE);
-    rv = !value ? CKR_KEY_INDIGESTIBLE
-                : km_buffer_add(ret, value->value.data, value->value.len, SIZE_MAX);
+    KM_TRY(km_remote_get_secrets(session, cached, &reply));
     km_session_end_export(session);
-    km_reply_free_secret(reply);
-    return rv;
+
+    const ProtobufCBinaryData *value = km_attr_value_of(reply->objects->objects[0], CKA_VALUE);
+    KM_REQUIRE(value, CKR_KEY_INDIGESTIBLE);
+    return km_buffer_add(ret, value->data, value->len, SIZE_MAX);
 }
 
-/* True if this call may reuse the previous fetch; see the top of the file. The caller holds the
- * module lock. */
-static bool is_continued(const struct km_session *session, const struct km_object_entry *object,
-                         bool wants_values)
+/* True in the two cases that the top of the file describes. */
+static bool may_reuse_fetch(const struct km_session *session, CK_OBJECT_HANDLE handle,
+                            bool wants_values)
 {
-    const struct km_cached_object *cached = object->cached;
+    KM_MODULE_LOCK_GUARD();
+    const struct km_object_entry *object = km_object_entry_get(handle);
 
+    if (!object || object->token != session->token || object->session != 0)
+        return false;
+
+    const struct km_cached_object *cached = object->cached;
     return cached && cached->token_version == session->token->version &&
            km_boot_ms() - cached->read_ms < KM_CACHE_VALID_MS &&
            ((wants_values && cached == session->size_queried) ||
-            km_find_has_returned(&session->find, object->handle));
+            km_find_has_returned(&session->find, handle));
 }
 
 /* Returns a copy of the object that is recent enough for the attributes in `template`.
@@ -155,33 +143,25 @@ static CK_RV read_object(struct km_session *session, CK_OBJECT_HANDLE handle,
                          const CK_ATTRIBUTE *template, CK_ULONG count, bool wants_values,
                          struct km_cached_object **ret)
 {
-    bool is_same = false;
+    bool may_reuse = may_reuse_fetch(session, handle, wants_values);
     bool is_exact = false;
-    struct km_object_entry *object;
 
-    km_module_lock();
-    object = km_object_entry_get(handle);
-    if (object && object->token == session->token && object->session == 0)
-        is_same = is_continued(session, object, wants_values);
-
-    km_module_unlock();
-    KM_TRY(km_remote_read_attributes(session, handle, false, ret));
+    KM_TRY(km_remote_read_attributes(session, handle, false /* exact */, ret));
 
     for (CK_ULONG i = 0; i < count; i++)
         is_exact |=
             can_change(*ret, template[i].type) && !must_fetch_secret(*ret, template[i].type);
-    if (is_same || !is_exact || !(*ret)->is_token)
+    if (may_reuse || !is_exact || !(*ret)->is_token)
         return CKR_OK;
 
-    km_cached_object_unref(*ret);
-    *ret = NULL;
+    km_cached_object_unref(KM_TAKE(*ret));
     return km_remote_read_attributes(session, handle, true /* exact */, ret);
 }
 
 static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBUTE *template,
                  CK_ULONG count)
 {
-    struct km_cached_object *cached = NULL;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
     bool wants_secrets = false;
     bool wants_values = false;
     CK_RV rv;
@@ -195,15 +175,13 @@ static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBU
     if (wants_secrets)
         rv = copy_with_secrets(session, cached, template, count);
     else
-        rv = copy_attributes(cached, cached->object->attrs, cached->object->n_attrs, template,
-                             count);
+        rv = copy_attributes(cached, cached->object, template, count);
 
     if (wants_secrets && wants_values && rv != CKR_BUFFER_TOO_SMALL && rv != CKR_DEVICE_ERROR)
         km_session_end_export(session);
 
     km_cached_object_unref(session->size_queried);
     session->size_queried = wants_values ? NULL : km_cached_object_ref(cached);
-    km_cached_object_unref(cached);
     return rv;
 }
 
@@ -235,20 +213,15 @@ static CK_RV set_remote(struct km_session *session, const struct km_cached_objec
     Kmw__Key key = km_remote_key(cached);
     Kmw__ObjectSet op = KMW__OBJECT_SET__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     op.key = &key;
     op.template_ = template;
     KM_TRY(km_remote_call(session->token, &request,
                           cached->is_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
-    if (reply->objects->n_objects == 1 && reply->objects->objects[0]->id.len == KM_ID_LEN) {
-        *ret = km_cached_object_new(reply->objects->objects[0], reply->token_version);
-        reply->objects->objects[0] = NULL;
-    }
-
-    km_reply_free(reply);
-    return *ret ? CKR_OK : CKR_DEVICE_ERROR;
+    KM_REQUIRE(reply->objects->n_objects == 1, CKR_DEVICE_ERROR);
+    return km_remote_take_object(reply, 0, ret);
 }
 
 static CK_RV set_local(struct km_session *session, const struct km_cached_object *cached,
@@ -263,48 +236,29 @@ static CK_RV set_local(struct km_session *session, const struct km_cached_object
     return *ret ? CKR_OK : CKR_HOST_MEMORY;
 }
 
-static CK_RV set(struct km_session *session, CK_OBJECT_HANDLE handle,
-                 const struct km_cached_object *cached, Kmw__Template *template)
+CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
+                          CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount)
 {
-    bool has_secret = cached->class == CKO_PRIVATE_KEY || cached->class == CKO_SECRET_KEY;
-    struct km_cached_object *changed = NULL;
-    struct km_object_entry *object;
+    KM_SESSION(session, hSession);
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *changed = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = NULL;
 
+    KM_REQUIRE(pTemplate, CKR_ARGUMENTS_BAD);
+    KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
+                                &cached));
+    KM_TRY(km_template_read(pTemplate, ulCount, &template));
     KM_REQUIRE(!km_is_fixed_object(cached), CKR_ACTION_PROHIBITED);
     KM_TRY(km_session_check_writable(session, cached->is_token));
     if (template->n_attrs == 0)
         return CKR_OK;
 
-    KM_TRY(cached->is_token || (has_secret && !cached->is_alias)
-               ? set_remote(session, cached, template, &changed)
-               : set_local(session, cached, template, &changed));
-    km_module_lock();
-    object = km_object_entry_get(handle);
-    if (object)
-        km_object_entry_set_cached(object, changed);
+    bool has_secret = cached->class == CKO_PRIVATE_KEY || cached->class == CKO_SECRET_KEY;
+    if (cached->is_token || (has_secret && !cached->is_alias))
+        KM_TRY(set_remote(session, cached, template, &changed));
+    else
+        KM_TRY(set_local(session, cached, template, &changed));
 
-    km_module_unlock();
-    km_cached_object_unref(changed);
+    km_object_entry_update(hObject, changed);
     return CKR_OK;
-}
-
-CK_RV C_SetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
-                          CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount)
-{
-    KM_SESSION(session, hSession);
-    struct km_cached_object *cached = NULL;
-    Kmw__Template *template;
-    CK_RV rv;
-
-    KM_REQUIRE(pTemplate, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
-                                &cached));
-    rv = km_template_read(pTemplate, ulCount, &template);
-    if (rv == CKR_OK) {
-        rv = set(session, hObject, cached, template);
-        kmw__template__free_unpacked(template, NULL);
-    }
-
-    km_cached_object_unref(cached);
-    return rv;
 }

@@ -22,6 +22,13 @@ struct derivation {
     Kmw__Mechanism *param;
 };
 
+static void derivation_fini(struct derivation *d)
+{
+    for (size_t i = 0; i < d->n; i++)
+        kmw__template__free_unpacked(d->templates[i], NULL);
+    kmw__mechanism__free_unpacked(d->param, NULL);
+}
+
 /* Returns the key handle inside the parameter, or CK_INVALID_HANDLE. */
 static CK_OBJECT_HANDLE other_handle(const struct derivation *d)
 {
@@ -33,11 +40,6 @@ static CK_OBJECT_HANDLE other_handle(const struct derivation *d)
         return hkdf->hSaltKey;
 
     return CK_INVALID_HANDLE;
-}
-
-static bool needs_other(const struct derivation *d)
-{
-    return d->mech->param == KM_MP_HANDLE || other_handle(d) != CK_INVALID_HANDLE;
 }
 
 static bool is_zero_length(const Kmw__Attr *attr)
@@ -62,7 +64,7 @@ static CK_RV add_key(struct derivation *d, const CK_ATTRIBUTE *template, CK_ULON
 }
 
 /* Adds the additional keys that an SP 800-108 parameter requests. */
-static CK_RV add_more(struct derivation *d)
+static CK_RV add_additional_keys(struct derivation *d)
 {
     const CK_SP800_108_KDF_PARAMS *kdf = d->mechanism->pParameter;
     const CK_SP800_108_FEEDBACK_KDF_PARAMS *feedback = d->mechanism->pParameter;
@@ -85,58 +87,43 @@ static CK_RV add_more(struct derivation *d)
 
 static CK_RV derive(struct km_session *session, struct derivation *d, CK_OBJECT_HANDLE base_handle)
 {
-    struct km_input_key base = {0};
-    struct km_input_key other = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key base = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key other = {0};
+    Kmw__Mechanism param = *d->param; /* a shallow copy, which may borrow `other` */
     Kmw__KeyDerive op = KMW__KEY_DERIVE__INIT;
     Kmw__Request request = km_request_of(&op.base);
     bool is_on_token = false;
-    CK_RV rv = km_input_key_init(session, base_handle, CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &base);
 
-    if (rv == CKR_OK)
-        rv = km_key_creation_check_destination(session, d->templates[0], &is_on_token);
-    if (rv == CKR_OK && needs_other(d))
-        rv =
-            km_input_key_init(session, other_handle(d), CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &other);
-    if (rv == CKR_OK) {
-        op.base_key = &base.key;
-        op.mechanism = d->param;
-        op.templates = d->templates;
-        op.n_templates = d->n;
-        if (other.cached)
-            op.mechanism->other = &other.key;
-
-        request.export_id = km_session_export_id(session); /* the result may reveal the key */
-        rv = km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n,
-                                  d->handles);
-        op.mechanism->other = NULL; /* borrowed */
-        if (rv == CKR_OK)
-            km_session_end_export(session);
+    KM_TRY(km_input_key_init(session, base_handle, CKR_KEY_HANDLE_INVALID, CKA_DERIVE, &base));
+    KM_TRY(km_key_creation_check_destination(session, d->templates[0], &is_on_token));
+    if (d->mech->param == KM_MP_HANDLE || other_handle(d) != CK_INVALID_HANDLE) {
+        KM_TRY(km_input_key_init(session, other_handle(d), CKR_KEY_HANDLE_INVALID, CKA_DERIVE,
+                                 &other));
+        param.other = &other.key;
     }
 
-    km_input_key_fini(&other);
-    km_input_key_fini(&base);
-    return rv;
+    op.base_key = &base.key;
+    op.mechanism = &param;
+    op.templates = d->templates;
+    op.n_templates = d->n;
+    request.export_id = km_session_export_id(session); /* the result may reveal the key */
+    KM_TRY(km_key_creation_call(session, &request, is_on_token, CKR_KEY_HANDLE_INVALID, d->n,
+                                d->handles));
+    km_session_end_export(session);
+    return CKR_OK;
 }
 
 CK_RV C_DeriveKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hBaseKey,
                   CK_ATTRIBUTE *pTemplate, CK_ULONG ulAttributeCount, CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
-    struct derivation d = {.mechanism = pMechanism};
-    CK_RV rv;
+    KM_CLEANUP(derivation_fini) struct derivation d = {.mechanism = pMechanism};
 
     KM_TRY(km_mechanism_find(pMechanism, CKF_DERIVE, &d.mech));
 
     /* This validates the parameter, so it must precede every other access to it. */
     KM_TRY(km_mechanism_read(d.mech, pMechanism, &d.param));
-    rv = add_key(&d, pTemplate, ulAttributeCount, phKey);
-    if (rv == CKR_OK)
-        rv = add_more(&d);
-    if (rv == CKR_OK)
-        rv = derive(session, &d, hBaseKey);
-
-    for (size_t i = 0; i < d.n; i++)
-        kmw__template__free_unpacked(d.templates[i], NULL);
-    kmw__mechanism__free_unpacked(d.param, NULL);
-    return rv;
+    KM_TRY(add_key(&d, pTemplate, ulAttributeCount, phKey));
+    KM_TRY(add_additional_keys(&d));
+    return derive(session, &d, hBaseKey);
 }

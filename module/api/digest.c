@@ -65,28 +65,18 @@ CK_RV C_DigestUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulP
 
 /* Only keys that the application may read can be digested. The digest of a sensitive key would
  * let it test guesses, and a digest state that contains such a key must not leave a server. */
-static CK_RV digest_key(struct km_session *session, struct km_operation *op,
-                        CK_OBJECT_HANDLE handle)
-{
-    struct km_buffer value = {0};
-    CK_RV rv = km_object_secret_value(session, handle, &value);
-
-    if (rv == CKR_OK) {
-        km_buffer_free(&op->text);
-        op->is_unsaveable = true; /* a saved state would contain the key */
-        rv = km_message_update(op, value.data ? value.data : (const uint8_t *)"", value.len);
-    } else {
-        rv = km_operation_complete_call(op, rv, false);
-    }
-
-    km_buffer_free(&value);
-    return rv;
-}
-
 CK_RV C_DigestKey(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hKey)
 {
     KM_OPERATION(session, op, hSession, KM_OP_DIGEST);
-    return digest_key(session, op, hKey);
+    KM_CLEANUP(km_buffer_free) struct km_buffer value = {0};
+
+    CK_RV rv = km_object_secret_value(session, hKey, &value);
+    if (rv != CKR_OK)
+        return km_operation_complete_call(op, rv, false /* stays_active */);
+
+    km_buffer_free(&op->text);
+    op->is_unsaveable = true; /* a saved state would contain the key */
+    return km_message_update(op, value.data, value.len);
 }
 
 CK_RV C_DigestFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pDigest, CK_ULONG_PTR pulDigestLen)

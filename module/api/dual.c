@@ -37,24 +37,18 @@ static CK_RV update_and_encrypt(CK_SESSION_HANDLE handle, enum km_operation_kind
     KM_SESSION(session, handle);
     struct km_operation *cipher = NULL;
     struct km_operation *op = NULL;
-    struct km_buffer copy = {0};
-    const CK_BYTE *text = in;
-    CK_RV rv = CKR_OK;
+    KM_CLEANUP(km_buffer_free) struct km_buffer copy = {0};
 
     KM_TRY(find_both(session, KM_OP_ENCRYPT, kind, &cipher, &op));
-    if (in_len <= KM_BUFFERED_MAX && do_overlap(in, in_len, out, cipher->text.len + in_len)) {
-        /* The ciphertext may overwrite the input. */
-        rv = km_buffer_add(&copy, in, in_len, KM_BUFFERED_MAX);
-        text = copy.data ? copy.data : in;
-    }
 
-    if (rv == CKR_OK)
-        rv = km_cipher_update(session, cipher, in, in_len, out, out_len);
-    if (rv == CKR_OK && out)
-        rv = feed(op, text, in_len);
+    /* Keep a copy of the input if the ciphertext may overwrite it. */
+    if (in_len <= KM_BUFFERED_MAX && do_overlap(in, in_len, out, cipher->text.len + in_len))
+        KM_TRY(km_buffer_add(&copy, in, in_len, KM_BUFFERED_MAX));
 
-    km_buffer_free(&copy);
-    return rv;
+    KM_TRY(km_cipher_update(session, cipher, in, in_len, out, out_len));
+    if (!out)
+        return CKR_OK;
+    return feed(op, copy.data ? copy.data : in, in_len);
 }
 
 static CK_RV decrypt_and_update(CK_SESSION_HANDLE handle, enum km_operation_kind kind,

@@ -29,34 +29,33 @@ static size_t ciphertext_len(const struct km_cached_object *key)
     }
 }
 
-static bool set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, CK_BBOOL value)
+static CK_RV set_bool(Kmw__Template *t, CK_ATTRIBUTE_TYPE type, CK_BBOOL value)
 {
-    return km_attr_put(&t->attrs, &t->n_attrs, type, &value, sizeof(value)) == CKR_OK;
+    return km_attr_put(&t->attrs, &t->n_attrs, type, &value, sizeof(value));
 }
 
 /* Copies the new session key to the token, applying the defaults of token keys. */
 static CK_RV move_to_token(struct km_session *session, Kmw__Object *created, bool is_sensitive,
                            bool is_extractable, CK_OBJECT_HANDLE *ret)
 {
-    Kmw__Template changes = KMW__TEMPLATE__INIT;
+    KM_CLEANUP(km_message_freep) Kmw__Template *changes = malloc(sizeof(*changes));
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectCopy op = KMW__OBJECT_COPY__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    CK_RV rv = CKR_HOST_MEMORY;
+
+    KM_REQUIRE(changes, CKR_HOST_MEMORY);
+    kmw__template__init(changes);
+    KM_TRY(set_bool(changes, CKA_TOKEN, true));
+    if (is_sensitive)
+        KM_TRY(set_bool(changes, CKA_SENSITIVE, true));
+    if (!is_extractable)
+        KM_TRY(set_bool(changes, CKA_EXTRACTABLE, false));
 
     key.sealed = created->sealed;
     op.source = &key;
-    op.template_ = &changes;
-    if (set_bool(&changes, CKA_TOKEN, true) &&
-        (!is_sensitive || set_bool(&changes, CKA_SENSITIVE, true)) &&
-        (is_extractable || set_bool(&changes, CKA_EXTRACTABLE, false)))
-        rv = km_key_creation_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1,
-                                  &ret);
-
-    for (size_t i = 0; i < changes.n_attrs; i++)
-        kmw__attr__free_unpacked(changes.attrs[i], NULL);
-    free(changes.attrs);
-    return rv;
+    op.template_ = changes;
+    return km_key_creation_call(session, &request, true /* on token */, CKR_KEY_HANDLE_INVALID, 1,
+                                &ret);
 }
 
 static bool given_or_default(const Kmw__Template *template, CK_ATTRIBUTE_TYPE type)
@@ -76,25 +75,22 @@ static CK_RV encapsulate(struct km_session *session, const struct km_input_key *
     bool is_extractable = given_or_default(template, CKA_EXTRACTABLE);
     Kmw__KeyEncapsulate op = KMW__KEY_ENCAPSULATE__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    CK_RV rv = CKR_DEVICE_ERROR;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
-    KM_REQUIRE(!is_on_token || set_bool(template, CKA_TOKEN, false), CKR_HOST_MEMORY);
+    if (is_on_token)
+        KM_TRY(set_bool(template, CKA_TOKEN, false));
     op.public_key = (Kmw__Key *)&kem_key->key;
     op.mechanism = param;
     op.template_ = template;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                           &reply));
-    if (reply->objects->n_objects == 1)
-        rv = km_copy_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out,
-                         out_len);
-    if (rv == CKR_OK && is_on_token)
-        rv = move_to_token(session, reply->objects->objects[0], is_sensitive, is_extractable, ret);
-    else if (rv == CKR_OK)
-        rv = km_remote_add_objects(session, reply, 1, &ret);
-
-    km_reply_free(reply);
-    return rv;
+    KM_REQUIRE(reply->objects->n_objects == 1, CKR_DEVICE_ERROR);
+    KM_TRY(
+        km_copy_out(reply->objects->ciphertext.data, reply->objects->ciphertext.len, out, out_len));
+    if (is_on_token)
+        return move_to_token(session, reply->objects->objects[0], is_sensitive, is_extractable,
+                             ret);
+    return km_remote_add_objects(session, reply, 1, &ret);
 }
 
 CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
@@ -117,8 +113,7 @@ CK_RV C_EncapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
     if (!pCiphertext || *pulCiphertextLen < ciphertext_len(kem_key.cached))
         return km_copy_out(NULL, ciphertext_len(kem_key.cached), pCiphertext, pulCiphertextLen);
 
-    if (!phKey)
-        return CKR_ARGUMENTS_BAD;
+    KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
     KM_TRY(km_new_template_read(pTemplate, ulAttributeCount, &template));
     KM_TRY(km_key_creation_check_destination(session, template, &is_on_token));
     return encapsulate(session, &kem_key, param, template, is_on_token, pCiphertext,
@@ -131,32 +126,27 @@ CK_RV C_DecapsulateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                        CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
-    struct km_input_key kem_key = {0};
+    KM_CLEANUP(km_input_key_fini) struct km_input_key kem_key = {0};
+    KM_CLEANUP(km_message_freep) Kmw__Mechanism *param = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = NULL;
     Kmw__KeyDecapsulate op = KMW__KEY_DECAPSULATE__INIT;
     Kmw__Request request = km_request_of(&op.base);
     const struct km_mech *mech = NULL;
     bool is_on_token = false;
-    CK_RV rv;
 
     KM_REQUIRE(phKey && pCiphertext && (pTemplate || ulAttributeCount == 0), CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(pMechanism, CKF_DECAPSULATE, &mech));
     KM_REQUIRE(ulCiphertextLen <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
-    KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID, CKA_DECAPSULATE,
-                           &kem_key);
-    if (rv == CKR_OK)
-        rv = km_new_template_read(pTemplate, ulAttributeCount, &op.template_);
-    if (rv == CKR_OK)
-        rv = km_key_creation_check_destination(session, op.template_, &is_on_token);
-    if (rv == CKR_OK) {
-        op.private_key = &kem_key.key;
-        op.ciphertext = km_bytes(pCiphertext, ulCiphertextLen);
-        rv = km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-                                  1, &phKey);
-    }
+    KM_TRY(km_mechanism_read(mech, pMechanism, &param));
+    KM_TRY(km_input_key_init(session, hPrivateKey, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                             CKA_DECAPSULATE, &kem_key));
+    KM_TRY(km_new_template_read(pTemplate, ulAttributeCount, &template));
+    KM_TRY(km_key_creation_check_destination(session, template, &is_on_token));
 
-    km_input_key_fini(&kem_key);
-    kmw__template__free_unpacked(op.template_, NULL);
-    kmw__mechanism__free_unpacked(op.mechanism, NULL);
-    return rv;
+    op.private_key = &kem_key.key;
+    op.mechanism = param;
+    op.template_ = template;
+    op.ciphertext = km_bytes(pCiphertext, ulCiphertextLen);
+    return km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                                1, &phKey);
 }

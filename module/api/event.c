@@ -12,28 +12,25 @@
 /* Removes one pending event and returns its slot. False if there is none. */
 static bool take_event(CK_SLOT_ID *ret)
 {
-    bool is_found = false;
+    KM_MODULE_LOCK_GUARD();
 
-    km_module_lock();
-    for (size_t i = 0; i < km_token_table.n_tokens && !is_found; i++) {
+    for (size_t i = 0; i < km_token_table.n_tokens; i++) {
         struct km_token_entry *token = km_token_table.tokens[i];
-        is_found = token->has_event;
-        token->has_event = false;
-        if (is_found)
+        if (token->has_event) {
+            token->has_event = false;
             *ret = token->slot;
+            return true;
+        }
     }
 
-    km_module_unlock();
-    return is_found;
+    return false;
 }
 
 CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pReserved)
 {
-    uint64_t start;
-
     KM_ENTER();
     KM_REQUIRE(pSlot && !pReserved, CKR_ARGUMENTS_BAD);
-    start = km_process_started();
+    uint64_t start = km_process_started();
 
     for (;;) {
         CK_RV rv = km_tokens_refresh(0);

@@ -71,17 +71,16 @@ static CK_RV add_aliases(struct km_session *session)
 static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
     struct km_find *find = &session->find;
-    const Kmw__Attr *token_attr;
-    bool is_on_token;
 
     KM_TRY(km_template_read(attrs, n, &find->template));
 
-    token_attr = km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);
-    is_on_token = token_attr && token_attr->value.data[0] != 0;
+    const Kmw__Attr *token_attr =
+        km_attr_find(find->template->attrs, find->template->n_attrs, CKA_TOKEN);
+    bool is_on_token = token_attr && token_attr->value.data[0] != 0;
     find->has_more_remote = !token_attr || is_on_token;
     find->page = PAGE_FIRST;
     find->has_aliases = is_on_token;
-    KM_TRY(km_fixed_objects_find(session->token, find));
+    KM_TRY(km_fixed_objects_find(session));
     return is_on_token ? CKR_OK : add_session_objects(session, false /* aliases */);
 }
 
@@ -107,21 +106,13 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
     Kmw__ObjectsReply *page = reply->objects;
 
     for (size_t i = 0; i < page->n_objects; i++) {
-        Kmw__Object *object = page->objects[i];
-        struct km_cached_object *cached;
+        KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
         CK_OBJECT_HANDLE handle;
 
-        KM_REQUIRE(object->id.len == KM_ID_LEN, CKR_DEVICE_ERROR);
-        memcpy(find->after, object->id.data, KM_ID_LEN);
+        KM_TRY(km_remote_take_object(reply, i, &cached));
+        memcpy(find->after, cached->object->id.data, KM_ID_LEN);
         find->has_after = true;
-        page->objects[i] = NULL;
-        cached = km_cached_object_new(object, reply->token_version);
-        KM_REQUIRE(cached, CKR_HOST_MEMORY);
-        km_module_lock();
-        handle = km_object_entry_put(session->token, 0, cached);
-        km_module_unlock();
-        km_cached_object_unref(cached);
-        KM_REQUIRE(handle != CK_INVALID_HANDLE, CKR_HOST_MEMORY);
+        KM_TRY(km_object_entry_put(session, 0 /* a token object */, cached, &handle));
         KM_TRY(km_find_add(find, handle));
     }
 
@@ -134,8 +125,7 @@ static CK_RV fetch(struct km_session *session)
     struct km_find *find = &session->find;
     Kmw__ObjectFind op = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     op.template_ = find->template;
     op.after = km_bytes(find->after, find->has_after ? KM_ID_LEN : 0);
@@ -143,11 +133,9 @@ static CK_RV fetch(struct km_session *session)
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
                           &reply));
     find->n_handles = find->n_returned = 0; /* the previous page has been returned completely */
-    rv = take_page(session, reply);
-    km_reply_free(reply);
     if (find->page < KM_FIND_PAGE_MAX)
         find->page *= 2;
-    return rv;
+    return take_page(session, reply);
 }
 
 CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
@@ -161,18 +149,16 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
     KM_REQUIRE(find->is_active, CKR_OPERATION_NOT_INITIALIZED);
     KM_REQUIRE(pulObjectCount && (phObject || ulMaxObjectCount == 0), CKR_ARGUMENTS_BAD);
 
-    while (n < ulMaxObjectCount) {
-        if (find->n_returned == find->n_handles) {
-            if (!find->has_more_remote && find->has_aliases)
-                break;
-
-            rv = find->has_more_remote ? fetch(session) : add_aliases(session);
-            if (rv != CKR_OK) /* the search stays active, so the application can retry */
-                break;
-            continue;
-        }
-
-        phObject[n++] = find->handles[find->n_returned++];
+    /* After an error the search stays active, so the application can retry. */
+    while (n < ulMaxObjectCount && rv == CKR_OK) {
+        if (find->n_returned < find->n_handles)
+            phObject[n++] = find->handles[find->n_returned++];
+        else if (find->has_more_remote)
+            rv = fetch(session);
+        else if (!find->has_aliases)
+            rv = add_aliases(session);
+        else
+            break;
     }
 
     *pulObjectCount = n;

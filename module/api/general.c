@@ -75,15 +75,12 @@ CK_RV C_GetFunctionList(CK_FUNCTION_LIST_PTR_PTR ppFunctionList)
 CK_RV C_GetInterfaceList(CK_INTERFACE_PTR pInterfacesList, CK_ULONG_PTR pulCount)
 {
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
-    if (pInterfacesList && *pulCount < N_INTERFACES) {
-        *pulCount = N_INTERFACES;
-        return CKR_BUFFER_TOO_SMALL;
-    }
-
-    if (pInterfacesList)
-        memcpy(pInterfacesList, interfaces, sizeof(interfaces));
+    bool is_too_small = pInterfacesList && *pulCount < N_INTERFACES;
 
     *pulCount = N_INTERFACES;
+    KM_REQUIRE(!is_too_small, CKR_BUFFER_TOO_SMALL);
+    if (pInterfacesList)
+        memcpy(pInterfacesList, interfaces, sizeof(interfaces));
     return CKR_OK;
 }
 

@@ -11,23 +11,15 @@
 #include "module/core/process.h"
 
 /* Requires an initialized module, and enters the fork barrier. */
-#define KM_ENTER()                                                     \
-    __attribute__((cleanup(km_process_leave))) bool is_inside = false; \
-    do {                                                               \
-        CK_RV enter_rv = km_process_enter(&is_inside);                 \
-        if (enter_rv != CKR_OK)                                        \
-            return enter_rv;                                           \
-    } while (0)
+#define KM_ENTER()                                       \
+    KM_CLEANUP(km_process_leave) bool is_inside = false; \
+    KM_TRY(km_process_enter(&is_inside))
 
 /* As KM_ENTER, and declares `session` as the locked session for `handle`. */
-#define KM_SESSION(session, handle)                                               \
-    KM_ENTER();                                                                   \
-    __attribute__((cleanup(km_session_leave))) struct km_session *session = NULL; \
-    do {                                                                          \
-        CK_RV enter_rv = km_session_enter(handle, &session);                      \
-        if (enter_rv != CKR_OK)                                                   \
-            return enter_rv;                                                      \
-    } while (0)
+#define KM_SESSION(session, handle)                                 \
+    KM_ENTER();                                                     \
+    KM_CLEANUP(km_session_leave) struct km_session *session = NULL; \
+    KM_TRY(km_session_enter(handle, &session))
 
 /* As KM_SESSION, and declares `op` as the session's operation of that kind, which must be
  * active. */

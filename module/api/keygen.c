@@ -15,44 +15,33 @@ static bool is_on_token(const Kmw__Template *template)
     return km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, false);
 }
 
+/* For KM_CLEANUP: frees a parameter that may contain the password of PBKDF2. */
+static void secret_param_freep(Kmw__Mechanism **param)
+{
+    if (*param)
+        km_wipe((*param)->password.data, (*param)->password.len);
+    kmw__mechanism__free_unpacked(*param, NULL);
+}
+
 CK_RV C_GenerateKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_ATTRIBUTE *pTemplate,
                     CK_ULONG ulCount, CK_OBJECT_HANDLE_PTR phKey)
 {
     KM_SESSION(session, hSession);
     const struct km_mech *mech = NULL;
+    KM_CLEANUP(secret_param_freep) Kmw__Mechanism *param = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = NULL;
     Kmw__KeyGenerate op = KMW__KEY_GENERATE__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    CK_RV rv;
 
     KM_REQUIRE(phKey, CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(pMechanism, CKF_GENERATE, &mech));
-    KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_new_template_read(pTemplate, ulCount, &op.template_);
-    if (rv != CKR_OK)
-        goto out;
+    KM_TRY(km_mechanism_read(mech, pMechanism, &param));
+    KM_TRY(km_new_template_read(pTemplate, ulCount, &template));
+    KM_TRY(km_session_check_writable(session, is_on_token(template)));
 
-    rv = km_session_check_writable(session, is_on_token(op.template_));
-    if (rv != CKR_OK)
-        goto out;
-
-    rv = km_remote_create(session, &request, is_on_token(op.template_), 1, &phKey);
-
-out:
-    km_wipe(op.mechanism->password.data, op.mechanism->password.len);
-    kmw__mechanism__free_unpacked(op.mechanism, NULL);
-    kmw__template__free_unpacked(op.template_, NULL);
-    return rv;
-}
-
-static CK_RV generate_pair(struct km_session *session, Kmw__KeyPairGenerate *op,
-                           CK_OBJECT_HANDLE *ret_public, CK_OBJECT_HANDLE *ret_private)
-{
-    bool is_change = is_on_token(op->public_template) || is_on_token(op->private_template);
-    Kmw__Request request = km_request_of(&op->base);
-
-    KM_TRY(km_session_check_writable(session, is_change));
-    return km_remote_create(session, &request, is_change, 2,
-                            (CK_OBJECT_HANDLE *[]){ret_public, ret_private});
+    op.mechanism = param;
+    op.template_ = template;
+    return km_remote_create(session, &request, is_on_token(template), 1, &phKey);
 }
 
 CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
@@ -62,21 +51,24 @@ CK_RV C_GenerateKeyPair(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
 {
     KM_SESSION(session, hSession);
     const struct km_mech *mech = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Mechanism *param = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *public = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *private = NULL;
     Kmw__KeyPairGenerate op = KMW__KEY_PAIR_GENERATE__INIT;
-    CK_RV rv = CKR_OK;
+    Kmw__Request request = km_request_of(&op.base);
 
     KM_REQUIRE(phPublicKey && phPrivateKey, CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(pMechanism, CKF_GENERATE_KEY_PAIR, &mech));
-    KM_TRY(km_mechanism_read(mech, pMechanism, &op.mechanism));
-    rv = km_new_template_read(pPublicKeyTemplate, ulPublicKeyAttributeCount, &op.public_template);
-    if (rv == CKR_OK)
-        rv = km_new_template_read(pPrivateKeyTemplate, ulPrivateKeyAttributeCount,
-                                  &op.private_template);
-    if (rv == CKR_OK)
-        rv = generate_pair(session, &op, phPublicKey, phPrivateKey);
+    KM_TRY(km_mechanism_read(mech, pMechanism, &param));
+    KM_TRY(km_new_template_read(pPublicKeyTemplate, ulPublicKeyAttributeCount, &public));
+    KM_TRY(km_new_template_read(pPrivateKeyTemplate, ulPrivateKeyAttributeCount, &private));
 
-    kmw__mechanism__free_unpacked(op.mechanism, NULL);
-    kmw__template__free_unpacked(op.public_template, NULL);
-    kmw__template__free_unpacked(op.private_template, NULL);
-    return rv;
+    bool is_change = is_on_token(public) || is_on_token(private);
+    KM_TRY(km_session_check_writable(session, is_change));
+
+    op.mechanism = param;
+    op.public_template = public;
+    op.private_template = private;
+    return km_remote_create(session, &request, is_change, 2,
+                            (CK_OBJECT_HANDLE *[]){phPublicKey, phPrivateKey});
 }

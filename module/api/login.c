@@ -16,12 +16,8 @@
 
 CK_USER_TYPE km_login_user(const struct km_token_entry *token)
 {
-    CK_USER_TYPE user;
-
-    km_module_lock();
-    user = km_token_entry_user(token);
-    km_module_unlock();
-    return user;
+    KM_MODULE_LOCK_GUARD();
+    return km_token_entry_user(token);
 }
 
 CK_RV km_login_send(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Request *request,
@@ -64,23 +60,20 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
 CK_RV km_login_again(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
                      CK_ULONG pin_len)
 {
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     uint64_t generation;
     CK_RV rv = send_login(token, user, pin, pin_len, &generation, &reply);
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     if (rv == CKR_OK)
-        rv = km_login_set(token, user, reply->login);
-    else
-        km_login_drop(token);
+        return km_login_set(token, user, reply->login);
 
-    km_module_unlock();
-    km_reply_free(reply);
+    km_login_drop(token);
     return rv;
 }
 
 /* Checks what can be refused without a server. The caller holds the module lock. */
-static CK_RV check(const struct km_token_entry *token, CK_USER_TYPE user)
+static CK_RV check_login(const struct km_token_entry *token, CK_USER_TYPE user)
 {
     KM_REQUIRE(token->login.user != user, CKR_USER_ALREADY_LOGGED_IN);
     KM_REQUIRE(token->login.user == KM_USER_NONE, CKR_USER_ANOTHER_ALREADY_LOGGED_IN);
@@ -92,23 +85,19 @@ static CK_RV check(const struct km_token_entry *token, CK_USER_TYPE user)
 static CK_RV log_in(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
                     CK_ULONG pin_len)
 {
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     uint64_t generation;
-    CK_RV rv;
 
     km_module_lock();
-    rv = check(token, user);
+    CK_RV rv = check_login(token, user);
     km_module_unlock();
     KM_TRY(rv);
     KM_TRY(send_login(token, user, pin, pin_len, &generation, &reply));
-    km_module_lock();
-    rv = check(token, user); /* another thread may have logged in meanwhile */
-    if (rv == CKR_OK && token->n_sessions > 0)
-        rv = km_login_set(token, user, reply->login);
 
-    km_module_unlock();
-    km_reply_free(reply);
-    return rv;
+    /* Meanwhile another thread may have logged in, or closed the last session. */
+    KM_MODULE_LOCK_GUARD();
+    KM_TRY(check_login(token, user));
+    return token->n_sessions > 0 ? km_login_set(token, user, reply->login) : CKR_OK;
 }
 
 static struct km_operation *find_operation_needing_pin(struct km_session *session)
@@ -127,13 +116,12 @@ static CK_RV log_in_context_specific(struct km_session *session, const CK_UTF8CH
                                      CK_ULONG pin_len)
 {
     struct km_operation *op = find_operation_needing_pin(session);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     uint64_t generation;
 
     KM_REQUIRE(op, CKR_OPERATION_NOT_INITIALIZED);
     KM_TRY(send_login(session->token, CKU_USER, pin, pin_len, &generation, &reply));
     km_wipe(reply->login->ticket.data, reply->login->ticket.len);
-    km_reply_free(reply);
     KM_REQUIRE(km_secret_new(&op->pin, pin_len > 0 ? pin_len : 1) == KM_OK, CKR_HOST_MEMORY);
     memcpy(op->pin.data, pin, pin_len);
     km_secret_shrink(&op->pin, pin_len);
@@ -144,10 +132,8 @@ static CK_RV log_in_context_specific(struct km_session *session, const CK_UTF8CH
 
 static bool uses_waiver(const struct km_token_entry *token)
 {
-    km_module_lock();
-    bool is_waived = km_token_entry_uses_waiver(token);
-    km_module_unlock();
-    return is_waived;
+    KM_MODULE_LOCK_GUARD();
+    return km_token_entry_uses_waiver(token);
 }
 
 CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR pPin,
@@ -179,31 +165,19 @@ CK_RV C_LoginUser(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR
     (void)pUsername;
     if (ulUsernameLen != 0) {
         KM_SESSION(session, hSession); /* errors about the session take precedence */
-        (void)session;
         return CKR_ARGUMENTS_BAD;
     }
 
     return C_Login(hSession, userType, pPin, ulPinLen);
 }
 
-static bool is_private_object_of(const struct km_object_entry *object, const void *token)
-{
-    return object->token == token && object->is_private;
-}
-
 CK_RV C_Logout(CK_SESSION_HANDLE hSession)
 {
     KM_SESSION(session, hSession);
-    struct km_token_entry *token = session->token;
-    bool was_logged_in;
+    KM_MODULE_LOCK_GUARD();
 
-    km_module_lock();
-    was_logged_in = km_token_entry_user(token) != KM_USER_NONE;
-    if (was_logged_in) {
-        km_login_drop(token);
-        km_object_entry_drop_if(is_private_object_of, token);
-    }
-
-    km_module_unlock();
-    return was_logged_in ? CKR_OK : CKR_USER_NOT_LOGGED_IN;
+    KM_REQUIRE(km_token_entry_user(session->token) != KM_USER_NONE, CKR_USER_NOT_LOGGED_IN);
+    km_login_drop(session->token);
+    km_object_entry_drop_all(session->token, true /* only_private */);
+    return CKR_OK;
 }

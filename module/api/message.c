@@ -7,7 +7,6 @@
  */
 #include "module/api/guard.h"
 #include "module/core/cipher.h"
-#include "module/core/mechanism.h"
 #include "module/core/message_param.h"
 #include "module/core/operation_init.h"
 #include "module/core/remote.h"
@@ -18,59 +17,63 @@ static bool is_encrypting(const struct km_operation *op)
 }
 
 /* CCM requires the length that its parameter declares. */
-static CK_RV check_len(const struct km_operation *op, size_t announced, size_t len)
+static CK_RV check_len(const struct km_operation *op, size_t declared, size_t len)
 {
-    bool is_valid = len <= KM_BUFFERED_MAX && (op->mech->scheme != KM_MS_CCM || len == announced);
+    bool is_valid = len <= KM_BUFFERED_MAX && (op->mech->scheme != KM_MS_CCM || len == declared);
 
     return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-/* Processes one message with the IV in op->param. `in` does not include the tag, and `out` has
- * at least `len` bytes. */
-static CK_RV process_message(struct km_session *session, struct km_operation *op,
-                             const struct km_message_param *param, const CK_BYTE *in, size_t len,
-                             CK_BYTE *out, CK_ULONG *out_len)
+/* Encrypts op->text on a server, and returns the ciphertext, the tag and any IV that the server
+ * generated. */
+static CK_RV encrypt_text(struct km_session *session, struct km_operation *op,
+                          const struct km_message_param *param, CK_BYTE *out, CK_ULONG *out_len)
 {
-    struct km_buffer text = {0};
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_buffer_free) struct km_buffer result = {0}; /* IV, ciphertext, tag */
+    size_t len = op->text.len;
     size_t iv_len = op->param->generate_iv ? param->iv_len : 0;
-    size_t reply_len = is_encrypting(op) ? iv_len + len + param->tag_len : len;
-    CK_RV rv = km_buffer_add(&text, in, len, KM_BUFFERED_MAX);
+    size_t expected_len = iv_len + len + param->tag_len;
 
-    if (rv == CKR_OK && !is_encrypting(op))
-        rv = km_buffer_add(&text, param->tag, param->tag_len, SIZE_MAX);
-    if (rv == CKR_OK)
-        rv = km_remote_use(session, op, text.data, text.len, false /* digest */, false /* part */,
-                           NULL, 0, &reply);
-    if (rv == CKR_OK && iv_len > 0 && reply->use->data.len > reply_len)
-        rv = CKR_MECHANISM_PARAM_INVALID; /* an HSM chose an IV that does not fit */
-    if (rv == CKR_OK && reply->use->data.len != reply_len)
-        rv = CKR_DEVICE_ERROR;
-    if (rv == CKR_OK && is_encrypting(op)) {
-        memcpy(param->iv, reply->use->data.data, iv_len);
-        memcpy(param->tag, reply->use->data.data + iv_len + len, param->tag_len);
-        rv = km_copy_out(reply->use->data.data + iv_len, len, out, out_len);
-    } else if (rv == CKR_OK) {
-        rv = km_copy_out(reply->use->data.data, len, out, out_len);
-    }
-    if (reply && reply->use && reply->use->data.data)
-        km_wipe(reply->use->data.data, reply->use->data.len);
+    KM_TRY(km_remote_use(session, op, op->text.data, len, false /* part */, NULL, 0, &result));
+    if (iv_len > 0 && result.len > expected_len) /* an HSM chose an IV that does not fit */
+        return CKR_MECHANISM_PARAM_INVALID;
+    KM_REQUIRE(result.len == expected_len, CKR_DEVICE_ERROR);
 
-    km_buffer_free(&text);
-    km_reply_free(reply);
-    return rv == CKR_ENCRYPTED_DATA_INVALID ? CKR_AEAD_DECRYPT_FAILED : rv;
+    memcpy(param->iv, result.data, iv_len);
+    memcpy(param->tag, result.data + iv_len + len, param->tag_len);
+    return km_copy_out(result.data + iv_len, len, out, out_len);
 }
 
-/* Ends the current message. Returns `rv`, or the error from preparing for the next message. */
-static CK_RV leave_message(struct km_operation *op, CK_RV rv)
+/* Decrypts op->text on a server, which expects the tag after the ciphertext. */
+static CK_RV decrypt_text(struct km_session *session, struct km_operation *op,
+                          const struct km_message_param *param, CK_BYTE *out, CK_ULONG *out_len)
 {
-    CK_RV reset_rv = km_message_reset(op);
+    KM_CLEANUP(km_buffer_free) struct km_buffer result = {0};
+    size_t len = op->text.len;
 
-    kmw__mechanism__free_unpacked(op->param, NULL);
-    op->param = NULL;
-    return rv == CKR_OK ? reset_rv : rv;
+    KM_TRY(km_buffer_add(&op->text, param->tag, param->tag_len, SIZE_MAX));
+    CK_RV rv =
+        km_remote_use(session, op, op->text.data, op->text.len, false /* part */, NULL, 0, &result);
+    KM_REQUIRE(rv != CKR_ENCRYPTED_DATA_INVALID, CKR_AEAD_DECRYPT_FAILED);
+    KM_TRY(rv);
+
+    KM_REQUIRE(result.len == len, CKR_DEVICE_ERROR);
+    return km_copy_out(result.data, len, out, out_len);
 }
 
+/* Adds the last part and processes the message. The caller has checked the size of `out`. */
+static CK_RV finish(struct km_session *session, struct km_operation *op,
+                    const struct km_message_param *param, const CK_BYTE *in, CK_ULONG in_len,
+                    CK_BYTE *out, CK_ULONG *out_len)
+{
+    KM_REQUIRE(param->tag_len * 8 == op->param->tag_bits, CKR_MECHANISM_PARAM_INVALID);
+    KM_TRY(km_message_add(op, in, in_len));
+    if (is_encrypting(op))
+        return encrypt_text(session, op, param, out, out_len);
+    return decrypt_text(session, op, param, out, out_len);
+}
+
+/* Sets op->param, and returns the IV to the application if the module has generated it. */
 static CK_RV begin_message(struct km_operation *op, const struct km_message_param *param,
                            const CK_BYTE *aad, CK_ULONG aad_len)
 {
@@ -86,25 +89,24 @@ static CK_RV process_single_part(struct km_session *session, struct km_operation
                                  CK_ULONG *out_len)
 {
     struct km_message_param given;
-    CK_RV rv;
 
     KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_TRY(km_mechanism_explain(op->mech, km_message_param_read(op, param, param_len, &given)));
+    KM_TRY(km_message_param_read(op, param, param_len, &given));
     KM_TRY(check_len(op, given.data_len, in_len));
     if (!out || *out_len < in_len)
         return km_copy_out(NULL, in_len, out, out_len);
 
-    rv = begin_message(op, &given, aad, aad_len);
+    CK_RV rv = begin_message(op, &given, aad, aad_len);
     if (rv != CKR_OK)
-        return leave_message(op, rv);
+        return km_message_end(op, rv);
 
     /* Only here can a server choose the IV: C_EncryptMessageBegin must return it in advance. */
     op->param->generate_iv =
         is_encrypting(op) && km_param_is_server_iv(given.generator, given.iv_len, given.fixed_bits);
-    return leave_message(op, process_message(session, op, &given, in, in_len, out, out_len));
+    return km_message_end(op, finish(session, op, &given, in, in_len, out, out_len));
 }
 
 static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, const CK_BYTE *aad,
@@ -114,22 +116,33 @@ static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, con
 
     KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_TRY(km_mechanism_explain(op->mech, km_message_param_read(op, param, param_len, &given)));
+    KM_TRY(km_message_param_read(op, param, param_len, &given));
     KM_TRY(begin_message(op, &given, aad, aad_len));
     op->is_in_message = true;
     return CKR_OK;
 }
 
-/* Adds the last part and processes the message. The caller has checked the size of `out`. */
-static CK_RV finish(struct km_session *session, struct km_operation *op,
-                    const struct km_message_param *param, const CK_BYTE *in, CK_ULONG in_len,
-                    CK_BYTE *out, CK_ULONG *out_len)
+/* Buffers a part that is not the last. All output is returned with the last part. */
+static CK_RV add_part(struct km_operation *op, const CK_BYTE *in, CK_ULONG in_len,
+                      const CK_BYTE *out, CK_ULONG *out_len)
 {
-    size_t len = op->text.len + in_len;
+    *out_len = 0;
+    if (!out) /* a size query */
+        return CKR_OK;
 
-    KM_REQUIRE(param->tag_len * 8 == op->param->tag_bits, CKR_MECHANISM_PARAM_INVALID);
-    KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX));
-    return process_message(session, op, param, op->text.data, len, out, out_len);
+    CK_RV rv = km_message_add(op, in, in_len);
+    if (rv == CKR_DATA_LEN_RANGE)
+        rv = km_cipher_length_error(op);
+    return rv == CKR_OK ? CKR_OK : km_message_end(op, rv);
+}
+
+/* Reads the parameter of the last part, and checks the length of the whole message. */
+static CK_RV check_last_part(const struct km_operation *op, const void *param, CK_ULONG param_len,
+                             CK_ULONG in_len, struct km_message_param *ret)
+{
+    KM_TRY(km_message_param_read(op, param, param_len, ret));
+    KM_REQUIRE(in_len <= KM_BUFFERED_MAX, km_cipher_length_error(op)); /* the sum cannot overflow */
+    return check_len(op, op->param->data_len, op->text.len + in_len);
 }
 
 static CK_RV next(struct km_session *session, struct km_operation *op, void *param,
@@ -137,36 +150,20 @@ static CK_RV next(struct km_session *session, struct km_operation *op, void *par
                   CK_ULONG *out_len, CK_FLAGS flags)
 {
     struct km_message_param given;
-    bool is_last = flags & CKF_END_OF_MESSAGE;
-    CK_RV rv = CKR_ARGUMENTS_BAD;
 
     KM_REQUIRE(op->is_in_message, CKR_OPERATION_NOT_INITIALIZED);
     if (!out_len || (!in && in_len > 0))
-        return leave_message(op, rv);
-    if (!is_last) {
-        rv = !out ? CKR_OK : km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX);
-        rv = rv == CKR_DATA_LEN_RANGE ? km_cipher_length_error(op) : rv;
-        *out_len = 0; /* all output is returned with the last part */
-        return rv == CKR_OK ? rv : leave_message(op, rv);
-    }
+        return km_message_end(op, CKR_ARGUMENTS_BAD);
+    if (!(flags & CKF_END_OF_MESSAGE))
+        return add_part(op, in, in_len, out, out_len);
 
-    rv = km_mechanism_explain(op->mech, km_message_param_read(op, param, param_len, &given));
-    if (rv == CKR_OK && in_len > KM_BUFFERED_MAX) /* the sum below must not overflow */
-        rv = km_cipher_length_error(op);
-    if (rv == CKR_OK)
-        rv = check_len(op, op->param->data_len, op->text.len + in_len);
-    if (rv == CKR_OK && (!out || *out_len < op->text.len + in_len))
+    CK_RV rv = check_last_part(op, param, param_len, in_len, &given);
+    if (rv != CKR_OK)
+        return km_message_end(op, rv);
+    if (!out || *out_len < op->text.len + in_len)
         return km_copy_out(NULL, op->text.len + in_len, out, out_len);
-    if (rv == CKR_OK)
-        rv = finish(session, op, &given, in, in_len, out, out_len);
-    return leave_message(op, rv);
-}
 
-static CK_RV end(struct km_operation *op)
-{
-    KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
-    km_operation_end(op);
-    return CKR_OK;
+    return km_message_end(op, finish(session, op, &given, in, in_len, out, out_len));
 }
 
 /* --- encryption --- */
@@ -210,7 +207,7 @@ CK_RV C_EncryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
 CK_RV C_MessageEncryptFinal(CK_SESSION_HANDLE hSession)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return end(op);
+    return km_operation_end_messages(op);
 }
 
 /* --- decryption --- */
@@ -254,5 +251,5 @@ CK_RV C_DecryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
 CK_RV C_MessageDecryptFinal(CK_SESSION_HANDLE hSession)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return end(op);
+    return km_operation_end_messages(op);
 }

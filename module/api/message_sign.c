@@ -17,34 +17,19 @@ static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG par
     return CKR_OK;
 }
 
-/* Ends the current message. Returns `rv`, or the error from preparing for the next message. */
-static CK_RV leave_message(struct km_operation *op, CK_RV rv)
-{
-    CK_RV reset_rv = km_message_reset(op);
-
-    return rv == CKR_OK ? reset_rv : rv;
-}
-
 static CK_RV begin(struct km_operation *op, CK_ULONG param_len)
 {
-    KM_TRY(check(op, false, param_len));
+    KM_TRY(check(op, false /* begun */, param_len));
     op->is_in_message = true;
     return CKR_OK;
 }
 
 /* Adds a part that is not the last. */
-static CK_RV take_part(struct km_operation *op, const CK_BYTE *part, CK_ULONG len)
+static CK_RV add_part(struct km_operation *op, const CK_BYTE *part, CK_ULONG len)
 {
-    CK_RV rv = part || len == 0 ? km_message_add(op, part, len) : CKR_ARGUMENTS_BAD;
+    CK_RV rv = km_message_add(op, part, len);
 
-    return rv == CKR_OK ? CKR_OK : leave_message(op, rv);
-}
-
-static CK_RV end(struct km_operation *op)
-{
-    KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
-    km_operation_end(op);
-    return CKR_OK;
+    return rv == CKR_OK ? CKR_OK : km_message_end(op, rv);
 }
 
 /* --- signing --- */
@@ -57,7 +42,7 @@ static CK_RV sign(struct km_session *session, struct km_operation *op, const CK_
 
     if (rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && !out))
         return rv;
-    return leave_message(op, rv);
+    return km_message_end(op, rv);
 }
 
 CK_RV C_MessageSignInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
@@ -72,7 +57,7 @@ CK_RV C_SignMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_SIGN);
     (void)pParameter;
-    KM_TRY(check(op, false, ulParameterLen));
+    KM_TRY(check(op, false /* begun */, ulParameterLen));
     return sign(session, op, pData, ulDataLen, pSignature, pulSignatureLen);
 }
 
@@ -90,9 +75,9 @@ CK_RV C_SignMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_U
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_SIGN);
     (void)pParameter;
-    KM_TRY(check(op, true, ulParameterLen));
+    KM_TRY(check(op, true /* begun */, ulParameterLen));
     if (!pulSignatureLen)
-        return take_part(op, pData, ulDataLen);
+        return add_part(op, pData, ulDataLen);
 
     return sign(session, op, pData, ulDataLen, pSignature, pulSignatureLen);
 }
@@ -100,7 +85,7 @@ CK_RV C_SignMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_U
 CK_RV C_MessageSignFinal(CK_SESSION_HANDLE hSession)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_SIGN);
-    return end(op);
+    return km_operation_end_messages(op);
 }
 
 /* --- verifying --- */
@@ -108,11 +93,11 @@ CK_RV C_MessageSignFinal(CK_SESSION_HANDLE hSession)
 static CK_RV verify(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                     CK_ULONG len, const CK_BYTE *signature, CK_ULONG signature_len)
 {
-    CK_RV rv = data || len == 0 ? km_message_add(op, data, len) : CKR_ARGUMENTS_BAD;
+    CK_RV rv = km_message_add(op, data, len);
 
     if (rv == CKR_OK)
         rv = km_verify_finish(session, op, signature, signature_len);
-    return leave_message(op, rv);
+    return km_message_end(op, rv);
 }
 
 CK_RV C_MessageVerifyInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
@@ -128,7 +113,7 @@ CK_RV C_VerifyMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULO
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_VERIFY);
     (void)pParameter;
-    KM_TRY(check(op, false, ulParameterLen));
+    KM_TRY(check(op, false /* begun */, ulParameterLen));
     return verify(session, op, pData, ulDataLen, pSignature, ulSignatureLen);
 }
 
@@ -146,9 +131,9 @@ CK_RV C_VerifyMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_VERIFY);
     (void)pParameter;
-    KM_TRY(check(op, true, ulParameterLen));
+    KM_TRY(check(op, true /* begun */, ulParameterLen));
     if (!pSignature)
-        return take_part(op, pData, ulDataLen);
+        return add_part(op, pData, ulDataLen);
 
     return verify(session, op, pData, ulDataLen, pSignature, ulSignatureLen);
 }
@@ -156,5 +141,5 @@ CK_RV C_VerifyMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
 CK_RV C_MessageVerifyFinal(CK_SESSION_HANDLE hSession)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_VERIFY);
-    return end(op);
+    return km_operation_end_messages(op);
 }

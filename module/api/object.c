@@ -18,21 +18,14 @@
 static CK_RV add_local_object(struct km_session *session, Kmw__Object *object,
                               const struct km_cached_object *origin, CK_OBJECT_HANDLE *ret)
 {
+    KM_CLEANUP(km_cached_object_unrefp)
     struct km_cached_object *cached =
         origin ? km_cached_object_new_alias(object, origin) : km_cached_object_new(object, 0);
 
     KM_REQUIRE(cached, CKR_HOST_MEMORY);
-    if (cached->is_private && km_login_user(session->token) != CKU_USER) {
-        km_cached_object_unref(cached);
-        return CKR_USER_NOT_LOGGED_IN;
-    }
-
-    km_module_lock();
-    session->has_objects = true;
-    *ret = km_object_entry_put(session->token, session->handle, cached);
-    km_module_unlock();
-    km_cached_object_unref(cached);
-    return *ret != CK_INVALID_HANDLE ? CKR_OK : CKR_HOST_MEMORY;
+    KM_REQUIRE(!cached->is_private || km_login_user(session->token) == CKU_USER,
+               CKR_USER_NOT_LOGGED_IN);
+    return km_object_entry_put(session, session->handle, cached, ret);
 }
 
 static CK_RV create_remote(struct km_session *session, Kmw__Template *template,
@@ -51,27 +44,21 @@ CK_RV C_CreateObject(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULO
                      CK_OBJECT_HANDLE_PTR phObject)
 {
     KM_SESSION(session, hSession);
-    Kmw__Template *template;
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = NULL;
     Kmw__Object *object = NULL;
     struct km_error error = {0};
-    CK_RV rv = CKR_OK;
 
     KM_REQUIRE(phObject, CKR_ARGUMENTS_BAD);
-    rv = km_new_template_read(pTemplate, ulCount, &template);
-    if (rv != CKR_OK)
-        return rv;
-    if (km_session_object_is_local(template)) {
-        rv = km_session_object_new(template, km_login_user(session->token) == CKU_SO, &object,
-                                   &error);
-        if (rv == CKR_OK)
-            rv = add_local_object(session, object, NULL, phObject);
-        else
-            km_template_log(&error);
-    } else {
-        rv = create_remote(session, template, phObject);
-    }
+    KM_TRY(km_new_template_read(pTemplate, ulCount, &template));
+    if (!km_session_object_is_local(template))
+        return create_remote(session, template, phObject);
 
-    kmw__template__free_unpacked(template, NULL);
+    CK_RV rv =
+        km_session_object_new(template, km_login_user(session->token) == CKU_SO, &object, &error);
+    if (rv == CKR_OK)
+        return add_local_object(session, object, NULL, phObject);
+
+    km_template_log(&error);
     return rv;
 }
 
@@ -92,13 +79,10 @@ static CK_RV copy_remote(struct km_session *session, const struct km_cached_obje
 static CK_RV copy_local_to_token(struct km_session *session, const struct km_cached_object *source,
                                  const Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
-    Kmw__Template *whole = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Template *whole = NULL;
 
     KM_TRY(km_session_object_template(source->object, template, &whole));
-    rv = create_remote(session, whole, ret);
-    kmw__template__free_unpacked(whole, NULL);
-    return rv;
+    return create_remote(session, whole, ret);
 }
 
 /* Copies to a local session object. The value of a private data object on the token is sealed
@@ -109,16 +93,13 @@ static CK_RV copy_to_local(struct km_session *session, const struct km_cached_ob
     bool is_sealed = source->is_token && source->is_private && source->class == CKO_DATA;
     bool is_so = km_login_user(session->token) == CKU_SO;
     Kmw__Object *object = NULL;
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
 
     if (is_sealed)
         KM_TRY(km_remote_get_secrets(session, source, &reply));
-    rv = km_session_object_copy(is_sealed ? reply->objects->objects[0] : source->object, template,
-                                is_so, &object);
-    if (reply)
-        km_reply_free_secret(reply);
-    return rv == CKR_OK ? add_local_object(session, object, NULL, ret) : rv;
+    KM_TRY(km_session_object_copy(is_sealed ? reply->objects->objects[0] : source->object, template,
+                                  is_so, &object));
+    return add_local_object(session, object, NULL, ret);
 }
 
 /* A session copy of a sensitive token key is an alias: it has its own handle and attributes, but
@@ -148,8 +129,6 @@ static CK_RV copy_as_alias(struct km_session *session, const struct km_cached_ob
 static CK_RV copy(struct km_session *session, const struct km_cached_object *source,
                   Kmw__Template *template, CK_OBJECT_HANDLE *ret)
 {
-    Kmw__Attr **attrs = source->object->attrs;
-    size_t n = source->object->n_attrs;
     bool is_on_token =
         km_attr_bool(template->attrs, template->n_attrs, CKA_TOKEN, source->is_token);
     bool has_secret = source->class == CKO_PRIVATE_KEY || source->class == CKO_SECRET_KEY;
@@ -157,7 +136,7 @@ static CK_RV copy(struct km_session *session, const struct km_cached_object *sou
     KM_REQUIRE(!km_is_fixed_object(source), CKR_ACTION_PROHIBITED);
     KM_TRY(km_session_check_writable(session, is_on_token));
     if (has_secret && !is_on_token &&
-        (source->is_alias || (source->is_token && km_attr_bool(attrs, n, CKA_SENSITIVE, true))))
+        (source->is_alias || (source->is_token && km_cached_bool(source, CKA_SENSITIVE, true))))
         return copy_as_alias(session, source, template, ret);
     if (has_secret || (source->is_token && is_on_token))
         return copy_remote(session, source, template, is_on_token, ret);
@@ -171,21 +150,14 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
                    CK_ULONG ulCount, CK_OBJECT_HANDLE_PTR phNewObject)
 {
     KM_SESSION(session, hSession);
-    struct km_cached_object *source = NULL;
-    Kmw__Template *template;
-    CK_RV rv;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *source = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = NULL;
 
     KM_REQUIRE(phNewObject, CKR_ARGUMENTS_BAD);
     KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
                                 &source));
-    rv = km_template_read(pTemplate, ulCount, &template);
-    if (rv == CKR_OK) {
-        rv = copy(session, source, template, phNewObject);
-        kmw__template__free_unpacked(template, NULL);
-    }
-
-    km_cached_object_unref(source);
-    KM_TRY(rv);
+    KM_TRY(km_template_read(pTemplate, ulCount, &template));
+    KM_TRY(copy(session, source, template, phNewObject));
 
     /* No server sees the uses of a public session key, so it must follow its original's state. */
     km_module_lock();
@@ -202,39 +174,33 @@ static CK_RV destroy_remote(struct km_session *session, const struct km_cached_o
 {
     Kmw__ObjectDestroy op = KMW__OBJECT_DESTROY__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     KM_TRY(km_session_check_writable(session, true));
     op.id = cached->object->id;
-    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
-                          &reply));
-    km_reply_free(reply);
-    return CKR_OK;
+    return km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
+                          &reply);
 }
 
 CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
 {
     KM_SESSION(session, hSession);
-    struct km_cached_object *cached = NULL;
-    struct km_object_entry *object;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
     CK_RV rv = CKR_OK;
 
     KM_TRY(km_remote_get_object(session, hObject, true /* may_be_stale: the server checks again */,
                                 &cached));
     if (cached->is_token && !km_is_fixed_object(cached))
         rv = destroy_remote(session, cached);
-    else if (!km_attr_bool(cached->object->attrs, cached->object->n_attrs, CKA_DESTROYABLE, true))
+    else if (!km_cached_bool(cached, CKA_DESTROYABLE, true))
         rv = KM_REFUSAL(CKR_ACTION_PROHIBITED, "the object's CKA_DESTROYABLE is false");
 
-    km_cached_object_unref(cached);
+    /* The handle is dropped also if another application has destroyed the object. */
     if (rv != CKR_OK && rv != CKR_OBJECT_HANDLE_INVALID)
         return rv;
 
     km_module_lock();
-    object = km_object_entry_get(hObject);
-    if (object)
-        km_object_entry_drop(object);
-
+    km_object_entry_drop(km_object_entry_get(hObject));
     km_module_unlock();
     return rv;
 }
@@ -242,11 +208,10 @@ CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
 CK_RV C_GetObjectSize(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ULONG_PTR pulSize)
 {
     KM_SESSION(session, hSession);
-    struct km_cached_object *cached = NULL;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
 
     KM_REQUIRE(pulSize, CKR_ARGUMENTS_BAD);
     KM_TRY(km_remote_get_object(session, hObject, false /* may_be_stale */, &cached));
     *pulSize = kmw__object__get_packed_size(cached->object);
-    km_cached_object_unref(cached);
     return CKR_OK;
 }

@@ -21,7 +21,6 @@ CK_RV C_AsyncComplete(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName,
                       CK_ASYNC_DATA *pResult)
 {
     KM_SESSION(session, hSession);
-    (void)session;
     (void)pResult; /* may be NULL for functions without output */
     KM_REQUIRE(pFunctionName, CKR_ARGUMENTS_BAD);
     return CKR_OPERATION_NOT_INITIALIZED;
@@ -30,7 +29,6 @@ CK_RV C_AsyncComplete(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName,
 CK_RV C_AsyncGetID(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName, CK_ULONG_PTR pulID)
 {
     KM_SESSION(session, hSession);
-    (void)session;
     KM_REQUIRE(pFunctionName && pulID, CKR_ARGUMENTS_BAD);
     return CKR_OPERATION_NOT_INITIALIZED;
 }
@@ -39,7 +37,6 @@ CK_RV C_AsyncJoin(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pFunctionName, CK_
                   CK_BYTE_PTR pData, CK_ULONG ulData)
 {
     KM_SESSION(session, hSession);
-    (void)session;
     (void)ulID;
     KM_REQUIRE(pFunctionName, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(pData, ulData);

@@ -13,7 +13,6 @@
 CK_RV C_SeedRandom(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSeed, CK_ULONG ulSeedLen)
 {
     KM_SESSION(session, hSession);
-    (void)session;
     KM_REQUIRE_BYTES(pSeed, ulSeedLen);
     return CKR_OK;
 }
@@ -22,20 +21,16 @@ static CK_RV fill(struct km_session *session, CK_BYTE *out, size_t len)
 {
     Kmw__Random op = KMW__RANDOM__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    CK_RV rv = CKR_DEVICE_ERROR;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     op.len = (uint32_t)len;
     KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_RANDOM,
                           &reply));
-    if (reply->random->data.len == len) {
-        memcpy(out, reply->random->data.data, len);
-        km_wipe(reply->random->data.data, len);
-        rv = CKR_OK;
-    }
+    KM_REQUIRE(reply->random->data.len == len, CKR_DEVICE_ERROR);
 
-    km_reply_free(reply);
-    return rv;
+    memcpy(out, reply->random->data.data, len);
+    km_wipe(reply->random->data.data, len);
+    return CKR_OK;
 }
 
 CK_RV C_GenerateRandom(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pRandomData, CK_ULONG ulRandomLen)

@@ -8,13 +8,14 @@
 
 static CK_RV open_session(struct km_token_entry *token, CK_FLAGS flags, CK_SESSION_HANDLE *ret)
 {
-    struct km_session *session;
+    KM_MODULE_LOCK_GUARD();
 
     KM_REQUIRE(!token->is_free, CKR_TOKEN_NOT_RECOGNIZED);
     KM_REQUIRE(!km_token_entry_is_absent(token), CKR_TOKEN_NOT_PRESENT);
     KM_REQUIRE((flags & CKF_RW_SESSION) || token->login.user != CKU_SO,
                CKR_SESSION_READ_WRITE_SO_EXISTS);
-    session = km_session_new(token, flags & (CKF_RW_SESSION | CKF_SERIAL_SESSION));
+    struct km_session *session =
+        km_session_new(token, flags & (CKF_RW_SESSION | CKF_SERIAL_SESSION));
     KM_REQUIRE(session, CKR_HOST_MEMORY);
     *ret = session->handle;
     return CKR_OK;
@@ -24,7 +25,6 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
                     CK_SESSION_HANDLE_PTR phSession)
 {
     struct km_token_entry *token = NULL;
-    CK_RV rv;
 
     KM_ENTER();
 
@@ -42,24 +42,18 @@ CK_RV C_OpenSession(CK_SLOT_ID slotID, CK_FLAGS flags, CK_VOID_PTR pApplication,
     if (!is_usable) /* it may have been initialized, or made visible, meanwhile */
         KM_TRY(km_tokens_refresh(0));
 
-    km_module_lock();
-    rv = open_session(token, flags, phSession);
-    km_module_unlock();
-    return rv;
+    return open_session(token, flags, phSession);
 }
 
 CK_RV C_CloseSession(CK_SESSION_HANDLE hSession)
 {
-    struct km_session *session;
-
     KM_ENTER();
-    km_module_lock();
-    session = km_session_get(hSession);
-    if (session)
-        km_session_close(session);
+    KM_MODULE_LOCK_GUARD();
+    struct km_session *session = km_session_get(hSession);
 
-    km_module_unlock();
-    return session ? CKR_OK : CKR_SESSION_HANDLE_INVALID;
+    KM_REQUIRE(session, CKR_SESSION_HANDLE_INVALID);
+    km_session_close(session);
+    return CKR_OK;
 }
 
 CK_RV C_CloseAllSessions(CK_SLOT_ID slotID)
@@ -93,7 +87,10 @@ CK_RV C_SessionCancel(CK_SESSION_HANDLE hSession, CK_FLAGS flags)
     KM_SESSION(session, hSession);
     if (flags & CKF_FIND_OBJECTS)
         km_find_end(&session->find);
-    km_operation_cancel(session->operations, flags);
+
+    for (int i = 0; i < KM_OPERATIONS; i++)
+        if (flags & km_operation_rows[i].flag)
+            km_operation_end(&session->operations[i]);
     return CKR_OK;
 }
 
@@ -102,7 +99,6 @@ CK_RV C_GetSessionValidationFlags(CK_SESSION_HANDLE hSession, CK_SESSION_VALIDAT
                                   CK_FLAGS *pFlags)
 {
     KM_SESSION(session, hSession);
-    (void)session;
     KM_REQUIRE(type == CKS_LAST_VALIDATION_OK && pFlags, CKR_ARGUMENTS_BAD);
     *pFlags = 0;
     return CKR_OK;

@@ -12,36 +12,24 @@
 #include "module/core/operation_init.h"
 #include "module/core/remote.h"
 
-/* Signs the accumulated input. The caller has checked the size of `out`. */
-static CK_RV sign_accumulated(struct km_session *session, struct km_operation *op, CK_BYTE *out,
-                              CK_ULONG *out_len)
-{
-    uint8_t hash[EVP_MAX_MD_SIZE];
-    const uint8_t *data = NULL;
-    size_t len = 0;
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
-
-    KM_TRY(km_message_finish(op, hash, &data, &len));
-    KM_TRY(km_remote_use(session, op, data, len, op->digest != NULL, false /* part */, NULL, 0,
-                         &reply));
-    rv = reply->use->data.len == km_local_block_len(op)
-             ? km_copy_out(reply->use->data.data, reply->use->data.len, out, out_len)
-             : CKR_DEVICE_ERROR;
-    km_reply_free(reply);
-    return rv;
-}
-
 CK_RV km_sign_finish(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                      CK_ULONG len, CK_BYTE *out, CK_ULONG *out_len)
 {
+    KM_CLEANUP(km_buffer_free) struct km_buffer signature = {0};
+    uint8_t hash[EVP_MAX_MD_SIZE];
+    const uint8_t *input = NULL;
+    size_t input_len = 0;
+
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(data, len);
     if (!out || *out_len < km_local_block_len(op))
         return km_copy_out(NULL, km_local_block_len(op), out, out_len);
 
     KM_TRY(km_message_add(op, data, len));
-    return sign_accumulated(session, op, out, out_len);
+    KM_TRY(km_message_finish(op, hash, &input, &input_len));
+    KM_TRY(km_remote_use(session, op, input, input_len, false /* part */, NULL, 0, &signature));
+    KM_REQUIRE(signature.len == km_local_block_len(op), CKR_DEVICE_ERROR);
+    return km_copy_out(signature.data, signature.len, out, out_len);
 }
 
 static CK_RV sign_once(struct km_session *session, struct km_operation *op, const CK_BYTE *data,

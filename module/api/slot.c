@@ -92,19 +92,16 @@ CK_RV C_GetTokenInfo(CK_SLOT_ID slotID, CK_TOKEN_INFO *pInfo)
     KM_TRY(km_tokens_refresh(LIST_AGE_MS));
     KM_TRY(km_tokens_get(slotID, &token));
 
-    km_module_lock();
-    bool is_absent = km_token_entry_is_absent(token);
-    if (!is_absent)
-        fill_token_info(token, pInfo);
-    km_module_unlock();
-    return is_absent ? CKR_TOKEN_NOT_PRESENT : CKR_OK;
+    KM_MODULE_LOCK_GUARD();
+    KM_REQUIRE(!km_token_entry_is_absent(token), CKR_TOKEN_NOT_PRESENT);
+    fill_token_info(token, pInfo);
+    return CKR_OK;
 }
 
 static CK_RV list_mechanisms(CK_SLOT_ID slot, bool omits_newest, CK_MECHANISM_TYPE *list,
                              CK_ULONG *count)
 {
     struct km_token_entry *token = NULL;
-    CK_MECHANISM_TYPE *types;
     size_t n;
     CK_RV rv = CKR_OK;
 
@@ -117,7 +114,7 @@ static CK_RV list_mechanisms(CK_SLOT_ID slot, bool omits_newest, CK_MECHANISM_TY
         km_tokens_refresh(LIST_AGE_MS);
 
     km_mechs(&n);
-    types = calloc(n, sizeof(*types));
+    KM_CLEANUP(km_freep) CK_MECHANISM_TYPE *types = calloc(n, sizeof(*types));
     KM_REQUIRE(types, CKR_HOST_MEMORY);
     km_supported_mechanisms_fetch(token, !list /* force_refresh */);
     n = km_supported_mechanisms_list(token, omits_newest, types);
@@ -127,7 +124,6 @@ static CK_RV list_mechanisms(CK_SLOT_ID slot, bool omits_newest, CK_MECHANISM_TY
         memcpy(list, types, n * sizeof(*types));
 
     *count = n;
-    free(types);
     return rv;
 }
 

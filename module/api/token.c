@@ -10,28 +10,21 @@
 #include "module/core/remote.h"
 #include "module/core/token_list.h"
 
-static bool belongs_to_token(const struct km_object_entry *object, const void *token)
-{
-    return object->token == token;
-}
-
 CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
                   CK_UTF8CHAR_PTR pLabel)
 {
     Kmw__TokenInit op = KMW__TOKEN_INIT__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     struct km_token_entry *token = NULL;
     char label[32 + 1];
-    bool has_sessions;
 
     KM_ENTER();
-    KM_REQUIRE(pLabel, CKR_ARGUMENTS_BAD);
-    KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
+    KM_REQUIRE(pLabel && pPin, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
     KM_TRY(km_tokens_get(slotID, &token));
     km_module_lock();
-    has_sessions = token->n_sessions > 0;
+    bool has_sessions = token->n_sessions > 0;
     km_module_unlock();
     KM_REQUIRE(!has_sessions, CKR_SESSION_EXISTS);
 
@@ -41,9 +34,9 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     op.label = label;
     KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_REMOTE_CHANGE,
                           KMW__REPLY__RESULT_TOKEN_INIT, &reply));
-    km_reply_free(reply);
+
     km_module_lock();
-    km_object_entry_drop_if(belongs_to_token, token);
+    km_object_entry_drop_all(token, false /* only_private */);
     km_module_unlock();
     return CKR_OK;
 }
@@ -53,16 +46,14 @@ CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPin
     KM_SESSION(session, hSession);
     Kmw__PinInit op = KMW__PIN_INIT__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(km_login_user(session->token) == CKU_SO, CKR_USER_NOT_LOGGED_IN);
     KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
     op.pin = km_bytes(pPin, ulPinLen);
-    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
-                          &reply));
-    km_reply_free(reply);
-    return CKR_OK;
+    return km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
+                          &reply);
 }
 
 /* Changing a PIN invalidates its tickets, so the login continues with a new ticket. If none can
@@ -96,7 +87,7 @@ CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulO
     CK_USER_TYPE user = km_login_user(session->token);
     Kmw__PinSet op = KMW__PIN_SET__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     KM_REQUIRE(session->flags & CKF_RW_SESSION, CKR_SESSION_READ_ONLY);
     KM_REQUIRE(pOldPin && pNewPin, CKR_ARGUMENTS_BAD);
@@ -108,6 +99,5 @@ CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulO
     KM_TRY(km_login_send(session->token, op.user_type, &request, &op.generation, KM_REMOTE_CHANGE,
                          KMW__REPLY__RESULT__NOT_SET, &reply));
     stay_logged_in(session->token, user, reply, pNewPin, ulNewLen);
-    km_reply_free(reply);
     return CKR_OK;
 }

@@ -17,28 +17,25 @@ CK_RV km_verify_finish(struct km_session *session, struct km_operation *op,
     uint8_t hash[EVP_MAX_MD_SIZE];
     const uint8_t *data = NULL;
     size_t len = 0;
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_buffer_free) struct km_buffer unused = {0};
 
     KM_REQUIRE(signature, signature_len == 0 ? CKR_SIGNATURE_LEN_RANGE : CKR_ARGUMENTS_BAD);
     KM_TRY(km_message_finish(op, hash, &data, &len));
 
-    /* An operation can outlast a revocation, and a message-based one may never end. */
+    /* Check the key's state again: it may have been revoked since the operation began. */
     KM_TRY(km_operation_check_state(session, op));
     if (op->public_key)
         return km_local_verify(op, data, len, signature, signature_len);
 
     KM_REQUIRE(signature_len == km_local_block_len(op), CKR_SIGNATURE_LEN_RANGE);
-    KM_TRY(km_remote_use(session, op, data, len, op->digest != NULL, false /* part */, signature,
-                         signature_len, &reply));
-    km_reply_free(reply);
-    return CKR_OK;
+    return km_remote_use(session, op, data, len, false /* part */, signature, signature_len,
+                         &unused);
 }
 
 static CK_RV verify_once(struct km_session *session, struct km_operation *op, const CK_BYTE *data,
                          CK_ULONG len, const CK_BYTE *signature, CK_ULONG signature_len)
 {
     KM_TRY(km_operation_check_single_part(op));
-    KM_REQUIRE_BYTES(data, len);
     KM_TRY(km_message_add(op, data, len));
     return km_verify_finish(session, op, signature, signature_len);
 }

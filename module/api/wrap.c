@@ -34,7 +34,7 @@ static CK_RV set_aad(Kmw__Mechanism *param, const void *aad, CK_ULONG len)
 
     free(param->aad.data);
     param->aad = (ProtobufCBinaryData){0, NULL};
-    return km_param_bytes(&param->aad, aad, len) ? CKR_OK : CKR_HOST_MEMORY;
+    return km_param_bytes(&param->aad, aad, len);
 }
 
 /* Sets the application's IV, or requests a generated one. Only fully random IVs can be
@@ -49,7 +49,7 @@ static CK_RV set_iv(struct wrap_param *w, CK_BYTE *iv, CK_ULONG len, CK_ULONG fi
         w->iv = iv;
     }
 
-    return km_param_bytes(&w->param->iv, iv, len) ? CKR_OK : CKR_HOST_MEMORY;
+    return km_param_bytes(&w->param->iv, iv, len);
 }
 
 static CK_RV read_gcm(const CK_GCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_param *w)
@@ -62,21 +62,19 @@ static CK_RV read_gcm(const CK_GCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_par
 
 static CK_RV read_ccm(const CK_CCM_WRAP_PARAMS *p, bool is_wrap, struct wrap_param *w)
 {
-    KM_REQUIRE(p->ulMACLen >= 4 && p->ulMACLen <= 16 && p->ulMACLen % 2 == 0,
-               CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(p->ulNonceLen >= 7 && p->ulNonceLen <= 13, CKR_MECHANISM_PARAM_INVALID);
+    KM_TRY(km_param_check_ccm(p->ulNonceLen, p->ulMACLen, 0 /* the key determines the length */));
     w->param->tag_bits = 8 * p->ulMACLen;
     KM_TRY(set_iv(w, p->pNonce, p->ulNonceLen, p->ulNonceFixedBits, p->nonceGenerator, is_wrap));
     return set_aad(w->param, p->pAAD, p->ulAADLen);
 }
 
-/* The size tells CK_GCM_WRAP_PARAMS and CK_CCM_WRAP_PARAMS from the parameters for encryption,
- * which are accepted too. */
 static void wrap_param_fini(struct wrap_param *w)
 {
     kmw__mechanism__free_unpacked(w->param, NULL);
 }
 
+/* The size tells CK_GCM_WRAP_PARAMS and CK_CCM_WRAP_PARAMS from the parameters for encryption,
+ * which are accepted too. */
 static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, bool is_wrap,
                         struct wrap_param *w)
 {
@@ -111,8 +109,7 @@ static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *para
                           const struct km_cached_object *key)
 {
     size_t len = km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_VALUE_LEN, 0);
-    const Kmw__Attr *modulus =
-        km_attr_find(wrapping_key->object->attrs, wrapping_key->object->n_attrs, CKA_MODULUS);
+    const ProtobufCBinaryData *modulus = km_attr_value_of(wrapping_key->object, CKA_MODULUS);
 
     if (key->class != CKO_SECRET_KEY || len == 0)
         return 0;
@@ -120,7 +117,7 @@ static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *para
     switch (mech->scheme) {
     case KM_MS_PKCS1:
     case KM_MS_OAEP:
-        return modulus ? modulus->value.len : 0;
+        return modulus ? modulus->len : 0;
     case KM_MS_ECB:
     case KM_MS_CBC:
         return (len + BLOCK - 1) / BLOCK * BLOCK;
@@ -146,10 +143,8 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
 {
     Kmw__KeyWrap op = KMW__KEY_WRAP__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     size_t iv_len = w->param->generate_iv ? w->param->iv.len : 0;
-    const ProtobufCBinaryData *data;
-    CK_RV rv = CKR_DEVICE_ERROR;
 
     op.wrapping_key = (Kmw__Key *)&wrapping_key->key;
     op.key = (Kmw__Key *)&key->key;
@@ -157,16 +152,15 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
     request.export_id = km_session_export_id(session);
     KM_TRY(
         km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));
-    data = &reply->use->data;
-    if (data->len > iv_len)
-        rv = km_copy_out(data->data + iv_len, data->len - iv_len, out, out_len);
-    if (rv == CKR_OK && out && w->iv)
-        memcpy(w->iv, data->data, iv_len);
-    if (rv == CKR_OK && out)
-        km_session_end_export(session);
 
-    km_reply_free(reply);
-    return rv;
+    const ProtobufCBinaryData *data = &reply->use->data; /* any generated IV, then the key */
+    KM_REQUIRE(data->len > iv_len, CKR_DEVICE_ERROR);
+    KM_TRY(km_copy_out(data->data + iv_len, data->len - iv_len, out, out_len));
+    if (out && w->iv)
+        memcpy(w->iv, data->data, iv_len);
+    if (out)
+        km_session_end_export(session);
+    return CKR_OK;
 }
 
 static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
@@ -242,10 +236,8 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     op.unwrapping_key = &wrapping_key.key;
     op.mechanism = w.param;
     op.wrapped = km_bytes(wrapped, wrapped_size);
-    KM_TRY(km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
-                                1, &ret));
-
-    return CKR_OK;
+    return km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
+                                1, &ret);
 }
 
 CK_RV C_UnwrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,

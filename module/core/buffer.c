@@ -60,8 +60,7 @@ void km_buffer_drop_front(struct km_buffer *buffer, size_t len)
 
 void km_buffer_free(struct km_buffer *buffer)
 {
-    if (buffer->data)
-        km_wipe(buffer->data, buffer->len);
+    km_wipe(buffer->data, buffer->len);
     free(buffer->data);
     *buffer = (struct km_buffer){0};
 }

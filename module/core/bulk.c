@@ -12,7 +12,6 @@
 #include "module/core/bulk.h"
 
 #include "common/crypto/symmetric.h"
-#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
@@ -79,12 +78,9 @@ void km_bulk_after_fork(void)
 /* Only a shortcut: a server would refuse any other key. */
 static bool is_readable_session_key(const struct km_cached_object *cached)
 {
-    Kmw__Attr **attrs = cached->object->attrs;
-    size_t n = cached->object->n_attrs;
-
     return cached->class == CKO_SECRET_KEY && !cached->is_token && cached->object->sealed.len > 0 &&
-           !km_attr_bool(attrs, n, CKA_SENSITIVE, true) &&
-           km_attr_bool(attrs, n, CKA_EXTRACTABLE, false);
+           !km_cached_bool(cached, CKA_SENSITIVE, true) &&
+           km_cached_bool(cached, CKA_EXTRACTABLE, false);
 }
 
 /* True if the key has not been changed or removed since the operation began, for example by a
@@ -119,14 +115,13 @@ static struct km_local_key copy_from(const Kmw__Reply *reply, int64_t requested_
         return local;
 
     const Kmw__LocalUse *use = reply->objects->local_use;
-    const Kmw__Object *key = reply->objects->objects[0];
-    const Kmw__Attr *attr = km_attr_find(key->attrs, key->n_attrs, CKA_VALUE);
+    const ProtobufCBinaryData *value = km_attr_value_of(reply->objects->objects[0], CKA_VALUE);
 
-    if (!attr || attr->value.len == 0 || attr->value.len > KEY_MAX ||
-        km_secret_new(&local.value, attr->value.len) != KM_OK)
+    if (!value || value->len == 0 || value->len > KEY_MAX ||
+        km_secret_new(&local.value, value->len) != KM_OK)
         return local;
 
-    memcpy(local.value.data, attr->value.data, attr->value.len);
+    memcpy(local.value.data, value->data, value->len);
     local.expires_ms = requested_ms + use->lifetime_ms;
     local.may_encrypt = use->may_encrypt;
     local.may_decrypt = use->may_decrypt;
@@ -138,16 +133,14 @@ static CK_RV fetch(struct km_session *session, const struct km_operation *op,
                    struct working_key *ret)
 {
     int64_t requested_ms = km_boot_ms();
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
 
     CK_RV rv = km_remote_get_for_local_use(session, op, &reply);
     KM_REQUIRE(rv != CKR_DEVICE_ERROR, rv);
 
     struct km_local_key local = copy_from(reply, requested_ms);
-    if (reply)
-        km_reply_free_secret(reply);
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     if (is_still_cached(session, op->key)) {
         km_local_key_wipe(&op->key->local);
         op->key->local = local;
@@ -157,7 +150,6 @@ static CK_RV fetch(struct km_session *session, const struct km_operation *op,
         km_local_key_wipe(&local);
     }
 
-    km_module_unlock();
     return CKR_OK;
 }
 

@@ -17,6 +17,18 @@ void km_local_key_wipe(struct km_local_key *local)
     *local = (struct km_local_key){0};
 }
 
+const ProtobufCBinaryData *km_attr_value_of(const Kmw__Object *object, CK_ATTRIBUTE_TYPE type)
+{
+    const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, type);
+
+    return attr ? &attr->value : NULL;
+}
+
+bool km_cached_bool(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type, bool absent)
+{
+    return km_attr_bool(cached->object->attrs, cached->object->n_attrs, type, absent);
+}
+
 struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t token_version)
 {
     struct km_cached_object *cached = calloc(1, sizeof(*cached));
@@ -31,8 +43,8 @@ struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t toke
     cached->class =
         km_attr_ulong(object->attrs, object->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     cached->key_type = km_attr_subtype(object->attrs, object->n_attrs);
-    cached->is_token = km_attr_bool(object->attrs, object->n_attrs, CKA_TOKEN, false);
-    cached->is_private = km_attr_bool(object->attrs, object->n_attrs, CKA_PRIVATE, false);
+    cached->is_token = km_cached_bool(cached, CKA_TOKEN, false);
+    cached->is_private = km_cached_bool(cached, CKA_PRIVATE, false);
     cached->token_version = token_version;
     cached->read_ms = km_boot_ms();
     return cached;

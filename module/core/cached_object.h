@@ -7,6 +7,7 @@
 #define KM_MODULE_CORE_CACHED_OBJECT_H
 
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "module/core/token_table.h"
 
 /* A server's decision on using a readable session key in the module; see bulk.c. */
@@ -51,5 +52,12 @@ struct km_cached_object *km_cached_object_ref(struct km_cached_object *cached);
 
 /* Drops a reference, and frees the copy with the last one. `cached` may be NULL. */
 void km_cached_object_unref(struct km_cached_object *cached);
+KM_DEFINE_CLEANUP(km_cached_object_unrefp, struct km_cached_object, km_cached_object_unref)
+
+/* Returns the value of an attribute (borrowed), or NULL if the object does not have it. */
+const ProtobufCBinaryData *km_attr_value_of(const Kmw__Object *object, CK_ATTRIBUTE_TYPE type);
+
+/* Returns the value of a CK_BBOOL attribute, or `absent` if the object does not have it. */
+bool km_cached_bool(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type, bool absent);
 
 #endif

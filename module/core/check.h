@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Macros for functions that return a CK_RV and have nothing to release on failure.
+ * Early returns for functions that return a CK_RV.
  */
 #ifndef KM_MODULE_CORE_CHECK_H
 #define KM_MODULE_CORE_CHECK_H

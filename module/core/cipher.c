@@ -18,6 +18,7 @@
 #include "module/core/remote.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #define BLOCK 16
 #define SEMIBLOCK 8            /* of AES key wrap */
@@ -105,11 +106,6 @@ static size_t ready_len(const struct km_operation *op, size_t len)
     return len / rule->unit * rule->unit;
 }
 
-static size_t round_up(size_t len, size_t unit)
-{
-    return (len + unit - 1) / unit * unit;
-}
-
 /* Computes the output length for AES key wrap. Returns false if `len` is not a valid input
  * length. */
 static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, bool *ret_is_exact)
@@ -127,10 +123,10 @@ static bool wrapped_len(const struct km_operation *op, size_t len, size_t *ret, 
         *ret = len + SEMIBLOCK;
         return len % SEMIBLOCK == 0 && len >= 2 * SEMIBLOCK;
     case WRAPPED_ZERO:
-        *ret = round_up(len, SEMIBLOCK) + SEMIBLOCK;
+        *ret = roundup(len, SEMIBLOCK) + SEMIBLOCK;
         return len >= 1;
     default:
-        *ret = round_up(len + 1, SEMIBLOCK) + SEMIBLOCK;
+        *ret = roundup(len + 1, SEMIBLOCK) + SEMIBLOCK;
         return len >= SEMIBLOCK;
     }
 }
@@ -221,7 +217,7 @@ static uint64_t chacha_counter(const struct km_operation *op)
 static bool has_key_stream(const struct km_operation *op, size_t len)
 {
     unsigned bits = op->param->counter_bits;
-    uint64_t blocks = round_up(op->skip + len, stream_block(op)) / stream_block(op);
+    uint64_t blocks = roundup(op->skip + len, stream_block(op)) / stream_block(op);
     uint64_t limit;
 
     if (rule_of(op)->chaining != COUNTER || len == 0)
@@ -257,7 +253,7 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
 {
     const uint8_t *ciphertext = is_encrypting(op) ? out : in;
     uint8_t *iv = op->param->iv.data;
-    size_t n = len < BLOCK ? len : BLOCK;
+    size_t n = MIN(len, BLOCK);
 
     switch (rule_of(op)->chaining) {
     case CIPHERTEXT:
@@ -281,20 +277,14 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
 static CK_RV compute(struct km_session *session, struct km_operation *op, const uint8_t *in,
                      size_t len, bool is_part, struct km_buffer *ret)
 {
-    Kmw__Reply *reply = NULL;
     bool is_done;
-    CK_RV rv;
 
     KM_TRY(km_buffer_reserve(ret, len + KM_SYMMETRIC_GROWTH));
     KM_TRY(km_bulk_crypt(session, op, in, len, is_part, ret->data, &ret->len, &is_done));
     if (is_done)
         return CKR_OK;
 
-    KM_TRY(km_remote_use(session, op, in, len, false /* digest */, is_part, NULL, 0, &reply));
-    rv = km_buffer_add(ret, reply->use->data.data, reply->use->data.len, SIZE_MAX);
-    km_wipe(reply->use->data.data, reply->use->data.len);
-    km_reply_free(reply);
-    return rv;
+    return km_remote_use(session, op, in, len, is_part, NULL, 0, ret);
 }
 
 /* Processes one chunk and appends the result to `out`. If the chunk starts inside a block of key
@@ -302,44 +292,33 @@ static CK_RV compute(struct km_session *session, struct km_operation *op, const 
 static CK_RV process_chunk(struct km_session *session, struct km_operation *op, const uint8_t *in,
                            size_t len, bool is_part, struct km_buffer *out)
 {
-    struct km_buffer shifted = {0};
-    struct km_buffer result = {0};
+    KM_CLEANUP(km_buffer_free) struct km_buffer shifted = {0};
+    KM_CLEANUP(km_buffer_free) struct km_buffer result = {0};
     size_t skip = op->skip;
-    CK_RV rv = CKR_OK;
 
     KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));
     if (skip > 0) {
-        rv = km_buffer_add(&shifted, (uint8_t[64]){0}, skip, SIZE_MAX);
-        if (rv == CKR_OK)
-            rv = km_buffer_add(&shifted, in, len, SIZE_MAX);
+        KM_TRY(km_buffer_add(&shifted, (uint8_t[64]){0}, skip, SIZE_MAX));
+        KM_TRY(km_buffer_add(&shifted, in, len, SIZE_MAX));
     }
 
-    if (rv == CKR_OK)
-        rv = compute(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &result);
-    if (rv != CKR_OK)
-        goto out;
-
-    /* The output of a part must be as long as its input, because the next IV is read from it. */
-    rv = CKR_DEVICE_ERROR;
-    if (result.len < skip || (is_part && result.len != skip + len))
-        goto out;
-    if (is_part)
+    KM_TRY(compute(session, op, skip > 0 ? shifted.data : in, skip + len, is_part, &result));
+    KM_REQUIRE(result.len >= skip, CKR_DEVICE_ERROR);
+    if (is_part) {
+        /* The next IV is read from the output, so it must be as long as the input. */
+        KM_REQUIRE(result.len == skip + len, CKR_DEVICE_ERROR);
         advance_iv(op, in, result.data + skip, len);
+    }
 
     km_buffer_drop_front(&result, skip);
-    rv = CKR_OK;
-    if (out->len == 0) {
-        km_buffer_free(out);
-        *out = result;
-        result = (struct km_buffer){0};
-    } else {
-        rv = km_buffer_add(out, result.data, result.len, SIZE_MAX);
-    }
+    if (out->len > 0)
+        return km_buffer_add(out, result.data, result.len, SIZE_MAX);
 
-out:
-    km_buffer_free(&shifted);
-    km_buffer_free(&result);
-    return rv;
+    /* Hand over the first chunk instead of copying it. */
+    km_buffer_free(out);
+    *out = result;
+    result = (struct km_buffer){0};
+    return CKR_OK;
 }
 
 static bool are_disjoint(const uint8_t *a, size_t a_len, const uint8_t *b, size_t b_len)
@@ -457,8 +436,7 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
     if (usable > 0)
         KM_TRY(process(session, op, op->text.data, usable, false /* last */, &result));
     km_buffer_drop_front(&op->text, usable);
-    KM_TRY(km_copy_out(result.data, result.len, out, out_len));
-    return CKR_OK;
+    return km_copy_out(result.data, result.len, out, out_len);
 }
 
 CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,

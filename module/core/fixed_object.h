@@ -8,10 +8,10 @@
 
 #include "module/core/handle.h"
 
-/* Appends to `find` the handles of the fixed objects that match its template. They match only if
- * it names their class or CKA_PROFILE_ID. The caller must not hold the module lock.
+/* Appends to the session's search the fixed objects that match its template. They match only if
+ * the template names their class or CKA_PROFILE_ID. The caller must not hold the module lock.
  * Errors: CKR_HOST_MEMORY. */
-CK_RV km_fixed_objects_find(struct km_token_entry *token, struct km_find *find);
+CK_RV km_fixed_objects_find(struct km_session *session);
 
 /* True if `cached` is a profile or mechanism object. */
 bool km_is_fixed_object(const struct km_cached_object *cached);

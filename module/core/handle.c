@@ -74,7 +74,7 @@ static void evict_all(void)
     objects.n_cached = 0;
 }
 
-void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached_object *cached)
+static void set_cached(struct km_object_entry *object, struct km_cached_object *cached)
 {
     bool is_token_object = object->session == 0;
 
@@ -130,40 +130,53 @@ static struct km_object_entry *add_entry(struct km_token_entry *token, CK_SESSIO
     return object;
 }
 
-CK_OBJECT_HANDLE km_object_entry_put(struct km_token_entry *token, CK_SESSION_HANDLE session,
-                                     struct km_cached_object *cached)
+CK_RV km_object_entry_put(struct km_session *session, CK_SESSION_HANDLE owner,
+                          struct km_cached_object *cached, CK_OBJECT_HANDLE *ret)
 {
+    KM_MODULE_LOCK_GUARD();
     const uint8_t *id = cached->object->id.data;
-    struct km_object_entry *object = km_object_entry_by_id(token, id);
+    struct km_object_entry *object = km_object_entry_by_id(session->token, id);
 
     if (!object)
-        object = add_entry(token, session, id);
-    if (!object)
-        return CK_INVALID_HANDLE;
+        object = add_entry(session->token, owner, id);
+    *ret = object ? object->handle : CK_INVALID_HANDLE;
+    KM_REQUIRE(object, CKR_HOST_MEMORY);
 
-    km_object_entry_set_cached(object, cached);
-    return object->handle;
+    session->has_objects |= owner == session->handle;
+    set_cached(object, cached);
+    return CKR_OK;
+}
+
+void km_object_entry_update(CK_OBJECT_HANDLE handle, struct km_cached_object *cached)
+{
+    KM_MODULE_LOCK_GUARD();
+    struct km_object_entry *object = km_object_entry_get(handle);
+
+    if (object)
+        set_cached(object, cached);
 }
 
 void km_object_entry_drop(struct km_object_entry *object)
 {
+    if (!object)
+        return;
+
     HASH_DELETE(hh, objects.by_handle, object);
     HASH_DELETE(hh_id, object->token->objects_by_id, object);
     if (object->session != 0)
         DL_DELETE(objects.with_session, object);
 
-    km_object_entry_set_cached(object, NULL);
+    set_cached(object, NULL);
     free(object);
 }
 
-void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
-                             const void *arg)
+void km_object_entry_drop_all(const struct km_token_entry *token, bool only_private)
 {
     struct km_object_entry *next;
 
     for (struct km_object_entry *object = objects.by_handle; object; object = next) {
         next = object->hh.next;
-        if (matches(object, arg))
+        if ((!token || object->token == token) && (object->is_private || !only_private))
             km_object_entry_drop(object);
     }
 }
@@ -177,15 +190,16 @@ void km_object_entry_each_session_object(const struct km_token_entry *token,
             each(object, arg);
 }
 
-static bool is_private_session_object(const struct km_object_entry *object, const void *token)
-{
-    return object->session != 0 && object->token == token && object->is_private;
-}
-
 void km_login_ended(struct km_token_entry *token)
 {
+    struct km_object_entry *next;
+
     km_login_drop(token);
-    km_object_entry_drop_if(is_private_session_object, token);
+    for (struct km_object_entry *object = objects.with_session; object; object = next) {
+        next = object->next;
+        if (object->token == token && object->is_private)
+            km_object_entry_drop(object);
+    }
 }
 
 /* --- searches --- */
@@ -199,10 +213,9 @@ void km_find_end(struct km_find *find)
 
 CK_RV km_find_add(struct km_find *find, CK_OBJECT_HANDLE handle)
 {
-    CK_OBJECT_HANDLE *grown;
-
     if (find->n_handles % 64 == 0) {
-        grown = reallocarray(find->handles, find->n_handles + 64, sizeof(CK_OBJECT_HANDLE));
+        CK_OBJECT_HANDLE *grown =
+            reallocarray(find->handles, find->n_handles + 64, sizeof(CK_OBJECT_HANDLE));
         KM_REQUIRE(grown, CKR_HOST_MEMORY);
         find->handles = grown;
     }
@@ -327,7 +340,11 @@ void km_session_close(struct km_session *session)
     if (session->has_objects)
         drop_session_objects(session->handle);
 
-    km_token_entry_remove_session(session->token, session->flags & CKF_RW_SESSION);
+    if (session->flags & CKF_RW_SESSION)
+        session->token->n_read_write--;
+    if (--session->token->n_sessions == 0) /* closing a token's last session logs out */
+        km_login_drop(session->token);
+
     if (session->refs == 0)
         free_session(session);
 }
@@ -345,18 +362,15 @@ void km_session_close_all(const struct km_token_entry *token)
 
 CK_RV km_session_enter(CK_SESSION_HANDLE handle, struct km_session **ret)
 {
-    struct km_session *session;
-    bool is_ready;
-
     km_module_lock();
-    session = km_session_get(handle);
-    is_ready = session && attach_operations(session);
+    struct km_session *session = km_session_get(handle);
+    bool is_ready = session && attach_operations(session);
     if (is_ready)
         session->refs++;
-
     km_module_unlock();
-    if (!is_ready)
-        return !session ? CKR_SESSION_HANDLE_INVALID : CKR_HOST_MEMORY;
+
+    KM_REQUIRE(session, CKR_SESSION_HANDLE_INVALID);
+    KM_REQUIRE(is_ready, CKR_HOST_MEMORY);
 
     km_fork_barrier_lock(&session->lock);
     session->is_busy = true;
@@ -378,15 +392,15 @@ void km_session_leave(struct km_session **ref)
 
     session->is_busy = false;
     pthread_mutex_unlock(&session->lock);
-    km_module_lock();
-    if (--session->refs == 0) {
-        if (session->is_closed)
-            free_session(session);
-        else
-            release_operations(session);
-    }
 
-    km_module_unlock();
+    KM_MODULE_LOCK_GUARD();
+    if (--session->refs > 0)
+        return;
+
+    if (session->is_closed)
+        free_session(session);
+    else
+        release_operations(session);
 }
 
 CK_STATE km_session_state(const struct km_session *session)

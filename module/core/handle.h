@@ -17,8 +17,7 @@
 /* The number of token objects whose attributes are cached. */
 #define KM_CACHED_OBJECTS_MAX 4096
 
-/* How long a server's confirmation of a token's version, or of an object's existence, is trusted.
- */
+/* How long the module trusts a server's report of a token's version or an object's existence. */
 #define KM_CACHE_VALID_MS 1000
 
 /* The owning session of the objects that every token has (fixed_object.h). */
@@ -48,31 +47,34 @@ struct km_object_entry {
     struct km_object_entry *next;
 };
 
+struct km_session;
+
 /* Returns the handle of the object in `cached`, issuing one if the object has none, and stores a
- * new reference to `cached`. `session` is 0 for a token object. Returns CK_INVALID_HANDLE if out of
- * memory. */
-CK_OBJECT_HANDLE km_object_entry_put(struct km_token_entry *token, CK_SESSION_HANDLE session,
-                                     struct km_cached_object *cached);
+ * new reference to `cached`. `owner` is the handle of `session`, KM_SESSION_FIXED, or 0 for a token
+ * object. Takes the module lock. Errors: CKR_HOST_MEMORY. */
+CK_RV km_object_entry_put(struct km_session *session, CK_SESSION_HANDLE owner,
+                          struct km_cached_object *cached, CK_OBJECT_HANDLE *ret);
 
 /* Returns the entry for `handle`, or NULL. It is valid until the module lock is released. */
 struct km_object_entry *km_object_entry_get(CK_OBJECT_HANDLE handle);
 
-/* Returns the token object that `handle` is or was copied from, or CK_INVALID_HANDLE. */
+/* Returns `handle` for a token object, the original's handle for a session copy of a token object,
+ * and otherwise CK_INVALID_HANDLE. */
 CK_OBJECT_HANDLE km_object_entry_original(CK_OBJECT_HANDLE handle);
 
 /* As km_object_entry_get, but by token and object id. */
 struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token,
                                               const uint8_t id[KM_ID_LEN]);
 
-/* Replaces the entry's attributes with a new reference to `cached`, which may be NULL. */
-void km_object_entry_set_cached(struct km_object_entry *object, struct km_cached_object *cached);
+/* Replaces the attributes of `handle`, if it is still valid, with a new reference to `cached`.
+ * Takes the module lock. */
+void km_object_entry_update(CK_OBJECT_HANDLE handle, struct km_cached_object *cached);
 
-/* Frees the entry, which makes its handle invalid. */
+/* Frees the entry, which makes its handle invalid. `object` may be NULL. */
 void km_object_entry_drop(struct km_object_entry *object);
 
-/* Drops every entry for which `matches` returns true. */
-void km_object_entry_drop_if(bool (*matches)(const struct km_object_entry *object, const void *arg),
-                             const void *arg);
+/* Drops the entries of `token`, or of every token if `token` is NULL. */
+void km_object_entry_drop_all(const struct km_token_entry *token, bool only_private);
 
 /* Calls `each`, which must not drop entries, for every session object of `token`, or of every token
  * if `token` is NULL. Fixed objects are left out. */
@@ -142,8 +144,7 @@ struct km_session *km_session_new(struct km_token_entry *token, CK_FLAGS flags);
  * session's lock. */
 uint64_t km_session_export_id(struct km_session *session);
 
-/* Notes that the application has received an exported value. The caller holds the session's lock.
- */
+/* Records that the application has received an exported value. Needs the session's lock. */
 void km_session_end_export(struct km_session *session);
 
 /* Returns the session for `handle`, or NULL. It is valid until the module lock is released. */

@@ -22,8 +22,7 @@ CK_RV km_input_key_init(struct km_session *session, CK_OBJECT_HANDLE handle, CK_
     KM_REQUIRE(ret->cached->key_type != KM_KEY_TYPE_ANY, invalid);
 
     /* The server sees only the original key, so the restrictions of an alias are enforced here. */
-    if (ret->cached->is_alias &&
-        !km_attr_bool(ret->cached->object->attrs, ret->cached->object->n_attrs, needs, false))
+    if (ret->cached->is_alias && !km_cached_bool(ret->cached, needs, false))
         return needs == CKA_EXTRACTABLE ? CKR_KEY_UNEXTRACTABLE : CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     ret->key = km_remote_key(ret->cached);

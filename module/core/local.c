@@ -12,6 +12,7 @@
 #include "common/crypto/rsa.h"
 #include "common/crypto/signature.h"
 #include "common/pkcs11/attr.h"
+#include "common/util/openssl_cleanup.h"
 #include "module/core/check.h"
 
 #include <openssl/err.h>
@@ -46,23 +47,18 @@ OSSL_LIB_CTX *km_local_context(void)
 
 const struct km_symmetric *km_local_symmetric(void)
 {
+    /* Few applications need the ciphers, so they are fetched on first use. */
     static struct km_symmetric ciphers;
-
-    /* Protected by the module lock. Few applications need the ciphers, so they are fetched on
-     * first use. */
     static bool is_open;
-    bool is_ready;
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     if (!is_open) {
         is_open = km_symmetric_open(libctx, &ciphers);
         if (!is_open)
             km_symmetric_close(&ciphers);
     }
 
-    is_ready = is_open;
-    km_module_unlock();
-    return is_ready ? &ciphers : NULL;
+    return is_open ? &ciphers : NULL;
 }
 
 bool km_local_computes(const struct km_mech *mech, enum km_operation_kind kind)
@@ -81,15 +77,11 @@ static const EVP_MD *find_md(const char *name)
 
 CK_RV km_local_digest(const char *md, EVP_MD_CTX **ret)
 {
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
     KM_REQUIRE(ctx, CKR_HOST_MEMORY);
-    if (EVP_DigestInit_ex2(ctx, find_md(md), NULL) != 1) {
-        EVP_MD_CTX_free(ctx);
-        return CKR_FUNCTION_FAILED;
-    }
-
-    *ret = ctx;
+    KM_REQUIRE(EVP_DigestInit_ex2(ctx, find_md(md), NULL) == 1, CKR_FUNCTION_FAILED);
+    *ret = KM_TAKE(ctx);
     return CKR_OK;
 }
 
@@ -103,34 +95,23 @@ size_t km_local_digest_len(const char *md)
     return (size_t)EVP_MD_get_size(find_md(md));
 }
 
-struct attrs {
-    Kmw__Attr *const *attrs;
-    size_t n;
-};
-
 static const ProtobufCBinaryData *get_attr(const void *object, CK_ATTRIBUTE_TYPE type)
 {
-    const struct attrs *list = object;
-    const Kmw__Attr *attr = km_attr_find(list->attrs, list->n, type);
-
-    return attr ? &attr->value : NULL;
+    return km_attr_value_of(object, type);
 }
 
-CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret,
-                             struct km_error *error)
+CK_RV km_local_public_key(const Kmw__Object *object, EVP_PKEY **ret, struct km_error *error)
 {
-    const struct attrs list = {attrs, n};
-    CK_KEY_TYPE type = km_attr_ulong(attrs, n, CKA_KEY_TYPE, KM_KEY_TYPE_ANY);
+    CK_KEY_TYPE type = km_attr_ulong(object->attrs, object->n_attrs, CKA_KEY_TYPE, KM_KEY_TYPE_ANY);
 
-    return km_pubkey_build(libctx, type, &(struct km_attr_source){get_attr, &list}, ret, error);
+    return km_pubkey_build(libctx, type, &(struct km_attr_source){get_attr, object}, ret, error);
 }
 
 size_t km_local_block_len(const struct km_operation *op)
 {
-    if (km_key_type_is_asymmetric(op->mech->key_type)) {
-        const struct attrs list = {op->key->object->attrs, op->key->object->n_attrs};
-        return km_pubkey_block_len(op->key->key_type, &(struct km_attr_source){get_attr, &list});
-    }
+    if (km_key_type_is_asymmetric(op->mech->key_type))
+        return km_pubkey_block_len(op->key->key_type,
+                                   &(struct km_attr_source){get_attr, op->key->object});
 
     if (op->mech->param == KM_MP_MAC_LEN)
         return op->param->mac_len;
@@ -142,19 +123,11 @@ size_t km_local_block_len(const struct km_operation *op)
 
 CK_RV km_local_check_param(const struct km_operation *op)
 {
-    const struct attrs list = {op->key->object->attrs, op->key->object->n_attrs};
-    const struct km_param_set *param_set =
-        km_param_set_of_object(op->key->key_type, &(struct km_attr_source){get_attr, &list});
+    const struct km_attr_source key = {get_attr, op->key->object};
+    const struct km_param_set *param_set = km_param_set_of_object(op->key->key_type, &key);
 
     return param_set ? km_signature_check_param(param_set, op->mech, op->param)
                      : CKR_KEY_TYPE_INCONSISTENT;
-}
-
-CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret)
-{
-    CK_RV rv = km_local_public_key_of(cached->object->attrs, cached->object->n_attrs, ret, NULL);
-
-    return rv == CKR_OK ? CKR_OK : CKR_KEY_TYPE_INCONSISTENT;
 }
 
 CK_RV km_local_public_key_info(EVP_PKEY *key, uint8_t **ret, size_t *ret_len)
@@ -191,137 +164,102 @@ static bool set_padding(EVP_PKEY_CTX *ctx, const struct km_operation *op)
 static CK_RV check_verify_lens(const struct km_operation *op, size_t len, size_t signature_len)
 {
     size_t hash_len = 0;
-    size_t block_len = km_local_block_len(op);
 
     if (op->mech->scheme != KM_MS_ECDSA) /* km_ecdsa_verify checks the length */
-        KM_REQUIRE(signature_len == block_len, CKR_SIGNATURE_LEN_RANGE);
-    if (op->mech->scheme == KM_MS_RAW)
-        KM_REQUIRE(len <= block_len, CKR_DATA_LEN_RANGE);
+        KM_REQUIRE(signature_len == km_local_block_len(op), CKR_SIGNATURE_LEN_RANGE);
     if (op->mech->scheme == KM_MS_PSS)
         KM_REQUIRE(km_mech_md(op->param->hash, &hash_len) && len == hash_len, CKR_DATA_LEN_RANGE);
     return CKR_OK;
 }
 
-/* For CKM_RSA_X_509, returns a malloc'ed copy of `data` that is left-padded with zeros to the
- * size of the modulus. For other mechanisms it leaves `*ret` unchanged. */
-static CK_RV pad_raw_input(const struct km_operation *op, const uint8_t *data, size_t len,
-                           uint8_t **ret)
+/* Copies `data` to `ret`, which must be empty and afterwards has memory even for 0 bytes. For
+ * CKM_RSA_X_509, the copy is left-padded with zeros to the size of the modulus. */
+static CK_RV copy_input(const struct km_operation *op, const uint8_t *data, size_t len,
+                        struct km_buffer *ret)
 {
-    size_t block_len = km_local_block_len(op);
+    size_t padded_len = op->mech->scheme == KM_MS_RAW ? km_local_block_len(op) : len;
 
-    if (op->mech->scheme != KM_MS_RAW)
-        return CKR_OK;
+    KM_REQUIRE(len <= padded_len, CKR_DATA_LEN_RANGE);
+    KM_TRY(km_buffer_reserve(ret, padded_len + 1));
+    ret->len = padded_len - len;
+    memset(ret->data, 0, ret->len);
+    return km_buffer_add(ret, data, len, SIZE_MAX);
+}
 
-    KM_REQUIRE(len <= block_len, CKR_DATA_LEN_RANGE);
-    *ret = calloc(1, block_len + 1);
-    KM_REQUIRE(*ret, CKR_HOST_MEMORY);
-    if (len > 0)
-        memcpy(*ret + block_len - len, data, len);
-    return CKR_OK;
+/* Returns `rv` after clearing OpenSSL's error queue, which the application may share. */
+static CK_RV clear_errors(CK_RV rv)
+{
+    ERR_clear_error();
+    return rv;
 }
 
 CK_RV km_local_verify(const struct km_operation *op, const uint8_t *data, size_t len,
                       const uint8_t *signature, size_t signature_len)
 {
-    EVP_PKEY_CTX *ctx = NULL;
-    uint8_t *number = NULL;
-    CK_RV rv = CKR_SIGNATURE_INVALID;
+    KM_CLEANUP(km_buffer_free) struct km_buffer input = {0};
+    enum km_mech_scheme scheme = op->mech->scheme;
 
     KM_TRY(check_verify_lens(op, len, signature_len));
-    if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
+    if (scheme == KM_MS_MESSAGE || scheme == KM_MS_PREHASH)
         return km_signature_verify(libctx, op->public_key, km_param_set_of_pkey(op->public_key),
                                    op->mech, op->param, data, len, signature, signature_len);
 
-    KM_TRY(pad_raw_input(op, data, len, &number));
-    if (number) {
-        data = number;
-        len = km_local_block_len(op);
-    }
+    KM_TRY(copy_input(op, data, len, &input));
 
-    if (!data)
-        data = (const uint8_t *)"";
+    KM_CLEANUP(km_pkey_ctx_freep)
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
+    if (!ctx || EVP_PKEY_verify_init(ctx) != 1)
+        return clear_errors(CKR_SIGNATURE_INVALID);
+    if (scheme == KM_MS_ECDSA)
+        return clear_errors(km_ecdsa_verify(ctx, km_local_block_len(op) / 2, input.data, input.len,
+                                            signature, signature_len));
 
-    ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
-    if (ctx && EVP_PKEY_verify_init(ctx) == 1) {
-        if (op->mech->scheme == KM_MS_ECDSA)
-            rv = km_ecdsa_verify(ctx, km_local_block_len(op) / 2, data, len, signature,
-                                 signature_len);
-        else if (set_padding(ctx, op) &&
-                 km_rsa_verify(ctx, op->mech->scheme, data, len, signature, signature_len))
-            rv = CKR_OK;
-    }
-
-    free(number);
-    EVP_PKEY_CTX_free(ctx);
-    ERR_clear_error();
-    return rv;
+    bool is_valid = set_padding(ctx, op) &&
+                    km_rsa_verify(ctx, scheme, input.data, input.len, signature, signature_len);
+    return clear_errors(is_valid ? CKR_OK : CKR_SIGNATURE_INVALID);
 }
 
 CK_RV km_local_recover(const struct km_operation *op, const uint8_t *signature, size_t len,
                        struct km_buffer *ret)
 {
+    KM_CLEANUP(km_pkey_ctx_freep)
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
     size_t out_len = km_local_block_len(op);
-    uint8_t *out = malloc(out_len + 1);
-    CK_RV rv = CKR_HOST_MEMORY;
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(out_len + 1);
 
     if (!ctx || !out)
-        goto out;
-
+        return clear_errors(CKR_HOST_MEMORY);
     if (EVP_PKEY_verify_recover_init(ctx) == 1 && set_padding(ctx, op) &&
         EVP_PKEY_verify_recover(ctx, out, &out_len, signature, len) == 1)
-        rv = km_buffer_add(ret, out, out_len, SIZE_MAX);
-    else /* some versions of OpenSSL cannot recover empty data */
-        rv = km_local_verify(op, NULL, 0, signature, len);
+        return clear_errors(km_buffer_add(ret, out, out_len, SIZE_MAX));
 
-out:
-    free(out);
-    EVP_PKEY_CTX_free(ctx);
-    ERR_clear_error();
-    return rv;
+    /* Some versions of OpenSSL cannot recover empty data, so check for its signature. */
+    return clear_errors(km_local_verify(op, NULL, 0, signature, len));
 }
 
 CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_t len,
                        struct km_buffer *ret)
 {
+    KM_CLEANUP(km_buffer_free) struct km_buffer input = {0};
+
+    KM_TRY(copy_input(op, data, len, &input));
+
+    KM_CLEANUP(km_pkey_ctx_freep)
     EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(libctx, op->public_key, NULL);
     size_t out_len = km_local_block_len(op);
-    uint8_t *out = malloc(out_len + 1);
-    uint8_t *number = NULL;
-    CK_RV rv = CKR_HOST_MEMORY;
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(out_len + 1);
 
     if (!ctx || !out)
-        goto out;
-
-    rv = pad_raw_input(op, data, len, &number);
-    if (rv != CKR_OK)
-        goto out;
-    if (number) {
-        data = number;
-        len = out_len;
-    }
-
-    rv = CKR_FUNCTION_FAILED;
-    if (EVP_PKEY_encrypt_init(ctx) != 1 || !set_padding(ctx, op))
-        goto out;
-    if (km_rsa_set_label(ctx, &op->param->label) != CKR_OK)
-        goto out;
+        return clear_errors(CKR_HOST_MEMORY);
+    if (EVP_PKEY_encrypt_init(ctx) != 1 || !set_padding(ctx, op) ||
+        km_rsa_set_label(ctx, &op->param->label) != CKR_OK)
+        return clear_errors(CKR_FUNCTION_FAILED);
 
     /* Raw RSA fails if the input is not less than the modulus, padded RSA if it is too long. */
-    rv = number ? CKR_DATA_INVALID : CKR_DATA_LEN_RANGE;
-    if (EVP_PKEY_encrypt(ctx, out, &out_len, data ? data : (const uint8_t *)"", len) != 1)
-        goto out;
+    if (EVP_PKEY_encrypt(ctx, out, &out_len, input.data, input.len) != 1)
+        return clear_errors(op->mech->scheme == KM_MS_RAW ? CKR_DATA_INVALID : CKR_DATA_LEN_RANGE);
 
-    rv = km_buffer_add(ret, out, out_len, SIZE_MAX);
-
-out:
-    if (number)
-        km_wipe(number, km_local_block_len(op));
-    free(number);
-    free(out);
-    EVP_PKEY_CTX_free(ctx);
-    ERR_clear_error();
-    return rv;
+    return clear_errors(km_buffer_add(ret, out, out_len, SIZE_MAX));
 }
 
 bool km_local_random(uint8_t *ret, size_t len)

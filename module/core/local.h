@@ -43,12 +43,8 @@ size_t km_local_block_len(const struct km_operation *op);
 CK_RV km_local_check_param(const struct km_operation *op);
 
 /* Builds the public key of a CKO_PUBLIC_KEY object. The caller frees `*ret` with EVP_PKEY_free.
- * Errors: CKR_KEY_TYPE_INCONSISTENT. */
-CK_RV km_local_public_key(const struct km_cached_object *cached, EVP_PKEY **ret);
-
-/* The same from a list of attributes. Errors: as km_pubkey_build. */
-CK_RV km_local_public_key_of(Kmw__Attr *const *attrs, size_t n, EVP_PKEY **ret,
-                             struct km_error *error);
+ * Errors: as km_pubkey_build. */
+CK_RV km_local_public_key(const Kmw__Object *object, EVP_PKEY **ret, struct km_error *error);
 
 /* Encodes `key` as a DER SubjectPublicKeyInfo, which the caller frees. Errors: CKR_HOST_MEMORY,
  * CKR_FUNCTION_FAILED. */

@@ -18,6 +18,12 @@ void km_module_unlock(void)
     pthread_mutex_unlock(&lock);
 }
 
+void km_module_unlockp(const int *guard)
+{
+    (void)guard;
+    km_module_unlock();
+}
+
 void km_module_lock_after_fork(void)
 {
     lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;

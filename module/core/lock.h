@@ -13,6 +13,14 @@ void km_module_lock(void);
 /* Releases the module lock. */
 void km_module_unlock(void);
 
+/* For KM_MODULE_LOCK_GUARD. */
+void km_module_unlockp(const int *guard);
+
+/* Acquires the module lock, and releases it when the enclosing block ends. */
+#define KM_MODULE_LOCK_GUARD() \
+    km_module_lock();          \
+    __attribute__((cleanup(km_module_unlockp), unused)) int module_lock_guard = 0
+
 /* Reinitializes the lock in a forked child, before any other thread of the child uses it. */
 void km_module_lock_after_fork(void);
 

@@ -20,23 +20,10 @@ CK_RV km_mechanism_explain(const struct km_mech *mech, CK_RV rv);
 CK_RV km_mechanism_read(const struct km_mech *mech, const CK_MECHANISM *mechanism,
                         Kmw__Mechanism **ret);
 
-/* Stores a malloc'ed copy of `data` in `to`, which must be empty. False if out of memory. */
-bool km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len);
+/* Stores a malloc'ed copy of `data` in `to`, which must be empty. Errors: CKR_HOST_MEMORY. */
+CK_RV km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len);
 
-/* Validates the parameter structure at `p` and copies its content into `param`. Errors:
- * CKR_MECHANISM_PARAM_INVALID, CKR_HOST_MEMORY. */
-typedef CK_RV km_param_reader(const struct km_mech *mech, const void *p, Kmw__Mechanism *param);
-
-/* The readers in mechanism_derive.c, for the table in mechanism.c. */
-km_param_reader km_read_oaep;
-km_param_reader km_read_ecdh;
-km_param_reader km_read_hkdf;
-km_param_reader km_read_sp800;
-km_param_reader km_read_sp800_feedback;
-km_param_reader km_read_pbkdf2;
-km_param_reader km_read_string;
-km_param_reader km_read_cbc_data;
-km_param_reader km_read_bit;
-km_param_reader km_read_rsa_aes;
+/* Checks the lengths, in bytes, in a parameter of CCM. Errors: CKR_MECHANISM_PARAM_INVALID. */
+CK_RV km_param_check_ccm(CK_ULONG nonce_len, CK_ULONG mac_len, CK_ULONG data_len);
 
 #endif

@@ -39,14 +39,7 @@ static CK_RV read_ccm(const void *p, struct km_message_param *ret)
 {
     const CK_CCM_MESSAGE_PARAMS *ccm = p;
 
-    KM_REQUIRE(ccm->ulMACLen >= 4 && ccm->ulMACLen <= 16 && ccm->ulMACLen % 2 == 0,
-               CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(ccm->ulNonceLen >= 7 && ccm->ulNonceLen <= 13, CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(ccm->ulDataLen <= KM_BUFFERED_MAX, CKR_MECHANISM_PARAM_INVALID);
-
-    /* The data length must fit in 15 - ulNonceLen bytes (RFC 3610 2.1). */
-    KM_REQUIRE(ccm->ulDataLen >> (8 * (15 - ccm->ulNonceLen) - 1) >> 1 == 0,
-               CKR_MECHANISM_PARAM_INVALID);
+    KM_TRY(km_param_check_ccm(ccm->ulNonceLen, ccm->ulMACLen, ccm->ulDataLen));
     *ret = (struct km_message_param){.iv = ccm->pNonce,
                                      .iv_len = ccm->ulNonceLen,
                                      .fixed_bits = ccm->ulNonceFixedBits,
@@ -106,10 +99,9 @@ CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK
 {
     const struct reader *reader = find_reader(op->mech->type);
 
-    KM_REQUIRE(reader && param && param_len == reader->len, CKR_MECHANISM_PARAM_INVALID);
-    KM_TRY(reader->read(param, ret));
-    KM_REQUIRE(ret->iv && ret->tag, CKR_MECHANISM_PARAM_INVALID);
-    return CKR_OK;
+    bool is_valid = reader && param && param_len == reader->len &&
+                    reader->read(param, ret) == CKR_OK && ret->iv && ret->tag;
+    return is_valid ? CKR_OK : km_mechanism_explain(op->mech, CKR_MECHANISM_PARAM_INVALID);
 }
 
 /* --- IV generation --- */
@@ -192,7 +184,6 @@ CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_
                                bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
                                Kmw__Mechanism **ret)
 {
-    Kmw__Mechanism *mechanism;
     uint8_t iv[IV_MAX];
 
     KM_REQUIRE_BYTES(aad, aad_len);
@@ -203,18 +194,14 @@ CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_
         KM_TRY(generate(op, param, iv));
     }
 
-    mechanism = malloc(sizeof(*mechanism));
+    KM_CLEANUP(km_message_freep) Kmw__Mechanism *mechanism = malloc(sizeof(*mechanism));
     KM_REQUIRE(mechanism, CKR_HOST_MEMORY);
     kmw__mechanism__init(mechanism);
     mechanism->type = op->mech->type;
     mechanism->tag_bits = (uint32_t)param->tag_len * 8;
     mechanism->data_len = param->data_len;
-    if (!km_param_bytes(&mechanism->iv, iv, param->iv_len) ||
-        !km_param_bytes(&mechanism->aad, aad, aad_len)) {
-        kmw__mechanism__free_unpacked(mechanism, NULL);
-        return CKR_HOST_MEMORY;
-    }
-
-    *ret = mechanism;
+    KM_TRY(km_param_bytes(&mechanism->iv, iv, param->iv_len));
+    KM_TRY(km_param_bytes(&mechanism->aad, aad, aad_len));
+    *ret = KM_TAKE(mechanism);
     return CKR_OK;
 }

@@ -47,13 +47,6 @@ void km_operation_end(struct km_operation *op)
     *op = (struct km_operation){.kind = kind};
 }
 
-void km_operation_cancel(struct km_operation operations[KM_OPERATIONS], CK_FLAGS flags)
-{
-    for (int i = 0; i < KM_OPERATIONS; i++)
-        if (flags & km_operation_rows[i].flag)
-            km_operation_end(&operations[i]);
-}
-
 CK_RV km_operation_complete_call(struct km_operation *op, CK_RV rv, bool stays_active)
 {
     if (rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && stays_active))
@@ -88,6 +81,7 @@ CK_RV km_copy_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_l
 
 CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len)
 {
+    KM_REQUIRE_BYTES(data, len);
     if (!op->digest)
         return km_buffer_add(&op->text, data, len, KM_BUFFERED_MAX);
     if (len > 0 && EVP_DigestUpdate(op->digest, data, len) != 1)
@@ -98,24 +92,30 @@ CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len)
 
 CK_RV km_message_update(struct km_operation *op, const uint8_t *part, CK_ULONG len)
 {
-    CK_RV rv = CKR_ARGUMENTS_BAD;
-
     op->is_multipart = true;
-    if (part || len == 0)
-        rv = km_message_add(op, part, len);
-    return km_operation_complete_call(op, rv, true);
+    return km_operation_complete_call(op, km_message_add(op, part, len), true /* stays_active */);
 }
 
-CK_RV km_message_reset(struct km_operation *op)
+CK_RV km_message_end(struct km_operation *op, CK_RV rv)
 {
+    /* For a cipher, the parameter belongs to the message. */
+    if (op->kind == KM_OP_MESSAGE_ENCRYPT || op->kind == KM_OP_MESSAGE_DECRYPT)
+        kmw__mechanism__free_unpacked(KM_TAKE(op->param), NULL);
+
     km_buffer_free(&op->text);
     km_secret_free(&op->pin);
     op->has_pin = false;
     op->is_multipart = false;
     op->is_in_message = false;
-    if (op->digest && EVP_DigestInit_ex2(op->digest, NULL, NULL) != 1)
-        return CKR_FUNCTION_FAILED;
 
+    bool is_reset = !op->digest || EVP_DigestInit_ex2(op->digest, NULL, NULL) == 1;
+    return rv == CKR_OK && !is_reset ? CKR_FUNCTION_FAILED : rv;
+}
+
+CK_RV km_operation_end_messages(struct km_operation *op)
+{
+    KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
+    km_operation_end(op);
     return CKR_OK;
 }
 

@@ -62,7 +62,7 @@ struct km_operation {
     Kmw__Mechanism *param;        /* its IV advances with each part */
     struct km_cached_object *key; /* NULL for digests */
     EVP_PKEY *public_key;         /* set if the operation is computed locally */
-    CK_OBJECT_HANDLE token_key;   /* then: the token key whose state applies, or 0 */
+    CK_OBJECT_HANDLE token_key;   /* with public_key: the token key whose state applies, or 0 */
     EVP_MD_CTX *digest;           /* NULL unless the module hashes the input */
     uint64_t messages;            /* message-based: the number of counter IVs generated */
     struct km_buffer base;        /* message-based: the IV with which the counter is XORed */
@@ -88,9 +88,6 @@ CK_RV km_operation_check_single_part(const struct km_operation *op);
 /* Frees the operation's state and makes it inactive. */
 void km_operation_end(struct km_operation *op);
 
-/* Ends the operations that `flags` selects (CKF_ENCRYPT, CKF_MESSAGE_SIGN and so on). */
-void km_operation_cancel(struct km_operation operations[KM_OPERATIONS], CK_FLAGS flags);
-
 /* Returns `len` bytes to the application as PKCS#11 section 5.2 describes. Always sets
  * `*out_len`, and copies the data unless `out` is NULL. Errors: CKR_BUFFER_TOO_SMALL. */
 CK_RV km_copy_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_len);
@@ -98,11 +95,15 @@ CK_RV km_copy_out(const uint8_t *data, size_t len, CK_BYTE *out, CK_ULONG *out_l
 /* Implements an Update function that has no output. Ends the operation on failure. */
 CK_RV km_message_update(struct km_operation *op, const uint8_t *part, CK_ULONG len);
 
-/* Prepares a message-based operation for its next message. Errors: CKR_FUNCTION_FAILED. */
-CK_RV km_message_reset(struct km_operation *op);
+/* Ends the current message of a message-based operation. Returns `rv`, or CKR_FUNCTION_FAILED if
+ * `rv` is CKR_OK and the operation cannot be prepared for the next message. */
+CK_RV km_message_end(struct km_operation *op, CK_RV rv);
+
+/* Implements C_MessageSignFinal and the like. Errors: CKR_OPERATION_ACTIVE within a message. */
+CK_RV km_operation_end_messages(struct km_operation *op);
 
 /* Adds input to the digest, or to `text` if the module does not hash it. Errors:
- * CKR_DATA_LEN_RANGE, CKR_HOST_MEMORY, CKR_FUNCTION_FAILED. */
+ * CKR_ARGUMENTS_BAD, CKR_DATA_LEN_RANGE, CKR_HOST_MEMORY, CKR_FUNCTION_FAILED. */
 CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len);
 
 /* Returns the bytes to which the key is applied: the final digest or the buffered text. `*ret`

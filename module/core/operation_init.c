@@ -19,19 +19,9 @@
 
 #include <time.h>
 
-static bool is_mechanism_allowed(const struct km_cached_object *key, CK_MECHANISM_TYPE type)
-{
-    const Kmw__Attr *allowed =
-        km_attr_find(key->object->attrs, key->object->n_attrs, CKA_ALLOWED_MECHANISMS);
-
-    return km_attr_allows(allowed ? &allowed->value : NULL, type);
-}
-
 static CK_RV check_key(const struct km_operation_row *row, const struct km_mech *mech,
                        const struct km_cached_object *key)
 {
-    Kmw__Attr **attrs = key->object->attrs;
-    size_t n = key->object->n_attrs;
     bool is_pair = km_key_type_is_asymmetric(mech->key_type);
 
     KM_REQUIRE(key->class == CKO_PUBLIC_KEY || key->class == CKO_PRIVATE_KEY ||
@@ -40,23 +30,15 @@ static CK_RV check_key(const struct km_operation_row *row, const struct km_mech 
     if (!km_mech_accepts_key_type(mech, key->key_type) || (is_pair && key->class != row->key_class))
         return KM_REFUSAL(CKR_KEY_TYPE_INCONSISTENT,
                           "%s needs a key of another type or class for this function", mech->name);
-    if (!km_attr_bool(attrs, n, row->usage, false))
+    if (!km_cached_bool(key, row->usage, false))
         return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
                           "the key lacks %s; create a key whose template sets it",
                           km_attr_name(row->usage));
-    if (!is_mechanism_allowed(key, mech->type))
+    if (!km_attr_allows(km_attr_value_of(key->object, CKA_ALLOWED_MECHANISMS), mech->type))
         return KM_REFUSAL(CKR_MECHANISM_INVALID, "%s is not among the key's CKA_ALLOWED_MECHANISMS",
                           mech->name);
 
     return CKR_OK;
-}
-
-static const ProtobufCBinaryData *date_of(const struct km_cached_object *key,
-                                          CK_ATTRIBUTE_TYPE type)
-{
-    const Kmw__Attr *attr = km_attr_find(key->object->attrs, key->object->n_attrs, type);
-
-    return attr ? &attr->value : NULL;
 }
 
 /* Checks CKA_START_DATE and CKA_END_DATE. */
@@ -65,13 +47,14 @@ static bool is_within_validity_period(const struct km_cached_object *key,
 {
     bool applies_protection = kind == KM_OP_ENCRYPT || kind == KM_OP_SIGN;
 
-    return km_attr_is_within_dates(date_of(key, CKA_START_DATE), date_of(key, CKA_END_DATE),
+    return km_attr_is_within_dates(km_attr_value_of(key->object, CKA_START_DATE),
+                                   km_attr_value_of(key->object, CKA_END_DATE),
                                    (uint64_t)time(NULL) * 1000, applies_protection);
 }
 
 CK_RV km_operation_check_state(struct km_session *session, const struct km_operation *op)
 {
-    struct km_cached_object *key = NULL;
+    KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *key = NULL;
 
     if (op->token_key == CK_INVALID_HANDLE)
         return CKR_OK;
@@ -87,7 +70,6 @@ CK_RV km_operation_check_state(struct km_session *session, const struct km_opera
     if (!is_allowed)
         km_log(KM_LOG_WARN, "the key is %s",
                key->object->state == KMW__KEY_STATE__KEY_SUSPENDED ? "suspended" : "revoked");
-    km_cached_object_unref(key);
     return is_allowed ? CKR_OK : CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
@@ -128,24 +110,21 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
                      const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE handle)
 {
     const struct km_operation_row *row = &km_operation_rows[op->kind];
-    bool is_local;
     bool is_signature = row->base_kind == KM_OP_SIGN || row->base_kind == KM_OP_VERIFY;
-    CK_RV rv;
 
     KM_TRY(km_mechanism_find(mechanism, row->flag, &op->mech));
     if (op->kind == KM_OP_DIGEST)
         return km_local_digest(op->mech->md, &op->digest);
 
-    is_local = km_local_computes(op->mech, row->base_kind);
+    bool is_local = km_local_computes(op->mech, row->base_kind);
     if (!is_local)
         KM_TRY(require_support(op->mech, row->flag));
-    rv = km_remote_get_object(session, handle, !is_local, &op->key);
+    CK_RV rv = km_remote_get_object(session, handle, !is_local /* may_be_stale */, &op->key);
     KM_REQUIRE(rv != CKR_OBJECT_HANDLE_INVALID, CKR_KEY_HANDLE_INVALID);
     KM_TRY(rv);
     KM_TRY(check_key(row, op->mech, op->key));
     KM_TRY(prepare_param(op, mechanism));
-    op->needs_pin = km_attr_bool(op->key->object->attrs, op->key->object->n_attrs,
-                                 CKA_ALWAYS_AUTHENTICATE, false);
+    op->needs_pin = km_cached_bool(op->key, CKA_ALWAYS_AUTHENTICATE, false);
     if (is_local && !is_within_validity_period(op->key, row->base_kind))
         return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
                           "today is outside the key's CKA_START_DATE and CKA_END_DATE");
@@ -155,7 +134,8 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
         km_module_unlock();
 
         KM_TRY(km_operation_check_state(session, op));
-        KM_TRY(km_local_public_key(op->key, &op->public_key));
+        KM_REQUIRE(km_local_public_key(op->key->object, &op->public_key, NULL) == CKR_OK,
+                   CKR_KEY_TYPE_INCONSISTENT);
     }
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
         KM_TRY(km_mechanism_explain(op->mech, km_local_check_param(op)));

@@ -9,7 +9,6 @@
  */
 #include "config.h"
 
-#include "common/util/try.h"
 #include "module/core/process.h"
 
 #include "common/util/clock.h"
@@ -17,6 +16,7 @@
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "module/core/bulk.h"
 #include "module/core/handle.h"
 #include "module/core/local.h"
@@ -159,9 +159,7 @@ static enum km_err load_conf(const char *path, struct km_error *error)
     struct km_client *client = NULL;
     uint64_t stamp = km_file_stamp(path);
 
-    enum km_err err = km_client_conf_read(path, &conf, error);
-    if (err)
-        return err;
+    KM_TRY(km_client_conf_read(path, &conf, error));
 
     const char *log = conf.log ? conf.log : "stderr"; /* the client takes it over */
     int log_level = conf.log_level;
@@ -172,8 +170,7 @@ static enum km_err load_conf(const char *path, struct km_error *error)
 
     /* Open the log early the first time, so that it gets any error below. A configuration that
      * replaces another changes the log only once it has been accepted. */
-    if (!km_remote_client())
-        err = open_log(path, log, log_level, error);
+    enum km_err err = km_remote_client() ? KM_OK : open_log(path, log, log_level, error);
     if (!err)
         err = km_client_new(&conf, km_remote_client(), &client, error);
     if (!err)
@@ -247,33 +244,12 @@ static enum km_err configure(struct km_error *error)
     return KM_OK;
 }
 
-static bool is_any(const struct km_object_entry *object, const void *arg)
-{
-    (void)object;
-    (void)arg;
-    return true;
-}
-
 static void forget_sessions(void)
 {
     km_session_close_all(NULL);
-    km_object_entry_drop_if(is_any, NULL);
+    km_object_entry_drop_all(NULL, false /* only_private */);
     for (size_t i = 0; i < km_token_table.n_tokens; i++)
         km_login_drop(km_token_table.tokens[i]);
-}
-
-/* Between begin_start and end_start, no other thread initializes or finalizes the module. */
-static void begin_start(void)
-{
-    detect_fork();
-    km_fork_barrier_lock(&starting);
-    km_fork_barrier_enter();
-}
-
-static void end_start(void)
-{
-    km_fork_barrier_leave();
-    pthread_mutex_unlock(&starting);
 }
 
 static CK_RV start(void)
@@ -302,16 +278,6 @@ static CK_RV start(void)
     return CKR_OK;
 }
 
-CK_RV km_process_start(void)
-{
-    CK_RV rv;
-
-    begin_start();
-    rv = start();
-    end_start();
-    return rv;
-}
-
 static CK_RV stop(void)
 {
     if (!is_started)
@@ -331,14 +297,26 @@ static CK_RV stop(void)
     return CKR_OK;
 }
 
+/* Runs `step` while no other thread initializes or finalizes the module. */
+static CK_RV run_exclusively(CK_RV (*step)(void))
+{
+    detect_fork();
+    km_fork_barrier_lock(&starting);
+    km_fork_barrier_enter();
+    CK_RV rv = step();
+    km_fork_barrier_leave();
+    pthread_mutex_unlock(&starting);
+    return rv;
+}
+
+CK_RV km_process_start(void)
+{
+    return run_exclusively(start);
+}
+
 CK_RV km_process_stop(void)
 {
-    CK_RV rv;
-
-    begin_start();
-    rv = stop();
-    end_start();
-    return rv;
+    return run_exclusively(stop);
 }
 
 uint64_t km_process_started(void)

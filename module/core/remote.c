@@ -66,11 +66,6 @@ void km_remote_after_fork(void)
     changes.changed = (pthread_cond_t)PTHREAD_COND_INITIALIZER;
 }
 
-void km_reply_free(Kmw__Reply *reply)
-{
-    kmw__reply__free_unpacked(reply, NULL);
-}
-
 Kmw__Key km_remote_key(const struct km_cached_object *cached)
 {
     Kmw__Key key = KMW__KEY__INIT;
@@ -166,8 +161,7 @@ static CK_RV sanitize_rv(CK_RV rv)
 static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     n_calls++;
     enum km_err err = km_client_call(client, request, true /* retryable */, &reply);
@@ -180,25 +174,24 @@ static CK_RV send_request(struct km_token_entry *token, Kmw__Request *request,
         note_login_ended(token, request);
 
     /* The wrong role must not be mistaken for an expired registration. */
-    rv = reply->is_wrong_role && request->change ? CKR_TOKEN_WRITE_PROTECTED
-                                                 : sanitize_rv(reply->rv);
+    CK_RV rv = reply->is_wrong_role && request->change ? CKR_TOKEN_WRITE_PROTECTED
+                                                       : sanitize_rv(reply->rv);
     if (rv != CKR_OK && reply->reason && reply->reason[0] != '\0')
         km_log(level_of(reply, rv, request), "refused with %s: %s %s", KM_RV_NAME(rv),
                reply->reason,
                km_request_reference(request->id, reply->rule, (char[KM_REFERENCE_SIZE]){0}));
-    if (rv == CKR_OK && expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
+    KM_TRY(rv);
+
+    if (expected != KMW__REPLY__RESULT__NOT_SET && reply->result_case != expected) {
         km_log(KM_LOG_ERROR,
                "unexpected reply from a server: result type %d instead of %d (request %016" PRIx64
                ")",
                (int)reply->result_case, (int)expected, request->id);
-        rv = CKR_DEVICE_ERROR;
+        return CKR_DEVICE_ERROR;
     }
 
-    if (rv == CKR_OK)
-        *ret = reply;
-    else
-        km_reply_free(reply);
-    return rv;
+    *ret = KM_TAKE(reply);
+    return CKR_OK;
 }
 
 /* Sends `request` with the login's ticket, if there is one. The ticket is copied, so that no lock
@@ -207,7 +200,7 @@ static CK_RV send_with_ticket(struct km_token_entry *token, Kmw__Request *reques
                               Kmw__Reply__ResultCase expected, Kmw__Reply **ret,
                               bool *ret_is_replaced)
 {
-    struct km_buffer ticket = {0};
+    KM_CLEANUP(km_buffer_free) struct km_buffer ticket = {0};
     CK_RV rv;
 
     assert(token);
@@ -230,7 +223,6 @@ static CK_RV send_with_ticket(struct km_token_entry *token, Kmw__Request *reques
     }
 
     request->ticket = km_bytes(NULL, 0);
-    km_buffer_free(&ticket);
     return rv;
 }
 
@@ -246,14 +238,13 @@ static CK_RV send_logged_in(struct km_token_entry *token, Kmw__Request *request,
 
 /* --- changes --- */
 
-static CK_RV register_client(struct km_token_entry *token)
+static CK_RV register_client(void)
 {
     Kmw__ClientRegister op = KMW__CLIENT_REGISTER__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
+    CK_RV rv = send_request(NULL, &request, KMW__REPLY__RESULT_CLIENT_REGISTER, &reply);
 
-    rv = send_request(token, &request, KMW__REPLY__RESULT_CLIENT_REGISTER, &reply);
     pthread_mutex_lock(&changes.lock);
     changes.is_registering = false;
     if (rv == CKR_OK) {
@@ -271,7 +262,6 @@ static CK_RV register_client(struct km_token_entry *token)
 
     pthread_cond_broadcast(&changes.changed);
     pthread_mutex_unlock(&changes.lock);
-    km_reply_free(reply);
     return rv;
 }
 
@@ -305,7 +295,7 @@ static CK_RV begin_change(Kmw__Change *change)
         } else if (!is_registered()) {
             changes.is_registering = true;
             pthread_mutex_unlock(&changes.lock);
-            KM_TRY(register_client(NULL));
+            KM_TRY(register_client());
             pthread_mutex_lock(&changes.lock);
         } else if (changes.next - changes.acked > changes.window) {
             wait_for_change();
@@ -399,10 +389,8 @@ static bool may_change_flags(const struct km_token_entry *token, const Kmw__Requ
     if (rv != CKR_OK)
         return true;
 
-    km_module_lock();
-    bool had_wrong_pin = token->info && (token->info->flags & after_wrong_pin);
-    km_module_unlock();
-    return had_wrong_pin;
+    KM_MODULE_LOCK_GUARD();
+    return token->info && (token->info->flags & after_wrong_pin);
 }
 
 CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
@@ -428,22 +416,9 @@ CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret)
     return km_remote_call(NULL, &request, KM_REMOTE_NO_TICKET, KMW__REPLY__RESULT_TOKEN_LIST, ret);
 }
 
-/* Drops the handle of an object that a server reports as destroyed, or of a session object whose
- * ancestor was destroyed. */
-static void forget_object(struct km_token_entry *token, const struct km_cached_object *cached)
-{
-    struct km_object_entry *object;
-
-    km_module_lock();
-    object = km_object_entry_by_id(token, cached->object->id.data);
-    if (object)
-        km_object_entry_drop(object);
-    km_module_unlock();
-}
-
 CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const uint8_t *data,
-                    size_t len, bool is_digest, bool is_part, const uint8_t *signature,
-                    size_t signature_len, Kmw__Reply **ret)
+                    size_t len, bool is_part, const uint8_t *signature, size_t signature_len,
+                    struct km_buffer *ret)
 {
     static const Kmw__CryptoRequest__Operation operations[KM_OPERATIONS] = {
         [KM_OP_ENCRYPT] = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
@@ -455,14 +430,14 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
     Kmw__Key key = km_remote_key(op->key);
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     Kmw__Request request = km_request_of(&use.base);
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     KM_REQUIRE(!op->needs_pin || op->has_pin, CKR_USER_NOT_LOGGED_IN);
     use.operation = operations[km_operation_base_kind(op)];
     use.key = &key;
     use.mechanism = op->param;
     use.data = km_bytes(data, len);
-    use.data_is_digest = is_digest;
+    use.data_is_digest = op->digest != NULL;
     use.is_part = is_part;
     use.signature = km_bytes(signature, signature_len);
     if (op->has_pin) {
@@ -470,41 +445,34 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
         use.generation = op->pin_generation;
     }
 
-    request.timeout_ms =
-        op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA ? KM_SLOW_TIMEOUT_MS : 0;
+    if (op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA)
+        request.timeout_ms = KM_SLOW_TIMEOUT_MS;
     request.needs_hsm = op->key->object->needs_hsm;
-    rv = km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, ret);
-    if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_KEY_HANDLE_INVALID)
-        forget_object(session->token, op->key);
+
+    CK_RV rv =
+        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply);
+    if (rv == CKR_OBJECT_HANDLE_INVALID || rv == CKR_KEY_HANDLE_INVALID) {
+        /* The key was destroyed, or the key from which it descends, so drop its handle. */
+        KM_MODULE_LOCK_GUARD();
+        km_object_entry_drop(km_object_entry_by_id(session->token, op->key->object->id.data));
+        return CKR_KEY_HANDLE_INVALID;
+    }
+
     if (rv == CKR_PIN_EXPIRED) /* the PIN has changed since C_Login */
         return CKR_USER_NOT_LOGGED_IN;
+    KM_TRY(rv);
 
-    return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_KEY_HANDLE_INVALID : rv;
+    ProtobufCBinaryData *result = &reply->use->data;
+    km_buffer_free(ret);
+    *ret = (struct km_buffer){KM_TAKE(result->data), result->len, result->len};
+    return CKR_OK;
 }
 
-/* Takes the object from the reply to an ObjectGet and caches it under `handle`. */
-static CK_RV cache_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle, Kmw__Reply *reply,
-                          struct km_cached_object **ret)
+CK_RV km_remote_take_object(Kmw__Reply *reply, size_t i, struct km_cached_object **ret)
 {
-    struct km_object_entry *object;
-    struct km_cached_object *cached;
-
-    if (reply->objects->n_objects != 1 || reply->objects->objects[0]->id.len != KM_ID_LEN)
-        return CKR_DEVICE_ERROR;
-
-    cached = km_cached_object_new(reply->objects->objects[0], reply->token_version);
-    reply->objects->objects[0] = NULL;
-    if (!cached)
-        return CKR_HOST_MEMORY;
-
-    km_module_lock();
-    object = km_object_entry_get(handle);
-    if (object && object->token == token)
-        km_object_entry_set_cached(object, cached);
-
-    km_module_unlock();
-    *ret = cached;
-    return CKR_OK;
+    KM_REQUIRE(reply->objects->objects[i]->id.len == KM_ID_LEN, CKR_DEVICE_ERROR);
+    *ret = km_cached_object_new(KM_TAKE(reply->objects->objects[i]), reply->token_version);
+    return *ret ? CKR_OK : CKR_HOST_MEMORY;
 }
 
 static CK_RV fetch_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle,
@@ -513,26 +481,21 @@ static CK_RV fetch_object(struct km_token_entry *token, CK_OBJECT_HANDLE handle,
     Kmw__Key key = KMW__KEY__INIT;
     Kmw__ObjectGet op = KMW__OBJECT_GET__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    Kmw__Reply *reply = NULL;
-    struct km_object_entry *object;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     key.id = km_bytes(id, KM_ID_LEN);
     op.key = &key;
-    rv = km_remote_call(token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply);
-    if (rv == CKR_OK)
-        rv = cache_object(token, handle, reply, ret);
-
-    km_reply_free(reply);
+    CK_RV rv = km_remote_call(token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, &reply);
     if (rv == CKR_OBJECT_HANDLE_INVALID) {
-        km_module_lock();
-        object = km_object_entry_get(handle);
-        if (object)
-            km_object_entry_drop(object);
-        km_module_unlock();
+        KM_MODULE_LOCK_GUARD();
+        km_object_entry_drop(km_object_entry_get(handle));
     }
+    KM_TRY(rv);
 
-    return rv;
+    KM_REQUIRE(reply->objects->n_objects == 1, CKR_DEVICE_ERROR);
+    KM_TRY(km_remote_take_object(reply, 0, ret));
+    km_object_entry_update(handle, *ret);
+    return CKR_OK;
 }
 
 /* How old a cached token object may be. */
@@ -565,33 +528,31 @@ static bool is_current(const struct km_token_entry *token, const struct km_cache
     return false;
 }
 
+/* Sets `*ret` to the cached copy if it is recent enough, and otherwise to NULL. */
+static CK_RV look_up(const struct km_token_entry *token, CK_OBJECT_HANDLE handle, enum age age,
+                     uint8_t ret_id[KM_ID_LEN], struct km_cached_object **ret)
+{
+    KM_MODULE_LOCK_GUARD();
+    const struct km_object_entry *object = km_object_entry_get(handle);
+
+    KM_REQUIRE(object && object->token == token, CKR_OBJECT_HANDLE_INVALID);
+    KM_REQUIRE(!object->is_private || km_token_entry_user(token) == CKU_USER,
+               CKR_USER_NOT_LOGGED_IN);
+
+    bool is_usable =
+        object->cached && (object->session != 0 || is_current(token, object->cached, age));
+    *ret = is_usable ? km_cached_object_ref(object->cached) : NULL;
+    memcpy(ret_id, object->id, KM_ID_LEN);
+    return CKR_OK;
+}
+
 static CK_RV get_object(struct km_session *session, CK_OBJECT_HANDLE handle, enum age age,
                         struct km_cached_object **ret)
 {
-    struct km_token_entry *token = session->token;
-    struct km_object_entry *object;
     uint8_t id[KM_ID_LEN];
-    bool is_hidden;
 
-    km_module_lock();
-    object = km_object_entry_get(handle);
-    if (!object || object->token != token) {
-        km_module_unlock();
-        return CKR_OBJECT_HANDLE_INVALID;
-    }
-
-    is_hidden = object->is_private && km_token_entry_user(token) != CKU_USER;
-    if (!is_hidden && object->cached &&
-        (object->session != 0 || is_current(token, object->cached, age))) {
-        *ret = km_cached_object_ref(object->cached);
-        km_module_unlock();
-        return CKR_OK;
-    }
-
-    memcpy(id, object->id, KM_ID_LEN);
-    km_module_unlock();
-    KM_REQUIRE(!is_hidden, CKR_USER_NOT_LOGGED_IN);
-    return fetch_object(token, handle, id, ret);
+    KM_TRY(look_up(session->token, handle, age, id, ret));
+    return *ret ? CKR_OK : fetch_object(session->token, handle, id, ret);
 }
 
 CK_RV km_remote_get_object(struct km_session *session, CK_OBJECT_HANDLE handle, bool may_be_stale,
@@ -611,20 +572,16 @@ static CK_RV get_value(struct km_session *session, const struct km_cached_object
                        Kmw__ObjectGet op, Kmw__Reply **ret)
 {
     Kmw__Key key = km_remote_key(cached);
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__Request request = km_request_of(&op.base);
+    KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
 
     op.key = &key;
     request.export_id = op.with_secrets ? km_session_export_id(session) : 0;
-    request.op_case = KMW__REQUEST__OP_OBJECT_GET;
-    request.object_get = &op;
-    KM_TRY(
-        km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS, ret));
-    if ((*ret)->objects->n_objects == 1)
-        return CKR_OK;
-
-    km_reply_free_secret(*ret);
-    *ret = NULL;
-    return CKR_DEVICE_ERROR;
+    KM_TRY(km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_OBJECTS,
+                          &reply));
+    KM_REQUIRE(reply->objects->n_objects == 1, CKR_DEVICE_ERROR);
+    *ret = KM_TAKE(reply);
+    return CKR_OK;
 }
 
 CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached,
@@ -645,42 +602,31 @@ CK_RV km_remote_get_for_local_use(struct km_session *session, const struct km_op
     return get_value(session, op->key, get, ret);
 }
 
-void km_reply_free_secret(Kmw__Reply *reply)
+void km_secret_reply_freep(Kmw__Reply **reply)
 {
-    for (size_t i = 0; i < reply->objects->n_objects; i++)
-        for (size_t k = 0; k < reply->objects->objects[i]->n_attrs; k++) {
-            ProtobufCBinaryData *value = &reply->objects->objects[i]->attrs[k]->value;
-            km_wipe(value->data, value->len);
-        }
+    if (!*reply)
+        return;
 
-    km_reply_free(reply);
+    for (size_t i = 0; i < (*reply)->objects->n_objects; i++) {
+        const Kmw__Object *object = (*reply)->objects->objects[i];
+        for (size_t k = 0; k < object->n_attrs; k++)
+            km_wipe(object->attrs[k]->value.data, object->attrs[k]->value.len);
+    }
+
+    kmw__reply__free_unpacked(*reply, NULL);
 }
 
 CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_t n,
                             CK_OBJECT_HANDLE *const *ret)
 {
-    if (reply->objects->n_objects != n)
-        return CKR_DEVICE_ERROR;
+    KM_REQUIRE(reply->objects->n_objects == n, CKR_DEVICE_ERROR);
 
     for (size_t i = 0; i < n; i++) {
-        Kmw__Object *object = reply->objects->objects[i];
-        struct km_cached_object *cached;
-        if (object->id.len != KM_ID_LEN)
-            return CKR_DEVICE_ERROR;
+        KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
 
-        reply->objects->objects[i] = NULL;
-        cached = km_cached_object_new(object, reply->token_version);
-        if (!cached)
-            return CKR_HOST_MEMORY;
-
-        km_module_lock();
-        session->has_objects |= !cached->is_token;
-        *ret[i] =
-            km_object_entry_put(session->token, cached->is_token ? 0 : session->handle, cached);
-        km_module_unlock();
-        km_cached_object_unref(cached);
-        if (*ret[i] == CK_INVALID_HANDLE)
-            return CKR_HOST_MEMORY;
+        KM_TRY(km_remote_take_object(reply, i, &cached));
+        KM_TRY(
+            km_object_entry_put(session, cached->is_token ? 0 : session->handle, cached, ret[i]));
     }
 
     return CKR_OK;
@@ -689,12 +635,9 @@ CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_
 CK_RV km_remote_create(struct km_session *session, Kmw__Request *request, bool is_on_token,
                        size_t n, CK_OBJECT_HANDLE *const *ret)
 {
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     KM_TRY(km_remote_call(session->token, request, is_on_token ? KM_REMOTE_CHANGE : KM_REMOTE_READ,
                           KMW__REPLY__RESULT_OBJECTS, &reply));
-
-    CK_RV rv = km_remote_add_objects(session, reply, n, ret);
-    km_reply_free(reply);
-    return rv;
+    return km_remote_add_objects(session, reply, n, ret);
 }

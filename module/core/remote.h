@@ -28,22 +28,19 @@ enum km_remote_kind {
 
 /* Sends `request` for `token` and fills in its token, ticket and change fields. `token` may be
  * NULL unless `kind` is KM_REMOTE_READ. The reply must have the result type `expected`; NOT_SET
- * accepts any. On success the caller frees `*ret` with km_reply_free.
+ * accepts any. On success the caller frees `*ret` with km_message_freep.
  *
  * If a server reports that the login has ended, the token is logged out. Returns the server's
  * CK_RV, or km_err_rv of the client's error if no server replied. */
 CK_RV km_remote_call(struct km_token_entry *token, Kmw__Request *request, enum km_remote_kind kind,
                      Kmw__Reply__ResultCase expected, Kmw__Reply **ret);
 
-/* Frees a reply, which may be NULL. */
-void km_reply_free(Kmw__Reply *reply);
-
 /* Performs one cryptographic operation on a server with the key and mechanism of `op`.
- * `is_digest` means that `data` is already hashed, and `is_part` that more data follows.
- * `signature` is for verification only. Ownership and errors: as km_remote_call. */
+ * `data` is a digest if op->digest is set. `is_part` means that more data follows, and `signature`
+ * is for verification only. The result replaces the content of `ret`. Errors: as km_remote_call. */
 CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const uint8_t *data,
-                    size_t len, bool is_digest, bool is_part, const uint8_t *signature,
-                    size_t signature_len, Kmw__Reply **ret);
+                    size_t len, bool is_part, const uint8_t *signature, size_t signature_len,
+                    struct km_buffer *ret);
 
 /* Returns the reference to `cached` for a request. It borrows from `cached`. */
 Kmw__Key km_remote_key(const struct km_cached_object *cached);
@@ -61,7 +58,7 @@ CK_RV km_remote_read_attributes(struct km_session *session, CK_OBJECT_HANDLE han
                                 struct km_cached_object **ret);
 
 /* Fetches the object, including the secret attributes that may be read, into
- * (*ret)->objects->objects[0]. The caller frees `*ret` with km_reply_free_secret. Errors: as
+ * (*ret)->objects->objects[0]. The caller frees `*ret` with km_secret_reply_freep. Errors: as
  * km_remote_call. */
 CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_object *cached,
                             Kmw__Reply **ret);
@@ -71,8 +68,12 @@ CK_RV km_remote_get_secrets(struct km_session *session, const struct km_cached_o
 CK_RV km_remote_get_for_local_use(struct km_session *session, const struct km_operation *op,
                                   Kmw__Reply **ret);
 
-/* Wipes the attribute values in a reply from km_remote_get_secrets and frees it. */
-void km_reply_free_secret(Kmw__Reply *reply);
+/* For KM_CLEANUP: wipes the attribute values in a reply with objects, and frees the reply. */
+void km_secret_reply_freep(Kmw__Reply **reply);
+
+/* Moves object `i` out of `reply`. The caller releases `*ret`. Errors: CKR_DEVICE_ERROR if its id
+ * is malformed, CKR_HOST_MEMORY. */
+CK_RV km_remote_take_object(Kmw__Reply *reply, size_t i, struct km_cached_object **ret);
 
 /* Takes the `n` objects from `reply` and stores their handles in `*ret[i]`. Errors:
  * CKR_DEVICE_ERROR if the reply has a different number of objects, CKR_HOST_MEMORY. */

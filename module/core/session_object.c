@@ -27,18 +27,17 @@ bool km_session_object_is_local(const Kmw__Template *template)
            (class == CKO_DATA || class == CKO_CERTIFICATE || class == CKO_PUBLIC_KEY);
 }
 
-static bool set_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
+static CK_RV set_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
 {
     uint8_t *copy = malloc(len + 1);
 
-    if (!copy)
-        return false;
+    KM_REQUIRE(copy, CKR_HOST_MEMORY);
     if (len > 0)
         memcpy(copy, data, len);
 
     free(to->data);
-    *to = (ProtobufCBinaryData){.len = len, .data = copy};
-    return true;
+    *to = km_bytes(copy, len);
+    return CKR_OK;
 }
 
 CK_RV km_attr_put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
@@ -58,27 +57,21 @@ CK_RV km_attr_put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const v
         (*attrs)[(*n)++] = attr;
     }
 
-    return set_bytes(&attr->value, data, len) ? CKR_OK : CKR_HOST_MEMORY;
+    return set_bytes(&attr->value, data, len);
 }
 
-static CK_RV put_object(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data, size_t len)
+CK_RV km_session_object_put(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data,
+                            size_t len)
 {
     return km_attr_put(&object->attrs, &object->n_attrs, type, data, len);
 }
 
-static CK_RV put_ulong(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG value)
+CK_RV km_session_object_put_ulong(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG value)
 {
     uint8_t bytes[8];
 
     km_attr_put_u64(bytes, value);
-    return put_object(object, type, bytes, sizeof(bytes));
-}
-
-static const ProtobufCBinaryData *value_of(const Kmw__Object *object, CK_ATTRIBUTE_TYPE type)
-{
-    const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, type);
-
-    return attr ? &attr->value : NULL;
+    return km_session_object_put(object, type, bytes, sizeof(bytes));
 }
 
 static CK_RV put_new_id(Kmw__Object *object)
@@ -87,9 +80,9 @@ static CK_RV put_new_id(Kmw__Object *object)
     char text[2 * KM_ID_LEN + 1];
 
     KM_REQUIRE(km_local_random(id, sizeof(id)), CKR_FUNCTION_FAILED);
-    KM_REQUIRE(set_bytes(&object->id, id, sizeof(id)), CKR_HOST_MEMORY);
+    KM_TRY(set_bytes(&object->id, id, sizeof(id)));
     km_hex_encode(id, sizeof(id), text, sizeof(text));
-    return put_object(object, CKA_UNIQUE_ID, text, 2 * KM_ID_LEN);
+    return km_session_object_put(object, CKA_UNIQUE_ID, text, 2 * KM_ID_LEN);
 }
 
 /* --- rules --- */
@@ -126,21 +119,19 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
         bool is_true = attr->value.len == 1 && attr->value.data[0] != 0;
 
         REQUIRE_ATTR(row, CKR_ATTRIBUTE_TYPE_INVALID, attr->type, KM_ATTR_IS_FOREIGN);
-        if ((flags & KM_AF_COPY) &&
-            is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type)))
+        if ((flags & KM_AF_COPY) && km_session_object_has(object, attr))
             continue; /* applications often repeat unchanged values when copying */
 
         REQUIRE_ATTR(row->flags & flags, CKR_ATTRIBUTE_READ_ONLY, attr->type, KM_ATTR_IS_READ_ONLY);
         REQUIRE_ATTR(!(row->flags & KM_AF_SO) || !is_true || is_so, CKR_ATTRIBUTE_READ_ONLY,
                      attr->type, KM_ATTR_NEEDS_SO);
-        if (!(flags & KM_AF_CREATE) &&
-            !is_same(attr, km_attr_find(object->attrs, object->n_attrs, attr->type))) {
+        if (!(flags & KM_AF_CREATE) && !km_session_object_has(object, attr)) {
             unsigned forbidding = is_true ? KM_AF_STICKY_FALSE : KM_AF_STICKY_TRUE;
             REQUIRE_ATTR(!(row->flags & forbidding), CKR_ATTRIBUTE_READ_ONLY, attr->type,
                          "can get this value only when the object is created");
         }
 
-        KM_TRY(put_object(object, attr->type, attr->value.data, attr->value.len));
+        KM_TRY(km_session_object_put(object, attr->type, attr->value.data, attr->value.len));
     }
 
     return CKR_OK;
@@ -151,31 +142,29 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
                   const Kmw__Template *template, struct km_error *error)
 {
     uint8_t value[8];
-    const struct km_attr_row *rows;
     size_t n;
+    const struct km_attr_row *rows = km_attr_rows(&n);
 
-    rows = km_attr_rows(&n);
     for (size_t i = 0; i < n; i++) {
         const struct km_attr_row *row = &rows[i];
-        if (km_attr_row(row->type, class, key_type) != row ||
-            km_attr_find(object->attrs, object->n_attrs, row->type))
+        if (km_attr_row(row->type, class, key_type) != row || km_attr_value_of(object, row->type))
             continue;
 
         REQUIRE_ATTR(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE, row->type,
                      KM_ATTR_IS_MISSING);
         if (row->init >= 0)
-            KM_TRY(put_object(object, row->type, value,
-                              km_attr_default(row, template, false /* is_unwrapped */, value)));
+            KM_TRY(km_session_object_put(
+                object, row->type, value,
+                km_attr_default(row, template, false /* is_unwrapped */, value)));
     }
 
     return CKR_OK;
 }
 
-/* Checks the rules that involve several attributes. */
-static CK_RV check(const Kmw__Object *object, struct km_error *error)
+static CK_RV check_dates(const Kmw__Object *object, struct km_error *error)
 {
-    const ProtobufCBinaryData *start = value_of(object, CKA_START_DATE);
-    const ProtobufCBinaryData *end = value_of(object, CKA_END_DATE);
+    const ProtobufCBinaryData *start = km_attr_value_of(object, CKA_START_DATE);
+    const ProtobufCBinaryData *end = km_attr_value_of(object, CKA_END_DATE);
 
     if (start && end && start->len == sizeof(CK_DATE) && end->len == sizeof(CK_DATE))
         REQUIRE_ATTR(memcmp(start->data, end->data, sizeof(CK_DATE)) <= 0,
@@ -185,26 +174,27 @@ static CK_RV check(const Kmw__Object *object, struct km_error *error)
 
 static CK_RV strip_leading_zeros(Kmw__Object *object, CK_ATTRIBUTE_TYPE type)
 {
-    const ProtobufCBinaryData *number = value_of(object, type);
+    const ProtobufCBinaryData *number = km_attr_value_of(object, type);
     size_t zeros = 0;
 
     while (zeros < number->len && number->data[zeros] == 0)
         zeros++;
-    return put_object(object, type, number->data + zeros, number->len - zeros);
+    return km_session_object_put(object, type, number->data + zeros, number->len - zeros);
 }
 
 /* Gives a valid public key the same encoding as a token object: RSA numbers without leading zeros,
  * and a point in a DER OCTET STRING. */
 static CK_RV normalize_public_key(Kmw__Object *object, const EVP_PKEY *key)
 {
-    const ProtobufCBinaryData *point = value_of(object, CKA_EC_POINT);
+    const ProtobufCBinaryData *point = km_attr_value_of(object, CKA_EC_POINT);
     const struct km_param_set *param_set = km_param_set_of_pkey(key);
     uint8_t der[KM_POINT_DER_MAX];
 
     if (!param_set) {
         KM_TRY(strip_leading_zeros(object, CKA_MODULUS));
         KM_TRY(strip_leading_zeros(object, CKA_PUBLIC_EXPONENT));
-        return put_ulong(object, CKA_MODULUS_BITS, (CK_ULONG)EVP_PKEY_get_bits(key));
+        return km_session_object_put_ulong(object, CKA_MODULUS_BITS,
+                                           (CK_ULONG)EVP_PKEY_get_bits(key));
     }
 
     if (!point || point->len != param_set->public_len)
@@ -212,26 +202,26 @@ static CK_RV normalize_public_key(Kmw__Object *object, const EVP_PKEY *key)
 
     size_t header_len = km_point_der_header(der, point->len);
     memcpy(der + header_len, point->data, point->len);
-    return put_object(object, CKA_EC_POINT, der, header_len + point->len);
+    return km_session_object_put(object, CKA_EC_POINT, der, header_len + point->len);
 }
 
 /* Validates a public key and adds the attributes that are computed from it. */
 static CK_RV complete_public_key(Kmw__Object *object, struct km_error *error)
 {
-    const ProtobufCBinaryData *given = value_of(object, CKA_PUBLIC_KEY_INFO);
+    const ProtobufCBinaryData *given = km_attr_value_of(object, CKA_PUBLIC_KEY_INFO);
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
     KM_CLEANUP(km_freep) uint8_t *info = NULL;
     size_t len = 0;
 
-    KM_TRY(km_local_public_key_of(object->attrs, object->n_attrs, &key, error));
+    KM_TRY(km_local_public_key(object, &key, error));
     KM_TRY(km_local_public_key_info(key, &info, &len));
-    if (given && given->len > 0 && (given->len != len || memcmp(given->data, info, len) != 0))
+    if (given && given->len > 0 && !km_bytes_equal(*given, km_bytes(info, len)))
         return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_PUBLIC_KEY_INFO,
                               KM_ATTR_MISMATCHES_KEY);
-    KM_TRY(put_object(object, CKA_PUBLIC_KEY_INFO, info, len));
+    KM_TRY(km_session_object_put(object, CKA_PUBLIC_KEY_INFO, info, len));
     KM_TRY(normalize_public_key(object, key));
-    KM_TRY(put_object(object, CKA_LOCAL, &(uint8_t){0}, 1));
-    return put_ulong(object, CKA_KEY_GEN_MECHANISM, CK_UNAVAILABLE_INFORMATION);
+    KM_TRY(km_session_object_put(object, CKA_LOCAL, &(uint8_t){0}, 1));
+    return km_session_object_put_ulong(object, CKA_KEY_GEN_MECHANISM, CK_UNAVAILABLE_INFORMATION);
 }
 
 static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_type,
@@ -240,25 +230,25 @@ static CK_RV complete_certificate(Kmw__Object *object, CK_CERTIFICATE_TYPE cert_
     struct km_cert cert = {
         .type = cert_type,
         .category = km_attr_ulong(object->attrs, object->n_attrs, CKA_CERTIFICATE_CATEGORY, 0),
-        .value = value_of(object, CKA_VALUE),
-        .url = value_of(object, CKA_URL),
-        .hash_of_subject = value_of(object, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
-        .hash_of_issuer = value_of(object, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
-        .check_value = value_of(object, CKA_CHECK_VALUE),
-        .public_key_info = value_of(object, CKA_PUBLIC_KEY_INFO),
+        .value = km_attr_value_of(object, CKA_VALUE),
+        .url = km_attr_value_of(object, CKA_URL),
+        .hash_of_subject = km_attr_value_of(object, CKA_HASH_OF_SUBJECT_PUBLIC_KEY),
+        .hash_of_issuer = km_attr_value_of(object, CKA_HASH_OF_ISSUER_PUBLIC_KEY),
+        .check_value = km_attr_value_of(object, CKA_CHECK_VALUE),
+        .public_key_info = km_attr_value_of(object, CKA_PUBLIC_KEY_INFO),
     };
     struct km_cert_derived derived;
-    CK_RV rv = km_cert_check(km_local_context(), &cert, &derived, error);
 
-    KM_TRY(rv);
+    KM_TRY(km_cert_check(km_local_context(), &cert, &derived, error));
+
+    KM_CLEANUP(km_freep) uint8_t *info = derived.public_key_info;
     if (derived.check_value_len > 0)
-        rv = put_object(object, CKA_CHECK_VALUE, derived.check_value, derived.check_value_len);
-    if (rv == CKR_OK && derived.public_key_info)
-        rv = put_object(object, CKA_PUBLIC_KEY_INFO, derived.public_key_info,
-                        derived.public_key_info_len);
-
-    free(derived.public_key_info);
-    return rv;
+        KM_TRY(km_session_object_put(object, CKA_CHECK_VALUE, derived.check_value,
+                                     derived.check_value_len));
+    if (info)
+        KM_TRY(
+            km_session_object_put(object, CKA_PUBLIC_KEY_INFO, info, derived.public_key_info_len));
+    return CKR_OK;
 }
 
 /* Checks the class and subtype, which select the rules for all other attributes. */
@@ -276,23 +266,30 @@ static CK_RV check_types(CK_OBJECT_CLASS class, CK_KEY_TYPE subtype, struct km_e
     return CKR_OK;
 }
 
-static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_so,
-                    struct km_error *error)
+CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret,
+                            struct km_error *error)
 {
     CK_OBJECT_CLASS class =
         km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     CK_KEY_TYPE subtype = km_attr_subtype(template->attrs, template->n_attrs);
+    KM_CLEANUP(km_message_freep) Kmw__Object *object = malloc(sizeof(*object));
+
+    KM_REQUIRE(object, CKR_HOST_MEMORY);
+    kmw__object__init(object);
+    object->version = 1;
 
     KM_TRY(check_types(class, subtype, error));
     KM_TRY(apply(object, class, subtype, template, KM_AF_CREATE, is_so, error));
     KM_TRY(fill(object, class, subtype, template, error));
-    KM_TRY(check(object, error));
+    KM_TRY(check_dates(object, error));
     KM_TRY(put_new_id(object));
-    object->version = 1;
     if (class == CKO_PUBLIC_KEY)
-        return complete_public_key(object, error);
+        KM_TRY(complete_public_key(object, error));
+    if (class == CKO_CERTIFICATE)
+        KM_TRY(complete_certificate(object, subtype, error));
 
-    return class == CKO_CERTIFICATE ? complete_certificate(object, subtype, error) : CKR_OK;
+    *ret = KM_TAKE(object);
+    return CKR_OK;
 }
 
 /* --- changes --- */
@@ -300,58 +297,32 @@ static CK_RV create(Kmw__Object *object, const Kmw__Template *template, bool is_
 static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsigned flags,
                     bool is_so, Kmw__Object **ret)
 {
-    Kmw__Object *object = km_message_dup(&old->base);
-    struct km_error error = {0};
-    CK_RV rv;
+    CK_OBJECT_CLASS class =
+        km_attr_ulong(old->attrs, old->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
+    CK_KEY_TYPE subtype = km_attr_subtype(old->attrs, old->n_attrs);
+    KM_CLEANUP(km_message_freep) Kmw__Object *object = km_message_dup(&old->base);
+    KM_CLEANUP(km_template_log) struct km_error error = {0}; /* a refusal is logged on return */
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);
-    rv = apply(object,
-               km_attr_ulong(old->attrs, old->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION),
-               km_attr_subtype(old->attrs, old->n_attrs), template, flags, is_so, &error);
-    if (rv == CKR_OK)
-        rv = check(object, &error);
-
-    km_template_log(&error);
-    if (rv == CKR_OK)
-        *ret = object;
-    else
-        kmw__object__free_unpacked(object, NULL);
-    return rv;
-}
-
-CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Object **ret,
-                            struct km_error *error)
-{
-    Kmw__Object *object = malloc(sizeof(*object));
-    CK_RV rv;
-
-    KM_REQUIRE(object, CKR_HOST_MEMORY);
-    kmw__object__init(object);
-    rv = create(object, template, is_so, error);
-    if (rv == CKR_OK)
-        *ret = object;
-    else
-        kmw__object__free_unpacked(object, NULL);
-    return rv;
+    KM_TRY(apply(object, class, subtype, template, flags, is_so, &error));
+    KM_TRY(check_dates(object, &error));
+    *ret = KM_TAKE(object);
+    return CKR_OK;
 }
 
 CK_RV km_session_object_copy(const Kmw__Object *source, const Kmw__Template *template, bool is_so,
                              Kmw__Object **ret)
 {
-    Kmw__Object *copy = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Object *copy = NULL;
 
     if (!km_attr_bool(source->attrs, source->n_attrs, CKA_COPYABLE, true))
         return KM_REFUSAL(CKR_ACTION_PROHIBITED, "the object's CKA_COPYABLE is false");
 
     KM_TRY(change(source, template, KM_AF_SET | KM_AF_COPY, is_so, &copy));
-    rv = put_new_id(copy);
+    KM_TRY(put_new_id(copy));
     copy->version = 1;
-    if (rv == CKR_OK)
-        *ret = copy;
-    else
-        kmw__object__free_unpacked(copy, NULL);
-    return rv;
+    *ret = KM_TAKE(copy);
+    return CKR_OK;
 }
 
 CK_RV km_session_object_set(const Kmw__Object *old, const Kmw__Template *template, bool is_so,
@@ -371,36 +342,24 @@ CK_RV km_session_object_template(const Kmw__Object *source, const Kmw__Template 
     CK_OBJECT_CLASS class =
         km_attr_ulong(source->attrs, source->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
     CK_KEY_TYPE key_type = km_attr_subtype(source->attrs, source->n_attrs);
-    Kmw__Template *template = NULL;
-    Kmw__Object *changed = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep) Kmw__Object *changed = NULL;
 
-    KM_TRY(km_session_object_copy(source, changes, false, &changed));
-    rv = CKR_HOST_MEMORY;
-    template = malloc(sizeof(*template));
-    if (!template)
-        goto out;
+    KM_TRY(km_session_object_copy(source, changes, false /* is_so */, &changed));
 
+    KM_CLEANUP(km_message_freep) Kmw__Template *template = malloc(sizeof(*template));
+    KM_REQUIRE(template, CKR_HOST_MEMORY);
     kmw__template__init(template);
-    rv = CKR_OK;
 
-    for (size_t i = 0; i < changed->n_attrs && rv == CKR_OK; i++) {
+    for (size_t i = 0; i < changed->n_attrs; i++) {
         const Kmw__Attr *attr = changed->attrs[i];
         const struct km_attr_row *row = km_attr_row(attr->type, class, key_type);
         if (row && (row->flags & KM_AF_CREATE))
-            rv = km_attr_put(&template->attrs, &template->n_attrs, attr->type, attr->value.data,
-                             attr->value.len);
+            KM_TRY(km_attr_put(&template->attrs, &template->n_attrs, attr->type, attr->value.data,
+                               attr->value.len));
     }
 
-    if (rv == CKR_OK) {
-        *ret = template;
-        template = NULL;
-    }
-
-out:
-    kmw__template__free_unpacked(template, NULL);
-    kmw__object__free_unpacked(changed, NULL);
-    return rv;
+    *ret = KM_TAKE(template);
+    return CKR_OK;
 }
 
 bool km_session_object_has(const Kmw__Object *object, const Kmw__Attr *attr)

@@ -38,6 +38,13 @@ bool km_session_object_has(const Kmw__Object *object, const Kmw__Attr *attr);
 /* True if the object has every attribute of `template` with the same value. */
 bool km_session_object_matches(const Kmw__Object *object, const Kmw__Template *template);
 
+/* Adds an attribute to `object`, or replaces its value. Errors: CKR_HOST_MEMORY. */
+CK_RV km_session_object_put(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, const void *data,
+                            size_t len);
+
+/* The same for a CK_ULONG. */
+CK_RV km_session_object_put_ulong(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG value);
+
 /* Adds an attribute to a malloc'ed list, or replaces its value. Errors: CKR_HOST_MEMORY. */
 CK_RV km_attr_put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
                   size_t len);

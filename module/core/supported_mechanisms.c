@@ -8,6 +8,7 @@
 #include "module/core/remote.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 /* The functions that a server must support. The other flags follow from these. */
 #define REMOTE_FLAGS                                                                               \
@@ -36,11 +37,10 @@ void km_supported_mechanisms_set(Kmw__TokenListReply *list)
 
 void km_supported_mechanisms_fetch(struct km_token_entry *token, bool force_refresh)
 {
-    Kmw__Reply *reply = NULL;
-    bool is_wanted;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     km_module_lock();
-    is_wanted =
+    bool is_wanted =
         token->info && token->info->in_hsm && (force_refresh || !token->has_fetched_mechanisms);
 
     /* A failed request counts too, because an application may query every mechanism in turn. */
@@ -52,7 +52,6 @@ void km_supported_mechanisms_fetch(struct km_token_entry *token, bool force_refr
     km_module_lock();
     take_list(&token->supported, reply->token_list);
     km_module_unlock();
-    km_reply_free(reply);
 }
 
 static const Kmw__MechanismInfo *find(const struct km_mechanism_list *supported,
@@ -95,22 +94,16 @@ static bool is_supported(const struct km_token_entry *token, const struct km_mec
         return false;
 
     ret->flags = remove_flags(mech->flags, mech->flags & REMOTE_FLAGS & ~remote->flags);
-    if (remote->min > ret->ulMinKeySize)
-        ret->ulMinKeySize = remote->min;
-    if (remote->max < ret->ulMaxKeySize)
-        ret->ulMaxKeySize = remote->max;
+    ret->ulMinKeySize = MAX(mech->min, remote->min);
+    ret->ulMaxKeySize = MIN(mech->max, remote->max);
     return (ret->flags & REMOTE_FLAGS) && ret->ulMinKeySize <= ret->ulMaxKeySize;
 }
 
 CK_RV km_supported_mechanism_info(const struct km_token_entry *token, const struct km_mech *mech,
                                   CK_MECHANISM_INFO *ret)
 {
-    bool is_there;
-
-    km_module_lock();
-    is_there = is_supported(token, mech, ret);
-    km_module_unlock();
-    return is_there ? CKR_OK : CKR_MECHANISM_INVALID;
+    KM_MODULE_LOCK_GUARD();
+    return is_supported(token, mech, ret) ? CKR_OK : CKR_MECHANISM_INVALID;
 }
 
 static bool is_newer_than_3_0(const struct km_mech *mech)
@@ -123,18 +116,15 @@ static bool is_newer_than_3_0(const struct km_mech *mech)
 size_t km_supported_mechanisms_list(const struct km_token_entry *token, bool omits_newest,
                                     CK_MECHANISM_TYPE *ret)
 {
+    KM_MODULE_LOCK_GUARD();
     CK_MECHANISM_INFO info;
-    const struct km_mech *mechs;
     size_t n_mechs;
+    const struct km_mech *mechs = km_mechs(&n_mechs);
     size_t n = 0;
-
-    mechs = km_mechs(&n_mechs);
-    km_module_lock();
 
     for (size_t i = 0; i < n_mechs; i++)
         if (is_supported(token, &mechs[i], &info) &&
             !(omits_newest && is_newer_than_3_0(&mechs[i])))
             ret[n++] = mechs[i].type;
-    km_module_unlock();
     return n;
 }

@@ -20,40 +20,33 @@ void km_tokens_after_fork(void)
     listing = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
 }
 
-static bool is_listed_since(int64_t age_ms)
+static bool is_list_younger_than(int64_t age_ms)
 {
-    bool is_current;
+    KM_MODULE_LOCK_GUARD();
+    return km_token_table.listed_ms != INT64_MIN &&
+           km_boot_ms() - km_token_table.listed_ms < age_ms;
+}
 
-    km_module_lock();
-    is_current =
-        km_token_table.listed_ms != INT64_MIN && km_boot_ms() - km_token_table.listed_ms < age_ms;
-    km_module_unlock();
-    return is_current;
+static CK_RV fetch_list(void)
+{
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
+
+    KM_TRY(km_remote_token_list(false /* hsm_mechanisms */, &reply));
+
+    KM_MODULE_LOCK_GUARD();
+    KM_TRY(km_token_table_merge(reply->token_list));
+    km_supported_mechanisms_set(reply->token_list);
+    return CKR_OK;
 }
 
 CK_RV km_tokens_refresh(int64_t age_ms)
 {
-    Kmw__Reply *reply = NULL;
-    CK_RV rv = CKR_OK;
-
     /* Without a configuration there are no tokens, so no other request can be made. */
     if (!km_remote_client())
         return CKR_OK;
 
     km_fork_barrier_lock(&listing);
-    if (!is_listed_since(age_ms)) {
-        rv = km_remote_token_list(false, &reply);
-        if (rv == CKR_OK) {
-            km_module_lock();
-            rv = km_token_table_merge(reply->token_list);
-            if (rv == CKR_OK)
-                km_supported_mechanisms_set(reply->token_list);
-            km_module_unlock();
-        }
-
-        km_reply_free(reply);
-    }
-
+    CK_RV rv = is_list_younger_than(age_ms) ? CKR_OK : fetch_list();
     pthread_mutex_unlock(&listing);
     return rv;
 }
@@ -69,12 +62,9 @@ void km_tokens_invalidate(void)
 
 CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret)
 {
-    struct km_token_entry *token;
-    bool is_listed;
-
     km_module_lock();
-    token = km_token_table_find(slot);
-    is_listed = km_token_table.listed_ms != INT64_MIN;
+    struct km_token_entry *token = km_token_table_find(slot);
+    bool is_listed = km_token_table.listed_ms != INT64_MIN;
     km_module_unlock();
 
     /* After C_Finalize the list is fetched again, even for a known slot. */

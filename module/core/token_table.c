@@ -26,8 +26,7 @@ CK_USER_TYPE km_token_entry_user(const struct km_token_entry *token)
 
 void km_login_drop(struct km_token_entry *token)
 {
-    if (token->login.ticket)
-        km_wipe(token->login.ticket, token->login.ticket_len);
+    km_wipe(token->login.ticket, token->login.ticket_len);
     free(token->login.ticket);
     token->login = (struct km_login_state){.user = KM_USER_NONE};
 }
@@ -47,15 +46,6 @@ CK_RV km_login_set(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__L
         .ticket_len = reply->ticket.len,
     };
     return CKR_OK;
-}
-
-void km_token_entry_remove_session(struct km_token_entry *token, bool is_read_write)
-{
-    token->n_sessions--;
-    if (is_read_write)
-        token->n_read_write--;
-    if (token->n_sessions == 0)
-        km_login_drop(token);
 }
 
 static int compare_tokens(const void *a, const void *b)
@@ -144,7 +134,6 @@ void km_token_table_reset_events(void)
 
 CK_RV km_token_table_merge(Kmw__TokenListReply *list)
 {
-
     struct km_token_entry *token;
 
     for (size_t i = 0; i < list->n_tokens; i++)

@@ -82,9 +82,6 @@ void km_token_table_forget(void);
 /* Discards pending slot events. The next list causes none. */
 void km_token_table_reset_events(void);
 
-/* Accounts for a closed session. Closing the token's last session logs out. */
-void km_token_entry_remove_session(struct km_token_entry *token, bool is_read_write);
-
 /* True if nobody has logged in and the policy waives the user PIN; see common/pkcs11/waiver.h. */
 bool km_token_entry_uses_waiver(const struct km_token_entry *token);
 
