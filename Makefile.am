@@ -49,6 +49,7 @@ endif
 
 EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame-ignore-revs \
 	.github/workflows/ci.yml .gitignore .shellcheckrc tests/coverage tests/support/coverage.c \
+	tests/support/sp_exchange.h \
 	tests/support/coverage.h .github/workflows/nightly.yml tests/source/lint \
 	tests/source/nested-conditionals
 .PHONY: lint format coverage

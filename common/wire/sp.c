@@ -217,10 +217,8 @@ static enum km_err set_receive_timeout(struct km_sp *sp, int64_t deadline)
     int64_t left = deadline - km_now_ms();
     if (left <= 0)
         return KM_ERR_TIMEOUT;
-    if (left > INT_MAX)
-        left = INT_MAX;
 
-    unsigned wanted = (unsigned)left;
+    unsigned wanted = (unsigned)MIN(left, INT_MAX);
     if (sp->timeout_ms != 0 && sp->timeout_ms <= wanted + SLACK_MS &&
         wanted <= sp->timeout_ms + sp->timeout_ms / 4 + SLACK_MS)
         return KM_OK;
@@ -233,7 +231,6 @@ static enum km_err set_receive_timeout(struct km_sp *sp, int64_t deadline)
     return KM_OK;
 }
 
-/* Waits until the socket is writable. */
 static enum km_err wait_until_writable(const struct km_sp *sp, int64_t deadline)
 {
     struct pollfd at = {.fd = sp->fd, .events = POLLOUT};
@@ -243,7 +240,7 @@ static enum km_err wait_until_writable(const struct km_sp *sp, int64_t deadline)
         return KM_ERR_TIMEOUT;
 
     km_fork_barrier_suspend();
-    (void)poll(&at, 1, left > INT_MAX ? INT_MAX : (int)left); /* the next send reports any error */
+    (void)poll(&at, 1, (int)MIN(left, INT_MAX)); /* the next send reports any error */
     km_fork_barrier_resume();
     return KM_OK;
 }
@@ -264,7 +261,7 @@ static enum km_err send_all(struct km_sp *sp, struct iovec *iov, size_t n_iov, i
             return net_failure(sp, errno);
 
         for (size_t sent = (size_t)n; n_iov > 0;) {
-            size_t part = sent < iov->iov_len ? sent : iov->iov_len;
+            size_t part = MIN(sent, iov->iov_len);
             iov->iov_base = (uint8_t *)iov->iov_base + part;
             iov->iov_len -= part;
             sent -= part;
@@ -351,16 +348,6 @@ enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, 
     *ret = sp->buf + KM_SP_LENGTH_LEN + KM_SP_ID_LEN;
     *ret_len = (size_t)len - KM_SP_ID_LEN;
     return KM_OK;
-}
-
-enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, size_t reply_max,
-                           int64_t deadline, const uint8_t **ret, size_t *ret_len,
-                           bool *ret_is_sent)
-{
-    /* Even if sending fails, the kernel may have accepted every byte. */
-    *ret_is_sent = true;
-    enum km_err err = km_sp_send(sp, data, len, deadline);
-    return err != KM_OK ? err : km_sp_receive(sp, reply_max, deadline, ret, ret_len);
 }
 
 int km_sp_wait_readable(const struct km_sp *first, const struct km_sp *second, int64_t deadline)

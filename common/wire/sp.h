@@ -82,19 +82,13 @@ enum km_err km_sp_advance(struct km_sp *sp) KM_CHECKED;
 enum km_err km_sp_probe(const char *address, unsigned timeout_ms,
                         struct km_error *error) KM_CHECKED;
 
-/* Sends one request and waits for its reply, which has at most `reply_max` bytes and is valid
- * until the next call. `*ret_is_sent` is set if the peer may have received the request, even on
- * failure. Errors: KM_ERR_NET, KM_ERR_TIMEOUT, KM_ERR_PROTO, KM_ERR_NOMEM; after any of them the
- * connection must be closed. */
-enum km_err km_sp_exchange(struct km_sp *sp, const uint8_t *data, size_t len, size_t reply_max,
-                           int64_t deadline, const uint8_t **ret, size_t *ret_len,
-                           bool *ret_is_sent) KM_CHECKED;
-
-/* The first half of km_sp_exchange. It need not wait for the peer's greeting. */
+/* Sends one request. It need not wait for the peer's greeting. Even after a failure, the peer may
+ * have received the request. Errors: KM_ERR_NET, KM_ERR_TIMEOUT. */
 enum km_err km_sp_send(struct km_sp *sp, const uint8_t *data, size_t len,
                        int64_t deadline) KM_CHECKED;
 
-/* The second half of km_sp_exchange. After KM_ERR_TIMEOUT it may be called again. */
+/* Waits for the reply, which has at most `reply_max` bytes and is valid until the next call. After
+ * KM_ERR_TIMEOUT it may be called again. Other errors: KM_ERR_NET, KM_ERR_PROTO, KM_ERR_NOMEM. */
 enum km_err km_sp_receive(struct km_sp *sp, size_t reply_max, int64_t deadline, const uint8_t **ret,
                           size_t *ret_len) KM_CHECKED;
 

@@ -8,6 +8,7 @@
 
 #include "common/util/clock.h"
 #include "common/wire/sp.h"
+#include "tests/support/sp_exchange.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -37,7 +38,6 @@ int fuzz_input(const uint8_t *data, size_t len)
 {
     const uint8_t *reply = NULL;
     size_t reply_len = 0;
-    bool is_sent = false;
     enum km_err err = KM_OK;
     int ends[2];
 
@@ -55,10 +55,10 @@ int fuzz_input(const uint8_t *data, size_t len)
     for (int i = 0; i < 9 && err == KM_OK && sp.state == KM_SP_GREETING; i++)
         err = km_sp_advance(&sp);
     if (err == KM_OK && sp.state == KM_SP_OPEN)
-        err = km_sp_exchange(&sp, km_sp_greeting_rep, KM_SP_GREETING_LEN, REPLY_MAX,
-                             km_now_ms() + 1000, &reply, &reply_len, &is_sent);
+        err = sp_exchange(&sp, km_sp_greeting_rep, KM_SP_GREETING_LEN, REPLY_MAX,
+                          km_now_ms() + 1000, &reply, &reply_len);
     if (err == KM_OK && reply != NULL) {
-        assert(reply_len <= REPLY_MAX && is_sent);
+        assert(reply_len <= REPLY_MAX);
         for (size_t i = 0; i < reply_len; i++) /* lets ASan check every byte */
             assert(reply[i] <= 255);
     }

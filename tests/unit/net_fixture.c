@@ -6,6 +6,7 @@
 #include "tests/unit/net_fixture.h"
 
 #include "common/util/clock.h"
+#include "tests/support/sp_exchange.h"
 
 #include <arpa/inet.h>
 #include <assert.h>
@@ -460,7 +461,6 @@ void net_raw_open(struct net_raw *raw, const char *who, const char *server, int 
     size_t in_len = 0;
     size_t out_len;
     bool is_done = false;
-    bool is_sent;
     struct km_error error = {0};
     struct km_tls *tls = NULL;
 
@@ -485,8 +485,8 @@ void net_raw_open(struct net_raw *raw, const char *who, const char *server, int 
         assert(km_channel_handshake(raw->channel, in, in_len, &out, &out_len, &is_done) == KM_OK);
         if (is_done)
             break;
-        assert(km_sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + WAIT_TIMEOUT_MS,
-                              &in, &in_len, &is_sent) == KM_OK);
+        assert(sp_exchange(&raw->sp, out, out_len, KM_FRAME_MAX, km_now_ms() + WAIT_TIMEOUT_MS, &in,
+                           &in_len) == KM_OK);
     }
 }
 

@@ -8,6 +8,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
+#include "tests/support/sp_exchange.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -57,11 +58,9 @@ static void disconnect_all(void)
 static void exchange(struct net_raw *raw, const uint8_t *data, size_t len, bool has_more)
 {
     int64_t deadline = km_now_ms() + TIMEOUT_MS;
-    bool is_sent;
 
     assert_int_equal(km_channel_seal(raw->channel, data, len, has_more, &data, &len), KM_OK);
-    assert_int_equal(
-        km_sp_exchange(&raw->sp, data, len, KM_FRAME_MAX, deadline, &data, &len, &is_sent), KM_OK);
+    assert_int_equal(sp_exchange(&raw->sp, data, len, KM_FRAME_MAX, deadline, &data, &len), KM_OK);
     assert_int_equal(
         km_channel_open(raw->channel, data, len, &part.data, &part.len, &part.has_more), KM_OK);
 }

@@ -10,6 +10,7 @@
 
 #include "common/util/clock.h"
 #include "common/wire/sp.h"
+#include "tests/support/sp_exchange.h"
 #include "tests/unit/wait.h"
 
 #include <arpa/inet.h>
@@ -104,11 +105,10 @@ static void the_client_works_with_an_nng_rep_socket(void **state)
         uint8_t *bytes = malloc(sizes[i] + 1);
         const uint8_t *reply;
         size_t len;
-        bool is_sent;
         memset(bytes, (int)i, sizes[i] + 1);
-        assert_int_equal(km_sp_exchange(&sp, bytes, sizes[i], 4000000,
-                                        km_now_ms() + WAIT_TIMEOUT_MS, &reply, &len, &is_sent),
-                         KM_OK);
+        assert_int_equal(
+            sp_exchange(&sp, bytes, sizes[i], 4000000, km_now_ms() + WAIT_TIMEOUT_MS, &reply, &len),
+            KM_OK);
         assert_int_equal(len, 2 * sizes[i]);
         assert_true(sizes[i] == 0 || memcmp(reply + sizes[i], bytes, sizes[i]) == 0);
         free(bytes);
@@ -116,10 +116,9 @@ static void the_client_works_with_an_nng_rep_socket(void **state)
 
     const uint8_t *reply;
     size_t len;
-    bool is_sent;
 
-    assert_int_equal(km_sp_exchange(&sp, (const uint8_t *)"hello", 5, 9,
-                                    km_now_ms() + WAIT_TIMEOUT_MS, &reply, &len, &is_sent),
+    assert_int_equal(sp_exchange(&sp, (const uint8_t *)"hello", 5, 9, km_now_ms() + WAIT_TIMEOUT_MS,
+                                 &reply, &len),
                      KM_ERR_PROTO);
     km_sp_close(&sp);
     nng_close(rep);
@@ -163,17 +162,15 @@ static void the_client_sends_the_same_bytes_as_nng(void **state)
         if (ours) {
             const uint8_t *reply;
             size_t len;
-            bool is_sent = false;
             for (int i = 0; i < 100 && sp.state != KM_SP_OPEN; i++) {
                 struct pollfd p = {sp.fd, km_sp_events(&sp), 0};
                 poll(&p, 1, 100);
                 assert_int_equal(km_sp_advance(&sp), KM_OK);
             }
 
-            assert_int_equal(km_sp_exchange(&sp, (const uint8_t *)"abc", 3, 100, km_now_ms() + 50,
-                                            &reply, &len, &is_sent),
-                             KM_ERR_TIMEOUT);
-            assert_true(is_sent);
+            assert_int_equal(
+                sp_exchange(&sp, (const uint8_t *)"abc", 3, 100, km_now_ms() + 50, &reply, &len),
+                KM_ERR_TIMEOUT);
         } else {
             nng_msg_alloc(&msg, 0);
             nng_msg_append(msg, "abc", 3);
@@ -249,11 +246,10 @@ static void a_wrong_or_silent_server_is_an_error(void **state)
         if (err == KM_OK) {
             const uint8_t *reply;
             size_t len;
-            bool is_sent;
             int64_t deadline = km_now_ms() + timeout_for(cases[i].exchanging);
-            assert_int_equal(km_sp_exchange(&sp, (const uint8_t *)"x", 1, 1000, deadline, &reply,
-                                            &len, &is_sent),
-                             cases[i].exchanging);
+            assert_int_equal(
+                sp_exchange(&sp, (const uint8_t *)"x", 1, 1000, deadline, &reply, &len),
+                cases[i].exchanging);
         }
 
         km_sp_close(&sp);
