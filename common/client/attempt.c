@@ -55,8 +55,9 @@ static enum km_err send_part(struct km_conn *conn, const uint8_t *part, size_t l
 {
     const uint8_t *frame;
     size_t frame_len;
-    enum km_err err = km_channel_seal(conn->channel, part, len, has_more, &frame, &frame_len);
-    return err != KM_OK ? err : km_sp_send(&conn->sp, frame, frame_len, until);
+
+    KM_TRY(km_channel_seal(conn->channel, part, len, has_more, &frame, &frame_len));
+    return km_sp_send(&conn->sp, frame, frame_len, until);
 }
 
 /* Receives the next part of the reply. After KM_ERR_TIMEOUT it may be called again. */
@@ -65,10 +66,9 @@ static enum km_err receive_part(struct km_conn *conn, int64_t until, const uint8
 {
     const uint8_t *frame;
     size_t len;
-    enum km_err err = km_sp_receive(&conn->sp, KM_FRAME_MAX, until, &frame, &len);
 
-    return err != KM_OK ? err
-                        : km_channel_open(conn->channel, frame, len, ret, ret_len, ret_has_more);
+    KM_TRY(km_sp_receive(&conn->sp, KM_FRAME_MAX, until, &frame, &len));
+    return km_channel_open(conn->channel, frame, len, ret, ret_len, ret_has_more);
 }
 
 /* Sends all parts of the request without waiting for the reply. `*ret_is_sent` is set if the
@@ -100,20 +100,53 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
 
 static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
 {
-    Kmw__Reply *reply = kmw__reply__unpack(NULL, len, data);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = kmw__reply__unpack(NULL, len, data);
+
     if (!reply)
         return KM_ERR_PROTO;
-    if (reply->version != KM_WIRE_VERSION) {
-        kmw__reply__free_unpacked(reply, NULL);
+    if (reply->version != KM_WIRE_VERSION)
         return KM_ERR_VERSION;
-    }
+    KM_TRY(km_sanitize_message(&reply->base));
 
-    if (km_sanitize_message(&reply->base) != KM_OK) {
-        kmw__reply__free_unpacked(reply, NULL);
+    *ret = KM_TAKE(reply);
+    return KM_OK;
+}
+
+/* The parts of a long reply that have arrived so far. */
+struct joined_parts {
+    uint8_t *data;
+    size_t len;
+    size_t cap;
+};
+
+static void joined_parts_fini(struct joined_parts *joined)
+{
+    km_wipe(joined->data, joined->len);
+    free(joined->data);
+}
+
+static enum km_err join_part(struct joined_parts *joined, const uint8_t *part, size_t part_len)
+{
+    size_t len = joined->len + part_len;
+
+    if (part_len == 0 || len > KM_MESSAGE_MAX)
         return KM_ERR_PROTO;
+
+    /* realloc could leave behind a copy that is never wiped. */
+    if (len > joined->cap) {
+        joined->cap = 2 * len + KM_PART_MAX;
+        uint8_t *grown = malloc(joined->cap);
+        if (!grown)
+            return KM_ERR_NOMEM;
+
+        if (joined->len > 0)
+            memcpy(grown, joined->data, joined->len);
+        joined_parts_fini(joined);
+        joined->data = grown;
     }
 
-    *ret = reply;
+    memcpy(joined->data + joined->len, part, part_len);
+    joined->len = len;
     return KM_OK;
 }
 
@@ -121,60 +154,19 @@ static enum km_err unpack(const uint8_t *data, size_t len, Kmw__Reply **ret)
 static enum km_err receive_whole_reply(struct km_conn *conn, int64_t until, const uint8_t *part,
                                        size_t part_len, bool has_more, Kmw__Reply **ret)
 {
-    size_t len = 0;
-    size_t cap = 0;
-    uint8_t *whole = NULL;
-    enum km_err err = KM_OK;
+    KM_CLEANUP(joined_parts_fini) struct joined_parts joined = {0};
 
-    if (!has_more) {
-        err = unpack(part, part_len, ret);
-        goto out;
+    if (!has_more)
+        return unpack(part, part_len, ret);
+
+    KM_TRY(join_part(&joined, part, part_len));
+    while (has_more) {
+        KM_TRY(send_part(conn, NULL, 0, false, until)); /* the acknowledgment */
+        KM_TRY(receive_part(conn, until, &part, &part_len, &has_more));
+        KM_TRY(join_part(&joined, part, part_len));
     }
 
-    for (;;) {
-        if (part_len == 0 || len + part_len > KM_MESSAGE_MAX) {
-            err = KM_ERR_PROTO;
-            goto out;
-        }
-
-        /* realloc could leave behind a copy that is never wiped. */
-        if (len + part_len > cap) {
-            cap = 2 * (len + part_len) + KM_PART_MAX;
-            uint8_t *more = malloc(cap);
-            if (!more) {
-                err = KM_ERR_NOMEM;
-                goto out;
-            }
-
-            if (len > 0) {
-                memcpy(more, whole, len);
-                km_wipe(whole, len);
-            }
-
-            free(whole);
-            whole = more;
-        }
-
-        memcpy(whole + len, part, part_len);
-        len += part_len;
-        if (!has_more)
-            break;
-
-        err = send_part(conn, NULL, 0, false, until);
-        if (err == KM_OK)
-            err = receive_part(conn, until, &part, &part_len, &has_more);
-        if (err != KM_OK)
-            goto out;
-    }
-
-    err = unpack(whole, len, ret);
-
-out:
-    if (len > 0)
-        km_wipe(whole, len);
-    free(whole);
-    km_channel_wipe(conn->channel);
-    return err;
+    return unpack(joined.data, joined.len, ret);
 }
 
 /* --- results --- */
@@ -301,7 +293,7 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
         km_pool_avoid(call->pool, conn->server, 0);
     }
 
-    km_pool_drop(call->pool, conn);
+    km_conn_free(conn);
     call->has_reconnected = true;
     if (is_sent && (call->is_change || !call->is_retryable))
         call->may_have_executed = true;
@@ -325,6 +317,7 @@ static enum km_attempt_result receive_reply(struct km_outgoing_request *call, st
         return KM_ATTEMPT_RETRY;
     if (err == KM_OK)
         err = receive_whole_reply(conn, until, part, len, has_more, &reply);
+    km_channel_wipe(conn->channel);
     if (err != KM_OK)
         return fail_connection(call, conn, err, true /* is_sent */);
 
@@ -498,7 +491,7 @@ static bool poll_progress(const struct km_outgoing_request *call, const struct k
                           int64_t until)
 {
     struct km_conn *conn = poll_connection(call->pool, waiting, until);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     const uint8_t *part;
     size_t len;
     bool has_more;
@@ -514,14 +507,12 @@ static bool poll_progress(const struct km_outgoing_request *call, const struct k
         unpack(part, len, &reply) != KM_OK) {
         if (km_sp_is_idle(&waiting->sp))
             km_pool_clear(call->pool, (int)conn->server);
-        km_pool_drop(call->pool, conn);
+        km_conn_free(conn);
         return false;
     }
 
-    bool is_in_progress = reply->is_in_progress;
-    kmw__reply__free_unpacked(reply, NULL);
     km_pool_put(call->pool, conn);
-    return is_in_progress;
+    return reply->is_in_progress;
 }
 
 /* Waits for the reply until the server has reported no progress for the length of an attempt. */

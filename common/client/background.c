@@ -97,7 +97,7 @@ static bool is_connected(struct km_pool *pool, unsigned server)
     struct km_conn *conn;
 
     while ((conn = km_pool_take(pool, server)) && !km_sp_is_idle(&conn->sp))
-        km_pool_drop(pool, conn);
+        km_conn_free(conn);
 
     if (conn)
         km_pool_put(pool, conn);

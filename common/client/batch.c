@@ -12,10 +12,10 @@
 #include "common/util/fork_barrier.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
-#include <stdlib.h>
 
 void km_batch_queue_init(struct km_batch_queue *queue)
 {
@@ -179,19 +179,16 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret, si
     ProtobufCBinaryData messages[KM_BATCH_MAX];
     Kmw__Batch batch = KMW__BATCH__INIT;
     Kmw__Request request = km_request_of(&batch.base);
+    ProtobufCBinaryData packed;
 
     for (const struct km_batch_entry *entry = leader; entry; entry = entry->next)
         messages[batch.n_messages++] = km_bytes(entry->bytes, entry->len);
     batch.messages = messages;
     request.version = KM_WIRE_VERSION;
 
-    size_t len = kmw__request__get_packed_size(&request);
-    uint8_t *bytes = malloc(len);
-    if (!bytes)
-        return KM_ERR_NOMEM;
-
-    *ret_len = kmw__request__pack(&request, bytes);
-    *ret = bytes;
+    KM_TRY(km_message_pack(&request.base, &packed));
+    *ret = packed.data;
+    *ret_len = packed.len;
     return KM_OK;
 }
 

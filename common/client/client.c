@@ -58,31 +58,26 @@ static bool has_same_credentials(const struct km_client_conf *a, const struct km
            strcmp(a->key, b->key) == 0 && strcmp(a->ca, b->ca) == 0;
 }
 
+KM_DEFINE_CLEANUP(tls_unrefp, struct km_tls, km_tls_unref)
+
 enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previous,
                           struct km_client **ret, struct km_error *error)
 {
-    struct km_tls *tls = NULL;
-    enum km_err err = KM_OK;
+    KM_CLEANUP(tls_unrefp) struct km_tls *tls = NULL;
 
     /* OpenSSL must neither register an exit handler in the application nor load its openssl.cnf. */
-    if (OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1) {
-        km_error_set(error, "cannot initialize OpenSSL");
-        return KM_ERR_TLS;
-    }
+    if (OPENSSL_init_ssl(OPENSSL_INIT_NO_ATEXIT | OPENSSL_INIT_NO_LOAD_CONFIG, NULL) != 1)
+        return km_fail(error, KM_ERR_TLS, "cannot initialize OpenSSL");
 
-    struct km_client *client = calloc(1, sizeof(*client));
-    if (!client) {
-        km_error_set(error, "out of memory");
-        return KM_ERR_NOMEM;
-    }
+    KM_CLEANUP(km_freep) struct km_client *client = calloc(1, sizeof(*client));
+    if (!client)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     if (previous && has_same_credentials(conf, &previous->conf))
         tls = km_client_tls(previous);
     if (!tls)
-        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
-                         false /* is_server */, &tls, error);
-    if (err != KM_OK)
-        goto out;
+        KM_TRY(km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
+                          false /* is_server */, &tls, error));
 
     km_hedging_init(&client->hedging);
     if (previous)
@@ -94,21 +89,13 @@ enum km_err km_client_new(struct km_client_conf *conf, struct km_client *previou
     client->membership.n_configured = conf->n_servers;
     client->membership.configured = (uint32_t)((1ull << conf->n_servers) - 1);
     client->membership.in_file = client->membership.configured;
-    err = km_pool_new(&client->conf, tls, &client->pool);
-    if (err != KM_OK) {
-        km_error_set(error, "out of memory");
-        goto out;
-    }
+    if (km_pool_new(&client->conf, tls, &client->pool) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     snprintf(client->program, sizeof(client->program), "%s", program_invocation_short_name);
     *conf = (struct km_client_conf){0};
-    *ret = client;
-    client = NULL;
-
-out:
-    km_tls_unref(tls);
-    free(client);
-    return err;
+    *ret = KM_TAKE(client);
+    return KM_OK;
 }
 
 void km_client_reload_certificates(struct km_client *client, bool may_change_identity)
@@ -153,9 +140,8 @@ static unsigned attempt_ms(const struct km_client_conf *conf, unsigned wanted_ms
     unsigned transfer_ms = (unsigned)(len / TRANSFER_BYTES_PER_MS);
 
     if (wanted_ms == 0)
-        wanted_ms =
-            (conf->attempt_timeout_ms < share ? conf->attempt_timeout_ms : share) + transfer_ms;
-    return wanted_ms < conf->timeout_ms ? wanted_ms : conf->timeout_ms;
+        wanted_ms = MIN(conf->attempt_timeout_ms, share) + transfer_ms;
+    return MIN(wanted_ms, conf->timeout_ms);
 }
 
 /* --- failover --- */
@@ -422,11 +408,20 @@ static uint64_t min_index_of(const struct km_client *client, const Kmw__Request 
     return km_client_index(client);
 }
 
-static enum km_err pack(struct km_client *client, struct km_outgoing_request *call,
-                        Kmw__Request *request)
+/* Connects `call` to the client, and packs the request. Once the call has been sent, it needs
+ * km_connector_fini. */
+static enum km_err prepare_call(struct km_client *client, struct km_outgoing_request *call,
+                                Kmw__Request *request)
 {
     char *program = request->program;
     uint32_t wanted_ms = request->timeout_ms;
+
+    call->pool = client->pool;
+    call->hedging = &client->hedging;
+    call->index = &client->index;
+    call->connector.pool = client->pool;
+    call->connector.failures = &call->failures;
+    call->connector.deadline = &call->deadline;
 
     request->version = KM_WIRE_VERSION;
     request->min_index = min_index_of(client, request);
@@ -449,18 +444,8 @@ static enum km_err pack(struct km_client *client, struct km_outgoing_request *ca
     if (call->len > KM_MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
 
-    return !call->bytes ? KM_ERR_NOMEM : KM_OK;
-}
-
-/* Connects `call` to the client. It needs km_connector_fini once it has been sent. */
-static void attach(struct km_client *client, struct km_outgoing_request *call)
-{
-    call->pool = client->pool;
-    call->hedging = &client->hedging;
-    call->index = &client->index;
-    call->connector.pool = client->pool;
-    call->connector.failures = &call->failures;
-    call->connector.deadline = &call->deadline;
+    call->kind = kind_of(request, call->len);
+    return call->bytes ? KM_OK : KM_ERR_NOMEM;
 }
 
 Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body, uint32_t servers,
@@ -474,11 +459,8 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
                                        .may_hedge = __builtin_popcount(servers) > 1,
                                        .excluded = ~servers};
 
-    attach(client, &call);
-    if (pack(client, &call, &request) != KM_OK)
+    if (prepare_call(client, &call, &request) != KM_OK)
         return NULL;
-
-    call.kind = kind_of(&request, call.len);
 
     /* Short timeouts in client.conf do not lower this. The client would otherwise miss the
      * revocations of distant members, which take four round trips on a new connection. */
@@ -506,12 +488,10 @@ enum km_err km_client_probe(struct km_client *client, Kmw__Request *request, Kmw
 {
     struct km_outgoing_request call = {.is_retryable = true, .is_optional = true, .excluded = ~1u};
 
-    attach(client, &call);
-    enum km_err err = pack(client, &call, request);
+    enum km_err err = prepare_call(client, &call, request);
     if (err)
         return km_fail(error, err, "%s", km_err_text(err));
 
-    call.kind = kind_of(request, call.len);
     call.deadline = km_now_ms() + client->conf.timeout_ms;
 
     bool is_answered = send_with_retries(client, &call, request, ret) == KM_ATTEMPT_ANSWERED;
@@ -731,7 +711,6 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
     enum km_attempt_result outcome;
     Kmw__Reply *reply = NULL;
 
-    attach(client, &call);
     if (!client->conf.is_pinned)
         call.history = choose_history(&client->history);
 
@@ -744,9 +723,8 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
         call.progress_end = km_now_ms() + KM_PROGRESS_MAX_MS;
     }
 
-    KM_TRY(pack(client, &call, request));
+    KM_TRY(prepare_call(client, &call, request));
 
-    call.kind = kind_of(request, call.len);
     call.deadline = km_now_ms() + client->conf.timeout_ms;
     km_client_take_places(client, &call);
 

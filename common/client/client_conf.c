@@ -86,25 +86,20 @@ static const struct km_conf_row rows[] = {
 enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error)
 {
-    struct km_client_conf conf = {0};
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     KM_TRY(km_conf_read(path, rows, &conf, error));
 
-    if (conf.n_servers == 0) {
-        km_error_set(error,
-                     "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>",
-                     path);
-        km_client_conf_fini(&conf);
-        return KM_ERR_CONF;
-    }
-
-    if (conf.jwt && conf.jwt[0] != '/' && !km_conf_variable(conf.jwt)) {
-        km_client_conf_fini(&conf);
+    if (conf.n_servers == 0)
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>", path);
+    if (conf.jwt && conf.jwt[0] != '/' && !km_conf_variable(conf.jwt))
         return km_fail(error, KM_ERR_CONF, "%s: jwt: expected an absolute path or env:VARIABLE",
                        path);
-    }
 
     *ret = conf;
+    conf = (struct km_client_conf){0};
     return KM_OK;
 }
 

@@ -11,6 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
 
@@ -52,14 +53,11 @@ static uint32_t set_of(int at)
     return at < 0 ? 0 : 1u << at;
 }
 
-static bool answers(struct km_client *client, unsigned server)
+/* Fetches the list of one server; see km_client_fetch_list. */
+static Kmw__Reply *ask(struct km_client *client, unsigned server,
+                       struct km_list_outcome *ret_outcome)
 {
-    Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, NULL);
-    bool has_reply = reply != NULL;
-
-    kmw__reply__free_unpacked(reply, NULL);
-    return has_reply;
+    return km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, ret_outcome);
 }
 
 /* Returns the position for a new server, or -1. When the array is full, that is the position of a
@@ -74,7 +72,11 @@ static int find_room(struct km_client *client)
     for (unsigned k = 0; k < KM_SERVERS_MAX; k++) {
         unsigned i = known->next_reused++ % KM_SERVERS_MAX;
 
-        if (((known->in_file | known->listed) & (1u << i)) || answers(client, i))
+        if ((known->in_file | known->listed) & (1u << i))
+            continue;
+
+        KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(client, i, NULL);
+        if (reply)
             continue;
 
         known->configured &= ~(1u << i);
@@ -177,12 +179,9 @@ static bool is_incomplete(const Kmw__Reply *reply)
 bool km_client_is_down(struct km_client *client, unsigned server)
 {
     struct km_list_outcome outcome = {0};
-    Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, &outcome);
-    bool is_down = reply ? is_incomplete(reply) : outcome.down != 0;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(client, server, &outcome);
 
-    kmw__reply__free_unpacked(reply, NULL);
-    return is_down;
+    return reply ? is_incomplete(reply) : outcome.down != 0;
 }
 
 /* The list has one writer. Other threads continue with the servers that they know. */
@@ -257,8 +256,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
     if (!begin_update(known))
         return;
 
-    Kmw__Reply *reply =
-        km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, NULL);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(client, server, NULL);
     if (has_list(reply)) {
         apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
@@ -270,7 +268,6 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
         known->servers[server].key = call->server_key;
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     atomic_store(&known->updater_pid, 0);
 }
 
@@ -360,6 +357,7 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
         return false;
 
     const struct km_list_patience patience = {may_wait, check->queue_end};
+    KM_CLEANUP(km_message_freep)
     Kmw__Reply *reply = km_client_fetch_list(client, plain_list, servers, &patience, &outcome);
     check->reached |= outcome.reached;
     if (!reply)
@@ -379,7 +377,6 @@ static bool check_one_of(struct km_client *client, struct check *check, uint32_t
             check->relays |= bit;
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return true;
 }
 

@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/fork_barrier.h"
 #include "common/util/random_id.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <limits.h>
@@ -107,20 +108,19 @@ static enum km_err advance(struct km_conn *conn, int64_t deadline)
     enum km_sp_state before = conn->sp.state;
     const uint8_t *in;
     size_t in_len;
-    enum km_err err;
 
     if (before == KM_SP_OPEN) {
-        err = km_sp_receive(&conn->sp, KM_FRAME_MAX, km_now_ms() + 1, &in, &in_len);
+        enum km_err err = km_sp_receive(&conn->sp, KM_FRAME_MAX, km_now_ms() + 1, &in, &in_len);
         if (err == KM_ERR_TIMEOUT) /* the rest of the frame is on its way */
             return KM_OK;
         return err != KM_OK ? err : handshake(conn, in, in_len, deadline);
     }
 
     /* Sending the ClientHello before the server's greeting has arrived saves a round trip. */
-    err = km_sp_advance(&conn->sp);
-    if (err == KM_OK && before == KM_SP_DIALING && conn->sp.state == KM_SP_GREETING)
+    KM_TRY(km_sp_advance(&conn->sp));
+    if (before == KM_SP_DIALING && conn->sp.state == KM_SP_GREETING)
         return handshake(conn, NULL, 0, deadline);
-    return err;
+    return KM_OK;
 }
 
 /* Records why connecting failed. `conn` may be NULL. */
@@ -170,7 +170,7 @@ static void stop_dial(struct km_connector *connector, struct km_dial *dial)
         /* The next probe of a distant server then has more time. */
         if (connector->is_background && dial->conns[i] && km_sp_owns_fd(&dial->conns[i]->sp))
             km_pool_note_distance(connector->pool, dial->conns[i]);
-        km_pool_drop(connector->pool, dial->conns[i]);
+        km_conn_free(dial->conns[i]);
         dial->conns[i] = NULL;
     }
 
@@ -352,7 +352,7 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     if (err != KM_OK) {
         add_failure(connector, dial->server, conn, err);
         km_sp_set_waiting(&conn->sp, false); /* the alert must arrive */
-        km_pool_drop(connector->pool, conn);
+        km_conn_free(conn);
         dial->conns[i] = NULL;
     } else if (km_channel_peer(conn->channel)) {
         km_pool_note_connected(connector->pool, conn, &dial->addresses.items[i]);

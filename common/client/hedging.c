@@ -32,12 +32,7 @@ static const struct {
 
 void km_hedging_init(struct km_hedging *hedging)
 {
-    for (int i = 0; i < KM_HEDGING_KINDS; i++) {
-        atomic_init(&hedging->p99[i], 0);
-        atomic_init(&hedging->slow_ms[i], 0);
-        atomic_init(&hedging->slow_until_ms[i], 0);
-    }
-    atomic_init(&hedging->credit, CREDIT_MAX);
+    *hedging = (struct km_hedging){.credit = CREDIT_MAX};
 }
 
 void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_ms)

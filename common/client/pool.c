@@ -81,20 +81,37 @@ struct km_pool {
     struct server servers[KM_SERVERS_MAX];
 };
 
+/* Returns this process's state with its lock held, or NULL if out of memory. */
+static struct km_process_state *lock_state(struct km_pool *pool)
+{
+    struct km_process_state *process = km_process_state_get(&pool->process);
+
+    if (process)
+        pthread_mutex_lock(&process->lock);
+    return process;
+}
+
+/* For KM_CLEANUP: undoes lock_state. */
+static void unlock_state(struct km_process_state **process)
+{
+    if (*process)
+        pthread_mutex_unlock(&(*process)->lock);
+}
+
+/* Keeps the ticket and the connections of `server` from being reused. Requires the lock. */
+static void begin_generation(struct km_process_state *process, unsigned server)
+{
+    SSL_SESSION_free(KM_TAKE(process->ticket[server]));
+    process->generation[server]++;
+}
+
 /* --- addresses --- */
 
 struct km_client_server km_pool_server(struct km_pool *pool, unsigned server)
 {
-    struct km_process_state *process = km_process_state_get(&pool->process);
-    struct km_client_server entry = {0};
+    KM_CLEANUP(unlock_state) struct km_process_state *process = lock_state(pool);
 
-    if (process) {
-        pthread_mutex_lock(&process->lock);
-        entry = pool->conf->servers[server];
-        pthread_mutex_unlock(&process->lock);
-    }
-
-    return entry;
+    return process ? pool->conf->servers[server] : (struct km_client_server){0};
 }
 
 /* Returns the time taken. */
@@ -143,29 +160,18 @@ int64_t km_pool_look_up(struct km_pool *pool, unsigned server, bool is_urgent)
 
 void km_pool_hasten_lookups(struct km_pool *pool, unsigned ms)
 {
-    struct km_process_state *process = km_process_state_get(&pool->process);
+    KM_CLEANUP(unlock_state) struct km_process_state *process = lock_state(pool);
     int64_t latest_ms = km_now_ms() + ms;
 
-    if (!process)
-        return;
-
-    pthread_mutex_lock(&process->lock);
-    for (struct server *s = pool->servers; s < pool->servers + KM_SERVERS_MAX; s++)
+    for (struct server *s = pool->servers; process && s < pool->servers + KM_SERVERS_MAX; s++)
         s->next_lookup_ms = MIN(s->next_lookup_ms, latest_ms);
-    pthread_mutex_unlock(&process->lock);
 }
 
 void km_pool_get_addresses(struct km_pool *pool, unsigned server, struct km_address_list *ret)
 {
-    struct km_process_state *process = km_process_state_get(&pool->process);
+    KM_CLEANUP(unlock_state) struct km_process_state *process = lock_state(pool);
 
-    ret->n = 0;
-    if (!process)
-        return;
-
-    pthread_mutex_lock(&process->lock);
-    *ret = pool->servers[server].addresses;
-    pthread_mutex_unlock(&process->lock);
+    *ret = process ? pool->servers[server].addresses : (struct km_address_list){0};
 }
 
 static void forget_health(struct km_pool *pool, struct server *s)
@@ -204,9 +210,7 @@ enum km_err km_pool_set_server(struct km_pool *pool, unsigned server,
     s->addresses = numeric;
     s->next_lookup_ms = 0;
     s->has_lookup_failed = false;
-    SSL_SESSION_free(process->ticket[server]);
-    process->ticket[server] = NULL;
-    process->generation[server]++;
+    begin_generation(process, server);
     pthread_mutex_unlock(&process->lock);
 
     km_pool_clear(pool, (int)server);
@@ -269,24 +273,16 @@ void km_pool_free(struct km_pool *pool)
 /* Replaces `old` by `tls`. Returns false if another thread has replaced it already. */
 static bool replace_tls(struct km_pool *pool, struct km_tls *old, struct km_tls *tls)
 {
-    struct km_process_state *process = km_process_state_get(&pool->process);
-    if (!process)
+    KM_CLEANUP(unlock_state) struct km_process_state *process = lock_state(pool);
+
+    if (!process || pool->tls != old)
         return false;
 
-    pthread_mutex_lock(&process->lock);
-    bool is_replaced = pool->tls == old;
-    if (is_replaced) {
-        pool->tls = km_tls_ref(tls);
-        km_tls_unref(old);
-        for (int i = 0; i < KM_SERVERS_MAX; i++) {
-            SSL_SESSION_free(process->ticket[i]);
-            process->ticket[i] = NULL;
-            process->generation[i]++;
-        }
-    }
-
-    pthread_mutex_unlock(&process->lock);
-    return is_replaced;
+    pool->tls = km_tls_ref(tls);
+    km_tls_unref(old);
+    for (unsigned i = 0; i < KM_SERVERS_MAX; i++)
+        begin_generation(process, i);
+    return true;
 }
 
 void km_pool_reload_tls(struct km_pool *pool, bool may_change_identity)
@@ -305,14 +301,9 @@ void km_pool_reload_tls(struct km_pool *pool, bool may_change_identity)
 
 struct km_tls *km_pool_tls(struct km_pool *pool)
 {
-    struct km_process_state *process = km_process_state_get(&pool->process);
-    if (!process)
-        return NULL;
+    KM_CLEANUP(unlock_state) struct km_process_state *process = lock_state(pool);
 
-    pthread_mutex_lock(&process->lock);
-    struct km_tls *tls = km_tls_ref(pool->tls);
-    pthread_mutex_unlock(&process->lock);
-    return tls;
+    return process ? km_tls_ref(pool->tls) : NULL;
 }
 
 const struct km_client_conf *km_pool_conf(const struct km_pool *pool)
@@ -537,12 +528,6 @@ void km_pool_put_pending(struct km_pool *pool, struct km_conn *conn, bool is_lat
 
     conn->discard_until = km_now_ms() + DISCARD_WAIT_MS;
     km_pool_put(pool, conn);
-}
-
-void km_pool_drop(struct km_pool *pool, struct km_conn *conn)
-{
-    (void)pool;
-    km_conn_free(conn);
 }
 
 /* Closes the connections that became idle before `before_ms`. The newest ones are first. */

@@ -123,10 +123,9 @@ void km_pool_put_pending(struct km_pool *pool, struct km_conn *conn, bool is_lat
 void km_pool_put(struct km_pool *pool, struct km_conn *conn);
 
 /* Closes and frees a connection, which may be NULL. */
-void km_pool_drop(struct km_pool *pool, struct km_conn *conn);
+void km_conn_free(struct km_conn *conn);
 
-/* Returns this process's batch queue for requests of `kind` (hedging.h), or NULL if out of memory.
- */
+/* Returns this process's batch queue for `kind` (hedging.h), or NULL if out of memory. */
 struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool, unsigned kind);
 
 /* Closes the idle connections to `server`, or to all servers if it is -1. Connections that are

@@ -15,13 +15,6 @@
 #include <openssl/ssl.h>
 #include <stdlib.h>
 
-static void init_block(struct km_fd_block *block)
-{
-    for (int i = 0; i < KM_FDS_PER_BLOCK; i++)
-        atomic_init(&block->fd[i], 0);
-    atomic_init(&block->next, NULL);
-}
-
 struct km_process_state *km_process_state_new(void)
 {
     struct km_process_state *process = calloc(1, sizeof(*process));
@@ -32,7 +25,6 @@ struct km_process_state *km_process_state_new(void)
     pthread_mutex_init(&process->lock, NULL);
     for (size_t i = 0; i < KM_HEDGING_KINDS; i++)
         km_batch_queue_init(&process->batch_queues[i]);
-    init_block(&process->fds);
     return process;
 }
 
@@ -86,12 +78,11 @@ _Atomic uint64_t *km_process_state_add_fd(struct km_process_state *process, cons
         if (atomic_load(&block->next))
             continue;
 
-        struct km_fd_block *more = malloc(sizeof(*more));
+        struct km_fd_block *more = calloc(1, sizeof(*more));
         struct km_fd_block *none = NULL;
         if (!more)
             return NULL;
 
-        init_block(more);
         if (!atomic_compare_exchange_strong(&block->next, &none, more))
             free(more);
     }

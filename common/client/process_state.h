@@ -44,7 +44,4 @@ struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *)
 /* Records the descriptor of `sp` and returns its slot, or NULL if out of memory. */
 _Atomic uint64_t *km_process_state_add_fd(struct km_process_state *process, const struct km_sp *sp);
 
-/* Closes and frees a connection, which may be NULL. */
-void km_conn_free(struct km_conn *conn);
-
 #endif
