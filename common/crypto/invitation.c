@@ -7,6 +7,7 @@
 
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <openssl/err.h>
@@ -20,17 +21,13 @@
 
 enum km_err km_invitation_encode(const Kmw__InvitationFile *invitation, BIO *out)
 {
-    size_t len = kmw__invitation_file__get_packed_size(invitation);
-    uint8_t *packed = malloc(len + 1);
+    ProtobufCBinaryData packed;
 
-    if (!packed)
-        return KM_ERR_NOMEM;
+    KM_TRY(km_message_pack(&invitation->base, &packed));
+    bool is_written = PEM_write_bio(out, PEM_NAME, "", packed.data, (long)packed.len) > 0;
 
-    kmw__invitation_file__pack(invitation, packed);
-    bool is_written = PEM_write_bio(out, PEM_NAME, "", packed, (long)len) > 0;
-
-    km_wipe(packed, len);
-    free(packed);
+    km_wipe(packed.data, packed.len);
+    free(packed.data);
     return is_written ? KM_OK : KM_ERR_NOMEM;
 }
 

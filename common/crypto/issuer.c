@@ -5,7 +5,7 @@
  */
 #include "common/crypto/issuer.h"
 
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
@@ -37,13 +37,10 @@ enum km_err km_issuer_generate_key(EVP_PKEY **ret, struct km_error *error)
 
 static bool set_serial(X509 *cert)
 {
-    BIGNUM *serial = BN_new();
-    bool is_set = serial &&
-                  BN_rand(serial, SERIAL_BITS, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
-                  BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(cert));
+    KM_CLEANUP(km_bn_freep) BIGNUM *serial = BN_new();
 
-    BN_free(serial);
-    return is_set;
+    return serial && BN_rand(serial, SERIAL_BITS, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1 &&
+           BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(cert));
 }
 
 bool km_key_has_tls_curve(const EVP_PKEY *key)
@@ -108,7 +105,7 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
                            const struct km_cert_extension *extensions, EVP_PKEY *key, int days,
                            X509 **ret, struct km_error *error)
 {
-    X509 *cert = X509_new();
+    KM_CLEANUP(km_x509_freep) X509 *cert = X509_new();
     X509 *signer = issuer->cert ? issuer->cert : cert;
 
     bool is_signed = cert && add_subject_entry(cert, NID_organizationName, issuer->cluster) &&
@@ -116,13 +113,11 @@ enum km_err km_issuer_sign(const struct km_issuer *issuer, const char *common_na
                      km_issuer_fill(cert, signer, extensions, key, days) &&
                      X509_sign(cert, issuer->key, NULL /* the default digest */) > 0;
 
-    if (!is_signed) {
-        X509_free(cert);
+    if (!is_signed)
         return km_fail(error, KM_ERR_CRYPTO, "cannot create the certificate of %s: %s", common_name,
                        km_openssl_reason());
-    }
 
-    *ret = cert;
+    *ret = KM_TAKE(cert);
     return KM_OK;
 }
 
@@ -187,29 +182,19 @@ static enum km_err write_bio(const char *path, mode_t mode, BIO *pem, enum km_fi
 enum km_err km_pem_write_cert(const char *path, X509 *cert, enum km_file_policy policy,
                               struct km_error *error)
 {
-    BIO *pem = BIO_new(BIO_s_mem());
-    enum km_err err;
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
 
-    if (pem && PEM_write_bio_X509(pem, cert) == 1)
-        err = write_bio(path, 0644, pem, policy, error);
-    else
-        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
-
-    BIO_free(pem);
-    return err;
+    if (!pem || PEM_write_bio_X509(pem, cert) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
+    return write_bio(path, 0644, pem, policy, error);
 }
 
 enum km_err km_pem_write_key(const char *path, EVP_PKEY *key, enum km_file_policy policy,
                              struct km_error *error)
 {
-    BIO *pem = BIO_new(BIO_s_secmem());
-    enum km_err err;
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_secmem());
 
-    if (pem && PEM_write_bio_PKCS8PrivateKey(pem, key, NULL, NULL, 0, NULL, NULL) == 1)
-        err = write_bio(path, 0600, pem, policy, error);
-    else
-        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
-
-    BIO_free(pem);
-    return err;
+    if (!pem || PEM_write_bio_PKCS8PrivateKey(pem, key, NULL, NULL, 0, NULL, NULL) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
+    return write_bio(path, 0600, pem, policy, error);
 }

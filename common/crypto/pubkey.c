@@ -6,6 +6,7 @@
 #include "common/crypto/pubkey.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/bn.h>
 #include <openssl/core_names.h>
@@ -55,40 +56,24 @@ static CK_RV build_rsa(OSSL_LIB_CTX *libctx, const struct km_attr_source *from, 
 {
     const ProtobufCBinaryData *modulus = from->get(from->object, CKA_MODULUS);
     const ProtobufCBinaryData *exponent = from->get(from->object, CKA_PUBLIC_EXPONENT);
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    BIGNUM *n = NULL;
-    BIGNUM *e = NULL;
-    CK_RV rv;
 
-    if (!modulus || !exponent) {
-        rv = km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE,
-                            modulus ? CKA_PUBLIC_EXPONENT : CKA_MODULUS, KM_ATTR_IS_MISSING);
-        goto out;
-    }
+    if (!modulus || !exponent)
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE,
+                              modulus ? CKA_PUBLIC_EXPONENT : CKA_MODULUS, KM_ATTR_IS_MISSING);
 
-    rv = CKR_HOST_MEMORY;
-    n = BN_bin2bn(modulus->data, (int)modulus->len, NULL);
-    e = BN_bin2bn(exponent->data, (int)exponent->len, NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *n = BN_bin2bn(modulus->data, (int)modulus->len, NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *e = BN_bin2bn(exponent->data, (int)exponent->len, NULL);
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
     if (!bld || !n || !e)
-        goto out;
+        return CKR_HOST_MEMORY;
 
-    rv = km_rsa_check_public(n, e, RSA_BITS_MIN, KM_RSA_PUBLIC_BITS_MAX, error);
-    if (rv != CKR_OK)
-        goto out;
-
-    rv = CKR_HOST_MEMORY;
+    KM_TRY(km_rsa_check_public(n, e, RSA_BITS_MIN, KM_RSA_PUBLIC_BITS_MAX, error));
     if (!OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, n) ||
         !OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, e))
-        goto out;
+        return CKR_HOST_MEMORY;
 
     *ret = km_pkey_from(libctx, "RSA", EVP_PKEY_PUBLIC_KEY, bld);
-    rv = *ret ? CKR_OK : CKR_FUNCTION_FAILED;
-
-out:
-    OSSL_PARAM_BLD_free(bld);
-    BN_free(n);
-    BN_free(e);
-    return rv;
+    return *ret ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 
 size_t km_point_der_header(uint8_t *ret, size_t len)
@@ -125,57 +110,47 @@ const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8
 static EVP_PKEY *build_ec(OSSL_LIB_CTX *libctx, const struct km_param_set *param_set,
                           const uint8_t *point)
 {
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    EVP_PKEY_CTX *check = NULL;
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
 
-    if (bld &&
-        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
-                                         param_set->public_len))
-        pkey = km_pkey_from(libctx, "EC", EVP_PKEY_PUBLIC_KEY, bld);
-    check = pkey ? EVP_PKEY_CTX_new_from_pkey(libctx, pkey, NULL) : NULL;
-    if (!check || EVP_PKEY_public_check(check) != 1) {
-        EVP_PKEY_free(pkey);
-        pkey = NULL;
-    }
+    if (!bld ||
+        !OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) ||
+        !OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
+                                          param_set->public_len))
+        return NULL;
 
-    EVP_PKEY_CTX_free(check);
-    OSSL_PARAM_BLD_free(bld);
-    return pkey;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = km_pkey_from(libctx, "EC", EVP_PKEY_PUBLIC_KEY, bld);
+    if (!pkey)
+        return NULL;
+
+    KM_CLEANUP(km_pkey_ctx_freep)
+    EVP_PKEY_CTX *check = EVP_PKEY_CTX_new_from_pkey(libctx, pkey, NULL);
+    return check && EVP_PKEY_public_check(check) == 1 ? KM_TAKE(pkey) : NULL;
 }
 
 CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct km_attr_source *from,
                       EVP_PKEY **ret, struct km_error *error)
 {
-    const ProtobufCBinaryData *params;
-    const ProtobufCBinaryData *value;
-    const struct km_param_set *param_set;
-    const uint8_t *raw;
     EVP_PKEY *pkey = NULL;
-    CK_RV rv;
 
     if (!km_key_type_is_asymmetric(key_type))
         return CKR_KEY_TYPE_INCONSISTENT;
     if (key_type == CKK_RSA) {
-        rv = build_rsa(libctx, from, ret, error);
+        CK_RV rv = build_rsa(libctx, from, ret, error);
         ERR_clear_error();
         return rv;
     }
 
-    params = from->get(from->object, km_param_set_attr(key_type));
-    value = from->get(from->object, km_public_attr(key_type));
+    const ProtobufCBinaryData *params = from->get(from->object, km_param_set_attr(key_type));
+    const ProtobufCBinaryData *value = from->get(from->object, km_public_attr(key_type));
     if (!params || !value)
         return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE,
                               params ? km_public_attr(key_type) : km_param_set_attr(key_type),
                               KM_ATTR_IS_MISSING);
 
-    rv = km_param_set_check(key_type, params->data, params->len, error);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_param_set_check(key_type, params->data, params->len, error));
 
-    param_set = km_param_set_find(key_type, params->data, params->len);
-    raw = km_public_value(param_set, value->data, value->len);
+    const struct km_param_set *param_set = km_param_set_find(key_type, params->data, params->len);
+    const uint8_t *raw = km_public_value(param_set, value->data, value->len);
     if (!raw)
         return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
                           "%s is not in the form of a public key for %s; give %s of %zu bytes",

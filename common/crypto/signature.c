@@ -11,7 +11,7 @@
 #include "common/crypto/signature.h"
 
 #include "common/util/array.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/core_names.h>
 #include <openssl/err.h>
@@ -186,35 +186,24 @@ CK_RV km_signature_sign(EVP_PKEY *pkey, const struct km_param_set *param_set,
                         const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
 {
     struct input s;
-    EVP_MD_CTX *ctx = NULL;
-    uint8_t *out = NULL;
     size_t out_len = param_set->signature_len;
-    CK_RV rv = prepare_input(NULL, param_set, mech, param, data, len, &s);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(prepare_input(NULL, param_set, mech, param, data, len, &s));
 
-    rv = CKR_HOST_MEMORY;
-    out = malloc(out_len);
-    ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(out_len);
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     if (!out || !ctx)
-        goto out;
+        return CKR_HOST_MEMORY;
 
-    rv = CKR_FUNCTION_FAILED;
-    if (EVP_DigestSignInit_ex(ctx, NULL, NULL, NULL, NULL, pkey, s.params) != 1 ||
-        EVP_DigestSign(ctx, out, &out_len, s.data, s.len) != 1)
-        goto out;
-
-    *ret = out;
-    *ret_len = out_len;
-    out = NULL;
-    rv = CKR_OK;
-
-out:
-    free(out);
-    EVP_MD_CTX_free(ctx);
+    bool is_signed = EVP_DigestSignInit_ex(ctx, NULL, NULL, NULL, NULL, pkey, s.params) == 1 &&
+                     EVP_DigestSign(ctx, out, &out_len, s.data, s.len) == 1;
     ERR_clear_error();
-    return rv;
+    if (!is_signed)
+        return CKR_FUNCTION_FAILED;
+
+    *ret = KM_TAKE(out);
+    *ret_len = out_len;
+    return CKR_OK;
 }
 
 CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
@@ -223,14 +212,13 @@ CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
                           const uint8_t *signature, size_t signature_len)
 {
     struct input s;
-    EVP_MD_CTX *ctx = NULL;
 
     KM_TRY(prepare_input(libctx, param_set, mech, param, data, len, &s));
 
     if (signature_len != param_set->signature_len)
         return CKR_SIGNATURE_LEN_RANGE;
 
-    ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     if (!ctx)
         return CKR_HOST_MEMORY;
 
@@ -239,7 +227,6 @@ CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
         rv = EVP_DigestVerify(ctx, signature, signature_len, s.data, s.len) == 1
                  ? CKR_OK
                  : CKR_SIGNATURE_INVALID;
-    EVP_MD_CTX_free(ctx);
     ERR_clear_error();
     return rv;
 }

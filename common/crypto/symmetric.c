@@ -4,7 +4,6 @@
  */
 #include "common/crypto/symmetric.h"
 
-#include <openssl/err.h>
 #include <openssl/evp.h>
 #include <stdio.h>
 #include <string.h>
@@ -107,7 +106,6 @@ CK_RV km_symmetric_run(struct km_symmetric_job *job)
     rv = schemes[job->mech->scheme](job);
     EVP_CIPHER_CTX_free(job->ctx);
     job->ctx = NULL;
-    if (ERR_peek_error() != 0)
-        ERR_clear_error();
+    km_openssl_clear_errors();
     return rv;
 }

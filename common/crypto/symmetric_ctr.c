@@ -6,6 +6,8 @@
  */
 #include "common/crypto/symmetric.h"
 
+#include "common/util/bytes.h"
+
 #include <openssl/evp.h>
 #include <string.h>
 
@@ -73,15 +75,6 @@ CK_RV km_symmetric_ctr(struct km_symmetric_job *job)
     return CKR_OK;
 }
 
-static uint64_t little_endian(const uint8_t *p, unsigned len)
-{
-    uint64_t n = 0;
-
-    for (unsigned i = len; i > 0; i--)
-        n = n << 8 | p[i - 1];
-    return n;
-}
-
 /* The counter is the first 32 bits of the IV (RFC 8439) or the first 64 (the original ChaCha20). */
 CK_RV km_symmetric_chacha20(struct km_symmetric_job *job)
 {
@@ -93,7 +86,7 @@ CK_RV km_symmetric_chacha20(struct km_symmetric_job *job)
     if (job->key_len != 32)
         return CKR_KEY_SIZE_RANGE;
 
-    first = little_endian(iv->data, bits / 8);
+    first = km_get_uint(&(struct km_reader){.data = iv->data, .len = iv->len}, bits / 8);
     if (blocks > 0 && blocks - 1 > (bits == 32 ? UINT32_MAX : UINT64_MAX) - first)
         return km_symmetric_bad_length(job);
     if (EVP_CipherInit_ex2(job->ctx, job->algorithms->chacha20, job->key, iv->data, 1, NULL) != 1 ||

@@ -8,6 +8,7 @@
 
 #include "common/util/array.h"
 #include "common/util/try.h"
+#include "common/wire/message.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -75,12 +76,9 @@ const struct km_attr_row *km_attr_rows(size_t *ret_n)
 
 const char *km_attr_name(CK_ATTRIBUTE_TYPE type)
 {
-    size_t n;
-    const struct km_attr_row *all = km_attr_rows(&n);
-
-    for (size_t i = 0; i < n; i++)
-        if (all[i].type == type)
-            return all[i].name;
+    for (size_t i = 0; i < KM_COUNT(table); i++)
+        if (table[i].type == type)
+            return table[i].name;
 
     return NULL;
 }
@@ -322,26 +320,18 @@ static CK_RV ulongs_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
 
 static CK_RV nested_from_ck(const CK_ATTRIBUTE *in, int depth, ProtobufCBinaryData *value)
 {
-    Kmw__Template *t = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *t = NULL;
 
     if (in->ulValueLen % sizeof(CK_ATTRIBUTE) != 0 || depth == NESTING_MAX)
         return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    CK_RV rv =
-        template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &t, NULL);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(
+        template_from_ck(in->pValue, in->ulValueLen / sizeof(CK_ATTRIBUTE), depth + 1, &t, NULL));
 
     /* Sorting gives equal templates equal encodings. */
     if (t->n_attrs > 1)
         qsort(t->attrs, t->n_attrs, sizeof(t->attrs[0]), compare_types);
-    if (!allocate_value(value, kmw__template__get_packed_size(t)))
-        rv = CKR_HOST_MEMORY;
-    else
-        kmw__template__pack(t, value->data);
-
-    kmw__template__free_unpacked(t, NULL);
-    return rv;
+    return km_message_pack(&t->base, value) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
 static CK_RV bytes_from_ck(const CK_ATTRIBUTE *in, ProtobufCBinaryData *value)
@@ -364,8 +354,6 @@ static bool is_zero_date(const ProtobufCBinaryData *date)
 
 static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
 {
-    CK_RV rv = CKR_OK;
-
     if (in->ulValueLen == CK_UNAVAILABLE_INFORMATION || in->ulValueLen > KM_ATTR_VALUE_MAX)
         return CKR_ATTRIBUTE_VALUE_INVALID;
     if (!in->pValue && in->ulValueLen > 0)
@@ -374,72 +362,60 @@ static CK_RV attr_from_ck(const CK_ATTRIBUTE *in, int depth, Kmw__Attr *out)
     out->type = in->type;
     switch (km_attr_kind(in->type)) {
     case KM_ATTR_BOOL:
-        rv = bool_from_ck(in, &out->value);
+        KM_TRY(bool_from_ck(in, &out->value));
         break;
-    case KM_ATTR_ULONG:
-        rv = in->ulValueLen == sizeof(CK_ULONG) ? ulongs_from_ck(in, &out->value)
-                                                : CKR_ATTRIBUTE_VALUE_INVALID;
-        break;
+    case KM_ATTR_ULONG: /* km_attr_is_valid checks that there is exactly one */
     case KM_ATTR_MECHANISMS:
-        rv = ulongs_from_ck(in, &out->value);
+        KM_TRY(ulongs_from_ck(in, &out->value));
         break;
     case KM_ATTR_TEMPLATE:
-        rv = nested_from_ck(in, depth, &out->value);
+        KM_TRY(nested_from_ck(in, depth, &out->value));
         break;
     case KM_ATTR_DATE:
-        rv = bytes_from_ck(in, &out->value);
+        KM_TRY(bytes_from_ck(in, &out->value));
         if (is_zero_date(&out->value))
             out->value.len = 0;
         break;
     case KM_ATTR_BYTES:
-        rv = bytes_from_ck(in, &out->value);
+        KM_TRY(bytes_from_ck(in, &out->value));
         break;
     }
 
-    if (rv == CKR_OK && !km_attr_is_valid(in->type, out->value.data, out->value.len))
-        rv = CKR_ATTRIBUTE_VALUE_INVALID;
-    return rv;
+    return km_attr_is_valid(in->type, out->value.data, out->value.len)
+               ? CKR_OK
+               : CKR_ATTRIBUTE_VALUE_INVALID;
 }
 
 static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Template **ret,
                               struct km_error *error)
 {
-    Kmw__Template *t = NULL;
-    CK_RV rv = CKR_OK;
-
     if ((!attrs && n > 0) || n > KM_ATTRS_MAX)
         return CKR_ARGUMENTS_BAD;
 
-    t = malloc(sizeof(*t));
+    KM_CLEANUP(km_message_freep) Kmw__Template *t = malloc(sizeof(*t));
     if (!t)
         return CKR_HOST_MEMORY;
 
     kmw__template__init(t);
     t->attrs = calloc(n > 0 ? n : 1, sizeof(t->attrs[0]));
     if (!t->attrs)
-        rv = CKR_HOST_MEMORY;
+        return CKR_HOST_MEMORY;
 
-    for (CK_ULONG i = 0; i < n && rv == CKR_OK; i++) {
+    for (CK_ULONG i = 0; i < n; i++) {
         CK_ATTRIBUTE in = entry_at(attrs, i);
         Kmw__Attr *attr = malloc(sizeof(*attr));
-        if (!attr) {
-            rv = CKR_HOST_MEMORY;
-            break;
-        }
+        if (!attr)
+            return CKR_HOST_MEMORY;
 
         kmw__attr__init(attr);
         t->attrs[t->n_attrs++] = attr;
-        rv = attr_from_ck(&in, depth, attr);
+        CK_RV rv = attr_from_ck(&in, depth, attr);
         if (rv == CKR_ATTRIBUTE_VALUE_INVALID)
-            km_attr_refuse(error, rv, in.type, KM_ATTR_IS_MALFORMED);
+            return km_attr_refuse(error, rv, in.type, KM_ATTR_IS_MALFORMED);
+        KM_TRY(rv);
     }
 
-    if (rv != CKR_OK) {
-        kmw__template__free_unpacked(t, NULL);
-        return rv;
-    }
-
-    *ret = t;
+    *ret = KM_TAKE(t);
     return CKR_OK;
 }
 
@@ -486,39 +462,32 @@ static CK_RV ulongs_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
  * copied before any is written, because a buffer may overlap the array. */
 static CK_RV nested_to_ck(const ProtobufCBinaryData *value, CK_ATTRIBUTE *out)
 {
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *t = kmw__template__unpack(NULL, value->len, value->data);
     CK_ATTRIBUTE elements[KM_ATTRS_MAX];
-    CK_RV rv;
-    CK_RV element_rv;
+    CK_RV rv = CKR_OK;
 
-    if (!t || t->n_attrs > KM_ATTRS_MAX) {
-        rv = CKR_ATTRIBUTE_VALUE_INVALID;
-        goto out;
-    }
+    if (!t || t->n_attrs > KM_ATTRS_MAX)
+        return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    rv = set_output_len(out, t->n_attrs * sizeof(CK_ATTRIBUTE));
-    if (rv != CKR_OK || !out->pValue)
-        goto out;
+    KM_TRY(set_output_len(out, t->n_attrs * sizeof(CK_ATTRIBUTE)));
+    if (!out->pValue)
+        return CKR_OK;
 
     memcpy(elements, out->pValue, t->n_attrs * sizeof(CK_ATTRIBUTE));
     for (size_t i = 0; i < t->n_attrs; i++) {
         elements[i].type = t->attrs[i]->type;
-        element_rv = km_attr_to_ck(t->attrs[i], &elements[i]);
+        CK_RV element_rv = km_attr_to_ck(t->attrs[i], &elements[i]);
         if (element_rv != CKR_OK)
             rv = element_rv;
     }
 
     memcpy(out->pValue, elements, t->n_attrs * sizeof(CK_ATTRIBUTE));
-
-out:
-    kmw__template__free_unpacked(t, NULL);
     return rv;
 }
 
 CK_RV km_attr_to_ck(const Kmw__Attr *attr, CK_ATTRIBUTE *out)
 {
-    CK_RV rv;
-
     if (!km_attr_is_valid(attr->type, attr->value.data, attr->value.len)) {
         out->ulValueLen = CK_UNAVAILABLE_INFORMATION;
         return CKR_ATTRIBUTE_VALUE_INVALID;
@@ -533,10 +502,10 @@ CK_RV km_attr_to_ck(const Kmw__Attr *attr, CK_ATTRIBUTE *out)
     case KM_ATTR_BOOL:
     case KM_ATTR_DATE:
     case KM_ATTR_BYTES:
-        rv = set_output_len(out, attr->value.len);
-        if (rv == CKR_OK && out->pValue && attr->value.len > 0)
+        KM_TRY(set_output_len(out, attr->value.len));
+        if (out->pValue && attr->value.len > 0)
             memcpy(out->pValue, attr->value.data, attr->value.len);
-        return rv;
+        return CKR_OK;
     }
 
     return CKR_ATTRIBUTE_VALUE_INVALID;

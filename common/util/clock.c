@@ -10,34 +10,32 @@
 /* The certificate time minus CLOCK_BOOTTIME, or 0 if it is not set. */
 static _Atomic int64_t certificate_offset_ms;
 
-static int64_t read_ms(clockid_t clock)
+static int64_t read_us(clockid_t clock)
 {
     struct timespec now;
+
     clock_gettime(clock, &now);
-    return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
+    return (int64_t)now.tv_sec * 1000000 + now.tv_nsec / 1000;
 }
 
 int64_t km_now_ms(void)
 {
-    return read_ms(CLOCK_MONOTONIC);
+    return read_us(CLOCK_MONOTONIC) / 1000;
 }
 
 int64_t km_now_us(void)
 {
-    struct timespec now;
-
-    clock_gettime(CLOCK_MONOTONIC, &now);
-    return (int64_t)now.tv_sec * 1000000 + now.tv_nsec / 1000;
+    return read_us(CLOCK_MONOTONIC);
 }
 
 int64_t km_boot_ms(void)
 {
-    return read_ms(CLOCK_BOOTTIME);
+    return read_us(CLOCK_BOOTTIME) / 1000;
 }
 
 uint64_t km_utc_ms(void)
 {
-    return (uint64_t)read_ms(CLOCK_REALTIME);
+    return (uint64_t)(read_us(CLOCK_REALTIME) / 1000);
 }
 
 /* Returns all zeros if the time is out of range. */
@@ -78,7 +76,7 @@ long long km_certificate_time_s(void)
 {
     int64_t offset_ms = certificate_offset_ms;
 
-    return (offset_ms != 0 ? km_boot_ms() + offset_ms : read_ms(CLOCK_REALTIME)) / 1000;
+    return (offset_ms != 0 ? km_boot_ms() + offset_ms : (int64_t)km_utc_ms()) / 1000;
 }
 
 void km_certificate_time_set(uint64_t utc_ms)

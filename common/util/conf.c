@@ -320,10 +320,9 @@ static enum km_err set_path(struct reader *r, void *field, const char *value)
     char copy[PATH_MAX];
     char whole[2 * PATH_MAX];
 
-    if (!km_path_absolute(r->path, copy)) {
-        km_error_set(r->error, "%s: cannot resolve its directory: %s", r->path, strerror(errno));
-        return KM_ERR_IO;
-    }
+    if (!km_path_absolute(r->path, copy))
+        return km_fail(r->error, KM_ERR_IO, "%s: cannot resolve its directory: %s", r->path,
+                       strerror(errno));
 
     const char *directory = dirname(copy);
     snprintf(whole, sizeof(whole), "%s/%s", strcmp(directory, "/") == 0 ? "" : directory, value);
@@ -408,11 +407,14 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
 
 /* --- the table --- */
 
-static const struct km_conf_row *find_row(const struct km_conf_row *rows, const char *section,
-                                          const char *name)
+/* Returns the row for `e`, or NULL. For a section's header, that is the section's first row. */
+static const struct km_conf_row *find_row(const struct km_conf_row *rows, const struct entry *e)
 {
+    bool is_header = e->name[0] == '\0';
+
     for (; rows->section; rows++) {
-        if (strcmp(rows->section, section) == 0 && (!rows->key || strcmp(rows->key, name) == 0))
+        if (strcmp(rows->section, e->section) == 0 &&
+            (is_header || !rows->key || strcmp(rows->key, e->name) == 0))
             return rows;
     }
 
@@ -481,8 +483,7 @@ static enum km_err set_absent(struct reader *r)
         const struct entry e = {row->section, row->key, row->init, 0 /* line */};
         enum km_err err = set_value(r, row, &e);
         assert(err != KM_ERR_CONF); /* a default in the table must be valid */
-        if (err != KM_OK)
-            return err;
+        KM_TRY(err);
     }
 
     return KM_OK;
@@ -496,46 +497,39 @@ static enum km_err set_given(struct reader *r)
         if (is_header && strcmp(e->section, default_section) == 0)
             continue;
 
-        const struct km_conf_row *row = r->rows;
-        for (; is_header && row->section && strcmp(row->section, e->section) != 0; row++)
-            ;
-        if (!is_header)
-            row = find_row(r->rows, e->section, e->name);
-        if ((!row || !row->section) && r->ignores_unknown)
+        const struct km_conf_row *row = find_row(r->rows, e);
+        if (!row && r->ignores_unknown)
             continue;
-        if (!row || !row->section)
+        if (!row)
             return fail_unknown(r, e);
         if (row->kind == KM_CONF_POLICY)
             return fail(r, e->line, e->section, e->name, "a setting of the cluster's policy",
                         "none in this file; use `keymoot policy apply` (docs/reference/policy.md)");
-        if (is_header)
-            continue;
-
-        KM_TRY(set_value(r, row, e));
+        if (!is_header)
+            KM_TRY(set_value(r, row, e));
     }
 
     return KM_OK;
 }
 
-static size_t field_size(enum km_conf_kind kind)
-{
-    static const size_t sizes[] = {
-        [KM_CONF_STRING] = sizeof(char *),
-        [KM_CONF_PATH] = sizeof(char *),
-        [KM_CONF_UINT] = sizeof(unsigned),
-        [KM_CONF_BOOL] = sizeof(bool),
-        [KM_CONF_CHOICE] = sizeof(int),
-        [KM_CONF_SECTION] = 0,
-        [KM_CONF_POLICY] = 0,
-    };
-
-    return sizes[kind];
-}
-
 static void clear(const struct km_conf_row *rows, void *target)
 {
+    static const size_t sizes[KM_CONF_POLICY + 1] = {
+        [KM_CONF_STRING] = sizeof(char *), [KM_CONF_PATH] = sizeof(char *),
+        [KM_CONF_UINT] = sizeof(unsigned), [KM_CONF_BOOL] = sizeof(bool),
+        [KM_CONF_CHOICE] = sizeof(int),
+    };
+
     for (; rows->section; rows++)
-        memset((char *)target + rows->offset, 0, field_size(rows->kind));
+        memset((char *)target + rows->offset, 0, sizes[rows->kind]);
+}
+
+static enum km_err read_entries(struct reader *r)
+{
+    KM_TRY(read_text(r));
+    KM_TRY(scan_text(r));
+    KM_TRY(set_given(r));
+    return set_absent(r);
 }
 
 static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown,
@@ -547,18 +541,10 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
                        .target = target,
                        .error = error ? error : &unused,
                        .ignores_unknown = ignores_unknown};
-    enum km_err err;
 
     clear(rows, target);
 
-    err = read_text(&r);
-    if (err == KM_OK)
-        err = scan_text(&r);
-    if (err == KM_OK)
-        err = set_given(&r);
-    if (err == KM_OK)
-        err = set_absent(&r);
-
+    enum km_err err = read_entries(&r);
     if (err == KM_ERR_NOMEM)
         km_error_set(error, "%s: %s", path, km_err_text(err));
     if (err != KM_OK)

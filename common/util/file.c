@@ -35,8 +35,7 @@
 
 static enum km_err fail(const char *verb, const char *path, struct km_error *error)
 {
-    km_error_set(error, "cannot %s %s: %s", verb, path, strerror(errno));
-    return KM_ERR_IO;
+    return km_fail(error, KM_ERR_IO, "cannot %s %s: %s", verb, path, strerror(errno));
 }
 
 static int open_parent(const char *path, int flags)
@@ -49,19 +48,14 @@ static int open_parent(const char *path, int flags)
 
 enum km_err km_file_sync_parent(const char *path, struct km_error *error)
 {
-    enum km_err err = KM_OK;
+    KM_CLEANUP(km_closep) int fd = open_parent(path, O_RDONLY | O_DIRECTORY);
 
-    int fd = open_parent(path, O_RDONLY | O_DIRECTORY);
-
-    /* A directory that may only be written cannot be opened. */
+    /* A directory that may only be written cannot be opened, so sync everything instead. */
     if (fd < 0 && errno == EACCES)
         sync();
     else if (fd < 0 || fsync(fd) != 0)
-        err = fail("sync the directory of", path, error);
-
-    if (fd >= 0)
-        close(fd);
-    return err;
+        return fail("sync the directory of", path, error);
+    return KM_OK;
 }
 
 bool km_file_write_all(int fd, const void *data, size_t len)
@@ -82,10 +76,10 @@ bool km_file_write_all(int fd, const void *data, size_t len)
     return true;
 }
 
-/* Who has a say in where a path leads. */
+/* The users that control where a path leads. */
 struct trail {
     uid_t link_owner; /* of the links that are not root's; -1 if there are several */
-    bool is_planted;  /* is_planted holds for a component */
+    bool is_planted;  /* the function is_planted is true for a component */
     struct stat file; /* zeros if the file does not exist */
 };
 
@@ -158,19 +152,16 @@ static bool resolve(struct km_file_edit *edit, struct trail *trail)
             return false;
         snprintf(edit->name, sizeof(edit->name), "%.*s", (int)len, rest);
 
+        KM_CLEANUP(km_closep)
         int fd = openat(edit->dir_fd, edit->name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
-        bool is_link = fd >= 0 && fstat(fd, &st) == 0 && S_ISLNK(st.st_mode);
-        bool is_expanded = is_link && expand_link(fd, rest, len);
-        if (fd >= 0) {
+        if (fd >= 0)
             trail->is_planted |= is_planted(edit->dir_fd, fd);
-            close(fd);
-        }
 
-        if (is_link && !is_expanded)
-            return false;
-        if (is_link && st.st_uid != 0)
-            *link_owner = *link_owner == 0 || *link_owner == st.st_uid ? st.st_uid : (uid_t)-1;
-        if (is_link) {
+        if (fd >= 0 && fstat(fd, &st) == 0 && S_ISLNK(st.st_mode)) {
+            if (!expand_link(fd, rest, len))
+                return false;
+            if (st.st_uid != 0)
+                *link_owner = *link_owner == 0 || *link_owner == st.st_uid ? st.st_uid : (uid_t)-1;
             n_links++;
             continue;
         }
@@ -353,41 +344,34 @@ void km_file_draft_close(struct km_file_draft *draft)
     draft->temporary[0] = '\0';
 }
 
-/* Writes, commits and closes the draft. */
-static enum km_err complete_draft(struct km_file_draft *draft, mode_t mode, const void *data,
-                                  size_t len, struct km_error *error)
+static enum km_err write_and_commit(struct km_file_draft *draft, mode_t mode, const void *data,
+                                    size_t len, struct km_error *error)
 {
-    enum km_err err;
-
-    if (km_file_write_all(draft->fd, data, len))
-        err = km_file_draft_commit(draft, mode, error);
-    else
-        err = fail("write", draft->name, error);
-
-    km_file_draft_close(draft);
-    return err;
+    if (!km_file_write_all(draft->fd, data, len))
+        return fail("write", draft->name, error);
+    return km_file_draft_commit(draft, mode, error);
 }
 
 enum km_err km_file_write_pending(const char *pending, const char *replaced, mode_t mode,
                                   const void *data, size_t len, enum km_file_policy policy,
                                   struct km_error *error)
 {
-    struct km_file_draft draft;
+    KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
 
     KM_TRY(open_draft(&draft, pending, pending, policy, error));
 
     if (replaced)
         keep_owner(draft.fd, replaced);
-    return complete_draft(&draft, mode, data, len, error);
+    return write_and_commit(&draft, mode, data, len, error);
 }
 
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error)
 {
-    struct km_file_draft draft;
+    KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
 
-    enum km_err err = km_file_draft_open(&draft, path, policy, error);
-    return err ? err : complete_draft(&draft, mode, data, len, error);
+    KM_TRY(km_file_draft_open(&draft, path, policy, error));
+    return write_and_commit(&draft, mode, data, len, error);
 }
 
 ssize_t km_file_read_all(int fd, void *data, size_t len)
@@ -409,12 +393,6 @@ ssize_t km_file_read_all(int fd, void *data, size_t len)
     return (ssize_t)done;
 }
 
-static bool read_exactly(int fd, uint8_t *data, size_t len)
-{
-    errno = ENODATA;
-    return km_file_read_all(fd, data, len) == (ssize_t)len;
-}
-
 static enum km_err fail_to_open(const char *path, struct km_error *error)
 {
     enum km_err err = errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO;
@@ -426,49 +404,36 @@ static enum km_err fail_to_open(const char *path, struct km_error *error)
 static enum km_err read_open_file(int fd, const char *path, size_t len_max, uint8_t **ret,
                                   size_t *ret_len, struct km_error *error)
 {
-    uint8_t *data = NULL;
-    enum km_err err = KM_OK;
     struct stat st;
 
-    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
-        km_error_set(error, "cannot read %s: not a regular file", path);
-        err = KM_ERR_IO;
-        goto out;
-    }
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode))
+        return km_fail(error, KM_ERR_IO, "cannot read %s: not a regular file", path);
+    if ((uint64_t)st.st_size > len_max)
+        return km_fail(error, KM_ERR_TOO_LARGE, "cannot read %s: larger than %zu bytes", path,
+                       len_max);
 
-    if ((uint64_t)st.st_size > len_max) {
-        km_error_set(error, "cannot read %s: larger than %zu bytes", path, len_max);
-        err = KM_ERR_TOO_LARGE;
-        goto out;
-    }
+    KM_CLEANUP(km_freep) uint8_t *data = calloc(1, (size_t)st.st_size + 1);
+    if (!data)
+        return km_fail(error, KM_ERR_NOMEM, "cannot read %s: %s", path, strerror(errno));
 
-    data = calloc(1, (size_t)st.st_size + 1);
-    if (!data || !read_exactly(fd, data, (size_t)st.st_size)) {
-        fail("read", path, error);
-        err = data ? KM_ERR_IO : KM_ERR_NOMEM;
-        goto out;
-    }
+    errno = ENODATA; /* if the file has shrunk */
+    if (km_file_read_all(fd, data, (size_t)st.st_size) != st.st_size)
+        return fail("read", path, error);
 
-    *ret = data;
+    *ret = KM_TAKE(data);
     *ret_len = (size_t)st.st_size;
-    data = NULL;
-
-out:
-    free(data);
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t *ret_len,
                          struct km_error *error)
 {
-    int fd = km_open(path, READ_FLAGS, 0);
+    KM_CLEANUP(km_closep) int fd = km_open(path, READ_FLAGS, 0);
 
     if (fd < 0)
         return fail_to_open(path, error);
 
-    enum km_err err = read_open_file(fd, path, len_max, ret, ret_len, error);
-    close(fd);
-    return err;
+    return read_open_file(fd, path, len_max, ret, ret_len, error);
 }
 
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
@@ -497,21 +462,15 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
 static enum km_err write_edit(const struct km_file_edit *edit, mode_t mode, const void *data,
                               size_t len, enum km_file_policy policy, struct km_error *error)
 {
-    struct km_file_draft draft;
+    KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
     char path[PATH_MAX];
 
     snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
-    enum km_err err = open_draft(&draft, path, edit->path, policy, error);
-    if (err)
-        return err;
+    KM_TRY(open_draft(&draft, path, edit->path, policy, error));
+    if (edit->fd >= 0 && !copy_permissions(draft.fd, edit->fd))
+        return fail("keep the owner and permissions of", edit->path, error);
 
-    if (edit->fd >= 0 && !copy_permissions(draft.fd, edit->fd)) {
-        err = fail("keep the owner and permissions of", edit->path, error);
-        km_file_draft_close(&draft);
-        return err;
-    }
-
-    return complete_draft(&draft, mode, data, len, error);
+    return write_and_commit(&draft, mode, data, len, error);
 }
 
 enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,
@@ -544,16 +503,10 @@ void km_file_erase_unlinked(int fd)
 
     snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
 
-    int out = open(path, O_WRONLY | O_CLOEXEC);
-    if (out < 0)
-        return;
-
-    void *zeros = calloc(1, (size_t)st.st_size + 1);
-    if (zeros && km_file_write_all(out, zeros, (size_t)st.st_size))
+    KM_CLEANUP(km_closep) int out = open(path, O_WRONLY | O_CLOEXEC);
+    KM_CLEANUP(km_freep) void *zeros = calloc(1, (size_t)st.st_size + 1);
+    if (out >= 0 && zeros && km_file_write_all(out, zeros, (size_t)st.st_size))
         fsync(out);
-
-    free(zeros);
-    close(out);
 }
 
 bool km_file_exists(const char *path)
@@ -616,10 +569,8 @@ bool km_path_absolute(const char *path, char ret[PATH_MAX])
 
 enum km_err km_file_rename(const char *from, const char *to, struct km_error *error)
 {
-    if (rename(from, to) != 0) {
-        km_error_set(error, "cannot rename %s to %s: %s", from, to, strerror(errno));
-        return KM_ERR_IO;
-    }
+    if (rename(from, to) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot rename %s to %s: %s", from, to, strerror(errno));
 
     return km_file_sync_parent(to, error);
 }

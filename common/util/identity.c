@@ -198,54 +198,54 @@ static bool names_enrollment_issuer(const X509 *cert)
     return len > 0 && strcmp(name, KM_ENROLLMENT_ISSUER) == 0;
 }
 
-enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
+/* Copies the certificate's URI to `ret`. Returns false unless there is exactly one. */
+static bool copy_uri(const GENERAL_NAMES *names, char ret[KM_IDENTITY_MAX])
 {
-    enum km_err err = KM_ERR_IDENTITY;
-    struct km_identity id = {0};
     const ASN1_IA5STRING *uri = NULL;
-
-    ERR_set_mark();
-
-    /* The result is also NULL if the extension occurs twice. */
-    GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL, NULL);
 
     for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
         const GENERAL_NAME *name = sk_GENERAL_NAME_value(names, i);
         if (name->type != GEN_URI)
             continue;
         if (uri)
-            goto out;
+            return false;
         uri = name->d.uniformResourceIdentifier;
     }
 
-    if (!uri)
-        goto out;
-
     /* An ASN.1 string may contain a NUL, which would hide the rest of the URI. */
-    int len = ASN1_STRING_length(uri);
-    char text[KM_IDENTITY_MAX];
-    if (len <= 0 || len >= (int)sizeof(text) || memchr(ASN1_STRING_get0_data(uri), 0, (size_t)len))
-        goto out;
+    int len = uri ? ASN1_STRING_length(uri) : 0;
+    if (len <= 0 || len >= KM_IDENTITY_MAX || memchr(ASN1_STRING_get0_data(uri), 0, (size_t)len))
+        return false;
 
-    memcpy(text, ASN1_STRING_get0_data(uri), (size_t)len);
-    text[len] = '\0';
-    if (km_identity_parse(text, &id) != KM_OK ||
-        !seconds_of(X509_get0_notBefore(cert), &id.not_before) ||
-        !seconds_of(X509_get0_notAfter(cert), &id.not_after))
-        goto out;
-    if (X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) != 1)
-        goto out;
+    memcpy(ret, ASN1_STRING_get0_data(uri), (size_t)len);
+    ret[len] = '\0';
+    return true;
+}
 
-    format_serial(cert, id.serial);
-    id.is_enrolled = names_enrollment_issuer(cert);
-    id.is_workload = id.is_enrolled && read_origin(cert, &id.workload);
-    *ret = id;
-    err = KM_OK;
+enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
+{
+    struct km_identity id = {0};
+    char uri[KM_IDENTITY_MAX];
 
-out:
+    ERR_set_mark();
+
+    /* The result is also NULL if the extension occurs twice. */
+    GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL, NULL);
+
+    bool is_valid = copy_uri(names, uri) && km_identity_parse(uri, &id) == KM_OK &&
+                    seconds_of(X509_get0_notBefore(cert), &id.not_before) &&
+                    seconds_of(X509_get0_notAfter(cert), &id.not_after) &&
+                    X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) == 1;
+    if (is_valid) {
+        format_serial(cert, id.serial);
+        id.is_enrolled = names_enrollment_issuer(cert);
+        id.is_workload = id.is_enrolled && read_origin(cert, &id.workload);
+        *ret = id;
+    }
+
     GENERAL_NAMES_free(names);
     ERR_pop_to_mark();
-    return err;
+    return is_valid ? KM_OK : KM_ERR_IDENTITY;
 }
 
 void km_address_format(const uint8_t address[KM_ADDRESS_LEN], char ret[KM_ADDRESS_TEXT_MAX])

@@ -9,6 +9,7 @@
 #include "common/util/options.h"
 
 #include "common/util/duration.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <fnmatch.h>
@@ -273,22 +274,21 @@ enum km_err km_options_parse(const struct km_option *options, int argc, char **a
 {
     struct option long_options[2 * KM_OPTIONS_MAX + 1] = {0};
     struct parser parser = {.options = options};
-    enum km_err err = KM_OK;
 
     convert_table(options, long_options);
 
     optind = 0; /* resets getopt_long, which then starts at argv[1] */
-    for (int next = 1; !err; next = optind) {
+    for (int next = 1;; next = optind) {
         int result = getopt_long(argc, argv, GETOPT_MODE, long_options, NULL);
 
         if (result == -1)
             break;
-        err = take_argument(&parser, result, argv[next], error);
+        KM_TRY(take_argument(&parser, result, argv[next], error));
     }
 
     /* The arguments after "--". */
-    for (int i = optind; i < argc && !err; i++)
-        err = take_operand(&parser, argv[i], error);
+    for (int i = optind; i < argc; i++)
+        KM_TRY(take_operand(&parser, argv[i], error));
 
-    return err ? err : check_required(&parser, error);
+    return check_required(&parser, error);
 }

@@ -43,7 +43,7 @@ bool km_result_write_secret(const char *name, const void *text, size_t len);
  * and then no secrets. */
 void km_result_write_item(const char *list, const json_t *item);
 
-/* Sets the JSON_REAL_PRECISION of the result. The default of 15 digits suits computed figures. */
+/* Sets the JSON_REAL_PRECISION of the result. The default, 15 digits, hides rounding errors. */
 void km_result_set_precision(size_t flag);
 
 /* Records an error for km_result_close. Only the first counts, because later ones tend to be its

@@ -116,7 +116,6 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
                            struct km_channel **ret)
 {
     assert((!expect_server) == tls->is_server);
-    BIO *bio = NULL;
     struct km_channel *channel = calloc(1, sizeof(*channel));
     if (!channel)
         return KM_ERR_NOMEM;
@@ -126,7 +125,7 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
         snprintf(channel->expect, sizeof(channel->expect), "%s", expect_server);
     ERR_clear_error();
     channel->ssl = SSL_new(tls->ctx);
-    bio = BIO_new(tls->bio);
+    BIO *bio = BIO_new(tls->bio);
     if (!channel->ssl || !bio) {
         BIO_free(bio);
         km_channel_free(channel);
@@ -152,8 +151,7 @@ enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SE
 
 void km_channel_wipe(struct km_channel *channel)
 {
-    if (channel->plain_len > 0)
-        km_wipe(channel->plain, channel->plain_len);
+    km_wipe(channel->plain, channel->plain_len);
     channel->plain_len = 0;
     if (channel->plain_cap > PLAIN_KEPT) {
         free(channel->plain);
@@ -267,11 +265,7 @@ static enum km_err step(struct km_channel *channel, bool *ret_done)
 {
     int n = SSL_do_handshake(channel->ssl);
     if (n == 1) {
-        X509 *cert = SSL_get1_peer_certificate(channel->ssl);
-        enum km_err err = km_channel_verify_peer(channel, cert);
-        X509_free(cert);
-        if (err != KM_OK)
-            return err;
+        KM_TRY(km_channel_verify_peer(channel, SSL_get0_peer_certificate(channel->ssl)));
         if (channel->io.in_len > 0)
             return refuse(channel, KM_ERR_PROTO, "unexpected data after the handshake");
 
@@ -367,34 +361,30 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
     assert(len <= KM_PART_MAX);
     enum kind kind = has_more ? KM_FRAME_MORE : KM_FRAME_DATA;
     uint8_t small[1 + SMALL_PART_MAX];
-    uint8_t *plain = small;
+    KM_CLEANUP(km_freep) uint8_t *large = NULL;
     size_t written;
 
     if (channel->state != KM_CH_OPEN)
         return KM_ERR_TLS;
 
-    enum km_err err = begin_frame(channel, kind);
-    if (err != KM_OK)
-        return err;
-    if (len > SMALL_PART_MAX) {
-        plain = malloc(1 + len);
-        if (!plain)
-            return KM_ERR_NOMEM;
-    }
+    KM_TRY(begin_frame(channel, kind));
+
+    /* channel->plain cannot be the buffer here, because `data` may point into it. */
+    uint8_t *plain = small;
+    if (len > SMALL_PART_MAX)
+        plain = large = malloc(1 + len);
+    if (!plain)
+        return KM_ERR_NOMEM;
 
     plain[0] = (uint8_t)kind;
     if (len > 0)
-        /* channel->plain cannot be the buffer here, because `data` may point into it. */
         memcpy(plain + 1, data, len);
-    km_openssl_clear_errors();
-    if (SSL_write_ex(channel->ssl, plain, 1 + len, &written) != 1)
-        err = refuse_tls(channel, "cannot encrypt");
 
+    km_openssl_clear_errors();
+    bool is_written = SSL_write_ex(channel->ssl, plain, 1 + len, &written) == 1;
     km_wipe(plain, 1 + len);
-    if (plain != small)
-        free(plain);
-    if (err != KM_OK)
-        return err;
+    if (!is_written)
+        return refuse_tls(channel, "cannot encrypt");
 
     *ret_frame = channel->io.out;
     *ret_len = channel->io.out_len;
@@ -441,8 +431,7 @@ enum km_err km_channel_open(struct km_channel *channel, const uint8_t *frame, si
     enum km_err err = decrypt(channel, frame_len);
     channel->io.in = NULL;
     channel->io.in_len = 0;
-    if (err != KM_OK)
-        return err;
+    KM_TRY(err);
     if (channel->plain_len < 1 || channel->plain[0] != frame[0])
         return refuse(channel, KM_ERR_PROTO, "frame kind was modified in transit");
 
@@ -478,7 +467,5 @@ const struct km_error *km_channel_error(const struct km_channel *channel)
 
 SSL_SESSION *km_channel_take_session(struct km_channel *channel)
 {
-    SSL_SESSION *session = channel->ticket;
-    channel->ticket = NULL;
-    return session;
+    return KM_TAKE(channel->ticket);
 }

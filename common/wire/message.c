@@ -151,14 +151,13 @@ static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, s
                                  unsigned depth, unsigned *n_fields, struct km_error *error)
 {
     bool is_present[DECLARED_FIELDS_MAX] = {false};
-    enum km_err err = KM_OK;
 
     assert(descriptor->n_fields <= DECLARED_FIELDS_MAX);
     if (depth > KM_MESSAGE_DEPTH_MAX)
         return km_fail(error, KM_ERR_PROTO, "the message exceeds the limit of %d levels of nesting",
                        KM_MESSAGE_DEPTH_MAX);
 
-    while (err == KM_OK && in.len > 0) {
+    while (in.len > 0) {
         uint64_t tag;
         uint64_t number = 0;
         struct reader bytes = {NULL, 0};
@@ -180,13 +179,14 @@ static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, s
 
         is_present[index] = true;
 
-        err = count_field(n_fields, error);
-        if (err == KM_OK)
-            err = bytes.data ? check_bytes(field, bytes, depth, n_fields, error)
-                             : check_number(field, number, error);
+        KM_TRY(count_field(n_fields, error));
+        if (bytes.data)
+            KM_TRY(check_bytes(field, bytes, depth, n_fields, error));
+        else
+            KM_TRY(check_number(field, number, error));
     }
 
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,

@@ -6,11 +6,11 @@
 #include "common/wire/revocation.h"
 
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "common/wire/statement.h"
 #include "common/wire/tls.h"
-#include "common/wire/wire.pb-c.h"
 
 #include <endian.h>
 #include <openssl/sha.h>
@@ -79,25 +79,20 @@ enum km_err km_revocation_sign(const struct km_tls *tls, const char *name,
 {
     Kmw__Revocation notice = KMW__REVOCATION__INIT;
     uint8_t data[SIGNED_MAX];
-    uint8_t *packed = NULL;
 
     notice.name = (char *)name;
     notice.tls_keys = tls_keys;
 
+    KM_CLEANUP(km_statement_fini)
     struct km_statement statement = {.purpose = PURPOSE,
                                      .data = {encode_signed(&notice, data), data}};
-    if (statement.data.len > 0 && km_statement_sign(&statement, tls) == KM_OK) {
-        notice.signature = statement.signature;
-        notice.certificates = statement.certificates;
-        notice.n_certificates = statement.n_certificates;
-        packed = malloc(kmw__revocation__get_packed_size(&notice));
-    }
+    if (statement.data.len == 0 || km_statement_sign(&statement, tls) != KM_OK)
+        return KM_ERR_CRYPTO;
 
-    if (packed)
-        *ret = km_bytes(packed, kmw__revocation__pack(&notice, packed));
-
-    km_statement_fini(&statement);
-    return packed ? KM_OK : KM_ERR_CRYPTO;
+    notice.signature = statement.signature;
+    notice.certificates = statement.certificates;
+    notice.n_certificates = statement.n_certificates;
+    return km_message_pack(&notice.base, ret) == KM_OK ? KM_OK : KM_ERR_CRYPTO;
 }
 
 static bool is_authentic(const struct km_tls *tls, const Kmw__Revocation *notice)
@@ -121,13 +116,12 @@ static bool is_authentic(const struct km_tls *tls, const Kmw__Revocation *notice
 
 enum km_err km_revocation_verify(const struct km_tls *tls, ProtobufCBinaryData packed)
 {
+    KM_CLEANUP(km_message_freep)
     Kmw__Revocation *notice = kmw__revocation__unpack(NULL, packed.len, packed.data);
     if (!notice)
         return KM_ERR_PROTO;
 
-    bool is_valid = is_authentic(tls, notice);
-    kmw__revocation__free_unpacked(notice, NULL);
-    return is_valid ? KM_OK : KM_ERR_IDENTITY;
+    return is_authentic(tls, notice) ? KM_OK : KM_ERR_IDENTITY;
 }
 
 static bool is_new(const Kmw__Revocation *notice)
@@ -140,22 +134,20 @@ static bool is_new(const Kmw__Revocation *notice)
 
 enum km_err km_revocation_accept(const struct km_tls *tls, ProtobufCBinaryData packed)
 {
+    KM_CLEANUP(km_message_freep)
     Kmw__Revocation *notice = kmw__revocation__unpack(NULL, packed.len, packed.data);
-    enum km_err err = KM_OK;
 
     if (!notice)
         return KM_ERR_PROTO;
+    if (!is_new(notice))
+        return KM_OK;
+    if (!is_authentic(tls, notice))
+        return KM_ERR_IDENTITY;
 
-    if (is_new(notice)) {
-        err =
-            is_authentic(tls, notice) ? km_revoke(notice->name, notice->tls_keys) : KM_ERR_IDENTITY;
-        if (!err)
-            km_log(KM_LOG_INFO, "a server named %s was removed; its certificates are refused",
-                   notice->name);
-    }
-
-    kmw__revocation__free_unpacked(notice, NULL);
-    return err;
+    KM_TRY(km_revoke(notice->name, notice->tls_keys));
+    km_log(KM_LOG_INFO, "a server named %s was removed; its certificates are refused",
+           notice->name);
+    return KM_OK;
 }
 
 /* --- endorsements --- */
@@ -169,41 +161,38 @@ static bool hash_number(EVP_MD_CTX *md, uint64_t number)
 static bool hash_endorsed(const struct km_endorsed *endorsed, uint8_t ret[SHA256_DIGEST_LENGTH])
 {
     const ProtobufCBinaryData *notices = endorsed->notices;
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
-    bool is_done = md && EVP_DigestInit(md, EVP_sha256()) &&
-                   EVP_DigestUpdate(md, endorsed->nonce, KM_ENDORSEMENT_NONCE_LEN) &&
-                   hash_number(md, endorsed->history);
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
 
-    for (size_t i = 0; is_done && i < endorsed->n_notices; i++)
-        is_done = hash_number(md, notices[i].len) &&
-                  EVP_DigestUpdate(md, notices[i].data, notices[i].len);
+    if (!md || !EVP_DigestInit(md, EVP_sha256()) ||
+        !EVP_DigestUpdate(md, endorsed->nonce, KM_ENDORSEMENT_NONCE_LEN) ||
+        !hash_number(md, endorsed->history))
+        return false;
 
-    is_done = is_done && EVP_DigestFinal(md, ret, NULL);
-    EVP_MD_CTX_free(md);
-    return is_done;
+    for (size_t i = 0; i < endorsed->n_notices; i++)
+        if (!hash_number(md, notices[i].len) ||
+            !EVP_DigestUpdate(md, notices[i].data, notices[i].len))
+            return false;
+
+    return EVP_DigestFinal(md, ret, NULL);
 }
 
 ProtobufCBinaryData km_endorsement_sign(const struct km_tls *tls,
                                         const struct km_endorsed *endorsed)
 {
     uint8_t digest[SHA256_DIGEST_LENGTH];
+    KM_CLEANUP(km_statement_fini)
     struct km_statement statement = {.purpose = ENDORSEMENT_PURPOSE,
                                      .data = {sizeof(digest), digest}};
     Kmw__Endorsement message = KMW__ENDORSEMENT__INIT;
-    ProtobufCBinaryData packed = {0};
+    ProtobufCBinaryData packed;
 
-    if (hash_endorsed(endorsed, digest) && km_statement_sign(&statement, tls) == KM_OK) {
-        message.signature = statement.signature;
-        message.certificates = statement.certificates;
-        message.n_certificates = statement.n_certificates;
-        packed.data = malloc(kmw__endorsement__get_packed_size(&message));
-    }
+    if (!hash_endorsed(endorsed, digest) || km_statement_sign(&statement, tls) != KM_OK)
+        return km_bytes(NULL, 0);
 
-    if (packed.data)
-        packed.len = kmw__endorsement__pack(&message, packed.data);
-
-    km_statement_fini(&statement);
-    return packed;
+    message.signature = statement.signature;
+    message.certificates = statement.certificates;
+    message.n_certificates = statement.n_certificates;
+    return km_message_pack(&message.base, &packed) == KM_OK ? packed : km_bytes(NULL, 0);
 }
 
 bool km_endorsement_verify(const struct km_tls *tls, const struct km_endorsed *endorsed,
@@ -213,6 +202,7 @@ bool km_endorsement_verify(const struct km_tls *tls, const struct km_endorsed *e
     struct km_statement statement = {.purpose = ENDORSEMENT_PURPOSE,
                                      .data = {sizeof(digest), digest}};
 
+    KM_CLEANUP(km_message_freep)
     Kmw__Endorsement *message = kmw__endorsement__unpack(NULL, packed.len, packed.data);
     if (!message)
         return false;
@@ -225,7 +215,6 @@ bool km_endorsement_verify(const struct km_tls *tls, const struct km_endorsed *e
                      km_statement_verify(&statement, SSL_CTX_get_cert_store(tls->ctx),
                                          0 /* flags */, ret_signer) == KM_OK;
 
-    kmw__endorsement__free_unpacked(message, NULL);
     return is_signed && ret_signer->role == KM_ROLE_SERVER &&
            strcmp(ret_signer->cluster, tls->cluster) == 0 &&
            !km_is_revoked(ret_signer->name, ret_signer->tls_key);

@@ -4,6 +4,7 @@
  */
 #include "common/wire/statement.h"
 
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "common/wire/tls.h"
 #include "common/wire/x509.h"
@@ -60,9 +61,9 @@ enum km_err km_statement_sign(struct km_statement *statement, const struct km_tl
 {
     ProtobufCBinaryData *signature = &statement->signature;
     EVP_PKEY *key = SSL_CTX_get0_privatekey(tls->ctx);
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
     size_t len = 0;
-    uint8_t *bytes = signed_bytes(statement, &len);
+    KM_CLEANUP(km_freep) uint8_t *bytes = signed_bytes(statement, &len);
 
     signature->len = (size_t)EVP_PKEY_get_size(key);
     signature->data = malloc(signature->len);
@@ -72,8 +73,6 @@ enum km_err km_statement_sign(struct km_statement *statement, const struct km_tl
                    EVP_DigestSign(md, signature->data, &signature->len, bytes, len) == 1 &&
                    add_certificates(statement, tls);
 
-    free(bytes);
-    EVP_MD_CTX_free(md);
     ERR_clear_error();
     return is_done ? KM_OK : KM_ERR_CRYPTO;
 }
@@ -103,17 +102,13 @@ static bool is_trusted(STACK_OF(X509) * chain, X509_STORE *trusted, unsigned lon
 static bool is_signed_by(const struct km_statement *statement, X509 *signer)
 {
     const ProtobufCBinaryData *signature = &statement->signature;
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
     size_t len = 0;
-    uint8_t *bytes = signed_bytes(statement, &len);
+    KM_CLEANUP(km_freep) uint8_t *bytes = signed_bytes(statement, &len);
 
-    bool is_valid = md && bytes &&
-                    EVP_DigestVerifyInit(md, NULL, NULL, NULL, X509_get0_pubkey(signer)) == 1 &&
-                    EVP_DigestVerify(md, signature->data, signature->len, bytes, len) == 1;
-
-    free(bytes);
-    EVP_MD_CTX_free(md);
-    return is_valid;
+    return md && bytes &&
+           EVP_DigestVerifyInit(md, NULL, NULL, NULL, X509_get0_pubkey(signer)) == 1 &&
+           EVP_DigestVerify(md, signature->data, signature->len, bytes, len) == 1;
 }
 
 enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE *trusted,

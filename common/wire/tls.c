@@ -6,13 +6,13 @@
  */
 #include "config.h"
 
-#include "common/util/try.h"
 #include "common/wire/tls.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 #include "common/wire/handshake.h"
 #include "common/wire/tls_key.h"
@@ -38,6 +38,13 @@
 
 #define EXPIRY_WARNING_INTERVAL_MS (3600 * 1000)
 
+KM_DEFINE_CLEANUP(tls_unrefp, struct km_tls, km_tls_unref)
+
+static void certificates_freep(STACK_OF(X509) * *certs)
+{
+    sk_X509_pop_free(*certs, X509_free);
+}
+
 /* Returns the text of OpenSSL's latest error. */
 static const char *last_reason(void)
 {
@@ -62,9 +69,12 @@ static int frame_write(BIO *bio, const char *data, size_t len, size_t *ret_writt
     struct km_frame_io *io = BIO_get_data(bio);
 
     BIO_clear_retry_flags(bio);
-    if (len > SIZE_MAX / 4 || io->out_len + len > io->out_cap) {
-        size_t cap = len > SIZE_MAX / 4 ? 0 : io->out_len + len + 512;
-        uint8_t *out = cap == 0 ? NULL : realloc(io->out, cap);
+    if (len > SIZE_MAX / 4)
+        return 0;
+
+    if (io->out_len + len > io->out_cap) {
+        size_t cap = io->out_len + len + 512;
+        uint8_t *out = realloc(io->out, cap);
         if (!out)
             return 0;
 
@@ -88,7 +98,7 @@ static int frame_read(BIO *bio, char *data, size_t len, size_t *ret_read)
         return 0;
     }
 
-    size_t n = len < io->in_len ? len : io->in_len;
+    size_t n = MIN(len, io->in_len);
     memcpy(data, io->in, n);
     io->in += n;
     io->in_len -= n;
@@ -319,30 +329,29 @@ static enum km_err check_shape(const char *path, STACK_OF(X509) * certs, struct 
 
 static enum km_err use_certificates(struct km_tls *tls, struct km_error *error)
 {
-    STACK_OF(X509) *certs = sk_X509_new_null();
-    enum km_err err = decode_pem(&tls->cert, certs, error);
+    KM_CLEANUP(certificates_freep) STACK_OF(X509) *certs = sk_X509_new_null();
 
-    if (!err)
-        err = check_shape(tls->cert.path, certs, error);
+    KM_TRY(decode_pem(&tls->cert, certs, error));
+    KM_TRY(check_shape(tls->cert.path, certs, error));
 
-    for (int i = 0; !err && i < sk_X509_num(certs); i++) {
+    for (int i = 0; i < sk_X509_num(certs); i++) {
         X509 *cert = sk_X509_value(certs, i);
         long is_used = i == 0 ? SSL_CTX_use_certificate(tls->ctx, cert)
                               : SSL_CTX_add1_chain_cert(tls->ctx, cert);
 
         if (is_used != 1)
-            err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s",
-                          tls->cert.path, i + 1, last_reason());
+            return km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s",
+                           tls->cert.path, i + 1, last_reason());
     }
 
-    sk_X509_pop_free(certs, X509_free);
-    return err;
+    return KM_OK;
 }
 
 static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
 {
-    STACK_OF(X509) *certs = sk_X509_new_null();
-    enum km_err err = decode_pem(&tls->ca, certs, error);
+    KM_CLEANUP(certificates_freep) STACK_OF(X509) *certs = sk_X509_new_null();
+
+    KM_TRY(decode_pem(&tls->ca, certs, error));
 
     /* Each certificate in the file is a trust anchor, even if it is not self-signed. */
     X509_STORE_set_flags(SSL_CTX_get_cert_store(tls->ctx), X509_V_FLAG_PARTIAL_CHAIN);
@@ -351,35 +360,29 @@ static enum km_err use_trust(struct km_tls *tls, struct km_error *error)
      * it. That is useful only if it adds an intermediate CA. */
     SSL_CTX_set_mode(tls->ctx, SSL_MODE_NO_AUTO_CHAIN);
 
-    for (int i = 0; !err && i < sk_X509_num(certs); i++) {
+    for (int i = 0; i < sk_X509_num(certs); i++) {
         X509 *ca = sk_X509_value(certs, i);
 
         if (!(X509_get_extension_flags(ca) & EXFLAG_SS))
             SSL_CTX_clear_mode(tls->ctx, SSL_MODE_NO_AUTO_CHAIN);
         if (X509_STORE_add_cert(SSL_CTX_get_cert_store(tls->ctx), ca) != 1 ||
             (tls->is_server && SSL_CTX_add_client_CA(tls->ctx, ca) != 1))
-            err = km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", tls->ca.path,
-                          i + 1, last_reason());
+            return km_fail(error, KM_ERR_TLS, "%s: certificate %d cannot be used: %s", tls->ca.path,
+                           i + 1, last_reason());
     }
 
-    sk_X509_pop_free(certs, X509_free);
-    return err;
+    return KM_OK;
 }
 
 static enum km_err read_key(const struct km_tls *tls, struct km_error *error)
 {
-    EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
 
-    enum km_err err = km_tls_key_read(tls->key_path, tls->self.role, &key, error);
-    if (err)
-        return err;
-
+    KM_TRY(km_tls_key_read(tls->key_path, tls->self.role, &key, error));
     if (SSL_CTX_use_PrivateKey(tls->ctx, key) != 1 || SSL_CTX_check_private_key(tls->ctx) != 1)
-        err =
-            km_fail(error, KM_ERR_TLS, "%s: the key does not match the certificate", tls->key_path);
-
-    EVP_PKEY_free(key);
-    return err;
+        return km_fail(error, KM_ERR_TLS, "%s: the key does not match the certificate",
+                       tls->key_path);
+    return KM_OK;
 }
 
 /* Takes the key from `previous`, which may be NULL, if it fits the certificate. */
@@ -514,15 +517,14 @@ static struct km_tls *allocate(const char *cluster, const char *key_path, bool i
 /* Makes the context from the certificate files in `tls`. `previous` is as in use_key. */
 static enum km_err set_up(struct km_tls *tls, const struct km_tls *previous, struct km_error *error)
 {
-    enum km_err err = KM_OK;
+    enum km_err err;
 
     ERR_clear_error();
     tls->ctx = new_context(tls->is_server);
     tls->bio = frame_method();
     if (!tls->ctx || !tls->bio)
         err = km_fail(error, KM_ERR_TLS, "cannot set up TLS 1.3: %s", last_reason());
-
-    if (!err)
+    else
         err = use_identity(tls, previous, error);
     if (!err)
         err = use_trust(tls, error);
@@ -557,16 +559,6 @@ static void warn_of_expiry(struct km_tls *tls)
                tls->cert.path, left_s / 3600 + 1);
 }
 
-/* Hands `tls` over to `*ret`, or frees it after an error. */
-static enum km_err finish(struct km_tls *tls, enum km_err err, struct km_tls **ret)
-{
-    if (err)
-        km_tls_unref(tls);
-    else
-        *ret = tls;
-    return err;
-}
-
 enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *key_path,
                        const char *ca_path, bool is_server, struct km_tls **ret,
                        struct km_error *error)
@@ -574,36 +566,37 @@ enum km_err km_tls_new(const char *cluster, const char *cert_path, const char *k
     if (strlen(cluster) > KM_NAME_MAX)
         return km_fail(error, KM_ERR_IDENTITY, "cluster name is longer than %d bytes", KM_NAME_MAX);
 
+    KM_CLEANUP(tls_unrefp)
     struct km_tls *tls = allocate(cluster, cert_path && key_path ? key_path : "", is_server);
     if (!tls)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    enum km_err err = cert_path ? read_pem(cert_path, &tls->cert, error) : KM_OK;
-    if (!err)
-        err = read_pem(ca_path, &tls->ca, error);
-    if (!err)
-        err = set_up(tls, NULL /* previous */, error);
+    if (cert_path)
+        KM_TRY(read_pem(cert_path, &tls->cert, error));
+    KM_TRY(read_pem(ca_path, &tls->ca, error));
+    KM_TRY(set_up(tls, NULL /* previous */, error));
 
-    if (!err && cert_path)
+    if (cert_path)
         warn_of_expiry(tls);
-    return finish(tls, err, ret);
+    *ret = KM_TAKE(tls);
+    return KM_OK;
 }
 
 enum km_err km_tls_new_client_side(const struct km_tls *tls, struct km_tls **ret,
                                    struct km_error *error)
 {
+    KM_CLEANUP(tls_unrefp)
     struct km_tls *client = allocate(tls->cluster, tls->key_path, false /* is_server */);
     if (!client)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     client->trust_epoch = tls->trust_epoch;
 
-    enum km_err err = copy_pem(&tls->cert, &client->cert, error);
-    if (!err)
-        err = copy_pem(&tls->ca, &client->ca, error);
-    if (!err)
-        err = set_up(client, tls, error);
-    return finish(client, err, ret);
+    KM_TRY(copy_pem(&tls->cert, &client->cert, error));
+    KM_TRY(copy_pem(&tls->ca, &client->ca, error));
+    KM_TRY(set_up(client, tls, error));
+    *ret = KM_TAKE(client);
+    return KM_OK;
 }
 
 /* --- reloading --- */
@@ -694,20 +687,19 @@ static bool keeps_cas(const struct km_tls *tls, const struct km_tls *old)
 static enum km_err load_successor(const struct km_tls *old, bool may_change_identity,
                                   struct km_tls **ret, struct km_error *error)
 {
+    KM_CLEANUP(tls_unrefp)
     struct km_tls *tls = allocate(old->cluster, old->key_path, old->is_server);
     if (!tls)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    enum km_err err = update_pem(&old->cert, &tls->cert, error);
-    if (!err)
-        err = update_pem(&old->ca, &tls->ca, error);
-    if (!err)
-        err = set_up(tls, old, error);
-    if (!err)
-        err = check_successor(tls, old, may_change_identity, error);
-    if (!err)
-        tls->trust_epoch = old->trust_epoch + !keeps_cas(tls, old);
-    return finish(tls, err, ret);
+    KM_TRY(update_pem(&old->cert, &tls->cert, error));
+    KM_TRY(update_pem(&old->ca, &tls->ca, error));
+    KM_TRY(set_up(tls, old, error));
+    KM_TRY(check_successor(tls, old, may_change_identity, error));
+
+    tls->trust_epoch = old->trust_epoch + !keeps_cas(tls, old);
+    *ret = KM_TAKE(tls);
+    return KM_OK;
 }
 
 static int chain_length(const struct km_tls *tls)
@@ -731,7 +723,7 @@ static bool may_be_half_written(const struct km_tls *tls, const struct km_tls *o
 static struct km_tls *find_successor(struct km_tls *tls, bool may_change_identity)
 {
     struct km_error error = {0};
-    struct km_tls *successor = NULL;
+    KM_CLEANUP(tls_unrefp) struct km_tls *successor = NULL;
 
     if (!has_changed(&tls->cert) && !has_changed(&tls->ca))
         return NULL;
@@ -743,11 +735,7 @@ static struct km_tls *find_successor(struct km_tls *tls, bool may_change_identit
         return NULL;
     }
 
-    if (!may_be_half_written(successor, tls))
-        return successor;
-
-    km_tls_unref(successor);
-    return NULL;
+    return may_be_half_written(successor, tls) ? NULL : KM_TAKE(successor);
 }
 
 static void warn_of_access(struct km_tls *tls, const char *path)

@@ -4,12 +4,12 @@
  */
 #include "config.h"
 
-#include "common/util/try.h"
 #include "common/wire/tls_key.h"
 
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -29,53 +29,36 @@ void km_tls_key_set_filter(km_tls_key_filter *filter)
     filter_content = filter;
 }
 
-/* Reads the private key file of a `role` into locked memory. */
+/* Reads the private key file of a `role` into `ret`, which the caller frees even on failure. */
 static enum km_err read_secret(const char *path, enum km_role role, struct km_secret *ret,
                                struct km_error *error)
 {
-    enum km_err err;
     struct stat st;
-    struct km_secret bytes = KM_SECRET_EMPTY;
-    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
+    KM_CLEANUP(km_closep) int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
-    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size <= 0 ||
-        st.st_size > KEY_FILE_MAX) {
-        err = km_fail(error, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
-        goto out;
-    }
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size <= 0 || st.st_size > KEY_FILE_MAX)
+        return km_fail(error, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
+    if (role == KM_ROLE_SERVER && (st.st_mode & S_IRWXO))
+        return km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
+                       st.st_mode & 07777u, path);
 
-    if (role == KM_ROLE_SERVER && (st.st_mode & S_IRWXO)) {
-        err = km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
-                      st.st_mode & 07777u, path);
-        goto out;
-    }
-
-    /* A client may have no control over the mode. A command loads its key for each server. */
+    /* A client may have no control over the mode, so it only gets a warning. That is logged once,
+     * because a command loads its key for each server. */
     static atomic_bool has_warned;
     if (km_file_is_exposed(path) && !atomic_exchange(&has_warned, true))
         km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
 
-    err = km_secret_new(&bytes, (size_t)st.st_size);
-    if (err != KM_OK) {
-        err = km_fail(error, err, "%s: no locked memory for the key (see ulimit -l)", path);
-        goto out;
-    }
+    if (km_secret_new(ret, (size_t)st.st_size) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, "%s: no locked memory for the key (see ulimit -l)",
+                       path);
 
-    ssize_t len = km_file_read_all(fd, bytes.data, bytes.len);
-    if (len != st.st_size) {
-        err = km_fail(error, KM_ERR_IO, "%s: %s", path,
-                      len < 0 ? strerror(errno) : "shrank while it was read");
-        goto out;
-    }
-
-    *ret = km_secret_take(&bytes);
-
-out:
-    km_secret_free(&bytes);
-    close(fd);
-    return err;
+    ssize_t len = km_file_read_all(fd, ret->data, ret->len);
+    if (len != st.st_size)
+        return km_fail(error, KM_ERR_IO, "%s: %s", path,
+                       len < 0 ? strerror(errno) : "shrank while it was read");
+    return KM_OK;
 }
 
 enum km_err km_tls_key_decode(const char *path, const struct km_secret *content, EVP_PKEY **ret,

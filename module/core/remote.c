@@ -10,7 +10,6 @@
  */
 #include "module/core/remote.h"
 
-#include "common/pkcs11/attr.h"
 #include "common/pkcs11/error_rv.h"
 #include "common/pkcs11/waiver.h"
 #include "common/util/clock.h"
