@@ -371,10 +371,12 @@ enum km_err km_channel_seal(struct km_channel *channel, const uint8_t *data, siz
 
     /* channel->plain cannot be the buffer here, because `data` may point into it. */
     uint8_t *plain = small;
-    if (len > SMALL_PART_MAX)
-        plain = large = malloc(1 + len);
-    if (!plain)
-        return KM_ERR_NOMEM;
+    if (len > SMALL_PART_MAX) {
+        large = malloc(1 + len);
+        if (!large)
+            return KM_ERR_NOMEM;
+        plain = large;
+    }
 
     plain[0] = (uint8_t)kind;
     if (len > 0)

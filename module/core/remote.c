@@ -388,6 +388,7 @@ static bool may_change_flags(const struct km_token_entry *token, const Kmw__Requ
     if (rv != CKR_OK)
         return true;
 
+    assert(token); /* a PIN belongs to a token */
     KM_MODULE_LOCK_GUARD();
     return token->info && (token->info->flags & after_wrong_pin);
 }
