@@ -71,6 +71,7 @@ uint64_t certificate_chain_end_ms(const STACK_OF(X509) * chain);
 
 /* Frees the list and its certificates. Accepts NULL. */
 void certificate_chain_free(STACK_OF(X509) * chain);
+KM_DEFINE_CLEANUP(certificate_chain_freep, STACK_OF(X509), certificate_chain_free)
 
 /* True if `certificate` has the public key of `version`. */
 bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version);

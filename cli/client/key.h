@@ -18,6 +18,8 @@
     {"id", KM_OPT_TEXT, &(selector)->id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}
+#define KEY_VERSION_OPTION(target, text) \
+    {"version", KM_OPT_NUMBER, target, "N", .help = text, .min = 1, .max = INT32_MAX}
 #define KEY_OUT_OPTION(target) \
     {"out", KM_OPT_OUTPUT, target, "FILE", .help = "the file to write (default: standard output)"}
 #define NEW_KEY_OPTIONS(options) \

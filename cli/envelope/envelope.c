@@ -8,7 +8,6 @@
 
 #include "cli/client/context.h"
 #include "cli/core/pin.h"
-#include "common/util/log.h"
 #include "common/util/try.h"
 
 struct arguments {
@@ -48,22 +47,15 @@ static enum cli_exit run(const char *verb, convert_fn convert, const struct argu
 static enum cli_exit create_header(const struct arguments *arguments, struct envelope_header *ret,
                                    struct km_secret *ret_state, struct km_error *error)
 {
-    struct km_secret data_key = KM_SECRET_EMPTY;
-    struct envelope_token token;
+    KM_CLEANUP(envelope_close_token) struct envelope_token token = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     struct envelope_key key;
-    enum cli_exit code = envelope_open_token(cli_options.token, cli_options.pin_file, &token);
 
-    if (code == CLI_OK)
-        code = envelope_find_key(&token, arguments->key, &key, error);
-    if (code == CLI_OK && envelope_create(arguments->aad, ret, &data_key, ret_state, error))
-        code = CLI_FAILED;
-    if (code == CLI_OK)
-        code =
-            envelope_wrap(&token, &key, arguments->aad, &data_key, NULL /* rewrap */, ret, error);
-
-    km_secret_free(&data_key);
-    login_close(token.login);
-    return code;
+    KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &token));
+    KM_TRY(envelope_find_key(&token, arguments->key, &key, error));
+    if (envelope_create(arguments->aad, ret, &data_key, ret_state, error) != KM_OK)
+        return CLI_FAILED;
+    return envelope_wrap(&token, &key, arguments->aad, &data_key, NULL /* rewrap */, ret, error);
 }
 
 static enum cli_exit encrypt_file(const struct arguments *arguments, struct envelope_io *io,
@@ -112,28 +104,23 @@ static enum cli_exit unwrap(const struct arguments *arguments, const struct enve
                             struct km_secret *ret_data_key, struct km_error *error)
 {
     const struct envelope_key named = envelope_get_key(header);
-    struct envelope_token token = {0};
+    KM_CLEANUP(envelope_close_token) struct envelope_token token = {0};
     struct envelope_key required;
     struct envelope_key key;
 
-    enum cli_exit code = envelope_open_token(cli_options.token ? cli_options.token : named.token,
-                                             cli_options.pin_file, &token);
-    if (code == CLI_OK && arguments->key)
-        code = envelope_find_key(&token, arguments->key, &required, error);
-    if (code == CLI_OK)
-        code = envelope_choose_key(header, token.label, arguments->key ? &required : NULL, &key,
-                                   error);
-    if (code == CLI_OK)
-        code = envelope_unwrap(&token, &key, arguments->aad, header, ret_data_key, error);
-
-    login_close(token.login);
-    return code;
+    KM_TRY(envelope_open_token(cli_options.token ? cli_options.token : named.token,
+                               cli_options.pin_file, &token));
+    if (arguments->key)
+        KM_TRY(envelope_find_key(&token, arguments->key, &required, error));
+    KM_TRY(
+        envelope_choose_key(header, token.label, arguments->key ? &required : NULL, &key, error));
+    return envelope_unwrap(&token, &key, arguments->aad, header, ret_data_key, error);
 }
 
 static enum cli_exit decrypt_file(const struct arguments *arguments, struct envelope_io *io,
                                   struct km_error *error)
 {
-    struct km_secret data_key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     struct envelope_header header;
 
     if (envelope_io_read_header(io->input_fd, &header, error) != KM_OK)
@@ -142,10 +129,8 @@ static enum cli_exit decrypt_file(const struct arguments *arguments, struct enve
     KM_TRY(unwrap(arguments, &header, &data_key, error));
 
     struct envelope_stream stream = envelope_io_start(io, "decrypting");
-    enum km_err err = envelope_decrypt(&header, &data_key, &stream, error);
 
-    km_secret_free(&data_key);
-    return err ? CLI_FAILED : CLI_OK;
+    return envelope_decrypt(&header, &data_key, &stream, error) ? CLI_FAILED : CLI_OK;
 }
 
 enum cli_exit cli_decrypt(void)

@@ -185,29 +185,32 @@ static enum km_err decrypt_chunk(void *state, const struct envelope_stream *stre
                    is_last(chunk) ? "truncated, extended or modified" : "modified", offset);
 }
 
+static void chunk_free(struct chunk *chunk)
+{
+    km_wipe(chunk, sizeof(*chunk));
+    free(chunk);
+}
+KM_DEFINE_CLEANUP(chunk_freep, struct chunk, chunk_free)
+
 static enum km_err convert_all(convert_fn convert, struct km_secret *state,
                                const struct envelope_stream *stream, struct km_error *error)
 {
-    struct chunk *chunk = calloc(1, sizeof(*chunk));
-    enum km_err err;
-
+    KM_CLEANUP(chunk_freep) struct chunk *chunk = calloc(1, sizeof(*chunk));
     if (!chunk)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     do {
-        err = convert(state->data, stream, chunk, error);
-        if (!err && stream->write_plaintext)
-            err =
-                stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len, error);
-        if (!err && stream->write_ciphertext)
-            err = stream->write_ciphertext(stream->arg, chunk->ciphertext,
-                                           chunk->plaintext_len + OVERHEAD, error);
+        KM_TRY(convert(state->data, stream, chunk, error));
+        if (stream->write_plaintext)
+            KM_TRY(stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len,
+                                           error));
+        if (stream->write_ciphertext)
+            KM_TRY(stream->write_ciphertext(stream->arg, chunk->ciphertext,
+                                            chunk->plaintext_len + OVERHEAD, error));
         chunk->number++;
-    } while (!err && !is_last(chunk));
+    } while (!is_last(chunk));
 
-    km_wipe(chunk, sizeof(*chunk));
-    free(chunk);
-    return err;
+    return KM_OK;
 }
 
 enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stream *stream,
@@ -219,14 +222,11 @@ enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stre
 enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
                              const struct envelope_stream *stream, struct km_error *error)
 {
-    struct km_secret state = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret state = KM_SECRET_EMPTY;
 
     KM_TRY(envelope_new_secret(&state, crypto_secretstream_xchacha20poly1305_statebytes(), error));
 
     crypto_secretstream_xchacha20poly1305_init_pull((void *)state.data, header->stream,
                                                     data_key->data);
-    enum km_err err = convert_all(decrypt_chunk, &state, stream, error);
-
-    km_secret_free(&state);
-    return err;
+    return convert_all(decrypt_chunk, &state, stream, error);
 }

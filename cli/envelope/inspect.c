@@ -8,6 +8,7 @@
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 
@@ -39,32 +40,14 @@ static enum cli_exit inspect_file(struct cli_table *table, const char *path)
     const struct envelope_io_options options = {.input = path, .reads_ciphertext = true};
     struct km_error error = {0};
     struct envelope_header header;
-    struct envelope_io io;
-    enum cli_exit code = envelope_io_open(&io, &options);
+    KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
 
-    if (code == CLI_OK && envelope_io_read_header(io.input_fd, &header, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "cannot inspect %s: %s", io.input_name, error.reason);
-    if (code == CLI_OK)
-        add_row(table, path, &header);
+    KM_TRY(envelope_io_open(&io, &options));
+    if (envelope_io_read_header(io.input_fd, &header, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot inspect %s: %s", io.input_name, error.reason);
 
-    envelope_io_close(&io);
-    return code;
-}
-
-static enum cli_exit inspect_files(const struct km_option_list *paths, bool is_json)
-{
-    struct cli_table *table = cli_table_new("files", columns, is_json);
-    size_t n_rows = 0;
-
-    for (size_t i = 0; i < paths->n; i++)
-        if (inspect_file(table, paths->items[i]) == CLI_OK)
-            n_rows++;
-
-    if (n_rows > 0 || is_json)
-        cli_table_print(table);
-
-    cli_table_free(table);
-    return n_rows == paths->n ? CLI_OK : CLI_FAILED;
+    add_row(table, path, &header);
+    return CLI_OK;
 }
 
 enum cli_exit cli_inspect(void)
@@ -84,8 +67,18 @@ enum cli_exit cli_inspect(void)
     };
 
     cli_parse(&usage);
-    enum cli_exit code = inspect_files(&paths, cli_options.is_json);
 
+    struct cli_table *table = cli_table_new("files", columns, cli_options.is_json);
+    size_t n_rows = 0;
+
+    for (size_t i = 0; i < paths.n; i++)
+        if (inspect_file(table, paths.items[i]) == CLI_OK)
+            n_rows++;
+
+    if (n_rows > 0 || cli_options.is_json)
+        cli_table_print(table);
+
+    cli_table_free(table);
     free(paths.items);
-    return code;
+    return n_rows == paths.n ? CLI_OK : CLI_FAILED;
 }

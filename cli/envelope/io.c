@@ -182,11 +182,9 @@ static void unlock_header(int fd)
 
 enum km_err envelope_io_read_header(int fd, struct envelope_header *ret, struct km_error *error)
 {
-    enum km_err err = lock_header(fd, F_RDLCK, error);
+    KM_TRY(lock_header(fd, F_RDLCK, error));
 
-    if (!err)
-        err = envelope_read_header(fd, ret, error);
-
+    enum km_err err = envelope_read_header(fd, ret, error);
     unlock_header(fd);
     return err;
 }
@@ -216,11 +214,9 @@ static enum km_err replace_locked_header(int fd, const struct envelope_header *o
 enum km_err envelope_io_replace_header(int fd, const struct envelope_header *old,
                                        const struct envelope_header *header, struct km_error *error)
 {
-    enum km_err err = lock_header(fd, F_WRLCK, error);
+    KM_TRY(lock_header(fd, F_WRLCK, error));
 
-    if (!err)
-        err = replace_locked_header(fd, old, header, error);
-
+    enum km_err err = replace_locked_header(fd, old, header, error);
     unlock_header(fd);
     return err;
 }

@@ -47,9 +47,7 @@ static void explain_missing_key(const struct envelope_key *key, struct km_error 
 
 static Kmw__Key reference_to(const struct envelope_key *key)
 {
-    ProtobufCBinaryData series = km_bytes(key->series, sizeof(key->series));
-
-    return key_reference(series, key->version);
+    return key_reference(km_bytes(key->series, sizeof(key->series)), key->version);
 }
 
 bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
@@ -164,9 +162,8 @@ static ProtobufCBinaryData new_associated_data(const struct envelope_header *hea
                                                const char *aad)
 {
     size_t aad_len = aad ? strlen(aad) : 0;
-    uint8_t *data = malloc(ENVELOPE_ASSOCIATED_LEN + aad_len);
+    uint8_t *data = cli_calloc(ENVELOPE_ASSOCIATED_LEN + aad_len, 1);
 
-    cli_check_allocation(data != NULL);
     memcpy(data, header, ENVELOPE_ASSOCIATED_LEN);
     if (aad)
         memcpy(data + ENVELOPE_ASSOCIATED_LEN, aad, aad_len);

@@ -22,10 +22,16 @@ struct envelope_token {
     struct login *login;
 };
 
-/* Initializes libsodium and calls login_open, for a client only. Logs errors. Close ret->login with
- * login_close, also after a failure. */
+/* Initializes libsodium and calls login_open, for a client only. Logs errors. Close `ret` also
+ * after a failure. */
 enum cli_exit envelope_open_token(const char *label, const char *pin_file,
                                   struct envelope_token *ret);
+
+/* Closes the login, if there is one. */
+static inline void envelope_close_token(struct envelope_token *token)
+{
+    login_close(token->login);
+}
 
 /* Finds the current version of the secret key with `label`, which must be able to decrypt. */
 enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
@@ -36,8 +42,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
                                     const struct envelope_key *key, struct envelope_key *ret,
                                     struct km_error *error);
 
-/* True if the cluster reports that this version is compromised; false also if it does not answer.
- */
+/* True if the cluster answers, and reports that this version is compromised. */
 bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key);
 
 /* True if `a` and `b` are versions of the same key. */

@@ -124,24 +124,27 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
 
 /* --- a pipe --- */
 
+static enum cli_exit copy_pipe(const struct rewrap *rewrap, struct envelope_io *io,
+                               struct move *move, struct km_error *error)
+{
+    KM_TRY(plan(rewrap, io->input_fd, move, error));
+    KM_TRY(make_header(rewrap, move, error));
+
+    struct envelope_stream stream = envelope_io_start(io, "copying");
+
+    if (envelope_io_write(io, &move->new_header, sizeof(move->new_header), error) ||
+        envelope_decrypt(&move->old_header, &move->data_key, &stream, error))
+        return CLI_FAILED;
+    return CLI_OK;
+}
+
 static enum cli_exit rewrap_pipe(const struct rewrap *rewrap, struct envelope_io *io)
 {
     struct km_error error = {0};
     struct move move = {0};
-    enum cli_exit code = plan(rewrap, io->input_fd, &move, &error);
+    enum cli_exit code = copy_pipe(rewrap, io, &move, &error);
 
-    if (code == CLI_OK)
-        code = make_header(rewrap, &move, &error);
-
-    if (code == CLI_OK) {
-        struct envelope_stream stream = envelope_io_start(io, "copying");
-
-        if (envelope_io_write(io, &move.new_header, sizeof(move.new_header), &error) ||
-            envelope_decrypt(&move.old_header, &move.data_key, &stream, &error))
-            code = CLI_FAILED;
-        progress_end(&io->progress);
-    }
-
+    progress_end(&io->progress);
     km_secret_free(&move.data_key);
     if (code != CLI_OK)
         return cli_fail_in(code, &error, "cannot rewrap standard input");
@@ -162,15 +165,12 @@ static bool is_up_to_date(const struct move *move)
 static enum km_err check_data(const struct rewrap *rewrap, int fd, const struct move *move,
                               struct km_error *error)
 {
-    struct progress progress = {0};
+    KM_CLEANUP(progress_end) struct progress progress = {0};
     const struct envelope_stream stream = {.input_fd = fd, .progress = &progress};
 
     if (!rewrap->is_quiet)
         progress_start(&progress, "checking", fd);
-
-    enum km_err err = envelope_decrypt(&move->old_header, &move->data_key, &stream, error);
-    progress_end(&progress);
-    return err;
+    return envelope_decrypt(&move->old_header, &move->data_key, &stream, error);
 }
 
 /* Returns CLI_PROCEED if another process has changed the header meanwhile. */
@@ -236,8 +236,8 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
 static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
                                  struct km_error *error)
 {
+    KM_CLEANUP(km_closep)
     int fd = open(path, O_RDWR | O_CLOEXEC | O_NOCTTY | O_NONBLOCK | O_NOFOLLOW);
-    enum cli_exit code = CLI_FAILED;
     struct stat st;
 
     if (fd < 0) {
@@ -248,12 +248,10 @@ static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
     }
 
     if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode))
-        code = rewrap_open_file(rewrap, path, fd, error);
-    else
-        km_error_set(error, "it is not a regular file; pass it as standard input");
+        return rewrap_open_file(rewrap, path, fd, error);
 
-    close(fd);
-    return code;
+    km_error_set(error, "it is not a regular file; pass it as standard input");
+    return CLI_FAILED;
 }
 
 /* Continues after a file that fails, unless the cluster or the login is the cause. */
@@ -308,7 +306,7 @@ static enum cli_exit check_usage(const struct rewrap *rewrap, const struct km_op
         return fail_usage("--header-only needs a FILE");
     if (cli_options.is_json && paths->n == 0)
         return fail_usage("--json needs a FILE");
-    return CLI_PROCEED;
+    return CLI_OK;
 }
 
 static enum cli_exit find_key(struct side *side)
@@ -326,16 +324,15 @@ static enum cli_exit open_tokens(struct rewrap *rewrap)
 {
     struct side *from = &rewrap->from;
     struct side *to = &rewrap->to;
-    enum cli_exit code = envelope_open_token(cli_options.token, cli_options.pin_file, &from->token);
 
-    if (!has_two_tokens(rewrap))
+    KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &from->token));
+    if (has_two_tokens(rewrap))
+        KM_TRY(envelope_open_token(rewrap->to_token, rewrap->to_pin_file, &to->token));
+    else
         to->token = from->token;
-    else if (code == CLI_OK)
-        code = envelope_open_token(rewrap->to_token, rewrap->to_pin_file, &to->token);
 
-    if (code == CLI_OK)
-        code = find_key(from);
-    return code == CLI_OK ? find_key(to) : code;
+    KM_TRY(find_key(from));
+    return find_key(to);
 }
 
 static enum cli_exit run(struct rewrap *rewrap, const struct km_option_list *paths)
@@ -345,23 +342,16 @@ static enum cli_exit run(struct rewrap *rewrap, const struct km_option_list *pat
         .reads_ciphertext = true,
         .writes_ciphertext = true,
     };
-    struct envelope_io io = {0};
+    KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
 
+    KM_TRY(check_usage(rewrap, paths));
     if (paths->n == 0 && !pin_reserve_for_data(NULL))
         return CLI_USAGE;
+    if (paths->n == 0)
+        KM_TRY(envelope_io_open(&io, &pipe_options));
 
-    enum cli_exit code = paths->n == 0 ? envelope_io_open(&io, &pipe_options) : CLI_OK;
-
-    if (code == CLI_OK)
-        code = open_tokens(rewrap);
-    if (code == CLI_OK)
-        code = paths->n == 0 ? rewrap_pipe(rewrap, &io) : rewrap_files(rewrap, paths);
-
-    if (has_two_tokens(rewrap))
-        login_close(rewrap->to.token.login);
-    login_close(rewrap->from.token.login);
-    envelope_io_close(&io);
-    return code;
+    KM_TRY(open_tokens(rewrap));
+    return paths->n == 0 ? rewrap_pipe(rewrap, &io) : rewrap_files(rewrap, paths);
 }
 
 enum cli_exit cli_rewrap(void)
@@ -399,10 +389,11 @@ enum cli_exit cli_rewrap(void)
     if (paths.n == 1 && strcmp(paths.items[0], "-") == 0)
         paths.n = 0;
 
-    enum cli_exit code = check_usage(&rewrap, &paths);
-    if (code == CLI_PROCEED)
-        code = run(&rewrap, &paths);
+    enum cli_exit code = run(&rewrap, &paths);
 
+    if (has_two_tokens(&rewrap))
+        envelope_close_token(&rewrap.to.token);
+    envelope_close_token(&rewrap.from.token);
     free(paths.items);
     return code;
 }

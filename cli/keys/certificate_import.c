@@ -26,6 +26,13 @@ struct job {
     const Kmw__KeyInfo *version; /* in `keys` */
 };
 
+static void job_fini(struct job *job)
+{
+    key_list_free(&job->keys);
+    certificate_chain_free(job->chain);
+    certificate_chain_free(job->replaced);
+}
+
 /* Returns the file's certificate for `key`, or NULL. The token may have the CA's key too, so an
  * issuer counts only if the user has named the key. */
 static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *key)
@@ -220,7 +227,7 @@ static enum cli_exit run(struct job *job)
 
 enum cli_exit cli_certificate_import(void)
 {
-    struct job job = {0};
+    KM_CLEANUP(job_fini) struct job job = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.file, "FILE", .is_required = true,
          .help = "the certificate and its issuers, in any order; - is standard input"},
@@ -246,11 +253,5 @@ enum cli_exit cli_certificate_import(void)
 
     cli_parse(&usage);
     job.login = login_connect();
-
-    enum cli_exit code = run(&job);
-
-    key_list_free(&job.keys);
-    certificate_chain_free(job.chain);
-    certificate_chain_free(job.replaced);
-    return code;
+    return run(&job);
 }

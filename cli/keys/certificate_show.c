@@ -7,16 +7,11 @@
 #include "cli/client/certificate.h"
 #include "common/crypto/cert.h"
 #include "common/util/log.h"
-
-#include <stdlib.h>
+#include "common/util/try.h"
 
 #define ROLE_TEXT "A client needs the token's user PIN. Operators, officers and auditors need none."
 
-/* clang-format off */
-#define VERSION_OPTION(target) \
-    {"version", KM_OPT_NUMBER, target, "N", .min = 1, .max = INT_MAX, \
-     .help = "the key's version (default: the current one)"}
-/* clang-format on */
+#define VERSION_HELP "the key's version (default: the current one)"
 
 static const struct cli_column properties[] = {
     {"Subject", "subject"}, {"Issuer", "issuer"},         {"Expires", "expires"},
@@ -75,7 +70,7 @@ static void add_properties(struct cli_table *table, const X509 *certificate)
     const ASN1_INTEGER *number = X509_get0_serialNumber(certificate);
     const ProtobufCBinaryData serial =
         km_bytes(ASN1_STRING_get0_data(number), (size_t)ASN1_STRING_length(number));
-    char *names = certificate_alt_names_text(certificate);
+    KM_CLEANUP(km_freep) char *names = certificate_alt_names_text(certificate);
     uint8_t hash[SHA256_DIGEST_LENGTH];
 
     cli_check_allocation(X509_digest(certificate, EVP_sha256(), hash, NULL) == 1);
@@ -85,14 +80,17 @@ static void add_properties(struct cli_table *table, const X509 *certificate)
     cli_table_cell(table, "%s", names);
     key_hex_cell(table, &serial);
     key_hex_cell(table, &(ProtobufCBinaryData){sizeof(hash), hash});
-    free(names);
 }
 
 enum cli_exit cli_certificate_show(void)
 {
     struct key_selector selector = {0};
     unsigned version = 0;
-    const struct km_option options[] = {KEY_NAME_OPTIONS(&selector), VERSION_OPTION(&version), {0}};
+    const struct km_option options[] = {
+        KEY_NAME_OPTIONS(&selector),
+        KEY_VERSION_OPTION(&version, VERSION_HELP),
+        {0},
+    };
     const struct cli_usage usage = {
         options,
         "The status goes only by the dates. The command checks neither trust nor "
@@ -131,7 +129,7 @@ enum cli_exit cli_certificate_export(void)
     const char *out = NULL;
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&selector),
-        VERSION_OPTION(&version),
+        KEY_VERSION_OPTION(&version, VERSION_HELP),
         KEY_OUT_OPTION(&out),
         {0},
     };
@@ -146,19 +144,13 @@ enum cli_exit cli_certificate_export(void)
 
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = require_version(login, &selector, version);
-    STACK_OF(X509) *chain = require_chain(login, key);
-    STACK_OF(X509) *old = NULL;
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = require_chain(login, key);
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *old = NULL;
 
-    enum cli_exit code = certificate_read_output(out, &old);
-    if (code == CLI_OK)
-        code = certificate_check_replacement(out, old, sk_X509_value(chain, 0),
-                                             key->is_current ? NULL : "choose a new --out");
-    if (code == CLI_OK)
-        code = certificate_chain_write(out, chain);
-
-    certificate_chain_free(old);
-    certificate_chain_free(chain);
-    return code;
+    KM_TRY(certificate_read_output(out, &old));
+    KM_TRY(certificate_check_replacement(out, old, sk_X509_value(chain, 0),
+                                         key->is_current ? NULL : "choose a new --out"));
+    return certificate_chain_write(out, chain);
 }
 
 /* --- list --- */

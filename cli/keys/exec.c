@@ -14,6 +14,7 @@
 #include "cli/pki/workload.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <grp.h>
@@ -183,10 +184,9 @@ static bool find_user(struct job *job, const char *owner)
     if (owner && job->user)
         return KM_LOG_FAILURE(false, "give either --user or --owner");
 
-    char *name = copy_text(text, strcspn(text, ":"));
+    KM_CLEANUP(km_freep) char *name = copy_text(text, strcspn(text, ":"));
     const struct passwd *user = getpwnam(name);
     job->uid = user ? user->pw_uid : parse_id(name);
-    free(name);
 
     const char *colon = strchr(text, ':');
     if (colon) {
@@ -346,7 +346,7 @@ static bool write_template(struct job *job, struct binding *binding, int fd)
 
 static bool provide_file(struct job *job, struct binding *binding)
 {
-    int fd = exec_file_create(binding->variable);
+    KM_CLEANUP(km_closep) int fd = exec_file_create(binding->variable);
     if (fd < 0)
         return false;
 
@@ -354,8 +354,6 @@ static bool provide_file(struct job *job, struct binding *binding)
                                         : write_secret(job, binding->argument, fd);
     if (is_written)
         binding->path = exec_file_publish(fd, binding->variable, job->uid);
-
-    close(fd);
     return binding->path != NULL;
 }
 

@@ -8,6 +8,7 @@
 #include "cli/keys/key_bundle.h"
 
 #include "common/util/array.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/err.h>
 #include <openssl/pem.h>
@@ -148,7 +149,7 @@ static EVP_PKEY *decode_pkcs8_v2(const uint8_t *data, size_t len)
 
     size_t kept = (size_t)(end - start);
     const uint8_t header[LONG_HEADER_LEN] = {0x30, 0x82, (uint8_t)(kept >> 8), (uint8_t)kept};
-    struct km_secret copy = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret copy = KM_SECRET_EMPTY;
     if (km_secret_new(&copy, sizeof(header) + kept) != KM_OK)
         return NULL;
 
@@ -160,7 +161,6 @@ static EVP_PKEY *decode_pkcs8_v2(const uint8_t *data, size_t len)
     EVP_PKEY *pkey = info ? EVP_PKCS82PKEY(info) : NULL;
 
     PKCS8_PRIV_KEY_INFO_free(info);
-    km_secret_free(&copy);
     return pkey;
 }
 
@@ -391,7 +391,7 @@ static size_t count_occurrences(const uint8_t *data, size_t len, const char *tex
 
 static bool decode_pem(struct key_bundle *bundle, const uint8_t *text, size_t text_len)
 {
-    BIO *bio = BIO_new_mem_buf(text, (int)text_len);
+    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new_mem_buf(text, (int)text_len);
     bool is_ok = true;
     size_t n_blocks = 0;
     char *name;
@@ -407,8 +407,6 @@ static bool decode_pem(struct key_bundle *bundle, const uint8_t *text, size_t te
         OPENSSL_free(header);
         OPENSSL_clear_free(data, (size_t)len);
     }
-
-    BIO_free(bio);
 
     /* OpenSSL passes over a block that does not begin at the start of a line. */
     if (is_ok && n_blocks != count_occurrences(text, text_len, PEM_BEGIN))
@@ -431,7 +429,7 @@ enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, si
         key_bundle_skip(bundle, "an SSH public key");
     }
 
-    json_t *json = json_loadb((const char *)data, len, JSON_REJECT_DUPLICATES, NULL);
+    json_auto_t *json = json_loadb((const char *)data, len, JSON_REJECT_DUPLICATES, NULL);
     enum km_err err = KM_ERR_ARG;
     bool is_ok = false;
 
@@ -455,7 +453,6 @@ enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, si
     if (is_ok && !bundle->pkey && bundle->secret.len == 0)
         is_ok = key_bundle_fail(bundle, NO_KEY);
 
-    json_decref(json);
     km_openssl_clear_errors();
     return is_ok ? KM_OK : err;
 }

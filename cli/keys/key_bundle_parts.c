@@ -6,9 +6,9 @@
 #include "cli/keys/key_bundle.h"
 
 #include "common/util/array.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/core_names.h>
-#include <openssl/param_build.h>
 #include <sodium.h>
 #include <string.h>
 
@@ -29,7 +29,7 @@ enum { RSA_N, RSA_E, RSA_D, RSA_QINV, RSA_P, RSA_Q, RSA_DP, RSA_DQ, RSA_NUMBERS 
 
 static EVP_PKEY *build_key(const char *type, OSSL_PARAM_BLD *builder)
 {
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
     OSSL_PARAM *params = OSSL_PARAM_BLD_to_param(builder);
     EVP_PKEY *pkey = NULL;
 
@@ -37,7 +37,6 @@ static EVP_PKEY *build_key(const char *type, OSSL_PARAM_BLD *builder)
         EVP_PKEY_fromdata(ctx, &pkey, EVP_PKEY_KEYPAIR, params);
 
     OSSL_PARAM_free(params);
-    EVP_PKEY_CTX_free(ctx);
     return pkey;
 }
 
@@ -66,7 +65,7 @@ static EVP_PKEY *build_rsa_key(const struct part parts[RSA_PARTS])
     if (!ctx)
         return NULL;
 
-    OSSL_PARAM_BLD *builder = OSSL_PARAM_BLD_new();
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *builder = OSSL_PARAM_BLD_new();
     BIGNUM *numbers[RSA_NUMBERS] = {NULL};
     bool is_ok = builder != NULL;
 
@@ -83,7 +82,6 @@ static EVP_PKEY *build_rsa_key(const struct part parts[RSA_PARTS])
 
     EVP_PKEY *pkey = is_ok ? build_key("RSA", builder) : NULL;
 
-    OSSL_PARAM_BLD_free(builder);
     BN_CTX_end(ctx);
     BN_CTX_free(ctx);
     return pkey;
@@ -93,25 +91,20 @@ static EVP_PKEY *build_rsa_key(const struct part parts[RSA_PARTS])
 static EVP_PKEY *build_curve_key(bool is_ec, const char *curve, struct part point,
                                  struct part secret)
 {
-    OSSL_PARAM_BLD *builder = OSSL_PARAM_BLD_new();
-    BIGNUM *scalar = BN_secure_new();
-    bool is_ok =
-        builder && point.len > 0 && read_number(secret, scalar) &&
-        OSSL_PARAM_BLD_push_octet_string(builder, OSSL_PKEY_PARAM_PUB_KEY, point.data, point.len);
+    KM_CLEANUP(km_bn_freep) BIGNUM *scalar = BN_secure_new();
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *builder = OSSL_PARAM_BLD_new();
 
-    if (is_ok && is_ec)
-        is_ok = OSSL_PARAM_BLD_push_utf8_string(builder, OSSL_PKEY_PARAM_GROUP_NAME, curve, 0) &&
-                OSSL_PARAM_BLD_push_BN(builder, OSSL_PKEY_PARAM_PRIV_KEY, scalar);
-    else if (is_ok)
-        is_ok = OSSL_PARAM_BLD_push_octet_string(builder, OSSL_PKEY_PARAM_PRIV_KEY, secret.data,
-                                                 secret.len);
+    if (!builder || point.len == 0 || !read_number(secret, scalar) ||
+        !OSSL_PARAM_BLD_push_octet_string(builder, OSSL_PKEY_PARAM_PUB_KEY, point.data, point.len))
+        return NULL;
 
-    const char *type = is_ec ? "EC" : curve;
-    EVP_PKEY *pkey = is_ok ? build_key(type, builder) : NULL;
-
-    OSSL_PARAM_BLD_free(builder);
-    BN_clear_free(scalar);
-    return pkey;
+    if (is_ec && OSSL_PARAM_BLD_push_utf8_string(builder, OSSL_PKEY_PARAM_GROUP_NAME, curve, 0) &&
+        OSSL_PARAM_BLD_push_BN(builder, OSSL_PKEY_PARAM_PRIV_KEY, scalar))
+        return build_key("EC", builder);
+    if (!is_ec && OSSL_PARAM_BLD_push_octet_string(builder, OSSL_PKEY_PARAM_PRIV_KEY, secret.data,
+                                                   secret.len))
+        return build_key(curve, builder);
+    return NULL;
 }
 
 /* --- OpenSSH --- */

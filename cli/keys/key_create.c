@@ -116,6 +116,6 @@ enum cli_exit cli_key_create(void)
     if (!algorithm)
         return CLI_USAGE;
 
-    enum cli_exit code = new_key_init(&opt, algorithm->key_type, &key);
-    return code == CLI_OK ? generate(&key, algorithm) : code;
+    KM_TRY(new_key_init(&opt, algorithm->key_type, &key));
+    return generate(&key, algorithm);
 }

@@ -13,6 +13,7 @@
 #include "common/crypto/issuer.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <ctype.h>
@@ -77,31 +78,26 @@ static bool add_name_entry(X509_NAME *name, const char *type, const char *value)
 /* Parses "/TYPE=VALUE/TYPE=VALUE...", as `openssl req -subj` takes it. */
 static enum cli_exit parse_subject(const char *text, X509_NAME *ret)
 {
-    enum cli_exit code = CLI_OK;
-    char *type = malloc(strlen(text) + 1);
+    KM_CLEANUP(km_freep) char *type = cli_calloc(strlen(text) + 1, 1);
 
-    cli_check_allocation(type != NULL);
-    while (code == CLI_OK && *text != '\0') {
+    while (*text != '\0') {
         bool has_slash = *text++ == '/';
 
         take_until(&text, '/', type);
         char *value = strchr(type, '=');
-        if (!has_slash || !value || value[1] == '\0') {
-            code = KM_LOG_FAILURE(CLI_USAGE, "--subject takes /TYPE=VALUE/TYPE=VALUE..., such as "
+        if (!has_slash || !value || value[1] == '\0')
+            return KM_LOG_FAILURE(CLI_USAGE, "--subject takes /TYPE=VALUE/TYPE=VALUE..., such as "
                                              "/O=Example/CN=www.example.com");
-            break;
-        }
 
         *value++ = '\0';
         if (!add_name_entry(ret, type, value))
-            code = KM_LOG_FAILURE(CLI_USAGE,
+            return KM_LOG_FAILURE(CLI_USAGE,
                                   "--subject cannot have %s=%s (%s); check the type, and the "
                                   "length of the value",
                                   type, value, km_openssl_reason());
     }
 
-    free(type);
-    return code;
+    return CLI_OK;
 }
 
 /* Returns NULL if `text` is not a valid "TYPE:VALUE". */
@@ -170,51 +166,45 @@ static void free_names(struct names *names)
     GENERAL_NAMES_free(names->alt_names);
 }
 
-/* Another client may have stored the certificate, so the user must see what is requested. */
-static void print_inherited_names(const X509 *certificate)
+static void copy_names(const X509 *certificate, struct names *names)
 {
-    char *alt_names = certificate_alt_names_text(certificate);
+    KM_CLEANUP(km_freep) char *alt_names = certificate_alt_names_text(certificate);
     char subject[CERTIFICATE_NAME_SIZE];
 
+    /* Another client may have stored the certificate, so show the user what is requested. */
     km_print(stderr, "Using the names of the stored certificate: %s%s%s\n",
              certificate_name_text(X509_get_subject_name(certificate), subject),
              alt_names[0] != '\0' ? "; " : "", alt_names);
-    free(alt_names);
+
+    free_names(names);
+    names->subject = X509_NAME_dup(X509_get_subject_name(certificate));
+    names->alt_names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
+    cli_check_allocation(names->subject != NULL);
 }
 
 /* Takes the names from the certificate of the current version, or else of the last one before it
- * that has one. A self-signed certificate can do with the key's label. */
+ * that has one. Failing that, a self-signed certificate gets the key's label. */
 static enum cli_exit inherit_names(const struct csr_options *opt, struct login *login,
                                    const Kmw__KeyShowReply *show, struct names *names)
 {
-    STACK_OF(X509) *chain = NULL;
-    enum cli_exit code = CLI_OK;
+    for (size_t i = show->n_versions; i-- > 0;) {
+        KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = NULL;
 
-    for (size_t i = show->n_versions; i > 0 && sk_X509_num(chain) <= 0; i--) {
-        if (show->versions[i - 1]->key_version > show->key->key_version)
+        if (show->versions[i]->key_version > show->key->key_version)
             continue;
 
-        certificate_chain_free(chain);
-        code = certificate_chain_fetch(login, show->versions[i - 1], CERTIFICATE_TO_RENEW, &chain);
-        if (code != CLI_OK)
-            return code;
+        KM_TRY(certificate_chain_fetch(login, show->versions[i], CERTIFICATE_TO_RENEW, &chain));
+        if (sk_X509_num(chain) > 0) {
+            copy_names(sk_X509_value(chain, 0), names);
+            return CLI_OK;
+        }
     }
 
-    const X509 *certificate = sk_X509_value(chain, 0);
-    if (certificate) {
-        print_inherited_names(certificate);
-        free_names(names);
-        names->subject = X509_NAME_dup(X509_get_subject_name(certificate));
-        names->alt_names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
-        cli_check_allocation(names->subject != NULL);
-    } else if (!opt->is_self_signed || !opt->selector.label ||
-               !add_name_entry(names->subject, "CN", opt->selector.label)) {
-        code = KM_LOG_FAILURE(CLI_USAGE, "the request needs a subject, and the key has no "
-                                         "certificate to take it from; give --subject or --san");
-    }
-
-    certificate_chain_free(chain);
-    return code;
+    if (opt->is_self_signed && opt->selector.label &&
+        add_name_entry(names->subject, "CN", opt->selector.label))
+        return CLI_OK;
+    return KM_LOG_FAILURE(CLI_USAGE, "the request needs a subject, and the key has no "
+                                     "certificate to take it from; give --subject or --san");
 }
 
 /* Returns NULL if there are no alternative names. The caller frees the result. */
@@ -233,13 +223,15 @@ static X509_EXTENSION *encode_alt_names(const struct names *names)
 
 /* --- requests and certificates --- */
 
+KM_DEFINE_CLEANUP(request_freep, X509_REQ, X509_REQ_free)
+
 static enum cli_exit write_request(const struct csr_options *opt, const struct signer *signer,
                                    const struct names *names)
 {
-    X509_REQ *csr = X509_REQ_new();
+    KM_CLEANUP(request_freep) X509_REQ *csr = X509_REQ_new();
     X509_EXTENSIONS *extensions = sk_X509_EXTENSION_new_null();
     X509_EXTENSION *alt_names = encode_alt_names(names);
-    BIO *pem = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
 
     /* Set the version, because a new request has none and OpenSSL 3.5 refuses to verify that. */
     cli_check_allocation(csr && extensions && pem &&
@@ -249,17 +241,11 @@ static enum cli_exit write_request(const struct csr_options *opt, const struct s
     if (alt_names)
         cli_check_allocation(sk_X509_EXTENSION_push(extensions, alt_names) > 0 &&
                              X509_REQ_add_extensions(csr, extensions) == 1);
-
-    enum cli_exit code = signer_sign_request(signer, csr);
-    if (code == CLI_OK) {
-        cli_check_allocation(PEM_write_bio_X509_REQ(pem, csr) == 1);
-        code = key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509_REQ);
-    }
-
-    BIO_free(pem);
     sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
-    X509_REQ_free(csr);
-    return code;
+
+    KM_TRY(signer_sign_request(signer, csr));
+    cli_check_allocation(PEM_write_bio_X509_REQ(pem, csr) == 1);
+    return key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509_REQ);
 }
 
 static enum cli_exit self_sign(const struct signer *signer, const struct names *names, int days,
@@ -296,56 +282,46 @@ static bool involves_ca(const STACK_OF(X509) * list)
 static enum cli_exit check_replacement(const struct signer *signer, const X509 *cert,
                                        const char *out)
 {
-    STACK_OF(X509) *stored = NULL;
-    STACK_OF(X509) *in_file = NULL;
-    enum cli_exit code =
-        certificate_chain_fetch(signer->login, signer->version, CERTIFICATE_TO_SHOW, &stored);
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *stored = NULL;
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *in_file = NULL;
 
+    KM_TRY(certificate_chain_fetch(signer->login, signer->version, CERTIFICATE_TO_SHOW, &stored));
     if (involves_ca(stored))
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has a certificate from a CA or of a CA; omit "
                               "--self-signed to renew it, or add --force to discard it",
                               signer->version->key_version);
-    if (code == CLI_OK)
-        code = certificate_read_output(out, &in_file);
+
+    KM_TRY(certificate_read_output(out, &in_file));
     if (involves_ca(in_file))
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "%s has a certificate from a CA or of a CA; choose another --out, or "
                               "add --force to discard it",
                               out);
-    if (code == CLI_OK)
-        code = certificate_check_replacement(
-            out, in_file, cert, signer->version->is_current ? NULL : "choose a new --out");
 
-    certificate_chain_free(in_file);
-    certificate_chain_free(stored);
-    return code;
+    return certificate_check_replacement(out, in_file, cert,
+                                         signer->version->is_current ? NULL : "choose a new --out");
 }
 
 static enum cli_exit write_certificate(const struct csr_options *opt, const struct signer *signer,
                                        const struct names *names)
 {
-    STACK_OF(X509) *chain = sk_X509_new_null();
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = sk_X509_new_null();
     X509 *cert = X509_new();
 
     cli_check_allocation(chain && cert && sk_X509_push(chain, cert) > 0);
 
-    enum cli_exit code =
-        self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert);
-    if (code == CLI_OK && !opt->is_forced)
-        code = check_replacement(signer, cert, opt->out);
+    KM_TRY(self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert));
+    if (!opt->is_forced)
+        KM_TRY(check_replacement(signer, cert, opt->out));
 
     /* Write the file first, so that a wrong --out does not change the token's certificate. */
-    if (code == CLI_OK)
-        code = certificate_chain_write(opt->out, chain);
-    if (code == CLI_OK)
-        code = certificate_chain_store(signer->login, signer->version, chain, NULL);
-    if (code == CLI_OK)
-        km_print(stderr, "Stored the certificate of version %u.%s\n", signer->version->key_version,
-                 signer->version->is_prepared ? " Run `keymoot key promote` to use it." : "");
+    KM_TRY(certificate_chain_write(opt->out, chain));
+    KM_TRY(certificate_chain_store(signer->login, signer->version, chain, NULL));
 
-    certificate_chain_free(chain);
-    return code;
+    km_print(stderr, "Stored the certificate of version %u.%s\n", signer->version->key_version,
+             signer->version->is_prepared ? " Run `keymoot key promote` to use it." : "");
+    return CLI_OK;
 }
 
 /* --- the command --- */
@@ -389,12 +365,14 @@ static enum cli_exit open_key(const struct csr_options *opt, struct login *login
                               "`keymoot key create --algorithm`",
                               object_class_name(key->class_), key->algorithm);
 
-    enum cli_exit code = signer_open(login, key, ret);
-    return code == CLI_OK ? signer_choose(ret, opt->choice) : code;
+    KM_TRY(signer_open(login, key, ret));
+    return signer_choose(ret, opt->choice);
 }
 
 static enum cli_exit run(struct csr_options *opt, struct names *names)
 {
+    KM_TRY(parse_names(opt, names));
+
     struct login *login = signer_connect();
     const Kmw__KeyShowReply *show = NULL;
     const Kmw__KeyInfo *key = key_require_selected(login, &opt->selector, &opt->version, &show);
@@ -427,8 +405,7 @@ enum cli_exit cli_key_csr(void)
 
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&opt.selector),
-        {"version", KM_OPT_NUMBER, &opt.version, "N",
-         .help = "use this version (default: the current one)", .min = 1, .max = INT_MAX},
+        KEY_VERSION_OPTION(&opt.version, "use this version (default: the current one)"),
         {"new-version", KM_OPT_FLAG, &opt.is_for_new_version, NULL,
          .help = "generate a version, unless a generated one is prepared, and use it"},
         {"subject", KM_OPT_TEXT, &opt.subject, "NAME",
@@ -462,9 +439,7 @@ enum cli_exit cli_key_csr(void)
     names = (struct names){X509_NAME_new(), GENERAL_NAMES_new()};
     cli_check_allocation(names.subject && names.alt_names);
 
-    enum cli_exit code = parse_names(&opt, &names);
-    if (code == CLI_OK)
-        code = run(&opt, &names);
+    enum cli_exit code = run(&opt, &names);
 
     free_names(&names);
     free(opt.alt_names.items);

@@ -12,9 +12,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #define NAME_SIZE 160
@@ -183,7 +181,7 @@ static void print_remaining(struct login *login, const struct options *opt,
                             const struct target *target, bool wants_certificates)
 {
     const struct key_selector selector = {.wants_certificates = wants_certificates};
-    struct key_list list = {0};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
     size_t n = 0;
 
     cli_exit_on_failure(key_find_with_login(login, &selector, &list));
@@ -201,8 +199,6 @@ static void print_remaining(struct login *login, const struct options *opt,
                    "--object`:\n");
         key_print(list.keys, n, false /* is_json */);
     }
-
-    key_list_free(&list);
 }
 
 static bool has_backend(const struct options *opt, const Kmw__KeyShowReply *show,
@@ -290,16 +286,14 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 static void confirm_label(struct login *login, const struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;
-    struct key_list list = {0};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
+    KM_CLEANUP(km_freep)
     char *label = strndup(key->label.len > 0 ? (const char *)key->label.data : "", key->label.len);
+    const struct key_selector selector = {.label = label, .is_by_key = true};
     size_t n = 0;
 
     cli_check_allocation(label != NULL);
-
-    enum cli_exit code = key_find_with_login(
-        login, &(struct key_selector){.label = label, .is_by_key = true}, &list);
-    free(label);
-    cli_exit_on_failure(code);
+    cli_exit_on_failure(key_find_with_login(login, &selector, &list));
 
     for (size_t i = 0; i < list.n; i++) {
         Kmw__KeyInfo *other = list.keys[i];
@@ -315,7 +309,6 @@ static void confirm_label(struct login *login, const struct target *target)
         puts("\nApplications that search by label will find both keys, and may use either.");
     }
 
-    key_list_free(&list);
     if (n > 0 || cli_options.confirm.dry_run)
         cluster_confirm_or_exit("Restore it?");
 }
@@ -341,27 +334,12 @@ static enum cli_exit cancel(struct login *login, const struct options *opt,
 
 /* --- the command --- */
 
-static enum cli_exit run(struct login *login, const struct options *opt)
-{
-    struct target target = {.listed = key_require_one(login, &opt->selector)};
-
-    target.show = key_require_versions(login, target.listed);
-    name_target(opt, &target);
-
-    if (count_versions(opt, target.show).selected == 0)
-        return KM_LOG_FAILURE(
-            CLI_NOT_FOUND, "%s does not exist or was erased; see `keymoot key show`", target.name);
-
-    return opt->cancels ? cancel(login, opt, &target) : destroy(login, opt, &target);
-}
-
 enum cli_exit cli_key_destroy(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&opt.selector),
-        {"version", KM_OPT_NUMBER, &opt.version, "N", .help = "only this version (default: all)",
-         .min = 1, .max = INT_MAX},
+        KEY_VERSION_OPTION(&opt.version, "only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &opt.cancels, NULL,
          .help = "restore a key during its waiting period"},
         {0},
@@ -377,7 +355,16 @@ enum cli_exit cli_key_destroy(void)
     };
 
     cli_parse(&usage);
-
     opt.selector.prefers_waiting = opt.cancels;
-    return run(login_connect(), &opt);
+
+    struct login *login = login_connect();
+    struct target target = {.listed = key_require_one(login, &opt.selector)};
+
+    target.show = key_require_versions(login, target.listed);
+    name_target(&opt, &target);
+    if (count_versions(&opt, target.show).selected == 0)
+        return KM_LOG_FAILURE(
+            CLI_NOT_FOUND, "%s does not exist or was erased; see `keymoot key show`", target.name);
+
+    return opt.cancels ? cancel(login, &opt, &target) : destroy(login, &opt, &target);
 }

@@ -13,6 +13,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/random_id.h"
 #include "server/store/store.h"
 
@@ -22,8 +23,8 @@
 
 static enum cli_exit read_recipient(const char *path, Kml__Metadata **ret)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
     OSSL_DECODER_CTX *decoder =
         OSSL_DECODER_CTX_new_for_pkey(&pkey, NULL, NULL, "RSA", EVP_PKEY_PUBLIC_KEY, NULL, NULL);
 
@@ -37,15 +38,13 @@ static enum cli_exit read_recipient(const char *path, Kml__Metadata **ret)
 
     km_openssl_clear_errors();
     OSSL_DECODER_CTX_free(decoder);
-    EVP_PKEY_free(pkey);
-    km_secret_free(&content);
     return *ret ? CLI_OK : CLI_FAILED;
 }
 
 static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_file,
                                   Kmw__Reply **ret)
 {
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
     struct km_error error = {0};
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -57,11 +56,7 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
     body.user_type = CKU_SO;
     body.pin = km_bytes(pin.data, pin.len);
     request.token = token->id;
-
-    enum cli_exit code = cluster_call(cluster_connect(), &request, ret);
-
-    km_secret_free(&pin);
-    return code;
+    return cluster_call(cluster_connect(), &request, ret);
 }
 
 static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pin_file,
@@ -200,16 +195,20 @@ static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version
     return CLI_OK;
 }
 
+static void key_wrapping_fini(struct key_wrapping *wrapping)
+{
+    cluster_free_reply(&wrapping->found);
+}
+
 enum cli_exit cli_key_export(void)
 {
     struct key_selector selector = {0};
-    struct key_wrapping wrapping = {0};
+    KM_CLEANUP(key_wrapping_fini) struct key_wrapping wrapping = {0};
     unsigned version = 0;
     const char *path = NULL;
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&selector),
-        {"version", KM_OPT_NUMBER, &version, "N", .help = "the version (default: the current one)",
-         .min = 1, .max = INT32_MAX},
+        KEY_VERSION_OPTION(&version, "the version (default: the current one)"),
         {"wrapping-key", KM_OPT_TEXT, &wrapping.label, "LABEL",
          .help = "the recipient, from `keymoot key trust`", .is_required = true},
         {"wrapping", KM_OPT_TEXT, &wrapping.method, "METHOD",
@@ -234,12 +233,9 @@ enum cli_exit cli_key_export(void)
     if (version > 0)
         key = key_require_version(show, version);
 
-    enum cli_exit code = key_wrapping_find(login, CKO_PUBLIC_KEY, &wrapping);
-    if (code == CLI_OK)
-        code = export_key(login, key, &wrapping, path);
-    if (code == CLI_OK && version == 0 && show->n_versions > 1)
+    KM_TRY(key_wrapping_find(login, CKO_PUBLIC_KEY, &wrapping));
+    KM_TRY(export_key(login, key, &wrapping, path));
+    if (version == 0 && show->n_versions > 1)
         puts("The key has other versions, which data may need; export each with --version.");
-
-    cluster_free_reply(&wrapping.found);
-    return code;
+    return CLI_OK;
 }

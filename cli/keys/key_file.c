@@ -7,10 +7,10 @@
 #include "cli/core/pin.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
-#include <limits.h>
 #include <openssl/provider.h>
 #include <string.h>
 #include <unistd.h>
@@ -57,14 +57,10 @@ enum cli_exit key_file_read(const char *path, struct km_secret *ret)
     if (is_stdin(path))
         return read_to_end(STDIN_FILENO, name_of(path), ret);
 
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+    KM_CLEANUP(km_closep) int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
     if (fd < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
-
-    enum cli_exit code = read_to_end(fd, path, ret);
-
-    close(fd);
-    return code;
+    return read_to_end(fd, path, ret);
 }
 
 /* The user is asked only once. */
@@ -85,30 +81,27 @@ enum cli_exit key_file_decode(const char *path, const char *passphrase_file, boo
                               struct key_bundle *ret)
 {
     struct passphrase passphrase = {.file = passphrase_file};
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
-    *ret = (struct key_bundle){.get_passphrase = get_passphrase, .arg = &passphrase};
-
-    enum cli_exit code = key_file_read(path, &content);
-    if (code != CLI_OK)
-        goto out;
+    *ret = (struct key_bundle){.get_passphrase = get_passphrase};
+    KM_TRY(key_file_read(path, &content));
 
     /* This provider has DES, RC2 and the other ciphers of old files. It may not be installed. */
     OSSL_PROVIDER *legacy = OSSL_PROVIDER_try_load(NULL, "legacy", 1 /* retain_fallbacks */);
+
+    ret->arg = &passphrase;
     enum km_err err = key_bundle_decode(ret, content.data, content.len);
+    ret->arg = NULL;
+
+    km_secret_free(&passphrase.value);
     if (legacy)
         OSSL_PROVIDER_unload(legacy);
 
     if (err == KM_ERR_NOT_FOUND && may_be_raw)
         ret->secret = km_secret_take(&content);
     else if (err)
-        code = KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", name_of(path), ret->error.reason);
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", name_of(path), ret->error.reason);
     else if (ret->skipped[0] != '\0')
         km_log(KM_LOG_WARN, "these parts of %s are not imported: %s", name_of(path), ret->skipped);
-
-out:
-    ret->arg = NULL;
-    km_secret_free(&passphrase.value);
-    km_secret_free(&content);
-    return code;
+    return CLI_OK;
 }

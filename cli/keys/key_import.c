@@ -101,7 +101,7 @@ static enum cli_exit check_secret(const struct import *import)
 
 static enum cli_exit convert_pair(struct import *import)
 {
-    struct km_secret packed = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
     EVP_PKEY *pkey = import->bundle.pkey;
 
     if (import->algorithm)
@@ -118,7 +118,6 @@ static enum cli_exit convert_pair(struct import *import)
             "the file has no complete private key; check it with `openssl pkey -check -noout`");
 
     import->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
-    km_secret_free(&packed);
     cli_check_allocation(import->secrets != NULL);
     return CLI_OK;
 }
@@ -336,21 +335,19 @@ static enum cli_exit prepare_unwrapping(struct import *import)
 /* A repeated command only extends the chain, because its file may be older than a renewal. */
 static enum cli_exit check_stored_chain(const struct import *import)
 {
-    STACK_OF(X509) *stored = NULL;
-    enum cli_exit code =
-        certificate_chain_fetch(import->login, import->stored, CERTIFICATE_TO_SHOW, &stored);
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *stored = NULL;
 
-    for (int i = 0; code == CLI_OK && i < sk_X509_num(stored); i++) {
+    KM_TRY(certificate_chain_fetch(import->login, import->stored, CERTIFICATE_TO_SHOW, &stored));
+    for (int i = 0; i < sk_X509_num(stored); i++) {
         const X509 *given = sk_X509_value(import->bundle.certificates, i);
 
         if (!given || X509_cmp(given, sk_X509_value(stored, i)) != 0)
-            code = KM_LOG_FAILURE(
+            return KM_LOG_FAILURE(
                 CLI_CONFLICT, "the token already has this key, with other certificates; to replace "
                               "them, use `keymoot certificate import`");
     }
 
-    certificate_chain_free(stored);
-    return code;
+    return CLI_OK;
 }
 
 /* Decides whether the command may complete a key that the token had already. */
@@ -545,7 +542,7 @@ static const char *find_conflict(const struct import *import)
 
 enum cli_exit cli_key_import(void)
 {
-    struct import import = {.file = "-"};
+    KM_CLEANUP(free_import) struct import import = {.file = "-"};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &import.file, "FILE",
          .help = "the key, or the directory of a SoftHSMv2 token (default: standard input)"},
@@ -611,8 +608,5 @@ enum cli_exit cli_key_import(void)
         import.predecessor =
             key_require_one(import.login, &(struct key_selector){.label = import.options.label});
 
-    enum cli_exit code = run(&import);
-
-    free_import(&import);
-    return code;
+    return run(&import);
 }

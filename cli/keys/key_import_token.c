@@ -93,15 +93,11 @@ static void read_entries(struct migration *migration)
     migration->entries = cli_calloc(token->n_files, sizeof(struct entry));
     for (size_t i = 0; i < token->n_files; i++) {
         struct entry *entry = &migration->entries[i];
-        struct softhsm_object object = {0};
+        KM_CLEANUP(softhsm_object_fini) struct softhsm_object object = {0};
 
         entry->file = token->files[i]->d_name;
-        if (softhsm_token_read(token, entry->file, &object, NULL) == KM_OK) {
-            entry->metadata = object.metadata;
-            object.metadata = NULL;
-        }
-
-        softhsm_object_fini(&object);
+        if (softhsm_token_read(token, entry->file, &object, NULL) == KM_OK)
+            entry->metadata = KM_TAKE(object.metadata);
     }
 
     qsort(migration->entries, token->n_files, sizeof(struct entry), compare_entries);
@@ -330,15 +326,14 @@ static enum cli_exit find_copy(const struct migration *migration,
         cluster_free_reply(ret_reply);
         *ret_reply = NULL;
 
-        enum cli_exit code =
-            login_try_call(migration->login, &request, false /* is_change */, ret_reply, error);
+        KM_TRY(login_try_call(migration->login, &request, false /* is_change */, ret_reply, error));
 
-        for (size_t i = 0; code == CLI_OK && i < (*ret_reply)->objects->n_objects; i++) {
+        for (size_t i = 0; i < (*ret_reply)->objects->n_objects; i++) {
             const Kmw__Object *stored = (*ret_reply)->objects->objects[i];
             bool is_same = false;
 
-            code = compare(migration, object, stored, &is_same, error);
-            if (code == CLI_OK && is_same) {
+            KM_TRY(compare(migration, object, stored, &is_same, error));
+            if (is_same) {
                 *ret = stored;
                 return CLI_OK;
             }
@@ -347,9 +342,6 @@ static enum cli_exit find_copy(const struct migration *migration,
                 body.after = km_bytes(memcpy(after, stored->id.data, sizeof(after)), sizeof(after));
             n_namesakes++;
         }
-
-        if (code != CLI_OK)
-            return code;
     } while ((*ret_reply)->objects->more);
 
     /* Applications must not find more objects under one name than they did in SoftHSMv2. */
@@ -500,13 +492,10 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *created = NULL;
     const Kmw__Object *stored = NULL;
 
-    enum cli_exit code = check_readable(migration, object, &outcome->error);
-    if (code == CLI_OK)
-        code = find_copy(migration, object, &found, &stored, &outcome->error);
+    KM_TRY(check_readable(migration, object, &outcome->error));
+    KM_TRY(find_copy(migration, object, &found, &stored, &outcome->error));
     if (stored && stored->needs_hsm)
-        code = refuse_adopted(migration->login, stored, &outcome->error);
-    if (code != CLI_OK)
-        return code;
+        KM_TRY(refuse_adopted(migration->login, stored, &outcome->error));
     if (stored && migration->is_unreadable) {
         outcome->result = "unproven";
         km_error_set(&outcome->error,
@@ -569,7 +558,7 @@ static void add_row(struct cli_table *table, const char *file, const Kml__Metada
 static enum cli_exit import_entry(struct migration *migration, struct entry *entry,
                                   bool *ret_is_unavailable)
 {
-    struct softhsm_object object = {0};
+    KM_CLEANUP(softhsm_object_fini) struct softhsm_object object = {0};
     struct outcome outcome = {.result = "left out", .proof = ""};
     enum cli_exit code = CLI_FAILED;
 
@@ -597,7 +586,6 @@ static enum cli_exit import_entry(struct migration *migration, struct entry *ent
     }
 
     add_row(migration->table, entry->file, object.metadata, &outcome);
-    softhsm_object_fini(&object);
     return code;
 }
 
@@ -635,26 +623,27 @@ static enum cli_exit import_all(struct migration *migration)
     return CLI_OK;
 }
 
+static void migration_fini(struct migration *migration)
+{
+    for (size_t i = 0; migration->entries && i < migration->token.n_files; i++)
+        kml__metadata__free_unpacked(migration->entries[i].metadata, NULL);
+
+    free(migration->entries);
+    cli_table_free(migration->table);
+    softhsm_token_close(&migration->token);
+}
+
 enum cli_exit key_import_token(struct login *login, const char *directory, const char *pin_file,
                                bool is_dry_run)
 {
+    KM_CLEANUP(migration_fini)
     struct migration migration = {.login = login, .is_dry_run = is_dry_run};
     struct km_error error = {0};
-    enum cli_exit code;
 
-    if (softhsm_token_open(directory, pin_file, &migration.token, &error) != KM_OK) {
-        code = KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", directory, error.reason);
-    } else {
-        read_entries(&migration);
-        migration.table = cli_table_new("objects", columns, cli_options.is_json);
-        code = import_all(&migration);
-    }
+    if (softhsm_token_open(directory, pin_file, &migration.token, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", directory, error.reason);
 
-    for (size_t i = 0; migration.entries && i < migration.token.n_files; i++)
-        kml__metadata__free_unpacked(migration.entries[i].metadata, NULL);
-
-    free(migration.entries);
-    cli_table_free(migration.table);
-    softhsm_token_close(&migration.token);
-    return code;
+    read_entries(&migration);
+    migration.table = cli_table_new("objects", columns, cli_options.is_json);
+    return import_all(&migration);
 }

@@ -281,22 +281,20 @@ static enum cli_exit list_all_tokens(struct listing *listing)
     return result;
 }
 
-static void print_table(struct listing *listing, enum cli_exit code)
+static void print_empty(const struct listing *listing)
 {
-    if (listing->n_rows > 0)
-        print_rows(listing);
-    else if (code == CLI_OK && cli_options.is_json)
+    if (cli_options.is_json)
         cli_table_print(listing->table);
-    else if (code == CLI_OK && listing->selector.wants_secrets)
+    else if (listing->selector.wants_secrets)
         puts("no secrets");
-    else if (code == CLI_OK && listing->selector.wants_certificates)
+    else if (listing->selector.wants_certificates)
         puts("no certificates");
-    else if (code == CLI_OK && !listing->is_noncompliant && listing->selector.label)
+    else if (listing->is_noncompliant)
+        puts("no noncompliant keys among the keys that this identity can see");
+    else if (listing->selector.label)
         printf("no keys with the label '%s'\n", listing->selector.label);
-    else if (code == CLI_OK)
-        puts(listing->is_noncompliant
-                 ? "no noncompliant keys among the keys that this identity can see"
-                 : "no keys");
+    else
+        puts("no keys");
 }
 
 static enum cli_exit run(struct listing *listing)
@@ -320,8 +318,10 @@ static enum cli_exit run(struct listing *listing)
         code = KM_LOG_FAILURE(CLI_NOT_FOUND, "no key or secret that this identity can see matches; "
                                              "see `keymoot key list`");
 
-    if (!listing->is_json_lines)
-        print_table(listing, code);
+    if (!listing->is_json_lines && listing->n_rows > 0)
+        print_rows(listing);
+    else if (!listing->is_json_lines && code == CLI_OK)
+        print_empty(listing);
 
     cli_table_free(listing->table);
     if (code == CLI_OK && listing->is_noncompliant && listing->n_rows > 0)

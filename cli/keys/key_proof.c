@@ -9,6 +9,7 @@
 #include "libclient/key_request.h"
 #include "cli/client/signer.h"
 #include "common/pkcs11/attr.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/evp.h>
 
@@ -70,7 +71,7 @@ static bool is_encryption_of(ProtobufCBinaryData value, ProtobufCBinaryData seal
 
     char name[CIPHER_NAME_SIZE];
     const EVP_CIPHER *cipher = EVP_get_cipherbyname(aes_name(value, "GCM", name));
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     size_t iv_len = sealed.len - TEXT_LEN - WRAPPED_KEY_TAG_LEN;
     uint8_t expected[TEXT_LEN];
     int len = 0;
@@ -79,7 +80,6 @@ static bool is_encryption_of(ProtobufCBinaryData value, ProtobufCBinaryData seal
                    EVP_EncryptInit_ex2(ctx, NULL, value.data, sealed.data, NULL) == 1 &&
                    EVP_EncryptUpdate(ctx, expected, &len, (const uint8_t *)TEXT, TEXT_LEN) == 1;
 
-    EVP_CIPHER_CTX_free(ctx);
     return is_done && km_bytes_equal(km_bytes(expected, (size_t)len),
                                      km_bytes(sealed.data + iv_len, TEXT_LEN));
 }

@@ -24,8 +24,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A request ends at the first opportunity after one of these, well below the limits of a command.
- */
+/* A request ends soon after it reaches one of these, well below the limits of a log entry. */
 #define REQUEST_OBJECTS 32
 #define REQUEST_BYTES (256 * 1024)
 
@@ -59,7 +58,6 @@ struct job {
     uint8_t id[KEY_ID_MAX]; /* from --id */
     size_t id_len;
     const Kmw__TokenInfo *token;
-    struct km_backup backup;
     struct km_store *store;         /* the backup's, while objects are selected */
     struct km_secret old_key;       /* the backup's master key, for --reseal */
     struct km_backend *old_backend; /* likewise */
@@ -71,9 +69,8 @@ struct job {
 
 /* --- master keys, for --reseal --- */
 
-static enum km_err read_master_keys(struct job *job)
+static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *header)
 {
-    const Kmw__BackupHeader *header = job->backup.header;
     struct km_secret key = KM_SECRET_EMPTY;
     struct km_error error = {0};
     char source[PATH_MAX + 8];
@@ -97,10 +94,9 @@ static enum km_err read_master_keys(struct job *job)
     return km_contents_read_master_key(header, job->master_key, &job->old_key, NULL);
 }
 
-static enum km_err open_old_backend(struct job *job, struct km_store *store,
-                                    ProtobufCBinaryData included)
+static enum km_err open_old_backend(struct job *job, ProtobufCBinaryData included)
 {
-    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(job->store);
 
     if (!job->old_key.data && included.len > 0 &&
         km_secret_new(&job->old_key, included.len) == KM_OK)
@@ -166,13 +162,11 @@ static bool is_selected(const struct job *job, const Kml__Metadata *metadata, ui
 
 static bool is_key_selected(const struct job *job, const struct km_object *key)
 {
+    KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, key->metadata_len, key->metadata);
 
     cli_check_allocation(metadata != NULL);
-    bool is_match = is_selected(job, metadata, km_store_version_of(job->store, key->id).number);
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    return is_match;
+    return is_selected(job, metadata, km_store_version_of(job->store, key->id).number);
 }
 
 /* Takes `metadata`. `key` is the key that a certificate belongs to, or NULL. */
@@ -284,19 +278,14 @@ static void sort_objects(struct job *job)
 
 static enum km_err select_objects(struct job *job, const struct km_backup_payload *payload)
 {
-    struct km_store *store = NULL;
+    enum km_err err = KM_OK;
 
-    enum km_err err = km_contents_load(payload->snapshot, &store);
-    if (err)
-        return err;
-
-    job->store = store;
+    KM_TRY(km_contents_load(payload->snapshot, &job->store));
     if (job->reseal)
-        err = open_old_backend(job, store, payload->master_key);
+        err = open_old_backend(job, payload->master_key);
     if (!err)
-        err = km_backup_each_object(payload->snapshot, store, select_object, job);
-    km_store_free(store);
-    job->store = NULL;
+        err = km_backup_each_object(payload->snapshot, job->store, select_object, job);
+    km_store_free(KM_TAKE(job->store));
 
     if (err)
         return KM_LOG_FAILURE(err, "cannot open the objects in %s: %s; run `keymoot backup verify`",
@@ -313,22 +302,16 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
 
 static enum km_err read_backup(struct job *job)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_backup_fini) struct km_backup backup = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
     struct km_backup_payload payload;
 
-    enum km_err err = km_backup_read(job->from, &job->backup);
-    if (!err && job->reseal)
-        err = read_master_keys(job);
-    if (!err)
-        err = km_shares_ask(job->backup.header->quorum, km_backup_key_len(&job->backup), &key);
-    if (!err)
-        err = km_backup_decrypt(&job->backup, &key, &payload);
-    if (!err)
-        err = select_objects(job, &payload);
-
-    km_secret_free(&key);
-    km_backup_fini(&job->backup);
-    return err;
+    KM_TRY(km_backup_read(job->from, &backup));
+    if (job->reseal)
+        KM_TRY(read_master_keys(job, backup.header));
+    KM_TRY(km_shares_ask(backup.header->quorum, km_backup_key_len(&backup), &key));
+    KM_TRY(km_backup_decrypt(&backup, &key, &payload));
+    return select_objects(job, &payload);
 }
 
 /* --- requests --- */
@@ -345,8 +328,7 @@ static size_t request_len(const struct job *job, const struct object *first, boo
         bool may_end =
             begins_key || (first[n].rank >= OTHER && first[n].number != first[n - 1].number);
 
-        /* The servers refuse a second key under a label that one key has, so keep these together.
-         */
+        /* The servers refuse a label that another key has, so send such keys together. */
         bool is_namesake = begins_key && first[n].key_label.len > 0 &&
                            km_bytes_equal(first[n].key_label, first[n - 1].key_label);
         size_t n_max = is_namesake ? REQUEST_OBJECTS * 3 / 2 : REQUEST_OBJECTS;
@@ -387,20 +369,18 @@ static enum cli_exit send_request(struct job *job, struct object *objects, size_
     body.is_continuation = continues_key(job, objects);
     request.token = job->token->id;
 
-    enum cli_exit code = is_dry_run ? cluster_call(cluster_connect(), &request, &reply)
-                                    : cluster_call_once(cluster_connect(), &request, &reply);
-    if (code != CLI_OK)
-        return code;
+    if (is_dry_run)
+        KM_TRY(cluster_call(cluster_connect(), &request, &reply));
+    else
+        KM_TRY(cluster_call_once(cluster_connect(), &request, &reply));
 
     const Kmw__KeyRestoreReply *check =
         reply->result_case == KMW__REPLY__RESULT_KEY_RESTORE ? reply->key_restore : NULL;
 
     for (size_t i = 0; i < n; i++) {
         objects[i].is_missing = check && i < check->n_is_missing && check->is_missing[i];
-        if (objects[i].is_missing && i < check->n_keys) {
-            objects[i].predicted = check->keys[i];
-            check->keys[i] = NULL;
-        }
+        if (objects[i].is_missing && i < check->n_keys)
+            objects[i].predicted = KM_TAKE(check->keys[i]);
     }
 
     if (reply->reason[0] != '\0')
@@ -544,7 +524,7 @@ static void print_obstacles(const struct key_list *list, const Kmw__KeyInfo *key
 static void print_all_obstacles(const struct job *job)
 {
     const struct key_selector kinds[] = {{0}, {.wants_secrets = true}};
-    struct key_list list = {0};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
 
     for (size_t i = 0; i < KM_COUNT(kinds); i++)
         if (key_find_in(cluster_connect(), job->token->id, &kinds[i], &list) != CLI_OK)
@@ -564,8 +544,6 @@ static void print_all_obstacles(const struct job *job)
         for (size_t j = 0; j < job->n && list.keys[i]->class_ != CKO_PUBLIC_KEY; j++)
             if (km_bytes_equal(list.keys[i]->id, job->objects[j].metadata->id))
                 print_obstacles(&list, list.keys[i], job->objects[j].rank == CURRENT);
-
-    key_list_free(&list);
 }
 
 /* --- the command --- */
@@ -638,8 +616,7 @@ enum cli_exit cli_key_restore(void)
         KEY_NAME_OPTIONS(&job.selector),
         {"secret", KM_OPT_TEXT, &job.secret, "NAME", .help = "select a secret"},
         {"all", KM_OPT_FLAG, &job.takes_all, NULL, .help = "select every object of the token"},
-        {"version", KM_OPT_NUMBER, &job.version, "N", .help = "only this version (default: all)",
-         .min = 1, .max = INT_MAX},
+        KEY_VERSION_OPTION(&job.version, "only this version (default: all)"),
         {"new-label", KM_OPT_TEXT, &job.new_label, "LABEL",
          .help = "restore the key under this label"},
         {"reseal", KM_OPT_TEXT, &job.reseal, "FILE",

@@ -13,6 +13,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <string.h>
 
@@ -49,11 +50,6 @@ static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct c
     enum cli_exit code = step(command);
     kmw__reply__free_unpacked(command->after, NULL);
     return code;
-}
-
-static Kmw__Key reference_to(const struct command *command, uint32_t number)
-{
-    return key_reference(command->before->key->series, number);
 }
 
 /* Sends the change, or exits. Returns the version that it made, or else command->version. */
@@ -123,14 +119,11 @@ static void warn_of_derivation(const struct command *command)
 /* Returns 0 if the version has no certificate. */
 static uint64_t chain_end_ms(const struct command *command, const Kmw__KeyInfo *version)
 {
-    STACK_OF(X509) *chain = NULL;
-    uint64_t end_ms = 0;
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = NULL;
 
-    if (certificate_chain_fetch(command->login, version, CERTIFICATE_TO_SHOW, &chain) == CLI_OK)
-        end_ms = certificate_chain_end_ms(chain);
-
-    certificate_chain_free(chain);
-    return end_ms;
+    if (certificate_chain_fetch(command->login, version, CERTIFICATE_TO_SHOW, &chain) != CLI_OK)
+        return 0;
+    return certificate_chain_end_ms(chain);
 }
 
 static void warn_of_missing_certificate(const struct command *command, const Kmw__KeyInfo *version)
@@ -267,7 +260,7 @@ static void print_rotation(const struct command *command, const Kmw__KeyInfo *ve
 static enum cli_exit rotate(struct command *command)
 {
     uint32_t current = command->before->key->key_version;
-    Kmw__Key key = reference_to(command, current);
+    Kmw__Key key = key_reference(command->before->key->series, current);
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
 
     if (command->is_compromised) {
@@ -298,19 +291,13 @@ static bool read_mode(const char *text, Kmw__RotationMode *ret)
     return false;
 }
 
-/* clang-format off */
-#define COMMON_OPTIONS(command, version_help) \
-    KEY_NAME_OPTIONS(&(command)->selector), \
-    {"version", KM_OPT_NUMBER, &(command)->version, "N", .help = version_help, .min = 1, \
-     .max = INT32_MAX}
-/* clang-format on */
-
 enum cli_exit cli_key_rotate(void)
 {
     struct command command = {0};
     const char *mode = NULL;
     const struct km_option options[] = {
-        COMMON_OPTIONS(&command, "the compromised version (default: the current one)"),
+        KEY_NAME_OPTIONS(&command.selector),
+        KEY_VERSION_OPTION(&command.version, "the compromised version (default: the current one)"),
         {"mode", KM_OPT_TEXT, &mode, "MODE",
          .help = "transparent, versioned or staged, for a key that has no mode yet"},
         {"compromised", KM_OPT_FLAG, &command.is_compromised, NULL,
@@ -358,7 +345,7 @@ static enum cli_exit promote(struct command *command)
         return KM_LOG_FAILURE(CLI_REFUSED, "the key has no prepared version; run `keymoot key "
                                            "rotate`, or name a version with --version");
 
-    Kmw__Key key = reference_to(command, command->version);
+    Kmw__Key key = key_reference(command->before->key->series, command->version);
 
     body.key = &key;
 
@@ -384,7 +371,8 @@ enum cli_exit cli_key_promote(void)
 {
     struct command command = {0};
     const struct km_option options[] = {
-        COMMON_OPTIONS(&command, "the version (default: the prepared one)"),
+        KEY_NAME_OPTIONS(&command.selector),
+        KEY_VERSION_OPTION(&command.version, "the version (default: the prepared one)"),
         {0},
     };
     const struct cli_usage usage = {
@@ -420,7 +408,7 @@ static void confirm_retirement(const struct command *command)
 
 static enum cli_exit retire(struct command *command)
 {
-    Kmw__Key key = reference_to(command, command->version);
+    Kmw__Key key = key_reference(command->before->key->series, command->version);
     Kmw__KeyRetire body = KMW__KEY_RETIRE__INIT;
 
     if (key_find_version(command->before, command->version)->is_current)

@@ -8,39 +8,19 @@
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
 #include "common/wire/timers.h"
+#include "common/util/try.h"
 
-#include <stdlib.h>
+#include <assert.h>
 #include <string.h>
 #include <sys/param.h>
 
-/* One row, which is printed as "HEADING: value" lines. */
-static const struct cli_column properties[] = {
-    {"Token", "token"},
-    {"Label", "label"},
-    {"Object class", "class"},
-    {"Algorithm", "algorithm"},
-    {"Usage", "usage"},
-    {"Mechanisms", "mechanisms"},
-    {"Readable", "readable"},
-    {"Extractable", "extractable"},
-    {"Trusted", "trusted"},
-    {"Back end", "backend"},
-    {"Policy class", "policy_class"},
-    {"Owner", "owner"},
-    {"Purpose", "purpose"},
-    {"Classification", "classification"},
-    {"Creator", "creator"},
-    {"Created", "created"},
-    {"Last use", "last_use"},
-    {"Rotation mode", "rotation_mode"},
-    {"Next rotation", "next_rotation"},
-    {"Not rotating", "rotation_problem"},
-    {"Noncompliant", "noncompliant"},
-    {"Destruction", "destruction"},
-    {"Certificate", "certificate"},
-    {"Chain expires", "certificate_expires"},
-    {"Chain status", "certificate_status"},
-    {0},
+#define PROPERTIES_MAX 32
+
+/* A key's properties. Each is a table of one cell, so that it is formatted as in the lists. */
+struct properties {
+    struct cli_column names[PROPERTIES_MAX + 1];
+    struct cli_table *values[PROPERTIES_MAX];
+    size_t n;
 };
 
 static const struct cli_column version_columns[] = {
@@ -54,10 +34,20 @@ static const struct cli_column version_columns[] = {
     {NULL, "fingerprint"},    {0},
 };
 
+/* Adds a property, and returns the table that takes its value. */
+static struct cli_table *add(struct properties *all, const char *heading, const char *json_name)
+{
+    assert(all->n < PROPERTIES_MAX);
+
+    all->names[all->n] = (struct cli_column){heading, json_name};
+    all->values[all->n] = cli_table_new("", &all->names[all->n], true /* is_json */);
+    return all->values[all->n++];
+}
+
 static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *list)
 {
     size_t n = list->len / 8;
-    const char **names = cli_calloc(n + 1, sizeof(*names));
+    KM_CLEANUP(km_freep) const char **names = cli_calloc(n + 1, sizeof(*names));
 
     for (size_t i = 0; i < n; i++) {
         const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[8 * i]));
@@ -69,7 +59,6 @@ static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *
         cli_table_list(table, ", ", (char *const *)names, n);
     else
         cli_table_cell(table, "any");
-    free(names);
 }
 
 static void destruction_cell(struct cli_table *table, const Kmw__KeyShowReply *show)
@@ -100,12 +89,11 @@ static uint64_t last_use_ms(const Kmw__KeyShowReply *show)
     uint64_t last_ms = 0;
 
     for (size_t i = 0; i < show->n_versions; i++)
-        if (show->versions[i]->last_use_ms > last_ms)
-            last_ms = show->versions[i]->last_use_ms;
+        last_ms = MAX(last_ms, show->versions[i]->last_use_ms);
     return last_ms;
 }
 
-static void certificate_cells(struct cli_table *table, const STACK_OF(X509) * chain)
+static void describe_chain(struct properties *all, const STACK_OF(X509) * chain)
 {
     const X509 *first = certificate_chain_first_to_expire(chain);
     char subject[CERTIFICATE_NAME_SIZE] = "";
@@ -113,48 +101,59 @@ static void certificate_cells(struct cli_table *table, const STACK_OF(X509) * ch
     if (first)
         certificate_name_text(X509_get_subject_name(sk_X509_value(chain, 0)), subject);
 
-    cli_table_cell(table, "%s", subject);
-    cli_table_time(table, certificate_chain_end_ms(chain));
-    cli_table_cell(table, "%s", first ? certificate_status(first) : "");
+    cli_table_cell(add(all, "Certificate", "certificate"), "%s", subject);
+    cli_table_time(add(all, "Chain expires", "certificate_expires"),
+                   certificate_chain_end_ms(chain));
+    cli_table_cell(add(all, "Chain status", "certificate_status"), "%s",
+                   first ? certificate_status(first) : "");
 }
 
-/* Returns an object with the sanitized values of `properties`. The caller releases it. */
-static json_t *describe_key(const char *token, const Kmw__KeyShowReply *show,
-                            const STACK_OF(X509) * chain)
+static void describe_key(struct properties *all, const Kmw__KeyShowReply *show)
 {
-    struct cli_table *table = cli_table_new("key", properties, true /* is_json */);
     const Kmw__KeyInfo *key = show->key;
+    const char *mode = km_rotation_mode_name((enum km_rotation_mode)show->mode);
 
-    cli_table_cell(table, "%s", token);
-    cli_table_label(table, key->label.data, key->label.len);
-    cli_table_cell(table, "%s", object_class_name(key->class_));
-    cli_table_cell(table, "%s", key->algorithm);
-    cli_table_list(table, ", ", show->usages, show->n_usages);
-    mechanisms_cell(table, &show->mechanisms);
-    cli_table_bool(table, show->is_readable);
-    key_exposure_cells(table, key);
-    cli_table_cell(table, "%s", key->backend);
+    cli_table_cell(add(all, "Token", "token"), "%s", cli_options.token);
+    cli_table_label(add(all, "Label", "label"), key->label.data, key->label.len);
+    cli_table_cell(add(all, "Object class", "class"), "%s", object_class_name(key->class_));
+    cli_table_cell(add(all, "Algorithm", "algorithm"), "%s", key->algorithm);
+    cli_table_list(add(all, "Usage", "usage"), ", ", show->usages, show->n_usages);
+    mechanisms_cell(add(all, "Mechanisms", "mechanisms"), &show->mechanisms);
+    cli_table_bool(add(all, "Readable", "readable"), show->is_readable);
+    cli_table_bool(add(all, "Extractable", "extractable"), key->is_extractable);
+    cli_table_bool(add(all, "Trusted", "trusted"), key->is_trusted);
+    cli_table_cell(add(all, "Back end", "backend"), "%s", key->backend);
 
-    cli_table_cell(table, "%s", key->key_class);
-    cli_table_cell(table, "%s", show->owner);
-    cli_table_cell(table, "%s", show->purpose);
-    cli_table_cell(table, "%s", show->classification);
+    cli_table_cell(add(all, "Policy class", "policy_class"), "%s", key->key_class);
+    cli_table_cell(add(all, "Owner", "owner"), "%s", show->owner);
+    cli_table_cell(add(all, "Purpose", "purpose"), "%s", show->purpose);
+    cli_table_cell(add(all, "Classification", "classification"), "%s", show->classification);
 
-    cli_table_cell(table, "%s", show->versions[0]->creator);
-    cli_table_time(table, show->versions[0]->created_ms);
-    cli_table_time(table, last_use_ms(show));
+    cli_table_cell(add(all, "Creator", "creator"), "%s", show->versions[0]->creator);
+    cli_table_time(add(all, "Created", "created"), show->versions[0]->created_ms);
+    cli_table_time(add(all, "Last use", "last_use"), last_use_ms(show));
 
-    cli_table_cell(table, "%s", km_rotation_mode_name((enum km_rotation_mode)show->mode));
-    cli_table_time(table, show->next_rotation_ms);
-    cli_table_cell(table, "%s", show->rotation_problem);
-    cli_table_list(table, "; ", key->violations, key->n_violations);
-    destruction_cell(table, show);
-    certificate_cells(table, chain);
+    cli_table_cell(add(all, "Rotation mode", "rotation_mode"), "%s", mode);
+    cli_table_time(add(all, "Next rotation", "next_rotation"), show->next_rotation_ms);
+    cli_table_cell(add(all, "Not rotating", "rotation_problem"), "%s", show->rotation_problem);
+    cli_table_list(add(all, "Noncompliant", "noncompliant"), "; ", key->violations,
+                   key->n_violations);
+    destruction_cell(add(all, "Destruction", "destruction"), show);
+}
 
-    json_t *row = json_incref(json_array_get(cli_table_get_json(table), 0));
+/* Frees the tables of `all`. Returns their values as one object, which the caller releases. */
+static json_t *take_values(struct properties *all)
+{
+    json_t *object = json_object();
 
-    cli_table_free(table);
-    return row;
+    for (size_t i = 0; i < all->n; i++) {
+        json_t *row = json_array_get(cli_table_get_json(all->values[i]), 0);
+
+        cli_check_allocation(json_object_update(object, row) == 0);
+        cli_table_free(all->values[i]);
+    }
+
+    return object;
 }
 
 const char *key_position_name(const Kmw__KeyInfo *version)
@@ -217,31 +216,28 @@ void key_print_properties(const struct cli_column *columns, const json_t *row)
     }
 }
 
-static void print_text(const json_t *key, const struct cli_table *versions)
+static void print_key(const Kmw__KeyShowReply *show, const STACK_OF(X509) * chain)
 {
-    key_print_properties(properties, key);
-    putchar('\n');
-    cli_table_print(versions);
-    puts("\nThe key may be in use even if no recent use is shown.");
-}
+    struct cli_table *versions = key_versions_new(cli_options.is_json);
+    struct properties properties = {0};
 
-static void print_key(const char *token, const Kmw__KeyShowReply *show,
-                      const STACK_OF(X509) * chain, bool is_json)
-{
-    struct cli_table *versions = key_versions_new(is_json);
-    json_t *key = describe_key(token, show, chain);
+    describe_key(&properties, show);
+    describe_chain(&properties, chain);
+    json_auto_t *key = take_values(&properties);
 
     for (size_t i = 0; i < show->n_versions; i++)
-        key_versions_add(versions, show->versions[i], is_json);
+        key_versions_add(versions, show->versions[i], cli_options.is_json);
 
-    if (is_json) {
+    if (cli_options.is_json) {
         cli_check_allocation(json_object_set(key, "versions", cli_table_get_json(versions)) == 0);
         cli_json_print(json_incref(key));
     } else {
-        print_text(key, versions);
+        key_print_properties(properties.names, key);
+        putchar('\n');
+        cli_table_print(versions);
+        puts("\nThe key may be in use even if no recent use is shown.");
     }
 
-    json_decref(key);
     cli_table_free(versions);
 }
 
@@ -267,12 +263,11 @@ enum cli_exit cli_key_show(void)
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = key_require_one(login, &selector);
     const Kmw__KeyShowReply *show = key_require_versions(login, key);
-    STACK_OF(X509) *chain = NULL;
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = NULL;
 
     if (show->key->class_ == CKO_PRIVATE_KEY)
-        cli_exit_on_failure(certificate_chain_fetch(login, show->key, CERTIFICATE_TO_SHOW, &chain));
+        KM_TRY(certificate_chain_fetch(login, show->key, CERTIFICATE_TO_SHOW, &chain));
 
-    print_key(cli_options.token, show, chain, cli_options.is_json);
-    certificate_chain_free(chain);
+    print_key(show, chain);
     return CLI_OK;
 }

@@ -238,8 +238,7 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
     body.ids = ids;
     for (size_t i = 0; i < list.n && i < KEYS_MAX; i++)
         ids[body.n_ids++] = list.keys[i]->id;
-    KM_TRY(change(token, opt, body));
-    return CLI_OK;
+    return change(token, opt, body);
 }
 
 static enum cli_exit change_by_fingerprint(struct km_client *client, const struct options *opt,
@@ -298,8 +297,7 @@ static enum cli_exit run(struct options *opt, Kmw__KeyState state)
     {"fingerprint", KM_OPT_TEXT, &opt.selector.fingerprint, "HEX", \
      .help = "select by fingerprint, from `keymoot key list --json`"}, \
     {"secret", KM_OPT_TEXT, &opt.secret, "NAME", .help = "select a secret instead of a key"}, \
-    {"version", KM_OPT_NUMBER, &opt.version, "N", .min = 1, .max = INT32_MAX, \
-     .help = "change only this version of a rotated key"}
+    KEY_VERSION_OPTION(&opt.version, "change only this version of a rotated key")
 #define PROCESS_OPTION \
     {"process", KM_OPT_FLAG, &opt.may_process, NULL, \
      .help = "still decrypt, unwrap and, unless compromised, verify"}

@@ -10,6 +10,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <ctype.h>
 #include <openssl/pem.h>
@@ -96,9 +97,9 @@ static enum cli_exit write_pem(const char *path, const char *uri)
     int content_len = der_string_size(PEM_DESCRIPTION, V_ASN1_VISIBLESTRING) +
                       der_string_size(uri, V_ASN1_UTF8STRING);
     int len = ASN1_object_size(1 /* constructed */, content_len, V_ASN1_SEQUENCE);
-    uint8_t *der = malloc((size_t)len);
+    KM_CLEANUP(km_freep) uint8_t *der = malloc((size_t)len);
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
     uint8_t *end = der;
-    BIO *pem = BIO_new(BIO_s_mem());
 
     cli_check_allocation(der && pem);
     ASN1_put_object(&end, 1 /* constructed */, content_len, V_ASN1_SEQUENCE, V_ASN1_UNIVERSAL);
@@ -106,18 +107,13 @@ static enum cli_exit write_pem(const char *path, const char *uri)
     put_der_string(&end, uri, V_ASN1_UTF8STRING);
     cli_check_allocation(PEM_write_bio(pem, PEM_TYPE, "", der, len) > 0);
 
-    enum cli_exit code = key_write_pem(path, identity_bio_bytes(pem), PEM_TYPE);
-
-    BIO_free(pem);
-    free(der);
-    return code;
+    return key_write_pem(path, identity_bio_bytes(pem), PEM_TYPE);
 }
 
 static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo *key,
                                const char *pin_path)
 {
     bool has_id = opt->version != 0 || opt->selector.id || opt->selector.object;
-    enum cli_exit code = CLI_OK;
 
     if (has_id && key->cka_id.len == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,
@@ -128,21 +124,19 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
         return KM_LOG_FAILURE(CLI_REFUSED, "--pem is for private keys, but this is a %s key",
                               object_class_name(key->class_));
 
-    char *uri = format_uri(cli_options.token, key, has_id, pin_path);
+    KM_CLEANUP(km_freep) char *uri = format_uri(cli_options.token, key, has_id, pin_path);
     km_result_set("uri=%s", uri);
     if (opt->is_pem)
-        code = write_pem(opt->out, uri);
-    else
-        puts(uri);
+        return write_pem(opt->out, uri);
 
-    free(uri);
-    return code;
+    puts(uri);
+    return CLI_OK;
 }
 
 /* A truncated PIN would lock the application out of its token. */
 static void warn_of_long_pin(const char *path)
 {
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
     struct km_error error = {0};
 
     if (pin_read("user PIN", path, &pin, &error) == KM_OK && pin.len > PIN_PORTABLE_LEN_MAX)
@@ -150,21 +144,18 @@ static void warn_of_long_pin(const char *path)
                "pkcs11-provider 1.0 reads only %d bytes of the PIN in %s; set a shorter one with "
                "`keymoot token reset-pin`",
                PIN_PORTABLE_LEN_MAX, path);
-
-    km_secret_free(&pin);
 }
 
 /* Returns the number of the version that the certificate in `path` is for, or exits. */
 static unsigned require_certified_version(const Kmw__KeyShowReply *show, const char *path)
 {
-    STACK_OF(X509) *certificates = NULL;
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *certificates = NULL;
     unsigned number = 0;
 
     cli_exit_on_failure(certificate_read_file(path, &certificates));
     for (size_t i = 0; i < show->n_versions; i++)
         if (certificate_find(certificates, show->versions[i]))
             number = show->versions[i]->key_version;
-    certificate_chain_free(certificates);
 
     if (number == 0)
         cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "%s is for another key; check the path", path));
@@ -205,9 +196,8 @@ enum cli_exit cli_key_uri(void)
     struct uri_options opt = {0};
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&opt.selector),
-        {"version", KM_OPT_NUMBER, &opt.version, "N",
-         .help = "name this version (default: whichever is current when the URI is used)", .min = 1,
-         .max = INT_MAX},
+        KEY_VERSION_OPTION(
+            &opt.version, "name this version (default: whichever is current when the URI is used)"),
         {"certificate", KM_OPT_TEXT, &opt.certificate, "FILE",
          .help = "name the version that this certificate is for"},
         {"pin-source", KM_OPT_TEXT, &opt.pin_source, "FILE",

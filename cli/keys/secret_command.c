@@ -48,14 +48,12 @@ bool secret_copy_field(const char *name, const struct secret_value *value, const
     if (!value->has_fields)
         return KM_LOG_FAILURE(false, "secret '%s' has no fields; leave out the field", name);
 
-    json_t *fields =
+    json_auto_t *fields =
         json_loadb((const char *)value->bytes.data, value->bytes.len, JSON_ALLOW_NUL, NULL);
     const json_t *json = json_object_get(fields, field);
     if (!json)
-        km_log(KM_LOG_ERROR, "version %u of secret '%s' has no field '%s'; check its spelling",
-               value->version, name, field);
-
-    bool is_copied = json && copy_json(json, ret);
-    json_decref(fields);
-    return is_copied;
+        return KM_LOG_FAILURE(false,
+                              "version %u of secret '%s' has no field '%s'; check its spelling",
+                              value->version, name, field);
+    return copy_json(json, ret);
 }

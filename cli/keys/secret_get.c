@@ -7,9 +7,9 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <errno.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -25,29 +25,25 @@ struct get_options {
 /* Someone else may have stored the value, and control characters could misuse the terminal. */
 static bool is_safe_for_terminal(const char *data, size_t len)
 {
-    struct km_secret text = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
     if (memchr(data, '\0', len) || km_secret_new(&text, len + 1) != KM_OK)
         return false;
 
     for (size_t i = 0; i < len; i++)
         text.data[i] = data[i] == '\n' || data[i] == '\t' ? ' ' : (uint8_t)data[i];
-
-    bool is_safe = km_is_printable((const char *)text.data);
-    km_secret_free(&text);
-    return is_safe;
+    return km_is_printable((const char *)text.data);
 }
 
 static enum cli_exit write_json(const char *data, size_t len)
 {
-    struct km_secret base64 = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret base64 = KM_SECRET_EMPTY;
 
     if (km_secret_new(&base64, EVP_ENCODE_LENGTH(len)) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
 
     int n = EVP_EncodeBlock(base64.data, (const uint8_t *)data, (int)len);
     bool is_written = km_result_write_secret("value_base64", base64.data, (size_t)n);
-    km_secret_free(&base64);
 
     if (is_written && is_safe_for_terminal(data, len))
         is_written = km_result_write_secret("value", data, len);
@@ -89,12 +85,13 @@ static enum cli_exit get(struct login *login, const struct get_options *options)
 {
     struct secret_value value = {0};
     struct km_error error = {0};
-    struct km_secret field = KM_SECRET_EMPTY;
-    enum cli_exit code = CLI_FAILED;
+    KM_CLEANUP(km_secret_free) struct km_secret field = KM_SECRET_EMPTY;
 
     enum km_err err = secret_get(login, options->name, options->version, &value, &error);
     if (err)
         return secret_log_failure(options->name, err, &error);
+
+    enum cli_exit code = CLI_FAILED;
 
     km_result_set("name=%s version=%u file=%s", options->name, value.version, options->out);
     if (!options->field)
@@ -102,7 +99,6 @@ static enum cli_exit get(struct login *login, const struct get_options *options)
     else if (secret_copy_field(options->name, &value, options->field, &field))
         code = write_value(options->out, (const char *)field.data, field.len);
 
-    km_secret_free(&field);
     km_secret_free(&value.bytes);
     return code;
 }
@@ -112,7 +108,7 @@ enum cli_exit cli_secret_get(void)
     struct get_options wanted = {.version = SECRET_CURRENT};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&wanted.name),
-        SECRET_VERSION_OPTION(&wanted.version, "version to read (default: the current one)"),
+        KEY_VERSION_OPTION(&wanted.version, "version to read (default: the current one)"),
         {"field", KM_OPT_TEXT, &wanted.field, "FIELD",
          .help = "read only this field of a secret that has fields"},
         {"out", KM_OPT_OUTPUT, &wanted.out, "FILE",

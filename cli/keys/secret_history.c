@@ -133,7 +133,7 @@ enum cli_exit cli_secret_delete(void)
     struct delete_options wanted = {0};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&wanted.name),
-        SECRET_VERSION_OPTION(&wanted.version, "destroy only this version (default: all)"),
+        KEY_VERSION_OPTION(&wanted.version, "destroy only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &wanted.cancels, NULL,
          .help = "undo a deletion during its waiting period"},
         {0},
@@ -150,6 +150,7 @@ enum cli_exit cli_secret_delete(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--cancel cannot be combined with --dry-run");
 
     struct login *login = login_connect();
-    enum cli_exit code = wanted.cancels ? CLI_OK : confirm_deletion(login, &wanted);
-    return code == CLI_OK ? delete_versions(login, &wanted) : code;
+    if (!wanted.cancels)
+        KM_TRY(confirm_deletion(login, &wanted));
+    return delete_versions(login, &wanted);
 }

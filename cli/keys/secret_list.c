@@ -7,6 +7,7 @@
 #include "cli/client/context.h"
 #include "cli/client/key.h"
 #include "cli/keys/key_list.h"
+#include "common/util/try.h"
 
 #include <string.h>
 
@@ -40,16 +41,14 @@ static void status_cell(struct cli_table *table, const struct secret_entry *entr
 static enum cli_exit print_list(struct login *login, const char *prefix, bool is_json)
 {
     struct km_error error = {0};
-    struct secret_list list = {0};
-    struct secret_list deleted = {0};
+    KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
+    KM_CLEANUP(secret_list_fini) struct secret_list deleted = {0};
 
     enum km_err err = secret_list(login, prefix, &list, &error);
     if (!err)
         err = secret_list_deleted(login, prefix, &deleted, &error);
-    if (err) {
-        secret_list_fini(&list);
+    if (err)
         return secret_log_failure(NULL, err, &error);
-    }
 
     struct cli_table *table = cli_table_new("secrets", columns, is_json);
 
@@ -69,8 +68,6 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
         puts("no secrets");
 
     cli_table_free(table);
-    secret_list_fini(&deleted);
-    secret_list_fini(&list);
     return CLI_OK;
 }
 

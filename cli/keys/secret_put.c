@@ -9,6 +9,7 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "server/backend/secret_source.h"
+#include "common/util/try.h"
 
 #include <string.h>
 #include <unistd.h>
@@ -42,30 +43,25 @@ struct put_options {
 
 static enum cli_exit read_terminal(struct km_secret *ret)
 {
-    struct km_secret again = KM_SECRET_EMPTY;
-    enum cli_exit code = CLI_OK;
+    KM_CLEANUP(km_secret_free) struct km_secret again = KM_SECRET_EMPTY;
 
     if (km_pin_read("terminal:value", ret, NULL) != KM_OK ||
         km_pin_read("terminal:value again", &again, NULL) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "no value was entered; nothing was stored");
-    else if (ret->len > TYPED_MAX)
-        code = KM_LOG_FAILURE(CLI_FAILED, "the value is too long for the prompt; use --in");
-    else if (!km_secret_equal(ret, &again))
-        code = KM_LOG_FAILURE(CLI_FAILED, "the two entries differ; nothing was stored");
-
-    km_secret_free(&again);
-    return code;
+        return KM_LOG_FAILURE(CLI_FAILED, "no value was entered; nothing was stored");
+    if (ret->len > TYPED_MAX)
+        return KM_LOG_FAILURE(CLI_FAILED, "the value is too long for the prompt; use --in");
+    if (!km_secret_equal(ret, &again))
+        return KM_LOG_FAILURE(CLI_FAILED, "the two entries differ; nothing was stored");
+    return CLI_OK;
 }
 
-/* The parser's own message would quote the value. */
+/* The parser's own message would quote the value, so it is not shown. */
 static enum cli_exit check_fields(const struct km_secret *value)
 {
-    json_t *fields =
+    json_auto_t *fields =
         json_loadb((const char *)value->data, value->len, JSON_REJECT_DUPLICATES, NULL);
-    bool is_object = json_is_object(fields);
 
-    json_decref(fields);
-    if (!is_object)
+    if (!json_is_object(fields))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "--fields needs a JSON object without duplicate names, and with "
                               "integers of at most 63 bits; give larger ones as strings");
@@ -76,9 +72,9 @@ static enum cli_exit read_value(const struct put_options *options, struct km_sec
 {
     const char *path = options->file ? options->file : "-";
     bool is_terminal = strcmp(path, "-") == 0 && isatty(STDIN_FILENO);
-    enum cli_exit code = is_terminal ? read_terminal(ret) : key_file_read(path, ret);
 
-    return code == CLI_OK && options->has_fields ? check_fields(ret) : code;
+    KM_TRY(is_terminal ? read_terminal(ret) : key_file_read(path, ret));
+    return options->has_fields ? check_fields(ret) : CLI_OK;
 }
 
 /* --- the commands --- */
@@ -150,17 +146,14 @@ enum cli_exit cli_secret_put(void)
         "db/password --token web --generate alphanumeric",
     };
     Kmw__SecretFormat format = KMW__SECRET_FORMAT__INIT;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
     cli_parse(&usage);
-    struct km_secret value = KM_SECRET_EMPTY;
-
-    enum cli_exit code = read_format(&put, &format);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(read_format(&put, &format));
 
     struct login *login = login_connect();
     if (!put.alphabet)
-        code = read_value(&put, &value);
+        KM_TRY(read_value(&put, &value));
 
     const struct secret_update update = {
         .data = value.data,
@@ -169,11 +162,7 @@ enum cli_exit cli_secret_put(void)
         .skips_equal = true,
         .format = put.alphabet ? &format : NULL,
     };
-    if (code == CLI_OK)
-        code = store(login, &put, update);
-
-    km_secret_free(&value);
-    return code;
+    return store(login, &put, update);
 }
 
 enum cli_exit cli_secret_rotate(void)

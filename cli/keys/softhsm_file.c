@@ -8,6 +8,7 @@
 #include "cli/keys/softhsm_file.h"
 
 #include "common/util/bytes.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <openssl/evp.h>
@@ -96,7 +97,7 @@ static enum km_err convert_template(ProtobufCBinaryData *value, struct km_error 
     Kmw__Template template = KMW__TEMPLATE__INIT;
     Kmw__Attr storage[KM_ATTRS_MAX];
     Kmw__Attr *attrs[KM_ATTRS_MAX];
-    struct km_secret packed = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
 
     if (value->len == 0)
         return KM_OK;
@@ -114,7 +115,6 @@ static enum km_err convert_template(ProtobufCBinaryData *value, struct km_error 
 
     value->len = kmw__template__pack(&template, packed.data);
     memcpy(value->data, packed.data, value->len);
-    km_secret_free(&packed);
     return KM_OK;
 }
 
@@ -145,7 +145,7 @@ static bool decrypt(const struct km_secret *key, ProtobufCBinaryData *value)
     if (value->len <= BLOCK_LEN)
         return false;
 
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     uint8_t *text = value->data + BLOCK_LEN;
     int len = 0;
     int last_len = 0;
@@ -154,7 +154,6 @@ static bool decrypt(const struct km_secret *key, ProtobufCBinaryData *value)
                    EVP_DecryptUpdate(ctx, text, &len, text, (int)(value->len - BLOCK_LEN)) == 1 &&
                    EVP_DecryptFinal_ex(ctx, text + len, &last_len) == 1;
 
-    EVP_CIPHER_CTX_free(ctx);
     km_openssl_clear_errors();
     *value = km_bytes(text, (size_t)len + (size_t)last_len);
     return is_done;
@@ -180,9 +179,7 @@ enum km_err softhsm_file_decode(struct softhsm_file *file, const struct km_secre
     get_number(&reader); /* the generation */
 
     do {
-        enum km_err err = add_attr(file, &reader, error);
-        if (err)
-            return err;
+        KM_TRY(add_attr(file, &reader, error));
     } while (reader.len > 0);
 
     if (!key || !km_attr_bool(file->attrs, file->n_attrs, CKA_PRIVATE, false))
@@ -199,7 +196,7 @@ enum km_err softhsm_file_decode(struct softhsm_file *file, const struct km_secre
 static bool derive_key(const uint8_t salt[SALT_LEN], const struct km_secret *pin,
                        struct km_secret *key)
 {
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     bool is_done = ctx && EVP_DigestInit_ex2(ctx, EVP_sha256(), NULL) == 1 &&
                    EVP_DigestUpdate(ctx, salt, SALT_LEN) == 1 &&
                    EVP_DigestUpdate(ctx, pin->data, pin->len) == 1 &&
@@ -207,8 +204,6 @@ static bool derive_key(const uint8_t salt[SALT_LEN], const struct km_secret *pin
 
     for (int round = 1; is_done && round < HASH_ROUNDS_MIN + salt[SALT_LEN - 1]; round++)
         is_done = SHA256(key->data, key->len, key->data) != NULL;
-
-    EVP_MD_CTX_free(ctx);
     return is_done;
 }
 
@@ -216,25 +211,21 @@ enum km_err softhsm_file_unlock(struct softhsm_file *token, const struct km_secr
                                 struct km_secret *ret, struct km_error *error)
 {
     const Kmw__Attr *blob = km_attr_find(token->attrs, token->n_attrs, USER_PIN_ATTR);
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
     /* The salt, the IV, and three blocks with the magic and the key. */
     if (!blob || blob->value.len != SALT_LEN + 4 * BLOCK_LEN)
         return fail_damaged(error, "it has no user PIN");
 
-    if (km_secret_new(&key, SOFTHSM_KEY_LEN) != KM_OK || !derive_key(blob->value.data, pin, &key)) {
-        km_secret_free(&key);
+    if (km_secret_new(&key, SOFTHSM_KEY_LEN) != KM_OK || !derive_key(blob->value.data, pin, &key))
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
-    }
 
     ProtobufCBinaryData text = km_bytes(blob->value.data + SALT_LEN, blob->value.len - SALT_LEN);
 
     if (!decrypt(&key, &text) || text.len != KEY_MAGIC_LEN + SOFTHSM_KEY_LEN ||
-        memcmp(text.data, KEY_MAGIC, KEY_MAGIC_LEN) != 0) {
-        km_secret_free(&key);
+        memcmp(text.data, KEY_MAGIC, KEY_MAGIC_LEN) != 0)
         return km_fail(error, KM_ERR_DENIED,
                        "the PIN does not open it; give the user PIN of the SoftHSMv2 token");
-    }
 
     memcpy(key.data, text.data + KEY_MAGIC_LEN, SOFTHSM_KEY_LEN);
     *ret = km_secret_take(&key);

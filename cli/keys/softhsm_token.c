@@ -34,10 +34,18 @@ static enum km_err fail_reading(struct km_error *error)
                    strerror(errno));
 }
 
-static enum km_err read_locked(int fd, struct km_secret *ret, struct km_error *error)
+/* The file of a key without CKA_PRIVATE is not encrypted, so every file counts as a secret. */
+static enum km_err read_file(const char *directory, const char *name, struct km_secret *ret,
+                             struct km_error *error)
 {
     struct flock lock = {.l_type = F_RDLCK, .l_whence = SEEK_SET};
     struct stat status;
+    char path[PATH_MAX];
+
+    KM_CLEANUP(km_closep)
+    int fd = open(join(directory, name, path), O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
+    if (fd < 0)
+        return fail_reading(error);
 
     /* SoftHSMv2 rewrites a file in place while it holds the lock. Some mounts have no locks. */
     (void)fcntl(fd, F_SETLKW, &lock);
@@ -58,33 +66,13 @@ static enum km_err read_locked(int fd, struct km_secret *ret, struct km_error *e
     return KM_OK;
 }
 
-/* The file of a key without CKA_PRIVATE is not encrypted, so every file counts as a secret. */
-static enum km_err read_file(const char *directory, const char *name, struct km_secret *ret,
-                             struct km_error *error)
-{
-    char path[PATH_MAX];
-    int fd = open(join(directory, name, path), O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
-    if (fd < 0)
-        return fail_reading(error);
-
-    enum km_err err = read_locked(fd, ret, error);
-
-    close(fd);
-    return err;
-}
-
-static bool lacks_file(const char *directory, const char *name)
-{
-    char path[PATH_MAX];
-
-    return !km_file_exists(join(directory, name, path));
-}
-
 static enum km_err check_directory(const char *directory, struct km_error *error)
 {
-    if (!lacks_file(directory, TOKEN_FILE))
+    char path[PATH_MAX];
+
+    if (km_file_exists(join(directory, TOKEN_FILE, path)))
         return KM_OK;
-    if (!lacks_file(directory, DATABASE_FILE))
+    if (km_file_exists(join(directory, DATABASE_FILE, path)))
         return km_fail(error, KM_ERR_UNSUPPORTED,
                        "it is an SQLite database, and only SoftHSMv2's file store can be "
                        "imported; see \"Tokens in SQLite\" in docs/reference/migration.md");
@@ -95,22 +83,20 @@ static enum km_err check_directory(const char *directory, struct km_error *error
                    directory);
 }
 
+static void file_fini(struct softhsm_file *file)
+{
+    km_secret_free(&file->content);
+}
+
 static enum km_err unlock(struct softhsm_token *token, const char *pin_file, struct km_error *error)
 {
-    struct softhsm_file file = {0};
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(file_fini) struct softhsm_file file = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
 
-    enum km_err err = read_file(token->directory, TOKEN_FILE, &file.content, error);
-    if (!err)
-        err = softhsm_file_decode(&file, NULL /* key */, error);
-    if (!err)
-        err = pin_read("user PIN of SoftHSMv2 (--passphrase-file)", pin_file, &pin, error);
-    if (!err)
-        err = softhsm_file_unlock(&file, &pin, &token->key, error);
-
-    km_secret_free(&pin);
-    km_secret_free(&file.content);
-    return err;
+    KM_TRY(read_file(token->directory, TOKEN_FILE, &file.content, error));
+    KM_TRY(softhsm_file_decode(&file, NULL /* key */, error));
+    KM_TRY(pin_read("user PIN of SoftHSMv2 (--passphrase-file)", pin_file, &pin, error));
+    return softhsm_file_unlock(&file, &pin, &token->key, error);
 }
 
 static int is_object_file(const struct dirent *entry)
@@ -137,9 +123,8 @@ enum km_err softhsm_token_open(const char *directory, const char *pin_file,
 enum km_err softhsm_token_read(const struct softhsm_token *token, const char *name,
                                struct softhsm_object *ret, struct km_error *error)
 {
-    enum km_err err = read_file(token->directory, name, &ret->file.content, error);
-
-    return err ? err : softhsm_object_decode(ret, &token->key, error);
+    KM_TRY(read_file(token->directory, name, &ret->file.content, error));
+    return softhsm_object_decode(ret, &token->key, error);
 }
 
 void softhsm_token_close(struct softhsm_token *token)

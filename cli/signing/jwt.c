@@ -10,6 +10,7 @@
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
+#include "common/util/try.h"
 
 #include <sodium.h>
 #include <string.h>
@@ -68,10 +69,9 @@ static json_t *parse_object(ProtobufCBinaryData text)
 json_t *jwt_encode(ProtobufCBinaryData data)
 {
     size_t size = sodium_base64_encoded_len(data.len, BASE64URL);
-    char *text = cli_calloc(size, 1);
+    KM_CLEANUP(km_freep) char *text = cli_calloc(size, 1);
     json_t *string = json_string(sodium_bin2base64(text, size, data.data, data.len, BASE64URL));
 
-    free(text);
     cli_check_allocation(string != NULL);
     return string;
 }
@@ -83,13 +83,10 @@ json_t *jwt_key_id(const Kmw__KeyInfo *version)
 
 static json_t *encode_object(const json_t *object)
 {
-    char *text = json_dumps(object, JSON_COMPACT | cli_json_precision(object));
+    KM_CLEANUP(km_freep) char *text = json_dumps(object, JSON_COMPACT | cli_json_precision(object));
 
     cli_check_allocation(text != NULL);
-    json_t *string = jwt_encode(km_bytes(text, strlen(text)));
-
-    free(text);
-    return string;
+    return jwt_encode(km_text_bytes(text));
 }
 
 /* Returns "FIRST.SECOND", and releases both strings. */

@@ -9,7 +9,7 @@
 
 #include "common/util/array.h"
 #include "common/util/log.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <arpa/inet.h>
@@ -68,13 +68,11 @@ static enum cli_exit refuse_format(const struct signer *key)
 static ProtobufCBinaryData get_integer(const struct signer *key, const char *name, int sign_bits,
                                        uint8_t buffer[COMPONENT_MAX])
 {
-    BIGNUM *number = NULL;
+    KM_CLEANUP(km_bn_freep) BIGNUM *number = NULL;
 
     cli_check_allocation(EVP_PKEY_get_bn_param(key->public_key, name, &number) == 1);
     int len = (BN_num_bits(number) + sign_bits + 7) / 8;
     cli_check_allocation(len <= COMPONENT_MAX && BN_bn2binpad(number, buffer, len) == len);
-
-    BN_free(number);
     return km_bytes(buffer, (size_t)len);
 }
 
@@ -121,11 +119,11 @@ static enum cli_exit write_openssh(const struct command *command, BIO *out)
         return refuse_format(key);
 
     const char *curve = strstr(type, "nistp");
-    BIO *blob = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *blob = BIO_new(BIO_s_mem());
 
-    put_ssh_string(blob, km_bytes(type, strlen(type)));
+    put_ssh_string(blob, km_text_bytes(type));
     if (curve)
-        put_ssh_string(blob, km_bytes(curve, strlen(curve)));
+        put_ssh_string(blob, km_text_bytes(curve));
 
     if (key->version->key_type == CKK_RSA) {
         put_ssh_string(blob, get_integer(key, OSSL_PKEY_PARAM_RSA_E, 1 /* sign_bits */, buffer));
@@ -134,11 +132,8 @@ static enum cli_exit write_openssh(const struct command *command, BIO *out)
         put_ssh_string(blob, get_value(key, buffer));
     }
 
-    char *text = output_base64(identity_bio_bytes(blob));
+    KM_CLEANUP(km_freep) char *text = output_base64(identity_bio_bytes(blob));
     cli_check_allocation(BIO_printf(out, "%s %s\n", type, text) > 0);
-
-    free(text);
-    BIO_free(blob);
     return CLI_OK;
 }
 
@@ -197,10 +192,8 @@ static enum cli_exit write_jwks(const struct command *command, BIO *out)
         KM_TRY(append_jwk(&key, json_object_get(set, "keys")));
     }
 
-    char *text = json_dumps(set, JSON_INDENT(2));
+    KM_CLEANUP(km_freep) char *text = json_dumps(set, JSON_INDENT(2));
     cli_check_allocation(text && BIO_printf(out, "%s\n", text) > 0);
-
-    free(text);
     return CLI_OK;
 }
 
@@ -217,6 +210,21 @@ static const struct format {
 };
 
 /* --- the command --- */
+
+static enum cli_exit write_key(struct command *command, const Kmw__KeyInfo *key,
+                               const struct format *format, struct envelope_io_options *files)
+{
+    KM_CLEANUP(km_bio_freep) BIO *out = BIO_new(BIO_s_mem());
+    KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
+
+    /* A set must not depend on this version, which cannot be read if it waits to be erased. */
+    if (format->write != write_jwks)
+        KM_TRY(signer_open(command->key.login, key, &command->key));
+
+    KM_TRY(format->write(command, out));
+    KM_TRY(output_open(&io, files, format->kind));
+    return output_write(&io, format->kind, format->field, identity_bio_bytes(out));
+}
 
 static enum cli_exit run(struct command *command, const struct format *format,
                          struct envelope_io_options *files)
@@ -242,25 +250,11 @@ static enum cli_exit run(struct command *command, const struct format *format,
         km_log(KM_LOG_WARN, "version %u has the state %s; see `keymoot key show`", key->key_version,
                key_state_name(key->state));
 
-    struct envelope_io io = {0};
-    BIO *out = BIO_new(BIO_s_mem());
-    enum cli_exit code = CLI_OK;
-
-    /* A set must not depend on this version, which cannot be read if it waits to be erased. */
     command->key.login = login;
-    if (format->write != write_jwks)
-        code = signer_open(login, key, &command->key);
-    if (code == CLI_OK)
-        code = format->write(command, out);
-    if (code == CLI_OK)
-        code = output_open(&io, files, format->kind);
-    if (code == CLI_OK)
-        code = output_write(&io, format->kind, format->field, identity_bio_bytes(out));
+    enum cli_exit code = write_key(command, key, format, files);
 
     km_result_set("version=%u", key->key_version);
-    envelope_io_close(&io);
     signer_close(&command->key);
-    BIO_free(out);
     return code;
 }
 
@@ -271,8 +265,7 @@ enum cli_exit cli_key_public(void)
     const char *format = "pem";
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&command.selector),
-        {"version", KM_OPT_NUMBER, &command.version, "N",
-         .help = "print this version (default: the current one)", .min = 1, .max = INT_MAX},
+        KEY_VERSION_OPTION(&command.version, "print this version (default: the current one)"),
         {"format", KM_OPT_TEXT, &format, "FORMAT", .help = "pem (default), der, openssh or jwks"},
         KEY_OUT_OPTION(&files.output),
         {"force", KM_OPT_FLAG, &files.is_forced, NULL, .help = "replace that file if it exists"},

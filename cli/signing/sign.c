@@ -5,7 +5,6 @@
  * option, because a signature of 64 bytes would then also be valid for a large file. Main thread.
  */
 #include "cli/core/pin.h"
-#include "cli/client/login.h"
 #include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "cli/envelope/io.h"
@@ -14,6 +13,7 @@
 #include "cli/signing/output.h"
 
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
@@ -48,8 +48,7 @@ struct command {
     {"id", KM_OPT_TEXT, &(command)->selector.id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(command)->selector.object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}, \
-    {"version", KM_OPT_NUMBER, &(command)->version, "N", .help = version_help, .min = 1, \
-     .max = INT_MAX}, \
+    KEY_VERSION_OPTION(&(command)->version, version_help), \
     SIGNER_CHOICE_OPTIONS(&(command)->choice), \
     {"prehash", KM_OPT_FLAG, &(command)->is_prehashed, NULL, \
      .help = "for keys other than RSA and ECDSA, the message is the input's SHA-512 hash"}
@@ -121,32 +120,31 @@ static enum cli_exit open_key(struct command *command)
     const Kmw__KeyInfo *key =
         key_require_selected(login, &command->selector, &command->version, &command->versions);
 
-    enum cli_exit code = signer_open(login, key, &command->signer);
+    KM_TRY(signer_open(login, key, &command->signer));
     command->signer.is_for_jwt = command->is_jwt;
-    return code == CLI_OK ? signer_choose(&command->signer, command->choice) : code;
+    return signer_choose(&command->signer, command->choice);
 }
 
 static enum cli_exit run(struct command *command, enum output_kind kind,
                          enum cli_exit (*step)(struct command *, ProtobufCBinaryData input))
 {
-    enum cli_exit code = open_key(command);
-    BIO *input = BIO_new(BIO_s_mem());
+    KM_TRY(open_key(command));
+    KM_TRY(output_open(&command->io, &command->files, kind));
 
+    KM_CLEANUP(km_bio_freep) BIO *input = BIO_new(BIO_s_mem());
     cli_check_allocation(input != NULL);
-    if (code == CLI_OK)
-        code = output_open(&command->io, &command->files, kind);
-    if (code == CLI_OK)
-        code = read_input(command, input);
-    if (code == CLI_OK)
-        code = step(command, get_content(input));
+    KM_TRY(read_input(command, input));
 
+    enum cli_exit code = step(command, get_content(input));
     if (code == CLI_UNREACHABLE && BIO_ctrl_pending(input) > LARGE_INPUT_LEN)
         km_log(KM_LOG_WARN, "sending the whole input may have taken too long; raise --timeout");
+    return code;
+}
 
-    BIO_free(input);
+static void command_fini(struct command *command)
+{
     envelope_io_close(&command->io);
     signer_close(&command->signer);
-    return code;
 }
 
 static void report_signer(const struct signer *signer)
@@ -182,7 +180,7 @@ static enum cli_exit sign_jwt(struct command *command, ProtobufCBinaryData claim
 
 enum cli_exit cli_sign(void)
 {
-    struct command command = {0};
+    KM_CLEANUP(command_fini) struct command command = {0};
     const struct km_option options[] = {
         COMMON_OPTIONS(&command, "use this version (default: the current one)"),
         {"jwt", KM_OPT_FLAG, &command.is_jwt, NULL,
@@ -229,13 +227,11 @@ static enum cli_exit try_versions(const struct command *command, const Kmw__KeyS
             (command->version > 0 && command->version != version->key_version))
             continue;
 
-        enum cli_exit code = signer_open(command->signer.login, version, &signer);
-        if (code != CLI_OK)
-            return code;
-
+        KM_TRY(signer_open(command->signer.login, version, &signer));
         signer.mech = command->signer.mech;
         signer.is_for_jwt = command->is_jwt;
-        code = signer_verify(&signer, input, signature, &is_valid, &error);
+
+        enum cli_exit code = signer_verify(&signer, input, signature, &is_valid, &error);
         if (code != CLI_OK)
             return cli_fail(code, &error);
 
@@ -278,23 +274,18 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
 
 static enum cli_exit verify_file(struct command *command, ProtobufCBinaryData input)
 {
-    BIO *signature = BIO_new(BIO_s_mem());
-    struct envelope_io io;
+    KM_CLEANUP(km_bio_freep) BIO *signature = BIO_new(BIO_s_mem());
+    KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
     uint32_t version = 0;
 
     cli_check_allocation(signature != NULL);
 
-    enum cli_exit code = envelope_io_open(&io, &command->signature_file);
-    if (code == CLI_OK)
-        code = copy_input(&io, signature, "give --signature the signature, not the data");
-    if (code == CLI_OK)
-        code = find_version(command, input, get_content(signature), &version);
-    if (code == CLI_OK)
-        printf("The signature is valid (version %u).\n", version);
+    KM_TRY(envelope_io_open(&io, &command->signature_file));
+    KM_TRY(copy_input(&io, signature, "give --signature the signature, not the data"));
+    KM_TRY(find_version(command, input, get_content(signature), &version));
 
-    envelope_io_close(&io);
-    BIO_free(signature);
-    return code;
+    printf("The signature is valid (version %u).\n", version);
+    return CLI_OK;
 }
 
 static enum cli_exit check_jwt(struct command *command, const struct jwt *jwt)
@@ -312,34 +303,32 @@ static enum cli_exit check_jwt(struct command *command, const struct jwt *jwt)
                               "the JWT's algorithm does not fit the key or the options; do not "
                               "trust it");
 
-    enum cli_exit code = find_version(command, signer_input(signer, jwt->signed_part, hash),
-                                      jwt->signature, &version);
-    return code == CLI_OK ? jwt_check_times(jwt) : code;
+    KM_TRY(find_version(command, signer_input(signer, jwt->signed_part, hash), jwt->signature,
+                        &version));
+    return jwt_check_times(jwt);
 }
 
 static enum cli_exit verify_jwt(struct command *command, ProtobufCBinaryData text)
 {
-    struct jwt jwt;
+    KM_CLEANUP(jwt_fini) struct jwt jwt = {0};
 
-    enum cli_exit code = jwt_decode(text, &jwt);
-    if (code == CLI_OK)
-        code = check_jwt(command, &jwt);
+    KM_TRY(jwt_decode(text, &jwt));
+    KM_TRY(check_jwt(command, &jwt));
 
-    if (code == CLI_OK && cli_options.is_json) {
+    if (cli_options.is_json) {
         km_result_set_precision(cli_json_precision(jwt.claims));
         cli_json_print(json_pack("{s:O}", "claims", jwt.claims));
-    } else if (code == CLI_OK) {
+    } else {
         json_dumpf(jwt.claims, stdout, JSON_ENSURE_ASCII | cli_json_precision(jwt.claims));
         putchar('\n');
     }
 
-    jwt_fini(&jwt);
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_verify(void)
 {
-    struct command command = {0};
+    KM_CLEANUP(command_fini) struct command command = {0};
     const struct km_option options[] = {
         COMMON_OPTIONS(&command, "accept only this version (default: any usable one)"),
         {"signature", KM_OPT_TEXT, &command.signature_file.input, "FILE",
