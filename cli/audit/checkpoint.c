@@ -9,6 +9,7 @@
 #include "common/audit/checkpoint.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <openssl/x509.h>
 #include <string.h>
@@ -48,7 +49,7 @@ static bool is_valid(struct audit_source *source, const struct km_client_conf *c
                      X509_STORE *trusted)
 {
     const Kmw__AuditHeadsReply *heads = source->reply->audit_heads;
-    struct km_audit_anchors anchors = {0};
+    KM_CLEANUP(km_audit_anchors_fini) struct km_audit_anchors anchors = {0};
     struct km_error error = {0};
     struct km_identity signer;
     const char *line = heads->checkpoint.len > 0 ? (const char *)heads->checkpoint.data : "";
@@ -60,23 +61,22 @@ static bool is_valid(struct audit_source *source, const struct km_client_conf *c
              anchors.list[0].witness != heads->own->server)
         audit_source_fail(source, "it sent the checkpoint of another server");
 
-    km_audit_anchors_fini(&anchors);
     return source->is_up;
 }
 
+KM_DEFINE_CLEANUP(store_freep, X509_STORE, X509_STORE_free)
+
 static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file, const char *path)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+    KM_CLEANUP(store_freep) X509_STORE *trusted = NULL;
     struct km_error error = {0};
-    X509_STORE *trusted = NULL;
 
-    enum cli_exit code = cluster_read_conf(cli_options.config, &conf);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(cli_options.config, &conf));
     if (km_checkpoint_load_ca(conf.ca, &trusted, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
 
-    for (size_t i = 0; code == CLI_OK && i < cluster->n_sources; i++) {
+    for (size_t i = 0; i < cluster->n_sources; i++) {
         struct audit_source *source = &cluster->sources[i];
 
         if (source->is_up && has_false_id(cluster, source))
@@ -87,13 +87,8 @@ static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file
                    source->reply->audit_heads->checkpoint.len, file);
     }
 
-    if (code == CLI_OK && !audit_file_sync(file, path))
-        code = CLI_FAILED;
-
     cluster->is_incomplete |= audit_cluster_lacks_member(cluster);
-    X509_STORE_free(trusted);
-    km_client_conf_fini(&conf);
-    return code;
+    return audit_file_sync(file, path) ? CLI_OK : CLI_FAILED;
 }
 
 static enum cli_exit append_checkpoints(struct audit_cluster *cluster, const char *path)
@@ -108,13 +103,12 @@ static enum cli_exit append_checkpoints(struct audit_cluster *cluster, const cha
         path = daily;
     }
 
-    FILE *file = audit_file_open(path, KM_CHECKPOINT_START);
+    KM_CLEANUP(km_fclosep) FILE *file = audit_file_open(path, KM_CHECKPOINT_START);
     if (!file)
         return CLI_FAILED;
 
     enum cli_exit code = write_checkpoints(cluster, file, path);
     km_result_set("file=%s", path);
-    fclose(file);
     return code;
 }
 

@@ -204,22 +204,20 @@ struct audit_source *audit_log_owner(const struct audit_cluster *cluster, uint64
     return NULL;
 }
 
-static uint64_t committed_on(const struct audit_source *source, uint64_t log)
-{
-    if (!source->is_up)
-        return 0;
-
-    const Kmw__AuditHeadsReply *heads = source->reply->audit_heads;
-    const Kmw__AuditPosition *head = find_position(heads->committed, heads->n_committed, log);
-    return head ? head->sequence : 0;
-}
-
 uint64_t audit_log_committed(const struct audit_cluster *cluster, uint64_t log)
 {
     uint64_t committed = 0;
 
-    for (size_t i = 0; i < cluster->n_sources; i++)
-        committed = MAX(committed, committed_on(&cluster->sources[i], log));
+    for (size_t i = 0; i < cluster->n_sources; i++) {
+        if (!cluster->sources[i].is_up)
+            continue;
+
+        const Kmw__AuditHeadsReply *heads = cluster->sources[i].reply->audit_heads;
+        const Kmw__AuditPosition *head = find_position(heads->committed, heads->n_committed, log);
+        if (head)
+            committed = MAX(committed, head->sequence);
+    }
+
     return committed;
 }
 

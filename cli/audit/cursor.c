@@ -30,17 +30,13 @@ struct km_audit_link *audit_cursor_position(struct audit_cursor *cursor, uint64_
 /* Returns the first record from `from` to `to` that is stored, or zeros. */
 static struct km_audit_link peek(const struct audit_stream *stream, uint64_t from, uint64_t to)
 {
+    KM_CLEANUP(audit_stream_fini)
     struct audit_stream probe = audit_stream_of(stream->cluster, stream->log);
-    struct km_audit_link link = {0};
 
     probe.next = from;
     probe.end = to;
     probe.is_quiet = true;
-    if (audit_stream_next(&probe))
-        link = probe.record.link;
-
-    audit_stream_fini(&probe);
-    return link;
+    return audit_stream_next(&probe) ? probe.record.link : (struct km_audit_link){0};
 }
 
 /* True if the log lacks the record at `position`, and has a newer record with a lower number. */
@@ -100,12 +96,12 @@ static bool decode_position(struct audit_cursor *cursor, json_t *object)
 
 enum km_err audit_cursor_read(struct audit_cursor *cursor, const char *path, struct km_error *error)
 {
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
     KM_TRY(km_file_read(path, FILE_MAX, &text, &len, error));
 
-    json_t *object = json_loadb((const char *)text, len, 0, NULL);
+    json_auto_t *object = json_loadb((const char *)text, len, 0, NULL);
     json_t *logs = NULL;
     json_int_t inode = 0;
     json_int_t bytes = 0;
@@ -117,8 +113,6 @@ enum km_err audit_cursor_read(struct audit_cursor *cursor, const char *path, str
 
     cursor->inode = (uint64_t)inode;
     cursor->bytes = (uint64_t)bytes;
-    json_decref(object);
-    free(text);
 
     if (!is_valid)
         return km_fail(error, KM_ERR_CORRUPT, "%s is not a cursor file; choose another --cursor",
@@ -145,15 +139,12 @@ enum km_err audit_cursor_write(const struct audit_cursor *cursor, const char *pa
         cli_check_allocation(json_array_append_new(logs, entry) == 0);
     }
 
-    json_t *object = json_pack("{s:I, s:I, s:o}", "inode", (json_int_t)cursor->inode, "bytes",
-                               (json_int_t)cursor->bytes, "logs", logs);
-    char *text = json_dumps(object, JSON_INDENT(2));
-    cli_check_allocation(text != NULL);
+    json_auto_t *object = json_pack("{s:I, s:I, s:o}", "inode", (json_int_t)cursor->inode, "bytes",
+                                    (json_int_t)cursor->bytes, "logs", logs);
+    KM_CLEANUP(km_freep) char *text = json_dumps(object, JSON_INDENT(2));
 
-    enum km_err err = km_file_write(path, 0600, text, strlen(text), KM_FILE_REPLACE, error);
-    free(text);
-    json_decref(object);
-    return err;
+    cli_check_allocation(text != NULL);
+    return km_file_write(path, 0600, text, strlen(text), KM_FILE_REPLACE, error);
 }
 
 void audit_cursor_fini(struct audit_cursor *cursor)

@@ -10,6 +10,7 @@
 #include "cli/audit/file.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -119,6 +120,7 @@ static void write_record(struct export *export, const struct audit_record *recor
 static enum cli_exit export_records(struct export *export, struct audit_cluster *cluster)
 {
     KM_WAITING_FOR("the audit logs");
+    KM_CLEANUP(audit_merge_fini)
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
     const struct audit_record *record;
 
@@ -133,7 +135,6 @@ static enum cli_exit export_records(struct export *export, struct audit_cluster 
             break;
     }
 
-    audit_merge_fini(&merge);
     return save_cursor(export) && !export->is_broken ? CLI_OK : CLI_FAILED;
 }
 

@@ -9,6 +9,7 @@
 #include "common/audit/line.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -18,7 +19,6 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/param.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 /* --- appending --- */
@@ -112,13 +112,10 @@ bool audit_file_read(FILE *file, const char *path, audit_line_fn *receive, void 
 
 static bool read_one_file(const char *path, audit_line_fn *receive, void *arg)
 {
-    FILE *file = fopen(path, "re");
+    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
     if (!file)
         return KM_LOG_FAILURE(false, "cannot open %s: %s", path, strerror(errno));
-
-    bool is_done = audit_file_read(file, path, receive, arg);
-    fclose(file);
-    return is_done;
+    return audit_file_read(file, path, receive, arg);
 }
 
 static int is_lines_file(const struct dirent *entry)

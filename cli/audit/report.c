@@ -15,6 +15,7 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/wire/tls.h"
+#include "common/util/try.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -90,7 +91,7 @@ struct report {
 static __attribute__((format(printf, 2, 3))) void quote(FILE *body, const char *format, ...)
 {
     va_list args;
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
 
     va_start(args, format);
     int len = vasprintf(&text, format, args);
@@ -99,7 +100,6 @@ static __attribute__((format(printf, 2, 3))) void quote(FILE *body, const char *
 
     km_sanitize_text(text);
     fprintf(body, "    %s\n", text);
-    free(text);
 }
 
 /* --- commands --- */
@@ -287,7 +287,7 @@ static enum result add_drills(const struct report *report)
 static enum result compose(struct report *report, const char *now, FILE *out)
 {
     enum result worst = INCLUDED;
-    char *body = NULL;
+    KM_CLEANUP(km_freep) char *body = NULL;
     size_t len = 0;
 
     report->body = open_memstream(&body, &len);
@@ -315,7 +315,6 @@ static enum result compose(struct report *report, const char *now, FILE *out)
 
     cli_check_allocation(!ferror(report->body) && fclose(report->body) == 0);
     cli_check_allocation(fprintf(out, "\n%s", explanation) > 0 && fputs(body, out) >= 0);
-    free(body);
     return worst;
 }
 
@@ -323,7 +322,7 @@ static enum cli_exit write_report(struct report *report, const char *path, const
 {
     char now[CLI_TIME_SIZE];
     char dated[PATH_MAX];
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
 
     report->signer = &tls->self;
@@ -346,9 +345,7 @@ static enum cli_exit write_report(struct report *report, const char *path, const
     enum result worst = compose(report, now, out);
     cli_check_allocation(fclose(out) == 0);
 
-    bool is_written = audit_report_write(path, text, tls);
-    free(text);
-    if (!is_written)
+    if (!audit_report_write(path, text, tls))
         return CLI_FAILED;
 
     km_result_set("file=%s", path);

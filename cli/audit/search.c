@@ -10,6 +10,7 @@
 #include "common/audit/page.h"
 #include "common/policy/syntax.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -36,13 +37,13 @@ static void collect_traits(struct audit_cluster *cluster, Kmw__AuditFilter *quer
                            struct traits *traits)
 {
     KM_WAITING_FOR("the audit logs");
-    struct audit_merge merge = audit_merge_of(cluster, query);
+    KM_CLEANUP(audit_merge_fini) struct audit_merge merge = audit_merge_of(cluster, query);
 
     for (size_t i = 0; i < merge.n; i++)
         merge.streams[i].is_quiet = true;
 
     for (const struct audit_record *record; (record = audit_merge_next(&merge));) {
-        json_t *members = km_audit_fields_parse(record->line, record->len);
+        json_auto_t *members = km_audit_fields_parse(record->line, record->len);
         const json_t *objects = json_object_get(members, "objects");
 
         for (size_t i = 0; i < json_array_size(objects); i++) {
@@ -58,11 +59,7 @@ static void collect_traits(struct audit_cluster *cluster, Kmw__AuditFilter *quer
             if (km_audit_field_number(members, "rv") == 0 || json_object_get(object, "fingerprint"))
                 add_trait(traits, TRAIT_TOKEN, members, "token");
         }
-
-        json_decref(members);
     }
-
-    audit_merge_fini(&merge);
 }
 
 /* Extends the filter's one key, so that neither renaming nor copying it hides its uses. The key may
@@ -100,12 +97,11 @@ static void follow_key(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
 static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
                           const struct audit_selection *selection)
 {
-    struct audit_merge merge = audit_merge_of(cluster, filter);
+    KM_CLEANUP(audit_merge_fini) struct audit_merge merge = audit_merge_of(cluster, filter);
     const struct audit_record *record;
 
     while (!ferror(km_result_stream()) && (record = audit_selection_next(selection, &merge)))
         audit_print(record, cli_options.is_json);
-    audit_merge_fini(&merge);
 }
 
 /* Returns false unless `list` has ids, separated by commas, that fit into the filter. */

@@ -149,11 +149,9 @@ const struct audit_record *audit_selection_next(const struct audit_selection *se
         return audit_merge_next(merge);
 
     for (const struct audit_record *record; (record = audit_merge_next(merge));) {
-        json_t *members = km_audit_fields_parse(record->line, record->len);
-        bool is_match = !members || is_selected(selection, members);
+        json_auto_t *members = km_audit_fields_parse(record->line, record->len);
 
-        json_decref(members);
-        if (is_match)
+        if (!members || is_selected(selection, members))
             return record;
     }
 

@@ -8,12 +8,15 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/tls.h"
 
 #include <openssl/cms.h>
 #include <string.h>
 
 #define SIGNATURE_PATH "%s.p7s"
+
+KM_DEFINE_CLEANUP(cms_freep, CMS_ContentInfo, CMS_ContentInfo_free)
 
 bool audit_report_write(const char *path, const char *text, const struct km_tls *tls)
 {
@@ -26,25 +29,23 @@ bool audit_report_write(const char *path, const char *text, const struct km_tls 
         return KM_LOG_FAILURE(false, "the report is too large; give a later --since");
 
     SSL_CTX_get0_chain_certs(tls->ctx, &chain);
-    BIO *content = BIO_new_mem_buf(text, -1);
+    KM_CLEANUP(km_bio_freep) BIO *content = BIO_new_mem_buf(text, -1);
     cli_check_allocation(content != NULL);
 
+    KM_CLEANUP(cms_freep)
     CMS_ContentInfo *cms =
         CMS_sign(SSL_CTX_get0_certificate(tls->ctx), SSL_CTX_get0_privatekey(tls->ctx), chain,
                  content, CMS_DETACHED | CMS_BINARY | CMS_NOSMIMECAP);
     int len = cms ? i2d_CMS_ContentInfo(cms, &der) : 0;
     if (len <= 0)
-        km_error_set(&error, "cannot sign with %s; use an ECDSA or RSA key", tls->key_path);
+        return KM_LOG_FAILURE(false, "cannot sign with %s; use an ECDSA or RSA key", tls->key_path);
 
     /* The report comes last, so that an interruption never leaves it without a signature. */
     snprintf(signature, sizeof(signature), SIGNATURE_PATH, path);
-    bool is_done = len > 0 &&
-                   !km_file_write(signature, 0600, der, (size_t)len, KM_FILE_REPLACE, &error) &&
+    bool is_done = !km_file_write(signature, 0600, der, (size_t)len, KM_FILE_REPLACE, &error) &&
                    !km_file_write(path, 0600, text, strlen(text), KM_FILE_CREATE, &error);
 
     OPENSSL_free(der);
-    CMS_ContentInfo_free(cms);
-    BIO_free(content);
     return is_done || KM_LOG_FAILURE(false, "%s", error.reason);
 }
 
@@ -57,12 +58,10 @@ static const char *check_report(CMS_ContentInfo *cms, const char *text, size_t l
     if (!cms || CMS_is_detached(cms) != 1)
         return "its .p7s file is missing or damaged";
 
-    BIO *content = BIO_new_mem_buf(text, (int)len);
+    KM_CLEANUP(km_bio_freep) BIO *content = BIO_new_mem_buf(text, (int)len);
     X509_STORE_set_flags(trusted, X509_V_FLAG_NO_CHECK_TIME | X509_V_FLAG_PARTIAL_CHAIN);
     X509_STORE_set_purpose(trusted, X509_PURPOSE_SSL_CLIENT);
-    bool is_valid = CMS_verify(cms, NULL, trusted, content, NULL, CMS_BINARY) == 1;
-    BIO_free(content);
-    if (!is_valid)
+    if (CMS_verify(cms, NULL, trusted, content, NULL, CMS_BINARY) != 1)
         return "it was changed, or its signer has no certificate from this CA";
 
     STACK_OF(X509) *signers = CMS_get0_signers(cms);
@@ -82,20 +81,17 @@ enum cli_exit audit_report_verify(const char *path, X509_STORE *trusted, const c
     struct km_identity signer = {0};
     char signature[PATH_MAX];
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
     if (km_file_read(path, INT_MAX, &text, &len, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     snprintf(signature, sizeof(signature), SIGNATURE_PATH, path);
-    BIO *file = BIO_new_file(signature, "rb");
-    CMS_ContentInfo *cms = file ? d2i_CMS_bio(file, NULL) : NULL;
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(signature, "rb");
+    KM_CLEANUP(cms_freep) CMS_ContentInfo *cms = file ? d2i_CMS_bio(file, NULL) : NULL;
     const char *fault = check_report(cms, (const char *)text, len, trusted, &signer);
 
-    CMS_ContentInfo_free(cms);
-    BIO_free(file);
-    free(text);
     if (!fault && cluster[0] != '\0' && strcmp(cluster, signer.cluster) != 0)
         fault = "it is of another cluster";
 

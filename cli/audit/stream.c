@@ -7,9 +7,11 @@
 
 #include "common/audit/page.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 /* --- pages --- */
 
@@ -73,7 +75,7 @@ static void try_source(struct audit_stream *stream, struct audit_source *source)
     body.to = stream->end;
     body.filter = stream->filter;
 
-    Kmw__Reply *reply = audit_source_call(source, &request);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = audit_source_call(source, &request);
     if (!reply)
         return;
 
@@ -81,13 +83,9 @@ static void try_source(struct audit_stream *stream, struct audit_source *source)
         audit_source_fail(source, "it sent invalid records, and may be compromised");
     } else if (reply->audit_read->first != 0 &&
                (!stream->page || reply->audit_read->first < stream->page->audit_read->first)) {
-        Kmw__Reply *later = stream->page;
-
-        stream->page = reply;
-        reply = later;
+        cluster_free_reply(&stream->page);
+        stream->page = KM_TAKE(reply);
     }
-
-    kmw__reply__free_unpacked(reply, NULL);
 }
 
 static void try_all_sources(struct audit_stream *stream)
@@ -141,9 +139,8 @@ static void check_end(struct audit_stream *stream)
 {
     uint64_t last = stream->end;
 
-    if (!audit_log_owner(stream->cluster, stream->log) &&
-        audit_log_committed(stream->cluster, stream->log) > last)
-        last = audit_log_committed(stream->cluster, stream->log);
+    if (!audit_log_owner(stream->cluster, stream->log))
+        last = MAX(last, audit_log_committed(stream->cluster, stream->log));
 
     if (stream->next <= last)
         report_gap(stream, last);

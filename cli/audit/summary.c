@@ -12,6 +12,7 @@
 #include "common/util/hash_table.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -157,27 +158,24 @@ static void count_object(struct summary *summary, const json_t *record, const js
 
 static void count_record(struct summary *summary, const struct audit_record *record)
 {
-    json_t *members = km_audit_fields_parse(record->line, record->len);
+    json_auto_t *members = km_audit_fields_parse(record->line, record->len);
     const json_t *objects = json_object_get(members, "objects");
 
     audit_keys_learn(summary->known, members);
     summary->n_records++;
     for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
         count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
-
-    json_decref(members);
 }
 
 static void count_records(struct summary *summary, struct audit_cluster *cluster,
                           Kmw__AuditFilter *filter)
 {
     KM_WAITING_FOR("the audit logs");
-    struct audit_merge merge = audit_merge_of(cluster, filter);
+    KM_CLEANUP(audit_merge_fini) struct audit_merge merge = audit_merge_of(cluster, filter);
 
     for (const struct audit_record *record;
          (record = audit_selection_next(&summary->selection, &merge));)
         count_record(summary, record);
-    audit_merge_fini(&merge);
 }
 
 static void count_others(struct summary *others, const struct summary *users,

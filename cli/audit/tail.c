@@ -5,6 +5,7 @@
  */
 #include "cli/audit/cursor.h"
 #include "cli/audit/text.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -17,6 +18,7 @@
 static void print_last(struct audit_cluster *cluster, struct audit_cursor *cursor, unsigned n,
                        bool is_json)
 {
+    KM_CLEANUP(audit_merge_fini)
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
     struct audit_record *ring = cli_calloc(n + 1, sizeof(*ring));
     size_t n_read = 0;
@@ -42,11 +44,11 @@ static void print_last(struct audit_cluster *cluster, struct audit_cursor *curso
     for (size_t i = 0; i <= n; i++)
         free((char *)ring[i].line);
     free(ring);
-    audit_merge_fini(&merge);
 }
 
 static void print_new(struct audit_cluster *cluster, struct audit_cursor *cursor, bool is_json)
 {
+    KM_CLEANUP(audit_merge_fini)
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
 
     /* A log without new records would repeat its warning each second. */
@@ -59,8 +61,6 @@ static void print_new(struct audit_cluster *cluster, struct audit_cursor *cursor
         audit_print(record, is_json);
         *audit_cursor_position(cursor, record->link.server) = record->link;
     }
-
-    audit_merge_fini(&merge);
 }
 
 /* Waits out an outage of the cluster, but not a refusal. */

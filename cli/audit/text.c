@@ -12,9 +12,9 @@
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define DAY_MS (24 * 3600 * 1000)
@@ -119,8 +119,8 @@ void audit_print(const struct audit_record *record, bool is_json)
         return;
     }
 
-    json_t *members = km_audit_fields_parse(record->line, record->len);
-    char *text = NULL;
+    json_auto_t *members = km_audit_fields_parse(record->line, record->len);
+    KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
 
@@ -145,8 +145,6 @@ void audit_print(const struct audit_record *record, bool is_json)
     cli_check_allocation(fclose(out) == 0);
 
     km_print_hanging(stdout, 4, "%s%s\n", text, members ? "" : " malformed");
-    free(text);
-    json_decref(members);
 }
 
 bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)

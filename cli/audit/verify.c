@@ -175,19 +175,17 @@ static bool add_checkpoint(void *arg, const char *line, size_t len, const char *
 
 static enum cli_exit load_ca(struct verification *run)
 {
-    struct km_client_conf conf = {0};
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     struct km_error error = {0};
-    enum cli_exit code = run->ca ? CLI_OK : cluster_read_conf(cli_options.config, &conf);
 
-    if (code != CLI_OK)
-        return code;
-    if (!run->ca)
+    if (!run->ca) {
+        KM_TRY(cluster_read_conf(cli_options.config, &conf));
         snprintf(run->cluster, sizeof(run->cluster), "%s", conf.cluster);
-    if (km_checkpoint_load_ca(run->ca ? run->ca : conf.ca, &run->trusted, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    }
 
-    km_client_conf_fini(&conf);
-    return code;
+    if (km_checkpoint_load_ca(run->ca ? run->ca : conf.ca, &run->trusted, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    return CLI_OK;
 }
 
 static enum cli_exit load_checkpoints(struct verification *run)
@@ -274,8 +272,7 @@ static void verify_source(struct verification *run, struct audit_cluster *cluste
     audit_stream_fini(&stream);
 }
 
-/* A copy may be shorter than its log, but without the log, one copy must reach the committed head.
- */
+/* A copy may be shorter than its log. Without the log, one copy must reach the committed head. */
 static void check_copies_complete(struct verification *run, const struct audit_cluster *cluster,
                                   uint64_t log)
 {
@@ -334,19 +331,19 @@ static void verify_cluster(struct verification *run, struct audit_cluster *clust
 static enum cli_exit verify(struct verification *run, struct audit_cluster *cluster)
 {
     if (run->report) {
-        cli_exit_on_failure(load_ca(run));
+        KM_TRY(load_ca(run));
         return audit_report_verify(run->report, run->trusted, run->cluster);
     }
 
     if (run->checkpoints)
         KM_TRY(load_checkpoints(run));
 
-    enum cli_exit code = run->export ? verify_export(run) : audit_cluster_open(cluster);
-    if (code != CLI_OK)
-        return code;
-
-    if (!run->export)
+    if (run->export) {
+        KM_TRY(verify_export(run));
+    } else {
+        KM_TRY(audit_cluster_open(cluster));
         verify_cluster(run, cluster);
+    }
 
     print_result(run, !cluster->is_incomplete);
     return run->has_failed ? CLI_FAILED : CLI_OK;
