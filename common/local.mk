@@ -72,7 +72,6 @@ common_libkmtools_la_SOURCES = \
 	common/policy/lockout.c \
 	common/policy/operations.def \
 	common/policy/overlap.c \
-	common/policy/overlap.h \
 	common/policy/parser.c \
 	common/policy/parser.h \
 	common/policy/parser_issuers.c \
@@ -86,7 +85,6 @@ common_libkmtools_la_SOURCES = \
 	common/policy/rule_index.h \
 	common/policy/selector.c \
 	common/policy/selector.h \
-	common/policy/separation_mode.h \
 	common/policy/syntax.c \
 	common/policy/syntax.h \
 	common/policy/workload.c \

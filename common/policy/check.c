@@ -4,7 +4,6 @@
  */
 #include "common/policy/policy_private.h"
 
-#include "common/policy/overlap.h"
 #include "common/policy/action.h"
 #include "common/policy/syntax.h"
 #include "common/policy/workload.h"
@@ -195,6 +194,21 @@ struct km_verdict km_policy_evaluate_with(const struct km_policy *policy,
 
 /* --- errors --- */
 
+struct findings {
+    km_finding_fn *report;
+    void *context;
+    struct km_error last; /* what the last check has written */
+    size_t n;
+};
+
+static void report_if_failed(struct findings *findings, enum km_err err)
+{
+    if (err) {
+        findings->report(findings->context, findings->last.reason);
+        findings->n++;
+    }
+}
+
 static enum km_err run_test(const struct km_policy *policy, const struct km_policy_test *test,
                             uint64_t now_ms, struct km_error *error)
 {
@@ -221,27 +235,14 @@ static enum km_err run_test(const struct km_policy *policy, const struct km_poli
 size_t km_policy_report_errors(const struct km_policy *policy, uint64_t now_ms,
                                km_finding_fn *report, void *context)
 {
-    struct km_error error = {0};
-    size_t n = km_policy_report_shadowed(policy, report, context);
+    struct findings all = {report, context,
+                           .n = km_policy_report_shadowed(policy, report, context)};
 
-    if (km_policy_check_issuers(policy, &error) != KM_OK) {
-        report(context, error.reason);
-        n++;
-    }
-
-    if (km_policy_check_lockout(policy, now_ms, &error) != KM_OK) {
-        report(context, error.reason);
-        n++;
-    }
-
-    for (size_t i = 0; i < policy->private->n_tests; i++) {
-        if (run_test(policy, &policy->private->tests[i], now_ms, &error) != KM_OK) {
-            report(context, error.reason);
-            n++;
-        }
-    }
-
-    return n;
+    report_if_failed(&all, km_policy_check_issuers(policy, &all.last));
+    report_if_failed(&all, km_policy_check_lockout(policy, now_ms, &all.last));
+    for (size_t i = 0; i < policy->private->n_tests; i++)
+        report_if_failed(&all, run_test(policy, &policy->private->tests[i], now_ms, &all.last));
+    return all.n;
 }
 
 /* A km_finding_fn that keeps the last message in a km_error. */
@@ -578,21 +579,6 @@ static enum km_err check_has_rule(const struct km_policy *policy,
 
     return km_fail_at(error, workload->position,
                       "warning: no rule allows %s anything; add one to \"rules\"", who);
-}
-
-struct findings {
-    km_finding_fn *report;
-    void *context;
-    struct km_error last; /* what the last check has written */
-    size_t n;
-};
-
-static void report_if_failed(struct findings *findings, enum km_err err)
-{
-    if (err) {
-        findings->report(findings->context, findings->last.reason);
-        findings->n++;
-    }
 }
 
 size_t km_policy_report_warnings(const struct km_policy *policy, uint64_t now_ms,

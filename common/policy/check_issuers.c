@@ -69,8 +69,7 @@ static bool restricts(const struct km_claim *claim)
            strcmp(claim->name, "aud") != 0;
 }
 
-/* Compares only the host, because a service may use several spellings of its URL, as Google does.
- */
+/* Compares only the host, because a service such as Google spells its URL in several ways. */
 static const struct shared_issuer *find_shared_issuer(const char *url)
 {
     const char *scheme_end = strstr(url, "://");

@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Compares the patterns of entries with each other. A comparison that cannot be decided gives no
- * finding. Any thread.
+ * Finds entries that never apply, by comparing their patterns with each other. A comparison that
+ * cannot be decided gives no finding. Any thread.
  */
-#include "common/policy/overlap.h"
-
 #include "common/policy/policy_private.h"
+
 #include "common/policy/yaml_tree.h"
 
 #include <string.h>

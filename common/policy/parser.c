@@ -93,6 +93,19 @@ static bool check_key(struct km_parser *parser, const struct km_node *key,
                           keys);
 }
 
+static bool read_field(struct km_parser *parser, const struct km_node *node,
+                       const struct km_field *field, char *ret)
+{
+    if (field->entry_size == 0)
+        return field->read(parser, node, ret + field->offset);
+
+    void *entries = km_read_entries(parser, node, field->kind, field->read, field->entry_size,
+                                    (void *)(ret + field->count_offset));
+
+    memcpy(ret + field->offset, &entries, sizeof(entries));
+    return entries != NULL;
+}
+
 bool km_read_fields(struct km_parser *parser, const struct km_node *node,
                     const struct km_field *fields, void *ret)
 {
@@ -108,7 +121,7 @@ bool km_read_fields(struct km_parser *parser, const struct km_node *node,
 
         if (!value && field->is_required)
             return km_parser_fail(parser, node, "the key \"%s\" is missing; add it", field->key);
-        if (value && !field->read(parser, value, (char *)ret + field->offset))
+        if (value && !read_field(parser, value, field, ret))
             return false;
     }
 

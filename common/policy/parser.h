@@ -44,10 +44,21 @@ struct km_field {
     km_read_fn *read;
     size_t offset; /* of the result in the mapping's struct */
     bool is_required;
+
+    /* Only for an array, whose entries `read` reads: */
+    size_t entry_size;
+    size_t count_offset;
+    enum km_node_kind kind;
 };
 
-#define KM_OPTIONAL(key, read, type, member) {key, read, offsetof(type, member), false}
-#define KM_REQUIRED(key, read, type, member) {key, read, offsetof(type, member), true}
+#define KM_OPTIONAL(name, reader, type, member) {name, reader, .offset = offsetof(type, member)}
+#define KM_REQUIRED(name, reader, type, member) \
+    {name, reader, offsetof(type, member), .is_required = true}
+
+/* The members of a row for a list or mapping that fills the array `member`, and `n_member`. */
+#define KM_ARRAY(name, node_kind, reader, type, member)                               \
+    .key = name, .kind = node_kind, .read = reader, .offset = offsetof(type, member), \
+    .entry_size = sizeof(*((type *)NULL)->member), .count_offset = offsetof(type, n_##member)
 
 /* The rows for the member `selector` of `type`, except for its actions. */
 #define KM_SELECTOR_FIELDS(type)                                               \
@@ -92,7 +103,7 @@ bool km_read_each(struct km_parser *parser, const struct km_node *node, km_read_
 bool km_read_patterns(struct km_parser *parser, const struct km_node *node, km_read_fn *read_item,
                       struct km_patterns *ret);
 
-/* Reads one of `words`, which ends with NULL, and returns its index. */
+/* Reads one of `words`, which ends with NULL, and returns its index. `ret` may point to an enum. */
 bool km_read_word(struct km_parser *parser, const struct km_node *node, const char *const *words,
                   unsigned *ret);
 

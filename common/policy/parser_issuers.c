@@ -165,15 +165,6 @@ static bool read_key(struct km_parser *parser, const struct km_node *node, void 
     return read_numbers(parser, node, key);
 }
 
-static bool read_keys(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    struct km_jwt_issuer *issuer = ret;
-
-    issuer->keys = km_read_entries(parser, node, KM_NODE_LIST, read_key, sizeof(*issuer->keys),
-                                   &issuer->n_keys);
-    return issuer->keys;
-}
-
 /* --- workloads --- */
 
 static bool read_claim(struct km_parser *parser, const struct km_node *node, void *ret);
@@ -258,7 +249,7 @@ static bool read_issuer(struct km_parser *parser, const struct km_node *node, vo
         KM_REQUIRED("url", km_read_text, struct km_jwt_issuer, url),
         KM_REQUIRED("audience", km_read_text, struct km_jwt_issuer, audience),
         KM_OPTIONAL("max_age", km_read_duration, struct km_jwt_issuer, max_age_ms),
-        {.key = "keys", .read = read_keys, .is_required = true},
+        {KM_ARRAY("keys", KM_NODE_LIST, read_key, struct km_jwt_issuer, keys), .is_required = true},
         {.key = "workloads", .read = read_workloads, .is_required = true},
         {0},
     };

@@ -52,11 +52,9 @@ static bool read_separation(struct km_parser *parser, const struct km_node *node
                                         [KM_SEPARATION_STRICT] = "strict",
                                         NULL};
     struct km_token_rule *entry = ret;
-    unsigned index = 0;
 
-    entry->has_separation = km_read_word(parser, node, words, &index);
-    entry->settings.separation = index;
-    return entry->has_separation;
+    entry->has_separation = true;
+    return km_read_word(parser, node, words, &entry->settings.separation);
 }
 
 static bool read_backend(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -66,11 +64,9 @@ static bool read_backend(struct km_parser *parser, const struct km_node *node, v
                                         [KM_BACKEND_HSM] = "hsm",
                                         NULL};
     struct km_token_rule *entry = ret;
-    unsigned index = 0;
 
-    entry->has_backend = km_read_word(parser, node, words, &index);
-    entry->settings.backend = index;
-    return entry->has_backend;
+    entry->has_backend = true;
+    return km_read_word(parser, node, words, &entry->settings.backend);
 }
 
 static bool read_local_use(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -148,20 +144,11 @@ static bool read_retiring_entry(struct km_parser *parser, const struct km_node *
     return km_read_fields(parser, node, fields, ret);
 }
 
-static bool read_retiring(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    struct km_policy *policy = ret;
-
-    policy->retiring = km_read_entries(parser, node, KM_NODE_LIST, read_retiring_entry,
-                                       sizeof(*policy->retiring), &policy->n_retiring);
-    return policy->retiring;
-}
-
 static bool read_algorithms(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
         KM_OPTIONAL("allow", read_algorithm_list, struct km_policy, algorithms),
-        {.key = "retiring", .read = read_retiring},
+        {KM_ARRAY("retiring", KM_NODE_LIST, read_retiring_entry, struct km_policy, retiring)},
         {0},
     };
 
@@ -208,7 +195,7 @@ static bool read_rotation(struct km_parser *parser, const struct km_node *node, 
 static bool read_destruction(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        {"wait", km_read_duration, 0 /* offset */, true /* is_required */},
+        {.key = "wait", .read = km_read_duration, .is_required = true},
         {0},
     };
 
@@ -246,15 +233,6 @@ static bool read_class(struct km_parser *parser, const struct km_node *node, voi
     class->position = node->key->position;
     return km_read_name(parser, node->key, &class->name) &&
            km_read_fields(parser, node, fields, class);
-}
-
-static bool read_classes(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    struct km_policy *policy = ret;
-
-    policy->classes = km_read_entries(parser, node, KM_NODE_MAPPING, read_class,
-                                      sizeof(*policy->classes), &policy->n_classes);
-    return policy->classes;
 }
 
 /* --- rules --- */
@@ -332,15 +310,6 @@ static bool read_rate_limit(struct km_parser *parser, const struct km_node *node
     limit->position = node->position;
     limit->selector.actions = KM_ACTIONS_ALL;
     return km_read_fields(parser, node, fields, limit);
-}
-
-static bool read_rate_limits(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    struct km_policy *policy = ret;
-
-    policy->rate_limits = km_read_entries(parser, node, KM_NODE_LIST, read_rate_limit,
-                                          sizeof(*policy->rate_limits), &policy->n_rate_limits);
-    return policy->rate_limits;
 }
 
 static bool read_mib_total(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -489,15 +458,6 @@ static bool read_approval(struct km_parser *parser, const struct km_node *node, 
     return true;
 }
 
-static bool read_approvals(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    struct km_policy *policy = ret;
-
-    policy->approvals = km_read_entries(parser, node, KM_NODE_LIST, read_approval,
-                                        sizeof(*policy->approvals), &policy->n_approvals);
-    return policy->approvals;
-}
-
 /* --- alerts --- */
 
 const char *const km_alert_kinds[KM_N_ALERT_KINDS + 1] = {
@@ -511,13 +471,7 @@ const char *const km_alert_kinds[KM_N_ALERT_KINDS + 1] = {
 
 static bool read_alert_kind(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    unsigned index = 0;
-
-    if (!km_read_word(parser, node, km_alert_kinds, &index))
-        return false;
-
-    *(enum km_alert_kind *)ret = index;
-    return true;
+    return km_read_word(parser, node, km_alert_kinds, ret);
 }
 
 static bool read_alert_rate(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -564,15 +518,6 @@ static bool read_alert(struct km_parser *parser, const struct km_node *node, voi
                   alert->kind == KM_ALERT_DENIALS;
     return check_alert_key(parser, node, "rate", counts) &&
            check_alert_key(parser, node, "usual_hours", alert->kind == KM_ALERT_OUTSIDE_HOURS);
-}
-
-static bool read_alerts(struct km_parser *parser, const struct km_node *node, void *ret)
-{
-    struct km_policy *policy = ret;
-
-    policy->alerts = km_read_entries(parser, node, KM_NODE_LIST, read_alert,
-                                     sizeof(*policy->alerts), &policy->n_alerts);
-    return policy->alerts;
 }
 
 /* --- audit --- */
@@ -642,14 +587,14 @@ static const struct km_field sections[] = {
     {.key = "issuers", .read = km_read_issuers},
     {.key = "tokens", .read = read_token_entries},
     {.key = "algorithms", .read = read_algorithms},
-    {.key = "classes", .read = read_classes},
+    {KM_ARRAY("classes", KM_NODE_MAPPING, read_class, struct km_policy, classes)},
     {.key = "rules", .read = read_rules, .is_required = true},
-    {.key = "rate_limits", .read = read_rate_limits},
+    {KM_ARRAY("rate_limits", KM_NODE_LIST, read_rate_limit, struct km_policy, rate_limits)},
     KM_OPTIONAL("quotas", read_quotas, struct km_policy, quotas),
     {.key = "approvers", .read = read_approvers},
-    {.key = "approvals", .read = read_approvals},
+    {KM_ARRAY("approvals", KM_NODE_LIST, read_approval, struct km_policy, approvals)},
     KM_OPTIONAL("custodians", read_custodians, struct km_policy, custodians),
-    {.key = "alerts", .read = read_alerts},
+    {KM_ARRAY("alerts", KM_NODE_LIST, read_alert, struct km_policy, alerts)},
     KM_OPTIONAL("audit", read_audit, struct km_policy, audit),
     {.key = "tests", .read = km_read_tests},
     {0},

@@ -47,13 +47,7 @@ static bool read_time(struct km_parser *parser, const struct km_node *node, void
 
 static bool read_outcome(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    unsigned index = 0;
-
-    if (!km_read_word(parser, node, km_verdict_names, &index))
-        return false;
-
-    *(enum km_verdict_kind *)ret = index;
-    return true;
+    return km_read_word(parser, node, km_verdict_names, ret);
 }
 
 static bool read_test(struct km_parser *parser, const struct km_node *node, void *ret)

@@ -7,7 +7,6 @@
 #ifndef KM_COMMON_POLICY_POLICY_H
 #define KM_COMMON_POLICY_POLICY_H
 
-#include "common/policy/separation_mode.h"
 #include "common/util/identity.h"
 
 #include <stdbool.h>
@@ -121,6 +120,13 @@ struct km_key_class {
 struct km_retiring_algorithm {
     const char *pattern;
     uint64_t until_ms;
+};
+
+/* A token's key separation mode. server/policy/separation.c has the rules of each. */
+enum km_separation_mode {
+    KM_SEPARATION_OFF,     /* only the PKCS#11 attribute rules apply */
+    KM_SEPARATION_LINEAGE, /* sensitive keys are wrapped only under dedicated wrapping keys */
+    KM_SEPARATION_STRICT,  /* in addition, each key has a single purpose */
 };
 
 enum km_backend_choice { KM_BACKEND_DEFAULT, KM_BACKEND_BUILTIN, KM_BACKEND_HSM };
@@ -294,8 +300,7 @@ const struct km_rule *km_policy_find_rule(const struct km_policy *policy,
                                           const struct km_query *query);
 
 /* Like km_policy_find_rule, for whether the caller may see the token of `query`, or the object if
- * the query has a class. That is so if the rules allow it any action there. Ignores `action`.
- */
+ * the query has a class. It may if the rules allow it any action there. Ignores `action`. */
 const struct km_rule *km_policy_find_visibility_rule(const struct km_policy *policy,
                                                      const struct km_query *query);
 
@@ -310,8 +315,7 @@ bool km_approval_rule_matches(const struct km_approval_rule *entry, const struct
 /* True if objects in the token with this label can get the class. */
 bool km_class_covers_token(const struct km_key_class *class, const char *token);
 
-/* Returns the class of a new object (borrowed), or NULL. `label` has `label_len` arbitrary bytes.
- */
+/* Returns the class of a new object (borrowed), or NULL. `label` may have any bytes. */
 const struct km_key_class *km_policy_classify(const struct km_policy *policy, const char *token,
                                               const void *label, size_t label_len);
 

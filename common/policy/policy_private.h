@@ -46,4 +46,14 @@ enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now
 enum km_err km_policy_check_issuers(const struct km_policy *policy,
                                     struct km_error *error) KM_CHECKED;
 
+/* Reports each class that no object can get, because earlier classes match first. Returns their
+ * number. The work is bounded, so a very large policy is checked only in part. */
+size_t km_policy_report_shadowed(const struct km_policy *policy, km_finding_fn *report,
+                                 void *context);
+
+/* Reports the other entries that overlaps keep from applying, and warns if the policy is too
+ * large for a full check. Returns the number of warnings. */
+size_t km_policy_report_overlaps(const struct km_policy *policy, km_finding_fn *report,
+                                 void *context);
+
 #endif

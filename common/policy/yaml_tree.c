@@ -204,9 +204,7 @@ static enum km_err read_children(struct reader *reader, struct km_node *node, un
                           KM_YAML_DEPTH_MAX);
 
     for (struct km_node **link = &node->children;; link = &(*link)->next) {
-        enum km_err err = next_event(reader);
-        if (err != KM_OK)
-            return err;
+        KM_TRY(next_event(reader));
 
         yaml_event_type_t type = reader->event.type;
         if (type == YAML_SEQUENCE_END_EVENT || type == YAML_MAPPING_END_EVENT)
@@ -217,11 +215,9 @@ static enum km_err read_children(struct reader *reader, struct km_node *node, un
                               node->name, n_max);
 
         if (node->kind == KM_NODE_LIST)
-            err = read_node(reader, node->name, depth, link);
+            KM_TRY(read_node(reader, node->name, depth, link));
         else
-            err = read_pair(reader, node, depth, link);
-        if (err != KM_OK)
-            return err;
+            KM_TRY(read_pair(reader, node, depth, link));
 
         node->n_children++;
     }
@@ -250,24 +246,18 @@ static enum km_err read_node(struct reader *reader, const char *name, unsigned d
     return read_children(reader, node, depth + 1);
 }
 
-/* Advances past the start of the stream or the end of the document, to the event after it. */
-static enum km_err skip_two_events(struct reader *reader)
-{
-    enum km_err err = next_event(reader);
-
-    return err == KM_OK ? next_event(reader) : err;
-}
-
 static enum km_err read_stream(struct reader *reader, struct km_node **ret)
 {
-    KM_TRY(skip_two_events(reader));
+    KM_TRY(next_event(reader)); /* the start of the stream */
+    KM_TRY(next_event(reader));
     if (reader->event.type != YAML_DOCUMENT_START_EVENT)
         return km_fail_at(reader->error, (struct km_position){1, 1},
                           "the policy is empty; start from the output of keymoot policy show");
 
     KM_TRY(next_event(reader));
     KM_TRY(read_node(reader, "policy", 0, ret));
-    KM_TRY(skip_two_events(reader));
+    KM_TRY(next_event(reader)); /* the end of the document */
+    KM_TRY(next_event(reader));
 
     if (reader->event.type != YAML_STREAM_END_EVENT)
         return km_fail_at(reader->error, position_of_mark(reader->event.start_mark),

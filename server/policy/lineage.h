@@ -7,7 +7,7 @@
 #define KM_POLICY_LINEAGE_H
 
 #include "common/pkcs11/mech.h"
-#include "common/policy/separation_mode.h"
+#include "common/policy/policy.h"
 #include "common/wire/wire.pb-c.h"
 #include "server/object/metadata.h"
 
