@@ -27,14 +27,12 @@
 
 static json_t *encode_base64(const ProtobufCBinaryData *bytes)
 {
-    unsigned char *text = malloc((bytes->len + 2) / 3 * 4 + 1);
+    KM_CLEANUP(km_freep) unsigned char *text = malloc((bytes->len + 2) / 3 * 4 + 1);
     if (!text)
         return NULL;
 
     EVP_EncodeBlock(text, bytes->data, (int)bytes->len);
-    json_t *string = json_string((const char *)text);
-    free(text);
-    return string;
+    return json_string((const char *)text);
 }
 
 /* Appends `value` to `array`, and takes both. Returns the array, or NULL if either is missing. */
@@ -45,15 +43,6 @@ static json_t *append(json_t *array, json_t *value)
 
     json_decref(array);
     return NULL;
-}
-
-/* Takes `object`, and returns it as text or NULL. */
-static char *dump(json_t *object)
-{
-    char *text = json_dumps(object, JSON_COMPACT);
-
-    json_decref(object);
-    return text;
 }
 
 static json_t *encode_head(const struct km_audit_anchor *anchor)
@@ -78,9 +67,10 @@ static char *encode_body(uint64_t signer, const uint8_t *history, uint64_t time_
     for (size_t i = 0; i < heads->n; i++)
         list = append(list, encode_head(&heads->list[i]));
 
-    return dump(json_pack("{s:i, s:I, s:s*, s:I, s:o}", "checkpoint", FORMAT, "signer",
-                          (json_int_t)signer, "history", id, "time_ms", (json_int_t)time_ms,
-                          "heads", list));
+    json_auto_t *body =
+        json_pack("{s:i, s:I, s:s*, s:I, s:o}", "checkpoint", FORMAT, "signer", (json_int_t)signer,
+                  "history", id, "time_ms", (json_int_t)time_ms, "heads", list);
+    return json_dumps(body, JSON_COMPACT);
 }
 
 static char *encode_signature(const struct km_statement *statement)
@@ -90,31 +80,29 @@ static char *encode_signature(const struct km_statement *statement)
     for (size_t i = 0; i < statement->n_certificates; i++)
         list = append(list, encode_base64(&statement->certificates[i]));
 
-    return dump(json_pack("{s:o, s:o}", "signature", encode_base64(&statement->signature),
-                          "certificates", list));
+    json_auto_t *object = json_pack("{s:o, s:o}", "signature", encode_base64(&statement->signature),
+                                    "certificates", list);
+    return json_dumps(object, JSON_COMPACT);
 }
 
 enum km_err km_checkpoint_make(const struct km_tls *tls, uint64_t signer, const uint8_t *history,
                                uint64_t time_ms, const struct km_audit_anchors *heads, char **ret)
 {
-    char *body = encode_body(signer, history, time_ms, heads);
+    KM_CLEANUP(km_freep) char *body = encode_body(signer, history, time_ms, heads);
     if (!body)
         return KM_ERR_NOMEM;
 
     /* The two objects become one, without the braces between them. */
     body[strlen(body) - 1] = '\0';
 
+    KM_CLEANUP(km_statement_fini)
     struct km_statement statement = {.purpose = PURPOSE, .data = {strlen(body), (uint8_t *)body}};
-    enum km_err err = km_statement_sign(&statement, tls);
-    char *signature = err ? NULL : encode_signature(&statement);
+    KM_TRY(km_statement_sign(&statement, tls));
 
-    if (!err && (!signature || asprintf(ret, "%s,%s\n", body, signature + 1) < 0))
-        err = KM_ERR_NOMEM;
-
-    km_statement_fini(&statement);
-    free(signature);
-    free(body);
-    return err;
+    KM_CLEANUP(km_freep) char *signature = encode_signature(&statement);
+    if (!signature || asprintf(ret, "%s,%s\n", body, signature + 1) < 0)
+        return KM_ERR_NOMEM;
+    return KM_OK;
 }
 
 /* --- reading --- */
@@ -152,36 +140,31 @@ static bool decode_base64(const json_t *string, ProtobufCBinaryData *ret)
 /* Parses `len` bytes of members as an object. Returns NULL if they are malformed. */
 static json_t *parse_members(const char *members, size_t len)
 {
-    char *text = malloc(len + 2);
+    KM_CLEANUP(km_freep) char *text = malloc(len + 2);
     if (!text)
         return NULL;
 
     text[0] = '{';
     memcpy(text + 1, members, len);
     text[len + 1] = '}';
-
-    json_t *object = json_loadb(text, len + 2, JSON_REJECT_DUPLICATES, NULL);
-    free(text);
-    return object;
+    return json_loadb(text, len + 2, JSON_REJECT_DUPLICATES, NULL);
 }
 
 static bool decode_signature(const char *members, size_t len, struct km_statement *statement)
 {
-    json_t *object = parse_members(members, len);
+    json_auto_t *object = parse_members(members, len);
     json_t *signature = NULL;
     json_t *list = NULL;
 
-    bool is_valid =
-        json_unpack(object, "{s:o, s:o!}", "signature", &signature, "certificates", &list) == 0 &&
-        json_array_size(list) <= KM_STATEMENT_CERTIFICATES_MAX &&
-        decode_base64(signature, &statement->signature);
+    if (json_unpack(object, "{s:o, s:o!}", "signature", &signature, "certificates", &list) != 0 ||
+        json_array_size(list) > KM_STATEMENT_CERTIFICATES_MAX)
+        return false;
 
-    for (size_t i = 0; is_valid && i < json_array_size(list); i++)
-        is_valid = decode_base64(json_array_get(list, i),
-                                 &statement->certificates[statement->n_certificates++]);
-
-    json_decref(object);
-    return is_valid;
+    for (size_t i = 0; i < json_array_size(list); i++)
+        if (!decode_base64(json_array_get(list, i),
+                           &statement->certificates[statement->n_certificates++]))
+            return false;
+    return decode_base64(signature, &statement->signature);
 }
 
 static bool decode_head(json_t *object, struct km_audit_anchor *anchor)
@@ -221,17 +204,13 @@ static enum km_err decode_body(json_t *body, struct km_audit_anchors *anchors)
                     !km_hex_decode(history, anchor.history, KM_AUDIT_HISTORY_LEN)))
         return KM_ERR_CORRUPT;
 
-    size_t n_before = anchors->n;
-    enum km_err err = KM_OK;
+    for (size_t i = 0; i < json_array_size(heads); i++) {
+        if (!decode_head(json_array_get(heads, i), &anchor))
+            return KM_ERR_CORRUPT;
+        KM_TRY(km_audit_anchors_add(anchors, &anchor));
+    }
 
-    for (size_t i = 0; !err && i < json_array_size(heads); i++)
-        err = decode_head(json_array_get(heads, i), &anchor)
-                  ? km_audit_anchors_add(anchors, &anchor)
-                  : KM_ERR_CORRUPT;
-
-    if (err)
-        anchors->n = n_before;
-    return err;
+    return KM_OK;
 }
 
 static enum km_err check_signature(const char *line, size_t len, const char *member,
@@ -275,14 +254,14 @@ enum km_err km_checkpoint_read(const char *line, size_t len, X509_STORE *trusted
 
     KM_TRY(check_signature(line, len, member, trusted, ret_signer, error));
 
-    json_t *body = parse_members(line + 1, (size_t)(member - line) - 1);
+    json_auto_t *body = parse_members(line + 1, (size_t)(member - line) - 1);
+    size_t n_before = anchors->n;
     enum km_err err = decode_body(body, anchors);
-    json_decref(body);
+    if (!err)
+        return KM_OK;
 
+    anchors->n = n_before;
     if (err == KM_ERR_CORRUPT)
         return km_fail(error, err, "the checkpoint is malformed or has a newer format");
-    if (err)
-        return km_fail(error, err, "too many checkpoints: %s; use fewer of them", km_err_text(err));
-
-    return KM_OK;
+    return km_fail(error, err, "too many checkpoints: %s; use fewer of them", km_err_text(err));
 }

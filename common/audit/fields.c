@@ -66,10 +66,9 @@ uint64_t km_audit_predecessor(const char *line, size_t len)
     if (!km_audit_line_has_op(line, len, "audit.damage"))
         return predecessor;
 
-    json_t *record = km_audit_fields_parse(line, len);
+    json_auto_t *record = km_audit_fields_parse(line, len);
     uint64_t last = km_audit_field_number(json_object_get(record, "args"), "last");
 
-    json_decref(record);
     return last < predecessor ? last : predecessor;
 }
 

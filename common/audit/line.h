@@ -53,8 +53,7 @@ size_t km_audit_line_make(struct km_audit_chain *chain, const char *body, size_t
 /* Returns the sequence number with which a line begins, or 0. Verifies nothing else. */
 uint64_t km_audit_line_sequence(const char *line, size_t len);
 
-/* Removes `prev` and `hash` from a line that km_audit_line_parse accepts. Returns the new length.
- */
+/* Removes `prev` and `hash` from a line that km_audit_line_parse accepts; returns its length. */
 size_t km_audit_line_shorten(char *line, size_t len);
 
 /* If `line` is a shortened line that follows `chain`, writes its full form to `ret`

@@ -8,6 +8,7 @@
 #include "common/audit/fields.h"
 #include "common/audit/reader.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 
 #include <string.h>
 
@@ -94,11 +95,8 @@ static bool is_selected(const struct km_audit_record *record, uint64_t time_ms,
         return true;
 
     /* A record that cannot be parsed is not hidden. */
-    json_t *members = km_audit_fields_parse(record->line, record->len);
-    bool is_match = !members || has_members(members, filter);
-
-    json_decref(members);
-    return is_match;
+    json_auto_t *members = km_audit_fields_parse(record->line, record->len);
+    return !members || has_members(members, filter);
 }
 
 /* --- pages --- */
@@ -170,7 +168,7 @@ enum km_err km_audit_page_read(const char *dir, const Kmw__AuditRead *request,
     static const Kmw__AuditFilter everything = KMW__AUDIT_FILTER__INIT;
     const Kmw__AuditFilter *filter = request->filter ? request->filter : &everything;
     uint64_t start = km_audit_find_time(dir, filter->since_ms);
-    struct km_audit_reader *reader = NULL;
+    KM_CLEANUP(km_audit_reader_closep) struct km_audit_reader *reader = NULL;
 
     *page = (struct km_audit_page){.lines = page->lines};
     if (start < request->from || start > request->to)
@@ -179,7 +177,5 @@ enum km_err km_audit_page_read(const char *dir, const Kmw__AuditRead *request,
     enum km_err err = km_audit_reader_open(dir, start, &reader, error);
     if (!err)
         err = fill_page(reader, request, filter, page, error);
-
-    km_audit_reader_close(reader);
     return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 }

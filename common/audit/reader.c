@@ -71,9 +71,7 @@ static enum km_err next_line(struct km_audit_reader *reader, struct km_audit_rec
             return err;
 
         /* If the list shows a new segment, the current one is read to its end once more. */
-        err = is_closed ? open_later_segment(reader, error) : list_segments(reader, error);
-        if (err)
-            return err;
+        KM_TRY(is_closed ? open_later_segment(reader, error) : list_segments(reader, error));
         if (!is_closed && !has_later_segment(reader))
             return km_fail(error, KM_ERR_NOT_FOUND, "the log ends here");
     }
@@ -96,21 +94,16 @@ enum km_err km_audit_reader_next(struct km_audit_reader *reader, struct km_audit
 enum km_err km_audit_reader_open(const char *dir, uint64_t from, struct km_audit_reader **ret,
                                  struct km_error *error)
 {
-    struct km_audit_reader *reader = calloc(1, sizeof(*reader));
+    KM_CLEANUP(km_audit_reader_closep) struct km_audit_reader *reader = calloc(1, sizeof(*reader));
 
     if (!reader)
         return km_fail(error, KM_ERR_NOMEM, "cannot read %s: out of memory", dir);
 
     snprintf(reader->dir, sizeof(reader->dir), "%s", dir);
     reader->from = from;
+    KM_TRY(list_segments(reader, error));
 
-    enum km_err err = list_segments(reader, error);
-    if (err) {
-        km_audit_reader_close(reader);
-        return err;
-    }
-
-    *ret = reader;
+    *ret = KM_TAKE(reader);
     return KM_OK;
 }
 
@@ -124,26 +117,11 @@ void km_audit_reader_close(struct km_audit_reader *reader)
     free(reader);
 }
 
-static bool begins_before(const char *dir, uint64_t first, uint64_t utc_ms)
-{
-    struct km_segment_reader *segment = NULL;
-    struct km_audit_record record;
-    struct km_audit_link link;
-
-    bool is_before = km_segment_open(dir, first, 0, &segment, NULL) == KM_OK &&
-                     km_segment_next(segment, false /* is_closed */, &record, NULL) == KM_OK &&
-                     km_audit_line_parse(record.line, record.len, &link, NULL) == KM_OK &&
-                     link.time_ms < utc_ms;
-
-    km_segment_close(segment);
-    return is_before;
-}
-
 uint64_t km_audit_find_time(const char *dir, uint64_t utc_ms)
 {
     /* A record gets its time before its place in the log, so neighbors can be out of order. */
     const uint64_t margin_ms = 60000;
-    uint64_t *segments = NULL;
+    KM_CLEANUP(km_freep) uint64_t *segments = NULL;
     uint64_t found = 0;
     size_t low = 0;
     size_t high = 0;
@@ -153,8 +131,10 @@ uint64_t km_audit_find_time(const char *dir, uint64_t utc_ms)
 
     while (low < high) {
         size_t middle = low + (high - low) / 2;
+        struct km_audit_link link;
 
-        if (begins_before(dir, segments[middle], utc_ms - margin_ms)) {
+        if (km_segment_first_link(dir, segments[middle], &link) &&
+            link.time_ms < utc_ms - margin_ms) {
             found = segments[middle];
             low = middle + 1;
         } else {
@@ -162,6 +142,5 @@ uint64_t km_audit_find_time(const char *dir, uint64_t utc_ms)
         }
     }
 
-    free(segments);
     return found;
 }

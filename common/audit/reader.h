@@ -23,6 +23,7 @@
 #define KM_COMMON_AUDIT_READER_H
 
 #include "common/audit/line.h"
+#include "common/util/try.h"
 
 /* A line of a log. */
 struct km_audit_record {
@@ -48,6 +49,7 @@ enum km_err km_audit_reader_next(struct km_audit_reader *reader, struct km_audit
 
 /* Closes and frees a reader. Accepts NULL. */
 void km_audit_reader_close(struct km_audit_reader *reader);
+KM_DEFINE_CLEANUP(km_audit_reader_closep, struct km_audit_reader, km_audit_reader_close)
 
 /* Returns a sequence number from which to read to get all records since `utc_ms`: the start of a
  * segment, or 0. It reads only a few records, and assumes that the clock was not set back. */

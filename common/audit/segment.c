@@ -4,6 +4,8 @@
  */
 #include "common/audit/segment.h"
 
+#include "common/util/try.h"
+
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -87,7 +89,7 @@ static int by_number(const void *a, const void *b)
 
 enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n, struct km_error *error)
 {
-    uint64_t *list = NULL;
+    KM_CLEANUP(km_freep) uint64_t *list = NULL;
     size_t n = 0;
     DIR *stream = opendir(dir);
 
@@ -100,10 +102,8 @@ enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n, stru
     rewinddir(stream);
     is_ok = is_ok && add_entries(stream, &list, &n);
     closedir(stream);
-    if (!is_ok) {
-        free(list);
+    if (!is_ok)
         return km_fail(error, KM_ERR_NOMEM, "cannot list %s: out of memory", dir);
-    }
 
     if (n > 0)
         qsort(list, n, sizeof(*list), by_number);
@@ -113,7 +113,7 @@ enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n, stru
         if (i == 0 || list[i] != list[i - 1])
             list[(*ret_n)++] = list[i];
 
-    *ret = list;
+    *ret = KM_TAKE(list);
     return KM_OK;
 }
 
@@ -142,8 +142,7 @@ enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
                             struct km_segment_reader **ret, struct km_error *error)
 {
     const int flags = O_RDONLY | O_CLOEXEC | O_NONBLOCK;
-    struct km_segment_reader *reader = calloc(1, sizeof(*reader));
-    enum km_err err = KM_OK;
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = calloc(1, sizeof(*reader));
 
     if (!reader)
         return km_fail(error, KM_ERR_NOMEM, "cannot read %s: out of memory", dir);
@@ -155,14 +154,10 @@ enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
         reader->fd = open(km_segment_path(dir, first, KM_SEGMENT_COMPRESSED, reader->path), flags);
 
     if (reader->fd < 0)
-        err = km_fail(error, errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO, "cannot open %s: %s",
-                      reader->path, strerror(errno));
-    else if (is_compressed && !(reader->zstd = ZSTD_createDCtx()))
-        err = km_fail(error, KM_ERR_NOMEM, "cannot read %s: out of memory", dir);
-    if (err) {
-        km_segment_close(reader);
-        return err;
-    }
+        return km_fail(error, errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO, "cannot open %s: %s",
+                       reader->path, strerror(errno));
+    if (is_compressed && !(reader->zstd = ZSTD_createDCtx()))
+        return km_fail(error, KM_ERR_NOMEM, "cannot read %s: out of memory", dir);
 
     reader->first_expanded = from - from % KM_SEGMENT_FULL_LINE_PERIOD;
     if (is_compressed)
@@ -170,7 +165,7 @@ enum km_err km_segment_open(const char *dir, uint64_t first, uint64_t from,
     else if (from > first)
         seek_before(reader, from);
 
-    *ret = reader;
+    *ret = KM_TAKE(reader);
     return KM_OK;
 }
 
@@ -298,4 +293,14 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
     reader->line[len] = '\0';
     *ret = (struct km_audit_record){reader->line, len, sequence};
     return KM_OK;
+}
+
+bool km_segment_first_link(const char *dir, uint64_t first, struct km_audit_link *ret)
+{
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = NULL;
+    struct km_audit_record record;
+
+    return km_segment_open(dir, first, 0, &reader, NULL) == KM_OK &&
+           km_segment_next(reader, true /* is_closed */, &record, NULL) == KM_OK &&
+           km_audit_line_parse(record.line, record.len, ret, NULL) == KM_OK;
 }

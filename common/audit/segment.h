@@ -45,6 +45,10 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
 
 /* Closes and frees a reader. Accepts NULL. */
 void km_segment_close(struct km_segment_reader *reader);
+KM_DEFINE_CLEANUP(km_segment_closep, struct km_segment_reader, km_segment_close)
+
+/* Parses the first record of a segment. Returns false if it is missing or damaged. */
+bool km_segment_first_link(const char *dir, uint64_t first, struct km_audit_link *ret);
 
 /* Durably creates the compressed file of a closed segment, with the same content and modification
  * time, and then removes the plain file. Errors: KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_IO,

@@ -540,13 +540,6 @@ static void judge_log(struct km_verifier *verifier, struct log *log)
 
 /* --- records --- */
 
-static void end_run(struct log *log)
-{
-    for (size_t i = 0; i < log->now->n_gaps; i++)
-        if (!log->now->gaps[i].is_drop_covered)
-            log->now->gaps[i].drop = 0;
-}
-
 static void add_gap(struct km_verifier *verifier, struct log *log, uint64_t first, uint64_t last)
 {
     struct generation *now = log->now;
@@ -583,7 +576,11 @@ static void check_link(struct km_verifier *verifier, struct log *log,
     if (km_audit_chain_equal(&link->previous, &now->last))
         return;
 
-    end_run(log);
+    /* The run ends here, so no anchor can cover its remaining drop records. */
+    for (size_t i = 0; i < now->n_gaps; i++)
+        if (!now->gaps[i].is_drop_covered)
+            now->gaps[i].drop = 0;
+
     if (sequence <= now->last.sequence)
         report_misplaced(verifier, log, sequence);
     else if (link->previous.sequence == now->last.sequence)
@@ -618,14 +615,13 @@ static void check_content(struct km_verifier *verifier, struct log *log,
     if (!is_drop && !km_audit_line_has_op(line, len, "audit.damage"))
         return;
 
-    json_t *record = km_audit_fields_parse(line, len);
+    json_auto_t *record = km_audit_fields_parse(line, len);
     if (is_drop)
         note_drop(log, link, json_object_get(record, "args"));
     else
         report(verifier, log, KM_FINDING_DAMAGED, link->self.sequence, link->self.sequence,
                "the server reports here that its log was changed: %s",
                km_audit_field_text(record, "reason", reason, sizeof(reason)));
-    json_decref(record);
 }
 
 /* An overflow is a failure, because invented histories could otherwise displace the real one. */
@@ -759,11 +755,10 @@ static void add_record(struct km_verifier *verifier, struct log *log,
 static void add_invalid_line(struct km_verifier *verifier, const char *line, size_t len,
                              const char *cause)
 {
-    json_t *record = km_audit_fields_parse(line, len);
+    json_auto_t *record = km_audit_fields_parse(line, len);
     struct log *log = log_of(verifier, km_audit_field_number(record, "server"));
     uint64_t sequence = km_audit_line_sequence(line, len);
 
-    json_decref(record);
     if (!log)
         log = &verifier->unknown;
 

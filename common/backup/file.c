@@ -16,7 +16,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 
@@ -139,7 +139,7 @@ static bool scan(struct km_backup *backup, EVP_CIPHER_CTX *cipher, uint8_t ret_t
                  char ret_text[SIGNED_TEXT_SIZE])
 {
     uint8_t block[BLOCK_LEN];
-    EVP_MD_CTX *hash = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *hash = EVP_MD_CTX_new();
 
     bool is_ok = hash && EVP_DigestInit(hash, EVP_sha256()) &&
                  EVP_DigestUpdate(hash, backup->head.data, backup->head.len);
@@ -157,7 +157,6 @@ static bool scan(struct km_backup *backup, EVP_CIPHER_CTX *cipher, uint8_t ret_t
             EVP_DigestUpdate(hash, ret_tag, TAG_LEN) && finish_signed_text(hash, ret_text);
 
     km_wipe(block, sizeof(block));
-    EVP_MD_CTX_free(hash);
     return is_ok;
 }
 
@@ -167,9 +166,10 @@ static bool has_valid_signature(struct km_backup *backup, size_t len)
     uint8_t signature[BLOCK_LEN];
     uint8_t tag[TAG_LEN];
     char text[SIGNED_TEXT_SIZE] = "";
+    KM_CLEANUP(km_x509_freep)
     X509 *certificate = km_x509_decode(backup->header->certificates[0], KM_X509_IDENTITY);
     EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
     bool is_valid =
         key && ctx && len <= sizeof(signature) && scan(backup, NULL, tag, text) &&
@@ -178,17 +178,17 @@ static bool has_valid_signature(struct km_backup *backup, size_t len)
         EVP_DigestVerify(ctx, signature, len, (const uint8_t *)text, strlen(text)) == 1;
 
     memcpy(backup->fingerprint, text + strlen(SIGNED_PREFIX), sizeof(backup->fingerprint));
-    EVP_MD_CTX_free(ctx);
-    X509_free(certificate);
     return is_valid;
 }
+
+KM_DEFINE_CLEANUP(store_freep, X509_STORE, X509_STORE_free)
+KM_DEFINE_CLEANUP(store_ctx_freep, X509_STORE_CTX, X509_STORE_CTX_free)
 
 enum km_err km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
                                   enum km_role role, struct km_identity *ret,
                                   struct km_error *error)
 {
     X509 *leaf = sk_X509_value(chain, 0);
-    enum km_err err = KM_OK;
 
     if (!leaf || km_identity_of(leaf, ret) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY, "no certificate with a keymoot identity");
@@ -197,19 +197,16 @@ enum km_err km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const 
     if (strcmp(ret->cluster, cluster) != 0)
         return km_fail(error, KM_ERR_IDENTITY, "the certificate belongs to another cluster");
 
-    X509_STORE *trusted = X509_STORE_new();
-    X509_STORE_CTX *ctx = X509_STORE_CTX_new();
+    KM_CLEANUP(store_freep) X509_STORE *trusted = X509_STORE_new();
+    KM_CLEANUP(store_ctx_freep) X509_STORE_CTX *ctx = X509_STORE_CTX_new();
     if (!trusted || !ctx || X509_STORE_load_file(trusted, ca) != 1 ||
         X509_STORE_set_flags(trusted, X509_V_FLAG_NO_CHECK_TIME | X509_V_FLAG_PARTIAL_CHAIN) != 1 ||
         X509_STORE_CTX_init(ctx, trusted, leaf, chain) != 1)
-        err = km_fail(error, KM_ERR_IDENTITY, "cannot load the CA certificate");
-    else if (X509_verify_cert(ctx) != 1)
-        err = km_fail(error, KM_ERR_IDENTITY, "%s",
-                      X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
-
-    X509_STORE_CTX_free(ctx);
-    X509_STORE_free(trusted);
-    return err;
+        return km_fail(error, KM_ERR_IDENTITY, "cannot load the CA certificate");
+    if (X509_verify_cert(ctx) != 1)
+        return km_fail(error, KM_ERR_IDENTITY, "%s",
+                       X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
+    return KM_OK;
 }
 
 enum km_err km_backup_check_signer(const struct km_backup *backup, const char *ca,
@@ -279,17 +276,14 @@ static bool put_head(struct writer *w, const Kmw__BackupHeader *header)
 {
     size_t header_len = kmw__backup_header__get_packed_size(header);
     size_t len = MAGIC_LEN + LENGTH_LEN + header_len;
-    uint8_t *head = malloc(len);
+    KM_CLEANUP(km_freep) uint8_t *head = malloc(len);
 
     if (!head)
         return false;
 
     memcpy(head, MAGIC, MAGIC_LEN);
     kmw__backup_header__pack(header, put_length(head + MAGIC_LEN, header_len));
-
-    bool is_ok = add_associated(w->cipher, km_bytes(head, len)) && put(w, head, len);
-    free(head);
-    return is_ok;
+    return add_associated(w->cipher, km_bytes(head, len)) && put(w, head, len);
 }
 
 static bool put_signature(struct writer *w, EVP_PKEY *signer)
@@ -414,34 +408,31 @@ unsigned km_backup_key_len(const struct km_backup *backup)
 
 static enum km_err decrypt_payload(struct km_backup *backup, const uint8_t *key)
 {
+    KM_CLEANUP(km_cipher_ctx_freep)
     EVP_CIPHER_CTX *cipher = km_backup_cipher_new(key, false /* encrypts */);
     uint8_t tag[TAG_LEN];
     char text[SIGNED_TEXT_SIZE];
-    enum km_err err = KM_OK;
 
     /* The signature was checked in an earlier pass, so these must be the same bytes. */
     if (!add_associated(cipher, backup->head) || !scan(backup, cipher, tag, text) ||
         strcmp(text + strlen(SIGNED_PREFIX), backup->fingerprint) != 0)
-        err =
-            KM_LOG_FAILURE(KM_ERR_CORRUPT,
-                           "%s has changed or become unreadable since it was opened", backup->path);
-    else if (!km_backup_cipher_finish(cipher, tag))
-        err = KM_LOG_FAILURE(KM_ERR_CRYPTO,
-                             "the shares do not open %s; each backup has its own shares",
-                             backup->path);
-
-    EVP_CIPHER_CTX_free(cipher);
-    return err;
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "%s has changed or become unreadable since it was opened",
+                              backup->path);
+    if (!km_backup_cipher_finish(cipher, tag))
+        return KM_LOG_FAILURE(KM_ERR_CRYPTO,
+                              "the shares do not open %s; each backup has its own shares",
+                              backup->path);
+    return KM_OK;
 }
 
 static bool decrypt_snapshot(uint8_t *data, size_t len, const uint8_t *key)
 {
+    KM_CLEANUP(km_cipher_ctx_freep)
     EVP_CIPHER_CTX *cipher = km_backup_cipher_new(key, false /* encrypts */);
-    bool is_ok = cipher && km_backup_cipher_run(cipher, data, len) &&
-                 km_backup_cipher_finish(cipher, data + len);
 
-    EVP_CIPHER_CTX_free(cipher);
-    return is_ok;
+    return cipher && km_backup_cipher_run(cipher, data, len) &&
+           km_backup_cipher_finish(cipher, data + len);
 }
 
 enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *key,

@@ -10,6 +10,7 @@
 #include "common/util/log.h"
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
+#include "common/util/try.h"
 
 #include <libgfshare.h>
 #include <openssl/cms.h>
@@ -179,11 +180,10 @@ static const char *trim_share(char *line)
 
 enum km_err km_shares_ask(unsigned quorum, unsigned len, struct km_secret *ret_key)
 {
-    struct km_secret shares = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret shares = KM_SECRET_EMPTY;
     uint8_t numbers[KM_SHARES_MAX] = {0};
     char line[2 * KM_SHARE_TEXT_SIZE];
     unsigned n = 0;
-    enum km_err err;
 
     if (km_secret_new(&shares, quorum * len) != KM_OK)
         return fail_memory();
@@ -204,12 +204,8 @@ enum km_err km_shares_ask(unsigned quorum, unsigned len, struct km_secret *ret_k
             numbers[n++] = (uint8_t)number;
     }
 
-    if (n < quorum)
-        err = KM_LOG_FAILURE(KM_ERR_DENIED, "too few shares: %u given, %u needed", n, quorum);
-    else
-        err = combine(numbers, shares.data, n, len, ret_key);
-
     km_wipe(line, sizeof(line));
-    km_secret_free(&shares);
-    return err;
+    if (n < quorum)
+        return KM_LOG_FAILURE(KM_ERR_DENIED, "too few shares: %u given, %u needed", n, quorum);
+    return combine(numbers, shares.data, n, len, ret_key);
 }

@@ -11,6 +11,7 @@
 #include "server/util/thread.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -255,6 +256,7 @@ static void free_audit(struct km_audit *audit)
     free(audit->uptime.hours);
     free(audit);
 }
+KM_DEFINE_CLEANUP(free_auditp, struct km_audit, free_audit)
 
 static void report_torn_tail(struct km_audit *audit, uint64_t torn_bytes)
 {
@@ -279,19 +281,13 @@ static enum km_err resume(struct km_audit *audit, const char *dir, struct km_err
 {
     struct km_audit_log_end end;
 
-    enum km_err err = km_audit_log_open(dir, false /* is_copy */, &audit->log, &end, error);
-    if (err)
-        return err;
+    KM_TRY(km_audit_log_open(dir, false /* is_copy */, &audit->log, &end, error));
 
     /* A server that was rebuilt under a new id keeps the log of the old one as a copy. */
     if (end.last.self.sequence != 0 && end.last.server != audit->server_id) {
-        err = km_audit_make_copy(audit, end.last.server, error);
-        km_audit_log_close(audit->log);
-        audit->log = NULL;
-        if (!err)
-            err = km_audit_log_open(dir, false /* is_copy */, &audit->log, &end, error);
-        if (err)
-            return err;
+        KM_TRY(km_audit_make_copy(audit, end.last.server, error));
+        km_audit_log_close(KM_TAKE(audit->log));
+        KM_TRY(km_audit_log_open(dir, false /* is_copy */, &audit->log, &end, error));
     }
 
     audit->head = end.last.self;
@@ -309,13 +305,9 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     if (strlen(dir) > KM_AUDIT_DIR_LEN_MAX)
         return km_fail(error, KM_ERR_IO, "the path of the audit directory is too long");
 
-    struct km_audit *audit = calloc(1, sizeof(*audit));
-    if (audit)
-        audit->refusals.budgets = km_rate_counters_new();
-    if (!audit || !audit->refusals.budgets) {
-        free(audit);
-        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
-    }
+    KM_CLEANUP(free_auditp) struct km_audit *audit = calloc(1, sizeof(*audit));
+    if (!audit)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     audit->server_id = server_id;
     km_audit_uptime_load(&audit->uptime, dir);
@@ -327,17 +319,17 @@ enum km_err km_audit_open(const char *dir, uint64_t server_id, enum km_audit_cla
     km_cond_init_monotonic(&audit->has_work);
     km_cond_init_monotonic(&audit->is_durable);
 
-    enum km_err err = resume(audit, dir, error);
-    if (!err)
-        km_audit_copies_open(audit);
-    if (!err && !km_thread_start(&audit->thread, NULL, "km-audit", writer_main, audit))
-        err = km_fail(error, KM_ERR_NOMEM, "cannot start the audit log writer thread");
+    audit->refusals.budgets = km_rate_counters_new();
+    if (!audit->refusals.budgets)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    if (err)
-        free_audit(audit);
-    else
-        *ret = audit;
-    return err;
+    KM_TRY(resume(audit, dir, error));
+    km_audit_copies_open(audit);
+    if (!km_thread_start(&audit->thread, NULL, "km-audit", writer_main, audit))
+        return km_fail(error, KM_ERR_NOMEM, "cannot start the audit log writer thread");
+
+    *ret = KM_TAKE(audit);
+    return KM_OK;
 }
 
 void km_audit_close(struct km_audit *audit)
@@ -426,34 +418,22 @@ static bool claim_space(struct km_audit *audit, const struct km_audit_event *eve
     return true;
 }
 
-enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
+/* Queues or counts `event`, and waits as it demands. Called with the lock held. */
+static enum km_err submit(struct km_audit *audit, const struct km_audit_event *event,
+                          const char *json, uint32_t len, bool is_stuck)
 {
-    enum km_err err = KM_OK;
-    char json[KM_AUDIT_BODY_MAX];
-    bool is_emergency = event->priority == KM_AUDIT_EMERGENCY;
-    bool is_stuck = !is_writable(audit, NULL);
-
-    if (is_stuck && !is_emergency)
-        return KM_ERR_IO;
-
-    /* Format the event before taking the lock, which all threads contend for. */
-    uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0, json);
-    pthread_mutex_lock(&audit->lock);
     if (is_suppressed(audit, event))
-        goto out;
+        return KM_OK;
 
     if (!claim_space(audit, event, len)) {
-        if (is_emergency)
+        if (event->priority == KM_AUDIT_EMERGENCY)
             km_audit_refusals_note(&audit->refusals, event, false /* may_record */);
-        err = KM_ERR_IO;
-        goto out;
+        return KM_ERR_IO;
     }
 
     bool was_empty = audit->queue.n == 0;
-    if (!put_record(audit, json, len)) {
-        err = KM_ERR_BUSY;
-        goto out;
-    }
+    if (!put_record(audit, json, len))
+        return KM_ERR_BUSY;
 
     km_audit_share_charge(audit, event, json, len);
 
@@ -465,15 +445,28 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
     if (was_empty || waits)
         pthread_cond_signal(&audit->has_work);
     if (!waits && !is_stuck)
-        goto out;
+        return KM_OK;
 
     audit->awaited = position;
     while (audit->durable < position && km_now_ms() < until && audit->write_errno == 0)
         wait_until(audit, &audit->is_durable, until);
-    if (audit->durable < position)
-        err = KM_ERR_IO;
+    return audit->durable < position ? KM_ERR_IO : KM_OK;
+}
 
-out:
+enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *event)
+{
+    char json[KM_AUDIT_BODY_MAX];
+    bool is_emergency = event->priority == KM_AUDIT_EMERGENCY;
+    bool is_stuck = !is_writable(audit, NULL);
+
+    if (is_stuck && !is_emergency)
+        return KM_ERR_IO;
+
+    /* Format the event before taking the lock, which all threads contend for. */
+    uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0, json);
+
+    pthread_mutex_lock(&audit->lock);
+    enum km_err err = submit(audit, event, json, len, is_stuck);
     pthread_mutex_unlock(&audit->lock);
     if (!err || !is_emergency)
         return err;

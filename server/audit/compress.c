@@ -8,6 +8,7 @@
 #include "common/audit/segment.h"
 
 #include "common/util/file.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -75,22 +76,18 @@ static enum km_err write_file(struct compressor *c, struct km_segment_reader *re
     struct km_audit_record record;
     enum km_err err = KM_OK;
 
-    c->fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    bool is_ok = c->fd >= 0;
+    KM_CLEANUP(km_closep) int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+    bool is_ok = fd >= 0;
 
+    c->fd = fd;
     while (is_ok && !(err = km_segment_next(reader, true /* is_closed */, &record, error)))
         is_ok = put_line(c, &record);
+    if (is_ok && err != KM_ERR_NOT_FOUND)
+        return err;
 
-    if (is_ok && err == KM_ERR_NOT_FOUND) {
-        err = KM_OK;
-        is_ok = flush_line(c, ZSTD_e_end) && futimens(c->fd, times) == 0 && fsync(c->fd) == 0;
-    }
-    if (!is_ok)
-        err = km_fail(error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
-
-    if (c->fd >= 0)
-        close(c->fd);
-    return err;
+    if (!is_ok || !flush_line(c, ZSTD_e_end) || futimens(fd, times) != 0 || fsync(fd) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
+    return KM_OK;
 }
 
 enum km_err km_segment_compress(const char *dir, uint64_t first, struct km_error *error)
@@ -98,7 +95,7 @@ enum km_err km_segment_compress(const char *dir, uint64_t first, struct km_error
     char plain[PATH_MAX];
     char compressed[PATH_MAX];
     char temporary[PATH_MAX];
-    struct km_segment_reader *reader = NULL;
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = NULL;
     struct stat st;
 
     km_segment_path(dir, first, KM_SEGMENT_PLAIN, plain);
@@ -107,11 +104,9 @@ enum km_err km_segment_compress(const char *dir, uint64_t first, struct km_error
     if (stat(plain, &st) != 0)
         return km_fail(error, KM_ERR_NOT_FOUND, "cannot read %s: %s", plain, strerror(errno));
 
-    struct compressor *c = calloc(1, sizeof(*c));
-    if (!c || !(c->zstd = ZSTD_createCCtx())) {
-        free(c);
+    KM_CLEANUP(km_freep) struct compressor *c = calloc(1, sizeof(*c));
+    if (!c || !(c->zstd = ZSTD_createCCtx()))
         return km_fail(error, KM_ERR_NOMEM, "cannot compress %s: out of memory", plain);
-    }
 
     ZSTD_CCtx_setParameter(c->zstd, ZSTD_c_checksumFlag, 1);
     enum km_err err = km_segment_open(dir, first, 0, &reader, error);
@@ -121,8 +116,6 @@ enum km_err km_segment_compress(const char *dir, uint64_t first, struct km_error
         err = km_file_rename(temporary, compressed, error);
 
     unlink(err ? temporary : plain);
-    km_segment_close(reader);
     ZSTD_freeCCtx(c->zstd);
-    free(c);
     return err;
 }

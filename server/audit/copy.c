@@ -52,12 +52,9 @@ static enum km_err add_copy(struct km_audit *audit, uint64_t server, struct km_e
                        KM_AUDIT_COPIES_MAX);
 
     struct km_audit_copy *copy = &audit->copies[audit->n_copies];
-    enum km_err err = km_directory_create(copies_path(audit, dir), error);
+    KM_TRY(km_directory_create(copies_path(audit, dir), error));
     km_audit_directory(audit, server, dir);
-    if (!err)
-        err = km_audit_log_open(dir, true /* is_copy */, &copy->log, &end, error);
-    if (err)
-        return err;
+    KM_TRY(km_audit_log_open(dir, true /* is_copy */, &copy->log, &end, error));
 
     if (end.torn_bytes > 0)
         km_log(KM_LOG_WARN, "audit: %s: moved %" PRIu64 " bytes of invalid records to a .torn file",
@@ -125,11 +122,8 @@ enum km_err km_audit_make_copy(struct km_audit *audit, uint64_t server, struct k
     char to[PATH_MAX];
     struct km_segment segment;
 
-    enum km_err err = km_directory_create(copies_path(audit, dir), error);
+    KM_TRY(km_directory_create(copies_path(audit, dir), error));
     km_audit_directory(audit, server, dir);
-    if (err)
-        return err;
-
     KM_TRY(km_directory_create(dir, error));
 
     /* The newest segment goes last, so that the next start continues an interrupted move. */

@@ -124,28 +124,26 @@ bool km_audit_write_damage(struct km_audit *audit)
 static void load_damage_record(struct km_audit *audit, uint64_t sequence)
 {
     static const char member[] = ",\"reason\":\"";
-    struct km_segment_reader *reader = NULL;
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = NULL;
     struct km_audit_record record;
     struct km_audit_link link;
 
-    if (km_segment_open(audit->log->dir, sequence, 0, &reader, NULL) == KM_OK &&
-        km_segment_next(reader, true /* is_closed */, &record, NULL) == KM_OK &&
-        km_audit_line_parse(record.line, record.len, &link, NULL) == KM_OK &&
-        link.self.sequence == sequence &&
-        km_audit_line_has_op(record.line, record.len, DAMAGE_OP)) {
-        const char *reason = strstr(record.line, member);
-        int len = 0;
+    if (km_segment_open(audit->log->dir, sequence, 0, &reader, NULL) != KM_OK ||
+        km_segment_next(reader, true /* is_closed */, &record, NULL) != KM_OK ||
+        km_audit_line_parse(record.line, record.len, &link, NULL) != KM_OK ||
+        link.self.sequence != sequence || !km_audit_line_has_op(record.line, record.len, DAMAGE_OP))
+        return;
 
-        reason = reason ? reason + strlen(member) : "";
-        while (reason[len] >= ' ' && reason[len] <= '~' && reason[len] != '"')
-            len++;
+    const char *reason = strstr(record.line, member);
+    int len = 0;
 
-        audit->damage.sequence = sequence;
-        audit->damage.utc_ms = link.time_ms;
-        km_error_set(&audit->damage.cause, "%.*s", len, reason);
-    }
+    reason = reason ? reason + strlen(member) : "";
+    while (reason[len] >= ' ' && reason[len] <= '~' && reason[len] != '"')
+        len++;
 
-    km_segment_close(reader);
+    audit->damage.sequence = sequence;
+    audit->damage.utc_ms = link.time_ms;
+    km_error_set(&audit->damage.cause, "%.*s", len, reason);
 }
 
 void km_audit_load_damage(struct km_audit *audit)
@@ -159,45 +157,49 @@ void km_audit_load_damage(struct km_audit *audit)
 
 /* --- the committed head --- */
 
+/* Verifies that the log holds the record `chain`, and advances `chain` to the record `last`. */
+static enum km_err follow_chain(const struct km_audit *audit, struct km_audit_chain *chain,
+                                uint64_t last, struct km_error *error)
+{
+    KM_CLEANUP(km_audit_reader_closep) struct km_audit_reader *reader = NULL;
+    struct km_audit_record record;
+    struct km_audit_link link;
+
+    KM_TRY(km_audit_reader_open(audit->log->dir, chain->sequence, &reader, error));
+    KM_TRY(km_audit_reader_next(reader, &record, error));
+    KM_TRY(km_audit_line_parse(record.line, record.len, &link, error));
+    if (!km_audit_chain_equal(&link.self, chain))
+        return km_fail(error, KM_ERR_CORRUPT,
+                       "it is not the one that was committed, so the log was rewritten");
+
+    while (chain->sequence < last) {
+        KM_TRY(km_audit_reader_next(reader, &record, error));
+        KM_TRY(km_audit_line_check(record.line, record.len, chain, error));
+
+        /* The record is genuine if the server stopped just after a drop, so only warn of it. */
+        if (!audit->is_compared && km_audit_line_has_op(record.line, record.len, "audit.drop"))
+            km_log(KM_LOG_WARN,
+                   "audit: record %" PRIu64 " says that older records were dropped, but it was "
+                   "never committed and may be forged; run `keymoot audit verify` on an export",
+                   chain->sequence);
+    }
+
+    return KM_OK;
+}
+
 /* Verifies that the log holds the record `committed`, and that it leads to `head`. Errors:
  * KM_ERR_CORRUPT, KM_ERR_IO, KM_ERR_NOMEM. */
 static enum km_err follow(const struct km_audit *audit, const struct km_audit_chain *committed,
                           const struct km_audit_chain *head, struct km_error *error)
 {
     struct km_audit_chain chain = *committed;
-    struct km_audit_reader *reader = NULL;
-    struct km_audit_record record;
-    struct km_audit_link link;
 
     if (head->sequence < committed->sequence)
         return km_fail(error, KM_ERR_CORRUPT,
                        "it ends with record %" PRIu64 ", but record %" PRIu64 " was committed",
                        head->sequence, committed->sequence);
 
-    enum km_err err = km_audit_reader_open(audit->log->dir, committed->sequence, &reader, error);
-    if (!err)
-        err = km_audit_reader_next(reader, &record, error);
-    if (!err)
-        err = km_audit_line_parse(record.line, record.len, &link, error);
-    if (!err && !km_audit_chain_equal(&link.self, committed))
-        err = km_fail(error, KM_ERR_CORRUPT,
-                      "it is not the one that was committed, so the log was rewritten");
-
-    while (!err && chain.sequence < head->sequence) {
-        err = km_audit_reader_next(reader, &record, error);
-        if (!err)
-            err = km_audit_line_check(record.line, record.len, &chain, error);
-
-        /* It is genuine if the server stopped just after a drop, so it does not count as damage. */
-        if (!err && !audit->is_compared &&
-            km_audit_line_has_op(record.line, record.len, "audit.drop"))
-            km_log(KM_LOG_WARN,
-                   "audit: record %" PRIu64 " says that older records were dropped, but it was "
-                   "never committed and may be forged; run `keymoot audit verify` on an export",
-                   chain.sequence);
-    }
-
-    km_audit_reader_close(reader);
+    enum km_err err = follow_chain(audit, &chain, head->sequence, error);
     if (err)
         km_error_set(error, "at record %" PRIu64 ": %s", chain.sequence, error->reason);
     return err == KM_ERR_NOT_FOUND ? KM_ERR_CORRUPT : err;

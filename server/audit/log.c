@@ -10,6 +10,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -98,7 +99,7 @@ static bool save_content(int from, off_t offset, const char *path)
 {
     char block[16384];
     ssize_t n = -1;
-    int to = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
+    KM_CLEANUP(km_closep) int to = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
 
     if (to < 0)
         return false;
@@ -107,9 +108,7 @@ static bool save_content(int from, off_t offset, const char *path)
            km_file_write_all(to, block, (size_t)n))
         offset += n;
 
-    bool is_ok = n == 0 && fsync(to) == 0 && km_file_sync_parent(path, NULL) == KM_OK;
-    close(to);
-    return is_ok;
+    return n == 0 && fsync(to) == 0 && km_file_sync_parent(path, NULL) == KM_OK;
 }
 
 /* --- opening --- */
@@ -127,7 +126,7 @@ static enum km_err scan_last_segment(const struct km_audit_log *log, struct scan
                                      struct km_error *error)
 {
     uint64_t first = last_segment(log)->first;
-    struct km_segment_reader *reader = NULL;
+    KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = NULL;
     struct km_audit_record record;
 
     enum km_err err = km_segment_open(log->dir, first, 0, &reader, error);
@@ -146,7 +145,6 @@ static enum km_err scan_last_segment(const struct km_audit_log *log, struct scan
         ret->valid_bytes += record.len;
     }
 
-    km_segment_close(reader);
     return err == KM_ERR_NOT_FOUND ? KM_OK : err;
 }
 
@@ -209,11 +207,13 @@ static enum km_err find_end(struct km_audit_log *log, bool is_copy, struct km_au
     return KM_OK;
 }
 
+KM_DEFINE_CLEANUP(log_closep, struct km_audit_log, km_audit_log_close)
+
 enum km_err km_audit_log_open(const char *dir, bool is_copy, struct km_audit_log **ret,
                               struct km_audit_log_end *ret_end, struct km_error *error)
 {
-    struct km_audit_log *log = calloc(1, sizeof(*log));
-    uint64_t *firsts = NULL;
+    KM_CLEANUP(log_closep) struct km_audit_log *log = calloc(1, sizeof(*log));
+    KM_CLEANUP(km_freep) uint64_t *firsts = NULL;
     size_t n = 0;
 
     if (!log)
@@ -227,21 +227,15 @@ enum km_err km_audit_log_open(const char *dir, bool is_copy, struct km_audit_log
     pthread_mutex_init(&log->lock, NULL);
     *ret_end = (struct km_audit_log_end){0};
 
-    enum km_err err = km_directory_create(dir, error);
-    if (!err)
-        err = km_segment_list(dir, &firsts, &n, error);
-    for (size_t i = 0; !err && i < n; i++)
+    KM_TRY(km_directory_create(dir, error));
+    KM_TRY(km_segment_list(dir, &firsts, &n, error));
+    for (size_t i = 0; i < n; i++)
         if (!add_segment(log, firsts[i]))
-            err = km_fail(error, KM_ERR_NOMEM, "cannot open %s: out of memory", dir);
-    if (!err)
-        err = find_end(log, is_copy, ret_end, error);
+            return km_fail(error, KM_ERR_NOMEM, "cannot open %s: out of memory", dir);
+    KM_TRY(find_end(log, is_copy, ret_end, error));
 
-    free(firsts);
-    if (err)
-        km_audit_log_close(log);
-    else
-        *ret = log;
-    return err;
+    *ret = KM_TAKE(log);
+    return KM_OK;
 }
 
 void km_audit_log_close(struct km_audit_log *log)
@@ -297,8 +291,7 @@ static bool begin_segment(struct km_audit_log *log, uint64_t first)
     return true;
 }
 
-/* Removes what a failed write left. An empty segment goes too: its name may not fit the next try.
- */
+/* Removes what a failed write left, and an empty segment, whose name may not fit the next try. */
 static void undo_write(struct km_audit_log *log, uint64_t previous_bytes)
 {
     char path[PATH_MAX];

@@ -72,8 +72,7 @@ bool km_audit_log_check_open(struct km_audit_log *log, struct km_error *error);
  * reported once. */
 bool km_audit_log_check_closed(struct km_audit_log *log, struct km_error *error);
 
-/* Copies the segment at `index`, counted from the oldest, to `ret`. Returns false if there is none.
- */
+/* Copies the segment at `index`, counted from the oldest. Returns false if there is none. */
 bool km_audit_log_segment(struct km_audit_log *log, size_t index, struct km_segment *ret);
 
 /* Closes a segment of an earlier day, and compresses the oldest closed segment that is not

@@ -67,8 +67,7 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
         describe_key(&event->objects[0], ret);
 }
 
-/* Each group has its own limit, so that a caller cannot displace the kinds that officers look for.
- */
+/* Each group has its own limit, so that a caller cannot displace what officers look for. */
 enum group { DENIAL_OF_KEY, USE_OF_TOKEN_KEY, GATEWAY_CLIENT, OTHER };
 
 static enum group group_of(const struct km_audit_refusal *refusal)

@@ -222,22 +222,6 @@ static enum km_err write_system_record(struct km_audit *audit, const char *opera
     return km_audit_write(audit, &event);
 }
 
-/* Stores the `prev` of a segment's first record in `ret`, unless that record is damaged. */
-static void read_previous_hash(const char *dir, uint64_t first,
-                               char ret[KM_HEX_SIZE(KM_AUDIT_HASH_LEN)])
-{
-    struct km_segment_reader *reader = NULL;
-    struct km_audit_record record;
-    struct km_audit_link link;
-
-    if (km_segment_open(dir, first, 0, &reader, NULL) == KM_OK &&
-        km_segment_next(reader, true /* is_closed */, &record, NULL) == KM_OK &&
-        km_audit_line_parse(record.line, record.len, &link, NULL) == KM_OK)
-        km_hex_encode(link.previous.hash, KM_AUDIT_HASH_LEN, ret, KM_HEX_SIZE(KM_AUDIT_HASH_LEN));
-
-    km_segment_close(reader);
-}
-
 /* The record of the gap is durable before the files go. The committed record always stays, so that
  * the next start can compare the log with it. */
 static void drop_own_excess(struct km_audit *audit, const struct allowance *allowance)
@@ -246,6 +230,7 @@ static void drop_own_excess(struct km_audit *audit, const struct allowance *allo
     const char *cause = NULL;
     struct km_segment oldest;
     struct km_segment kept;
+    struct km_audit_link link;
 
     size_t n = count_excess(audit->log, allowance, audit->committed, &cause);
     if (n == 0 || !km_audit_log_segment(audit->log, 0, &oldest) ||
@@ -258,7 +243,8 @@ static void drop_own_excess(struct km_audit *audit, const struct allowance *allo
         {.name = "last_hash", .text = hash},
         {.name = "cause", .text = cause},
     };
-    read_previous_hash(audit->log->dir, kept.first, hash);
+    if (km_segment_first_link(audit->log->dir, kept.first, &link))
+        km_hex_encode(link.previous.hash, KM_AUDIT_HASH_LEN, hash, sizeof(hash));
     if (write_system_record(audit, "audit.drop", args, 4, true /* frees_space */) != KM_OK)
         return;
 
@@ -445,17 +431,10 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
 
 /* --- monitoring --- */
 
-static void describe_damage(const struct km_audit_damage *damage, struct km_error *ret)
-{
-    char time[KM_UTC_TEXT_MAX];
-
-    km_error_set(ret, "the audit log was found damaged at %s: %s; run `keymoot audit verify`",
-                 km_utc_format_readable(damage->utc_ms, time), damage->cause.reason);
-}
-
 void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)
 {
     size_t n_copies;
+    char time[KM_UTC_TEXT_MAX];
 
     pthread_mutex_lock(&audit->lock);
     struct km_audit_limits limits = audit->limits;
@@ -481,5 +460,7 @@ void km_audit_status(struct km_audit *audit, struct km_audit_status *ret)
     if (km_audit_share_warn(audit, &ret->warnings[ret->n_warnings]))
         ret->n_warnings++;
     if (damage.utc_ms != 0 && km_utc_ms() < damage.utc_ms + DAMAGE_WARNING_MS)
-        describe_damage(&damage, &ret->warnings[ret->n_warnings++]);
+        km_error_set(&ret->warnings[ret->n_warnings++],
+                     "the audit log was found damaged at %s: %s; run `keymoot audit verify`",
+                     km_utc_format_readable(damage.utc_ms, time), damage.cause.reason);
 }
