@@ -50,8 +50,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/audit/export.c \
 	cli/audit/file.c \
 	cli/audit/file.h \
-	cli/audit/keys.c \
-	cli/audit/keys.h \
 	cli/audit/report.c \
 	cli/audit/search.c \
 	cli/audit/selection.c \
@@ -212,12 +210,10 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/secret_history.c \
 	cli/keys/secret_list.c \
 	cli/keys/secret_put.c \
+	cli/keys/softhsm.h \
 	cli/keys/softhsm_file.c \
-	cli/keys/softhsm_file.h \
 	cli/keys/softhsm_object.c \
-	cli/keys/softhsm_object.h \
 	cli/keys/softhsm_token.c \
-	cli/keys/softhsm_token.h \
 	cli/keys/token_create.c \
 	cli/keys/token_delete.c \
 	cli/keys/token_list.c \

@@ -82,7 +82,6 @@ common_libkmtools_la_SOURCES = \
 	common/policy/policy.h \
 	common/policy/policy_private.h \
 	common/policy/rule_index.c \
-	common/policy/rule_index.h \
 	common/policy/selector.c \
 	common/policy/selector.h \
 	common/policy/syntax.c \

@@ -5,8 +5,6 @@
  */
 #include "cli/audit/summary.h"
 
-#include "cli/audit/keys.h"
-
 #include "common/audit/fields.h"
 #include "common/audit/page.h"
 #include "common/util/hash_table.h"
@@ -20,6 +18,14 @@
 
 #define KEY_ROWS_MAX 20000
 #define ROWS_MAX (2 * KEY_ROWS_MAX)
+#define ID_LEN 16
+#define ID_SIZE KM_HEX_SIZE(ID_LEN)
+#define ENTRIES_MAX 200000
+#define LOOKUPS_MAX 1000
+#define LOOKUP_TIMEOUT_MS 5000
+
+/* If one of these succeeds, its objects belong to one key. */
+#define OF_ONE_KEY "key.rotate,key.replace,key.promote,key.destroy,secret.update"
 
 static const struct cli_column columns[] = {
     {"IDENTITY", "identity"},   {"ADDRESS", "address"},
@@ -38,7 +44,7 @@ struct row_key {
     char serial[KM_SERIAL_MAX];
     char token[KM_AUDIT_FIELD_MAX];
     char label[KM_AUDIT_FIELD_MAX];
-    char id[KM_HEX_SIZE(16)];
+    char id[ID_SIZE];
     char operation[32];
 };
 
@@ -54,11 +60,20 @@ struct row {
     UT_hash_handle hh;
 };
 
+/* Which objects are one key, as a disjoint-set forest of their ids. Clients choose labels, so an
+ * equal label never joins two objects. It only prompts a lookup, because their rotation may not be
+ * among the records. */
+struct known_keys {
+    json_t *parents; /* for an object's id, the id of an earlier object of its key */
+    json_t *owners;  /* for a token and a fingerprint, series or label, the first object's id */
+    unsigned n_lookups;
+};
+
 struct summary {
     const Kmw__AuditFilter *keys; /* the keys that were asked about */
     bool is_about_others;         /* the rows are for everything except these keys */
     struct audit_selection selection;
-    struct audit_keys *known;
+    struct known_keys *known;
     struct row *rows;
     uint64_t n_records;
     bool has_overflowed;
@@ -76,6 +91,131 @@ bool audit_values_add(char **values, size_t *n, const char *value)
     values[*n] = strdup(value);
     cli_check_allocation(values[(*n)++] != NULL);
     return true;
+}
+
+/* --- the objects of one key: both halves of a pair, copies and versions --- */
+
+/* Replaces the object id `id` with the one that stands for its key, as far as that is known. */
+static void resolve_key(const struct known_keys *keys, char *id)
+{
+    for (const json_t *parent; (parent = json_object_get(keys->parents, id));)
+        strcpy(id, json_string_value(parent));
+}
+
+static void join(struct known_keys *keys, const char *earlier, const char *later)
+{
+    char parent[ID_SIZE];
+    char child[ID_SIZE];
+
+    resolve_key(keys, strcpy(parent, earlier));
+    resolve_key(keys, strcpy(child, later));
+    if (strcmp(parent, child) != 0)
+        json_object_set_new(keys->parents, child, json_string(parent));
+}
+
+/* Returns the first object that had this `value` of a `kind`. That is `id` itself if it is new. */
+static const char *claim(struct known_keys *keys, const char *token, const char *kind,
+                         const char *value, const char *id)
+{
+    char name[2 * KM_AUDIT_FIELD_MAX];
+
+    snprintf(name, sizeof(name), "%s %s %s", token, kind, value);
+    const char *owner = json_string_value(json_object_get(keys->owners, name));
+    if (owner)
+        return owner;
+
+    if (value[0] != '\0')
+        json_object_set_new_nocheck(keys->owners, name, json_string(id));
+    return id;
+}
+
+static void look_up_series(struct known_keys *keys, const char *token, const char *id)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    Kmw__Key key = KMW__KEY__INIT;
+    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct km_error error = {0};
+    uint8_t token_bytes[ID_LEN];
+    uint8_t id_bytes[ID_LEN];
+    char series[ID_SIZE];
+
+    if (keys->n_lookups == LOOKUPS_MAX || claim(keys, token, "lookup", id, id) != id ||
+        !km_hex_decode(token, token_bytes, ID_LEN) || !km_hex_decode(id, id_bytes, ID_LEN))
+        return;
+
+    key.id = km_bytes(id_bytes, ID_LEN);
+    body.key = &key;
+    request.token = km_bytes(token_bytes, ID_LEN);
+    request.timeout_ms = LOOKUP_TIMEOUT_MS;
+    keys->n_lookups++;
+
+    /* Repeated timeouts would take long, and repeated denials could raise an alert. */
+    enum km_err err =
+        km_client_try_call(cluster_connect(), &request, true /* retryable */, &reply, &error);
+    if (err || reply->is_policy_denial)
+        keys->n_lookups = LOOKUPS_MAX;
+    if (err || reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
+        reply->key_show->key->series.len != ID_LEN)
+        return;
+
+    km_hex_encode(reply->key_show->key->series.data, ID_LEN, series, sizeof(series));
+    join(keys, claim(keys, token, "series", series, id), id);
+}
+
+static void learn_object(struct known_keys *keys, const char *token, const json_t *object, char *id)
+{
+    char text[KM_AUDIT_FIELD_MAX];
+
+    km_audit_field_text(object, "fingerprint", text, sizeof(text));
+    const char *same = claim(keys, token, "fingerprint", text, id);
+    join(keys, same, id);
+
+    km_audit_field_text(object, "label", text, sizeof(text));
+    const char *namesake = claim(keys, token, "label", text, id);
+    if (strcmp(namesake, id) != 0 && strcmp(namesake, same) != 0) {
+        look_up_series(keys, token, namesake);
+        look_up_series(keys, token, id);
+    }
+}
+
+/* Learns from the objects of `record`, and gives versions and copies their key's label. It may
+ * ask the cluster. Objects that it cannot relate remain separate keys. */
+static void learn_keys(struct known_keys *keys, json_t *record)
+{
+    const json_t *objects = json_object_get(record, "objects");
+    const json_t *first = json_array_get(objects, 0);
+    bool is_one_key =
+        audit_has_operation(record, OF_ONE_KEY) && km_audit_field_number(record, "rv") == 0;
+    bool is_mixed = false;
+    char token[ID_SIZE] = "";
+    char first_id[ID_SIZE];
+
+    if (json_object_size(keys->parents) + json_object_size(keys->owners) >= ENTRIES_MAX)
+        return;
+
+    km_audit_field_text(record, "token", token, sizeof(token));
+    km_audit_field_text(first, "id", first_id, sizeof(first_id));
+
+    for (size_t i = 0; i < json_array_size(objects); i++) {
+        json_t *object = json_array_get(objects, i);
+        char role[KM_AUDIT_FIELD_MAX];
+        char id[ID_SIZE] = "";
+
+        km_audit_field_text(object, "id", id, sizeof(id));
+        km_audit_field_text(object, "role", role, sizeof(role));
+
+        /* Copies follow the named keys, and the record does not say of which one they are. */
+        const json_t *fingerprint = json_object_get(object, "fingerprint");
+        is_mixed |= fingerprint && !json_equal(fingerprint, json_object_get(first, "fingerprint"));
+
+        bool is_implied = strcmp(role, "version") == 0 || (strcmp(role, "copy") == 0 && !is_mixed);
+        if (is_implied || is_one_key)
+            join(keys, first_id, id);
+        learn_object(keys, token, object, id);
+        if (is_implied)
+            json_object_set(object, "label", json_object_get(first, "label"));
+    }
 }
 
 /* --- counting --- */
@@ -98,7 +238,7 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
         km_audit_field_text(record, "serial", key.serial, sizeof(key.serial));
 
     km_audit_field_text(object, "id", key.id, sizeof(key.id));
-    audit_keys_resolve(summary->known, key.id);
+    resolve_key(summary->known, key.id);
 
     HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
 
@@ -161,7 +301,7 @@ static void count_record(struct summary *summary, const struct audit_record *rec
     json_auto_t *members = km_audit_fields_parse(record->line, record->len);
     const json_t *objects = json_object_get(members, "objects");
 
-    audit_keys_learn(summary->known, members);
+    learn_keys(summary->known, members);
     summary->n_records++;
     for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
         count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
@@ -244,7 +384,7 @@ static struct cli_table *take_table(struct summary *summary)
 
     /* A later record may have shown that two rows are about one key. */
     for (struct row *row = summary->rows; row; row = row->hh.next)
-        audit_keys_resolve(summary->known, row->key.id);
+        resolve_key(summary->known, row->key.id);
     HASH_SORT(summary->rows, compare_rows);
 
     /* HASH_CLEAR frees only the index. The rows stay linked in their sorted order. */
@@ -268,7 +408,7 @@ static struct cli_table *take_table(struct summary *summary)
 void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
                      const struct audit_selection *selection, bool shows_others)
 {
-    struct audit_keys known = {.parents = json_object(), .owners = json_object()};
+    struct known_keys known = {.parents = json_object(), .owners = json_object()};
     struct summary matches = {.keys = filter, .selection = *selection, .known = &known};
     struct summary others = {.keys = filter, .is_about_others = true, .known = &known};
 

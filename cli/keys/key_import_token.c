@@ -11,7 +11,7 @@
 #include "cli/client/key.h"
 #include "cli/keys/key_proof.h"
 #include "cli/keys/key_transfer.h"
-#include "cli/keys/softhsm_token.h"
+#include "cli/keys/softhsm.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 

@@ -5,7 +5,7 @@
  * of a private object are encrypted with AES-CBC, each after its own IV. Nothing is authenticated.
  * No state; any thread.
  */
-#include "cli/keys/softhsm_file.h"
+#include "cli/keys/softhsm.h"
 
 #include "common/util/bytes.h"
 #include "common/util/openssl_cleanup.h"

@@ -4,7 +4,7 @@
  * if that permits nothing new, so an object with an unknown or a missing one is refused. No state;
  * any thread.
  */
-#include "cli/keys/softhsm_object.h"
+#include "cli/keys/softhsm.h"
 
 #include "common/crypto/curve_template.h"
 #include "common/util/openssl_cleanup.h"

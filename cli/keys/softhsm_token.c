@@ -3,7 +3,7 @@
  * Reads the files of a SoftHSMv2 token: token.object, and one NAME.object for each of its
  * objects. Main thread.
  */
-#include "cli/keys/softhsm_token.h"
+#include "cli/keys/softhsm.h"
 
 #include "cli/core/pin.h"
 #include "common/util/file.h"

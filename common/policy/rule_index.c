@@ -4,7 +4,7 @@
  * before the first star, or else the whole identity with its NUL. A lookup searches for the whole
  * identity, and for each of its prefixes that has the length of some key. Any thread.
  */
-#include "common/policy/rule_index.h"
+#include "common/policy/policy_private.h"
 
 #include "common/policy/selector.h"
 

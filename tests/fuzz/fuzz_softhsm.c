@@ -5,7 +5,7 @@
  */
 #include "tests/fuzz/fuzz.h"
 
-#include "cli/keys/softhsm_object.h"
+#include "cli/keys/softhsm.h"
 
 #include <stdlib.h>
 #include <string.h>
