@@ -221,7 +221,7 @@ uint64_t audit_log_committed(const struct audit_cluster *cluster, uint64_t log)
     return committed;
 }
 
-/* While the owner answers, a copy cannot add records to its log. */
+/* Prefers the owner's head, so that a copy cannot add records to its log. */
 uint64_t audit_log_end(const struct audit_cluster *cluster, uint64_t log)
 {
     const struct audit_source *owner = audit_log_owner(cluster, log);
@@ -305,7 +305,7 @@ enum cli_exit audit_cluster_open(struct audit_cluster *cluster)
 {
     struct km_client_conf conf;
 
-    /* An ordinary client learns which servers have been removed and must not be trusted. */
+    /* Connect once in the usual way, to learn which servers were removed and are not trusted. */
     km_client_disconnect(cluster_connect());
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));

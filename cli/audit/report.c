@@ -7,15 +7,15 @@
 
 #include "cli/audit/signature.h"
 #include "cli/audit/text.h"
-
 #include "cli/core/process.h"
+
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/wire/tls.h"
 #include "common/util/try.h"
+#include "common/wire/tls.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -63,7 +63,7 @@ static const struct section {
     {"Restores", RESTORES, {"audit", "search", "--operation=cluster.restore"}},
     {"Drills", DRILLS, {NULL}},
     {"Verification of the audit log", VERIFICATION, {"audit", "verify"}},
-    /* A list does not say that the policy has hidden something, but the audit log does. */
+    /* Search the audit log for what the policy has hidden, because a list does not show that. */
     {"Hidden from the signer",
      DENIALS,
      {"audit", "search", "--denied", "--operation=list,inspect"}},
@@ -156,7 +156,7 @@ static int run_command(const struct report *report, const struct section *sectio
     } else if (section->kind != STATE) {
         add_option(arguments, "--since", report->since);
 
-        /* A restore after the period also loses its records. */
+        /* Search for later restores too, because they also lose records of the period. */
         if (section->kind != RESTORES)
             add_option(arguments, "--until", report->until);
     }

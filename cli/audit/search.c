@@ -55,7 +55,7 @@ static void collect_traits(struct audit_cluster *cluster, Kmw__AuditFilter *quer
             add_trait(traits, TRAIT_FINGERPRINT, object, "fingerprint");
             add_trait(traits, TRAIT_ID, object, "id");
 
-            /* A refused request can name the key together with any token. */
+            /* Ignore the token of a refused request, which can name the key with any token. */
             if (km_audit_field_number(members, "rv") == 0 || json_object_get(object, "fingerprint"))
                 add_trait(traits, TRAIT_TOKEN, members, "token");
         }

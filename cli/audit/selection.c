@@ -109,7 +109,7 @@ bool audit_has_operation(const json_t *record, const char *list)
     return covers(list, km_audit_field_text(record, "op", operation, sizeof(operation)));
 }
 
-/* A client must not hide a signature, for example, by making it with a raw decryption. */
+/* Matches the actions too, so that a client cannot hide a signature as a raw decryption. */
 static bool has_action(const json_t *record, const char *list)
 {
     char actions[KM_AUDIT_FIELD_MAX];

@@ -93,7 +93,7 @@ static void try_all_sources(struct audit_stream *stream)
     struct audit_cluster *cluster = stream->cluster;
     struct audit_source *owner = audit_log_owner(cluster, stream->log);
 
-    /* Before a damage record, the owner's files may have been rewritten. */
+    /* Ask the owner last for what precedes a damage record: its files may have been rewritten. */
     bool is_suspect = owner && stream->next < owner->reply->audit_heads->damage_record;
 
     if (!is_suspect)

@@ -150,7 +150,7 @@ static void look_up_series(struct known_keys *keys, const char *token, const cha
     request.timeout_ms = LOOKUP_TIMEOUT_MS;
     keys->n_lookups++;
 
-    /* Repeated timeouts would take long, and repeated denials could raise an alert. */
+    /* Stop all lookups after a timeout or denial: more would take long, or could raise an alert. */
     enum km_err err =
         km_client_try_call(cluster_connect(), &request, true /* retryable */, &reply, &error);
     if (err || reply->is_policy_denial)
@@ -261,7 +261,7 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     return row;
 }
 
-/* A change is proposed and then has an outcome, unless the server made it by itself or died. */
+/* Counts a change's proposal apart from its outcome, because it may have only one of them. */
 static void count_object(struct summary *summary, const json_t *record, const json_t *object,
                          uint64_t time_ms)
 {

@@ -51,7 +51,7 @@ static void print_new(struct audit_cluster *cluster, struct audit_cursor *cursor
     KM_CLEANUP(audit_merge_fini)
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
 
-    /* A log without new records would repeat its warning each second. */
+    /* Silence a log without new records, which would repeat its warning each second. */
     for (size_t i = 0; i < merge.n; i++) {
         audit_cursor_resume(cursor, &merge.streams[i]);
         merge.streams[i].is_quiet = merge.streams[i].next > merge.streams[i].end;

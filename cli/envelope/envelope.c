@@ -3,11 +3,11 @@
  * keymoot encrypt and keymoot decrypt. The data is processed here, with a data key for each file;
  * only that key goes to the cluster. Main thread.
  */
+#include "cli/client/context.h"
+#include "cli/core/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
 
-#include "cli/client/context.h"
-#include "cli/core/pin.h"
 #include "common/util/try.h"
 
 struct arguments {

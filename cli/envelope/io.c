@@ -234,7 +234,7 @@ static enum km_err write_output(void *arg, const uint8_t *data, size_t len, stru
                    io->has_draft ? io->draft.path : "to standard output", strerror(errno));
 }
 
-/* Anyone who may use the key can have written the plaintext, so it must not control a terminal. */
+/* Replaces control characters, because any user of the key may have written the plaintext. */
 static enum km_err write_terminal(void *arg, const uint8_t *data, size_t len,
                                   struct km_error *error)
 {

@@ -7,10 +7,10 @@
 #include "cli/envelope/key.h"
 
 #include "cli/client/login.h"
-#include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <stdlib.h>

@@ -5,10 +5,10 @@
  */
 #include "config.h"
 
+#include "cli/core/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/envelope/key.h"
 
-#include "cli/core/pin.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -219,7 +219,7 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
     if (code != CLI_OK)
         return code;
 
-    /* Also for a file that is up to date: an interrupted run may not have reached this point. */
+    /* Sync a file that is up to date too, because an interrupted run may not have synced it. */
     if (fdatasync(fd) != 0) {
         km_error_set(error, "cannot write its header: %s", strerror(errno));
         return CLI_FAILED;

@@ -4,12 +4,12 @@
  * and can put the version into service. Repeating an interrupted command is safe. Main thread.
  */
 #include "cli/client/certificate.h"
-#include "common/util/try.h"
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #define CLOCK_TOLERANCE_S 300 /* by which the CA's clock may be ahead */
 
@@ -76,7 +76,7 @@ static enum cli_exit find_version(struct job *job)
     return certificate_chain_order(job->chain, public_key, job->file);
 }
 
-/* The CA's answer from an earlier renewal must not undo a rotation. */
+/* Refuses the CA's answer to an earlier renewal where it would undo a rotation. */
 static enum cli_exit check_version(const struct job *job)
 {
     const Kmw__KeyInfo *version = job->version;
@@ -105,7 +105,7 @@ static enum cli_exit check_version(const struct job *job)
                                          remedy);
 }
 
-/* Many CAs answer a renewal without their own certificates. */
+/* Adds the known issuers, because many CAs answer a renewal without them. */
 static enum cli_exit add_issuers(struct job *job)
 {
     X509 *own = sk_X509_value(job->chain, 0);
@@ -129,7 +129,7 @@ static enum cli_exit add_issuers(struct job *job)
     return CLI_OK;
 }
 
-/* A file from the wrong year must not take the place of a certificate that works. */
+/* Checks the dates, so that a file from the wrong year cannot replace a working certificate. */
 static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
 {
     const struct km_validity validity = certificate_validity(certificate);

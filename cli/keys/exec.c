@@ -422,7 +422,7 @@ static char *expand(const struct job *job, const char *argument)
     return result;
 }
 
-/* Through an inherited descriptor, even another user could read the PIN file. */
+/* Closes an inherited PIN file, which the program could read even as another user. */
 static bool withhold_pin(void)
 {
     const char *source = login_pin_file(cli_options.pin_file);

@@ -51,7 +51,7 @@ static bool has_ended(pid_t program, int timeout_ms)
     return false;
 }
 
-/* Whoever reads the program's output waits for its end, so keep only `pipe_fd` open. */
+/* Keeps only `pipe_fd` open, because a reader of the program's output waits for its end. */
 static bool detach(int pipe_fd)
 {
     if (dup2(pipe_fd, STDIN_FILENO) < 0)
@@ -150,7 +150,7 @@ bool exec_files_use_directory(const char *parent)
         return KM_LOG_FAILURE(false, "%s is not in memory; give --dir a tmpfs, such as /dev/shm",
                               parent);
 
-    /* The cleaner keeps the environment, which may hold the PIN. */
+    /* The process that removes the directory inherits the environment, which may hold the PIN. */
     if (cli_disable_core_dumps() != CLI_OK)
         return false;
 
@@ -167,7 +167,7 @@ bool exec_files_use_directory(const char *parent)
         return KM_LOG_FAILURE(false, "cannot create %s: %s; check --dir", directory,
                               strerror(errno));
 
-    /* The exit of process 1 would kill the cleaner, so start none for it. */
+    /* The exit of process 1 would kill the companion, so start none for it. */
     if (getpid() == 1 || start_companion(remove_after))
         return true;
 

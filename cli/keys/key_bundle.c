@@ -194,7 +194,7 @@ static bool fail_decryption(struct key_bundle *bundle, const char *cipher)
     return key_bundle_fail(bundle, "it cannot be decrypted; check the passphrase");
 }
 
-/* A wrong passphrase sometimes yields valid padding. */
+/* Checks the plaintext's form first, because a wrong passphrase can yield valid padding. */
 static bool add_decrypted_key(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
     if (!is_der(data, len))
@@ -408,7 +408,7 @@ static bool decode_pem(struct key_bundle *bundle, const uint8_t *text, size_t te
         OPENSSL_clear_free(data, (size_t)len);
     }
 
-    /* OpenSSL passes over a block that does not begin at the start of a line. */
+    /* Count the blocks, because OpenSSL skips one that does not begin at the start of a line. */
     if (is_ok && n_blocks != count_occurrences(text, text_len, PEM_BEGIN))
         return key_bundle_fail(bundle, "it has a damaged or indented PEM block; correct that");
     return is_ok;

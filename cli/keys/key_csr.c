@@ -7,13 +7,13 @@
 #include "cli/client/signer.h"
 
 #include "cli/client/certificate.h"
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/pki/identity.h"
+#include "libclient/key_request.h"
 #include "common/crypto/issuer.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <ctype.h>
@@ -278,7 +278,7 @@ static bool involves_ca(const STACK_OF(X509) * list)
     return false;
 }
 
-/* The token or `out` may have the only copy of a certificate that this command cannot make. */
+/* Refuses to replace a certificate that this command cannot make: it may be the only copy. */
 static enum cli_exit check_replacement(const struct signer *signer, const X509 *cert,
                                        const char *out)
 {
@@ -326,7 +326,7 @@ static enum cli_exit write_certificate(const struct csr_options *opt, const stru
 
 /* --- the command --- */
 
-/* During a rotation, a request for the old key is most likely a mistake. */
+/* Warns of a request for the old key during a rotation, which is most likely a mistake. */
 static void warn_of_prepared_version(const Kmw__KeyShowReply *show, const Kmw__KeyInfo *key)
 {
     const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];

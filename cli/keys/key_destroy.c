@@ -4,13 +4,13 @@
  * period. The request names an object that was shown, and never a label. Main thread.
  */
 #include "cli/client/key.h"
-#include "common/util/try.h"
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <string.h>
@@ -108,7 +108,7 @@ static uint64_t send_request(struct login *login, const struct options *opt,
 
 /* --- destroying --- */
 
-/* The servers refuse these too, but the user should know before being asked. */
+/* Refuses what the servers would refuse too, so that the user is not asked in vain. */
 static enum cli_exit check_version(const struct options *opt, const struct target *target)
 {
     const Kmw__KeyShowReply *show = target->show;
@@ -131,7 +131,7 @@ static enum cli_exit check_version(const struct options *opt, const struct targe
     return CLI_OK;
 }
 
-/* A user who gives the id of an old version is unlikely to mean the current one too. */
+/* Refuses to destroy all versions if the user has named only an old one by its id. */
 static enum cli_exit check_whole_key(const struct options *opt, const struct target *target)
 {
     if (opt->version > 0 || target->listed->is_current ||
@@ -238,7 +238,7 @@ static void explain(const struct options *opt, const struct target *target)
                                                        : "");
     print_selected(opt, show);
 
-    /* Without a question, the warnings would read as the result, which may yet be a refusal. */
+    /* Omit the warnings if no question follows, because they would read as the result. */
     if (!cli_options.confirm.yes || cli_options.confirm.dry_run)
         print_consequences(opt, show);
 
@@ -281,8 +281,8 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 
 /* --- canceling --- */
 
-/* The servers do not refuse a label that is in use, because any application could then keep a key
- * from being saved. */
+/* Asks the user if another key has the label now. The servers do not refuse that, because any
+ * application could then keep a key from being saved. */
 static void confirm_label(struct login *login, const struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;

@@ -4,17 +4,17 @@
  * key that the token's SO has accepted, so these are two commands with different PINs. Main thread.
  */
 #include "cli/client/login.h"
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/core/pin.h"
 #include "cli/keys/key_file.h"
 #include "cli/keys/key_transfer.h"
+#include "libclient/key_request.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/random_id.h"
+#include "common/util/try.h"
 #include "server/store/store.h"
 
 #include <openssl/decoder.h>
@@ -69,7 +69,7 @@ static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pi
 
     KM_TRY(log_in_as_so(token, pin_file, &login));
 
-    /* Exports name the recipient by its label, so no client may move that to another one. */
+    /* Exports name the recipient by its label, so keep clients from moving it to another key. */
     key_template_of(key, recipient, &template);
     key_template_add_bool(&template, CKA_TRUSTED, true);
     key_template_add_bool(&template, CKA_MODIFIABLE, false);
@@ -147,7 +147,7 @@ static enum cli_exit request_wrap(struct login *login, const Kmw__KeyInfo *versi
     Kmw__Request request = km_request_of(&body.base);
     struct km_error error = {0};
 
-    /* The servers wrap a readable key under any public key, also one that a client has planted. */
+    /* Demand trust here: the servers wrap a readable key under any key, even a planted one. */
     if (!km_attr_bool(wrapping->object->attrs, wrapping->object->n_attrs, CKA_TRUSTED, false))
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "key '%s' is not trusted; add the recipient under a new label with "

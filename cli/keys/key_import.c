@@ -5,17 +5,17 @@
  * repeated after an interruption, it adds the objects that are missing. Main thread.
  */
 #include "cli/client/certificate.h"
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/keys/key_existing.h"
 #include "cli/keys/key_file.h"
 #include "cli/keys/key_import_token.h"
 #include "cli/keys/key_transfer.h"
+#include "libclient/key_request.h"
 
 #include "common/pkcs11/mech.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 #include "server/backend/builtin/crypto.h"
@@ -226,7 +226,7 @@ static const Kmw__Object *created_key(const struct import *import)
     return reply->n_objects > 0 ? reply->objects[reply->n_objects - 1] : NULL;
 }
 
-/* Only the servers can read the public part of a wrapped private key. */
+/* Takes the public part of a wrapped key from the reply, since only the servers can read it. */
 static void describe_unwrapped(struct import *import)
 {
     const Kmw__Object *key = created_key(import);
@@ -444,7 +444,7 @@ static void print_version(const struct import *import, const char *verb)
         puts("Run `keymoot key promote` to make it the current version.");
 }
 
-/* An old key may still be needed to decrypt, so its certificates are no reason to refuse it. */
+/* Only warns of unusable certificates, because an old key may still be needed to decrypt. */
 static void warn_of_chain(const struct import *import)
 {
     const STACK_OF(X509) *chain = import->bundle.certificates;
@@ -594,7 +594,7 @@ enum cli_exit cli_key_import(void)
     if (conflict)
         return KM_LOG_FAILURE(CLI_USAGE, "%s", conflict);
 
-    /* The servers refuse other roles too, but only after the key has been sent. */
+    /* Check the role here, because the servers refuse it only after the key has been sent. */
     import.login = login_connect();
     if (!login_is_client(import.login))
         return KM_LOG_FAILURE(CLI_DENIED,

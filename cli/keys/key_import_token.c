@@ -6,14 +6,14 @@
  */
 #include "cli/keys/key_import_token.h"
 
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/client/key.h"
 #include "cli/keys/key_proof.h"
 #include "cli/keys/key_transfer.h"
 #include "cli/keys/softhsm.h"
+#include "libclient/key_request.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -139,7 +139,7 @@ static bool has_twin(const struct migration *migration, const Kml__Metadata *dat
                          KM_COUNT(types)) > 1;
 }
 
-/* SoftHSMv2's files have no checksum, so only the other half of a pair can reveal a changed bit. */
+/* Compares the halves of a pair to find a changed bit: SoftHSMv2's files have no checksum. */
 static bool contradicts_public_key(const struct migration *migration, const Kml__Metadata *key)
 {
     bool has_other = false;
@@ -163,7 +163,7 @@ static bool contradicts_public_key(const struct migration *migration, const Kml_
     return has_other;
 }
 
-/* A dry run stores nothing, so the servers cannot see that two of its keys have the same name. */
+/* Refuses two keys with one name in a dry run, which stores nothing for the servers to check. */
 static enum cli_exit check_unique(const struct migration *migration, const Kml__Metadata *key,
                                   CK_ATTRIBUTE_TYPE type, struct km_error *error)
 {
@@ -191,7 +191,7 @@ static enum cli_exit check_unique(const struct migration *migration, const Kml__
     return CLI_OK;
 }
 
-/* A certificate or public key without its key is useless, and could be taken for another key's. */
+/* Refuses a certificate or public key whose key is left out: it could be taken for another's. */
 static enum cli_exit check_its_key(const struct migration *migration, const Kml__Metadata *object,
                                    struct km_error *error)
 {
@@ -358,9 +358,9 @@ static bool is_from_source(const struct migration *migration, const Kmw__Object 
     return count_matches(migration, stored->attrs, stored->n_attrs, types, KM_COUNT(types)) > 0;
 }
 
-/* A second object with its label or CKA_ID (`type`) would stop an object that the token has from
- * elsewhere. Commands find keys by name alone, so keys of all classes compete. Applications pair a
- * key with the certificate of its name, so those two must have the same public key. */
+/* Refuses `object` if the token has another one, from elsewhere, with its label or CKA_ID (`type`).
+ * Commands find keys by name alone, so keys of all classes compete. Applications pair a key with
+ * the certificate of its name, so those two must have the same public key. */
 static enum cli_exit check_name(const struct migration *migration, const Kml__Metadata *object,
                                 CK_ATTRIBUTE_TYPE type, struct km_error *error)
 {
@@ -442,7 +442,7 @@ static enum cli_exit check_readable(struct migration *migration,
     return CLI_OK;
 }
 
-/* An adopted key looks like a copy, but would be lost with the SoftHSMv2 token. */
+/* Refuses an adopted key, which looks like a copy but would be lost with the SoftHSMv2 token. */
 static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stored,
                                     struct km_error *error)
 {
@@ -459,7 +459,7 @@ static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stor
     return CLI_REFUSED;
 }
 
-/* `stored` has passed `compare`. That remains the proof if the key cannot be used. */
+/* Uses the copy `stored` once. If it cannot be used, `compare` remains the only proof. */
 static enum cli_exit prove(struct migration *migration, const struct softhsm_object *object,
                            const Kmw__Object *stored, struct outcome *outcome)
 {

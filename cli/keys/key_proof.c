@@ -5,11 +5,11 @@
  */
 #include "cli/keys/key_proof.h"
 
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/client/signer.h"
+#include "libclient/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/try.h"
 
 #include <openssl/evp.h>
 

@@ -7,8 +7,8 @@
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
 
-#include "common/crypto/cert.h"
 #include "common/backup/shares.h"
+#include "common/crypto/cert.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/try.h"

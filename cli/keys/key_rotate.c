@@ -223,7 +223,7 @@ static void print_revoked_version(const Kmw__KeyInfo *version)
         puts("The key cannot protect new data until the new version is current.");
 }
 
-/* Whoever has compromised a client may have added a version whose value they know. */
+/* Warns of imported versions, because an intruder may have added one with a known value. */
 static void warn_of_imported_versions(const Kmw__KeyShowReply *show)
 {
     for (size_t i = 0; i < show->n_versions; i++) {

@@ -7,8 +7,8 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
-#include "common/wire/timers.h"
 #include "common/util/try.h"
+#include "common/wire/timers.h"
 
 #include <assert.h>
 #include <string.h>

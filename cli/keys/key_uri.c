@@ -133,7 +133,7 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
     return CLI_OK;
 }
 
-/* A truncated PIN would lock the application out of its token. */
+/* Warns of a PIN that the provider would truncate, which locks the application out. */
 static void warn_of_long_pin(const char *path)
 {
     KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;

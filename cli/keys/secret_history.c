@@ -3,11 +3,11 @@
  * keymoot secret history and destroy, which both show the versions of a secret. Main thread.
  */
 #include "cli/client/key.h"
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/keys/secret_command.h"
+#include "libclient/key_request.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 static const struct cli_column columns[] = {
     {"VERSION", "version"},

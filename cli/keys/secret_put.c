@@ -8,8 +8,8 @@
 
 #include "common/util/array.h"
 #include "common/util/log.h"
-#include "server/backend/secret_source.h"
 #include "common/util/try.h"
+#include "server/backend/secret_source.h"
 
 #include <string.h>
 #include <unistd.h>

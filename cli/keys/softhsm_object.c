@@ -7,10 +7,10 @@
 #include "cli/keys/softhsm.h"
 
 #include "common/crypto/curve_template.h"
+#include "common/util/clock.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/x509.h"
-#include "common/util/clock.h"
 #include "server/backend/builtin/crypto.h"
 #include "server/object/pubkey.h"
 
@@ -67,7 +67,7 @@ static bool is_supported(const Kml__Metadata *metadata)
     }
 }
 
-/* The attributes are sorted by type, so a file that ends early lacks a key's restrictions. */
+/* Detects a file that ends early and so lacks a key's restrictions, which are stored last. */
 static bool is_complete(const struct softhsm_object *object)
 {
     if (km_metadata_is_secret_or_private_key(object->metadata) &&
@@ -154,7 +154,7 @@ static CK_RV describe_asymmetric(struct softhsm_object *object, struct km_error 
     Kml__Metadata *metadata = object->metadata;
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
 
-    /* The servers check an RSA key's factors against its modulus, which is slow. */
+    /* Leave the slow check of an RSA key's factors against its modulus to the servers. */
     if (metadata->class_ == CKO_PUBLIC_KEY || metadata->key_type == CKK_RSA)
         return km_pubkey_complete(metadata, error);
 
@@ -211,7 +211,7 @@ static enum km_err describe_key(struct softhsm_object *object, struct km_error *
     return KM_OK;
 }
 
-/* The public key shows to which key a certificate belongs. */
+/* Adds the certificate's public key, which shows to which key it belongs. */
 static enum km_err describe_certificate(Kml__Metadata *metadata)
 {
     const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_VALUE);
@@ -231,7 +231,7 @@ static enum km_err convert(struct softhsm_object *object, struct km_error *error
     KM_TRY(km_metadata_new(&object->metadata));
     KM_TRY(read_name(object));
 
-    /* The servers choose it. */
+    /* The servers choose the unique id, so drop the original's. */
     km_metadata_remove(object->metadata, CKA_UNIQUE_ID);
 
     if (!is_complete(object))

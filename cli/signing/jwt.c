@@ -9,8 +9,8 @@
 
 #include "common/util/array.h"
 #include "common/util/log.h"
-#include "common/wire/message.h"
 #include "common/util/try.h"
+#include "common/wire/message.h"
 
 #include <sodium.h>
 #include <string.h>

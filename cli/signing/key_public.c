@@ -153,7 +153,7 @@ static enum cli_exit append_jwk(const struct signer *key, json_t *keys)
     if (!names->jwk_type)
         return refuse_format(key);
 
-    /* An RSA key has several algorithms, and verifiers would refuse all but the one in `alg`. */
+    /* Omit `alg` for RSA: verifiers would refuse the key's other algorithms. */
     const char *algorithm = type == CKK_RSA ? NULL : jwt_algorithm(key->version, mech);
     json_t *jwk = json_pack("{s:o, s:s, s:s*, s:s*, s:s*}", "kid", jwt_key_id(key->version), "kty",
                             names->jwk_type, "crv", names->jwk_curve, "use", mech ? "sig" : NULL,
@@ -217,7 +217,7 @@ static enum cli_exit write_key(struct command *command, const Kmw__KeyInfo *key,
     KM_CLEANUP(km_bio_freep) BIO *out = BIO_new(BIO_s_mem());
     KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
 
-    /* A set must not depend on this version, which cannot be read if it waits to be erased. */
+    /* Do not open this version for a set, because it cannot be read if it waits to be erased. */
     if (format->write != write_jwks)
         KM_TRY(signer_open(command->key.login, key, &command->key));
 
@@ -240,7 +240,7 @@ static enum cli_exit run(struct command *command, const struct format *format,
                               "key list`",
                               key->algorithm);
 
-    /* A job that publishes the key would ignore a warning. A revocation list still needs it. */
+    /* Fail, since a job that publishes the key would ignore a warning. --version overrides that. */
     if (!key->may_verify && !has_version && format->write != write_jwks)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has the state %s, so do not trust its signatures; to "

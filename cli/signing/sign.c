@@ -5,15 +5,15 @@
  * option, because a signature of 64 bytes would then also be valid for a large file. Main thread.
  */
 #include "cli/core/pin.h"
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
 #include "cli/signing/jwt.h"
 #include "cli/signing/output.h"
+#include "libclient/key_request.h"
 
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
@@ -105,7 +105,7 @@ static enum cli_exit read_input(struct command *command, BIO *ret)
     return code;
 }
 
-/* An empty memory BIO has no buffer, and some libraries refuse NULL. */
+/* Never returns NULL, which an empty memory BIO has as its buffer and some libraries refuse. */
 static ProtobufCBinaryData get_content(BIO *bio)
 {
     return BIO_ctrl_pending(bio) > 0 ? identity_bio_bytes(bio) : km_bytes("", 0);

@@ -97,7 +97,7 @@ enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n, stru
         return km_fail(error, errno == ENOENT ? KM_ERR_NOT_FOUND : KM_ERR_IO, "cannot list %s: %s",
                        dir, strerror(errno));
 
-    /* One pass can miss both names of a segment that is compressed meanwhile. */
+    /* Read twice, because one pass can miss both names of a segment that is being compressed. */
     bool is_ok = add_entries(stream, &list, &n);
     rewinddir(stream);
     is_ok = is_ok && add_entries(stream, &list, &n);

@@ -751,7 +751,7 @@ static void add_record(struct km_verifier *verifier, struct log *log,
         now->newest_ms = link->time_ms;
 }
 
-/* A changed line usually still shows which record it was. */
+/* Reports a changed line under the record that it still claims to be, if any. */
 static void add_invalid_line(struct km_verifier *verifier, const char *line, size_t len,
                              const char *cause)
 {

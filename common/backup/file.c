@@ -15,8 +15,8 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
-#include "common/util/sanitize.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 

@@ -9,8 +9,8 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sha256.h"
-#include "common/wire/message.h"
 #include "common/util/try.h"
+#include "common/wire/message.h"
 
 #include <libgfshare.h>
 #include <openssl/cms.h>

@@ -149,8 +149,8 @@ static void check_shadowed(struct search *search, const struct km_key_class *cla
                class->name, earlier->name, earlier->name);
 }
 
-/* It is normal for a general class to follow a specific one. But a label that a class names should
- * not lose to a class for the whole token, or to one with the same tokens. */
+/* Warns if a label that `class` names goes to an earlier class for the whole token, or with the
+ * same tokens. It is normal for a general class to follow a specific one. */
 static void check_labels(struct search *search, const struct km_key_class *class)
 {
     if (find_shadow(search, class, class->tokens))

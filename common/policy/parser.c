@@ -264,7 +264,7 @@ bool km_read_pattern(struct km_parser *parser, const struct km_node *node, void 
     if (len == 0 || len > PATTERN_LEN_MAX || n_stars > PATTERN_STARS_MAX)
         return km_parser_expected(parser, node, "a pattern of 1 to 128 bytes with at most four *");
 
-    /* These suggest a list without brackets, or another pattern language. */
+    /* Refuse characters that suggest a list without brackets, or another pattern language. */
     if (!node->is_quoted && strpbrk(node->text, " ,?[{|"))
         return km_parser_expected(
             parser, node,

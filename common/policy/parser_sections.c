@@ -6,8 +6,8 @@
  */
 #include "common/policy/parser.h"
 
-#include "common/policy/algorithm_table.h"
 #include "common/policy/action.h"
+#include "common/policy/algorithm_table.h"
 #include "common/policy/syntax.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
@@ -534,7 +534,7 @@ static bool read_when_full(struct km_parser *parser, const struct km_node *node,
     return true;
 }
 
-/* A change of the policy must not be a way to erase recent evidence. */
+/* Demands a week, so that a change of the policy cannot erase recent evidence. */
 static bool read_retention(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     return km_read_duration(parser, node, ret) &&

@@ -111,7 +111,7 @@ static bool is_signed_by(const json_t *jws, const json_t *header, const struct k
     json_auto_t *jwk = json_loads(key->jwk, 0, NULL);
     bool is_signed = jwk && km_libjose_get()->jws_ver(NULL, jws, NULL, jwk, false /* all */);
 
-    /* A stale error would make this thread's next TLS call appear to fail. */
+    /* Clear OpenSSL's errors, or this thread's next TLS call would appear to fail. */
     ERR_clear_error();
     return is_signed;
 }

@@ -33,7 +33,7 @@ enum km_err km_fail_at(struct km_error *error, struct km_position position, cons
 
     km_error_set(error, "%u:%u: %s", position.line, position.column, cause);
 
-    /* Truncation can split a character. */
+    /* Sanitize the reason, because truncation can split a character. */
     if (error)
         km_sanitize_text(error->reason);
     return KM_ERR_CONF;
@@ -154,7 +154,7 @@ static enum km_err read_scalar(struct reader *reader, struct km_node *node)
     node->is_quoted = reader->event.data.scalar.style == YAML_SINGLE_QUOTED_SCALAR_STYLE ||
                       reader->event.data.scalar.style == YAML_DOUBLE_QUOTED_SCALAR_STYLE;
 
-    /* A folded block (>) ends with a newline. */
+    /* Drop the newline with which a folded block (>) ends. */
     if (len > 0 && value[len - 1] == '\n')
         len--;
 

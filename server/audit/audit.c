@@ -5,13 +5,13 @@
  * then advances the head. A failed write is retried, and the log is out of service until it
  * succeeds.
  */
+#include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
+
 #include "server/audit/audit_private.h"
 #include "server/audit/event.h"
 #include "server/util/thread.h"
-
-#include "common/util/clock.h"
-#include "common/util/try.h"
 
 #include <errno.h>
 #include <inttypes.h>

@@ -83,7 +83,7 @@ void km_audit_copies_open(struct km_audit *audit)
         if (*end != '\0' || server == audit->server_id || find_copy(audit, server))
             continue;
 
-        /* Retention has left nothing of a removed server's log if its directory is empty. */
+        /* Remove an empty directory: retention has left nothing of that server's log. */
         km_audit_directory(audit, server, dir);
         if (rmdir(dir) != 0 && add_copy(audit, server, &error) != KM_OK)
             km_log(KM_LOG_ERROR, "audit: cannot open the copy in %s: %s", dir, error.reason);
@@ -197,7 +197,7 @@ static enum km_err append(struct km_audit_copy *copy, const char *lines, size_t 
     return err;
 }
 
-/* The maintenance drops the excess in whole segments, and a little later. */
+/* Tolerates two segments more, because the maintenance drops whole segments, and only later. */
 static bool is_over_limit(const struct km_audit_log *log)
 {
     return log->bytes > log->limit_bytes && log->bytes - log->limit_bytes > 2 * log->segment_bytes;

@@ -8,12 +8,12 @@
  * every number that was ever used, committed or not, and it makes the record easy to find again.
  * Verification starts at the newest such record, so each damage is reported once.
  */
+#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "server/audit/audit_private.h"
 
-#include "common/util/clock.h"
+#include "server/audit/audit_private.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -57,7 +57,7 @@ static uint64_t damage_sequence(struct km_audit *audit, const struct km_audit_ch
     for (size_t i = 0; km_audit_log_segment(audit->log, i, &segment); i++)
         highest = MAX(highest, segment.first);
 
-    /* Records that were removed before they were committed had still higher numbers. */
+    /* Leave a margin, because uncommitted records with higher numbers may have been removed. */
     return roundup(highest + DAMAGE_STEP / 2, DAMAGE_STEP);
 }
 
@@ -371,7 +371,7 @@ void km_audit_look_for_damage(struct km_audit *audit)
     if (!km_audit_log_check_open(audit->log, &error))
         km_audit_report_damage(audit, error.reason, NULL);
 
-    /* Thousands of segments take a while, and get a hundredth of the time. */
+    /* Checking thousands of segments is slow, so spend only a hundredth of the time on it. */
     if (start_ms >= audit->next_file_check_ms) {
         if (!km_audit_log_check_closed(audit->log, &error))
             km_audit_report_damage(audit, error.reason, NULL);

@@ -251,7 +251,7 @@ void km_audit_log_close(struct km_audit_log *log)
 
 /* --- appending --- */
 
-/* Someone may have removed the log's directory, or that of all copies above it. */
+/* Recreates the log's directory and its parent, in case another process has removed them. */
 static void restore_directory(const struct km_audit_log *log)
 {
     char parent[PATH_MAX];
@@ -329,7 +329,7 @@ static bool append(struct km_audit_log *log, const char *lines, size_t len)
     uint64_t previous_bytes = segment->bytes;
     bool is_written = km_file_write_all(log->fd, lines, len);
 
-    /* Before the sync, which is slow, and with the expected length: other changes must show. */
+    /* Note the expected length before the slow sync, so that another process's changes show. */
     if (is_written) {
         measure(log, segment);
         log->bytes += previous_bytes + len - segment->bytes;

@@ -137,7 +137,7 @@ general_kind_of(struct km_audit_kinds *kinds, const struct km_audit_event *event
     if (kind)
         return kind;
 
-    /* A workload's name has any number of certificates, which would fill the table. */
+    /* Merge a workload's certificates, which are so many that they would fill the table. */
     if (event->workload && event->workload[0] != '\0') {
         general.serial = NULL;
         general.workload = "*";

@@ -202,7 +202,7 @@ static size_t count_excess(struct km_audit_log *log, const struct allowance *all
     return n;
 }
 
-/* A record that frees space must be durable. The others follow an emergency command. */
+/* A record that frees space must be durable. Any other is an emergency and never fails. */
 static enum km_err write_system_record(struct km_audit *audit, const char *operation,
                                        const struct km_audit_arg *args, size_t n_args,
                                        bool frees_space)
@@ -260,7 +260,7 @@ static bool compress(struct km_audit *audit, struct km_audit_log *log)
     struct km_error error = {0};
     enum km_err err = KM_OK;
 
-    /* The compressed file needs space before the plain one frees more. */
+    /* Wait for free space, because the compressed file exists before the plain one is removed. */
     if (!km_audit_has_space(audit, KM_AUDIT_ADMINISTRATION, NULL))
         return true;
 
