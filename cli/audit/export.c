@@ -18,8 +18,7 @@
 #include <string.h>
 #include <sys/stat.h>
 
-struct export
-{
+struct job {
     const char *path; /* NULL: standard output */
     const char *cursor_path;
     unsigned limit; /* 0: none */
@@ -45,63 +44,63 @@ static bool skip_exported(void *arg, const char *line, size_t len, const char *p
     return true;
 }
 
-static bool save_cursor(struct export *export)
+static bool save_cursor(struct job *job)
 {
     struct km_error error = {0};
     struct stat status;
 
-    if (!audit_file_sync(export->file, export->path))
+    if (!audit_file_sync(job->file, job->path))
         return false;
 
-    if (export->path && fstat(fileno(export->file), &status) == 0) {
-        export->cursor.inode = status.st_ino;
-        export->cursor.bytes = (uint64_t)status.st_size;
+    if (job->path && fstat(fileno(job->file), &status) == 0) {
+        job->cursor.inode = status.st_ino;
+        job->cursor.bytes = (uint64_t)status.st_size;
     }
 
-    if (export->cursor_path && audit_cursor_write(&export->cursor, export->cursor_path, &error))
+    if (job->cursor_path && audit_cursor_write(&job->cursor, job->cursor_path, &error))
         return KM_LOG_FAILURE(false, "%s", error.reason);
     return true;
 }
 
 /* Opens the output and finds the records from which to continue. */
-static bool begin(struct export *export)
+static bool begin(struct job *job)
 {
     struct km_error error = {0};
     struct stat status;
     enum km_err err = KM_ERR_NOT_FOUND;
 
-    export->file = export->path ? audit_file_open(export->path, "{\"seq\":") : km_result_stream();
-    if (!export->file)
+    job->file = job->path ? audit_file_open(job->path, "{\"seq\":") : km_result_stream();
+    if (!job->file)
         return false;
 
-    if (export->cursor_path)
-        err = audit_cursor_read(&export->cursor, export->cursor_path, &error);
+    if (job->cursor_path)
+        err = audit_cursor_read(&job->cursor, job->cursor_path, &error);
     if (err && err != KM_ERR_NOT_FOUND)
         return KM_LOG_FAILURE(false, "%s", error.reason);
-    if (!export->path)
+    if (!job->path)
         return true;
 
-    if (fstat(fileno(export->file), &status) != 0)
-        return KM_LOG_FAILURE(false, "cannot read %s: %s", export->path, strerror(errno));
+    if (fstat(fileno(job->file), &status) != 0)
+        return KM_LOG_FAILURE(false, "cannot read %s: %s", job->path, strerror(errno));
 
     /* Without a cursor, all of the file counts. A file that was rotated has nothing new. */
     bool is_same_file =
-        status.st_ino == export->cursor.inode && (uint64_t)status.st_size >= export->cursor.bytes;
+        status.st_ino == job->cursor.inode && (uint64_t)status.st_size >= job->cursor.bytes;
     if (err == KM_ERR_NOT_FOUND || is_same_file) {
-        fseeko(export->file, (off_t) export->cursor.bytes, SEEK_SET);
-        if (!audit_file_read(export->file, export->path, skip_exported, &export->cursor))
+        fseeko(job->file, (off_t)job->cursor.bytes, SEEK_SET);
+        if (!audit_file_read(job->file, job->path, skip_exported, &job->cursor))
             return false;
     }
 
-    fseeko(export->file, 0, SEEK_END);
-    return save_cursor(export);
+    fseeko(job->file, 0, SEEK_END);
+    return save_cursor(job);
 }
 
 /* A record that does not follow is still exported, as evidence. */
-static void write_record(struct export *export, const struct audit_record *record)
+static void write_record(struct job *job, const struct audit_record *record)
 {
     const struct km_audit_link *link = &record->link;
-    struct km_audit_link *position = audit_cursor_position(&export->cursor, link->server);
+    struct km_audit_link *position = audit_cursor_position(&job->cursor, link->server);
 
     if (link->previous.sequence == position->self.sequence &&
         !km_audit_chain_equal(&link->previous, &position->self)) {
@@ -109,15 +108,15 @@ static void write_record(struct export *export, const struct audit_record *recor
                "record %" PRIu64 " of server %" PRIu64 " does not follow the one exported before "
                "it: the log was rewritten; run `keymoot audit verify`",
                link->self.sequence, link->server);
-        export->is_broken = true;
+        job->is_broken = true;
     }
 
-    fwrite(record->line, 1, record->len, export->file);
-    export->n_written++;
+    fwrite(record->line, 1, record->len, job->file);
+    job->n_written++;
     *position = *link;
 }
 
-static enum cli_exit export_records(struct export *export, struct audit_cluster *cluster)
+static enum cli_exit export_records(struct job *job, struct audit_cluster *cluster)
 {
     KM_WAITING_FOR("the audit logs");
     KM_CLEANUP(audit_merge_fini)
@@ -125,30 +124,30 @@ static enum cli_exit export_records(struct export *export, struct audit_cluster 
     const struct audit_record *record;
 
     for (size_t i = 0; i < merge.n; i++) {
-        audit_cursor_resume(&export->cursor, &merge.streams[i]);
+        audit_cursor_resume(&job->cursor, &merge.streams[i]);
         merge.streams[i].waits_for_servers = true;
     }
 
-    while (!ferror(export->file) && (record = audit_merge_next(&merge))) {
-        write_record(export, record);
-        if (export->n_written == export->limit)
+    while (!ferror(job->file) && (record = audit_merge_next(&merge))) {
+        write_record(job, record);
+        if (job->n_written == job->limit)
             break;
     }
 
-    return save_cursor(export) && !export->is_broken ? CLI_OK : CLI_FAILED;
+    return save_cursor(job) && !job->is_broken ? CLI_OK : CLI_FAILED;
 }
 
 enum cli_exit cli_audit_export(void)
 {
     struct audit_cluster cluster = {0};
-    struct export export = {0};
+    struct job job = {0};
     const struct km_option options[] = {
-        {"out", KM_OPT_OUTPUT, &export.path, "FILE",
+        {"out", KM_OPT_OUTPUT, &job.path, "FILE",
          .help = "append to this file (default: standard output)"},
-        {"cursor", KM_OPT_TEXT, &export.cursor_path, "FILE",
+        {"cursor", KM_OPT_TEXT, &job.cursor_path, "FILE",
          .help = "continue after the records that this file names, and update it"},
-        {"limit", KM_OPT_NUMBER, &export.limit, "N", .help = "stop after this many records",
-         .min = 1, .max = INT_MAX},
+        {"limit", KM_OPT_NUMBER, &job.limit, "N", .help = "stop after this many records", .min = 1,
+         .max = INT_MAX},
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
@@ -166,12 +165,12 @@ enum cli_exit cli_audit_export(void)
 
     enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)
-        code = begin(&export) ? export_records(&export, &cluster) : CLI_FAILED;
+        code = begin(&job) ? export_records(&job, &cluster) : CLI_FAILED;
 
-    if (export.file && export.path) {
-        km_result_set("file=%s records=%zu", export.path, export.n_written);
-        fclose(export.file);
+    if (job.file && job.path) {
+        km_result_set("file=%s records=%zu", job.path, job.n_written);
+        fclose(job.file);
     }
-    audit_cursor_fini(&export.cursor);
+    audit_cursor_fini(&job.cursor);
     return audit_cluster_close(&cluster, code);
 }
