@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/param_set.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 
 #include <openssl/types.h>
 
@@ -45,6 +46,7 @@ struct km_loaded_key *km_loaded_key_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
 
 /* Releases a reference. The last one wipes and frees the key. `key` may be NULL. */
 void km_loaded_key_release(struct km_loaded_key *key);
+KM_DEFINE_CLEANUP(km_loaded_key_releasep, struct km_loaded_key, km_loaded_key_release)
 
 /* Takes an idle context that was stored under `kind`, a number of the caller's choice that
  * identifies how it is initialized. Returns NULL if there is none. */

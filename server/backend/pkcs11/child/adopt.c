@@ -8,7 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -87,7 +87,7 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
     CK_OBJECT_CLASS class = search->metadata->class_;
     CK_KEY_TYPE type = search->metadata->key_type;
     struct km_attrs attrs = {.n = 0};
-    CK_OBJECT_HANDLE *handles;
+    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     size_t n;
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
@@ -97,25 +97,23 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
     if (label)
         km_attrs_bytes(&attrs, CKA_LABEL, label->data, label->len);
 
-    CK_RV rv = km_token_objects_find(search->p11, search->session, attrs, &handles, &n);
+    *ret = KM_NO_OBJECT;
+    KM_TRY(km_token_objects_find(search->p11, search->session, attrs, &handles, &n));
 
     size_t start = (size_t)km_now_ms();
-    *ret = KM_NO_OBJECT;
-
-    for (size_t i = 0; i < n && rv == CKR_OK; i++) {
+    for (size_t i = 0; i < n; i++) {
         const struct km_hsm_object key = {search->p11, search->session, handles[(start + i) % n]};
         bool is_match = false;
 
         if (is_eligible(&key, search->metadata))
-            rv = km_key_matches(&key, search->metadata, search->locator, &is_match);
+            KM_TRY(km_key_matches(&key, search->metadata, search->locator, &is_match));
         if (is_match)
             *ret = key.handle;
         if (is_match || km_now_ms() >= search->deadline_ms)
             break;
     }
 
-    free(handles);
-    return rv;
+    return CKR_OK;
 }
 
 CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
@@ -144,8 +142,7 @@ CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__
 static CK_RV read_length(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, CK_ULONG *ret)
 {
     CK_ATTRIBUTE attr = {type, NULL, 0};
-    CK_RV rv =
-        object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
+    CK_RV rv = km_object_read(object, &attr);
 
     *ret = rv == CKR_OK && attr.ulValueLen != CK_UNAVAILABLE_INFORMATION ? attr.ulValueLen : 0;
     return rv == CKR_ATTRIBUTE_TYPE_INVALID ? CKR_OK : rv;
@@ -155,44 +152,36 @@ static CK_RV read_length(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE t
 static CK_RV copy_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type,
                             Kml__Metadata *metadata)
 {
-    CK_ATTRIBUTE attr = {type, NULL, 0};
-    Kmw__Template *wire = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Template *wire = NULL;
+    CK_ULONG len;
 
-    KM_TRY(read_length(object, type, &attr.ulValueLen));
-
-    if (attr.ulValueLen == 0)
+    KM_TRY(read_length(object, type, &len));
+    if (len == 0)
         return CKR_OK;
 
-    attr.pValue = malloc(attr.ulValueLen);
-    if (!attr.pValue)
+    KM_CLEANUP(km_freep) void *value = malloc(len);
+    if (!value)
         return CKR_HOST_MEMORY;
 
-    CK_RV rv =
-        object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &attr, 1);
-    if (rv == CKR_OK)
-        rv = km_template_from_ck(&attr, 1, &wire, NULL);
-    if (wire && km_metadata_put(metadata, type, wire->attrs[0]->value.data,
-                                wire->attrs[0]->value.len) != KM_OK)
-        rv = CKR_HOST_MEMORY;
-
-    kmw__template__free_unpacked(wire, NULL);
-    free(attr.pValue);
-    return rv;
+    CK_ATTRIBUTE attr = {type, value, len};
+    KM_TRY(km_object_read(object, &attr));
+    KM_TRY(km_template_from_ck(&attr, 1, &wire, NULL));
+    if (km_metadata_put(metadata, type, wire->attrs[0]->value.data, wire->attrs[0]->value.len))
+        return CKR_HOST_MEMORY;
+    return CKR_OK;
 }
 
 static CK_RV copy_attributes(const struct km_hsm_object *object, Kml__Metadata *metadata)
 {
-    CK_RV rv = CKR_OK;
-
-    for (size_t i = 0; i < KM_COUNT(copied) && rv == CKR_OK; i++) {
+    for (size_t i = 0; i < KM_COUNT(copied); i++) {
         const struct km_attr_row *row =
             km_attr_row(copied[i], metadata->class_, metadata->key_type);
 
         if (row && !(row->flags & KM_AF_SECRET))
-            rv = copy_attribute(object, copied[i], metadata);
+            KM_TRY(copy_attribute(object, copied[i], metadata));
     }
 
-    return rv;
+    return CKR_OK;
 }
 
 /* Every use gets a value, so that no default can add one. */
@@ -203,15 +192,12 @@ static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Metadata *metada
         if (!km_attr_row(uses[i].type, metadata->class_, metadata->key_type))
             continue;
 
-        CK_RV rv = copy_attribute(object, uses[i].type, metadata);
-        bool is_permitted = km_metadata_bool(metadata, uses[i].type, false);
-        if (rv == CKR_OK && is_permitted && uses[i].template)
-            rv = read_length(object, uses[i].template, &template_len);
-        if (rv != CKR_OK)
-            return rv;
+        KM_TRY(copy_attribute(object, uses[i].type, metadata));
 
-        if (km_metadata_put_bool(metadata, uses[i].type, is_permitted && template_len == 0) !=
-            KM_OK)
+        bool is_permitted = km_metadata_bool(metadata, uses[i].type, false);
+        if (is_permitted && uses[i].template)
+            KM_TRY(read_length(object, uses[i].template, &template_len));
+        if (km_metadata_put_bool(metadata, uses[i].type, is_permitted && template_len == 0))
             return CKR_HOST_MEMORY;
     }
 
@@ -221,12 +207,10 @@ static CK_RV copy_uses(const struct km_hsm_object *object, Kml__Metadata *metada
 /* The caller frees `*ret`, also on failure. */
 static CK_RV new_metadata(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Metadata **ret)
 {
-    if (km_metadata_new(ret) != KM_OK)
+    Kml__Metadata *metadata = *ret = km_p11_metadata_new(class, type);
+    if (!metadata)
         return CKR_HOST_MEMORY;
 
-    Kml__Metadata *metadata = *ret;
-    metadata->class_ = class;
-    metadata->key_type = type;
     km_metadata_remove(metadata, CKA_UNIQUE_ID);
 
     /* Tools leave out a certificate's subject, which is a required attribute. */
@@ -248,13 +232,12 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
 {
     static const CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     struct km_attrs attrs = {.n = 0};
-    CK_OBJECT_HANDLE *handles;
+    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     size_t n;
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_bytes(&attrs, CKA_ID, listed->id.data, listed->id.len);
-
-    CK_RV rv = km_token_objects_find(key->p11, key->session, attrs, &handles, &n);
+    KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &handles, &n));
 
     ret->handle = KM_NO_OBJECT;
     for (size_t i = 0; i < n && ret->handle == KM_NO_OBJECT; i++) {
@@ -266,8 +249,7 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
         EVP_PKEY_free(candidate);
     }
 
-    free(handles);
-    return rv;
+    return CKR_OK;
 }
 
 /* Gives a public key that has no object the names of its private key, and the inverse uses. */
@@ -280,44 +262,32 @@ static CK_RV mirror_private_key(const struct km_hsm_object *key,
                                  km_metadata_bool(private_metadata, uses[i].type, false)))
             return CKR_HOST_MEMORY;
 
-    CK_RV rv = copy_attribute(key, CKA_ID, metadata);
-    return rv == CKR_OK ? copy_attribute(key, CKA_LABEL, metadata) : rv;
+    KM_TRY(copy_attribute(key, CKA_ID, metadata));
+    return copy_attribute(key, CKA_LABEL, metadata);
 }
 
 static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Request *request,
                            Kmh__Description *description)
 {
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *public_key = NULL;
     struct km_hsm_object public_object;
-    EVP_PKEY *public_key = NULL;
 
-    CK_RV rv = km_private_identify(key, description->object, &request->data, &public_key);
-
-    if (rv == CKR_OK)
-        rv = km_pubkey_describe(public_key, description->object, NULL);
-    if (rv == CKR_OK)
-        rv =
-            new_metadata(CKO_PUBLIC_KEY, request->token_object->key_type, &description->public_key);
-    if (rv == CKR_OK)
-        rv = find_public_object(key, request->token_object, public_key, &public_object);
-    if (rv != CKR_OK)
-        goto out;
+    KM_TRY(km_private_identify(key, description->object, &request->data, &public_key));
+    KM_TRY(km_pubkey_describe(public_key, description->object, NULL));
+    KM_TRY(new_metadata(CKO_PUBLIC_KEY, request->token_object->key_type, &description->public_key));
+    KM_TRY(find_public_object(key, request->token_object, public_key, &public_object));
 
     Kml__Metadata *metadata = description->public_key;
     if (public_object.handle == KM_NO_OBJECT) {
-        rv = mirror_private_key(key, description->object, metadata);
+        KM_TRY(mirror_private_key(key, description->object, metadata));
     } else {
-        rv = copy_attributes(&public_object, metadata);
-        if (rv == CKR_OK)
-            rv = copy_uses(&public_object, metadata);
+        KM_TRY(copy_attributes(&public_object, metadata));
+        KM_TRY(copy_uses(&public_object, metadata));
     }
 
-    if (rv == CKR_OK)
-        rv = km_pubkey_describe(public_key, metadata, NULL);
+    KM_TRY(km_pubkey_describe(public_key, metadata, NULL));
     km_metadata_remove(metadata, CKA_MODULUS_BITS); /* read-only in a template */
-
-out:
-    EVP_PKEY_free(public_key);
-    return rv;
+    return CKR_OK;
 }
 
 /* Refuses a copy of one of this cluster's key set keys under another name. */
@@ -326,22 +296,22 @@ static CK_RV check_not_in_key_set(const struct km_hsm_object *key,
 {
     struct km_p11 *p11 = key->p11;
     struct km_keysets sets;
-    bool is_match = false;
 
-    pthread_mutex_lock(&p11->scan_lock);
-    CK_RV rv = km_keysets_find(&p11->library, &p11->sets, &sets);
-    pthread_mutex_unlock(&p11->scan_lock);
+    KM_TRY(km_p11_find_keysets(p11, &p11->sets, &sets));
 
-    for (size_t i = 0; i < sets.n_keys && rv == CKR_OK && !is_match; i++) {
+    for (size_t i = 0; i < sets.n_keys; i++) {
         const struct km_hsm_object original = {p11, key->session, sets.keys[i].handle};
         struct km_object_names names;
+        bool is_match = false;
 
-        rv = km_object_names_read(&original, &names);
-        if (rv == CKR_OK && names.message.key_type == description->object->key_type)
-            rv = km_key_matches(&original, description->object, description->locator, &is_match);
+        KM_TRY(km_object_names_read(&original, &names));
+        if (names.message.key_type == description->object->key_type)
+            KM_TRY(km_key_matches(&original, description->object, description->locator, &is_match));
+        if (is_match)
+            return CKR_ACTION_PROHIBITED;
     }
 
-    return is_match ? CKR_ACTION_PROHIBITED : rv;
+    return CKR_OK;
 }
 
 static bool is_supported(const Kml__Metadata *metadata)
@@ -378,34 +348,34 @@ static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Request *r
     return check_not_in_key_set(key, description);
 }
 
-static CK_RV describe(const struct km_hsm_object *object, const Kmh__Request *request,
+static void free_metadata(Kmh__Description *description)
+{
+    kml__metadata__free_unpacked(description->object, NULL);
+    kml__metadata__free_unpacked(description->public_key, NULL);
+}
+
+static CK_RV describe(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Request *request,
                       struct km_p11_reply *ret)
 {
     const Kmw__HsmObject *listed = request->token_object;
-    Kmh__Description description = KMH__DESCRIPTION__INIT;
+    const struct km_hsm_object object = {p11, session, listed->handle};
+    KM_CLEANUP(free_metadata) Kmh__Description description = KMH__DESCRIPTION__INIT;
     Kmh__Locator locator = KMH__LOCATOR__INIT;
     uint8_t check_value[KM_CHECK_VALUE_LEN];
 
-    CK_RV rv = km_object_check_listed(object, listed);
+    KM_TRY(km_object_check_listed(&object, listed));
+    KM_TRY(new_metadata(listed->class_, listed->key_type, &description.object));
+    KM_TRY(copy_attributes(&object, description.object));
 
-    if (rv == CKR_OK)
-        rv = new_metadata(listed->class_, listed->key_type, &description.object);
-    if (rv == CKR_OK)
-        rv = copy_attributes(object, description.object);
-
-    if (rv == CKR_OK && listed->class_ != CKO_CERTIFICATE) {
+    if (listed->class_ != CKO_CERTIFICATE) {
         locator.id = listed->id;
         locator.label = listed->cka_label;
         locator.check_value.data = check_value;
         description.locator = &locator;
-        rv = describe_key(object, request, &description);
+        KM_TRY(describe_key(&object, request, &description));
     }
 
-    if (rv == CKR_OK)
-        rv = km_p11_reply_pack(ret, &description.base);
-    kml__metadata__free_unpacked(description.object, NULL);
-    kml__metadata__free_unpacked(description.public_key, NULL);
-    return rv;
+    return km_p11_reply_pack(ret, &description.base);
 }
 
 enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request,
@@ -427,15 +397,7 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
         {CKR_ACTION_PROHIBITED, "it is a copy of a key in this cluster's key set"},
     };
 
-    CK_SESSION_HANDLE session;
-
-    CK_RV rv = request->token_object ? km_library_session_take(&p11->library, &session)
-                                     : CKR_ARGUMENTS_BAD;
-    if (rv == CKR_OK) {
-        rv = describe(&(struct km_hsm_object){p11, session, request->token_object->handle}, request,
-                      ret);
-        km_library_session_release(&p11->library, session, rv);
-    }
+    CK_RV rv = km_object_request_run(p11, describe, request, ret);
 
     for (size_t i = 0; i < KM_COUNT(refusals); i++)
         if (rv == refusals[i].rv)
@@ -449,62 +411,60 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
 
 /* An adopted key that keymoot once created in native mode keeps its secret id, the hash of its
  * id, so that a revocation still applies. */
-static bool put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
-                          const ProtobufCBinaryData *packed)
+static bool put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata, const Kmh__Locator *locator)
 {
-    Kmh__Locator *locator = kmh__locator__unpack(NULL, packed->len, packed->data);
-    if (!locator)
-        return false;
+    bool was_native = km_bytes_equal(locator->id, metadata->id);
 
-    bool is_rescued = km_bytes_equal(locator->id, metadata->id);
-    bool is_done =
-        km_record_put_secret_id(p11, metadata, is_rescued ? &locator->id : &locator->check_value);
-    kmh__locator__free_unpacked(locator, NULL);
-    return is_done;
+    return km_record_put_secret_id(p11, metadata,
+                                   was_native ? &locator->id : &locator->check_value);
 }
 
-/* The network process may have altered the description, or made it up. */
-static CK_RV check_description(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Request *request)
+/* Checks the description again, because the network process may have altered or invented it. */
+static CK_RV check_description(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                               Kml__Metadata *metadata, Kmh__Locator *locator)
 {
-    Kmh__Description description = {.object = request->metadata};
+    const Kmh__Description description = {.object = metadata, .locator = locator};
 
-    /* This also strips leading zeros from a modulus, whose length is taken for the key's size. */
-    if (!is_supported(request->metadata) || (request->metadata->class_ == CKO_PRIVATE_KEY &&
-                                             km_pubkey_complete(request->metadata, NULL) != CKR_OK))
+    if (!is_supported(metadata))
         return CKR_KEY_TYPE_INCONSISTENT;
 
-    description.locator = kmh__locator__unpack(NULL, request->data.len, request->data.data);
-    if (!description.locator)
-        return CKR_HOST_MEMORY;
+    /* This also strips leading zeros from a modulus, whose length is taken for the key's size. */
+    if (metadata->class_ == CKO_PRIVATE_KEY && km_pubkey_complete(metadata, NULL) != CKR_OK)
+        return CKR_KEY_TYPE_INCONSISTENT;
 
-    CK_RV rv =
-        check_not_in_key_set(&(struct km_hsm_object){p11, session, KM_NO_OBJECT}, &description);
-    kmh__locator__free_unpacked(description.locator, NULL);
+    return check_not_in_key_set(&(struct km_hsm_object){p11, session, KM_NO_OBJECT}, &description);
+}
+
+static CK_RV adopt(struct km_p11 *p11, Kmh__Request *request, Kmh__Locator *locator,
+                   Kml__Object *ret)
+{
+    CK_SESSION_HANDLE session;
+    struct km_keyset set;
+
+    if (!km_p11_get_keyset(p11, request->number, &set))
+        return CKR_WRAPPING_KEY_HANDLE_INVALID;
+    KM_TRY(km_library_session_take(&p11->library, &session));
+
+    CK_RV rv = check_description(p11, session, request->metadata, locator);
+    if (rv == CKR_OK)
+        rv = km_record_make(p11, session, &set, request->metadata, KMH__SEAL__FORM__ADOPTED,
+                            &request->data, ret);
+
+    km_library_session_release(&p11->library, session, rv);
     return rv;
 }
 
 enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    CK_SESSION_HANDLE session;
-    struct km_keyset set;
-
     if (!request->metadata)
         return KM_BE_ARG;
-    if (!put_secret_id(p11, request->metadata, &request->data))
+
+    KM_CLEANUP(km_message_freep)
+    Kmh__Locator *locator = kmh__locator__unpack(NULL, request->data.len, request->data.data);
+    if (!locator || !put_secret_id(p11, request->metadata, locator))
         return KM_BE_NO_MEMORY;
 
-    CK_RV rv = CKR_WRAPPING_KEY_HANDLE_INVALID;
-    if (km_p11_get_keyset(p11, request->number, &set))
-        rv = km_library_session_take(&p11->library, &session);
-
-    if (rv == CKR_OK) {
-        rv = check_description(p11, session, request);
-        if (rv == CKR_OK)
-            rv = km_record_make(p11, session, &set, request->metadata, KMH__SEAL__FORM__ADOPTED,
-                                &request->data, &ret->object);
-        km_library_session_release(&p11->library, session, rv);
-    }
-
+    CK_RV rv = adopt(p11, request, locator, &ret->object);
     return km_p11_map_error(p11, rv, "sealing a record", KM_BE_UNAVAILABLE, error);
 }

@@ -11,13 +11,6 @@
 #define KM_CHECK_VALUE_LEN 32
 #define KM_OBJECT_NAME_MAX 1024 /* bytes of a CKA_ID or CKA_LABEL */
 
-/* An object, and the session in which to read it. */
-struct km_hsm_object {
-    struct km_p11 *p11;
-    CK_SESSION_HANDLE session;
-    CK_OBJECT_HANDLE handle;
-};
-
 /* A list entry with the storage that it points to. */
 struct km_object_names {
     Kmw__HsmObject message;
@@ -38,6 +31,9 @@ km_p11_op km_p11_adopt;
 CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_attrs attrs,
                             CK_OBJECT_HANDLE **ret, size_t *ret_n);
 
+/* Reads one attribute with C_GetAttributeValue. */
+CK_RV km_object_read(const struct km_hsm_object *object, CK_ATTRIBUTE *attr);
+
 /* Reads a Boolean attribute; false if it cannot be read. */
 bool km_object_flag(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type);
 
@@ -50,6 +46,12 @@ CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmO
 
 /* Packs `message` into the reply's data. */
 CK_RV km_p11_reply_pack(struct km_p11_reply *reply, const ProtobufCMessage *message);
+
+/* Calls `run` with a session. CKR_ARGUMENTS_BAD if the request has no `token_object`. */
+typedef CK_RV km_object_request_fn(struct km_p11 *p11, CK_SESSION_HANDLE session,
+                                   Kmh__Request *request, struct km_p11_reply *ret);
+CK_RV km_object_request_run(struct km_p11 *p11, km_object_request_fn *run, Kmh__Request *request,
+                            struct km_p11_reply *ret);
 
 /* --- identify.c --- */
 

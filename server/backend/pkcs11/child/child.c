@@ -35,21 +35,13 @@ struct unused_channels {
 
 /* --- serving requests --- */
 
-static bool send_reply(struct km_ipc_channel *channel, struct km_p11_reply *reply)
-{
-    bool is_sent = km_ipc_send(channel, &reply->message.base) == KM_OK;
-
-    km_p11_reply_clear(reply);
-    return is_sent;
-}
-
 static Kmh__Request *next_request(struct km_ipc_channel *channel)
 {
     ProtobufCMessage *message = NULL;
 
-    return km_ipc_receive(channel, &kmh__request__descriptor, &message) == KM_OK
-               ? (Kmh__Request *)message
-               : NULL;
+    if (km_ipc_receive(channel, &kmh__request__descriptor, &message) != KM_OK)
+        return NULL;
+    return (Kmh__Request *)message;
 }
 
 /* Returns false once the channel is closed. */
@@ -64,7 +56,10 @@ static bool serve_request(struct km_p11 *p11, struct km_ipc_channel *channel)
     km_p11_execute(p11, request, &reply);
     km_child_request_wipe(request);
     kmh__request__free_unpacked(request, NULL);
-    return send_reply(channel, &reply);
+
+    bool is_sent = km_ipc_send(channel, &reply.message.base) == KM_OK;
+    km_p11_reply_clear(&reply);
+    return is_sent;
 }
 
 static void serve(struct km_p11 *p11, struct km_ipc_channel *channel)
@@ -128,15 +123,13 @@ static void *worker_main(void *arg)
 
 static bool reply_opened(struct km_ipc_channel *channel, enum km_err err, struct km_error *error)
 {
-    struct km_p11_reply reply;
+    Kmh__Reply reply = KMH__REPLY__INIT;
 
-    memset(&reply, 0, sizeof(reply));
-    kmh__reply__init(&reply.message);
-    reply.message.result = err == KM_OK ? KM_BE_OK : KM_BE_UNAVAILABLE;
-    reply.message.is_pin_refused = err == KM_ERR_DENIED;
+    reply.result = err == KM_OK ? KM_BE_OK : KM_BE_UNAVAILABLE;
+    reply.is_pin_refused = err == KM_ERR_DENIED;
     if (err != KM_OK)
-        reply.message.reason = error->reason;
-    return send_reply(channel, &reply);
+        reply.reason = error->reason;
+    return km_ipc_send(channel, &reply.base) == KM_OK;
 }
 
 /* Copies a list to `*storage`, ends it with NULL, and advances `*storage`. */

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The child process in which an HSM's library runs, so that the library cannot crash the server or
- * read its memory. It is the same executable as its parent; ipc/channel.h describes how it starts.
+ * read its memory. It is the same executable as its parent; process/channel.h describes how it
+ * starts.
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_CHILD_H
 #define KM_BACKEND_PKCS11_CHILD_CHILD_H

@@ -7,7 +7,8 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <openssl/ec.h>
@@ -29,10 +30,10 @@ struct proof {
 static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_CTX *ctx)
 {
     const BIGNUM *n = EC_GROUP_get0_order(group);
-    BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL);
-    BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL);
-    BIGNUM *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
-    BIGNUM *inverse = BN_mod_inverse(NULL, r, n, ctx);
+    KM_CLEANUP(km_bn_freep) BIGNUM *r = BN_bin2bn(proof->signature, (int)half, NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *inverse = BN_mod_inverse(NULL, r, n, ctx);
     EC_POINT *point = EC_POINT_new(group);
     bool is_done = r && s && e && inverse && point && BN_mod_mul(s, s, inverse, n, ctx) == 1 &&
                    BN_mod_mul(e, e, inverse, n, ctx) == 1 && BN_mod_sub(e, n, e, n, ctx) == 1;
@@ -45,10 +46,6 @@ static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_
     }
 
     EC_POINT_free(point);
-    BN_free(inverse);
-    BN_free(s);
-    BN_free(e);
-    BN_free(r);
     return is_done;
 }
 
@@ -57,22 +54,16 @@ static CK_RV sign_challenge(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_MECHANI
                             uint8_t ret_challenge[DIGEST_LEN], uint8_t *ret_signature, size_t len,
                             struct km_error *error)
 {
-    CK_MECHANISM mechanism = {type, NULL, 0};
     CK_ULONG actual_len = len;
-    CK_SESSION_HANDLE session;
 
     if (RAND_bytes(ret_challenge, DIGEST_LEN) != 1)
         return CKR_FUNCTION_FAILED;
 
-    KM_TRY(km_operation_session_take(&p11->library, &session));
-
-    CK_RV rv = p11->library.f->C_SignInit(session, &mechanism, key);
-    if (rv == CKR_OK)
-        rv = p11->library.f->C_Sign(session, ret_challenge, DIGEST_LEN, ret_signature, &actual_len);
-    km_operation_session_release(&p11->library, session, rv);
+    CK_RV rv = km_p11_compute(p11, CKA_SIGN, type, key, km_bytes(ret_challenge, DIGEST_LEN),
+                              ret_signature, &actual_len);
 
     bool has_wrong_len = rv == CKR_BUFFER_TOO_SMALL || (rv == CKR_OK && actual_len != len);
-    if (has_wrong_len || (km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11))) {
+    if (has_wrong_len || km_p11_is_ambiguous_but_healthy(p11, rv)) {
         km_error_set(error, "the wrapped private key is invalid: the HSM cannot sign with it");
         return CKR_WRAPPED_KEY_INVALID;
     }
@@ -90,23 +81,38 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
     if (len > sizeof(signature))
         return CKR_WRAPPED_KEY_INVALID;
 
-    CK_RV rv = sign_challenge(p11, key, CKM_RSA_PKCS, challenge, signature, len, error);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(sign_challenge(p11, key, CKM_RSA_PKCS, challenge, signature, len, error));
 
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, public_key, NULL);
-    if (!ctx || EVP_PKEY_verify_init(ctx) != 1) {
-        rv = CKR_HOST_MEMORY;
-    } else if (EVP_PKEY_verify(ctx, signature, len, challenge, sizeof(challenge)) != 1) {
-        km_error_set(
-            error,
-            "the wrapped RSA key is invalid: its private numbers do not match its public key");
-        rv = CKR_WRAPPED_KEY_INVALID;
-    }
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(public_key, NULL);
+    bool is_ready = ctx && EVP_PKEY_verify_init(ctx) == 1;
+    bool is_valid = is_ready && EVP_PKEY_verify(ctx, signature, len, challenge, DIGEST_LEN) == 1;
 
-    EVP_PKEY_CTX_free(ctx);
     ERR_clear_error();
-    return rv;
+    if (!is_ready)
+        return CKR_HOST_MEMORY;
+    if (is_valid)
+        return CKR_OK;
+
+    km_error_set(error,
+                 "the wrapped RSA key is invalid: its private numbers do not match its public key");
+    return CKR_WRAPPED_KEY_INVALID;
+}
+
+/* Stores the one candidate that both proofs have in common. */
+static CK_RV put_common_point(const EC_GROUP *group, const struct proof proofs[2], size_t len,
+                              BN_CTX *ctx, Kml__Metadata *ret)
+{
+    const EC_POINT *found = NULL;
+    uint8_t point[POINT_MAX];
+
+    for (int i = 0; i < 4; i++)
+        if (EC_POINT_cmp(group, proofs[0].keys[i / 2], proofs[1].keys[i % 2], ctx) == 0)
+            found = proofs[0].keys[i / 2];
+    if (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point,
+                                     sizeof(point), ctx) != len)
+        return CKR_FUNCTION_FAILED;
+
+    return km_metadata_put(ret, CKA_EC_POINT, point, len) ? CKR_HOST_MEMORY : CKR_OK;
 }
 
 CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
@@ -116,8 +122,6 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
     BN_CTX *ctx = BN_CTX_new();
     struct proof proofs[2] = {{.keys = {NULL}}};
-    const EC_POINT *found = NULL;
-    uint8_t point[POINT_MAX];
     CK_RV rv = group && ctx ? CKR_OK : CKR_HOST_MEMORY;
 
     for (int i = 0; i < 2 && rv == CKR_OK; i++) {
@@ -127,15 +131,8 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
             rv = CKR_FUNCTION_FAILED;
     }
 
-    for (int i = 0; i < 4 && rv == CKR_OK; i++)
-        if (EC_POINT_cmp(group, proofs[0].keys[i / 2], proofs[1].keys[i % 2], ctx) == 0)
-            found = proofs[0].keys[i / 2];
-    if (rv == CKR_OK &&
-        (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point,
-                                      sizeof(point), ctx) != param_set->public_len))
-        rv = CKR_FUNCTION_FAILED;
-    if (rv == CKR_OK && km_metadata_put(ret, CKA_EC_POINT, point, param_set->public_len) != KM_OK)
-        rv = CKR_HOST_MEMORY;
+    if (rv == CKR_OK)
+        rv = put_common_point(group, proofs, param_set->public_len, ctx, ret);
 
     for (int i = 0; i < 4; i++)
         EC_POINT_free(proofs[i / 2].keys[i % 2]);

@@ -8,8 +8,8 @@
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/util/array.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/sha256.h"
-#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 #include "server/object/metadata.h"
@@ -91,7 +91,6 @@ static const struct method {
     {false, CKA_SIGN, CKM_SHA384_HMAC},   {false, CKA_SIGN, CKM_SHA512_HMAC},
     {false, CKA_SIGN, CKM_SHA224_HMAC},   {false, CKA_SIGN, CKM_SHA_1_HMAC},
 };
-#define N_METHODS KM_COUNT(methods)
 
 /* Wraps a temporary AES key with the given value. */
 static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
@@ -159,7 +158,7 @@ static CK_RV compute_check_value(const struct km_hsm_object *key, const struct m
 CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint32_t *ret_method,
                          uint8_t ret[KM_CHECK_VALUE_LEN])
 {
-    for (uint32_t i = 0; i < N_METHODS; i++) {
+    for (uint32_t i = 0; i < KM_COUNT(methods); i++) {
         if (methods[i].is_aes != (type == CKK_AES))
             continue;
 
@@ -179,12 +178,12 @@ static CK_RV match_secret(const struct km_hsm_object *key, const Kmh__Locator *l
 {
     uint8_t value[KM_CHECK_VALUE_LEN];
 
-    if (locator->check_method >= N_METHODS)
+    if (locator->check_method >= KM_COUNT(methods))
         return CKR_MECHANISM_INVALID;
 
-    CK_RV rv = compute_check_value(key, &methods[locator->check_method], value);
-    *ret = rv == CKR_OK && km_bytes_equal(locator->check_value, km_bytes(value, sizeof(value)));
-    return rv;
+    KM_TRY(compute_check_value(key, &methods[locator->check_method], value));
+    *ret = km_bytes_equal(locator->check_value, km_bytes(value, sizeof(value)));
+    return CKR_OK;
 }
 
 /* --- public keys in attributes --- */
@@ -199,22 +198,19 @@ EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE t
     CK_ATTRIBUTE_TYPE parts[] = {km_public_attr(type),
                                  type == CKK_RSA ? CKA_PUBLIC_EXPONENT : CKA_EC_PARAMS,
                                  CKA_PUBLIC_KEY_INFO};
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *metadata = km_p11_metadata_new(CKO_PUBLIC_KEY, type);
     EVP_PKEY *key = NULL;
-    Kml__Metadata *metadata;
 
-    if (km_metadata_new(&metadata) != KM_OK)
+    if (!metadata)
         return NULL;
-
-    metadata->class_ = CKO_PUBLIC_KEY;
-    metadata->key_type = type;
 
     for (size_t i = 0; i < KM_COUNT(parts); i++)
         (void)km_p11_copy_attr(object->p11, object->session, object->handle, parts[i], metadata);
-    if (km_pubkey_load(metadata, &key, NULL) != CKR_OK)
-        key = decode_public_key(km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO));
+    if (km_pubkey_load(metadata, &key, NULL) == CKR_OK)
+        return key;
 
-    kml__metadata__free_unpacked(metadata, NULL);
-    return key;
+    return decode_public_key(km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO));
 }
 
 static EVP_PKEY *certificate_public_key(const struct km_hsm_object *object)
@@ -222,8 +218,7 @@ static EVP_PKEY *certificate_public_key(const struct km_hsm_object *object)
     uint8_t der[16384];
     CK_ATTRIBUTE value = {CKA_VALUE, der, sizeof(der)};
 
-    if (object->p11->library.f->C_GetAttributeValue(object->session, object->handle, &value, 1) !=
-        CKR_OK)
+    if (km_object_read(object, &value) != CKR_OK)
         return NULL;
 
     X509 *certificate = km_x509_decode(km_bytes(der, value.ulValueLen), KM_X509_STORED);
@@ -267,22 +262,14 @@ static CK_RV prove_rsa(const struct km_hsm_object *key, struct proof *proof)
 static CK_RV prove_ecdsa(const struct km_hsm_object *key, const struct km_param_set *param_set,
                          struct proof *proof)
 {
-    CK_RV rv = CKR_HOST_MEMORY;
-    Kml__Metadata *metadata;
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *public = km_p11_metadata_new(CKO_PUBLIC_KEY, CKK_EC);
 
-    if (km_metadata_new(&metadata) != KM_OK)
-        return rv;
+    if (!public || km_metadata_put(public, CKA_EC_PARAMS, param_set->oid, param_set->oid_len))
+        return CKR_HOST_MEMORY;
 
-    metadata->class_ = CKO_PUBLIC_KEY;
-    metadata->key_type = CKK_EC;
-
-    if (km_metadata_put(metadata, CKA_EC_PARAMS, param_set->oid, param_set->oid_len) == KM_OK)
-        rv = km_p11_ec_point(key->p11, key->handle, param_set, metadata, NULL);
-    if (rv == CKR_OK)
-        rv = km_pubkey_load(metadata, &proof->public_key, NULL);
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    return rv;
+    KM_TRY(km_p11_ec_point(key->p11, key->handle, param_set, public, NULL));
+    return km_pubkey_load(public, &proof->public_key, NULL);
 }
 
 /* ECDH with the generator yields the x coordinate of the public key. */
@@ -338,29 +325,26 @@ static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *me
 
 static bool verify_rsa(const struct proof *proof, EVP_PKEY *candidate)
 {
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, candidate, NULL);
-    bool is_valid = ctx && EVP_PKEY_verify_init(ctx) == 1;
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(candidate, NULL);
 
-    if (is_valid && proof->kind == PROOF_PSS)
-        is_valid = EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PSS_PADDING) == 1 &&
-                   EVP_PKEY_CTX_set_signature_md(ctx, EVP_sha256()) == 1;
-    if (is_valid)
-        is_valid = EVP_PKEY_verify(ctx, proof->output.data, proof->output.len, proof->challenge,
-                                   CHALLENGE_LEN) == 1;
+    if (!ctx || EVP_PKEY_verify_init(ctx) != 1)
+        return false;
+    if (proof->kind == PROOF_PSS &&
+        (EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_PSS_PADDING) != 1 ||
+         EVP_PKEY_CTX_set_signature_md(ctx, EVP_sha256()) != 1))
+        return false;
 
-    EVP_PKEY_CTX_free(ctx);
-    return is_valid;
+    return EVP_PKEY_verify(ctx, proof->output.data, proof->output.len, proof->challenge,
+                           CHALLENGE_LEN) == 1;
 }
 
 static bool verify_eddsa(const struct proof *proof, EVP_PKEY *candidate)
 {
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    bool is_valid = ctx && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, candidate) == 1 &&
-                    EVP_DigestVerify(ctx, proof->output.data, proof->output.len, proof->challenge,
-                                     CHALLENGE_LEN) == 1;
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    EVP_MD_CTX_free(ctx);
-    return is_valid;
+    return ctx && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, candidate) == 1 &&
+           EVP_DigestVerify(ctx, proof->output.data, proof->output.len, proof->challenge,
+                            CHALLENGE_LEN) == 1;
 }
 
 static bool verify_ecdh(const struct proof *proof, EVP_PKEY *candidate)
@@ -403,14 +387,14 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
                                CK_KEY_TYPE type, const struct proof *proof, EVP_PKEY **ret)
 {
     struct km_attrs attrs = {.n = 0};
-    CK_OBJECT_HANDLE *handles;
+    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     size_t n;
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     if (class == CKO_PUBLIC_KEY)
         km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
 
-    CK_RV rv = km_token_objects_find(key->p11, key->session, attrs, &handles, &n);
+    KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &handles, &n));
 
     for (size_t i = 0; i < n && !*ret; i++) {
         const struct km_hsm_object other = {key->p11, key->session, handles[i]};
@@ -421,8 +405,7 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
             *ret = keep_if_proven(proof, certificate_public_key(&other));
     }
 
-    free(handles);
-    return rv;
+    return CKR_OK;
 }
 
 CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata,
@@ -455,25 +438,19 @@ CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *
 static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata *metadata,
                            bool *ret)
 {
-    EVP_PKEY *expected = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *expected = NULL;
     struct proof proof;
 
-    CK_RV rv = km_pubkey_load(metadata, &expected, NULL);
-
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_pubkey_load(metadata, &expected, NULL));
 
     /* Do not sign with a key whose attributes already show that it is another one. */
-    EVP_PKEY *stated = km_object_public_key(key, metadata->key_type);
-    if (!stated || EVP_PKEY_eq(stated, expected) == 1) {
-        rv = make_proof(key, metadata, &proof);
-        *ret = rv == CKR_OK && verify(&proof, expected);
-        EVP_PKEY_free(proof.public_key);
-    }
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *stated = km_object_public_key(key, metadata->key_type);
+    if (stated && EVP_PKEY_eq(stated, expected) != 1)
+        return CKR_OK;
 
-    EVP_PKEY_free(stated);
-    EVP_PKEY_free(expected);
-    ERR_clear_error();
+    CK_RV rv = make_proof(key, metadata, &proof);
+    *ret = rv == CKR_OK && verify(&proof, expected);
+    EVP_PKEY_free(proof.public_key);
     return rv;
 }
 
@@ -484,7 +461,8 @@ CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metad
     CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret)
                                                   : match_private(key, metadata, ret);
 
-    if (is_refusal(rv) || (km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(key->p11)))
+    ERR_clear_error();
+    if (is_refusal(rv) || km_p11_is_ambiguous_but_healthy(key->p11, rv))
         return CKR_OK;
     return rv;
 }

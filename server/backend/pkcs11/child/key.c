@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/object/metadata.h"
@@ -146,24 +147,21 @@ static void on_release(void *arg, unsigned long handle)
 
 void km_p11_destroy_evicted(struct km_p11 *p11)
 {
-    CK_OBJECT_HANDLE *evicted;
     CK_SESSION_HANDLE session;
-    size_t n;
 
     pthread_mutex_lock(&p11->evicted_lock);
-    evicted = p11->evicted;
-    n = p11->n_evicted;
-    p11->evicted = NULL;
+    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *evicted = KM_TAKE(p11->evicted);
+    size_t n = p11->n_evicted;
     p11->n_evicted = 0;
     p11->evicted_capacity = 0;
     pthread_mutex_unlock(&p11->evicted_lock);
-    if (n > 0 && km_library_session_take(&p11->library, &session) == CKR_OK) {
-        for (size_t i = 0; i < n; i++)
-            p11->library.f->C_DestroyObject(session, evicted[i]);
-        km_library_session_release(&p11->library, session, CKR_OK);
-    }
 
-    free(evicted);
+    if (n == 0 || km_library_session_take(&p11->library, &session) != CKR_OK)
+        return;
+
+    for (size_t i = 0; i < n; i++)
+        p11->library.f->C_DestroyObject(session, evicted[i]);
+    km_library_session_release(&p11->library, session, CKR_OK);
 }
 
 /* --- loading --- */
@@ -176,13 +174,12 @@ static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
     CK_OBJECT_CLASS class = metadata->class_;
     struct km_attrs attrs = {.n = 0};
     CK_ULONG n = 0;
-    CK_RV rv;
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
 
     km_p11_lock_objects(p11);
-    rv = km_object_find(&p11->library, session, attrs.list, attrs.n, ret, 1, &n);
+    CK_RV rv = km_object_find(&p11->library, session, attrs.list, attrs.n, ret, 1, &n);
     km_p11_unlock_objects(p11);
     if (rv == CKR_OK && n == 0)
         *ret = KM_NO_OBJECT;
@@ -193,10 +190,9 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
                    const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret)
 {
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
+    CK_RV rv;
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_library_session_take(&p11->library, &session));
     if (seal->form == KMH__SEAL__FORM__NATIVE)
         rv = find_native(p11, session, metadata, &seal->key, ret);
     else if (seal->form == KMH__SEAL__FORM__ADOPTED)
@@ -226,20 +222,17 @@ static CK_RV destroy_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
                             const Kml__Metadata *metadata, const ProtobufCBinaryData *id)
 {
     CK_OBJECT_HANDLE key;
-    CK_RV rv = find_native(p11, session, metadata, id, &key);
 
-    return rv == CKR_OK && key != KM_NO_OBJECT ? p11->library.f->C_DestroyObject(session, key) : rv;
+    KM_TRY(find_native(p11, session, metadata, id, &key));
+    return key == KM_NO_OBJECT ? CKR_OK : p11->library.f->C_DestroyObject(session, key);
 }
 
 enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
                                       struct km_p11_reply *ret, struct km_error *error)
 {
-    enum km_backend_result result;
+    KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
     CK_SESSION_HANDLE session;
     struct km_keyset set;
-    Kmh__Seal *seal;
-    Kml__Metadata *metadata;
-    CK_RV rv;
 
     (void)ret;
     error->rv = CKR_ARGUMENTS_BAD;
@@ -247,12 +240,10 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
         return KM_BE_ARG;
 
     km_key_cache_evict(p11->cache, request->object);
-    result = km_record_open(p11, request->object, &seal, &set, error);
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(km_record_open(p11, request->object, &seal, &set, error));
 
-    metadata = km_metadata_unpack(request->object);
-    rv = metadata ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(request->object);
+    CK_RV rv = metadata ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
     if (rv == CKR_OK) {
         rv = destroy_native(p11, session, metadata, &seal->key);
         /* The same destruction may have been cloned from another HSM at that moment. */
@@ -261,8 +252,6 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
         km_library_session_release(&p11->library, session, rv);
     }
 
-    kml__metadata__free_unpacked(metadata, NULL);
-    kmh__seal__free_unpacked(seal, NULL);
     return km_p11_map_error(p11, rv, "destroying a key", KM_BE_DENIED, error);
 }
 
@@ -291,8 +280,8 @@ static struct km_loaded_key *describe(struct km_p11 *p11, const Kml__Metadata *m
 
     key->has_ancestors = metadata->n_ancestors > 0;
     key->handle = handle;
-    key->on_release =
-        seal->form == KMH__SEAL__FORM__RFC5649 ? on_release : NULL; /* token objects stay */
+    if (seal->form == KMH__SEAL__FORM__RFC5649) /* token objects stay in the HSM */
+        key->on_release = on_release;
     key->arg = p11;
     return key;
 }
@@ -301,12 +290,9 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
                                    struct km_loaded_key **ret, struct km_error *error)
 {
     struct km_loaded_key *key = km_key_cache_get(p11->cache, object);
+    KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
     CK_OBJECT_HANDLE handle = KM_NO_OBJECT;
-    enum km_backend_result result;
     struct km_keyset set;
-    Kml__Metadata *metadata = NULL;
-    Kmh__Seal *seal = NULL;
-    CK_RV rv;
 
     if (key) {
         *ret = key;
@@ -314,37 +300,31 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     }
 
     km_p11_destroy_evicted(p11);
-    result = km_record_open(p11, object, &seal, &set, error);
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(km_record_open(p11, object, &seal, &set, error));
 
-    metadata = km_metadata_unpack(object);
-    rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
+    CK_RV rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
         km_key_cache_evict_idle(p11->cache, 0);
         km_p11_destroy_evicted(p11);
         rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     }
 
-    if (rv == CKR_OK && handle == KM_NO_OBJECT) {
-        km_error_set(error, "this HSM does not have the key, or has not received it yet");
-        error->rv = CKR_KEY_HANDLE_INVALID;
-        result = KM_BE_RETRY_OTHER;
-    } else if (rv != CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649) {
-        result = km_p11_map_refusal(p11, rv, "loading a key", false /* can_wait */, error);
-    } else if (rv != CKR_OK) {
-        result = km_p11_map_error(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
-    } else {
-        key = describe(p11, metadata, seal, handle);
-        result = key ? KM_BE_OK : KM_BE_NO_MEMORY;
+    if (rv != CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649)
+        return km_p11_map_refusal(p11, rv, "loading a key", false /* can_wait */, error);
+    if (rv != CKR_OK)
+        return km_p11_map_error(p11, rv, "loading a key", KM_BE_BAD_RECORD, error);
+    if (handle == KM_NO_OBJECT) {
+        km_fail_rv(error, CKR_KEY_HANDLE_INVALID,
+                   "this HSM does not have the key, or has not received it yet");
+        return KM_BE_RETRY_OTHER;
     }
 
-    if (key) {
-        km_key_cache_put(p11->cache, object, key);
-        *ret = key;
-    }
+    key = describe(p11, metadata, seal, handle);
+    if (!key)
+        return KM_BE_NO_MEMORY;
 
-    kml__metadata__free_unpacked(metadata, NULL);
-    kmh__seal__free_unpacked(seal, NULL);
-    return result;
+    km_key_cache_put(p11->cache, object, key);
+    *ret = key;
+    return KM_BE_OK;
 }

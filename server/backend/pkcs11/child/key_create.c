@@ -4,10 +4,9 @@
  * session object that is wrapped into a record and destroyed; its first use loads it like any other
  * key. Runs in the child process, on any thread.
  */
-#include "common/util/openssl_cleanup.h"
 #include "server/backend/pkcs11/child/p11.h"
 
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -26,8 +25,7 @@ bool km_p11_is_native(const struct km_p11 *p11)
 
 enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error)
 {
-    km_error_set(error, "%s", reason);
-    error->rv = rv;
+    km_fail_rv(error, rv, "%s", reason);
     return KM_BE_UNSUPPORTED;
 }
 
@@ -129,9 +127,20 @@ CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct km_keyset *set, Kml__Metadata *metadata,
                            CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
-    CK_RV rv = km_p11_seal(p11, session, set, metadata, key, ret);
+    KM_TRY(km_p11_seal(p11, session, set, metadata, key, ret));
+    return km_record_test(p11, ret, NULL, key);
+}
 
-    return rv == CKR_OK ? km_record_test(p11, ret, NULL, key) : rv;
+Kml__Metadata *km_p11_metadata_new(CK_OBJECT_CLASS class, CK_KEY_TYPE type)
+{
+    Kml__Metadata *metadata;
+
+    if (km_metadata_new(&metadata) != KM_OK)
+        return NULL;
+
+    metadata->class_ = class;
+    metadata->key_type = type;
+    return metadata;
 }
 
 CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
@@ -141,10 +150,12 @@ CK_RV km_p11_copy_attr(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
     CK_ATTRIBUTE attr = {type, value, sizeof(value)};
     CK_RV rv = p11->library.f->C_GetAttributeValue(session, object, &attr, 1);
 
+    if (rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE)
+        return CKR_OK;
     if (rv != CKR_OK || attr.ulValueLen == 0 || attr.ulValueLen > sizeof(value))
-        return rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_ATTRIBUTE_SENSITIVE ? CKR_OK : rv;
-    return km_metadata_put(metadata, type, value, attr.ulValueLen) == KM_OK ? CKR_OK
-                                                                            : CKR_HOST_MEMORY;
+        return rv;
+
+    return km_metadata_put(metadata, type, value, attr.ulValueLen) ? CKR_HOST_MEMORY : CKR_OK;
 }
 
 CK_RV km_p11_digest_key(struct km_p11 *p11, CK_OBJECT_HANDLE key, size_t n_zeros,
@@ -169,30 +180,20 @@ CK_RV km_p11_digest_key(struct km_p11 *p11, CK_OBJECT_HANDLE key, size_t n_zeros
     return rv;
 }
 
-static CK_RV encrypt_zeros(struct km_p11 *p11, CK_OBJECT_HANDLE key, uint8_t ret[KM_BLOCK])
-{
-    const CK_FUNCTION_LIST *f = p11->library.f;
-    uint8_t zeros[KM_BLOCK] = {0};
-    CK_ULONG len = KM_BLOCK;
-    CK_SESSION_HANDLE session;
-
-    KM_TRY(km_operation_session_take(&p11->library, &session));
-
-    CK_RV rv = f->C_EncryptInit(session, &(CK_MECHANISM){CKM_AES_ECB, NULL, 0}, key);
-    if (rv == CKR_OK)
-        rv = f->C_Encrypt(session, zeros, sizeof(zeros), ret, &len);
-
-    km_operation_session_release(&p11->library, session, rv);
-    return rv;
-}
-
 /* The check value is the start of an encrypted zero block for AES, and of the SHA-1 hash for other
  * key types (PKCS#11 v3.2 4.10.2). */
 static CK_RV compute_check_value(struct km_p11 *p11, CK_OBJECT_HANDLE key, CK_KEY_TYPE type,
                                  uint8_t ret[CHECK_VALUE_LEN])
 {
+    uint8_t zeros[KM_BLOCK] = {0};
     uint8_t out[SHA_DIGEST_LENGTH] = {0};
-    CK_RV rv = type == CKK_AES ? encrypt_zeros(p11, key, out) : km_p11_digest_key(p11, key, 0, out);
+    CK_ULONG len = KM_BLOCK;
+    CK_RV rv;
+
+    if (type == CKK_AES)
+        rv = km_p11_compute(p11, CKA_ENCRYPT, CKM_AES_ECB, key, km_bytes(zeros, len), out, &len);
+    else
+        rv = km_p11_digest_key(p11, key, 0, out);
 
     memcpy(ret, out, CHECK_VALUE_LEN);
     km_wipe(out, sizeof(out));
@@ -222,12 +223,18 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
         return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
                           "CKA_CHECK_VALUE does not match the key");
 
-    return km_metadata_put(metadata, CKA_CHECK_VALUE, value, sizeof(value)) == KM_OK
-               ? CKR_OK
-               : CKR_HOST_MEMORY;
+    if (km_metadata_put(metadata, CKA_CHECK_VALUE, value, sizeof(value)))
+        return CKR_HOST_MEMORY;
+    return CKR_OK;
 }
 
 /* --- generating --- */
+
+/* A new key is either a token object that stays, or a session object that is wrapped. */
+static enum km_key_disposition new_key_disposition(const struct km_p11 *p11)
+{
+    return km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP;
+}
 
 static CK_RV describe_pair(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE public,
                            Kml__Metadata *public_metadata, Kml__Metadata *metadata)
@@ -255,7 +262,6 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
     struct km_key_template_storage text;
-    CK_RV rv;
 
     /* CKA_TOKEN is left out, so the public key is a session object if the HSM supports those. */
     km_attrs_bool(&public_attrs, CKA_VERIFY, true);
@@ -268,13 +274,12 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
         km_attrs_bytes(&public_attrs, CKA_EC_PARAMS, param_set->oid, param_set->oid_len);
     }
 
-    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
-                    km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
-                    &attrs);
+    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), new_key_disposition(p11),
+                    &text, &attrs);
 
     km_p11_lock_objects(p11);
-    rv = km_library_generate_pair(&p11->library, session, &mechanism, public_attrs, attrs, &public,
-                                  ret);
+    CK_RV rv = km_library_generate_pair(&p11->library, session, &mechanism, public_attrs, attrs,
+                                        &public, ret);
     km_p11_unlock_objects(p11);
     if (rv != CKR_OK)
         return rv;
@@ -293,15 +298,13 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage text;
-    CK_RV rv;
 
-    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11),
-                    km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &text,
-                    &attrs);
+    km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), new_key_disposition(p11),
+                    &text, &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
 
     km_p11_lock_objects(p11);
-    rv = km_library_generate(&p11->library, session, &mechanism, attrs, ret);
+    CK_RV rv = km_library_generate(&p11->library, session, &mechanism, attrs, ret);
     km_p11_unlock_objects(p11);
     return rv == CKR_OK ? km_p11_describe_secret(p11, session, *ret, metadata, error) : rv;
 }
@@ -339,7 +342,6 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     CK_SESSION_HANDLE session;
     struct km_keyset set;
-    CK_RV rv;
 
     if (!km_p11_can_store(p11, metadata, error))
         return KM_BE_UNSUPPORTED;
@@ -347,7 +349,7 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
         return km_p11_map_error(p11, CKR_WRAPPING_KEY_HANDLE_INVALID, "generating a key",
                                 KM_BE_UNAVAILABLE, error);
 
-    rv = km_library_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
     if (rv != CKR_OK)
         return km_p11_map_error(p11, rv, "generating a key", KM_BE_UNAVAILABLE, error);
 
@@ -374,21 +376,18 @@ enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Request *request
 {
     const struct km_mech *mech = km_mech(request->mechanism);
     bool is_pair = mech && (mech->flags & CKF_GENERATE_KEY_PAIR) != 0;
-    enum km_backend_result result;
 
     error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !request->metadata || is_pair != (request->public_metadata != NULL))
         return KM_BE_ARG;
 
-    result = generate(p11, mech, request->number, request->public_metadata, request->metadata,
-                      &ret->object, error);
-    if (result != KM_BE_OK || !is_pair)
-        return result;
-    if (km_metadata_string(&request->public_metadata->backend, "hsm") == KM_OK &&
-        km_message_pack(&request->public_metadata->base, &ret->public_object.metadata) == KM_OK)
-        return KM_BE_OK;
+    KM_TRY(generate(p11, mech, request->number, request->public_metadata, request->metadata,
+                    &ret->object, error));
+    if (is_pair && (km_metadata_string(&request->public_metadata->backend, "hsm") ||
+                    km_message_pack(&request->public_metadata->base, &ret->public_object.metadata)))
+        return KM_BE_NO_MEMORY;
 
-    return KM_BE_NO_MEMORY;
+    return KM_BE_OK;
 }
 
 bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
@@ -397,28 +396,21 @@ bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const u
     const struct km_mech *generator =
         km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN
                                                  : CKM_EC_MONTGOMERY_KEY_PAIR_GEN);
-    Kml__Metadata *public_metadata = NULL;
-    Kml__Metadata *metadata = NULL;
-    Kml__Object object = KML__OBJECT__INIT;
+    KM_CLEANUP(km_object_clear) Kml__Object object = KML__OBJECT__INIT;
     struct km_error error = {0};
-    bool can = false;
 
     /* A trial key would stay in the HSM, so trust the mechanism list. */
     if (km_p11_is_native(p11))
         return true;
-    if (km_metadata_new(&public_metadata) == KM_OK && km_metadata_new(&metadata) == KM_OK &&
-        km_metadata_put(public_metadata, CKA_EC_PARAMS, oid, oid_len) == KM_OK) {
-        public_metadata->class_ = CKO_PUBLIC_KEY;
-        metadata->class_ = CKO_PRIVATE_KEY;
-        public_metadata->key_type = mech->key_type;
-        metadata->key_type = mech->key_type;
-        can = generate(p11, generator, 0, public_metadata, metadata, &object, &error) == KM_BE_OK;
-    }
 
-    km_object_clear(&object);
-    kml__metadata__free_unpacked(public_metadata, NULL);
-    kml__metadata__free_unpacked(metadata, NULL);
-    return can;
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *public = km_p11_metadata_new(CKO_PUBLIC_KEY, mech->key_type);
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *private = km_p11_metadata_new(CKO_PRIVATE_KEY, mech->key_type);
+    if (!public || !private || km_metadata_put(public, CKA_EC_PARAMS, oid, oid_len))
+        return false;
+
+    return generate(p11, generator, 0, public, private, &object, &error) == KM_BE_OK;
 }
 
 /* --- importing --- */
@@ -432,7 +424,7 @@ static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE t
         km_attrs_bytes(attrs, type, attr->value.data, attr->value.len);
 }
 
-CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
+static CK_RV create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                     const Kmw__Template *secrets, bool is_token,
                     enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret)
 {
@@ -458,41 +450,51 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
     return rv;
 }
 
-void km_p11_secrets_free(Kmw__Template *t)
+CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
+                    ProtobufCBinaryData packed, enum km_key_disposition disposition,
+                    CK_OBJECT_HANDLE *ret)
 {
-    for (size_t i = 0; t && i < t->n_attrs; i++)
-        km_wipe(t->attrs[i]->value.data, t->attrs[i]->value.len);
-    kmw__template__free_unpacked(t, NULL);
+    Kmw__Template *secrets = kmw__template__unpack(NULL, packed.len, packed.data);
+    if (!secrets)
+        return CKR_HOST_MEMORY;
+
+    CK_RV rv = create(p11, session, metadata, secrets,
+                      disposition == KM_DISPOSITION_KEEP /* is_token */, disposition, ret);
+
+    for (size_t i = 0; i < secrets->n_attrs; i++)
+        km_wipe(secrets->attrs[i]->value.data, secrets->attrs[i]->value.len);
+    kmw__template__free_unpacked(secrets, NULL);
+    return rv;
+}
+
+static CK_RV import(struct km_p11 *p11, unsigned set_number, Kml__Metadata *metadata,
+                    const struct km_secret *secret, Kml__Object *ret)
+{
+    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    CK_SESSION_HANDLE session;
+    struct km_keyset set;
+
+    if (!km_p11_get_keyset(p11, set_number, &set))
+        return CKR_WRAPPING_KEY_HANDLE_INVALID;
+    KM_TRY(km_library_session_take(&p11->library, &session));
+
+    CK_RV rv = km_p11_create(p11, session, metadata, km_bytes(secret->data, secret->len),
+                             new_key_disposition(p11), &key);
+    if (rv == CKR_OK)
+        rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
+
+    km_p11_finish_creation(p11, session, key, rv);
+    return rv;
 }
 
 enum km_backend_result km_p11_import_secret(struct km_p11 *p11, unsigned set_number,
                                             Kml__Metadata *metadata, const struct km_secret *secret,
                                             Kml__Object *ret, struct km_error *error)
 {
-    Kmw__Template *secrets = kmw__template__unpack(NULL, secret->len, secret->data);
-    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
-    CK_SESSION_HANDLE session;
-    struct km_keyset set;
-    CK_RV rv = secrets ? CKR_OK : CKR_HOST_MEMORY;
-
-    if (!km_p11_can_store(p11, metadata, error)) {
-        km_p11_secrets_free(secrets);
+    if (!km_p11_can_store(p11, metadata, error))
         return KM_BE_UNSUPPORTED;
-    }
 
-    if (rv == CKR_OK && !km_p11_get_keyset(p11, set_number, &set))
-        rv = CKR_WRAPPING_KEY_HANDLE_INVALID;
-    if (rv == CKR_OK)
-        rv = km_library_session_take(&p11->library, &session);
-    if (rv == CKR_OK) {
-        rv = km_p11_create(p11, session, metadata, secrets, km_p11_is_native(p11),
-                           km_p11_is_native(p11) ? KM_DISPOSITION_KEEP : KM_DISPOSITION_WRAP, &key);
-        if (rv == CKR_OK)
-            rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
-        km_p11_finish_creation(p11, session, key, rv);
-    }
-
-    km_p11_secrets_free(secrets);
+    CK_RV rv = import(p11, set_number, metadata, secret, ret);
     return hide_wrap_error(km_p11_map_error(p11, rv, "importing a key", KM_BE_UNSUPPORTED, error),
                            CKR_TEMPLATE_INCONSISTENT, error);
 }
@@ -500,17 +502,15 @@ enum km_backend_result km_p11_import_secret(struct km_p11 *p11, unsigned set_num
 enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
-    struct km_secret secret = KM_SECRET_EMPTY;
-    enum km_backend_result result = KM_BE_ARG;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
 
     error->rv = CKR_TEMPLATE_INCOMPLETE;
     if (request->metadata)
         error->rv = km_key_import(&p11->crypto, request->metadata, request->secrets,
                                   request->n_secrets, &secret, error);
-    if (error->rv == CKR_OK)
-        result = km_p11_import_secret(p11, request->number, request->metadata, &secret,
-                                      &ret->object, error);
+    if (error->rv != CKR_OK)
+        return KM_BE_ARG;
 
-    km_secret_free(&secret);
-    return result;
+    return km_p11_import_secret(p11, request->number, request->metadata, &secret, &ret->object,
+                                error);
 }

@@ -20,8 +20,7 @@ static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *
                                               struct km_secret *value, struct km_p11_reply *ret,
                                               struct km_error *error)
 {
-    struct km_secret sealed = KM_SECRET_EMPTY;
-    enum km_backend_result result;
+    KM_CLEANUP(km_secret_free) struct km_secret encoded = KM_SECRET_EMPTY;
 
     if (km_p11_is_readable(request->metadata)) {
         ret->message.data.data = malloc(value->len);
@@ -35,27 +34,24 @@ static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *
 
     error->rv = km_secret_describe(&p11->crypto, value, request->metadata, error);
     if (error->rv == CKR_OK)
-        error->rv = km_value_encode(value, &sealed);
-    result = error->rv == CKR_OK ? km_p11_import_secret(p11, request->number, request->metadata,
-                                                        &sealed, &ret->object, error)
-                                 : KM_BE_ARG;
-    km_secret_free(&sealed);
-    return result;
+        error->rv = km_value_encode(value, &encoded);
+    if (error->rv != CKR_OK)
+        return KM_BE_ARG;
+
+    return km_p11_import_secret(p11, request->number, request->metadata, &encoded, &ret->object,
+                                error);
 }
 
-/* Derives a key in the HSM and reads its value, which must have ret->len bytes. */
-static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
-                           CK_MECHANISM *mechanism, struct km_secret *ret)
+/* Derives a temporary key in the HSM and reads its value, which must have ret->len bytes. */
+static CK_RV derive_and_read(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE base,
+                             CK_MECHANISM *mechanism, struct km_secret *ret)
 {
     static const CK_ULONG class = CKO_SECRET_KEY;
     static const CK_ULONG type = CKK_GENERIC_SECRET;
-    CK_OBJECT_HANDLE key = KM_NO_OBJECT;
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object key = {p11, session, KM_NO_OBJECT};
+    CK_ATTRIBUTE value = {CKA_VALUE, ret->data, ret->len};
     struct km_attrs attrs = {.n = 0};
     CK_ULONG len = ret->len;
-    CK_SESSION_HANDLE session;
-    CK_ATTRIBUTE value;
-
-    KM_TRY(km_library_session_take(&p11->library, &session));
 
     km_attrs_ulong(&attrs, CKA_CLASS, &class);
     km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
@@ -63,19 +59,22 @@ static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_SENSITIVE, false);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
-    CK_RV rv = km_library_derive(&p11->library, session, mechanism, base->handle, attrs, &key);
-    value = (CK_ATTRIBUTE){CKA_VALUE, ret->data, ret->len};
-    if (rv == CKR_OK)
-        rv = p11->library.f->C_GetAttributeValue(session, key, &value, 1);
-    if (rv == CKR_OK && value.ulValueLen != ret->len)
-        rv = CKR_DEVICE_ERROR;
-    if (key != KM_NO_OBJECT)
-        p11->library.f->C_DestroyObject(session, key);
 
+    KM_TRY(km_library_derive(&p11->library, session, mechanism, base, attrs, &key.handle));
+    KM_TRY(p11->library.f->C_GetAttributeValue(session, key.handle, &value, 1));
+    return value.ulValueLen == ret->len ? CKR_OK : CKR_DEVICE_ERROR;
+}
+
+static CK_RV derive_in_hsm(struct km_p11 *p11, const struct km_loaded_key *base,
+                           CK_MECHANISM *mechanism, struct km_secret *ret)
+{
+    CK_SESSION_HANDLE session;
+
+    KM_TRY(km_library_session_take(&p11->library, &session));
+    CK_RV rv = derive_and_read(p11, session, base->handle, mechanism, ret);
     km_library_session_release(&p11->library, session, rv);
-    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11)
-               ? CKR_MECHANISM_PARAM_INVALID
-               : rv;
+
+    return km_p11_is_ambiguous_but_healthy(p11, rv) ? CKR_MECHANISM_PARAM_INVALID : rv;
 }
 
 static CK_RV agree_with(struct km_p11 *p11, const struct km_loaded_key *base,
@@ -121,19 +120,16 @@ static CK_RV encrypt_data(struct km_p11 *p11, const struct km_loaded_key *base,
     const ProtobufCBinaryData *data = &param->shared_data;
     CK_KEY_DERIVATION_STRING_DATA ecb = {data->data, data->len};
     CK_AES_CBC_ENCRYPT_DATA_PARAMS cbc = {{0}, data->data, data->len};
-    bool is_cbc = mech->type == CKM_AES_CBC_ENCRYPT_DATA;
 
     if (base->key_type != CKK_AES)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (is_cbc)
-        memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
     if (km_secret_new(ret, data->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+    if (mech->type != CKM_AES_CBC_ENCRYPT_DATA)
+        return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)}, ret);
 
-    return derive_in_hsm(p11, base,
-                         is_cbc ? &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}
-                                : &(CK_MECHANISM){mech->type, &ecb, sizeof(ecb)},
-                         ret);
+    memcpy(cbc.iv, param->iv.data, sizeof(cbc.iv));
+    return derive_in_hsm(p11, base, &(CK_MECHANISM){mech->type, &cbc, sizeof(cbc)}, ret);
 }
 
 /* Computes the new key's value from the HSM's output. */
@@ -159,11 +155,10 @@ static CK_RV finish(const struct km_mech *mech, const Kmw__Mechanism *param,
 enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
-    struct km_secret derived = KM_SECRET_EMPTY;
-    struct km_secret value = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret derived = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
     const struct km_mech *mech = km_mech(request->mechanism);
     struct km_loaded_key *base = NULL;
-    enum km_backend_result result;
     CK_RV rv;
 
     error->rv = CKR_MECHANISM_INVALID;
@@ -174,24 +169,19 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
             CKR_MECHANISM_INVALID,
             "HSM keys support derivation only with ECDH and CKM_AES_..._ENCRYPT_DATA", error);
 
-    result = km_p11_load(p11, request->object, &base, error);
-    if (result != KM_BE_OK)
-        return result;
-
+    KM_TRY(km_p11_load(p11, request->object, &base, error));
     if (mech->scheme == KM_MS_ECDH)
         rv = km_p11_agree(p11, base, mech, request->param, &derived, error);
     else
         rv = encrypt_data(p11, base, mech, request->param, &derived);
     km_loaded_key_release(base);
-    result = km_p11_map_error(p11, rv, "deriving a key", KM_BE_ARG, error);
-    if (result == KM_BE_OK) {
-        assert(rv == CKR_OK);
-        error->rv = finish(mech, request->param, &derived, request->metadata, &value);
-        result =
-            error->rv == CKR_OK ? deliver_derived(p11, request, &value, ret, error) : KM_BE_ARG;
-    }
 
-    km_secret_free(&value);
-    km_secret_free(&derived);
-    return result;
+    KM_TRY(km_p11_map_error(p11, rv, "deriving a key", KM_BE_ARG, error));
+    assert(rv == CKR_OK);
+
+    error->rv = finish(mech, request->param, &derived, request->metadata, &value);
+    if (error->rv != CKR_OK)
+        return KM_BE_ARG;
+
+    return deliver_derived(p11, request, &value, ret, error);
 }

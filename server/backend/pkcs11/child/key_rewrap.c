@@ -33,73 +33,56 @@ static CK_RV retag(struct km_p11 *p11, const struct km_keyset *set, const Kmh__S
                    Kml__Metadata *metadata, Kml__Object *ret)
 {
     CK_SESSION_HANDLE session;
-    CK_RV rv = km_library_session_take(&p11->library, &session);
 
-    if (rv == CKR_OK) {
-        rv = km_record_make(p11, session, set, metadata, seal->form, &seal->key, ret);
-        km_library_session_release(&p11->library, session, rv);
-    }
+    KM_TRY(km_library_session_take(&p11->library, &session));
+    CK_RV rv = km_record_make(p11, session, set, metadata, seal->form, &seal->key, ret);
+    km_library_session_release(&p11->library, session, rv);
 
     return rv == CKR_OK ? km_record_test(p11, ret, NULL, KM_NO_OBJECT) : rv;
 }
 
-/* Authenticates the request's record and unpacks its metadata. */
+/* Authenticates the request's record and unpacks its metadata. The caller frees both results, also
+ * on failure. */
 static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Request *request,
                                        Kml__Metadata **ret_metadata, Kmh__Seal **ret_seal,
                                        struct km_keyset *ret_set, struct km_error *error)
 {
-    enum km_backend_result result;
-
     error->rv = CKR_ARGUMENTS_BAD;
     if (!request->object || !request->metadata)
         return KM_BE_ARG;
 
-    result = km_record_open(p11, request->object, ret_seal, ret_set, error);
-    if (result != KM_BE_OK)
-        return result;
-
+    KM_TRY(km_record_open(p11, request->object, ret_seal, ret_set, error));
     *ret_metadata = km_metadata_unpack(request->object);
-    if (*ret_metadata)
-        return KM_BE_OK;
-
-    kmh__seal__free_unpacked(*ret_seal, NULL);
-    return KM_BE_NO_MEMORY;
+    return *ret_metadata ? KM_BE_OK : KM_BE_NO_MEMORY;
 }
 
 enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
     bool is_adopted = request->object && km_hsm_is_adopted(request->object);
-    enum km_backend_result result;
-    Kmh__Seal *seal = NULL;
+    KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *old = NULL;
     struct km_keyset set;
-    Kml__Metadata *old;
-    bool is_native;
-    CK_RV rv = CKR_OK;
+    CK_RV rv;
 
     if (request->metadata && !is_adopted && !km_p11_can_store(p11, request->metadata, error))
         return KM_BE_UNSUPPORTED;
 
-    result = open_old(p11, request, &old, &seal, &set, error);
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(open_old(p11, request, &old, &seal, &set, error));
 
-    is_native = seal->form == KMH__SEAL__FORM__NATIVE;
+    bool is_native = seal->form == KMH__SEAL__FORM__NATIVE;
     if (is_native && !km_bytes_equal(seal->key, request->metadata->id))
-        result = km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode cannot copy keys",
-                               error);
-    else if (is_native || is_adopted ||
-             (km_record_kek(old, false) == km_record_kek(request->metadata, false) &&
-              !km_p11_needs_wrap_for_secret_id(request->metadata)))
+        return km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode cannot copy keys",
+                             error);
+
+    if (is_native || is_adopted ||
+        (km_record_kek(old, false) == km_record_kek(request->metadata, false) &&
+         !km_p11_needs_wrap_for_secret_id(request->metadata)))
         rv = retag(p11, &set, seal, request->metadata, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
         rv = rewrap(p11, &set, &set, old, seal, request, &ret->object);
 
-    kmh__seal__free_unpacked(seal, NULL);
-    kml__metadata__free_unpacked(old, NULL);
-    return result == KM_BE_OK
-               ? km_p11_map_refusal(p11, rv, "sealing a record", true /* can_wait */, error)
-               : result;
+    return km_p11_map_refusal(p11, rv, "sealing a record", true /* can_wait */, error);
 }
 
 enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
@@ -107,30 +90,23 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
 {
     struct km_keyset from;
     struct km_keyset to;
-    Kmh__Seal *seal = NULL;
-    Kml__Metadata *old;
-    CK_RV rv;
-    enum km_backend_result result = open_old(p11, request, &old, &seal, &from, error);
+    KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *old = NULL;
 
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(open_old(p11, request, &old, &seal, &from, error));
+
+    bool is_wrapped = seal->form == KMH__SEAL__FORM__RFC5649;
     if (!km_p11_get_keyset(p11, request->number, &to) ||
-        (seal->form == KMH__SEAL__FORM__RFC5649 &&
-         from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
+        (is_wrapped && from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
         km_error_set(error,
                      "records of key set %u can be rewrapped only by the HSM on which keymoot hsm "
                      "rotate ran",
                      from.number);
-        result = KM_BE_RETRY_OTHER;
-    } else {
-        rv = seal->form != KMH__SEAL__FORM__RFC5649
-                 ? retag(p11, &to, seal, request->metadata, &ret->object)
-                 : rewrap(p11, &from, &to, old, seal, request, &ret->object);
-        result = km_p11_map_refusal(p11, rv, "moving a key to another key set", true /* can_wait */,
-                                    error);
+        return KM_BE_RETRY_OTHER;
     }
 
-    kmh__seal__free_unpacked(seal, NULL);
-    kml__metadata__free_unpacked(old, NULL);
-    return result;
+    CK_RV rv = is_wrapped ? rewrap(p11, &from, &to, old, seal, request, &ret->object)
+                          : retag(p11, &to, seal, request->metadata, &ret->object);
+    return km_p11_map_refusal(p11, rv, "moving a key to another key set", true /* can_wait */,
+                              error);
 }

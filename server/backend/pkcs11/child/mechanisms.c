@@ -6,7 +6,6 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/pkcs11/param_set.h"
-#include "common/util/array.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -49,6 +48,7 @@ static CK_MECHANISM_TYPE hsm_mechanism(const struct km_hsm_conf *conf, const str
     case KM_MS_CTR:
     case KM_MS_GCM:
     case KM_MS_ECDH:
+    case KM_MS_ENCRYPT_DATA:
         return mech->type;
     case KM_MS_KW:
         return CKM_AES_KEY_WRAP;
@@ -56,8 +56,6 @@ static CK_MECHANISM_TYPE hsm_mechanism(const struct km_hsm_conf *conf, const str
         return conf->quirks.wrap_mechanism;
     case KM_MS_RSA_AES_WRAP: /* wrap.c does the rest */
         return CKM_RSA_PKCS_OAEP;
-    case KM_MS_ENCRYPT_DATA:
-        return mech->type;
     case KM_MS_HMAC:
     case KM_MS_CMAC:
         return mech->param == KM_MP_NONE ? mech->type : CK_UNAVAILABLE_INFORMATION;
@@ -188,12 +186,13 @@ bool km_p11_can_use_key_type(const struct km_p11 *p11, CK_KEY_TYPE type)
  * wrapping. */
 static bool can_store(struct km_p11 *p11, const struct km_mech *mech)
 {
-    static const CK_KEY_TYPE needs_trial[] = {CKK_EC_EDWARDS, CKK_EC_MONTGOMERY};
-    static const char *const oids[] = {"\x06\x03\x2b\x65\x70", "\x06\x03\x2b\x65\x6e"};
+    static const uint8_t ed25519[] = {0x06, 0x03, 0x2b, 0x65, 0x70};
+    static const uint8_t x25519[] = {0x06, 0x03, 0x2b, 0x65, 0x6e};
 
-    for (size_t i = 0; i < KM_COUNT(needs_trial); i++)
-        if (mech->key_type == needs_trial[i] && !(mech->flags & CKF_SIGN))
-            return km_p11_can_generate(p11, mech, (const uint8_t *)oids[i], 5);
+    if (mech->key_type == CKK_EC_EDWARDS && !(mech->flags & CKF_SIGN))
+        return km_p11_can_generate(p11, mech, ed25519, sizeof(ed25519));
+    if (mech->key_type == CKK_EC_MONTGOMERY && !(mech->flags & CKF_SIGN))
+        return km_p11_can_generate(p11, mech, x25519, sizeof(x25519));
 
     return (mech->flags & CKF_GENERATE) == 0 || km_p11_can_use_key_type(p11, mech->key_type);
 }

@@ -29,7 +29,7 @@ CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struc
     return rv;
 }
 
-static CK_RV read_attribute(const struct km_hsm_object *object, CK_ATTRIBUTE *attr)
+CK_RV km_object_read(const struct km_hsm_object *object, CK_ATTRIBUTE *attr)
 {
     return object->p11->library.f->C_GetAttributeValue(object->session, object->handle, attr, 1);
 }
@@ -38,14 +38,14 @@ bool km_object_flag(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type)
 {
     CK_BBOOL value = CK_FALSE;
 
-    return read_attribute(object, &(CK_ATTRIBUTE){type, &value, sizeof(value)}) == CKR_OK && value;
+    return km_object_read(object, &(CK_ATTRIBUTE){type, &value, sizeof(value)}) == CKR_OK && value;
 }
 
 static CK_RV read_name(const struct km_hsm_object *object, CK_ATTRIBUTE_TYPE type, uint8_t *storage,
                        ProtobufCBinaryData *ret)
 {
     CK_ATTRIBUTE attr = {type, storage, KM_OBJECT_NAME_MAX};
-    CK_RV rv = read_attribute(object, &attr);
+    CK_RV rv = km_object_read(object, &attr);
 
     if (rv == CKR_ATTRIBUTE_TYPE_INVALID)
         return CKR_OK;
@@ -62,25 +62,22 @@ CK_RV km_object_names_read(const struct km_hsm_object *object, struct km_object_
     CK_OBJECT_CLASS class = 0;
     CK_ULONG type = 0;
 
-    KM_TRY(read_attribute(object, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)}));
+    KM_TRY(km_object_read(object, &(CK_ATTRIBUTE){CKA_CLASS, &class, sizeof(class)}));
 
     if (class != CKO_PRIVATE_KEY && class != CKO_SECRET_KEY && class != CKO_CERTIFICATE)
         return CKR_OBJECT_HANDLE_INVALID;
 
     CK_ATTRIBUTE subtype = {class == CKO_CERTIFICATE ? CKA_CERTIFICATE_TYPE : CKA_KEY_TYPE, &type,
                             sizeof(type)};
-    CK_RV rv = read_attribute(object, &subtype);
+    KM_TRY(km_object_read(object, &subtype));
 
     kmw__hsm_object__init(&ret->message);
     ret->message.handle = object->handle;
     ret->message.class_ = class;
     ret->message.key_type = type;
 
-    if (rv == CKR_OK)
-        rv = read_name(object, CKA_ID, ret->id, &ret->message.id);
-    if (rv == CKR_OK)
-        rv = read_name(object, CKA_LABEL, ret->label, &ret->message.cka_label);
-    return rv;
+    KM_TRY(read_name(object, CKA_ID, ret->id, &ret->message.id));
+    return read_name(object, CKA_LABEL, ret->label, &ret->message.cka_label);
 }
 
 CK_RV km_object_check_listed(const struct km_hsm_object *object, const Kmw__HsmObject *listed)
@@ -103,86 +100,84 @@ CK_RV km_p11_reply_pack(struct km_p11_reply *reply, const ProtobufCMessage *mess
 
 /* --- requests --- */
 
-static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, uint64_t after,
+CK_RV km_object_request_run(struct km_p11 *p11, km_object_request_fn *run, Kmh__Request *request,
+                            struct km_p11_reply *ret)
+{
+    CK_SESSION_HANDLE session;
+
+    if (!request->token_object)
+        return CKR_ARGUMENTS_BAD;
+
+    KM_TRY(km_library_session_take(&p11->library, &session));
+    CK_RV rv = run(p11, session, request, ret);
+    km_library_session_release(&p11->library, session, rv);
+    return rv;
+}
+
+/* Lists the objects whose handles are above the request's. */
+static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Request *request,
                        struct km_p11_reply *ret)
 {
+    KM_CLEANUP(km_freep) struct km_object_names *storage = calloc(PAGE_OBJECTS, sizeof(*storage));
+    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     Kmw__HsmListReply page = KMW__HSM_LIST_REPLY__INIT;
     Kmw__HsmObject *objects[PAGE_OBJECTS];
-    CK_OBJECT_HANDLE *handles;
     size_t n;
-
-    struct km_object_names *storage = calloc(PAGE_OBJECTS, sizeof(*storage));
 
     if (!storage)
         return CKR_HOST_MEMORY;
 
-    CK_RV rv = km_token_objects_find(p11, session, (struct km_attrs){.n = 0}, &handles, &n);
+    KM_TRY(km_token_objects_find(p11, session, (struct km_attrs){.n = 0}, &handles, &n));
     int64_t deadline_ms = km_now_ms() + PAGE_MS;
 
     page.objects = objects;
-    for (size_t i = 0; i < n && rv == CKR_OK && page.next == 0; i++) {
+    for (size_t i = 0; i < n && page.next == 0; i++) {
         struct km_object_names *names = &storage[page.n_objects];
-        if (handles[i] <= after)
+        if (handles[i] <= request->token_object->handle)
             continue;
 
-        /* Another session may be creating or destroying the object. */
-        rv = km_object_names_read(&(struct km_hsm_object){p11, session, handles[i]}, names);
+        /* Skip an unreadable object: another session may be creating or destroying it. */
+        CK_RV rv = km_object_names_read(&(struct km_hsm_object){p11, session, handles[i]}, names);
         if (rv == CKR_OK)
             objects[page.n_objects++] = &names->message;
-        else if (rv == CKR_OBJECT_HANDLE_INVALID || km_p11_is_healthy(p11))
-            rv = CKR_OK;
+        else if (rv != CKR_OBJECT_HANDLE_INVALID && !km_p11_is_healthy(p11))
+            return rv;
 
         if (page.n_objects == PAGE_OBJECTS || km_now_ms() >= deadline_ms)
             page.next = handles[i];
     }
 
-    if (rv == CKR_OK)
-        rv = km_p11_reply_pack(ret, &page.base);
-    free(handles);
-    free(storage);
-    return rv;
+    return km_p11_reply_pack(ret, &page.base);
 }
 
 enum km_backend_result km_p11_list(struct km_p11 *p11, Kmh__Request *request,
                                    struct km_p11_reply *ret, struct km_error *error)
 {
-    CK_SESSION_HANDLE session;
-    CK_RV rv = request->token_object ? km_library_session_take(&p11->library, &session)
-                                     : CKR_ARGUMENTS_BAD;
-
-    if (rv == CKR_OK) {
-        rv = list_page(p11, session, request->token_object->handle, ret);
-        km_library_session_release(&p11->library, session, rv);
-    }
+    CK_RV rv = km_object_request_run(p11, list_page, request, ret);
 
     return km_p11_map_error(p11, rv, "listing objects", KM_BE_DENIED, error);
 }
 
-/* Key sets, adopted keys and the objects of other applications are never orphans. */
-static bool is_removable(const struct km_p11 *p11, const Kmw__HsmObject *listed)
+static CK_RV remove_orphan(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Request *request,
+                           struct km_p11_reply *ret)
 {
-    enum km_creator creator = km_creator_of(p11->library.conf->cluster, listed, NULL);
+    const Kmw__HsmObject *listed = request->token_object;
 
-    return creator == KM_CREATOR_NATIVE || creator == KM_CREATOR_TRANSPORT;
+    (void)ret;
+    KM_TRY(km_object_check_listed(&(struct km_hsm_object){p11, session, listed->handle}, listed));
+
+    /* Key sets, adopted keys and the objects of other applications are never orphans. */
+    enum km_creator creator = km_creator_of(p11->library.conf->cluster, listed, NULL);
+    if (creator != KM_CREATOR_NATIVE && creator != KM_CREATOR_TRANSPORT)
+        return CKR_ACTION_PROHIBITED;
+
+    return p11->library.f->C_DestroyObject(session, listed->handle);
 }
 
 enum km_backend_result km_p11_remove(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
-    struct km_hsm_object object = {.p11 = p11};
-    CK_RV rv = request->token_object ? km_library_session_take(&p11->library, &object.session)
-                                     : CKR_ARGUMENTS_BAD;
-
-    (void)ret;
-    if (rv == CKR_OK) {
-        object.handle = request->token_object->handle;
-        rv = km_object_check_listed(&object, request->token_object);
-        if (rv == CKR_OK && !is_removable(p11, request->token_object))
-            rv = CKR_ACTION_PROHIBITED;
-        if (rv == CKR_OK)
-            rv = p11->library.f->C_DestroyObject(object.session, object.handle);
-        km_library_session_release(&p11->library, object.session, rv);
-    }
+    CK_RV rv = km_object_request_run(p11, remove_orphan, request, ret);
 
     if (rv == CKR_OBJECT_HANDLE_INVALID)
         return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", error);

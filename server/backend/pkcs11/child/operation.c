@@ -15,6 +15,25 @@
 
 #define OUT_EXTRA 1024 /* bytes by which a result may exceed its input */
 
+CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYPE type,
+                     CK_OBJECT_HANDLE key, ProtobufCBinaryData input, uint8_t *out,
+                     CK_ULONG *out_len)
+{
+    const CK_FUNCTION_LIST *f = p11->library.f;
+    bool signs = use == CKA_SIGN;
+    CK_SESSION_HANDLE session;
+
+    KM_TRY(km_operation_session_take(&p11->library, &session));
+
+    CK_RV rv =
+        (signs ? f->C_SignInit : f->C_EncryptInit)(session, &(CK_MECHANISM){type, NULL, 0}, key);
+    if (rv == CKR_OK)
+        rv = (signs ? f->C_Sign : f->C_Encrypt)(session, input.data, input.len, out, out_len);
+
+    km_operation_session_release(&p11->library, session, rv);
+    return rv;
+}
+
 /* Computes the HSM's input: the message, its hash, or the hash in a DigestInfo. */
 static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
@@ -37,25 +56,21 @@ static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
     CK_BYTE *in = (CK_BYTE *)data;
-    CK_RV rv;
 
     switch (use->operation) {
     case KMW__CRYPTO_REQUEST__OPERATION__SIGN:
-        rv = f->C_SignInit(session, &translated->mechanism, key);
-        return rv == CKR_OK ? f->C_Sign(session, in, len, out, out_len)
-                            : km_p11_detect_full_tpm(p11, rv);
+        KM_TRY(km_p11_detect_full_tpm(p11, f->C_SignInit(session, &translated->mechanism, key)));
+        return f->C_Sign(session, in, len, out, out_len);
     case KMW__CRYPTO_REQUEST__OPERATION__VERIFY:
-        rv = f->C_VerifyInit(session, &translated->mechanism, key);
+        KM_TRY(f->C_VerifyInit(session, &translated->mechanism, key));
         *out_len = 0;
-        return rv == CKR_OK ? f->C_Verify(session, in, len, use->signature.data, use->signature.len)
-                            : rv;
+        return f->C_Verify(session, in, len, use->signature.data, use->signature.len);
     case KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT:
-        rv = f->C_EncryptInit(session, &translated->mechanism, key);
-        return rv == CKR_OK ? f->C_Encrypt(session, in, len, out, out_len) : rv;
+        KM_TRY(f->C_EncryptInit(session, &translated->mechanism, key));
+        return f->C_Encrypt(session, in, len, out, out_len);
     case KMW__CRYPTO_REQUEST__OPERATION__DECRYPT:
-        rv = f->C_DecryptInit(session, &translated->mechanism, key);
-        return rv == CKR_OK ? f->C_Decrypt(session, in, len, out, out_len)
-                            : km_p11_detect_full_tpm(p11, rv);
+        KM_TRY(km_p11_detect_full_tpm(p11, f->C_DecryptInit(session, &translated->mechanism, key)));
+        return f->C_Decrypt(session, in, len, out, out_len);
     default:
         return CKR_FUNCTION_NOT_SUPPORTED;
     }
@@ -146,11 +161,9 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     bool is_gcm_encryption =
         mech->scheme == KM_MS_GCM && use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     uint8_t buffer[KM_RSA_MODULUS_MAX];
-    uint8_t *out = NULL;
     CK_SESSION_HANDLE session;
     const uint8_t *data;
     struct km_p11_mechanism translated;
-    CK_ULONG out_len;
     size_t len;
 
     KM_TRY(km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
@@ -160,31 +173,30 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
         KM_TRY(begin_gcm(iv_source, use->mechanism, &translated.param.gcm, error));
     KM_TRY(make_input(p11, key, mech, use, buffer, &data, &len));
 
-    out_len = OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : len);
-    out = malloc(out_len);
-    CK_RV rv = out ? km_operation_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
-    if (rv == CKR_OK) {
-        rv = (mech->scheme == KM_MS_CTR ? run_ctr : run)(p11, session, key->handle, &translated,
-                                                         use, len > 0 ? data : nothing, len, out,
-                                                         &out_len);
-        km_operation_session_release(&p11->library, session, rv);
-    }
+    CK_ULONG out_len =
+        OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : len);
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(out_len);
+    if (!out)
+        return CKR_HOST_MEMORY;
+
+    KM_TRY(km_operation_session_take(&p11->library, &session));
+    CK_RV rv = (mech->scheme == KM_MS_CTR ? run_ctr : run)(
+        p11, session, key->handle, &translated, use, len > 0 ? data : nothing, len, out, &out_len);
+    km_operation_session_release(&p11->library, session, rv);
+    KM_TRY(rv);
 
     ProtobufCBinaryData result = km_bytes(out, out_len);
-    if (rv == CKR_OK && is_gcm_encryption)
-        rv = finish_gcm(iv_source, use, translated.iv, &result, error);
-    if (rv == CKR_OK && mech->scheme == KM_MS_PSS &&
-        !is_pss_as_requested(p11, key, mech, use, &result))
-        rv = km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
-                        "%s: the HSM ignores this salt length or mask generation function; use "
-                        "the hash's own length and MGF1 with the same hash",
-                        mech->name);
+    if (is_gcm_encryption)
+        KM_TRY(finish_gcm(iv_source, use, translated.iv, &result, error));
+    if (mech->scheme == KM_MS_PSS && !is_pss_as_requested(p11, key, mech, use, &result))
+        return km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
+                          "%s: the HSM ignores this salt length or mask generation function; use "
+                          "the hash's own length and MGF1 with the same hash",
+                          mech->name);
 
-    if (rv == CKR_OK && out_len > 0)
-        *ret = result;
-    else
-        free(out);
-    return rv;
+    if (out_len > 0)
+        *ret = km_bytes(KM_TAKE(out), result.len);
+    return CKR_OK;
 }
 
 /* --- OAEP --- */
@@ -245,10 +257,10 @@ static CK_RV use_key(struct km_p11 *p11, struct km_loaded_key *key, const struct
 {
     if (!km_mech_accepts_key_type(mech, key->key_type))
         return CKR_KEY_TYPE_INCONSISTENT;
+    if (mech->scheme == KM_MS_OAEP)
+        KM_TRY(prove_oaep(p11, key, mech, use->mechanism, error));
 
-    CK_RV rv =
-        mech->scheme == KM_MS_OAEP ? prove_oaep(p11, key, mech, use->mechanism, error) : CKR_OK;
-    return rv == CKR_OK ? apply(p11, key, mech, use, ret, error) : rv;
+    return apply(p11, key, mech, use, ret, error);
 }
 
 /* A general error from a healthy HSM means that the input was invalid. */
@@ -267,7 +279,6 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Request *request,
 {
     const struct km_mech *mech = km_mech(request->mechanism);
     struct km_loaded_key *key = NULL;
-    enum km_backend_result result;
     CK_RV rv = CKR_OK;
 
     if (!mech || !request->object || !request->use || !request->use->mechanism) {
@@ -277,10 +288,7 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Request *request,
 
     /* Retry once after a stale key handle or session. */
     for (int round = 0; round < 2; round++) {
-        result = km_p11_load(p11, request->object, &key, error);
-        if (result != KM_BE_OK)
-            return result;
-
+        KM_TRY(km_p11_load(p11, request->object, &key, error));
         rv = use_key(p11, key, mech, request->use, &ret->message.data, error);
         km_loaded_key_release(key);
         if (km_fault_of(rv) == KM_FAULT_STALE_KEY)
@@ -289,7 +297,7 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Request *request,
             break;
     }
 
-    if (km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11))
+    if (km_p11_is_ambiguous_but_healthy(p11, rv))
         rv = invalid_input_rv(mech, request->use->operation);
     return km_p11_map_error(p11, rv, "using a key", KM_BE_UNAVAILABLE, error);
 }

@@ -7,9 +7,9 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
-
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/backend/process/guard.h"
@@ -47,11 +47,10 @@ static bool is_set_intact(struct km_p11 *p11, const struct km_keyset *set)
     uint8_t check[KM_KEYSET_CHECK_LEN];
     CK_SESSION_HANDLE session;
 
-    CK_RV rv = km_library_session_take(&p11->library, &session);
-
-    if (rv != CKR_OK)
+    if (km_library_session_take(&p11->library, &session) != CKR_OK)
         return false;
 
+    CK_RV rv = CKR_OK;
     for (int role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++)
         if (set->keys[role] != KM_NO_OBJECT)
             rv = p11->library.f->C_GetAttributeValue(session, set->keys[role], &attr, 1);
@@ -83,6 +82,15 @@ static CK_RV scan_keysets(struct km_p11 *p11)
 {
     pthread_mutex_lock(&p11->scan_lock);
     CK_RV rv = scan_keysets_locked(p11);
+    pthread_mutex_unlock(&p11->scan_lock);
+    return rv;
+}
+
+CK_RV km_p11_find_keysets(struct km_p11 *p11, const struct km_keysets *previous,
+                          struct km_keysets *ret)
+{
+    pthread_mutex_lock(&p11->scan_lock);
+    CK_RV rv = km_keysets_find(&p11->library, previous, ret);
     pthread_mutex_unlock(&p11->scan_lock);
     return rv;
 }
@@ -154,11 +162,14 @@ bool km_p11_is_healthy(struct km_p11 *p11)
     return check_health(p11, NULL);
 }
 
+bool km_p11_is_ambiguous_but_healthy(struct km_p11 *p11, CK_RV rv)
+{
+    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11);
+}
+
 bool km_p11_is_input_error(struct km_p11 *p11, CK_RV rv)
 {
-    enum km_fault fault = km_fault_of(rv);
-
-    return fault == KM_FAULT_INPUT || (fault == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11));
+    return km_fault_of(rv) == KM_FAULT_INPUT || km_p11_is_ambiguous_but_healthy(p11, rv);
 }
 
 CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv)
@@ -304,7 +315,7 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Request *request,
     (void)error;
     if (request->object)
         km_key_cache_evict(p11->cache, request->object);
-    if (metadata && metadata->id.len == 16 && !metadata->is_session)
+    if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
         km_key_cache_evict_descendants(p11->cache, metadata->id.data);
     kml__metadata__free_unpacked(metadata, NULL);
 
@@ -328,15 +339,13 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Request *request,
     struct km_keyset_list listed;
     struct km_keysets sets;
 
-    pthread_mutex_lock(&p11->scan_lock);
-    CK_RV rv = km_keysets_find(&p11->library, NULL, &sets);
-    pthread_mutex_unlock(&p11->scan_lock);
+    CK_RV rv = km_p11_find_keysets(p11, NULL, &sets);
 
     km_keyset_list_decode(request->listed, &listed);
     unsigned current = km_keyset_list_newest(&listed);
     if (rv == CKR_OK && !km_keyset_list_has(&sets.list, km_keyset_list_find(&listed, current))) {
-        km_error_set(error, "this HSM lacks key set %u; run keymoot hsm join", current);
-        error->rv = CKR_ACTION_PROHIBITED;
+        km_fail_rv(error, CKR_ACTION_PROHIBITED, "this HSM lacks key set %u; run keymoot hsm join",
+                   current);
         return KM_BE_ARG;
     }
 
@@ -385,41 +394,35 @@ static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
                      const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature)
 {
+    KM_CLEANUP(km_loaded_key_releasep)
     struct km_loaded_key *public = km_loaded_key_new(CKO_PUBLIC_KEY, metadata->key_type);
     Kmw__CryptoRequest use = *signed_use;
     uint8_t *nothing = NULL;
     size_t len = 0;
-    CK_RV rv = CKR_HOST_MEMORY;
 
+    if (!public || km_pubkey_load(metadata, &public->pkey, NULL) != CKR_OK)
+        return false;
+
+    public->param_set = km_metadata_param_set(metadata);
+    public->len =
+        public->param_set ? public->param_set->secret_len : (size_t)EVP_PKEY_get_size(public->pkey);
     use.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
     use.signature = *signature;
-    if (public && km_pubkey_load(metadata, &public->pkey, NULL) == CKR_OK) {
-        public->param_set = km_metadata_param_set(metadata);
-        public->len = public->param_set ? public->param_set->secret_len
-                                        : (size_t)EVP_PKEY_get_size(public->pkey);
 
-        if (metadata->key_type == CKK_RSA)
-            rv = km_rsa_use(&p11->crypto, public, mech, &use, &nothing, &len);
-        else if (metadata->key_type == CKK_EC)
-            rv = km_ec_use(&p11->crypto, public, mech, &use, &nothing, &len);
-        else
-            rv = km_message_use(&p11->crypto, public, mech, &use, &nothing, &len);
-    }
-
-    km_loaded_key_release(public);
-    return rv == CKR_OK;
+    if (metadata->key_type == CKK_RSA)
+        return km_rsa_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+    if (metadata->key_type == CKK_EC)
+        return km_ec_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+    return km_message_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
 }
 
 enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *request,
                                         struct km_p11_reply *ret, struct km_error *error)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
+    KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
-    /* Loading an adopted key already verifies its content. */
-    const struct km_mech *mech =
-        metadata && !km_hsm_is_adopted(request->object) ? signing_mech(metadata) : NULL;
     struct km_loaded_key *key = NULL;
-    enum km_backend_result result;
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     uint8_t nonce[NONCE_LEN];
 
@@ -428,28 +431,30 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
         return KM_BE_ARG;
 
     km_key_cache_evict(p11->cache, request->object); /* the record must be loaded afresh */
-    result = km_p11_load(p11, request->object, &key, error);
+    KM_TRY(km_p11_load(p11, request->object, &key, error));
     km_loaded_key_release(key);
-    if (result == KM_BE_OK && mech && RAND_bytes(nonce, sizeof(nonce)) == 1) {
-        use.mechanism = &plain;
-        use.data = km_bytes(nonce, sizeof(nonce));
-        request->use = &use;
-        request->mechanism = mech->type;
-        result = km_p11_use(p11, request, ret, error);
-        request->use = NULL;
 
-        /* The input is valid, but a native key may still be in the process of being cloned. */
-        if (result == KM_BE_ARG && !km_p11_is_native(p11))
-            result = report_refusal(p11, km_refusal_last_rv(), "using a key", false /* can_wait */,
-                                    error);
-        if (result == KM_BE_OK && !km_p11_verifies(p11, metadata, mech, &use, &ret->message.data)) {
-            km_error_set(error, "the key in the HSM does not match its record");
-            result = KM_BE_BAD_RECORD;
-        }
-    }
+    /* Loading an adopted key has already verified its content. */
+    const struct km_mech *mech = signing_mech(metadata);
+    if (!mech || km_hsm_is_adopted(request->object) || RAND_bytes(nonce, sizeof(nonce)) != 1)
+        return KM_BE_OK;
 
-    kml__metadata__free_unpacked(metadata, NULL);
-    return result;
+    use.mechanism = &plain;
+    use.data = km_bytes(nonce, sizeof(nonce));
+    request->use = &use;
+    request->mechanism = mech->type;
+    enum km_backend_result result = km_p11_use(p11, request, ret, error);
+    request->use = NULL;
+
+    /* The input is valid, so this is a refusal, unless a native key is still being cloned. */
+    if (result == KM_BE_ARG && !km_p11_is_native(p11))
+        return report_refusal(p11, km_refusal_last_rv(), "using a key", false /* can_wait */,
+                              error);
+    if (result != KM_BE_OK || km_p11_verifies(p11, metadata, mech, &use, &ret->message.data))
+        return result;
+
+    km_error_set(error, "the key in the HSM does not match its record");
+    return KM_BE_BAD_RECORD;
 }
 
 /* --- dispatching --- */
@@ -473,11 +478,10 @@ static enum km_backend_result execute(struct km_p11 *p11, Kmh__Request *request,
     Kmh__Request__Op op = request->op;
     bool creates_key = op == KMH__REQUEST__OP__GENERATE || op == KMH__REQUEST__OP__IMPORT ||
                        op == KMH__REQUEST__OP__UNWRAP || op == KMH__REQUEST__OP__DERIVE;
-    enum km_backend_result result = KM_BE_OK;
 
     if (creates_key && km_p11_is_native(p11))
-        result = km_p11_check_unused_id(p11, request->metadata, error);
-    return result == KM_BE_OK ? ops[op](p11, request, ret, error) : result;
+        KM_TRY(km_p11_check_unused_id(p11, request->metadata, error));
+    return ops[op](p11, request, ret, error);
 }
 
 /* Serializes requests to a TPM. They wait here instead of in the library, where a request that
@@ -497,14 +501,12 @@ static bool lock_tpm(struct km_p11 *p11, Kmh__Request__Op op)
 static enum km_backend_result execute_on_tpm(struct km_p11 *p11, Kmh__Request *request,
                                              struct km_p11_reply *ret, struct km_error *error)
 {
-    enum km_backend_result result;
-
     if (!lock_tpm(p11, request->op)) {
         km_error_set(error, "the TPM is busy with another request");
         return request->op == KMH__REQUEST__OP__STATUS ? KM_BE_OK : KM_BE_RETRY_OTHER;
     }
 
-    result = execute(p11, request, ret, error);
+    enum km_backend_result result = execute(p11, request, ret, error);
     pthread_mutex_unlock(&p11->tpm_lock);
     if (result == KM_BE_NO_SPACE) {
         km_error_set(error, "the TPM has no room for another key; restarting its library");
@@ -559,8 +561,7 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
 
 void km_p11_reply_clear(struct km_p11_reply *reply)
 {
-    if (reply->message.data.data)
-        km_wipe(reply->message.data.data, reply->message.data.len);
+    km_wipe(reply->message.data.data, reply->message.data.len);
     free(reply->message.data.data);
     km_object_clear(&reply->object);
     free(reply->public_object.metadata.data);
@@ -594,11 +595,12 @@ static enum km_err read_mechanism_list(struct km_p11 *p11, struct km_error *erro
     return KM_OK;
 }
 
+KM_DEFINE_CLEANUP(p11_closep, struct km_p11, km_p11_close)
+
 enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
                         struct km_p11 **ret, struct km_error *error)
 {
-    struct km_p11 *p11 = calloc(1, sizeof(*p11));
-    enum km_err err;
+    KM_CLEANUP(p11_closep) struct km_p11 *p11 = calloc(1, sizeof(*p11));
 
     km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
     if (!p11)
@@ -609,18 +611,14 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functi
     pthread_mutex_init(&p11->evicted_lock, NULL);
     pthread_mutex_init(&p11->tpm_lock, NULL);
     p11->cache = km_key_cache_new(conf->cache > 0 ? conf->cache : CACHE_KEYS);
-    err = p11->cache ? km_algorithms_open(&p11->crypto) : KM_ERR_NOMEM;
-    if (err == KM_OK)
-        err = km_library_open(conf, functions, &p11->library, error);
-    if (err == KM_OK)
-        err = read_mechanism_list(p11, error);
-    if (err == KM_OK) {
-        *ret = p11;
-        return KM_OK;
-    }
+    if (!p11->cache)
+        return KM_ERR_NOMEM;
 
-    km_p11_close(p11);
-    return err;
+    KM_TRY(km_algorithms_open(&p11->crypto));
+    KM_TRY(km_library_open(conf, functions, &p11->library, error));
+    KM_TRY(read_mechanism_list(p11, error));
+    *ret = KM_TAKE(p11);
+    return KM_OK;
 }
 
 enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error)
@@ -634,10 +632,8 @@ enum km_err km_p11_login(struct km_p11 *p11, struct km_error *error)
     if (err != KM_OK)
         return err;
 
-    if (scan_keysets(p11) != CKR_OK) {
-        km_error_set(error, "cannot search the HSM for key sets");
-        return KM_ERR_IO;
-    }
+    if (scan_keysets(p11) != CKR_OK)
+        return km_fail(error, KM_ERR_IO, "cannot search the HSM for key sets");
 
     if (km_keyset_list_newest(&p11->sets.list) > 0)
         return KM_OK;

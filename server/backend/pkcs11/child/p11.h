@@ -23,6 +23,7 @@
 #include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/hsm_record.h"
 #include "server/backend/process/hsm.pb-c.h"
+#include "common/util/try.h"
 #include "server/object/hsm_seal_format.h"
 
 #include <openssl/sha.h>
@@ -56,6 +57,20 @@ struct km_p11 {
     atomic_bool is_oaep_proven[KM_HASHES][KM_HASHES][2]; /* by hash, MGF and presence of a label */
     atomic_bool wraps_any_len;
 };
+
+/* An object, and the session in which to use it. */
+struct km_hsm_object {
+    struct km_p11 *p11;
+    CK_SESSION_HANDLE session;
+    CK_OBJECT_HANDLE handle;
+};
+
+/* For KM_CLEANUP: destroys a temporary object, unless its handle is KM_NO_OBJECT. */
+static inline void km_temporary_destroy(const struct km_hsm_object *object)
+{
+    if (object->handle != KM_NO_OBJECT)
+        object->p11->library.f->C_DestroyObject(object->session, object->handle);
+}
 
 /* Initializes the library and finds the token. `conf` must outlive `*ret`. Errors: KM_ERR_NOMEM,
  * KM_ERR_IO, those of km_library_open. */
@@ -112,6 +127,10 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
 enum km_backend_result km_p11_map_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
                                           bool can_wait, struct km_error *error);
 
+/* True if `rv` does not tell whether the HSM or its input is at fault, and the HSM passes a health
+ * check. */
+bool km_p11_is_ambiguous_but_healthy(struct km_p11 *p11, CK_RV rv);
+
 /* True if `rv` means that the HSM refused its input. May trigger a health check. */
 bool km_p11_is_input_error(struct km_p11 *p11, CK_RV rv);
 
@@ -126,6 +145,10 @@ bool km_p11_is_healthy(struct km_p11 *p11);
 /* Copies key set `number` (0: the newest). A missing set triggers a scan, at most once a second.
  * False if the HSM does not have it. */
 bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
+
+/* Calls km_keysets_find under scan_lock. Does not change p11->sets. */
+CK_RV km_p11_find_keysets(struct km_p11 *p11, const struct km_keysets *previous,
+                          struct km_keysets *ret);
 
 /* Takes scan_lock if the token is SoftHSMv2 in native mode. Call it before C_FindObjectsInit and
  * before creating a token object: that library's search rereads the file of an object that another
@@ -213,6 +236,11 @@ CK_RV km_p11_translate_wrapping(const struct km_hsm_conf *conf, const struct km_
                                 const Kmw__Mechanism *param, struct km_p11_mechanism *ret,
                                 struct km_error *error);
 
+/* Signs or encrypts, as `use` says, with a mechanism that has no parameter. */
+CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYPE type,
+                     CK_OBJECT_HANDLE key, ProtobufCBinaryData input, uint8_t *out,
+                     CK_ULONG *out_len);
+
 /* True if keymoot can use keys of this type with a mechanism that the HSM lists. */
 bool km_p11_can_use_key_type(const struct km_p11 *p11, CK_KEY_TYPE type);
 
@@ -246,10 +274,14 @@ CK_RV km_p11_seal_and_test(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct km_keyset *set, Kml__Metadata *metadata,
                            CK_OBJECT_HANDLE key, Kml__Object *ret);
 
-/* Creates a key in the HSM from its secret attributes. */
+/* Creates a key in the HSM from `packed`, a kmw.Template of its secret attributes. With
+ * KM_DISPOSITION_KEEP, it is a token object. */
 CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
-                    const Kmw__Template *secrets, bool is_token,
-                    enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret);
+                    ProtobufCBinaryData packed, enum km_key_disposition disposition,
+                    CK_OBJECT_HANDLE *ret);
+
+/* Returns new metadata, which the caller frees, or NULL. */
+Kml__Metadata *km_p11_metadata_new(CK_OBJECT_CLASS class, CK_KEY_TYPE type);
 
 /* Releases the session, and destroys `key` unless it is a native key and `rv` is CKR_OK. */
 void km_p11_finish_creation(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
@@ -285,15 +317,13 @@ CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error);
 
-/* Wipes and frees an unpacked template of secret attributes. `t` may be NULL. */
-void km_p11_secrets_free(Kmw__Template *t);
-
 /* Loads a new record from its bytes, bypassing the cache, and checks that it holds the same key
  * as `predecessor` or, if that is NULL, as the object `original`. With neither, only the tag is
  * verified. On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's. */
 CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
                      CK_OBJECT_HANDLE original);
 #define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* consumed by km_p11_map_error */
+
 /* Finds or unwraps the key of an opened record, with the uses that `metadata` permits. `*ret` is
  * KM_NO_OBJECT if the token object is missing. The caller destroys an unwrapped key. */
 CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,

@@ -5,9 +5,8 @@
  */
 #include "server/backend/pkcs11/child/proxy_child.h"
 
-#include "common/util/secret.h"
-
 #include "common/util/arena.h"
+#include "common/util/secret.h"
 #include "common/wire/message.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/process/sandbox.h"

@@ -14,10 +14,10 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/util/try.h"
+#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
-
-#include "common/util/hex.h"
 
 #include <openssl/crypto.h>
 
@@ -64,41 +64,30 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
                      Kml__Metadata *metadata, Kmh__Seal__Form form, const ProtobufCBinaryData *key,
                      Kml__Object *ret)
 {
-    Kml__Object object = KML__OBJECT__INIT;
+    KM_CLEANUP(km_object_clear) Kml__Object object = KML__OBJECT__INIT;
     Kmh__Seal seal = KMH__SEAL__INIT;
-    size_t len;
-    CK_RV rv = CKR_HOST_MEMORY;
 
     seal.set = set->number;
     seal.set_id = km_bytes(set->id, sizeof(set->id));
     seal.form = form;
     seal.key = *key;
-    len = kmh__seal__get_packed_size(&seal);
+
+    size_t len = kmh__seal__get_packed_size(&seal);
     object.seal.len = 1 + KM_TAG_LEN + len;
     object.seal.data = malloc(object.seal.len);
-    if (object.seal.data && km_metadata_string(&metadata->backend, "hsm") == KM_OK &&
-        km_record_put_secret_id(p11, metadata, key) &&
-        km_message_pack(&metadata->base, &object.metadata) == KM_OK) {
-        object.seal.data[0] = KM_P11_FORMAT;
-        kmh__seal__pack(&seal, object.seal.data + 1 + KM_TAG_LEN);
-        rv = make_tag(p11, session, set, &object.metadata, object.seal.data + 1 + KM_TAG_LEN, len,
-                      object.seal.data + 1);
-    }
+    if (!object.seal.data || km_metadata_string(&metadata->backend, "hsm") ||
+        !km_record_put_secret_id(p11, metadata, key) ||
+        km_message_pack(&metadata->base, &object.metadata))
+        return CKR_HOST_MEMORY;
 
-    if (rv == CKR_OK) {
-        *ret = object;
-        return CKR_OK;
-    }
+    uint8_t *tag = object.seal.data + 1;
+    object.seal.data[0] = KM_P11_FORMAT;
+    kmh__seal__pack(&seal, tag + KM_TAG_LEN);
+    KM_TRY(make_tag(p11, session, set, &object.metadata, tag + KM_TAG_LEN, len, tag));
 
-    km_object_clear(&object);
-    return rv;
-}
-
-/* Decodes a seal without authenticating it. NULL if it is malformed. Free it with
- * kmh__seal__free_unpacked. */
-static Kmh__Seal *read_seal(const Kml__Object *object)
-{
-    return km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
+    *ret = object;
+    kml__object__init(&object); /* the caller owns its fields now */
+    return CKR_OK;
 }
 
 /* Sets an error that names the key by its id, as `keymoot` displays it. */
@@ -123,44 +112,32 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
                                       Kmh__Seal **ret, struct km_keyset *ret_set,
                                       struct km_error *error)
 {
-    Kmh__Seal *seal = read_seal(object);
+    KM_CLEANUP(km_message_freep)
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
     uint8_t tag[KM_TAG_LEN];
     CK_SESSION_HANDLE session;
-    unsigned number = seal ? seal->set : 0;
-    CK_RV rv;
 
-    if (number == 0) {
-        kmh__seal__free_unpacked(seal, NULL);
+    if (!seal || seal->set == 0)
         return refuse(object, KM_BE_BAD_RECORD, "has no HSM seal", 0, error);
-    }
-
-    if (!km_p11_get_keyset(p11, number, ret_set)) {
-        kmh__seal__free_unpacked(seal, NULL);
+    if (!km_p11_get_keyset(p11, seal->set, ret_set))
         return refuse(object, KM_BE_RETRY_OTHER, "cannot be opened: this HSM has no key set",
-                      number, error);
-    }
-
-    if (!km_bytes_equal(seal->set_id, km_bytes(ret_set->id, sizeof(ret_set->id)))) {
-        kmh__seal__free_unpacked(seal, NULL);
+                      seal->set, error);
+    if (!km_bytes_equal(seal->set_id, km_bytes(ret_set->id, sizeof(ret_set->id))))
         return refuse(object, KM_BE_BAD_RECORD, "was modified, or this HSM has a different key set",
-                      number, error);
-    }
+                      seal->set, error);
 
-    rv = km_library_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
         rv = make_tag(p11, session, ret_set, &object->metadata, object->seal.data + 1 + KM_TAG_LEN,
                       object->seal.len - 1 - KM_TAG_LEN, tag);
         km_library_session_release(&p11->library, session, rv);
     }
 
-    if (rv == CKR_OK && CRYPTO_memcmp(tag, object->seal.data + 1, KM_TAG_LEN) == 0) {
-        *ret = seal;
-        return KM_BE_OK;
-    }
-
-    kmh__seal__free_unpacked(seal, NULL);
     if (rv != CKR_OK)
         return km_p11_map_error(p11, rv, "authenticating a record", KM_BE_UNAVAILABLE, error);
+    if (CRYPTO_memcmp(tag, object->seal.data + 1, KM_TAG_LEN) != 0)
+        return refuse(object, KM_BE_BAD_RECORD, "was modified: its tag does not match", 0, error);
 
-    return refuse(object, KM_BE_BAD_RECORD, "was modified: its tag does not match", 0, error);
+    *ret = KM_TAKE(seal);
+    return KM_BE_OK;
 }

@@ -18,6 +18,7 @@
 #define CHALLENGE_LEN 32
 
 struct test_key {
+    struct km_p11 *p11;
     CK_OBJECT_HANDLE handle;
     bool is_temporary;
 };
@@ -52,11 +53,10 @@ static bool is_untestable(CK_RV rv)
            km_fault_of(rv) == KM_FAULT_DENIED;
 }
 
-static void unload(struct km_p11 *p11, struct test_key *key)
+static void unload(const struct test_key *key)
 {
     if (key->is_temporary)
-        km_object_destroy(&p11->library, key->handle);
-    *key = (struct test_key){0};
+        km_object_destroy(&key->p11->library, key->handle);
 }
 
 /* Unwraps the key again, permitting only the test's operation. Keeps `key` if the HSM refuses. */
@@ -74,64 +74,43 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
         km_p11_fetch(p11, set, metadata, seal, &handle) != CKR_OK)
         return;
 
-    unload(p11, key);
-    *key = (struct test_key){handle, true};
-}
-
-static CK_RV load_opened(struct km_p11 *p11, const Kml__Object *record, const struct km_keyset *set,
-                         const Kmh__Seal *seal, struct test_key *ret)
-{
-    Kml__Metadata *metadata = km_metadata_unpack(record);
-
-    if (!metadata)
-        return CKR_HOST_MEMORY;
-
-    CK_RV rv = km_p11_fetch(p11, set, metadata, seal, &ret->handle);
-    if (rv == CKR_OK && ret->handle == KM_NO_OBJECT)
-        rv = KM_CKR_RECORD_FAILED;
-
-    ret->is_temporary = rv == CKR_OK && seal->form == KMH__SEAL__FORM__RFC5649;
-    if (ret->is_temporary && test_mechanism(metadata) != 0 &&
-        !km_metadata_bool(metadata, km_key_test_use(metadata), false))
-        permit_test(p11, set, metadata, seal, ret);
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    return rv;
+    unload(key);
+    key->handle = handle;
 }
 
 /* Verifies the record's tag and, unless `ret` is NULL, loads its key. */
 static CK_RV load(struct km_p11 *p11, const Kml__Object *record, struct test_key *ret)
 {
-    struct km_keyset set;
-    Kmh__Seal *seal;
+    KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
     struct km_error error = {.rv = KM_CKR_RECORD_FAILED};
+    struct km_keyset set;
 
     if (km_record_open(p11, record, &seal, &set, &error) != KM_BE_OK)
         return error.rv;
+    if (!ret)
+        return CKR_OK;
 
-    CK_RV rv = ret ? load_opened(p11, record, &set, seal, ret) : CKR_OK;
-    kmh__seal__free_unpacked(seal, NULL);
-    return rv;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(record);
+    if (!metadata)
+        return CKR_HOST_MEMORY;
+
+    KM_TRY(km_p11_fetch(p11, &set, metadata, seal, &ret->handle));
+    if (ret->handle == KM_NO_OBJECT)
+        return KM_CKR_RECORD_FAILED;
+
+    ret->is_temporary = seal->form == KMH__SEAL__FORM__RFC5649;
+    if (ret->is_temporary && test_mechanism(metadata) != 0 &&
+        !km_metadata_bool(metadata, km_key_test_use(metadata), false))
+        permit_test(p11, &set, metadata, seal, ret);
+    return CKR_OK;
 }
 
 static CK_RV respond(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key,
                      uint8_t *challenge, struct response *ret)
 {
-    const CK_FUNCTION_LIST *f = p11->library.f;
-    CK_MECHANISM mechanism = {test_mechanism(metadata), NULL, 0};
-    bool signs = km_key_test_use(metadata) == CKA_SIGN;
-    CK_SESSION_HANDLE session;
-
-    KM_TRY(km_operation_session_take(&p11->library, &session));
-
     ret->len = sizeof(ret->data);
-    CK_RV rv = (signs ? f->C_SignInit : f->C_EncryptInit)(session, &mechanism, key);
-    if (rv == CKR_OK)
-        rv = (signs ? f->C_Sign : f->C_Encrypt)(session, challenge, CHALLENGE_LEN, ret->data,
-                                                &ret->len);
-
-    km_operation_session_release(&p11->library, session, rv);
-    return rv;
+    return km_p11_compute(p11, km_key_test_use(metadata), test_mechanism(metadata), key,
+                          km_bytes(challenge, CHALLENGE_LEN), ret->data, &ret->len);
 }
 
 static CK_RV test_secret(struct km_p11 *p11, const Kml__Metadata *metadata, CK_OBJECT_HANDLE key,
@@ -175,35 +154,26 @@ static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_
 static CK_RV compare(struct km_p11 *p11, const Kml__Object *record, const Kml__Object *predecessor,
                      CK_OBJECT_HANDLE original)
 {
-    Kml__Metadata *metadata = km_metadata_unpack(record);
-    struct test_key old = {.handle = original};
-    struct test_key key = {0};
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(record);
+    KM_CLEANUP(unload) struct test_key old = {.p11 = p11, .handle = original};
+    KM_CLEANUP(unload) struct test_key key = {.p11 = p11};
     uint8_t challenge[CHALLENGE_LEN];
-    CK_RV rv = CKR_HOST_MEMORY;
 
-    if (metadata && RAND_bytes(challenge, sizeof(challenge)) == 1)
-        rv = load(p11, record, &key);
-    if (rv != CKR_OK || test_mechanism(metadata) == 0)
-        goto out;
-    /* A native record refers to the original object itself. */
+    if (!metadata || RAND_bytes(challenge, sizeof(challenge)) != 1)
+        return CKR_HOST_MEMORY;
+
+    KM_TRY(load(p11, record, &key));
+    if (test_mechanism(metadata) == 0)
+        return CKR_OK;
+    /* A native record refers to the original object itself, so there is nothing to compare. */
     if (!key.is_temporary && key.handle == original)
-        goto out;
-
-    if (metadata->class_ == CKO_PRIVATE_KEY) {
-        rv = test_private(p11, metadata, key.handle, challenge);
-        goto out;
-    }
+        return CKR_OK;
+    if (metadata->class_ == CKO_PRIVATE_KEY)
+        return test_private(p11, metadata, key.handle, challenge);
 
     if (predecessor)
-        rv = load(p11, predecessor, &old);
-    if (rv == CKR_OK)
-        rv = test_secret(p11, metadata, key.handle, old.handle, challenge);
-
-out:
-    unload(p11, &key);
-    unload(p11, &old);
-    kml__metadata__free_unpacked(metadata, NULL);
-    return rv;
+        KM_TRY(load(p11, predecessor, &old));
+    return test_secret(p11, metadata, key.handle, old.handle, challenge);
 }
 
 CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,

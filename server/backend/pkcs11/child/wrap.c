@@ -8,7 +8,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -22,29 +22,6 @@
 #define VALUE_MAX 4096 /* bytes of a readable key */
 #define TEMPORARY_KEK_LEN 32
 #define TEST_KEY_LEN 24
-
-/* A key for one operation: either from the cache, or a temporary object. */
-struct operand {
-    CK_OBJECT_HANDLE handle;
-    struct km_loaded_key *loaded;
-};
-
-static void release(struct km_p11 *p11, CK_SESSION_HANDLE session, struct operand *operand)
-{
-    if (!operand->loaded && operand->handle != KM_NO_OBJECT)
-        p11->library.f->C_DestroyObject(session, operand->handle);
-    km_loaded_key_release(operand->loaded);
-}
-
-static enum km_backend_result load(struct km_p11 *p11, const Kml__Object *object,
-                                   struct operand *ret, struct km_error *error)
-{
-    enum km_backend_result result = km_p11_load(p11, object, &ret->loaded, error);
-
-    if (result == KM_BE_OK)
-        ret->handle = ret->loaded->handle;
-    return result;
-}
 
 static const CK_ULONG secret_class = CKO_SECRET_KEY;
 static const CK_ULONG public_class = CKO_PUBLIC_KEY;
@@ -61,45 +38,29 @@ bool km_p11_can_wrap_with(const struct km_mech *mech)
 }
 
 /* Imports an RSA public key from its record as a session object. */
-static CK_RV import_public(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Object *object,
-                           struct operand *ret)
+static CK_RV import_public(const Kml__Object *object, struct km_hsm_object *ret)
 {
-    Kml__Metadata *metadata = km_metadata_unpack(object);
-    const Kml__Attr *n = metadata ? km_metadata_find(metadata, CKA_MODULUS) : NULL;
-    const Kml__Attr *e = metadata ? km_metadata_find(metadata, CKA_PUBLIC_EXPONENT) : NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
     struct km_attrs attrs = {.n = 0};
-    CK_RV rv = !metadata ? CKR_HOST_MEMORY : CKR_WRAPPING_KEY_TYPE_INCONSISTENT;
 
-    if (n && e) {
-        km_attrs_ulong(&attrs, CKA_CLASS, &public_class);
-        km_attrs_ulong(&attrs, CKA_KEY_TYPE, &rsa);
-        km_attrs_bytes(&attrs, CKA_MODULUS, n->value.data, n->value.len);
-        km_attrs_bytes(&attrs, CKA_PUBLIC_EXPONENT, e->value.data, e->value.len);
-        km_attrs_bool(&attrs, CKA_TOKEN, false);
-        km_attrs_bool(&attrs, CKA_PRIVATE, false);
-        km_attrs_bool(&attrs, CKA_WRAP, true);
-        km_attrs_bool(&attrs, CKA_ENCRYPT, false);
-        km_attrs_bool(&attrs, CKA_VERIFY, false);
-        rv = km_library_create(&p11->library, session, attrs, &ret->handle);
-    }
+    if (!metadata)
+        return CKR_HOST_MEMORY;
 
-    kml__metadata__free_unpacked(metadata, NULL);
-    return rv;
-}
+    const Kml__Attr *n = km_metadata_find(metadata, CKA_MODULUS);
+    const Kml__Attr *e = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
+    if (!n || !e)
+        return CKR_WRAPPING_KEY_TYPE_INCONSISTENT;
 
-/* Imports a key of the built-in back end, whose secret attributes are in the request. */
-static CK_RV import_builtin(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                            const Kmh__Request *request, struct operand *ret)
-{
-    Kmw__Template *secrets = kmw__template__unpack(NULL, request->data.len, request->data.data);
-    CK_RV rv = CKR_HOST_MEMORY;
-
-    if (secrets)
-        rv = km_p11_create(p11, session, request->metadata, secrets, false /* token */,
-                           KM_DISPOSITION_WRAP, &ret->handle);
-
-    km_p11_secrets_free(secrets);
-    return rv;
+    km_attrs_ulong(&attrs, CKA_CLASS, &public_class);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &rsa);
+    km_attrs_bytes(&attrs, CKA_MODULUS, n->value.data, n->value.len);
+    km_attrs_bytes(&attrs, CKA_PUBLIC_EXPONENT, e->value.data, e->value.len);
+    km_attrs_bool(&attrs, CKA_TOKEN, false);
+    km_attrs_bool(&attrs, CKA_PRIVATE, false);
+    km_attrs_bool(&attrs, CKA_WRAP, true);
+    km_attrs_bool(&attrs, CKA_ENCRYPT, false);
+    km_attrs_bool(&attrs, CKA_VERIFY, false);
+    return km_library_create(&ret->p11->library, ret->session, attrs, &ret->handle);
 }
 
 /* Builds the template of the temporary AES key of CKM_RSA_AES_KEY_WRAP (PKCS#11 v3.2 6.1.23). */
@@ -146,27 +107,33 @@ static CK_RV wrap_test_key(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
     static const uint8_t value[TEST_KEY_LEN] = "keymoot length test";
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     CK_ULONG wrapped_len = TEST_KEY_LEN + KM_SEMIBLOCK;
-    struct operand key = {KM_NO_OBJECT, NULL};
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object key = {p11, session, KM_NO_OBJECT};
     struct km_attrs attrs = {.n = 0};
 
     describe_test_key(&attrs);
     km_attrs_bytes(&attrs, CKA_VALUE, value, len);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
 
-    CK_RV rv = km_library_create(&p11->library, session, attrs, &key.handle);
-    if (rv == CKR_OK)
-        rv = p11->library.f->C_WrapKey(session, &kwp, kek, key.handle, ret, &wrapped_len);
-    release(p11, session, &key);
-    return rv;
+    KM_TRY(km_library_create(&p11->library, session, attrs, &key.handle));
+    return p11->library.f->C_WrapKey(session, &kwp, kek, key.handle, ret, &wrapped_len);
 }
 
 /* RFC 5649 encodes the length, so a key and the same key with zeros appended give different results
- * unless the HSM pads. An HSM that cannot be tested is assumed to pad. */
-bool km_p11_wraps_len(struct km_p11 *p11, size_t len)
+ * unless the HSM pads. */
+static CK_RV test_padding(struct km_p11 *p11, CK_SESSION_HANDLE session)
 {
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object kek = {p11, session, KM_NO_OBJECT};
     uint8_t shorter[TEST_KEY_LEN + KM_SEMIBLOCK];
     uint8_t longer[TEST_KEY_LEN + KM_SEMIBLOCK];
-    struct operand kek = {KM_NO_OBJECT, NULL};
+
+    KM_TRY(generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle));
+    KM_TRY(wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN - 1, shorter));
+    KM_TRY(wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN, longer));
+    return memcmp(shorter, longer, sizeof(longer)) == 0 ? CKR_KEY_SIZE_RANGE : CKR_OK;
+}
+
+bool km_p11_wraps_len(struct km_p11 *p11, size_t len)
+{
     CK_SESSION_HANDLE session;
 
     if (len % KM_SEMIBLOCK == 0 || atomic_load(&p11->wraps_any_len))
@@ -174,30 +141,27 @@ bool km_p11_wraps_len(struct km_p11 *p11, size_t len)
     if (km_library_session_take(&p11->library, &session) != CKR_OK)
         return false;
 
-    CK_RV rv = generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle);
-    if (rv == CKR_OK)
-        rv = wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN - 1, shorter);
-    if (rv == CKR_OK)
-        rv = wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN, longer);
-    release(p11, session, &kek);
+    CK_RV rv = test_padding(p11, session);
     km_library_session_release(&p11->library, session, rv);
 
-    if (rv != CKR_OK || memcmp(shorter, longer, sizeof(longer)) == 0)
+    /* An HSM that cannot be tested is assumed to pad. */
+    if (rv != CKR_OK)
         return false;
 
     atomic_store(&p11->wraps_any_len, true);
     return true;
 }
 
+/* `key` is NULL for a key of the built-in back end. */
 static CK_RV check_len_to_wrap(struct km_p11 *p11, const Kmh__Request *request,
-                               const struct operand *key, struct km_error *error)
+                               const struct km_loaded_key *key, struct km_error *error)
 {
     size_t len = 0;
 
-    if (!key->loaded)
+    if (!key)
         len = km_metadata_ulong(request->metadata, CKA_VALUE_LEN, 0);
-    else if (key->loaded->class == CKO_SECRET_KEY)
-        len = key->loaded->len;
+    else if (key->class == CKO_SECRET_KEY)
+        len = key->len;
 
     if (km_p11_wraps_len(p11, len))
         return CKR_OK;
@@ -211,58 +175,63 @@ static CK_RV wrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
                           CK_OBJECT_HANDLE wrapping_key, CK_OBJECT_HANDLE key, uint8_t *ret,
                           CK_ULONG *ret_len)
 {
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object kek = {p11, session, KM_NO_OBJECT};
     CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
     CK_ULONG head_len = *ret_len;
-    CK_ULONG tail_len;
-    CK_OBJECT_HANDLE temporary = KM_NO_OBJECT;
-    CK_RV rv = generate_temporary(p11, session, bits / 8, &temporary);
 
-    if (rv == CKR_OK)
-        rv = f->C_WrapKey(session, &oaep->mechanism, wrapping_key, temporary, ret, &head_len);
-    if (rv == CKR_OK) {
-        tail_len = *ret_len - head_len;
-        rv = f->C_WrapKey(session, &kwp, temporary, key, ret + head_len, &tail_len);
-        *ret_len = head_len + tail_len;
-    }
+    KM_TRY(generate_temporary(p11, session, bits / 8, &kek.handle));
+    KM_TRY(f->C_WrapKey(session, &oaep->mechanism, wrapping_key, kek.handle, ret, &head_len));
 
-    if (temporary != KM_NO_OBJECT)
-        f->C_DestroyObject(session, temporary);
-    return rv;
+    CK_ULONG tail_len = *ret_len - head_len;
+    KM_TRY(f->C_WrapKey(session, &kwp, kek.handle, key, ret + head_len, &tail_len));
+    *ret_len = head_len + tail_len;
+    return CKR_OK;
 }
 
-static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_mech *mech,
-                  const Kmw__Mechanism *param, CK_OBJECT_HANDLE wrapping_key, CK_OBJECT_HANDLE key,
+/* `kek` is NULL for a public key, and `key` for a key of the built-in back end, whose secret
+ * attributes are in the request. Such keys are imported as temporary objects. */
+static CK_RV wrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kmh__Request *request,
+                  const struct km_loaded_key *kek, const struct km_loaded_key *key,
                   ProtobufCBinaryData *ret, struct km_error *error)
 {
-    CK_ULONG len = WRAPPED_MAX;
-    uint8_t *out = malloc(len);
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object imported = {p11, session, KM_NO_OBJECT};
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object public = {p11, session, KM_NO_OBJECT};
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(WRAPPED_MAX);
+    const struct km_mech *mech = km_mech(request->mechanism);
     struct km_p11_mechanism translated;
-    CK_RV rv = out ? km_p11_translate_wrapping(p11->library.conf, mech, param, &translated, error)
-                   : CKR_HOST_MEMORY;
+    CK_ULONG len = WRAPPED_MAX;
 
-    if (rv == CKR_OK)
-        rv =
-            mech->scheme == KM_MS_RSA_AES_WRAP
-                ? wrap_rsa_aes(p11, session, &translated, param->bits, wrapping_key, key, out, &len)
-                : p11->library.f->C_WrapKey(session, &translated.mechanism, wrapping_key, key, out,
-                                            &len);
-    if (rv == CKR_OK)
-        *ret = km_bytes(out, len);
+    if (!out)
+        return CKR_HOST_MEMORY;
+    if (!kek)
+        KM_TRY(import_public(request->object, &public));
+    if (!key)
+        KM_TRY(km_p11_create(p11, session, request->metadata, request->data, KM_DISPOSITION_WRAP,
+                             &imported.handle));
+
+    KM_TRY(check_len_to_wrap(p11, request, key, error));
+    KM_TRY(km_p11_translate_wrapping(p11->library.conf, mech, request->param, &translated, error));
+
+    CK_OBJECT_HANDLE with = kek ? kek->handle : public.handle;
+    CK_OBJECT_HANDLE target = key ? key->handle : imported.handle;
+    if (mech->scheme == KM_MS_RSA_AES_WRAP)
+        KM_TRY(
+            wrap_rsa_aes(p11, session, &translated, request->param->bits, with, target, out, &len));
     else
-        free(out);
-    return rv;
+        KM_TRY(p11->library.f->C_WrapKey(session, &translated.mechanism, with, target, out, &len));
+
+    *ret = km_bytes(KM_TAKE(out), len);
+    return CKR_OK;
 }
 
 enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
                                    struct km_p11_reply *ret, struct km_error *error)
 {
     const struct km_mech *mech = km_mech(request->mechanism);
-    struct operand wrapping_key = {KM_NO_OBJECT, NULL};
-    struct operand key = {KM_NO_OBJECT, NULL};
-    enum km_backend_result result = KM_BE_OK;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *kek = NULL;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     CK_SESSION_HANDLE session;
-    CK_RV rv;
 
     error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !request->object || !request->param || (!request->other && !request->metadata))
@@ -281,28 +250,18 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
                              "that must be exported in the built-in back end",
                              error);
 
-    rv = km_library_session_take(&p11->library, &session);
+    if (request->object->seal.len > 0)
+        KM_TRY(km_p11_load(p11, request->object, &kek, error));
+    if (request->other)
+        KM_TRY(km_p11_load(p11, request->other, &key, error));
+
+    CK_RV rv = km_library_session_take(&p11->library, &session);
     if (rv != CKR_OK)
         return km_p11_map_error(p11, rv, "wrapping a key", KM_BE_UNAVAILABLE, error);
-    if (request->object->seal.len > 0)
-        result = load(p11, request->object, &wrapping_key, error);
-    else
-        rv = import_public(p11, session, request->object, &wrapping_key);
-    if (result == KM_BE_OK && rv == CKR_OK && request->other)
-        result = load(p11, request->other, &key, error);
-    else if (result == KM_BE_OK && rv == CKR_OK)
-        rv = import_builtin(p11, session, request, &key);
-    if (result == KM_BE_OK && rv == CKR_OK)
-        rv = check_len_to_wrap(p11, request, &key, error);
-    if (result == KM_BE_OK && rv == CKR_OK)
-        rv = wrap(p11, session, mech, request->param, wrapping_key.handle, key.handle,
-                  &ret->message.data, error);
 
-    release(p11, session, &wrapping_key);
-    release(p11, session, &key);
+    rv = wrap(p11, session, request, kek, key, &ret->message.data, error);
     km_library_session_release(&p11->library, session, rv);
-    return result == KM_BE_OK ? km_p11_map_error(p11, rv, "wrapping a key", KM_BE_ARG, error)
-                              : result;
+    return km_p11_map_error(p11, rv, "wrapping a key", KM_BE_ARG, error);
 }
 
 /* --- unwrapping --- */
@@ -311,22 +270,22 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
 static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                         CK_KEY_TYPE type, ProtobufCBinaryData *ret)
 {
-    CK_ATTRIBUTE value = {CKA_VALUE, malloc(VALUE_MAX), VALUE_MAX};
-    CK_RV rv = value.pValue ? p11->library.f->C_GetAttributeValue(session, key, &value, 1)
-                            : CKR_HOST_MEMORY;
+    KM_CLEANUP(km_freep) uint8_t *buffer = malloc(VALUE_MAX);
+    CK_ATTRIBUTE value = {CKA_VALUE, buffer, VALUE_MAX};
 
-    if (rv == CKR_OK && value.ulValueLen == 0)
-        rv = CKR_WRAPPED_KEY_INVALID;
-    if (rv == CKR_OK && !km_secret_len_is_valid(type, value.ulValueLen)) {
-        km_wipe(value.pValue, VALUE_MAX);
-        rv = CKR_WRAPPED_KEY_LEN_RANGE;
+    if (!buffer)
+        return CKR_HOST_MEMORY;
+
+    KM_TRY(p11->library.f->C_GetAttributeValue(session, key, &value, 1));
+    if (value.ulValueLen == 0)
+        return CKR_WRAPPED_KEY_INVALID;
+    if (!km_secret_len_is_valid(type, value.ulValueLen)) {
+        km_wipe(buffer, VALUE_MAX);
+        return CKR_WRAPPED_KEY_LEN_RANGE;
     }
 
-    if (rv == CKR_OK)
-        *ret = km_bytes(value.pValue, value.ulValueLen);
-    else
-        free(value.pValue);
-    return rv;
+    *ret = km_bytes(KM_TAKE(buffer), value.ulValueLen);
+    return CKR_OK;
 }
 
 /* Adds the public key to `metadata`, after confirming it with signatures by `key`. The template
@@ -334,42 +293,30 @@ static CK_RV read_value(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT
 static CK_RV describe_private(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                               Kml__Metadata *metadata, struct km_error *error)
 {
-    Kml__Metadata public = KML__METADATA__INIT;
-    const struct km_param_set *param_set;
-    EVP_PKEY *pkey = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *public = km_p11_metadata_new(CKO_PUBLIC_KEY, metadata->key_type);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
 
-    public.class_ = CKO_PUBLIC_KEY;
-    public.key_type = metadata->key_type;
+    if (!public)
+        return CKR_HOST_MEMORY;
+
     if (metadata->key_type == CKK_RSA) {
-        rv = km_p11_copy_attr(p11, session, key, CKA_MODULUS, &public);
-        if (rv == CKR_OK)
-            rv = km_p11_copy_attr(p11, session, key, CKA_PUBLIC_EXPONENT, &public);
-    } else {
-        rv = km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, &public);
-        param_set = km_metadata_param_set(&public);
-        if (rv == CKR_OK)
-            rv = param_set && param_set->key_type == CKK_EC
-                     ? km_p11_ec_point(p11, key, param_set, &public, error)
-                     : km_param_set_refuse_curve(error, CKR_CURVE_NOT_SUPPORTED, CKK_EC);
+        KM_TRY(km_p11_copy_attr(p11, session, key, CKA_MODULUS, public));
+        KM_TRY(km_p11_copy_attr(p11, session, key, CKA_PUBLIC_EXPONENT, public));
+        KM_TRY(km_pubkey_load(public, &pkey, error));
+        KM_TRY(km_rsa_check_unwrapped(pkey, error));
+        KM_TRY(km_p11_check_rsa_pair(p11, key, pkey, error));
+        return km_pubkey_describe(pkey, metadata, error);
     }
 
-    if (rv == CKR_OK)
-        rv = km_pubkey_load(&public, &pkey, error);
-    if (rv == CKR_OK && metadata->key_type == CKK_RSA)
-        rv = km_rsa_check_unwrapped(pkey, error);
-    if (rv == CKR_OK && metadata->key_type == CKK_RSA)
-        rv = km_p11_check_rsa_pair(p11, key, pkey, error);
-    if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata, error);
+    KM_TRY(km_p11_copy_attr(p11, session, key, CKA_EC_PARAMS, public));
+    const struct km_param_set *param_set = km_metadata_param_set(public);
+    if (!param_set || param_set->key_type != CKK_EC)
+        return km_param_set_refuse_curve(error, CKR_CURVE_NOT_SUPPORTED, CKK_EC);
 
-    EVP_PKEY_free(pkey);
-    km_metadata_remove(&public, CKA_MODULUS);
-    km_metadata_remove(&public, CKA_PUBLIC_EXPONENT);
-    km_metadata_remove(&public, CKA_EC_PARAMS);
-    km_metadata_remove(&public, CKA_EC_POINT);
-    free(public.attrs);
-    return rv;
+    KM_TRY(km_p11_ec_point(p11, key, param_set, public, error));
+    KM_TRY(km_pubkey_load(public, &pkey, error));
+    return km_pubkey_describe(pkey, metadata, error);
 }
 
 static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
@@ -386,10 +333,10 @@ static CK_RV describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_O
                               KM_ATTR_MISMATCHES_KEY);
     if (!km_secret_len_is_valid(metadata->key_type, len))
         return km_secret_len_refuse(error, CKR_WRAPPED_KEY_LEN_RANGE, metadata->key_type, len);
+    if (km_metadata_put_ulong(metadata, CKA_VALUE_LEN, len) != KM_OK)
+        return CKR_HOST_MEMORY;
 
-    return km_metadata_put_ulong(metadata, CKA_VALUE_LEN, len) == KM_OK
-               ? km_p11_describe_secret(p11, session, key, metadata, error)
-               : CKR_HOST_MEMORY;
+    return km_p11_describe_secret(p11, session, key, metadata, error);
 }
 
 /* Returns the length in bytes of a secret key, or 0 if the HSM does not report it. */
@@ -431,8 +378,8 @@ static CK_RV measure(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HA
 {
     const CK_FUNCTION_LIST *f = p11->library.f;
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    struct operand kek = {KM_NO_OBJECT, NULL};
-    struct operand padded = {KM_NO_OBJECT, NULL};
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object kek = {p11, session, KM_NO_OBJECT};
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object padded = {p11, session, KM_NO_OBJECT};
     struct km_attrs attrs = {.n = 0};
     uint8_t wrapped[VALUE_MAX];
     CK_ULONG len = sizeof(wrapped);
@@ -440,19 +387,15 @@ static CK_RV measure(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HA
     describe_test_key(&attrs);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, false);
 
-    CK_RV rv = generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle);
-    if (rv == CKR_OK)
-        rv = f->C_WrapKey(session, &kwp, kek.handle, key, wrapped, &len);
-    if (rv == CKR_OK)
-        *ret = len - KM_SEMIBLOCK;
-    if (rv == CKR_OK && km_library_unwrap(&p11->library, session, &kwp, kek.handle,
-                                          (struct km_wrapped_key){wrapped, len, *ret}, attrs,
-                                          &padded.handle) == CKR_OK)
-        *ret -= count_padding(p11, key, padded.handle);
+    KM_TRY(generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle));
+    KM_TRY(f->C_WrapKey(session, &kwp, kek.handle, key, wrapped, &len));
+    *ret = len - KM_SEMIBLOCK;
 
-    release(p11, session, &padded);
-    release(p11, session, &kek);
-    return rv;
+    struct km_wrapped_key again = {wrapped, len, *ret};
+    if (km_library_unwrap(&p11->library, session, &kwp, kek.handle, again, attrs, &padded.handle) ==
+        CKR_OK)
+        *ret -= count_padding(p11, key, padded.handle);
+    return CKR_OK;
 }
 
 static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
@@ -462,11 +405,11 @@ static CK_RV describe_wrapped(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_
         return describe_private(p11, session, key, metadata, error);
 
     CK_ULONG len = reported_len(p11, session, key);
-    CK_RV rv = len > 0 ? CKR_OK : measure(p11, session, key, &len);
+    if (len == 0)
+        KM_TRY(measure(p11, session, key, &len));
 
-    if (rv == CKR_OK)
-        rv = describe_secret(p11, session, key, len, metadata, error);
-    return rv == CKR_OK && !km_p11_can_store(p11, metadata, error) ? error->rv : rv;
+    KM_TRY(describe_secret(p11, session, key, len, metadata, error));
+    return km_p11_can_store(p11, metadata, error) ? CKR_OK : error->rv;
 }
 
 /* The arguments of an application's C_UnwrapKey. */
@@ -525,17 +468,13 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_wrapped_key head = {both->data, u->wrapping_key->len, u->request->param->bits / 8};
     struct km_wrapped_key tail = {both->data + head.len, both->len - head.len, permitted_len(u)};
     CK_MECHANISM kwp = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    struct operand temporary = {KM_NO_OBJECT, NULL};
-    struct km_attrs temporary_attrs = {.n = 0};
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object kek = {p11, session, KM_NO_OBJECT};
+    struct km_attrs kek_attrs = {.n = 0};
 
-    describe_temporary(&temporary_attrs, false);
-    CK_RV rv = km_library_unwrap(&p11->library, session, &oaep->mechanism, u->wrapping_key->handle,
-                                 head, temporary_attrs, &temporary.handle);
-    if (rv == CKR_OK)
-        rv = km_library_unwrap(&p11->library, session, &kwp, temporary.handle, tail, *attrs, ret);
-
-    release(p11, session, &temporary);
-    return rv;
+    describe_temporary(&kek_attrs, false);
+    KM_TRY(km_library_unwrap(&p11->library, session, &oaep->mechanism, u->wrapping_key->handle,
+                             head, kek_attrs, &kek.handle));
+    return km_library_unwrap(&p11->library, session, &kwp, kek.handle, tail, *attrs, ret);
 }
 
 static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -560,34 +499,22 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                                        u->wrapping_key->handle, wrapped, attrs, ret);
     km_p11_unlock_objects(p11);
 
-    return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && km_p11_is_healthy(p11) ? CKR_WRAPPED_KEY_INVALID
-                                                                           : rv;
+    return km_p11_is_ambiguous_but_healthy(p11, rv) ? CKR_WRAPPED_KEY_INVALID : rv;
 }
 
-/* Returns the length in bytes of a temporary copy of the key, or 0 if the HSM cannot wrap one. */
-static CK_ULONG measure_copy(struct km_p11 *p11, CK_SESSION_HANDLE session,
-                             const struct unwrapping *u)
-{
-    struct operand copy = {KM_NO_OBJECT, NULL};
-    struct km_error ignored = {0};
-    CK_ULONG len = 0;
-    CK_RV rv = unwrap_in_hsm(p11, session, u, KM_DISPOSITION_WRAP, &copy.handle, &ignored);
-
-    if (rv == CKR_OK)
-        rv = measure(p11, session, copy.handle, &len);
-    release(p11, session, &copy);
-    return rv == CKR_OK ? len : 0;
-}
-
-/* Returns the length in bytes of a native secret key: as the HSM reports it, else as measured, else
- * as expected. 0 if it is unknown. */
+/* Returns the length in bytes of a native secret key: as the HSM reports it, else as measured on a
+ * temporary copy, else as expected. 0 if it is unknown. */
 static CK_ULONG native_len(struct km_p11 *p11, CK_SESSION_HANDLE session,
                            const struct unwrapping *u, CK_OBJECT_HANDLE key)
 {
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object copy = {p11, session, KM_NO_OBJECT};
+    struct km_error ignored = {0};
     CK_ULONG len = reported_len(p11, session, key);
 
-    if (len == 0)
-        len = measure_copy(p11, session, u);
+    /* If measure fails, it leaves `len` unchanged. */
+    if (len == 0 &&
+        unwrap_in_hsm(p11, session, u, KM_DISPOSITION_WRAP, &copy.handle, &ignored) == CKR_OK)
+        measure(p11, session, copy.handle, &len);
     return len > 0 ? len : expected_len(u);
 }
 
@@ -595,9 +522,8 @@ static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
                              const struct unwrapping *u, CK_OBJECT_HANDLE key,
                              struct km_error *error)
 {
-    struct operand signer = {KM_NO_OBJECT, NULL};
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object signer = {p11, session, KM_NO_OBJECT};
     Kml__Metadata *metadata = u->request->metadata;
-    CK_RV rv;
 
     if (metadata->class_ != CKO_PRIVATE_KEY)
         return describe_secret(p11, session, key, native_len(p11, session, u, key), metadata,
@@ -606,11 +532,8 @@ static CK_RV describe_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
         return describe_private(p11, session, key, metadata, error);
 
     /* The stored key may not sign, so unwrap a temporary copy that may. */
-    rv = unwrap_in_hsm(p11, session, u, KM_DISPOSITION_TEST_AND_WRAP, &signer.handle, error);
-    if (rv == CKR_OK)
-        rv = describe_private(p11, session, signer.handle, metadata, error);
-    release(p11, session, &signer);
-    return rv;
+    KM_TRY(unwrap_in_hsm(p11, session, u, KM_DISPOSITION_TEST_AND_WRAP, &signer.handle, error));
+    return describe_private(p11, session, signer.handle, metadata, error);
 }
 
 static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session,
@@ -618,15 +541,15 @@ static CK_RV unwrap_into_record(struct km_p11 *p11, CK_SESSION_HANDLE session,
                                 struct km_error *error)
 {
     struct km_keyset set;
-    CK_RV rv;
 
     if (!km_p11_get_keyset(p11, u->request->number, &set))
         return CKR_WRAPPING_KEY_HANDLE_INVALID;
 
-    rv = km_p11_is_native(p11) ? describe_native(p11, session, u, key, error)
-                               : describe_wrapped(p11, session, key, u->request->metadata, error);
-    return rv == CKR_OK ? km_p11_seal_and_test(p11, session, &set, u->request->metadata, key, ret)
-                        : rv;
+    if (km_p11_is_native(p11))
+        KM_TRY(describe_native(p11, session, u, key, error));
+    else
+        KM_TRY(describe_wrapped(p11, session, key, u->request->metadata, error));
+    return km_p11_seal_and_test(p11, session, &set, u->request->metadata, key, ret);
 }
 
 static enum km_key_disposition disposition_of(const struct km_p11 *p11,
@@ -641,17 +564,17 @@ static CK_RV unwrap(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct 
                     struct km_p11_reply *ret, struct km_error *error)
 {
     enum km_key_disposition disposition = disposition_of(p11, u->request->metadata);
-    struct operand key = {KM_NO_OBJECT, NULL};
-    CK_RV rv = unwrap_in_hsm(p11, session, u, disposition, &key.handle, error);
+    KM_CLEANUP(km_temporary_destroy) struct km_hsm_object key = {p11, session, KM_NO_OBJECT};
 
-    if (rv == CKR_OK)
-        rv = disposition == KM_DISPOSITION_READ
-                 ? read_value(p11, session, key.handle, u->request->metadata->key_type,
-                              &ret->message.data)
-                 : unwrap_into_record(p11, session, u, key.handle, &ret->object, error);
-    if (disposition != KM_DISPOSITION_KEEP || rv != CKR_OK)
-        release(p11, session, &key);
-    return rv;
+    KM_TRY(unwrap_in_hsm(p11, session, u, disposition, &key.handle, error));
+    if (disposition == KM_DISPOSITION_READ)
+        return read_value(p11, session, key.handle, u->request->metadata->key_type,
+                          &ret->message.data);
+
+    KM_TRY(unwrap_into_record(p11, session, u, key.handle, &ret->object, error));
+    if (disposition == KM_DISPOSITION_KEEP)
+        key.handle = KM_NO_OBJECT; /* the record refers to it, so it is not destroyed */
+    return CKR_OK;
 }
 
 enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
@@ -660,8 +583,6 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     const struct km_mech *mech = km_mech(request->mechanism);
     struct km_loaded_key *wrapping_key = NULL;
     CK_SESSION_HANDLE session;
-    enum km_backend_result result;
-    CK_RV rv;
 
     error->rv = CKR_MECHANISM_INVALID;
     if (!mech || !request->object || !request->metadata || !request->param)
@@ -678,11 +599,9 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     if (!km_p11_is_readable(request->metadata) && !km_p11_can_store(p11, request->metadata, error))
         return KM_BE_UNSUPPORTED;
 
-    result = km_p11_load(p11, request->object, &wrapping_key, error);
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(km_p11_load(p11, request->object, &wrapping_key, error));
 
-    rv = km_library_session_take(&p11->library, &session);
+    CK_RV rv = km_library_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
         rv = unwrap(p11, session, &(struct unwrapping){mech, wrapping_key, request}, ret, error);
         km_library_session_release(&p11->library, session, rv);

@@ -214,11 +214,10 @@ static CK_RV add_check_value(struct km_library *library, const struct km_keysets
     if (library->conf->quirks.is_tpm && recall_check_value(previous, key)) /* too slow to repeat */
         return CKR_OK;
 
-    CK_RV rv = key->role == KM_KR_MAC ? CKR_OK : km_keyset_prepare_checks(library);
-    if (rv != CKR_OK)
-        return rv;
+    if (key->role != KM_KR_MAC)
+        KM_TRY(km_keyset_prepare_checks(library));
 
-    rv = km_keyset_check_value(library, key->role, key->handle, key->check);
+    CK_RV rv = km_keyset_check_value(library, key->role, key->handle, key->check);
     enum km_fault fault = km_fault_of(rv);
     if (fault == KM_FAULT_UNAVAILABLE || fault == KM_FAULT_STALE_SESSION || fault == KM_FAULT_FULL)
         return rv;
@@ -339,11 +338,9 @@ CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *se
     CK_SESSION_HANDLE session;
     CK_OBJECT_HANDLE key;
 
-    CK_RV rv = km_library_session_take(library, &session);
+    KM_TRY(km_library_session_take(library, &session));
 
-    if (rv != CKR_OK)
-        return rv;
-
+    CK_RV rv = CKR_OK;
     for (enum km_keyset_role role = 0; role < KM_KR_OF_SET && rv == CKR_OK; role++) {
         bool is_needed = role == KM_KR_MAC || library->conf->quirks.mode == KM_HSM_WRAP;
 
@@ -393,9 +390,9 @@ static CK_RV sign(struct km_library *library, CK_SESSION_HANDLE session, CK_OBJE
                   const void *data, size_t len, uint8_t *ret, CK_ULONG *ret_len)
 {
     CK_MECHANISM mechanism = {macs[library->conf->quirks.mac].signs, NULL, 0};
-    CK_RV rv = library->f->C_SignInit(session, &mechanism, key);
 
-    return rv == CKR_OK ? library->f->C_Sign(session, (CK_BYTE *)data, len, ret, ret_len) : rv;
+    KM_TRY(library->f->C_SignInit(session, &mechanism, key));
+    return library->f->C_Sign(session, (CK_BYTE *)data, len, ret, ret_len);
 }
 
 static CK_RV hash_signature(struct km_library *library, CK_SESSION_HANDLE session,
@@ -418,11 +415,10 @@ CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,
                     uint8_t ret[KM_TAG_LEN])
 {
     CK_ULONG ret_len = KM_TAG_LEN;
-    CK_RV rv;
 
     if (library->conf->quirks.mac == KM_HSM_MAC_RSA)
         return hash_signature(library, session, set->keys[KM_KR_MAC], text, len, ret);
 
-    rv = sign(library, session, set->keys[KM_KR_MAC], text, len, ret, &ret_len);
-    return rv == CKR_OK && ret_len != KM_TAG_LEN ? CKR_DEVICE_ERROR : rv;
+    KM_TRY(sign(library, session, set->keys[KM_KR_MAC], text, len, ret, &ret_len));
+    return ret_len == KM_TAG_LEN ? CKR_OK : CKR_DEVICE_ERROR;
 }

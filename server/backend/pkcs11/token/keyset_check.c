@@ -121,13 +121,11 @@ CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role
     uint8_t hash[KM_SHA256_LEN];
     CK_ULONG len = role == KM_KR_MAC ? KM_TAG_LEN : sizeof(result);
     CK_SESSION_HANDLE session;
+    CK_RV rv;
 
-    CK_RV rv = role == KM_KR_MAC ? CKR_OK : km_keyset_prepare_checks(library);
-
-    if (rv == CKR_OK)
-        rv = km_library_session_take(library, &session);
-    if (rv != CKR_OK)
-        return rv;
+    if (role != KM_KR_MAC)
+        KM_TRY(km_keyset_prepare_checks(library));
+    KM_TRY(km_library_session_take(library, &session));
 
     if (role == KM_KR_MAC)
         rv = mac_reference(library, session, key, result);

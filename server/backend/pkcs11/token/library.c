@@ -169,8 +169,8 @@ enum km_err km_library_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *fu
     pthread_mutex_init(&ret->lock, NULL);
     pthread_rwlock_init(&ret->search_lock, NULL);
 
-    enum km_err err = initialize(ret, error);
-    return err ? err : km_library_check_token(&ret->token, error);
+    KM_TRY(initialize(ret, error));
+    return km_library_check_token(&ret->token, error);
 }
 
 void km_library_close(struct km_library *library)
@@ -252,10 +252,8 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
                  [CKU_USER] = {CKF_USER_PIN_LOCKED, CKF_USER_PIN_FINAL_TRY}};
 
     const char *pin_name = user == CKU_SO ? "SO PIN" : "PIN";
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
     CK_SESSION_HANDLE session;
-    enum km_err err;
-    CK_RV rv;
 
     if ((library->token.flags & flags[user].locked) != 0)
         return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", pin_name);
@@ -265,11 +263,10 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
                        "first to reset the counter",
                        pin_name);
 
-    err = km_pin_read(source, &pin, error);
-    if (err != KM_OK)
+    if (km_pin_read(source, &pin, error) != KM_OK)
         return KM_ERR_CONF;
 
-    rv = km_library_session_take(library, &session);
+    CK_RV rv = km_library_session_take(library, &session);
     if (rv == CKR_OK) {
         rv = library->f->C_Login(session, user, pin.data, pin.len);
 
@@ -283,7 +280,6 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
         km_library_session_release(library, session, CKR_OK);
     }
 
-    km_secret_free(&pin);
     if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
@@ -298,15 +294,13 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 static CK_RV pool_take(struct km_library *library, struct km_session_pool *pool,
                        CK_SESSION_HANDLE *ret)
 {
-    bool is_there;
-
     pthread_mutex_lock(&library->lock);
-    is_there = pool->n_idle > 0;
-    if (is_there)
+    bool has_idle = pool->n_idle > 0;
+    if (has_idle)
         *ret = pool->idle[--pool->n_idle];
-
     pthread_mutex_unlock(&library->lock);
-    if (is_there)
+
+    if (has_idle)
         return CKR_OK;
 
     return library->f->C_OpenSession(library->slot, CKF_SERIAL_SESSION | CKF_RW_SESSION, NULL, NULL,
@@ -370,13 +364,10 @@ static CK_RV begin_search(struct km_library *library, CK_SESSION_HANDLE session,
 CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
                      CK_ULONG n, CK_OBJECT_HANDLE *ret, CK_ULONG max, CK_ULONG *ret_n)
 {
-    CK_RV rv = begin_search(library, session, attrs, n);
-
     *ret_n = 0;
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(begin_search(library, session, attrs, n));
 
-    rv = library->f->C_FindObjects(session, ret, max, ret_n);
+    CK_RV rv = library->f->C_FindObjects(session, ret, max, ret_n);
     CK_RV last = library->f->C_FindObjectsFinal(session);
     return rv != CKR_OK ? rv : last;
 }
@@ -394,13 +385,11 @@ CK_RV km_object_find_all(struct km_library *library, CK_SESSION_HANDLE session,
 {
     CK_ULONG n_found = 0;
     size_t n = 0;
+    CK_RV rv;
 
     *ret = (struct km_handles){NULL, 0};
     km_attrs_bool(&attrs, CKA_TOKEN, true);
-
-    CK_RV rv = begin_search(library, session, attrs.list, attrs.n);
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(begin_search(library, session, attrs.list, attrs.n));
 
     /* A library may return fewer handles than requested before it has reached the end. */
     do {
@@ -441,25 +430,20 @@ CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object)
     return rv == CKR_OBJECT_HANDLE_INVALID ? CKR_OK : rv;
 }
 
-static CK_ATTRIBUTE *next(struct km_attrs *attrs)
-{
-    assert(attrs->n < KM_TEMPLATE_MAX);
-    return &attrs->list[attrs->n++];
-}
-
 void km_attrs_bytes(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const void *value, size_t len)
 {
-    *next(attrs) = (CK_ATTRIBUTE){type, (void *)value, len};
+    assert(attrs->n < KM_TEMPLATE_MAX);
+    attrs->list[attrs->n++] = (CK_ATTRIBUTE){type, (void *)value, len};
 }
 
 void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value)
 {
     static const CK_BBOOL values[] = {CK_FALSE, CK_TRUE};
 
-    *next(attrs) = (CK_ATTRIBUTE){type, (void *)&values[value], sizeof(CK_BBOOL)};
+    km_attrs_bytes(attrs, type, &values[value], sizeof(CK_BBOOL));
 }
 
 void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value)
 {
-    *next(attrs) = (CK_ATTRIBUTE){type, (void *)value, sizeof(CK_ULONG)};
+    km_attrs_bytes(attrs, type, value, sizeof(CK_ULONG));
 }
