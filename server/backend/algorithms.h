@@ -13,9 +13,7 @@
 #include <openssl/evp.h>
 #include <openssl/kdf.h>
 
-/* Constant after opening; any thread. The MAC contexts are templates: duplicate one and set its
- * key.
- */
+/* Constant after opening; any thread. To use a MAC context, duplicate it and set its key. */
 struct km_algorithms {
     EVP_MD *md[KM_HASHES]; /* in the order of hash.def */
     EVP_MAC_CTX *hmac[KM_HASHES];

@@ -12,6 +12,7 @@
  */
 #include "server/backend/hsm_record.h"
 
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 
 #include <ctype.h>
@@ -56,14 +57,9 @@ bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
     if (!mech || mech->key_type != CKK_RSA)
         return false;
 
-    Kml__Metadata *metadata = km_metadata_unpack(object);
-    if (!metadata)
-        return false;
-
-    bool is_unwrapped =
-        metadata->lineage && metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
-    kml__metadata__free_unpacked(metadata, NULL);
-    return is_unwrapped;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
+    return metadata && metadata->lineage &&
+           metadata->lineage->origin == KML__LINEAGE__ORIGIN__UNWRAPPED;
 }
 
 /* --- names --- */

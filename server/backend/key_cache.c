@@ -6,6 +6,7 @@
  */
 #include "server/backend/key_cache.h"
 
+#include "common/util/try.h"
 #include "common/util/hash_table.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
@@ -151,19 +152,14 @@ static void enforce_capacity(const struct km_key_cache *cache, struct shard *sha
 /* Also true if the metadata cannot be unpacked, because evicting too much is harmless. */
 static bool descends_from(const struct entry *entry, const uint8_t *id)
 {
+    KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, entry->metadata.len, entry->metadata.data);
-    bool is_descendant = false;
 
-    if (!metadata)
-        return true;
-
-    for (size_t i = 0; i < metadata->n_ancestors; i++)
-        is_descendant |= metadata->ancestors[i].len == KM_OBJECT_ID_LEN &&
-                         memcmp(metadata->ancestors[i].data, id, KM_OBJECT_ID_LEN) == 0;
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    return is_descendant;
+    for (size_t i = 0; metadata && i < metadata->n_ancestors; i++)
+        if (km_bytes_equal(metadata->ancestors[i], km_bytes(id, KM_OBJECT_ID_LEN)))
+            return true;
+    return !metadata;
 }
 
 /* --- the interface --- */

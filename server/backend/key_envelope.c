@@ -4,6 +4,7 @@
  */
 #include "server/backend/key_envelope.h"
 
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <stdlib.h>
@@ -25,25 +26,21 @@ EVP_PKEY *km_key_envelope_new_pair(uint8_t ret_public[KM_ENVELOPE_KEY_LEN])
 static enum km_err agree(const struct km_secret *current, EVP_PKEY *own, const uint8_t *other,
                          struct km_algorithms *crypto, struct km_secret *ret)
 {
-    uint8_t shared[KM_ENVELOPE_KEY_LEN];
-    size_t len = sizeof(shared);
+    KM_CLEANUP(km_secret_free) struct km_secret shared = KM_SECRET_EMPTY;
+    size_t len = KM_ENVELOPE_KEY_LEN;
+    KM_CLEANUP(km_pkey_freep)
     EVP_PKEY *peer = EVP_PKEY_new_raw_public_key(EVP_PKEY_X25519, NULL, other, len);
-    EVP_PKEY_CTX *ctx = own ? EVP_PKEY_CTX_new(own, NULL) : NULL;
-    enum km_err err = KM_ERR_CRYPTO;
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = own ? EVP_PKEY_CTX_new(own, NULL) : NULL;
 
-    if (peer && ctx && EVP_PKEY_derive_init(ctx) == 1 && EVP_PKEY_derive_set_peer(ctx, peer) == 1 &&
-        EVP_PKEY_derive(ctx, shared, &len) == 1)
-        err = km_algorithms_open(crypto);
-    if (!err)
-        err = km_secret_new(ret, KM_MASTER_KEY_LEN);
-    if (!err)
-        err = km_seal_derive(crypto, current, shared, len, "keymoot envelope v1", ret->data,
-                             ret->len);
+    KM_TRY(km_secret_new(&shared, len));
+    if (!peer || !ctx || EVP_PKEY_derive_init(ctx) != 1 ||
+        EVP_PKEY_derive_set_peer(ctx, peer) != 1 || EVP_PKEY_derive(ctx, shared.data, &len) != 1)
+        return KM_ERR_CRYPTO;
 
-    km_wipe(shared, sizeof(shared));
-    EVP_PKEY_CTX_free(ctx);
-    EVP_PKEY_free(peer);
-    return err;
+    KM_TRY(km_algorithms_open(crypto));
+    KM_TRY(km_secret_new(ret, KM_MASTER_KEY_LEN));
+    return km_seal_derive(crypto, current, shared.data, len, "keymoot envelope v1", ret->data,
+                          ret->len);
 }
 
 enum km_err km_key_envelope_seal(const struct km_secret *current, const struct km_secret *next,
@@ -52,25 +49,18 @@ enum km_err km_key_envelope_seal(const struct km_secret *current, const struct k
 {
     const ProtobufCBinaryData header = km_bytes(ret, offsetof(struct km_key_envelope, seal));
     ProtobufCBinaryData seal = {0, NULL};
-    struct km_algorithms crypto = {0};
-    struct km_master_key key = {0};
-    EVP_PKEY *pair = km_key_envelope_new_pair(ret->sender);
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pair = km_key_envelope_new_pair(ret->sender);
 
     memcpy(ret->recipient, recipient, sizeof(ret->recipient));
+    KM_TRY(km_master_key_check(next, ret->check));
+    KM_TRY(agree(current, pair, recipient, &crypto, &key));
+    KM_TRY(km_seal(&crypto, &(struct km_master_key){.secret = key}, &header, next, &seal));
 
-    enum km_err err = km_master_key_check(next, ret->check);
-    if (!err)
-        err = agree(current, pair, recipient, &crypto, &key.secret);
-    if (!err)
-        err = km_seal(&crypto, &key, &header, next, &seal);
-    if (!err)
-        memcpy(ret->seal, seal.data, sizeof(ret->seal));
-
+    memcpy(ret->seal, seal.data, sizeof(ret->seal));
     free(seal.data);
-    EVP_PKEY_free(pair);
-    km_secret_free(&key.secret);
-    km_algorithms_close(&crypto);
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_key_envelope_open(const struct km_secret *current, EVP_PKEY *pair,
@@ -78,14 +68,9 @@ enum km_err km_key_envelope_open(const struct km_secret *current, EVP_PKEY *pair
 {
     const ProtobufCBinaryData header = km_bytes(envelope, offsetof(struct km_key_envelope, seal));
     const ProtobufCBinaryData seal = km_bytes(envelope->seal, sizeof(envelope->seal));
-    struct km_algorithms crypto = {0};
-    struct km_master_key key = {0};
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    enum km_err err = agree(current, pair, envelope->sender, &crypto, &key.secret);
-    if (!err)
-        err = km_unseal(&crypto, &key, &header, &seal, ret);
-
-    km_secret_free(&key.secret);
-    km_algorithms_close(&crypto);
-    return err;
+    KM_TRY(agree(current, pair, envelope->sender, &crypto, &key));
+    return km_unseal(&crypto, &(struct km_master_key){.secret = key}, &header, &seal, ret);
 }

@@ -124,17 +124,16 @@ static enum km_err open_mac_roots(const struct km_algorithms *crypto,
                                   const Kml__MasterKeyState *state, struct keys *keys)
 {
     const ProtobufCBinaryData label = km_text_bytes(MAC_ROOT_LABEL);
-    enum km_err err;
 
     if (state->mac_roots.len > 0)
-        err = km_unseal(crypto, &keys->masters[0], &label, &state->mac_roots, &keys->mac_roots);
+        KM_TRY(km_unseal(crypto, &keys->masters[0], &label, &state->mac_roots, &keys->mac_roots));
     else
-        err = add_mac_root(crypto, &keys->masters[0].secret, keys);
+        KM_TRY(add_mac_root(crypto, &keys->masters[0].secret, keys));
 
     keys->generation = state->mac_generation;
-    if (!err && keys->mac_roots.len != ((uint64_t)keys->generation + 1) * MAC_LEN)
+    if (keys->mac_roots.len != ((uint64_t)keys->generation + 1) * MAC_LEN)
         return KM_ERR_CORRUPT;
-    return err;
+    return KM_OK;
 }
 
 static enum km_err open_old_key(const struct km_algorithms *crypto, const Kml__OldMasterKey *old,
@@ -179,10 +178,12 @@ static void clear_purposes(struct km_keyring *keyring)
     keyring->n_purposes = 0;
 }
 
+KM_DEFINE_CLEANUP(keyring_freep, struct km_keyring, km_keyring_free)
+
 enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_secret *key,
                            struct km_keyring **ret)
 {
-    struct km_keyring *keyring = calloc(1, sizeof(*keyring));
+    KM_CLEANUP(keyring_freep) struct km_keyring *keyring = calloc(1, sizeof(*keyring));
 
     if (!keyring)
         return KM_ERR_NOMEM;
@@ -191,15 +192,9 @@ enum km_err km_keyring_new(const struct km_algorithms *crypto, const struct km_s
     pthread_rwlock_init(&keyring->lock, NULL);
     pthread_mutex_init(&keyring->purposes_lock, NULL);
 
-    enum km_err err = add_master(&keyring->keys, key);
-    if (!err)
-        err = add_mac_root(crypto, key, &keyring->keys);
-    if (err) {
-        km_keyring_free(keyring);
-        return err;
-    }
-
-    *ret = keyring;
+    KM_TRY(add_master(&keyring->keys, key));
+    KM_TRY(add_mac_root(crypto, key, &keyring->keys));
+    *ret = KM_TAKE(keyring);
     return KM_OK;
 }
 
@@ -301,32 +296,24 @@ static enum km_err seal_keys(const struct km_algorithms *crypto, const struct ke
 enum km_err km_keyring_rotate_state(struct km_keyring *keyring, const struct km_secret *next,
                                     Kml__MasterKeyState *state)
 {
-    struct keys before = {0};
-    struct keys after = {0};
+    KM_CLEANUP(keys_fini) struct keys before = {0};
+    KM_CLEANUP(keys_fini) struct keys after = {0};
 
     pthread_rwlock_rdlock(&keyring->lock);
     enum km_err err = open_keys(keyring->crypto, &keyring->keys.masters[0].secret, state, &before);
     pthread_rwlock_unlock(&keyring->lock);
+    if (err)
+        return err;
 
-    if (!err)
-        err = prepend_old_key(state);
-    if (!err)
-        err = add_mac_root(keyring->crypto, next, &before);
-    if (!err)
-        err = seal_keys(keyring->crypto, &before, next, state);
-
+    KM_TRY(prepend_old_key(state));
+    KM_TRY(add_mac_root(keyring->crypto, next, &before));
+    KM_TRY(seal_keys(keyring->crypto, &before, next, state));
     state->mac_generation++;
     state->is_resealing = true;
 
     /* Opening also compares each old key with its check value. */
-    if (!err)
-        err = open_keys(keyring->crypto, next, state, &after);
-    if (!err && !km_secret_equal(&before.mac_roots, &after.mac_roots))
-        err = KM_ERR_CORRUPT;
-
-    keys_fini(&before);
-    keys_fini(&after);
-    return err;
+    KM_TRY(open_keys(keyring->crypto, next, state, &after));
+    return km_secret_equal(&before.mac_roots, &after.mac_roots) ? KM_OK : KM_ERR_CORRUPT;
 }
 
 /* --- seals --- */
@@ -415,10 +402,8 @@ static EVP_MAC_CTX *take_mac(struct km_keyring *keyring, const char *name)
 
     pthread_mutex_lock(&keyring->purposes_lock);
     struct purpose *purpose = find_purpose(keyring, name);
-    for (int i = 0; purpose && i < IDLE_MACS && !ctx; i++) {
-        ctx = purpose->idle[i];
-        purpose->idle[i] = NULL;
-    }
+    for (int i = 0; purpose && i < IDLE_MACS && !ctx; i++)
+        ctx = KM_TAKE(purpose->idle[i]);
 
     pthread_mutex_unlock(&keyring->purposes_lock);
     return ctx;
@@ -431,16 +416,11 @@ static void return_mac(struct km_keyring *keyring, const char *name, EVP_MAC_CTX
 
     pthread_mutex_lock(&keyring->purposes_lock);
     struct purpose *purpose = is_reset ? find_purpose(keyring, name) : NULL;
-    for (int i = 0; purpose && i < IDLE_MACS && ctx; i++) {
-        if (purpose->idle[i])
-            continue;
-
-        purpose->idle[i] = ctx;
-        ctx = NULL;
-    }
+    for (int i = 0; purpose && i < IDLE_MACS && ctx; i++)
+        if (!purpose->idle[i])
+            purpose->idle[i] = KM_TAKE(ctx);
 
     pthread_mutex_unlock(&keyring->purposes_lock);
-
     EVP_MAC_CTX_free(ctx);
 }
 

@@ -3,6 +3,7 @@
  * Reference-counted keys in memory. Initializing an OpenSSL context costs about as much as a P-256
  * signature, so each key keeps a few contexts for reuse. Any thread; a mutex protects the contexts.
  */
+#include "common/util/try.h"
 #include "server/backend/loaded_key.h"
 
 #include <openssl/evp.h>
@@ -46,14 +47,9 @@ EVP_PKEY_CTX *km_loaded_key_take_ctx(struct km_loaded_key *key, uint64_t kind)
     EVP_PKEY_CTX *ctx = NULL;
 
     pthread_mutex_lock(&key->lock);
-    for (int i = 0; i < KM_IDLE_CONTEXTS_MAX; i++) {
-        if (!key->idle[i].ctx || key->idle[i].kind != kind)
-            continue;
-
-        ctx = key->idle[i].ctx;
-        key->idle[i].ctx = NULL;
-        break;
-    }
+    for (int i = 0; i < KM_IDLE_CONTEXTS_MAX && !ctx; i++)
+        if (key->idle[i].kind == kind)
+            ctx = KM_TAKE(key->idle[i].ctx);
 
     pthread_mutex_unlock(&key->lock);
     return ctx;
@@ -66,9 +62,8 @@ void km_loaded_key_put_ctx(struct km_loaded_key *key, uint64_t kind, EVP_PKEY_CT
         if (key->idle[i].ctx)
             continue;
 
-        key->idle[i].ctx = ctx;
+        key->idle[i].ctx = KM_TAKE(ctx);
         key->idle[i].kind = kind;
-        ctx = NULL;
     }
 
     pthread_mutex_unlock(&key->lock);

@@ -6,11 +6,11 @@
  */
 #include "config.h"
 
-#include "common/util/try.h"
 #include "server/backend/master_key_file.h"
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/tls_key.h"
 #include "server/backend/key_envelope.h"
 #include "server/backend/secret_source.h"
@@ -45,31 +45,19 @@ enum km_err km_master_key_write(const char *path, const struct km_secret *key,
                                 const struct km_storage_key *storage, enum km_file_policy policy,
                                 struct km_error *error)
 {
-    struct km_secret random = KM_SECRET_EMPTY;
-    struct km_secret text = KM_SECRET_EMPTY;
-    enum km_err err;
+    KM_CLEANUP(km_secret_free) struct km_secret random = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
     if (km_secret_new(&random, KM_MASTER_KEY_LEN) != KM_OK ||
-        km_secret_new(&text, KM_HEX_SIZE(KM_MASTER_KEY_LEN)) != KM_OK) {
-        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
-        goto out;
-    }
-
-    if (!key && RAND_priv_bytes(random.data, KM_MASTER_KEY_LEN) != 1) {
-        err = km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
-        goto out;
-    }
+        km_secret_new(&text, KM_HEX_SIZE(KM_MASTER_KEY_LEN)) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+    if (!key && RAND_priv_bytes(random.data, KM_MASTER_KEY_LEN) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
 
     km_hex_encode(key ? key->data : random.data, KM_MASTER_KEY_LEN, (char *)text.data, text.len);
     text.data[text.len - 1] = '\n';
-    err = km_storage_seal(storage, &text, error);
-    if (!err)
-        err = km_file_write(path, 0600, text.data, text.len, policy, error);
-
-out:
-    km_secret_free(&random);
-    km_secret_free(&text);
-    return err;
+    KM_TRY(km_storage_seal(storage, &text, error));
+    return km_file_write(path, 0600, text.data, text.len, policy, error);
 }
 
 /* Call files_close afterwards, also after a failure. */
@@ -100,8 +88,7 @@ static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *r
 static void files_close(struct files *files)
 {
     globfree(&files->copies);
-    if (files->lock_fd >= 0)
-        close(files->lock_fd);
+    km_closep(&files->lock_fd);
 }
 
 /* --- changing the protection --- */
@@ -112,12 +99,9 @@ typedef enum km_err content_check(const char *path, const struct km_secret *cont
 static enum km_err check_master_key(const char *path, const struct km_secret *content,
                                     struct km_error *error)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
-    enum km_err err =
-        km_master_key_file_decode(path, content->data, content->len, NULL, &key, error);
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    km_secret_free(&key);
-    return err;
+    return km_master_key_file_decode(path, content->data, content->len, NULL, &key, error);
 }
 
 static enum km_err check_tls_key(const char *path, const struct km_secret *content,
@@ -134,46 +118,48 @@ static enum km_err check_tls_key(const char *path, const struct km_secret *conte
     return km_tls_key_decode(path, content, NULL, error);
 }
 
+/* Opens `edit`, and moves the file's content to locked memory. */
+static enum km_err begin_edit(struct km_file_edit *edit, const char *path, struct km_secret *ret,
+                              struct km_error *error)
+{
+    KM_CLEANUP(km_freep) uint8_t *data = NULL;
+    size_t len = 0;
+
+    KM_TRY(km_file_edit_begin(edit, path, KM_KEY_FILE_MAX, &data, &len, error));
+
+    bool has_memory = km_secret_new(ret, len + 1) == KM_OK;
+    if (has_memory) {
+        memcpy(ret->data, data, len);
+        km_secret_shrink(ret, len);
+    }
+
+    km_wipe(data, len);
+    return has_memory ? KM_OK : km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
+}
+
 static enum km_err convert_file(const char *path, content_check *check,
                                 const struct km_storage_key *storage, bool *was_plain,
                                 struct km_error *error)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_file_edit_end) struct km_file_edit edit = {.dir_fd = -1, .fd = -1};
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
     struct km_storage_key before;
-    struct km_file_edit edit;
-    uint8_t *data = NULL;
-    size_t len = 0;
 
-    enum km_err err = km_file_edit_begin(&edit, path, KM_KEY_FILE_MAX, &data, &len, error);
-    if (!err && km_secret_new(&content, len + 1) != KM_OK)
-        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
-    if (err)
-        goto out;
-
-    memcpy(content.data, data, len);
-    km_secret_shrink(&content, len);
+    KM_TRY(begin_edit(&edit, path, &content, error));
     km_storage_parse(&content, &before);
+    KM_TRY(km_storage_unseal(path, &content, error));
+    KM_TRY(check(path, &content, error));
+    if (km_storage_key_equal(&before, storage))
+        return KM_OK;
 
-    err = km_storage_unseal(path, &content, error);
-    if (!err)
-        err = check(path, &content, error);
-    if (err || km_storage_key_equal(&before, storage))
-        goto out;
-
-    err = km_storage_seal(storage, &content, error);
-    if (!err)
-        err = km_file_edit_commit(&edit, content.data, content.len, error);
-    if (!err && before.protection == KM_PROTECTION_NONE) {
+    KM_TRY(km_storage_seal(storage, &content, error));
+    KM_TRY(km_file_edit_commit(&edit, content.data, content.len, error));
+    if (before.protection == KM_PROTECTION_NONE) {
         km_file_erase_unlinked(edit.fd);
         *was_plain = true;
     }
 
-out:
-    km_wipe(data, len);
-    free(data);
-    km_secret_free(&content);
-    km_file_edit_end(&edit);
-    return err;
+    return KM_OK;
 }
 
 static enum km_err protect_file(const char *path, const struct km_storage_key *storage,
@@ -208,7 +194,7 @@ static enum km_err protect_others(const struct files *files, bool *was_plain,
 enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_protection protection,
                                   bool renews, bool *ret_was_plain, struct km_error *error)
 {
-    KM_CLEANUP(files_close) struct files files;
+    KM_CLEANUP(files_close) struct files files = {.lock_fd = -1};
 
     /* With the file's own storage key, protect_file only tests it. */
     KM_TRY(files_open(sources, &files, error));
@@ -230,15 +216,14 @@ enum km_err km_master_key_protect(char *const sources[KM_KEY_FILES], enum km_pro
 enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *path,
                                struct km_error *error)
 {
-    struct files files;
+    KM_CLEANUP(files_close) struct files files = {.lock_fd = -1};
 
-    enum km_err err = files_open(sources, &files, error);
-    if (!err && (files.storage.protection != KM_PROTECTION_NONE ||
-                 km_tls_key_protection(path, NULL) != KM_PROTECTION_NONE))
-        err = convert_file(path, check_tls_key, &files.storage, &(bool){false}, error);
+    KM_TRY(files_open(sources, &files, error));
+    if (files.storage.protection == KM_PROTECTION_NONE &&
+        km_tls_key_protection(path, NULL) == KM_PROTECTION_NONE)
+        return KM_OK;
 
-    files_close(&files);
-    return err;
+    return convert_file(path, check_tls_key, &files.storage, &(bool){false}, error);
 }
 
 enum km_err km_master_key_test_hardware(const char *source, struct km_error *error)
@@ -302,12 +287,11 @@ bool km_master_key_has_copy(const char *source, const uint8_t check[KM_MASTER_CH
 /* True if next_master_key holds a key that has a copy. Its check value is then in `ret_check`. */
 static bool next_has_copy(char *const sources[KM_KEY_FILES], uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
-    struct km_secret key = KM_SECRET_EMPTY;
-    bool is_read = km_master_key_read(sources[1], NULL, &key, NULL) == KM_OK &&
-                   km_master_key_check(&key, ret_check) == KM_OK;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    km_secret_free(&key);
-    return is_read && km_master_key_has_copy(sources[0], ret_check);
+    return km_master_key_read(sources[1], NULL, &key, NULL) == KM_OK &&
+           km_master_key_check(&key, ret_check) == KM_OK &&
+           km_master_key_has_copy(sources[0], ret_check);
 }
 
 static enum km_err offer(struct km_secret *ret, struct km_error *error)
@@ -410,44 +394,43 @@ static enum km_err promote(char *const sources[KM_KEY_FILES], const struct files
         return KM_ERR_NOT_FOUND;
 
     unused_copy[0] = '\0';
+    KM_TRY(write_copy(files, replaced, error));
+    return km_file_rename(files->next, files->current, error);
+}
 
-    enum km_err err = write_copy(files, replaced, error);
-    return err ? err : km_file_rename(files->next, files->current, error);
+/* Requires step_lock. */
+static enum km_err run_step(char *const sources[KM_KEY_FILES], enum km_key_step step,
+                            ProtobufCBinaryData data, struct km_secret *ret, struct km_error *error)
+{
+    KM_CLEANUP(files_close) struct files files = {.lock_fd = -1};
+    KM_CLEANUP(km_secret_free) struct km_secret current = KM_SECRET_EMPTY;
+
+    KM_TRY(files_open(sources, &files, error));
+    KM_TRY(km_master_key_read(sources[0], NULL, &current, error));
+
+    if (step == KM_KEY_STEP_OFFER)
+        return offer(ret, error);
+    if (step == KM_KEY_STEP_GENERATE)
+        return generate(&current, data, ret, error);
+    if (step == KM_KEY_STEP_ACCEPT && data.len == sizeof(struct km_key_envelope))
+        return accept_key(sources, &files, &current, (const void *)data.data, error);
+    if (step == KM_KEY_STEP_PROMOTE)
+        return promote(sources, &files, &current, data, error);
+
+    return KM_ERR_ARG;
 }
 
 enum km_err km_master_key_step(char *const sources[KM_KEY_FILES], enum km_key_step step,
                                ProtobufCBinaryData data, struct km_secret *ret,
                                struct km_error *error)
 {
-    struct km_secret current = KM_SECRET_EMPTY;
-    struct files files;
-
     /* A server keeps asking while an operator's key is in the file, so that case takes no lock. */
     if (step == KM_KEY_STEP_PROMOTE &&
         (data.len != KM_MASTER_CHECK_LEN || !km_master_key_has_copy(sources[0], data.data)))
         return KM_ERR_NOT_FOUND;
 
     pthread_mutex_lock(&step_lock);
-    enum km_err err = files_open(sources, &files, error);
-    if (!err)
-        err = km_master_key_read(sources[0], NULL, &current, error);
-    if (err)
-        goto out;
-
-    if (step == KM_KEY_STEP_OFFER)
-        err = offer(ret, error);
-    else if (step == KM_KEY_STEP_GENERATE)
-        err = generate(&current, data, ret, error);
-    else if (step == KM_KEY_STEP_ACCEPT && data.len == sizeof(struct km_key_envelope))
-        err = accept_key(sources, &files, &current, (const void *)data.data, error);
-    else if (step == KM_KEY_STEP_PROMOTE)
-        err = promote(sources, &files, &current, data, error);
-    else
-        err = KM_ERR_ARG;
-
-out:
-    km_secret_free(&current);
-    files_close(&files);
+    enum km_err err = run_step(sources, step, data, ret, error);
     pthread_mutex_unlock(&step_lock);
     return err;
 }

@@ -310,8 +310,9 @@ enum km_err km_router_open(struct km_backend *builtin, const struct km_router_co
 
 bool km_router_has_hsm(struct km_backend *router)
 {
-    return km_router_hsm(router) &&
-           as_router(router)->hsm->ops->probe(as_router(router)->hsm) == KM_BE_OK;
+    struct km_backend *hsm = km_router_hsm(router);
+
+    return hsm && hsm->ops->probe(hsm) == KM_BE_OK;
 }
 
 struct km_backend *km_router_hsm(struct km_backend *router)

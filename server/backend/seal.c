@@ -5,6 +5,8 @@
  */
 #include "server/backend/seal.h"
 
+#include "common/util/openssl_cleanup.h"
+
 #include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/params.h>
@@ -61,79 +63,67 @@ static EVP_CIPHER_CTX *start_gcm(const struct km_algorithms *crypto,
     return NULL;
 }
 
+/* Returns `err`, and leaves nothing in OpenSSL's error queue for the thread's next caller. */
+static enum km_err failed(enum km_err err)
+{
+    ERR_clear_error();
+    return err;
+}
+
 enum km_err km_seal(const struct km_algorithms *crypto, const struct km_master_key *master_key,
                     const ProtobufCBinaryData *metadata, const struct km_secret *secret,
                     ProtobufCBinaryData *ret)
 {
     size_t len = KM_SEAL_OVERHEAD + secret->len;
-    uint8_t *seal = malloc(len);
-    uint8_t *text;
-    EVP_CIPHER_CTX *ctx = NULL;
+    KM_CLEANUP(km_freep) uint8_t *seal = malloc(len);
     int n = 0;
     int last = 0;
-    enum km_err err = KM_ERR_CRYPTO;
 
     if (!seal)
         return KM_ERR_NOMEM;
+    if (secret->len == 0 || secret->len > SECRET_MAX || RAND_bytes(seal + 1, KM_SEAL_SALT_LEN) != 1)
+        return failed(KM_ERR_CRYPTO);
 
     seal[0] = KM_SEAL_FORMAT;
     memcpy(seal + KM_SEAL_CHECK_OFFSET, master_key->check, KM_MASTER_CHECK_LEN);
-    text = seal + KM_SEAL_HEADER_LEN;
-    if (secret->len == 0 || secret->len > SECRET_MAX || RAND_bytes(seal + 1, KM_SEAL_SALT_LEN) != 1)
-        goto out;
+    uint8_t *text = seal + KM_SEAL_HEADER_LEN;
 
-    ctx = start_gcm(crypto, &master_key->secret, seal, metadata, true);
+    KM_CLEANUP(km_cipher_ctx_freep)
+    EVP_CIPHER_CTX *ctx = start_gcm(crypto, &master_key->secret, seal, metadata, true);
     if (!ctx || EVP_CipherUpdate(ctx, text, &n, secret->data, (int)secret->len) != 1 ||
         EVP_CipherFinal_ex(ctx, text + n, &last) != 1 ||
         EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, text + secret->len) != 1)
-        goto out;
+        return failed(KM_ERR_CRYPTO);
 
-    ret->data = seal;
+    ret->data = KM_TAKE(seal);
     ret->len = len;
-    seal = NULL;
-    err = KM_OK;
-
-out:
-    EVP_CIPHER_CTX_free(ctx);
-    ERR_clear_error();
-    free(seal);
-    return err;
+    return KM_OK;
 }
 
 enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master_key *master_key,
                       const ProtobufCBinaryData *metadata, const ProtobufCBinaryData *seal,
                       struct km_secret *ret)
 {
-    struct km_secret secret = KM_SECRET_EMPTY;
-    EVP_CIPHER_CTX *ctx = NULL;
-    uint8_t *text;
-    size_t len;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     int n = 0;
     int last = 0;
-    enum km_err err = KM_OK;
 
     if (seal->len <= KM_SEAL_OVERHEAD || seal->len > KM_SEAL_OVERHEAD + SECRET_MAX ||
         seal->data[0] != KM_SEAL_FORMAT || metadata->len == 0)
         return KM_ERR_CORRUPT;
 
-    text = seal->data + KM_SEAL_HEADER_LEN;
-    len = seal->len - KM_SEAL_OVERHEAD;
-    err = km_secret_new(&secret, len);
-    if (err != KM_OK)
-        return err;
+    uint8_t *text = seal->data + KM_SEAL_HEADER_LEN;
+    size_t len = seal->len - KM_SEAL_OVERHEAD;
+    KM_TRY(km_secret_new(&secret, len));
 
-    ctx = start_gcm(crypto, &master_key->secret, seal->data, metadata, false);
+    KM_CLEANUP(km_cipher_ctx_freep)
+    EVP_CIPHER_CTX *ctx = start_gcm(crypto, &master_key->secret, seal->data, metadata, false);
     if (!ctx || EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, text + len) != 1 ||
         EVP_CipherUpdate(ctx, secret.data, &n, text, (int)len) != 1)
-        err = KM_ERR_CRYPTO;
-    else if (EVP_CipherFinal_ex(ctx, secret.data + n, &last) != 1)
-        err = KM_ERR_CORRUPT;
+        return failed(KM_ERR_CRYPTO);
+    if (EVP_CipherFinal_ex(ctx, secret.data + n, &last) != 1)
+        return failed(KM_ERR_CORRUPT);
 
-    EVP_CIPHER_CTX_free(ctx);
-    ERR_clear_error();
-    if (err == KM_OK)
-        *ret = km_secret_take(&secret);
-
-    km_secret_free(&secret);
-    return err;
+    *ret = km_secret_take(&secret);
+    return KM_OK;
 }

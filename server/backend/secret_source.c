@@ -35,48 +35,41 @@
 #define SCRYPT_P 1
 #define SCRYPT_MEMORY_MAX (UINT64_C(128) << 20)
 
+/* Allocates locked memory for what is read from `path`. */
+static enum km_err allocate(const char *path, size_t len, struct km_secret *ret,
+                            struct km_error *error)
+{
+    enum km_err err = km_secret_new(ret, len);
+
+    return err ? km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path) : KM_OK;
+}
+
 /* Reads the start of a file that has none of the `forbidden` permission bits. */
 static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret *ret,
                             struct km_error *error)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_closep) int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
     struct stat st;
-    enum km_err err;
-    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
 
     if (fd < 0)
         return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
 
-    err = km_secret_new(&content, KM_KEY_FILE_MAX + 1);
-    if (err != KM_OK) {
-        km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
-        goto out;
-    }
-
-    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode)) {
-        err = km_fail(error, KM_ERR_CONF, "%s: not a regular file", path);
-        goto out;
-    }
-
-    if ((st.st_mode & forbidden) != 0) {
-        err = km_fail(error, KM_ERR_CONF, "cannot read %s: mode %04o is too open; run chmod 600 %s",
-                      path, (unsigned)st.st_mode & 0777, path);
-        goto out;
-    }
+    KM_TRY(allocate(path, KM_KEY_FILE_MAX + 1, &content, error));
+    if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode))
+        return km_fail(error, KM_ERR_CONF, "%s: not a regular file", path);
+    if ((st.st_mode & forbidden) != 0)
+        return km_fail(error, KM_ERR_CONF,
+                       "cannot read %s: mode %04o is too open; run chmod 600 %s", path,
+                       (unsigned)st.st_mode & 0777, path);
 
     ssize_t len = km_file_read_all(fd, content.data, content.len);
-    if (len < 0) {
-        err = km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
-        goto out;
-    }
+    if (len < 0)
+        return km_fail(error, KM_ERR_IO, "%s: %s", path, strerror(errno));
 
     km_secret_shrink(&content, (size_t)len);
     *ret = km_secret_take(&content);
-
-out:
-    close(fd);
-    km_secret_free(&content);
-    return err;
+    return KM_OK;
 }
 
 /* Like read_raw, but decrypts the content of a master key's file, and refuses a long one. */
@@ -114,34 +107,25 @@ static enum km_err read_private(const char *path, mode_t forbidden, struct km_se
 static enum km_err decode_hex(const char *path, const struct km_secret *text, struct km_secret *ret,
                               struct km_error *error)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    enum km_err err = km_secret_new(&key, KEY_LEN);
-    if (err != KM_OK)
-        return km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
+    KM_TRY(allocate(path, KEY_LEN, &key, error));
+    if (text->len != 2 * KEY_LEN || !km_hex_decode((const char *)text->data, key.data, KEY_LEN))
+        return km_fail(error, KM_ERR_CONF, "%s: not a master key; expected %d hexadecimal digits",
+                       path, 2 * KEY_LEN);
 
-    if (text->len == 2 * KEY_LEN && km_hex_decode((const char *)text->data, key.data, KEY_LEN))
-        *ret = km_secret_take(&key);
-    else
-        err = km_fail(error, KM_ERR_CONF, "%s: not a master key; expected %d hexadecimal digits",
-                      path, 2 * KEY_LEN);
-
-    km_secret_free(&key);
-    return err;
+    *ret = km_secret_take(&key);
+    return KM_OK;
 }
 
 static enum km_err read_hex(const char *path, mode_t forbidden, struct km_secret *ret,
                             struct km_error *error)
 {
-    struct km_secret text = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
-    enum km_err err = read_file(path, forbidden, true /* is_key */, &text, error);
+    KM_TRY(read_file(path, forbidden, true /* is_key */, &text, error));
     remove_final_newline(&text);
-    if (err == KM_OK)
-        err = decode_hex(path, &text, ret, error);
-
-    km_secret_free(&text);
-    return err;
+    return decode_hex(path, &text, ret, error);
 }
 
 static enum km_err credential_path(const char *name, char path[PATH_MAX], struct km_error *error)
@@ -218,22 +202,16 @@ static enum km_err decode_passphrase(const char *path, const struct km_secret *p
                                      const char *cluster, struct km_known_master_key *known,
                                      struct km_secret *ret, struct km_error *error)
 {
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
     if (phrase->len < PASSPHRASE_MIN)
         return km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path,
                        PASSPHRASE_MIN);
 
-    enum km_err err = km_secret_new(&key, KEY_LEN);
-    if (err != KM_OK)
-        return km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
-
-    err = derive_key(phrase, cluster, known, &key, error);
-    if (err == KM_OK)
-        *ret = km_secret_take(&key);
-
-    km_secret_free(&key);
-    return err;
+    KM_TRY(allocate(path, KEY_LEN, &key, error));
+    KM_TRY(derive_key(phrase, cluster, known, &key, error));
+    *ret = km_secret_take(&key);
+    return KM_OK;
 }
 
 static enum km_err read_passphrase(const char *path, const char *cluster,
@@ -303,24 +281,18 @@ enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, 
                                       const char *cluster, struct km_secret *ret,
                                       struct km_error *error)
 {
-    struct km_secret text = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
     if (len == 0)
         return km_fail(error, KM_ERR_CONF, "%s: the file is empty", path);
 
-    enum km_err err = km_secret_new(&text, len);
-    if (err != KM_OK)
-        return km_fail(error, err, "%s: " KM_NO_LOCKED_MEMORY, path);
-
+    KM_TRY(allocate(path, len, &text, error));
     memcpy(text.data, content, len);
     remove_final_newline(&text);
-    if (cluster)
-        err = decode_passphrase(path, &text, cluster, &(struct km_known_master_key){0}, ret, error);
-    else
-        err = decode_hex(path, &text, ret, error);
+    if (!cluster)
+        return decode_hex(path, &text, ret, error);
 
-    km_secret_free(&text);
-    return err;
+    return decode_passphrase(path, &text, cluster, &(struct km_known_master_key){0}, ret, error);
 }
 
 bool km_source_path(const char *source, char *ret)
@@ -353,13 +325,9 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
     if (!km_source_path(source, path))
         return km_fail(error, KM_ERR_IO, "%s names no file", source);
 
-    int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
-    int saved_errno = fd < 0 || fsync(fd) != 0 ? errno : 0;
-    if (fd >= 0)
-        close(fd);
-    if (saved_errno)
-        return km_fail(error, KM_ERR_IO, "cannot flush %s to the disk: %s", path,
-                       strerror(saved_errno));
+    KM_CLEANUP(km_closep) int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
+    if (fd < 0 || fsync(fd) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot flush %s to the disk: %s", path, strerror(errno));
 
     return km_file_sync_parent(path, error);
 }
@@ -367,39 +335,25 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
 /* Reads a line from the terminal with echo turned off. */
 static enum km_err read_terminal(const char *prompt, struct km_secret *ret, struct km_error *error)
 {
-    struct km_secret typed = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_closep) int fd = open("/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY);
     struct termios old;
-    struct termios hidden;
-    int fd = open("/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY);
-    enum km_err err;
-    ssize_t n = 0;
 
-    if (fd < 0 || tcgetattr(fd, &old) != 0) {
-        if (fd >= 0)
-            close(fd);
+    if (fd < 0 || tcgetattr(fd, &old) != 0)
         return km_fail(error, KM_ERR_CONF, "cannot prompt for the %s: no terminal", prompt);
-    }
+    if (km_secret_new(ret, SOURCE_MAX) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, "cannot read the %s: " KM_NO_LOCKED_MEMORY, prompt);
 
-    err = km_secret_new(&typed, SOURCE_MAX);
-    if (err != KM_OK) {
-        km_fail(error, err, "cannot read the %s: " KM_NO_LOCKED_MEMORY, prompt);
-    } else {
-        hidden = old;
-        hidden.c_lflag &= ~(tcflag_t)ECHO;
-        tcsetattr(fd, TCSAFLUSH, &hidden); /* first, because it discards what has been typed */
-        dprintf(fd, "%s: ", prompt);
-        n = read(fd, typed.data, typed.len);
-        tcsetattr(fd, TCSAFLUSH, &old);
-        dprintf(fd, "\n");
-        if (n > 0 && typed.data[n - 1] == '\n')
-            n--;
+    struct termios hidden = old;
+    hidden.c_lflag &= ~(tcflag_t)ECHO;
+    tcsetattr(fd, TCSAFLUSH, &hidden); /* first, because it discards what has been typed */
+    dprintf(fd, "%s: ", prompt);
+    ssize_t n = read(fd, ret->data, ret->len);
+    tcsetattr(fd, TCSAFLUSH, &old);
+    dprintf(fd, "\n");
 
-        km_secret_shrink(&typed, n > 0 ? (size_t)n : 0);
-        *ret = km_secret_take(&typed);
-    }
-
-    close(fd);
-    return err;
+    km_secret_shrink(ret, n > 0 ? (size_t)n : 0);
+    remove_final_newline(ret);
+    return KM_OK;
 }
 
 enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_error *error)

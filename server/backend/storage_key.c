@@ -5,12 +5,12 @@
  */
 #include "config.h"
 
-#include "common/util/try.h"
 #include "server/backend/storage_key.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/util/wait.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
@@ -238,14 +238,12 @@ static enum km_err ask_hardware(enum km_protection protection, char *verb, const
 static enum km_err run_check(char **arguments, struct km_error *error)
 {
     KM_WAITING_FOR("the HSM or TPM");
-    struct km_secret output = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret output = KM_SECRET_EMPTY;
 
     if (km_secret_new(&output, sizeof("ok\n")) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
-    enum km_err err = run_filter(daemon_path, arguments, NULL, 0, &output, error);
-    km_secret_free(&output);
-    return err;
+    return run_filter(daemon_path, arguments, NULL, 0, &output, error);
 }
 
 enum km_err km_storage_check_restart(struct km_error *error)
@@ -280,33 +278,34 @@ void km_storage_set_decrypt(km_storage_decrypt_fn *decrypt)
     decrypt_key = decrypt;
 }
 
+/* Requires known_lock. */
+static enum km_err find_or_decrypt(const struct km_storage_key *key, const struct km_secret **ret,
+                                   struct km_error *error)
+{
+    for (struct known_key *known = known_keys; known; known = known->next) {
+        if (km_storage_key_equal(&known->key, key)) {
+            *ret = &known->value;
+            return KM_OK;
+        }
+    }
+
+    KM_CLEANUP(km_freep) struct known_key *added = calloc(1, sizeof(*added));
+    if (!added)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    KM_TRY(decrypt_key(key, &added->value, error));
+    added->key = *key;
+    added->next = known_keys;
+    known_keys = KM_TAKE(added);
+    *ret = &known_keys->value;
+    return KM_OK;
+}
+
 enum km_err km_storage_key_get(const struct km_storage_key *key, const struct km_secret **ret,
                                struct km_error *error)
 {
-    enum km_err err = KM_OK;
-
     pthread_mutex_lock(&known_lock);
-    struct known_key *known = known_keys;
-    while (known && !km_storage_key_equal(&known->key, key))
-        known = known->next;
-
-    if (!known) {
-        known = calloc(1, sizeof(*known));
-        err = known ? decrypt_key(key, &known->value, error)
-                    : km_fail(error, KM_ERR_NOMEM, "out of memory");
-        if (err) {
-            free(known);
-            goto out;
-        }
-
-        known->key = *key;
-        known->next = known_keys;
-        known_keys = known;
-    }
-
-    *ret = &known->value;
-
-out:
+    enum km_err err = find_or_decrypt(key, ret, error);
     pthread_mutex_unlock(&known_lock);
     return err;
 }
@@ -317,37 +316,35 @@ bool km_storage_key_equal(const struct km_storage_key *a, const struct km_storag
            memcmp(a->encrypted, b->encrypted, a->len) == 0;
 }
 
-enum km_err km_storage_key_new(enum km_protection protection, struct km_storage_key *ret,
-                               struct km_error *error)
+static enum km_err generate_and_test(struct km_storage_key *key, struct km_error *error)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
-    struct km_secret encrypted = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret encrypted = KM_SECRET_EMPTY;
     const struct km_secret *decrypted = NULL;
-    enum km_err err = KM_OK;
-
-    *ret = (struct km_storage_key){.protection = protection};
-    if (protection == KM_PROTECTION_NONE)
-        return KM_OK;
 
     if (km_secret_new(&value, KM_STORAGE_KEY_LEN) != KM_OK ||
         RAND_priv_bytes(value.data, KM_STORAGE_KEY_LEN) != 1)
-        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
-    if (!err)
-        err = ask_hardware(protection, "encrypt", value.data, value.len, &encrypted, error);
-    if (!err) {
-        ret->len = encrypted.len;
-        memcpy(ret->encrypted, encrypted.data, encrypted.len);
-        err = km_storage_key_get(ret, &decrypted, error);
-    }
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
-    if (!err && !km_secret_equal(&value, decrypted))
-        err = km_fail(error, KM_ERR_IO, "a test decryption gave a wrong result");
+    KM_TRY(ask_hardware(key->protection, "encrypt", value.data, value.len, &encrypted, error));
+    key->len = encrypted.len;
+    memcpy(key->encrypted, encrypted.data, encrypted.len);
+
+    KM_TRY(km_storage_key_get(key, &decrypted, error));
+    if (!km_secret_equal(&value, decrypted))
+        return km_fail(error, KM_ERR_IO, "a test decryption gave a wrong result");
+    return KM_OK;
+}
+
+enum km_err km_storage_key_new(enum km_protection protection, struct km_storage_key *ret,
+                               struct km_error *error)
+{
+    *ret = (struct km_storage_key){.protection = protection};
+
+    enum km_err err = protection == KM_PROTECTION_NONE ? KM_OK : generate_and_test(ret, error);
     if (err)
         km_error_set(error, "the master key cannot be %s: %s", protections[protection].text,
                      error->reason);
-
-    km_secret_free(&encrypted);
-    km_secret_free(&value);
     return err;
 }
 
@@ -364,7 +361,7 @@ static void format_handover_path(const struct km_storage_key *key, char ret[PATH
 enum km_err km_storage_key_hand_over(const struct km_storage_key *key, struct km_error *error)
 {
     const struct km_secret *value = NULL;
-    struct km_file_draft draft;
+    KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
     struct stat directory;
     char path[PATH_MAX];
 
@@ -374,15 +371,12 @@ enum km_err km_storage_key_hand_over(const struct km_storage_key *key, struct km
     KM_TRY(km_storage_key_get(key, &value, error));
 
     format_handover_path(key, path);
-    enum km_err err = km_file_draft_open(&draft, path, KM_FILE_REPLACE, error);
-    if (!err && (!km_file_write_all(draft.fd, value->data, value->len) ||
-                 fchown(draft.fd, directory.st_uid, directory.st_gid) != 0))
-        err = km_fail(error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
-    if (!err)
-        err = km_file_draft_commit(&draft, 0600, error);
+    KM_TRY(km_file_draft_open(&draft, path, KM_FILE_REPLACE, error));
+    if (!km_file_write_all(draft.fd, value->data, value->len) ||
+        fchown(draft.fd, directory.st_uid, directory.st_gid) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot write %s: %s", path, strerror(errno));
 
-    km_file_draft_close(&draft);
-    return err;
+    return km_file_draft_commit(&draft, 0600, error);
 }
 
 bool km_storage_key_take_over(const struct km_storage_key *key, struct km_secret *ret)
@@ -470,8 +464,8 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
 enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *content,
                             struct km_error *error)
 {
-    struct km_algorithms crypto = {0};
-    struct km_secret file = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret file = KM_SECRET_EMPTY;
     const struct km_secret *value = NULL;
     ProtobufCBinaryData seal = {0, NULL};
 
@@ -491,16 +485,12 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
     enum km_err err = km_algorithms_open(&crypto);
     if (!err)
         err = km_seal(&crypto, &(struct km_master_key){.secret = *value}, &header, content, &seal);
-    if (err) {
-        km_error_set(error, "cannot encrypt a key file: %s", km_err_text(err));
-    } else {
-        memcpy(file.data + header.len, seal.data, seal.len);
-        km_secret_free(content);
-        *content = km_secret_take(&file);
-    }
+    if (err)
+        return km_fail(error, err, "cannot encrypt a key file: %s", km_err_text(err));
 
+    memcpy(file.data + header.len, seal.data, seal.len);
     free(seal.data);
-    km_secret_free(&file);
-    km_algorithms_close(&crypto);
-    return err;
+    km_secret_free(content);
+    *content = km_secret_take(&file);
+    return KM_OK;
 }

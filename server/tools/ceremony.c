@@ -4,24 +4,21 @@
  * instructions. The HSM's side is in server/backend/pkcs11/ceremony/. The cluster's state is
  * requested from the running server, with that server's own certificate. One thread.
  */
+#include "server/tools/ceremony.h"
+
+#include "common/client/client.h"
+#include "common/util/log.h"
+#include "common/util/result.h"
+#include "common/util/terminal.h"
+#include "common/util/try.h"
+#include "common/util/wait.h"
+#include "common/wire/message.h"
 #include "common/wire/tls_key.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
-#include "server/config/conf.h"
-#include "server/tools/ceremony.h"
 #include "server/tools/ceremony_cluster.h"
 #include "server/tools/ceremony_files.h"
 #include "server/tools/hsm_check.h"
-
-#include "common/client/client.h"
-#include "common/pkcs11/cryptoki.h"
-#include "common/util/log.h"
-#include "common/util/terminal.h"
-#include "common/util/wait.h"
-#include "server/backend/pkcs11/ceremony/ceremony.h"
-#include "server/service/state/peer_hsm_check.h"
-#include "common/util/result.h"
-#include "common/wire/message.h"
 
 #include <assert.h>
 #include <ctype.h>
@@ -31,7 +28,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 struct work {
@@ -230,11 +226,7 @@ static bool read_fingerprint(struct work *w, const char *name, char ret[KM_HSM_F
         typed = fgets(line, sizeof(line), stdin) ? line : "";
     }
 
-    if (normalize_fingerprint(typed, ret))
-        return true;
-
-    failed("invalid fingerprint: expected eight groups of five digits");
-    return false;
+    return normalize_fingerprint(typed, ret);
 }
 
 /* Returns the source of the SO PIN: --so-pin-file, or a prompt on the terminal. NULL if there is
@@ -249,35 +241,25 @@ static const char *so_pin(struct work *w)
     return w->so_pin_prompt;
 }
 
-/* Verifies a request and its attestation, if any. Prints an error and returns false on failure. */
-static bool check_request(struct work *w, struct km_hsm_request_info *ret)
-{
-    struct km_hsm_attestation *attestation = w->options->attestation ? &w->files.attestation : NULL;
-
-    if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, ret,
-                            &w->error)) {
-        failed("%s: %s", w->options->in, w->error.reason);
-        return false;
-    }
-
-    if (attestation)
-        printf("The transport key is attested by %s.\n", ret->issuer);
-    return true;
-}
-
 static int sponsor(struct work *w)
 {
     struct km_hsm_request_info info;
+    struct km_hsm_attestation *attestation = w->options->attestation ? &w->files.attestation : NULL;
     char typed[KM_HSM_FINGERPRINT_LEN];
     const char *path = w->files.out;
     ProtobufCBinaryData grant = {0, NULL};
-
     struct km_keyset_list held;
+
     if (!check_hsm(w, &held))
         return failed("%s", w->error.reason);
 
-    if (!check_request(w, &info) || !read_fingerprint(w, info.server, typed))
-        return EXIT_FAILURE;
+    if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, &info,
+                            &w->error))
+        return failed("%s: %s", w->options->in, w->error.reason);
+    if (attestation)
+        printf("The transport key is attested by %s.\n", info.issuer);
+    if (!read_fingerprint(w, info.server, typed))
+        return failed("invalid fingerprint: expected eight groups of five digits");
 
     enum km_err err = km_hsm_sponsor(&w->conf.hsm.conf, &w->credentials, &w->files.in, typed,
                                      so_pin(w), &grant, &w->error);
@@ -381,8 +363,7 @@ static int discard(struct work *w)
     if (!km_ceremony_discard(&w->conf, &w->options->confirm, &w->error))
         return w->error.reason[0] != '\0' ? failed("%s", w->error.reason) : EXIT_FAILURE;
 
-    w->is_online = true;
-    notify_server(w);
+    read_cluster(w); /* makes a running server notice the change */
     return EXIT_SUCCESS;
 }
 
@@ -403,7 +384,7 @@ static int status(struct work *w)
 {
     w->is_online = km_cluster_keysets_read(&w->conf, true /* with_peers */, &w->cluster);
 
-    Kmw__Reply *reply = request_status(w);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = request_status(w);
     if (!reply)
         return EXIT_FAILURE;
 
@@ -444,7 +425,6 @@ static int status(struct work *w)
             hsm->peers_up, hsm->peers_up + hsm->peers_unavailable, hsm->min_hsms,
             hsm->peers_up + 1 < hsm->min_hsms ? ": no keys can be created now" : "");
 
-    kmw__reply__free_unpacked(reply, NULL);
     return EXIT_SUCCESS;
 }
 
@@ -477,8 +457,7 @@ static int run_command(struct work *w, int (*run)(struct work *w))
     struct km_error error = {0};
     int code;
 
-    int fd = open(w->options->config, O_RDONLY | O_CLOEXEC);
-
+    KM_CLEANUP(km_closep) int fd = open(w->options->config, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return failed("cannot open %s: %s", w->options->config, strerror(errno));
 
@@ -501,7 +480,6 @@ static int run_command(struct work *w, int (*run)(struct work *w))
                  w->conf.name);
 
     km_ceremony_files_close(&w->files);
-    close(fd);
     return code;
 }
 

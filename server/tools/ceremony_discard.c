@@ -219,27 +219,25 @@ static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_lib
 bool km_ceremony_discard(const struct km_server_conf *conf,
                          const struct km_confirm_options *options, struct km_error *error)
 {
-    enum km_confirmation answer = KM_DRY_RUN;
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct plan plan;
 
-    if (km_ceremony_open(&conf->hsm.conf, &library, &plan.sets, error) != KM_OK)
+    if (km_ceremony_open(&conf->hsm.conf, &library, &plan.sets, error) ||
+        make_plan(conf, &plan, error))
         return false;
 
-    enum km_err err = make_plan(conf, &plan, error);
-    if (err == KM_OK)
-        km_result_set("token=%s conflicting_keys=%zu", conf->hsm.token, plan.n_selected);
-    if (err == KM_OK && plan.n_selected == 0) {
+    km_result_set("token=%s conflicting_keys=%zu", conf->hsm.token, plan.n_selected);
+    if (plan.n_selected == 0) {
         printf("No key in the token %s is known to conflict with the cluster's key sets.\n",
                conf->hsm.token);
-    } else if (err == KM_OK) {
-        print_plan(conf, &plan);
-        answer = km_confirm(options, "Destroy these keys?");
-        error->reason[0] = '\0';
+        return true;
     }
 
-    if (answer == KM_CONFIRMED)
-        err = destroy_keys(conf, &library, &plan, error);
-    km_ceremony_close(&library);
-    return err == KM_OK && answer != KM_DECLINED;
+    print_plan(conf, &plan);
+    enum km_confirmation answer = km_confirm(options, "Destroy these keys?");
+    error->reason[0] = '\0';
+    if (answer != KM_CONFIRMED)
+        return answer != KM_DECLINED;
+
+    return destroy_keys(conf, &library, &plan, error) == KM_OK;
 }

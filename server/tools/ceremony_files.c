@@ -7,6 +7,7 @@
 
 #include "server/tools/ceremony_files.h"
 
+#include "common/util/try.h"
 #include "common/util/file.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/secret_source.h"
@@ -151,15 +152,16 @@ static bool copy_so_pin(struct km_ceremony_files *files, const struct km_secret 
 static bool leave_root(struct km_ceremony_files *files, const struct km_server_conf *conf,
                        struct km_error *error)
 {
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
 
-    bool is_done = (files->out[0] == '\0' || start_writer(files, error)) &&
-                   (!files->so_pin || km_pin_read(files->so_pin, &pin, error) == KM_OK) &&
-                   km_service_user_enter(conf, false /* creates_dirs */, error) == KM_OK &&
-                   (!files->so_pin || copy_so_pin(files, &pin, error));
+    if (files->out[0] != '\0' && !start_writer(files, error))
+        return false;
+    if (files->so_pin && km_pin_read(files->so_pin, &pin, error) != KM_OK)
+        return false;
+    if (km_service_user_enter(conf, false /* creates_dirs */, error) != KM_OK)
+        return false;
 
-    km_secret_free(&pin);
-    return is_done;
+    return !files->so_pin || copy_so_pin(files, &pin, error);
 }
 
 bool km_ceremony_files_open(struct km_ceremony_files *files,
@@ -200,10 +202,8 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
 
 void km_ceremony_files_close(struct km_ceremony_files *files)
 {
-    if (files->so_pin_fd >= 0)
-        close(files->so_pin_fd);
-    if (files->writer_fd >= 0)
-        close(files->writer_fd);
+    km_closep(&files->so_pin_fd);
+    km_closep(&files->writer_fd);
     if (files->writer > 0)
         waitpid(files->writer, NULL, 0);
 

@@ -5,13 +5,13 @@
  * worker creates the token.
  */
 #include "config.h"
-#include "common/util/try.h"
 #include "server/tools/dev.h"
 
 #include "common/util/array.h"
 #include "common/util/file.h"
-#include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
+#include "server/backend/master_key_file.h"
 #include "server/recovery/data_dir.h"
 #include "server/server.h"
 
@@ -110,10 +110,7 @@ write_file(struct dev *dev, const char *name, const char *format, ...)
     va_end(args);
 
     snprintf(path, sizeof(path), "%s/%s", dev->dir, name);
-    enum km_err err = km_file_write(path, 0600, text, strlen(text), KM_FILE_CREATE, &dev->error);
-
-    km_wipe(text, sizeof(text));
-    return err;
+    return km_file_write(path, 0600, text, strlen(text), KM_FILE_CREATE, &dev->error);
 }
 
 static enum km_err write_client_conf(struct dev *dev, const char *name, const char *identity)
@@ -154,11 +151,11 @@ static enum km_err write_server_conf(struct dev *dev)
 /* Generates the PINs, and generates and writes the master key. */
 static enum km_err create_secrets(struct dev *dev)
 {
-    uint8_t master[32];
+    const struct km_storage_key plain = {0};
     uint8_t pins[2][KM_DEV_PIN_LEN];
-    char hex[KM_HEX_SIZE(sizeof(master))];
+    char path[PATH_MAX];
 
-    if (RAND_priv_bytes(master, sizeof(master)) != 1 || RAND_bytes(pins[0], sizeof(pins)) != 1)
+    if (RAND_bytes(pins[0], sizeof(pins)) != 1)
         return km_fail(&dev->error, KM_ERR_CRYPTO, "OpenSSL's random number generator failed");
 
     for (size_t i = 0; i < KM_DEV_PIN_LEN; i++) {
@@ -166,12 +163,8 @@ static enum km_err create_secrets(struct dev *dev)
         dev->pin[i] = (char)('0' + pins[1][i] % 10);
     }
 
-    km_hex_encode(master, sizeof(master), hex, sizeof(hex));
-    enum km_err err = write_file(dev, "master.key", "%s\n", hex);
-
-    km_wipe(master, sizeof(master));
-    km_wipe(hex, sizeof(hex));
-    return err;
+    snprintf(path, sizeof(path), "%s/master.key", dev->dir);
+    return km_master_key_write(path, NULL /* a new key */, &plain, KM_FILE_CREATE, &dev->error);
 }
 
 static enum km_err create_files(struct dev *dev)

@@ -7,6 +7,7 @@
 
 #include "common/crypto/issuer.h"
 #include "common/util/array.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <limits.h>
 #include <stdio.h>
@@ -31,37 +32,26 @@ static enum km_err issue(const struct km_issuer *ca, const char *dir, const char
 {
     char path[PATH_MAX];
     struct km_identity id;
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     if (km_identity_parse(uri, &id) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY, "invalid identity %s", uri);
 
-    enum km_err err = km_issuer_generate_key(&key, error);
-    if (!err)
-        err = km_issuer_certify(ca, &id, key, VALID_DAYS, &cert, error);
-    if (!err)
-        err = km_pem_write_cert(file_path(dir, id.name, "crt", path), cert, KM_FILE_CREATE, error);
-    if (!err)
-        err = km_pem_write_key(file_path(dir, id.name, "key", path), key, KM_FILE_CREATE, error);
-
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    return err;
+    KM_TRY(km_issuer_generate_key(&key, error));
+    KM_TRY(km_issuer_certify(ca, &id, key, VALID_DAYS, &cert, error));
+    KM_TRY(km_pem_write_cert(file_path(dir, id.name, "crt", path), cert, KM_FILE_CREATE, error));
+    return km_pem_write_key(file_path(dir, id.name, "key", path), key, KM_FILE_CREATE, error);
 }
 
 enum km_err km_dev_create_certificates(const char *dir, struct km_error *error)
 {
     char path[PATH_MAX];
-    struct km_issuer ca;
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
 
-    enum km_err err = km_issuer_init(&ca, KM_DEV_CLUSTER, VALID_DAYS, error);
-    if (!err)
-        err = km_pem_write_cert(file_path(dir, "ca", "crt", path), ca.cert, KM_FILE_CREATE, error);
-
-    for (size_t i = 0; i < KM_COUNT(identities) && !err; i++)
-        err = issue(&ca, dir, identities[i], error);
-
-    km_issuer_fini(&ca);
-    return err;
+    KM_TRY(km_issuer_init(&ca, KM_DEV_CLUSTER, VALID_DAYS, error));
+    KM_TRY(km_pem_write_cert(file_path(dir, "ca", "crt", path), ca.cert, KM_FILE_CREATE, error));
+    for (size_t i = 0; i < KM_COUNT(identities); i++)
+        KM_TRY(issue(&ca, dir, identities[i], error));
+    return KM_OK;
 }

@@ -21,18 +21,21 @@ struct local_client {
     struct km_service *service;
     struct km_identity identity;
     uint64_t session;
-    uint64_t number; /* of the last change */
-    uint8_t token[16];
+    uint64_t number;            /* of the last change */
+    ProtobufCBinaryData token;  /* borrowed */
+    ProtobufCBinaryData ticket; /* borrowed */
     struct km_error *error;
 };
 
-/* Sends `request`, and retries while the server is not ready. Returns NULL and sets the error if
- * the request fails. */
-static Kmw__Reply *call(struct local_client *client, const Kmw__Request *request, bool is_change)
+/* Sends the operation `op`, and retries while the server is not ready. Returns NULL and sets the
+ * error if the request fails. */
+static Kmw__Reply *call(struct local_client *client, ProtobufCMessage *op, bool is_change)
 {
-    Kmw__Request sent = *request;
+    Kmw__Request sent = km_request_of(op);
     Kmw__Change change = KMW__CHANGE__INIT;
 
+    sent.token = client->token;
+    sent.ticket = client->ticket;
     sent.version = KM_WIRE_VERSION;
     sent.program = (char *)"keymootd --dev";
     if (is_change) {
@@ -77,78 +80,46 @@ static Kmw__Reply *call(struct local_client *client, const Kmw__Request *request
     return NULL;
 }
 
-static bool register_client(struct local_client *client)
+static bool create_token(struct local_client *client, const char *so_pin, const char *pin)
 {
-    Kmw__Request request = KMW__REQUEST__INIT;
-    Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
-
-    request.op_case = KMW__REQUEST__OP_CLIENT_REGISTER;
-    request.client_register = &body;
-
-    Kmw__Reply *reply = call(client, &request, false /* is_change */);
-    if (!reply)
-        return false;
-
-    client->session = reply->client_register->session;
-    kmw__reply__free_unpacked(reply, NULL);
-    return true;
-}
-
-static bool init_token(struct local_client *client, const char *so_pin)
-{
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__ClientRegister registration = KMW__CLIENT_REGISTER__INIT;
     Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
-    Kmw__TokenInit body = KMW__TOKEN_INIT__INIT;
-
-    request.op_case = KMW__REQUEST__OP_TOKEN_LIST;
-    request.token_list = &list;
-
-    Kmw__Reply *reply = call(client, &request, false /* is_change */);
-    if (!reply)
-        return false;
-
-    body.slot = reply->token_list->free_slot;
-    kmw__reply__free_unpacked(reply, NULL);
-    body.so_pin = km_text_bytes(so_pin);
-    body.label = (char *)"dev";
-    request.op_case = KMW__REQUEST__OP_TOKEN_INIT;
-    request.token_init = &body;
-    reply = call(client, &request, true /* is_change */);
-    if (!reply)
-        return false;
-
-    memcpy(client->token, reply->token_init->token->id.data, sizeof(client->token));
-    kmw__reply__free_unpacked(reply, NULL);
-    return true;
-}
-
-static bool init_pin(struct local_client *client, const char *so_pin, const char *pin)
-{
-    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__TokenInit token_init = KMW__TOKEN_INIT__INIT;
     Kmw__Login login = KMW__LOGIN__INIT;
-    Kmw__PinInit body = KMW__PIN_INIT__INIT;
+    Kmw__PinInit pin_init = KMW__PIN_INIT__INIT;
 
-    request.token = km_bytes(client->token, sizeof(client->token));
+    KM_CLEANUP(km_message_freep)
+    Kmw__Reply *registered = call(client, &registration.base, false /* is_change */);
+    if (!registered)
+        return false;
+
+    client->session = registered->client_register->session;
+    KM_CLEANUP(km_message_freep)
+    Kmw__Reply *listed = call(client, &list.base, false /* is_change */);
+    if (!listed)
+        return false;
+
+    token_init.slot = listed->token_list->free_slot;
+    token_init.so_pin = km_text_bytes(so_pin);
+    token_init.label = (char *)"dev";
+    KM_CLEANUP(km_message_freep)
+    Kmw__Reply *created = call(client, &token_init.base, true /* is_change */);
+    if (!created)
+        return false;
+
+    client->token = created->token_init->token->id;
     login.user_type = CKU_SO;
     login.pin = km_text_bytes(so_pin);
-    request.op_case = KMW__REQUEST__OP_LOGIN;
-    request.login = &login;
-
-    Kmw__Reply *logged_in = call(client, &request, false /* is_change */);
+    KM_CLEANUP(km_message_freep)
+    Kmw__Reply *logged_in = call(client, &login.base, false /* is_change */);
     if (!logged_in)
         return false;
 
-    request.ticket = logged_in->login->ticket;
-    body.pin = km_text_bytes(pin);
-    request.op_case = KMW__REQUEST__OP_PIN_INIT;
-    request.pin_init = &body;
-
-    Kmw__Reply *reply = call(client, &request, true /* is_change */);
-    bool is_ok = reply != NULL;
-
-    kmw__reply__free_unpacked(reply, NULL);
-    kmw__reply__free_unpacked(logged_in, NULL);
-    return is_ok;
+    client->ticket = logged_in->login->ticket;
+    pin_init.pin = km_text_bytes(pin);
+    KM_CLEANUP(km_message_freep)
+    Kmw__Reply *done = call(client, &pin_init.base, true /* is_change */);
+    return done != NULL;
 }
 
 enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, const char *pin,
@@ -159,7 +130,5 @@ enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, 
     km_error_set(error, "no answer from the server");
     KM_TRY(km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity));
 
-    return register_client(&client) && init_token(&client, so_pin) && init_pin(&client, so_pin, pin)
-               ? KM_OK
-               : KM_ERR_DENIED;
+    return create_token(&client, so_pin, pin) ? KM_OK : KM_ERR_DENIED;
 }

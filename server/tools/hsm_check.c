@@ -9,6 +9,7 @@
 #include "server/backend/storage_key.h"
 #include "server/tools/hsm_check.h"
 
+#include "common/util/try.h"
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
@@ -215,25 +216,22 @@ static bool run_steps(const struct check *check, struct km_error *error)
            km_hsm_check_keys(&conf, check->so_pin, error);
 }
 
-static bool protects_storage_key(const struct km_hsm_conf *conf, struct km_error *error)
+static enum km_err test_storage_key(const struct km_hsm_conf *conf, struct km_error *error)
 {
-    struct km_secret values[3] = {0}; /* plain, encrypted and decrypted */
+    KM_CLEANUP(km_secret_free) struct km_secret plain = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret encrypted = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret decrypted = KM_SECRET_EMPTY;
 
     km_error_set(error, KM_NO_LOCKED_MEMORY);
-    enum km_err err = km_secret_new(&values[0], KM_STORAGE_KEY_LEN);
-    for (size_t i = 1; i < 3 && !err; i++) {
-        err = km_secret_new(&values[i], KM_STORAGE_ENCRYPTED_MAX);
-        if (!err)
-            err = km_hsm_crypt_storage_key(conf, i == 2 /* decrypts */, &values[i - 1], &values[i],
-                                           error);
-    }
+    KM_TRY(km_secret_new(&plain, KM_STORAGE_KEY_LEN));
+    KM_TRY(km_secret_new(&encrypted, KM_STORAGE_ENCRYPTED_MAX));
+    KM_TRY(km_secret_new(&decrypted, KM_STORAGE_ENCRYPTED_MAX));
 
-    if (!err && !km_secret_equal(&values[0], &values[2]))
-        err = km_fail(error, KM_ERR_CRYPTO, "CKM_RSA_PKCS_OAEP gave a wrong result");
-
-    for (size_t i = 0; i < 3; i++)
-        km_secret_free(&values[i]);
-    return !err;
+    KM_TRY(km_hsm_crypt_storage_key(conf, false /* decrypts */, &plain, &encrypted, error));
+    KM_TRY(km_hsm_crypt_storage_key(conf, true /* decrypts */, &encrypted, &decrypted, error));
+    if (!km_secret_equal(&plain, &decrypted))
+        return km_fail(error, KM_ERR_CRYPTO, "CKM_RSA_PKCS_OAEP gave a wrong result");
+    return KM_OK;
 }
 
 /* Returns false if `quirks` already has the setting. */
@@ -251,14 +249,14 @@ static bool apply(const struct alternative *setting, struct km_hsm_quirks *quirk
 static void check_storage_key(struct check *check)
 {
     struct km_error error = {0};
-    bool works = protects_storage_key(&check->conf, &error);
+    bool works = test_storage_key(&check->conf, &error) == KM_OK;
 
     for (size_t i = 0; i < N_ALTERNATIVES && !works; i++) {
         struct km_hsm_conf conf = check->conf;
 
         if (conf.quirks.mode == KM_HSM_NATIVE && !strcmp(alternatives[i].name, "oaep_hash") &&
             apply(&alternatives[i], &conf.quirks))
-            works = check->is_applied[i] = protects_storage_key(&conf, &(struct km_error){0});
+            works = check->is_applied[i] = test_storage_key(&conf, &(struct km_error){0}) == KM_OK;
     }
 
     km_hsm_check_print(works ? "ok" : "no", "master-key protect",

@@ -6,6 +6,7 @@
  */
 #include "server/tools/hsm_check.h"
 
+#include "common/util/try.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/array.h"
@@ -26,14 +27,6 @@
 #define POLL_US 10000
 #define RETRY_US 100000
 #define ATTEMPTS 3
-
-/* Returns from the calling function unless `call` succeeds. */
-#define TRY(call)                                \
-    do {                                         \
-        enum km_backend_result result_ = (call); \
-        if (result_ != KM_BE_OK)                 \
-            return result_;                      \
-    } while (0)
 
 enum { IMPORTED = 1, EXTRACTABLE = 2, REQUIRED = 4, REQUIRED_TO_WRAP = 8 };
 
@@ -100,11 +93,9 @@ static void key_clear(struct key *key)
 {
     kml__metadata__free_unpacked(key->metadata, NULL);
     kml__metadata__free_unpacked(key->public_metadata, NULL);
-    free(key->record.metadata.data);
-    free(key->record.seal.data);
-    free(key->public.metadata.data);
-    free(key->original.metadata.data);
-    free(key->original.seal.data);
+    km_object_clear(&key->record);
+    km_object_clear(&key->public);
+    km_object_clear(&key->original);
     *key = (struct key){.kind = key->kind};
 }
 
@@ -144,26 +135,25 @@ static enum km_backend_result describe(const struct kind *kind, CK_OBJECT_CLASS 
 
 static enum km_backend_result import(struct tester *t, struct key *key)
 {
-    struct km_secret packed = KM_SECRET_EMPTY;
-    enum km_backend_result result = KM_BE_NO_MEMORY;
+    KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
     Kml__Attr attrs[KM_ATTRS_MAX];
     Kml__Attr *pointers[KM_ATTRS_MAX];
 
-    TRY(t->builtin->ops->reveal(t->builtin, &key->original, &packed, t->error));
+    KM_TRY(t->builtin->ops->reveal(t->builtin, &key->original, &packed, t->error));
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *secrets = kmw__template__unpack(NULL, packed.len, packed.data);
-    for (size_t i = 0; secrets && i < secrets->n_attrs; i++) {
+    if (!secrets)
+        return KM_BE_NO_MEMORY;
+
+    for (size_t i = 0; i < secrets->n_attrs; i++) {
         kml__attr__init(&attrs[i]);
         attrs[i].type = secrets->attrs[i]->type;
         attrs[i].value = secrets->attrs[i]->value;
         pointers[i] = &attrs[i];
     }
 
-    if (secrets)
-        result = t->hsm->ops->import(t->hsm, key->metadata, pointers, secrets->n_attrs,
-                                     &key->record, t->error);
-    kmw__template__free_unpacked(secrets, NULL);
-    km_secret_free(&packed);
-    return result;
+    return t->hsm->ops->import(t->hsm, key->metadata, pointers, secrets->n_attrs, &key->record,
+                               t->error);
 }
 
 static enum km_backend_result create(struct tester *t, struct key *key, const struct km_mech *mech)
@@ -172,15 +162,15 @@ static enum km_backend_result create(struct tester *t, struct key *key, const st
     Kml__Object *public = is_pair ? &key->public : NULL;
 
     key_clear(key);
-    TRY(describe(key->kind, is_pair ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &key->metadata));
+    KM_TRY(describe(key->kind, is_pair ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, &key->metadata));
     if (is_pair)
-        TRY(describe(key->kind, CKO_PUBLIC_KEY, &key->public_metadata));
+        KM_TRY(describe(key->kind, CKO_PUBLIC_KEY, &key->public_metadata));
     if (!(key->kind->flags & IMPORTED))
         return t->hsm->ops->generate(t->hsm, mech, key->public_metadata, key->metadata, public,
                                      &key->record, t->error);
 
-    TRY(t->builtin->ops->generate(t->builtin, mech, key->public_metadata, key->metadata, public,
-                                  &key->original, t->error));
+    KM_TRY(t->builtin->ops->generate(t->builtin, mech, key->public_metadata, key->metadata, public,
+                                     &key->original, t->error));
     return import(t, key);
 }
 
@@ -255,24 +245,24 @@ static enum km_backend_result use_key(struct tester *t, struct key *key, const s
 
     use.mechanism = &param;
     use.data = plain;
-    TRY(describe(&kinds[0], CKO_SECRET_KEY, &t->made.metadata));
+    KM_TRY(describe(&kinds[0], CKO_SECRET_KEY, &t->made.metadata));
 
     switch (key->kind->function) {
     case CKF_SIGN:
-        TRY(perform(t, &key->record, KMW__CRYPTO_REQUEST__OPERATION__SIGN, &use, &t->first));
+        KM_TRY(perform(t, &key->record, KMW__CRYPTO_REQUEST__OPERATION__SIGN, &use, &t->first));
         use.signature = t->first;
         return perform(t, key->public_metadata ? &key->public : receiver,
                        KMW__CRYPTO_REQUEST__OPERATION__VERIFY, &use, &t->second);
     case CKF_DECRYPT:
-        TRY(perform(t, sender, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &use, &t->first));
+        KM_TRY(perform(t, sender, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &use, &t->first));
         use.data = t->first;
         param.generate_iv = false;
-        TRY(perform(t, receiver, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, &use, &t->second));
+        KM_TRY(perform(t, receiver, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, &use, &t->second));
         km_error_set(t->error, "the decrypted text differs from the original");
         return km_bytes_equal(t->second, plain) ? KM_BE_OK : KM_BE_ARG;
     case CKF_UNWRAP:
-        TRY(t->hsm->ops->wrap(t->hsm, sender, &t->keys[0].record, mech, &param, &t->first.data,
-                              &t->first.len, t->error));
+        KM_TRY(t->hsm->ops->wrap(t->hsm, sender, &t->keys[0].record, mech, &param, &t->first.data,
+                                 &t->first.len, t->error));
         struct km_backend *backend = backend_of(t, receiver);
         return backend->ops->unwrap(backend, receiver, mech, &param, &t->first, t->made.metadata,
                                     &t->made.record, t->error);

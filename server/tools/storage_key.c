@@ -1,10 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
- *
- * keymootd --storage-key and --check-restart. Each is a process of its own so that it can become
- * the server's user, and can be ended if the HSM hangs. Main thread.
+ * The work with a server's HSM or TPM that cannot be done inside the process that needs it. Root
+ * runs "hand-over" and "test-tpm" from the systemd units, because only root can use the TPM. The
+ * rest logs in to the HSM for the monitor or a command, which must neither change its user nor wait
+ * for a library that hangs; this process becomes the server's user and ends on a timeout. Main
+ * thread.
  */
 #include "server/tools/storage_key.h"
 
+#include "common/util/try.h"
 #include "common/util/file.h"
 #include "server/backend/backend.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
@@ -47,14 +50,10 @@ static void read_note(const struct km_server_conf *conf)
     snprintf(note_path, sizeof(note_path), "%s/hsm.pin-state", dirname(path));
     note = (struct pin_note){km_source_stamp(conf->hsm.pin), PIN_UNTRIED};
 
-    int fd = open(note_path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0)
-        return;
-
-    if (km_file_read_all(fd, &stored, sizeof(stored)) == sizeof(stored) &&
+    KM_CLEANUP(km_closep) int fd = open(note_path, O_RDONLY | O_CLOEXEC);
+    if (fd >= 0 && km_file_read_all(fd, &stored, sizeof(stored)) == sizeof(stored) &&
         stored.stamp == note.stamp)
         note = stored;
-    close(fd);
 }
 
 /* A signal handler may call this. If it fails, only the token's own flags limit the attempts. */
@@ -134,37 +133,26 @@ static enum km_err enter_service_user(const struct km_server_conf *conf, struct 
 
 static enum km_err filter(const struct km_server_conf *conf, bool decrypts, struct km_error *error)
 {
-    struct km_secret input = KM_SECRET_EMPTY;
-    struct km_secret output = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret input = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret output = KM_SECRET_EMPTY;
 
     if (!conf->hsm.is_there)
         return km_fail(error, KM_ERR_CONF, "%s has no [hsm] section; put it back", conf->path);
 
-    enum km_err err = enter_service_user(conf, error);
-    if (err)
-        return err;
-
+    KM_TRY(enter_service_user(conf, error));
     if (km_secret_new(&input, KM_STORAGE_ENCRYPTED_MAX) != KM_OK ||
-        km_secret_new(&output, KM_STORAGE_ENCRYPTED_MAX) != KM_OK) {
-        err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
-        goto out;
-    }
+        km_secret_new(&output, KM_STORAGE_ENCRYPTED_MAX) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 
     ssize_t len = km_file_read_all(STDIN_FILENO, input.data, input.len);
-    if (len < KM_STORAGE_KEY_LEN) {
-        err = km_fail(error, KM_ERR_ARG, "the storage key is incomplete");
-        goto out;
-    }
+    if (len < KM_STORAGE_KEY_LEN)
+        return km_fail(error, KM_ERR_ARG, "the storage key is incomplete");
 
     km_secret_shrink(&input, (size_t)len);
-    err = ask_hsm(conf, decrypts, &input, &output, error);
-    if (!err && !km_file_write_all(STDOUT_FILENO, output.data, output.len))
-        err = km_fail(error, KM_ERR_IO, "cannot write to standard output");
-
-out:
-    km_secret_free(&output);
-    km_secret_free(&input);
-    return err;
+    KM_TRY(ask_hsm(conf, decrypts, &input, &output, error));
+    if (!km_file_write_all(STDOUT_FILENO, output.data, output.len))
+        return km_fail(error, KM_ERR_IO, "cannot write to standard output");
+    return KM_OK;
 }
 
 typedef enum km_err storage_key_fn(const struct km_storage_key *key, struct km_error *error);
@@ -279,31 +267,32 @@ int km_storage_main(const char *verb, const char *config)
     return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
 }
 
+/* Checks what a start needs before anything else: the configuration, the user and the HSM's PIN. */
+static enum km_err check_login(const char *config, struct km_server_conf *conf,
+                               struct km_error *error)
+{
+    KM_TRY(km_server_conf_read(config, conf, error));
+    KM_TRY(enter_service_user(conf, error));
+    if (!conf->hsm.is_there)
+        return KM_OK;
+
+    return ask_hsm(conf, true /* decrypts */, NULL /* only log in */, NULL, error);
+}
+
 int km_check_restart_main(const char *config)
 {
-    struct km_server_conf conf = {0};
+    KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
 
-    enum km_err err = km_server_conf_read(config, &conf, &error);
-    if (!err)
-        err = enter_service_user(&conf, &error);
-    if (!err && conf.hsm.is_there)
-        err = ask_hsm(&conf, true /* decrypts */, NULL /* only log in */, NULL, &error);
-
-    bool is_pin_refused = err == KM_ERR_DENIED;
+    enum km_err err = check_login(config, &conf, &error);
     signal(SIGALRM, SIG_DFL);
     alarm(CHECK_S);
-    if (!err)
-        err = km_preflight_for_restart(&conf, &error);
-    if (!err)
-        err = read_tpm_problem(&error);
 
-    km_server_conf_fini(&conf);
-    if (!err) {
-        puts("ok");
-        return EXIT_SUCCESS;
+    if (err || km_preflight_for_restart(&conf, &error) || read_tpm_problem(&error)) {
+        fprintf(stderr, "%s\n", error.reason);
+        return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
     }
 
-    fprintf(stderr, "%s\n", error.reason);
-    return is_pin_refused ? EX_NOPERM : EXIT_FAILURE;
+    puts("ok");
+    return EXIT_SUCCESS;
 }

@@ -7,6 +7,8 @@
 #include "server/backend/pkcs11/ceremony/attest.h"
 
 #include <openssl/core_names.h>
+#include "common/util/openssl_cleanup.h"
+
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/pkcs7.h>
@@ -15,7 +17,6 @@ static STACK_OF(X509) * read_pkcs7(const ProtobufCBinaryData *file)
 {
     const uint8_t *der = file->data;
     PKCS7 *bundle = d2i_PKCS7(NULL, &der, (long)file->len);
-
     STACK_OF(X509) *certs = NULL;
 
     if (bundle && PKCS7_type_is_signed(bundle) && bundle->d.sign && bundle->d.sign->cert)
@@ -24,12 +25,14 @@ static STACK_OF(X509) * read_pkcs7(const ProtobufCBinaryData *file)
     return certs;
 }
 
-static STACK_OF(X509) * read_pem(const ProtobufCBinaryData *file)
+static STACK_OF(X509) * read_certificates(const ProtobufCBinaryData *file)
 {
-    BIO *bio = BIO_new_mem_buf(file->data, (int)file->len);
+    STACK_OF(X509) *certs = read_pkcs7(file);
+    if (certs)
+        return certs;
 
-    STACK_OF(X509) *certs = sk_X509_new_null();
-
+    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new_mem_buf(file->data, (int)file->len);
+    certs = sk_X509_new_null();
     while (bio && certs) {
         X509 *cert = PEM_read_bio_X509(bio, NULL, NULL, "" /* no passphrase prompt */);
         if (!cert)
@@ -38,27 +41,15 @@ static STACK_OF(X509) * read_pem(const ProtobufCBinaryData *file)
         if (sk_X509_push(certs, cert) <= 0)
             X509_free(cert);
     }
-    BIO_free(bio);
     return certs;
-}
-
-static STACK_OF(X509) * read_certificates(const ProtobufCBinaryData *file)
-{
-    STACK_OF(X509) *certs = read_pkcs7(file);
-
-    return certs ? certs : read_pem(file);
 }
 
 static bool has_number(const EVP_PKEY *key, const char *name, const ProtobufCBinaryData *number)
 {
-    BIGNUM *wanted = BN_bin2bn(number->data, (int)number->len, NULL);
-    BIGNUM *actual = NULL;
-    bool is_equal =
-        wanted && EVP_PKEY_get_bn_param(key, name, &actual) == 1 && BN_cmp(wanted, actual) == 0;
+    KM_CLEANUP(km_bn_freep) BIGNUM *wanted = BN_bin2bn(number->data, (int)number->len, NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *actual = NULL;
 
-    BN_free(wanted);
-    BN_free(actual);
-    return is_equal;
+    return wanted && EVP_PKEY_get_bn_param(key, name, &actual) == 1 && BN_cmp(wanted, actual) == 0;
 }
 
 static X509 *find_leaf(const STACK_OF(X509) * chain, const Kmh__TransportKey *key)
@@ -74,30 +65,27 @@ static X509 *find_leaf(const STACK_OF(X509) * chain, const Kmh__TransportKey *ke
     return NULL;
 }
 
+KM_DEFINE_CLEANUP(store_ctx_freep, X509_STORE_CTX, X509_STORE_CTX_free)
+
 static enum km_err check_path(X509 *leaf, STACK_OF(X509) * chain, STACK_OF(X509) * anchors,
                               char ret_issuer[KM_HSM_ISSUER_SIZE], struct km_error *error)
 {
-    X509_STORE_CTX *ctx = X509_STORE_CTX_new();
-    enum km_err err = KM_OK;
+    KM_CLEANUP(store_ctx_freep) X509_STORE_CTX *ctx = X509_STORE_CTX_new();
 
-    if (!ctx || X509_STORE_CTX_init(ctx, NULL, leaf, chain) != 1) {
-        X509_STORE_CTX_free(ctx);
+    if (!ctx || X509_STORE_CTX_init(ctx, NULL, leaf, chain) != 1)
         return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
-    }
 
     X509_STORE_CTX_set0_trusted_stack(ctx, anchors);
 
     /* An anchor may be the certificate of a single device. */
     X509_STORE_CTX_set_flags(ctx, X509_V_FLAG_PARTIAL_CHAIN);
-    if (X509_verify_cert(ctx) == 1)
-        X509_NAME_oneline(X509_get_issuer_name(leaf), ret_issuer, KM_HSM_ISSUER_SIZE);
-    else
-        err =
-            km_fail(error, KM_ERR_DENIED, "the attestation does not chain to the trust anchor: %s",
-                    X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
+    if (X509_verify_cert(ctx) != 1)
+        return km_fail(error, KM_ERR_DENIED,
+                       "the attestation does not chain to the trust anchor: %s",
+                       X509_verify_cert_error_string(X509_STORE_CTX_get_error(ctx)));
 
-    X509_STORE_CTX_free(ctx);
-    return err;
+    X509_NAME_oneline(X509_get_issuer_name(leaf), ret_issuer, KM_HSM_ISSUER_SIZE);
+    return KM_OK;
 }
 
 enum km_err km_attestation_check(const struct km_hsm_attestation *attestation,

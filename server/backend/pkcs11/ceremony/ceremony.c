@@ -57,8 +57,8 @@ enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_librar
 
     memset(ret, 0, sizeof(*ret));
     connected = ret;
-    enum km_err err = km_proxy_open(conf, &functions, error);
-    return err ? err : km_library_open(conf, functions, ret, error);
+    KM_TRY(km_proxy_open(conf, &functions, error));
+    return km_library_open(conf, functions, ret, error);
 }
 
 void km_ceremony_close(struct km_library *library)
@@ -72,15 +72,9 @@ void km_ceremony_close(struct km_library *library)
 enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
                              struct km_keysets *ret_sets, struct km_error *error)
 {
-    enum km_err err = km_ceremony_connect(conf, ret, error);
-
-    if (err == KM_OK)
-        err = km_library_login(ret, CKU_USER, conf->pin, error);
-    if (err == KM_OK)
-        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error);
-    if (err != KM_OK)
-        km_ceremony_close(ret);
-    return err;
+    KM_TRY(km_ceremony_connect(conf, ret, error));
+    KM_TRY(km_library_login(ret, CKU_USER, conf->pin, error));
+    return km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error);
 }
 
 enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct km_keysets *sets,
@@ -120,13 +114,11 @@ enum km_err km_ceremony_prove_sets(struct km_library *library,
 enum km_err km_hsm_list_keysets(const struct km_hsm_conf *conf, struct km_keyset_list *ret,
                                 struct km_error *error)
 {
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
 
     KM_TRY(km_ceremony_open(conf, &library, &sets, error));
-
     *ret = sets.list;
-    km_ceremony_close(&library);
     return KM_OK;
 }
 
@@ -168,24 +160,18 @@ static enum km_err complete_set(struct km_library *library, struct km_keysets *s
 enum km_err km_hsm_init(const struct km_hsm_conf *conf, unsigned *ret_existing,
                         struct km_error *error)
 {
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
 
-    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
-
-    if (err != KM_OK)
-        return err;
+    KM_TRY(km_ceremony_open(conf, &library, &sets, error));
 
     *ret_existing = km_keyset_list_newest(&sets.list);
     if (*ret_existing > 0)
-        err = KM_OK;
-    else if (sets.list.n > 0 && sets.list.sets[sets.list.n - 1].number > 1)
-        err = km_ceremony_require_set(conf, &sets, error);
-    else
-        err = complete_set(&library, &sets, 1, error);
+        return KM_OK;
+    if (sets.list.n > 0 && sets.list.sets[sets.list.n - 1].number > 1)
+        return km_ceremony_require_set(conf, &sets, error);
 
-    km_ceremony_close(&library);
-    return err;
+    return complete_set(&library, &sets, 1, error);
 }
 
 /* --- rotation --- */
@@ -218,7 +204,7 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
                               const char *so_pin, unsigned number, struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
     CK_OBJECT_HANDLE public;
     CK_OBJECT_HANDLE private;
@@ -237,10 +223,8 @@ static enum km_err make_twins(const struct km_hsm_conf *conf, const Kmh__Transpo
                                      false /* can_leave */, &twins[i]);
     }
 
-    enum km_err err = km_ceremony_rv(
+    return km_ceremony_rv(
         rv, "copying the old KEKs (an HSM that joined with --no-sponsor cannot rotate)", error);
-    km_ceremony_close(&library);
-    return err;
 }
 
 /* Checks the preconditions, lists the sets, and generates `transport` if twins are missing. */
@@ -249,25 +233,21 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
                                   struct km_keyset_list *ret_held, struct km_error *error)
 {
     struct km_keyset_key twins[KM_KEYSET_KEYS_MAX];
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
 
     KM_TRY(km_ceremony_open(conf, &library, &sets, error));
 
     *ret_held = sets.list;
-    enum km_err err = km_ceremony_require_set(conf, &sets, error);
-    if (err == KM_OK && sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
-        err = km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire",
-                      KM_KEYSETS_MAX);
+    KM_TRY(km_ceremony_require_set(conf, &sets, error));
+    if (sets.list.n == KM_KEYSETS_MAX && !km_keyset_list_find(&sets.list, number))
+        return km_fail(error, KM_ERR_FULL, "this HSM has %d key sets; run keymoot hsm retire",
+                       KM_KEYSETS_MAX);
+    if (find_missing_twins(&sets, number, twins) == 0)
+        return KM_OK;
 
-    if (err == KM_OK && find_missing_twins(&sets, number, twins) > 0) {
-        err = km_transport_check_so_pin(conf, so_pin, error);
-        if (err == KM_OK)
-            err = km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, error);
-    }
-
-    km_ceremony_close(&library);
-    return err;
+    KM_TRY(km_transport_check_so_pin(conf, so_pin, error));
+    return km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, error);
 }
 
 /* Destroys the transport keys and then, unless `number` is 0, completes that set and proves that
@@ -275,39 +255,32 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
 static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
                                 const struct km_keyset_list *held, struct km_error *error)
 {
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
 
     KM_TRY(km_ceremony_open(conf, &library, &sets, error));
+    KM_TRY(km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error));
+    if (number == 0)
+        return KM_OK;
 
-    enum km_err err =
-        km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error);
-    if (err == KM_OK && number > 0)
-        err = complete_set(&library, &sets, number, error);
-    if (err == KM_OK && number > 0)
-        err = km_ceremony_prove_sets(&library, held, error);
-
-    km_ceremony_close(&library);
-    return err;
+    KM_TRY(complete_set(&library, &sets, number, error));
+    return km_ceremony_prove_sets(&library, held, error);
 }
 
 enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
                           struct km_error *error)
 {
-    Kmh__TransportKey transport = KMH__TRANSPORT_KEY__INIT;
+    KM_CLEANUP(km_transport_key_fini) Kmh__TransportKey transport = KMH__TRANSPORT_KEY__INIT;
     struct km_keyset_list held = {0};
 
     enum km_err err = begin_rotation(conf, so_pin, number, &transport, &held, error);
-
     if (err == KM_OK && transport.modulus.len > 0)
         err = make_twins(conf, &transport, so_pin, number, error);
-
     if (err == KM_OK)
-        err = end_rotation(conf, number, &held, error);
-    else if (transport.modulus.len > 0)
-        end_rotation(conf, 0, &held, NULL);
+        return end_rotation(conf, number, &held, error);
 
-    free(transport.modulus.data);
-    free(transport.exponent.data);
+    /* The transport key must not stay in the HSM after a failure either. */
+    if (transport.modulus.len > 0)
+        end_rotation(conf, 0, &held, NULL);
     return err;
 }

@@ -20,10 +20,10 @@ enum km_err km_ceremony_step_rv(enum km_hsm_step step, CK_RV rv, const char *act
 enum km_err km_ceremony_connect(const struct km_hsm_conf *conf, struct km_library *ret,
                                 struct km_error *error) KM_CHECKED;
 
-/* Finalizes the library and ends the child process. */
+/* Finalizes the library and ends the child process, if there is one. `library` may be zeroed. */
 void km_ceremony_close(struct km_library *library);
 
-/* Connects, logs in as the user and finds the key sets. On success, call km_ceremony_close. */
+/* Connects, logs in as the user and finds the key sets. Call km_ceremony_close also on failure. */
 enum km_err km_ceremony_open(const struct km_hsm_conf *conf, struct km_library *ret,
                              struct km_keysets *ret_sets, struct km_error *error) KM_CHECKED;
 

@@ -20,37 +20,34 @@
 #define REQUEST "keymoot hsm request v1"
 #define GRANT "keymoot hsm grant v1"
 
+KM_DEFINE_CLEANUP(credentials_unrefp, struct km_tls, km_tls_unref)
+
 /* --- the request --- */
+
+static enum km_err generate_transport_key(const struct km_hsm_conf *conf, Kmh__TransportKey *key,
+                                          struct km_error *error)
+{
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
+    struct km_keysets sets;
+
+    KM_TRY(km_ceremony_open(conf, &library, &sets, error));
+    KM_TRY(km_transport_generate(&library, KM_TRANSPORT_JOIN, key, error));
+    return km_ceremony_prove_sets(&library, &sets.list, error);
+}
 
 enum km_err km_hsm_request(const struct km_hsm_conf *conf,
                            const struct km_hsm_credentials *credentials,
                            ProtobufCBinaryData *ret_request,
                            char ret_fingerprint[KM_HSM_FINGERPRINT_LEN], struct km_error *error)
 {
-    Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
-    struct km_library library;
-    struct km_keysets sets;
-    struct km_tls *self = NULL;
+    KM_CLEANUP(km_transport_key_fini) Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
+    KM_CLEANUP(credentials_unrefp) struct km_tls *self = NULL;
 
     KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
-
-    enum km_err err = km_ceremony_open(conf, &library, &sets, error);
-    if (err == KM_OK) {
-        err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
-        if (err == KM_OK)
-            err = km_ceremony_prove_sets(&library, &sets.list, error);
-        km_ceremony_close(&library);
-    }
-
-    if (err == KM_OK)
-        err = km_signed_make(self, REQUEST, &key.base, ret_request, error);
-    if (err == KM_OK)
-        km_signed_fingerprint(&key.modulus, ret_fingerprint);
-
-    free(key.modulus.data);
-    free(key.exponent.data);
-    km_tls_unref(self);
-    return err;
+    KM_TRY(generate_transport_key(conf, &key, error));
+    KM_TRY(km_signed_make(self, REQUEST, &key.base, ret_request, error));
+    km_signed_fingerprint(&key.modulus, ret_fingerprint);
+    return KM_OK;
 }
 
 /* The fingerprint covers only the modulus, so the exponent must be fixed: an exponent of 1 would
@@ -67,6 +64,7 @@ static bool is_transport_key(const Kmh__TransportKey *key)
                0;
 }
 
+/* The caller frees `*ret`, also on failure. */
 static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *request,
                                 struct km_identity *ret_signer, Kmh__TransportKey **ret,
                                 struct km_error *error)
@@ -75,14 +73,11 @@ static enum km_err read_request(struct km_tls *self, const ProtobufCBinaryData *
 
     KM_TRY(km_signed_read(self, REQUEST, request, ret_signer, &body, error));
 
-    Kmh__TransportKey *key = kmh__transport_key__unpack(NULL, body.len, body.data);
+    *ret = kmh__transport_key__unpack(NULL, body.len, body.data);
     free(body.data);
-    if (key && is_transport_key(key)) {
-        *ret = key;
+    if (*ret && is_transport_key(*ret))
         return KM_OK;
-    }
 
-    kmh__transport_key__free_unpacked(key, NULL);
     return km_fail(error, KM_ERR_CORRUPT,
                    "the request does not contain a transport key with %d bits and exponent 65537",
                    KM_TRANSPORT_BITS);
@@ -94,24 +89,19 @@ enum km_err km_hsm_request_read(const struct km_hsm_conf *conf,
                                 const struct km_hsm_attestation *attestation,
                                 struct km_hsm_request_info *ret, struct km_error *error)
 {
-    struct km_tls *self = NULL;
-    Kmh__TransportKey *key = NULL;
+    KM_CLEANUP(credentials_unrefp) struct km_tls *self = NULL;
+    KM_CLEANUP(km_message_freep) Kmh__TransportKey *key = NULL;
     struct km_identity signer;
 
-    KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
-
     ret->issuer[0] = '\0';
-    enum km_err err = read_request(self, request, &signer, &key, error);
-    if (err == KM_OK && attestation)
-        err = km_attestation_check(attestation, key, ret->issuer, error);
-    if (err == KM_OK) {
-        snprintf(ret->server, sizeof(ret->server), "%s", signer.name);
-        km_signed_fingerprint(&key->modulus, ret->fingerprint);
-    }
+    KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
+    KM_TRY(read_request(self, request, &signer, &key, error));
+    if (attestation)
+        KM_TRY(km_attestation_check(attestation, key, ret->issuer, error));
 
-    kmh__transport_key__free_unpacked(key, NULL);
-    km_tls_unref(self);
-    return err;
+    snprintf(ret->server, sizeof(ret->server), "%s", signer.name);
+    km_signed_fingerprint(&key->modulus, ret->fingerprint);
+    return KM_OK;
 }
 
 /* --- the sponsor --- */
@@ -164,7 +154,7 @@ static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__Transpo
                               const char *so_pin, struct grant *grant, struct km_error *error)
 {
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
 
     KM_TRY(km_transport_check_so_pin(conf, so_pin, error));
@@ -176,14 +166,13 @@ static enum km_err make_grant(const struct km_hsm_conf *conf, const Kmh__Transpo
                                   fill_grant(&library, &sets, transport, public, grant),
                                   "wrapping the key sets", error);
 
+    /* The trusted transport key is destroyed after a failure too. */
     CK_RV rv = km_transport_clean(&library);
-    if (err == KM_OK)
-        err = km_ceremony_rv(rv, "destroying the transport key", error);
-    if (err == KM_OK)
-        err = km_ceremony_prove_sets(&library, &sets.list, error);
+    if (err != KM_OK)
+        return err;
 
-    km_ceremony_close(&library);
-    return err;
+    KM_TRY(km_ceremony_rv(rv, "destroying the transport key", error));
+    return km_ceremony_prove_sets(&library, &sets.list, error);
 }
 
 enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
@@ -192,43 +181,27 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
                            const char *so_pin, ProtobufCBinaryData *ret_grant,
                            struct km_error *error)
 {
+    KM_CLEANUP(credentials_unrefp) struct km_tls *self = NULL;
+    KM_CLEANUP(km_message_freep) Kmh__TransportKey *key = NULL;
     char actual[KM_HSM_FINGERPRINT_LEN];
-    struct grant *grant = NULL;
-    Kmh__TransportKey *key = NULL;
-    struct km_tls *self = NULL;
     struct km_identity signer;
-    enum km_err err = km_signed_load_credentials(conf, credentials, &self, error);
 
-    if (err != KM_OK)
-        return err;
-
-    err = read_request(self, request, &signer, &key, error);
-    if (err != KM_OK)
-        goto out;
+    KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
+    KM_TRY(read_request(self, request, &signer, &key, error));
 
     km_signed_fingerprint(&key->modulus, actual);
-    if (!km_signed_fingerprint_equals(fingerprint, actual)) {
-        err = km_fail(
+    if (!km_signed_fingerprint_equals(fingerprint, actual))
+        return km_fail(
             error, KM_ERR_DENIED,
             "the fingerprint of the request's transport key differs from the one you entered; the "
             "request may have been replaced, so find the cause before you continue");
-        goto out;
-    }
 
-    grant = calloc(1, sizeof(*grant));
-    if (grant)
-        err = make_grant(conf, key, so_pin, grant, error);
-    else
-        err = km_fail(error, KM_ERR_NOMEM, "out of memory");
-    if (err == KM_OK)
-        err = km_signed_make(self, GRANT, &grant->message.base, ret_grant, error);
+    KM_CLEANUP(km_freep) struct grant *grant = calloc(1, sizeof(*grant));
+    if (!grant)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-out:
-    free(grant);
-    kmh__transport_key__free_unpacked(key, NULL);
-
-    km_tls_unref(self);
-    return err;
+    KM_TRY(make_grant(conf, key, so_pin, grant, error));
+    return km_signed_make(self, GRANT, &grant->message.base, ret_grant, error);
 }
 
 /* --- joining --- */
@@ -321,42 +294,31 @@ enum km_err km_hsm_join(const struct km_hsm_conf *conf,
                         bool can_sponsor, unsigned *ret_sets, struct km_error *error)
 {
     ProtobufCBinaryData body = {0, NULL};
-    Kmh__Grant *granted = NULL;
-    struct km_tls *self = NULL;
-    struct km_library library;
+    KM_CLEANUP(credentials_unrefp) struct km_tls *self = NULL;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
     struct km_identity signer;
 
     KM_TRY(km_signed_load_credentials(conf, credentials, &self, error));
+    KM_TRY(km_signed_read(self, GRANT, grant, &signer, &body, error));
 
-    enum km_err err = km_signed_read(self, GRANT, grant, &signer, &body, error);
-    km_tls_unref(self);
-    if (err != KM_OK)
-        return err;
-
-    granted = kmh__grant__unpack(NULL, body.len, body.data);
+    KM_CLEANUP(km_message_freep)
+    Kmh__Grant *granted = kmh__grant__unpack(NULL, body.len, body.data);
     free(body.data);
     if (!granted)
         return km_fail(error, KM_ERR_CORRUPT, "the file is not a grant of key sets");
 
-    err = km_ceremony_open(conf, &library, &sets, error);
-    if (err == KM_OK) {
-        err = import_grant(&library, &sets.list, granted, listed, can_sponsor, ret_sets, error);
-        if (err == KM_OK)
-            err = km_ceremony_prove_sets(&library, &sets.list, error);
-        km_ceremony_close(&library);
-    }
-
-    kmh__grant__free_unpacked(granted, NULL);
-    return err;
+    KM_TRY(km_ceremony_open(conf, &library, &sets, error));
+    KM_TRY(import_grant(&library, &sets.list, granted, listed, can_sponsor, ret_sets, error));
+    return km_ceremony_prove_sets(&library, &sets.list, error);
 }
 
 enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct km_hsm_conf *to,
                                     const char *so_pin, struct km_error *error)
 {
     static const struct km_keyset_list none;
-    Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
-    struct km_library library;
+    KM_CLEANUP(km_transport_key_fini) Kmh__TransportKey key = KMH__TRANSPORT_KEY__INIT;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct km_keysets sets;
     struct grant grant;
     unsigned n_sets;
@@ -364,21 +326,11 @@ enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct
     assert(strncmp(from->cluster, KM_HSM_SCRATCH, strlen(KM_HSM_SCRATCH)) == 0);
 
     KM_TRY(km_ceremony_open(to, &library, &sets, error));
+    KM_TRY(km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error));
+    km_ceremony_close(&library); /* only one library can be open at a time */
 
-    enum km_err err = km_transport_generate(&library, KM_TRANSPORT_JOIN, &key, error);
-    km_ceremony_close(&library);
-
-    if (err == KM_OK)
-        err = make_grant(from, &key, so_pin, &grant, error);
-    if (err == KM_OK)
-        err = km_ceremony_open(to, &library, &sets, error);
-    if (err == KM_OK) {
-        err = import_grant(&library, &sets.list, &grant.message, &none, true /* can_leave */,
-                           &n_sets, error);
-        km_ceremony_close(&library);
-    }
-
-    free(key.modulus.data);
-    free(key.exponent.data);
-    return err;
+    KM_TRY(make_grant(from, &key, so_pin, &grant, error));
+    KM_TRY(km_ceremony_open(to, &library, &sets, error));
+    return import_grant(&library, &sets.list, &grant.message, &none, true /* can_leave */, &n_sets,
+                        error);
 }

@@ -5,6 +5,7 @@
  */
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
+#include "common/util/try.h"
 #include "server/backend/pkcs11/token/refusal.h"
 
 #include <assert.h>
@@ -15,23 +16,21 @@
 enum km_err km_hsm_test_login(const struct km_hsm_conf *conf, CK_USER_TYPE user, const char *pin,
                               CK_TOKEN_INFO *ret, struct km_error *error)
 {
-    struct km_library library;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
 
-    enum km_err err = km_ceremony_connect(conf, &library, error);
-    if (err == KM_OK)
-        err = km_library_login(&library, user, pin, error);
-    if (err == KM_OK)
-        *ret = library.token;
-
-    km_ceremony_close(&library);
-    return err;
+    KM_TRY(km_ceremony_connect(conf, &library, error));
+    KM_TRY(km_library_login(&library, user, pin, error));
+    *ret = library.token;
+    return KM_OK;
 }
 
 /* Continues after an error, so that one defective object does not keep the others in the token. */
-static CK_RV destroy_by_prefix(struct km_library *library, CK_SESSION_HANDLE session,
-                               const char *prefix, unsigned *ret_n)
+static CK_RV destroy_by_prefix(struct km_library *library, const char *prefix, unsigned *ret_n)
 {
+    CK_SESSION_HANDLE session;
     struct km_handles objects;
+
+    KM_TRY(km_library_session_take(library, &session));
 
     CK_RV result = km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects);
     size_t n = result == CKR_OK ? objects.n : 0;
@@ -62,23 +61,14 @@ enum km_err km_hsm_remove_scratch(const struct km_hsm_conf *conf, unsigned *ret_
                                   struct km_error *error)
 {
     char prefix[KM_NATIVE_LABEL_SIZE];
-    struct km_library library;
-    CK_SESSION_HANDLE session;
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
 
     assert(strncmp(conf->cluster, KM_HSM_SCRATCH, strlen(KM_HSM_SCRATCH)) == 0);
     snprintf(prefix, sizeof(prefix), "keymoot %s", conf->cluster);
     *ret_n = 0;
 
-    enum km_err err = km_ceremony_connect(conf, &library, error);
-    if (err == KM_OK)
-        err = km_library_login(&library, CKU_USER, conf->pin, error);
-    if (err == KM_OK) {
-        CK_RV rv = km_library_session_take(&library, &session);
-        if (rv == CKR_OK)
-            rv = destroy_by_prefix(&library, session, prefix, ret_n);
-        err = km_ceremony_rv(rv, "removing the test objects", error);
-    }
-
-    km_ceremony_close(&library);
-    return err;
+    KM_TRY(km_ceremony_connect(conf, &library, error));
+    KM_TRY(km_library_login(&library, CKU_USER, conf->pin, error));
+    return km_ceremony_rv(destroy_by_prefix(&library, prefix, ret_n), "removing the test objects",
+                          error);
 }

@@ -25,7 +25,7 @@ enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
                       true /* server */, ret, error));
 
     if ((*ret)->self.role != KM_ROLE_SERVER) {
-        km_tls_unref(*ret);
+        km_tls_unref(KM_TAKE(*ret));
         return km_fail(error, KM_ERR_CONF, "%s is not a server certificate",
                        credentials->certificate);
     }
@@ -33,39 +33,33 @@ enum km_err km_signed_load_credentials(const struct km_hsm_conf *conf,
     return KM_OK;
 }
 
-static enum km_err pack_file(struct km_statement *statement, ProtobufCBinaryData *ret)
+static enum km_err sign_and_pack(struct km_tls *self, const char *purpose,
+                                 const ProtobufCMessage *body, ProtobufCBinaryData *ret)
 {
+    KM_CLEANUP(km_freep) uint8_t *packed = malloc(protobuf_c_message_get_packed_size(body));
+    KM_CLEANUP(km_statement_fini) struct km_statement statement = {.purpose = purpose};
     Kmh__Signed file = KMH__SIGNED__INIT;
 
-    file.body = statement->data;
-    file.signature = statement->signature;
-    file.certificate = statement->certificates[0];
-    file.intermediates = statement->certificates + 1;
-    file.n_intermediates = statement->n_certificates - 1;
+    if (!packed)
+        return KM_ERR_NOMEM;
 
+    statement.data = km_bytes(packed, protobuf_c_message_pack(body, packed));
+    KM_TRY(km_statement_sign(&statement, self));
+
+    file.body = statement.data;
+    file.signature = statement.signature;
+    file.certificate = statement.certificates[0];
+    file.intermediates = statement.certificates + 1;
+    file.n_intermediates = statement.n_certificates - 1;
     return km_message_pack(&file.base, ret);
 }
 
 enum km_err km_signed_make(struct km_tls *self, const char *purpose, const ProtobufCMessage *body,
                            ProtobufCBinaryData *ret, struct km_error *error)
 {
-    uint8_t *packed = malloc(protobuf_c_message_get_packed_size(body));
-    struct km_statement statement = {.purpose = purpose};
-    enum km_err err = KM_ERR_NOMEM;
+    enum km_err err = sign_and_pack(self, purpose, body, ret);
 
-    if (packed) {
-        statement.data = km_bytes(packed, protobuf_c_message_pack(body, packed));
-        err = km_statement_sign(&statement, self);
-    }
-
-    if (err == KM_OK)
-        err = pack_file(&statement, ret);
-    if (err != KM_OK)
-        km_error_set(error, "signing the file: %s", km_err_text(err));
-
-    km_statement_fini(&statement);
-    free(packed);
-    return err;
+    return err ? km_fail(error, err, "signing the file: %s", km_err_text(err)) : KM_OK;
 }
 
 static enum km_err verify_file(struct km_tls *self, const char *purpose, const Kmh__Signed *file,
@@ -90,33 +84,30 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
                            const ProtobufCBinaryData *data, struct km_identity *ret_signer,
                            ProtobufCBinaryData *ret_body, struct km_error *error)
 {
+    KM_CLEANUP(km_message_freep)
     Kmh__Signed *file = kmh__signed__unpack(NULL, data->len, data->data);
     enum km_err err = file ? verify_file(self, purpose, file, ret_signer) : KM_ERR_CORRUPT;
 
     if (err == KM_ERR_CORRUPT)
-        km_error_set(error, "the file is not a request or grant made by keymoot hsm");
-    else if (err == KM_ERR_IDENTITY || ret_signer->role != KM_ROLE_SERVER ||
-             strcmp(ret_signer->cluster, self->cluster) != 0)
-        err = km_fail(error, KM_ERR_DENIED, "the file was not signed by a server of cluster %s",
-                      self->cluster);
-    else if (km_is_revoked(ret_signer->name, ret_signer->tls_key))
-        err = km_fail(error, KM_ERR_DENIED,
-                      "the file was signed with the revoked key of the removed server %s; a "
-                      "successor needs a new key",
-                      ret_signer->name);
-    else if (err != KM_OK)
-        km_error_set(
-            error,
+        return km_fail(error, err, "the file is not a request or grant made by keymoot hsm");
+    if (err == KM_ERR_IDENTITY || ret_signer->role != KM_ROLE_SERVER ||
+        strcmp(ret_signer->cluster, self->cluster) != 0)
+        return km_fail(error, KM_ERR_DENIED, "the file was not signed by a server of cluster %s",
+                       self->cluster);
+    if (km_is_revoked(ret_signer->name, ret_signer->tls_key))
+        return km_fail(error, KM_ERR_DENIED,
+                       "the file was signed with the revoked key of the removed server %s; a "
+                       "successor needs a new key",
+                       ret_signer->name);
+    if (err != KM_OK)
+        return km_fail(
+            error, err,
             "the file was modified after %s signed it, or belongs to another step of the ceremony",
             ret_signer->uri);
 
-    if (err == KM_OK) {
-        *ret_body = file->body;
-        file->body = (ProtobufCBinaryData){0, NULL};
-    }
-
-    kmh__signed__free_unpacked(file, NULL);
-    return err;
+    *ret_body = file->body;
+    file->body = (ProtobufCBinaryData){0, NULL};
+    return KM_OK;
 }
 
 void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGERPRINT_LEN])

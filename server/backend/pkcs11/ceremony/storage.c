@@ -7,6 +7,7 @@
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
 #include "common/crypto/pubkey.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/backend/pkcs11/token/template.h"
 
 #include <openssl/core_names.h>
@@ -55,26 +56,20 @@ static CK_RV generate(struct job *job, CK_OBJECT_HANDLE *ret)
 static bool encrypt_for(const CK_ATTRIBUTE *modulus, const char *hash,
                         const struct km_secret *input, uint8_t *ret, size_t *len)
 {
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    BIGNUM *n = BN_bin2bn(modulus->pValue, (int)modulus->ulValueLen, NULL);
-    EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *n = BN_bin2bn(modulus->pValue, (int)modulus->ulValueLen, NULL);
 
-    if (bld && n && BN_num_bits(n) >= TPM_BITS &&
-        OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, n) &&
-        OSSL_PARAM_BLD_push_uint(bld, OSSL_PKEY_PARAM_RSA_E, RSA_F4))
-        key = km_pkey_from(NULL, "RSA", EVP_PKEY_PUBLIC_KEY, bld);
+    if (!bld || !n || BN_num_bits(n) < TPM_BITS ||
+        !OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, n) ||
+        !OSSL_PARAM_BLD_push_uint(bld, OSSL_PKEY_PARAM_RSA_E, RSA_F4))
+        return false;
 
-    EVP_PKEY_CTX *ctx = key ? EVP_PKEY_CTX_new(key, NULL) : NULL;
-    bool is_done = ctx && EVP_PKEY_encrypt_init(ctx) == 1 &&
-                   EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_OAEP_PADDING) == 1 &&
-                   EVP_PKEY_CTX_set_rsa_oaep_md_name(ctx, hash, NULL) == 1 &&
-                   EVP_PKEY_encrypt(ctx, ret, len, input->data, input->len) == 1;
-
-    EVP_PKEY_CTX_free(ctx);
-    EVP_PKEY_free(key);
-    BN_free(n);
-    OSSL_PARAM_BLD_free(bld);
-    return is_done;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = km_pkey_from(NULL, "RSA", EVP_PKEY_PUBLIC_KEY, bld);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = key ? EVP_PKEY_CTX_new(key, NULL) : NULL;
+    return ctx && EVP_PKEY_encrypt_init(ctx) == 1 &&
+           EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_OAEP_PADDING) == 1 &&
+           EVP_PKEY_CTX_set_rsa_oaep_md_name(ctx, hash, NULL) == 1 &&
+           EVP_PKEY_encrypt(ctx, ret, len, input->data, input->len) == 1;
 }
 
 /* The first byte of the result is 1 for SHA-1, so that it survives a change of oaep_hash. */
@@ -157,28 +152,33 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
 }
 
+static void job_fini(struct job *job)
+{
+    free(job->keys.list);
+    km_ceremony_close(&job->library);
+}
+
 enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decrypts,
                                      const struct km_secret *input, struct km_secret *output,
                                      struct km_error *error)
 {
     static const CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
-    struct job job = {0};
+    KM_CLEANUP(job_fini) struct job job = {0};
     char label[96];
 
     snprintf(label, sizeof(label), "keymoot %s storage", conf->cluster);
     km_attrs_ulong(&job.name, CKA_CLASS, &class);
     km_attrs_bytes(&job.name, CKA_LABEL, label, strlen(label));
 
-    enum km_err err = km_ceremony_connect(conf, &job.library, error);
-    if (!err)
-        err = km_library_login(&job.library, CKU_USER, conf->pin, error);
+    KM_TRY(km_ceremony_connect(conf, &job.library, error));
+    enum km_err err = km_library_login(&job.library, CKU_USER, conf->pin, error);
 
     /* With these flags, no PIN was sent, so the caller may try again. */
     if (err == KM_ERR_DENIED &&
         (job.library.token.flags & (CKF_USER_PIN_FINAL_TRY | CKF_USER_PIN_LOCKED)))
-        err = KM_ERR_IO;
+        return KM_ERR_IO;
     if (err || !input)
-        goto out;
+        return err;
 
     CK_RV rv = km_library_session_take(&job.library, &job.session);
     if (rv == CKR_OK)
@@ -187,11 +187,7 @@ enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decryp
     err = km_ceremony_rv(rv, "looking for the RSA key", error);
     if (!err)
         err = (decrypts ? decrypt : encrypt)(&job, input, output, error);
-    if (err == KM_ERR_DENIED) /* the caller would take it for a wrong PIN */
-        err = KM_ERR_IO;
 
-out:
-    free(job.keys.list);
-    km_ceremony_close(&job.library);
-    return err;
+    /* The caller would take KM_ERR_DENIED for a wrong PIN. */
+    return err == KM_ERR_DENIED ? KM_ERR_IO : err;
 }

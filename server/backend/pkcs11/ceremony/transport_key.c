@@ -124,9 +124,10 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
 /* Imports the public key as a wrapping key. A trusted key is created by the SO and as a token
  * object, because SoftHSMv2 accepts it in no other way. */
 static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session,
-                           const Kmh__TransportKey *key, bool is_trusted, CK_OBJECT_HANDLE *ret)
+                           const Kmh__TransportKey *key, CK_OBJECT_HANDLE *ret)
 {
     struct template_storage text = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
+    bool is_trusted = library->conf->quirks.has_trusted;
     struct km_attrs attrs = {.n = 0};
 
     if (!name_transport(library->conf, &text, &attrs))
@@ -171,6 +172,12 @@ enum km_err km_transport_generate(struct km_library *library, enum km_transport_
     return km_ceremony_rv(generate(library, use, key), "generating a transport key", error);
 }
 
+void km_transport_key_fini(Kmh__TransportKey *key)
+{
+    free(key->modulus.data);
+    free(key->exponent.data);
+}
+
 enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char *so_pin,
                                       struct km_error *error)
 {
@@ -181,23 +188,20 @@ enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char
                    "use --so-pin-file FILE");
 }
 
-/* Imports the transport key as the SO, marked as trusted. Must run before the user logs in. */
-static enum km_err trust(struct km_library *library, const Kmh__TransportKey *key,
-                         const char *so_pin, CK_OBJECT_HANDLE *ret, struct km_error *error)
+/* Imports the transport key. If the SO is logged in for that, it is logged out afterwards. */
+static CK_RV import_transport_key(struct km_library *library, const Kmh__TransportKey *key,
+                                  CK_OBJECT_HANDLE *ret)
 {
     CK_SESSION_HANDLE session;
-    CK_RV rv;
 
-    KM_TRY(km_library_login(library, CKU_SO, so_pin, error));
+    KM_TRY(km_library_session_take(library, &session));
 
-    rv = km_library_session_take(library, &session);
-    if (rv == CKR_OK) {
-        rv = import_public(library, session, key, true, ret);
+    CK_RV rv = import_public(library, session, key, ret);
+    if (library->conf->quirks.has_trusted)
         library->f->C_Logout(session);
-        km_library_session_release(library, session, rv);
-    }
 
-    return km_ceremony_step_rv(KM_HSM_TRUST, rv, "trusting the transport key", error);
+    km_library_session_release(library, session, rv);
+    return rv;
 }
 
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,
@@ -205,29 +209,22 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
                               struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
                               struct km_error *error)
 {
-    CK_SESSION_HANDLE session;
-    enum km_err err = km_ceremony_connect(conf, ret, error);
-    CK_RV rv;
+    KM_TRY(km_ceremony_connect(conf, ret, error));
 
-    if (err == KM_OK && conf->quirks.has_trusted)
-        err = trust(ret, key, so_pin, ret_public, error);
-    if (err == KM_OK)
-        err = km_library_login(ret, CKU_USER, conf->pin, error);
-    if (err == KM_OK)
-        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error);
-    if (err == KM_OK && !conf->quirks.has_trusted) {
-        rv = km_library_session_take(ret, &session);
-        if (rv == CKR_OK) {
-            rv = import_public(ret, session, key, false, ret_public);
-            km_library_session_release(ret, session, rv);
-        }
-
-        err = km_ceremony_rv(rv, "importing the transport key", error);
+    /* The SO and the user cannot be logged in together, so the SO comes first. */
+    if (conf->quirks.has_trusted) {
+        KM_TRY(km_library_login(ret, CKU_SO, so_pin, error));
+        KM_TRY(km_ceremony_step_rv(KM_HSM_TRUST, import_transport_key(ret, key, ret_public),
+                                   "trusting the transport key", error));
     }
 
-    if (err != KM_OK)
-        km_ceremony_close(ret);
-    return err;
+    KM_TRY(km_library_login(ret, CKU_USER, conf->pin, error));
+    KM_TRY(km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error));
+    if (conf->quirks.has_trusted)
+        return KM_OK;
+
+    return km_ceremony_rv(import_transport_key(ret, key, ret_public), "importing the transport key",
+                          error);
 }
 
 CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
@@ -273,9 +270,8 @@ static CK_RV destroy_all(struct km_library *library, enum km_transport_use use,
 
 CK_RV km_transport_clean(struct km_library *library)
 {
-    CK_RV rv = destroy_all(library, KM_TRANSPORT_JOIN, CKO_PUBLIC_KEY);
-
-    return rv == CKR_OK ? destroy_all(library, KM_TRANSPORT_ROTATION, CKO_PRIVATE_KEY) : rv;
+    KM_TRY(destroy_all(library, KM_TRANSPORT_JOIN, CKO_PUBLIC_KEY));
+    return destroy_all(library, KM_TRANSPORT_ROTATION, CKO_PRIVATE_KEY);
 }
 
 /* Both sides compute the same hash: SHA-1 if either HSM has nothing else. OAEP does not depend on

@@ -8,7 +8,6 @@
 
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 #include "server/backend/process/hsm.pb-c.h"
-#include "server/backend/process/hsm.pb-c.h"
 
 #define KM_TRANSPORT_BITS 3072
 #define KM_TRANSPORT_EXPONENT "\x01\x00\x01"
@@ -17,10 +16,13 @@
 
 enum km_transport_use { KM_TRANSPORT_JOIN, KM_TRANSPORT_ROTATION };
 
-/* Generates a pair whose private key stays on the token. The caller frees the modulus and the
- * exponent in `key`, also on failure. */
+/* Generates a pair whose private key stays on the token. Call km_transport_key_fini on `key`, also
+ * on failure. */
 enum km_err km_transport_generate(struct km_library *library, enum km_transport_use use,
                                   Kmh__TransportKey *key, struct km_error *error) KM_CHECKED;
+
+/* Frees the modulus and the exponent. */
+void km_transport_key_fini(Kmh__TransportKey *key);
 
 /* Finds the private key with this modulus. `*ret` is KM_NO_OBJECT if there is none. */
 CK_RV km_transport_find(struct km_library *library, enum km_transport_use use,
