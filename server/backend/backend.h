@@ -76,8 +76,6 @@ struct km_backend;
  * attributes that follow from the key (CKA_MODULUS, CKA_EC_POINT, CKA_VALUE_LEN, CKA_CHECK_VALUE,
  * ...) in place, and return a record whose `metadata` and `seal` the caller frees with free(). */
 struct km_backend_ops {
-    const char *class; /* "builtin" or "hsm"; stored in Metadata.backend */
-
     /* Frees the back end. No call may be in progress. */
     void (*close)(struct km_backend *backend);
 
@@ -143,7 +141,7 @@ struct km_backend_ops {
                                      Kml__Object *ret, struct km_error *error);
 
     /* Creates a shared secret key and its ciphertext (ML-KEM). The caller frees `*ret_ciphertext`.
-     */
+     * NULL in an HSM's back end, as are `mac` and `random`: the router uses the built-in one. */
     enum km_backend_result (*encapsulate)(struct km_backend *backend, const Kml__Object *public_key,
                                           const struct km_mech *mech, const Kmw__Mechanism *param,
                                           Kml__Metadata *metadata, Kml__Object *ret,

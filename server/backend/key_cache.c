@@ -244,8 +244,14 @@ void km_key_cache_evict(struct km_key_cache *cache, const Kml__Object *object)
     pthread_mutex_unlock(&shard->lock);
 }
 
-void km_key_cache_evict_descendants(struct km_key_cache *cache, const uint8_t *id)
+void km_key_cache_evict_with_descendants(struct km_key_cache *cache, const Kml__Object *object)
 {
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
+
+    km_key_cache_evict(cache, object);
+    if (!metadata || metadata->id.len != KM_OBJECT_ID_LEN || metadata->is_session)
+        return;
+
     for (int i = 0; i < SHARDS; i++) {
         struct shard *shard = &cache->shards[i];
 
@@ -254,7 +260,7 @@ void km_key_cache_evict_descendants(struct km_key_cache *cache, const uint8_t *i
         while (entry && shard->n_with_ancestors > 0) {
             struct entry *next = TAILQ_NEXT(entry, link);
 
-            if (entry->key->has_ancestors && descends_from(entry, id))
+            if (entry->key->has_ancestors && descends_from(entry, metadata->id.data))
                 evict(shard, entry);
             entry = next;
         }

@@ -33,9 +33,9 @@ void km_key_cache_put(struct km_key_cache *cache, const Kml__Object *object,
 /* Evicts the key of this record, if it is cached. */
 void km_key_cache_evict(struct km_key_cache *cache, const Kml__Object *object);
 
-/* Evicts every key whose metadata lists the object `id` (KM_OBJECT_ID_LEN bytes) as an ancestor.
- * These are session keys, which have no record in the store. */
-void km_key_cache_evict_descendants(struct km_key_cache *cache, const uint8_t *id);
+/* Also evicts every key whose metadata lists this object as an ancestor. These are session keys,
+ * which have no record in the store. */
+void km_key_cache_evict_with_descendants(struct km_key_cache *cache, const Kml__Object *object);
 
 /* Evicts the keys that have not been used for `idle_s` seconds, or all keys if it is 0. */
 void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s);

@@ -269,7 +269,6 @@ static void router_close(struct km_backend *backend)
 }
 
 static const struct km_backend_ops router_ops = {
-    .class = "builtin",
     .close = router_close,
     .mechanism_info = router_mechanism_info,
     .generate = router_generate,

@@ -140,23 +140,33 @@ static void put_descendant(struct km_key_cache *cache, unsigned number, uint8_t 
     km_loaded_key_release(key);
 }
 
+static void evict_ancestor(struct km_key_cache *cache, uint8_t ancestor)
+{
+    Kml__Metadata metadata = KML__METADATA__INIT;
+    Kml__Object object = KML__OBJECT__INIT;
+    uint8_t packed[64];
+    uint8_t id[16];
+
+    memset(id, ancestor, sizeof(id));
+    metadata.id = (ProtobufCBinaryData){sizeof(id), id};
+    object.metadata = (ProtobufCBinaryData){kml__metadata__pack(&metadata, packed), packed};
+    km_key_cache_evict_with_descendants(cache, &object);
+}
+
 static void descendants_are_evicted_with_their_ancestor(void **state)
 {
     struct km_key_cache *cache = km_key_cache_new(64);
-    uint8_t id[16];
 
     (void)state;
 
-    memset(id, 7, sizeof(id));
     put(cache, 1, true);
     put_descendant(cache, 2, 7);
     put_descendant(cache, 3, 8);
     put_descendant(cache, 4, 7);
-    km_key_cache_evict_descendants(cache, id);
+    evict_ancestor(cache, 7);
     assert_int_equal(km_key_cache_count(cache), 2);
     assert_true(has(cache, 1));
-    memset(id, 8, sizeof(id));
-    km_key_cache_evict_descendants(cache, id);
+    evict_ancestor(cache, 8);
     assert_int_equal(km_key_cache_count(cache), 1);
     km_key_cache_free(cache);
 }

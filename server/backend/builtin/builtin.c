@@ -50,15 +50,18 @@ static enum km_backend_result result_from_err(enum km_err err)
     }
 }
 
-static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
+/* Also stores the CK_RV in `error`. */
+static enum km_backend_result report(enum km_err err, struct km_error *error)
+{
+    error->rv = km_err_rv(err);
+    return result_from_err(err);
+}
+
+enum km_backend_result km_builtin_result(CK_RV rv, struct km_error *error)
 {
     error->rv = rv;
     return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
 }
-
-static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
-                                          uint32_t generation, const uint8_t *data, size_t len,
-                                          uint8_t ret[32]);
 
 /* --- sealing --- */
 
@@ -73,7 +76,7 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
     if (!secret || metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
         return km_message_pack(&metadata->base, ret);
     /* The purpose is a key derivation label and must not change. */
-    if (builtin_mac(&b->base, "material", KM_MAC_FIRST, secret->data, secret->len, mac) != KM_BE_OK)
+    if (km_keyring_mac(b->base.keyring, "material", KM_MAC_FIRST, secret->data, secret->len, mac))
         return KM_ERR_CRYPTO;
 
     complete.secret_id = km_bytes(mac, KM_SECRET_ID_LEN);
@@ -114,63 +117,29 @@ static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
 
     KM_TRY(unseal(b, object, &secret));
-
     if (km_key_load(metadata, &secret, ret) != CKR_OK)
         return KM_ERR_CRYPTO;
-    return KM_OK;
-}
 
-/* A public key has no seal; it is built from its metadata. */
-static enum km_err load_public(const Kml__Metadata *metadata, struct km_loaded_key **ret)
-{
-    struct km_loaded_key *key = NULL;
-    EVP_PKEY *pkey = NULL;
-
-    if (metadata->class_ != CKO_PUBLIC_KEY || km_pubkey_load(metadata, &pkey, NULL) != CKR_OK)
-        return KM_ERR_CORRUPT;
-
-    key = km_loaded_key_new(metadata->class_, metadata->key_type);
-    if (!key) {
-        EVP_PKEY_free(pkey);
-        return KM_ERR_NOMEM;
-    }
-
-    key->pkey = pkey;
-    key->param_set = km_metadata_param_set(metadata);
-    key->len = key->param_set ? key->param_set->secret_len : (size_t)EVP_PKEY_get_size(pkey);
-    *ret = key;
+    (*ret)->has_ancestors = metadata->n_ancestors > 0;
+    km_key_cache_put(b->cache, object, *ret);
     return KM_OK;
 }
 
 /* Returns a reference to the record's key, from the cache if possible. */
 static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_loaded_key **ret)
 {
-    struct km_loaded_key *key = km_key_cache_get(b->cache, object);
-    Kml__Metadata *metadata = NULL;
-    enum km_err err;
-
-    if (key) {
-        *ret = key;
+    *ret = km_key_cache_get(b->cache, object);
+    if (*ret)
         return KM_OK;
-    }
 
-    metadata = km_metadata_unpack(object);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
     if (!metadata)
         return KM_ERR_CORRUPT;
-    if (object->seal.len == 0) {
-        err = load_public(metadata, &key);
-    } else {
-        err = load_sealed(b, object, metadata, &key);
-        if (err == KM_OK) {
-            key->has_ancestors = metadata->n_ancestors > 0;
-            km_key_cache_put(b->cache, object, key);
-        }
-    }
+    if (object->seal.len > 0)
+        return load_sealed(b, object, metadata, ret);
 
-    kml__metadata__free_unpacked(metadata, NULL);
-    if (err == KM_OK)
-        *ret = key;
-    return err;
+    /* Only a public key has no seal; it is built from its metadata. */
+    return metadata->class_ == CKO_PUBLIC_KEY ? km_public_key_load(metadata, ret) : KM_ERR_CORRUPT;
 }
 
 struct km_key_files *km_builtin_key_files(struct km_backend *backend)
@@ -186,32 +155,23 @@ const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend)
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
                                        struct km_loaded_key **ret, struct km_error *error)
 {
-    enum km_err err = load(as_builtin(backend), object, ret);
-
-    error->rv = km_err_rv(err);
-    return result_from_err(err);
+    return report(load(as_builtin(backend), object, ret), error);
 }
 
 enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
                                             struct km_error *error)
 {
-    struct km_loaded_key *key = NULL;
-    enum km_backend_result result = km_builtin_load(backend, object, &key, error);
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
 
-    km_loaded_key_release(key);
-    return result;
+    return km_builtin_load(backend, object, &key, error);
 }
 
 enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__Metadata *metadata,
                                               const struct km_secret *secret, Kml__Object *ret,
                                               struct km_error *error)
 {
-    enum km_err err = km_metadata_string(&metadata->backend, backend->ops->class);
-
-    if (err == KM_OK)
-        err = seal_object(as_builtin(backend), metadata, secret, ret);
-    error->rv = km_err_rv(err);
-    return result_from_err(err);
+    KM_TRY(report(km_metadata_string(&metadata->backend, "builtin"), error));
+    return report(seal_object(as_builtin(backend), metadata, secret, ret), error);
 }
 
 /* --- the interface --- */
@@ -223,48 +183,32 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
                                                Kml__Object *ret_secret, struct km_error *error)
 {
     struct builtin *b = as_builtin(backend);
-    struct km_secret secret = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     Kml__Object public_object = KML__OBJECT__INIT;
-    CK_RV rv = km_key_generate(&b->crypto, mech, public_metadata, metadata, &secret);
-    enum km_err err;
 
-    if (rv != CKR_OK)
-        return result_from_rv(rv, error);
+    KM_TRY(km_builtin_result(km_key_generate(&b->crypto, mech, public_metadata, metadata, &secret),
+                             error));
+    if (public_metadata)
+        KM_TRY(report(seal_object(b, public_metadata, NULL, &public_object), error));
 
-    err = km_metadata_string(&metadata->backend, b->base.ops->class);
-    if (err == KM_OK && public_metadata)
-        err = seal_object(b, public_metadata, NULL, &public_object);
-    if (err == KM_OK)
-        err = seal_object(b, metadata, &secret, ret_secret);
-
-    km_secret_free(&secret);
-    if (err == KM_OK && public_metadata)
+    enum km_backend_result result =
+        km_builtin_seal_object(backend, metadata, &secret, ret_secret, error);
+    if (result == KM_BE_OK && public_metadata)
         *ret_public = public_object;
     else
         km_object_clear(&public_object);
-
-    error->rv = km_err_rv(err);
-    return result_from_err(err);
+    return result;
 }
 
 static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Metadata *metadata,
                                              Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                              struct km_error *error)
 {
-    struct builtin *b = as_builtin(backend);
-    struct km_secret secret = KM_SECRET_EMPTY;
-    CK_RV rv = km_key_import(&b->crypto, metadata, secrets, n, &secret, error);
-    enum km_err err;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
+    CK_RV rv = km_key_import(&as_builtin(backend)->crypto, metadata, secrets, n, &secret, error);
 
-    if (rv != CKR_OK)
-        return result_from_rv(rv, error);
-
-    err = km_metadata_string(&metadata->backend, b->base.ops->class);
-    if (err == KM_OK)
-        err = seal_object(b, metadata, &secret, ret);
-    km_secret_free(&secret);
-    error->rv = km_err_rv(err);
-    return result_from_err(err);
+    KM_TRY(km_builtin_result(rv, error));
+    return km_builtin_seal_object(backend, metadata, &secret, ret, error);
 }
 
 static enum km_backend_result builtin_reseal(struct km_backend *backend, const Kml__Object *old,
@@ -272,38 +216,27 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
                                              struct km_error *error)
 {
     struct builtin *b = as_builtin(backend);
-    struct km_secret secret = KM_SECRET_EMPTY;
-    struct km_secret copy = KM_SECRET_EMPTY;
-    Kml__Object object = KML__OBJECT__INIT;
-    enum km_err err = unseal(b, old, &secret);
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret copy = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_object_clear) Kml__Object object = KML__OBJECT__INIT;
 
-    if (err == KM_OK)
-        err = seal_object(b, metadata, &secret, &object);
+    KM_TRY(report(unseal(b, old, &secret), error));
+    KM_TRY(report(seal_object(b, metadata, &secret, &object), error));
 
     /* The result replaces the only record of the key, so it is opened and compared first. */
-    if (err == KM_OK)
-        err = unseal(b, &object, &copy);
-    if (err == KM_OK && !km_secret_equal(&secret, &copy))
-        err = KM_ERR_CORRUPT;
+    KM_TRY(report(unseal(b, &object, &copy), error));
+    if (!km_secret_equal(&secret, &copy))
+        return report(KM_ERR_CORRUPT, error);
 
-    if (err == KM_OK)
-        *ret = object;
-    else
-        km_object_clear(&object);
-
-    km_secret_free(&copy);
-    km_secret_free(&secret);
-    error->rv = km_err_rv(err);
-    return result_from_err(err);
+    *ret = object;
+    kml__object__init(&object); /* the caller owns its fields now */
+    return KM_BE_OK;
 }
 
 static enum km_backend_result builtin_reveal(struct km_backend *backend, const Kml__Object *object,
                                              struct km_secret *ret, struct km_error *error)
 {
-    enum km_err err = unseal(as_builtin(backend), object, ret);
-
-    error->rv = km_err_rv(err);
-    return result_from_err(err);
+    return report(unseal(as_builtin(backend), object, ret), error);
 }
 
 static km_use_fn *use_fn(const struct km_mech *mech, Kmw__CryptoRequest__Operation operation)
@@ -343,34 +276,22 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
                                           const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                           uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
-    struct builtin *b = as_builtin(backend);
-    struct km_loaded_key *key = NULL;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     uint8_t *out = NULL;
     size_t out_len = 0;
     bool needs_private = use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ||
                          use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
-    enum km_err err;
-    CK_RV rv;
 
-    err = load(b, object, &key);
-    if (err != KM_OK) {
-        error->rv = km_err_rv(err);
-        return result_from_err(err);
-    }
-
+    KM_TRY(km_builtin_load(backend, object, &key, error));
     if (!km_mech_accepts_key_type(mech, key->key_type) ||
         (needs_private && key->class == CKO_PUBLIC_KEY))
-        rv = CKR_KEY_TYPE_INCONSISTENT;
-    else
-        rv = km_builtin_use_loaded(backend, key, mech, use, &out, &out_len);
+        return km_builtin_result(CKR_KEY_TYPE_INCONSISTENT, error);
 
-    km_loaded_key_release(key);
-    if (rv == CKR_OK) {
-        *ret = out;
-        *ret_len = out_len;
-    }
-
-    return result_from_rv(rv, error);
+    CK_RV rv = km_builtin_use_loaded(backend, key, mech, use, &out, &out_len);
+    KM_TRY(km_builtin_result(rv, error));
+    *ret = out;
+    *ret_len = out_len;
+    return KM_BE_OK;
 }
 
 static void builtin_use_batch(struct km_backend *backend, struct km_key_use *uses, size_t n)
@@ -382,13 +303,7 @@ static void builtin_use_batch(struct km_backend *backend, struct km_key_use *use
 
 static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    struct km_key_cache *cache = as_builtin(backend)->cache;
-    Kml__Metadata *metadata = km_metadata_unpack(object);
-
-    km_key_cache_evict(cache, object);
-    if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
-        km_key_cache_evict_descendants(cache, metadata->id.data);
-    kml__metadata__free_unpacked(metadata, NULL);
+    km_key_cache_evict_with_descendants(as_builtin(backend)->cache, object);
 }
 
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
@@ -454,7 +369,6 @@ bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech 
 }
 
 static const struct km_backend_ops builtin_ops = {
-    .class = "builtin",
     .close = builtin_close,
     .mechanism_info = km_builtin_mechanism_info,
     .generate = builtin_generate,
@@ -476,10 +390,8 @@ static const struct km_backend_ops builtin_ops = {
 
 enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **ret)
 {
-    struct builtin *b;
-    enum km_err err;
+    struct builtin *b = calloc(1, sizeof(*b));
 
-    b = calloc(1, sizeof(*b));
     if (!b)
         return KM_ERR_NOMEM;
 
@@ -487,15 +399,11 @@ enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **re
     b->base.master_key_ops = &km_builtin_master_key_ops;
     pthread_mutex_init(&b->files.read_lock, NULL);
     pthread_mutex_init(&b->files.lock, NULL);
+    b->cache = km_key_cache_new(CACHE_KEYS);
 
-    err = km_algorithms_open(&b->crypto);
+    enum km_err err = b->cache ? km_algorithms_open(&b->crypto) : KM_ERR_NOMEM;
     if (err == KM_OK)
         err = km_keyring_new(&b->crypto, master_key, &b->base.keyring);
-    if (err == KM_OK) {
-        b->cache = km_key_cache_new(CACHE_KEYS);
-        err = b->cache ? KM_OK : KM_ERR_NOMEM;
-    }
-
     if (err != KM_OK) {
         builtin_close(&b->base);
         return err;

@@ -6,7 +6,7 @@
  */
 #include "server/backend/builtin/builtin_private.h"
 
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/derive_wrap.h"
 #include "server/object/metadata.h"
@@ -21,12 +21,6 @@
 #define BLOCK 16
 #define SEMIBLOCK 8
 #define WRAPPED_MAX 16384 /* bytes; an ML-DSA-87 key has about 5000 */
-
-static enum km_backend_result result_from_rv(CK_RV rv, struct km_error *error)
-{
-    error->rv = rv;
-    return rv == CKR_OK ? KM_BE_OK : KM_BE_ARG;
-}
 
 /* --- deriving --- */
 
@@ -43,32 +37,26 @@ static enum km_backend_result create_from_value(struct km_backend *backend, Kml_
                                                 const struct km_secret *value, Kml__Object *ret,
                                                 struct km_error *error)
 {
-    struct km_secret sealed = KM_SECRET_EMPTY;
-    enum km_backend_result result;
-    CK_RV rv;
+    KM_CLEANUP(km_secret_free) struct km_secret encoded = KM_SECRET_EMPTY;
+    CK_RV rv = CKR_OK;
 
     /* Only the value of a private token object is sealed. */
     if (metadata->class_ == CKO_DATA && (metadata->is_session || !metadata->is_private)) {
         if (km_metadata_put(metadata, CKA_VALUE, value->data, value->len) != KM_OK)
-            return result_from_rv(CKR_DEVICE_MEMORY, error);
+            return km_builtin_result(CKR_DEVICE_MEMORY, error);
         return km_builtin_seal_object(backend, metadata, NULL, ret, error);
     }
 
     if (metadata->class_ == CKO_DATA)
         km_metadata_remove(metadata, CKA_VALUE);
-    rv = metadata->class_ == CKO_DATA
-             ? CKR_OK
-             : km_secret_describe(km_builtin_algorithms(backend), value, metadata, error);
+    else
+        rv = km_secret_describe(km_builtin_algorithms(backend), value, metadata, error);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_KEY_SIZE_RANGE; /* invalid length for this key type */
-    if (rv == CKR_OK)
-        rv = km_value_encode(value, &sealed);
-    if (rv != CKR_OK)
-        return result_from_rv(rv, error);
 
-    result = km_builtin_seal_object(backend, metadata, &sealed, ret, error);
-    km_secret_free(&sealed);
-    return result;
+    KM_TRY(km_builtin_result(rv, error));
+    KM_TRY(km_builtin_result(km_value_encode(value, &encoded), error));
+    return km_builtin_seal_object(backend, metadata, &encoded, ret, error);
 }
 
 /* Splits `bytes` into `n` consecutive values and creates an object from each. */
@@ -78,23 +66,17 @@ static enum km_backend_result create_objects(struct km_backend *backend,
                                              Kml__Object *ret, struct km_error *error)
 {
     enum km_backend_result result = KM_BE_OK;
-    struct km_secret value = KM_SECRET_EMPTY;
     size_t at = 0;
     size_t done = 0;
 
     assert(bytes->data);
     for (; done < n && result == KM_BE_OK; done++) {
         size_t len = lens[done] > 0 ? lens[done] : bytes->len;
-        if (km_secret_new(&value, len) != KM_OK) {
-            result = result_from_rv(CKR_DEVICE_MEMORY, error);
-            break;
-        }
+        const struct km_secret value = {.data = bytes->data + at, .len = len}; /* borrowed */
 
-        memcpy(value.data, bytes->data + at, len);
         at += len;
         kml__object__init(&ret[done]);
         result = create_from_value(backend, metadata[done], &value, &ret[done], error);
-        km_secret_free(&value);
     }
 
     for (size_t i = 0; i < done && result != KM_BE_OK; i++)
@@ -113,35 +95,31 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
                                          Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
                                          struct km_error *error)
 {
-    struct km_loaded_key *base = NULL;
-    struct km_loaded_key *other = NULL;
-    struct km_secret bytes = KM_SECRET_EMPTY;
-    size_t *lens = calloc(n, sizeof(*lens));
-    enum km_backend_result result = lens ? KM_BE_OK : result_from_rv(CKR_HOST_MEMORY, error);
+    KM_CLEANUP(km_freep) size_t *lens = calloc(n, sizeof(*lens));
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *base = NULL;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *other = NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret bytes = KM_SECRET_EMPTY;
 
-    for (size_t i = 0; i < n && result == KM_BE_OK; i++)
+    if (!lens)
+        return km_builtin_result(CKR_HOST_MEMORY, error);
+
+    for (size_t i = 0; i < n; i++) {
         lens[i] = requested_len(d, metadata[i]);
+        if (lens[i] > KM_DERIVED_MAX)
+            return km_builtin_result(CKR_KEY_SIZE_RANGE, error);
+        if (lens[i] == 0 && n > 1)
+            return km_builtin_result(CKR_TEMPLATE_INCOMPLETE, error);
+    }
 
-    for (size_t i = 0; i < n && result == KM_BE_OK; i++)
-        if (lens[i] > KM_DERIVED_MAX || (lens[i] == 0 && n > 1))
-            result =
-                result_from_rv(lens[i] == 0 ? CKR_TEMPLATE_INCOMPLETE : CKR_KEY_SIZE_RANGE, error);
-    if (result == KM_BE_OK && !d->base)
-        result = result_from_rv(from_password(d, lens[0], &bytes), error);
-    if (result == KM_BE_OK && d->base)
-        result = km_builtin_load(backend, d->base, &base, error);
-    if (result == KM_BE_OK && d->other)
-        result = km_builtin_load(backend, d->other, &other, error);
-    if (result == KM_BE_OK && base)
-        result = result_from_rv(km_derive(base, other, d->mech, d->param, lens, n, &bytes), error);
-    if (result == KM_BE_OK)
-        result = create_objects(backend, &bytes, lens, metadata, n, ret, error);
+    if (d->base)
+        KM_TRY(km_builtin_load(backend, d->base, &base, error));
+    if (d->other)
+        KM_TRY(km_builtin_load(backend, d->other, &other, error));
 
-    km_secret_free(&bytes);
-    km_loaded_key_release(base);
-    km_loaded_key_release(other);
-    free(lens);
-    return result;
+    CK_RV rv = base ? km_derive(base, other, d->mech, d->param, lens, n, &bytes)
+                    : from_password(d, lens[0], &bytes);
+    KM_TRY(km_builtin_result(rv, error));
+    return create_objects(backend, &bytes, lens, metadata, n, ret, error);
 }
 
 /* --- wrapping --- */
@@ -199,58 +177,39 @@ static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
 
 /* CKM_RSA_AES_KEY_WRAP wraps a temporary AES key with OAEP, and the target key with that AES key
  * (PKCS#11 v3.2 6.1.23). */
-static CK_RV new_temporary_key(const Kmw__Mechanism *param, struct km_loaded_key **ret)
-{
-    struct km_loaded_key *key = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
-    size_t len = param->bits / 8;
-
-    if (!key || km_secret_new(&key->raw, len) != KM_OK ||
-        RAND_priv_bytes(key->raw.data, (int)len) != 1) {
-        km_loaded_key_release(key);
-        return CKR_DEVICE_MEMORY;
-    }
-
-    key->len = len;
-    *ret = key;
-    return CKR_OK;
-}
-
 static CK_RV wrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with,
                           const Kmw__Mechanism *param, const struct km_secret *bytes, uint8_t **ret,
                           size_t *ret_len)
 {
     static const Kmw__Mechanism none = KMW__MECHANISM__INIT;
-    struct km_loaded_key *temporary = NULL;
-    uint8_t *head = NULL;
-    uint8_t *tail = NULL;
-    uint8_t *both = NULL;
+    KM_CLEANUP(km_loaded_key_releasep)
+    struct km_loaded_key *temporary = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
+    KM_CLEANUP(km_freep) uint8_t *head = NULL;
+    KM_CLEANUP(km_freep) uint8_t *tail = NULL;
     size_t head_len = 0;
     size_t tail_len = 0;
-    CK_RV rv = new_temporary_key(param, &temporary);
 
-    if (rv == CKR_OK)
-        rv = run_cipher(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param,
-                        KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, temporary->raw.data,
-                        temporary->len, &head, &head_len);
-    if (rv == CKR_OK)
-        rv = run_cipher(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                        KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, bytes->data, bytes->len, &tail,
-                        &tail_len);
-    if (rv == CKR_OK) {
-        both = malloc(head_len + tail_len);
-        rv = both ? CKR_OK : CKR_HOST_MEMORY;
-    }
-    if (rv == CKR_OK) {
-        memcpy(both, head, head_len);
-        memcpy(both + head_len, tail, tail_len);
-        *ret = both;
-        *ret_len = head_len + tail_len;
-    }
+    if (!temporary || km_secret_new(&temporary->raw, param->bits / 8) != KM_OK ||
+        RAND_priv_bytes(temporary->raw.data, (int)temporary->raw.len) != 1)
+        return CKR_DEVICE_MEMORY;
+    temporary->len = temporary->raw.len;
 
-    free(head);
-    free(tail);
-    km_loaded_key_release(temporary);
-    return rv;
+    KM_TRY(run_cipher(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param,
+                      KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, temporary->raw.data, temporary->len,
+                      &head, &head_len));
+    KM_TRY(run_cipher(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
+                      KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, bytes->data, bytes->len, &tail,
+                      &tail_len));
+
+    uint8_t *both = malloc(head_len + tail_len);
+    if (!both)
+        return CKR_HOST_MEMORY;
+
+    memcpy(both, head, head_len);
+    memcpy(both + head_len, tail, tail_len);
+    *ret = both;
+    *ret_len = head_len + tail_len;
+    return CKR_OK;
 }
 
 static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct km_loaded_key *key,
@@ -273,12 +232,9 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
     }
 
     if (mech->scheme == KM_MS_RSA_AES_WRAP)
-        KM_TRY(wrap_rsa_aes(backend, with, param, &bytes, ret, ret_len));
-    else
-        KM_TRY(run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
-                          bytes.data, bytes.len, ret, ret_len));
-
-    return CKR_OK;
+        return wrap_rsa_aes(backend, with, param, &bytes, ret, ret_len);
+    return run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
+                      bytes.data, bytes.len, ret, ret_len);
 }
 
 enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Object *with,
@@ -286,48 +242,33 @@ enum km_backend_result km_builtin_wrap(struct km_backend *backend, const Kml__Ob
                                        const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
                                        struct km_error *error)
 {
-    struct km_loaded_key *wrapping = NULL;
-    struct km_loaded_key *target = NULL;
-    enum km_backend_result result = km_builtin_load(backend, with, &wrapping, error);
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *wrapping = NULL;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *target = NULL;
 
-    if (result == KM_BE_OK)
-        result = km_builtin_load(backend, key, &target, error);
-    if (result == KM_BE_OK)
-        result = result_from_rv(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
-
-    km_loaded_key_release(wrapping);
-    km_loaded_key_release(target);
-    return result;
+    KM_TRY(km_builtin_load(backend, with, &wrapping, error));
+    KM_TRY(km_builtin_load(backend, key, &target, error));
+    return km_builtin_result(wrap(backend, wrapping, target, mech, param, ret, ret_len), error);
 }
 
 /* --- unwrapping --- */
-
-/* Moves a malloc'ed plaintext into `ret`. Wipes and frees `text`, even on failure. */
-static CK_RV move_to_secret(uint8_t *text, size_t len, struct km_secret *ret)
-{
-    CK_RV rv = CKR_OK;
-
-    if (len == 0)
-        rv = CKR_WRAPPED_KEY_INVALID;
-    else if (km_secret_new(ret, len) != KM_OK)
-        rv = CKR_DEVICE_MEMORY;
-    else
-        memcpy(ret->data, text, len);
-    km_wipe(text, len);
-    free(text);
-    return rv;
-}
 
 static CK_RV decrypt(struct km_backend *backend, struct km_loaded_key *with,
                      const struct km_mech *mech, const Kmw__Mechanism *param, const uint8_t *data,
                      size_t len, struct km_secret *ret)
 {
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t text_len = 0;
-    CK_RV rv = run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, data,
-                          len, &text, &text_len);
 
-    return rv == CKR_OK ? move_to_secret(text, text_len, ret) : rv;
+    KM_TRY(run_cipher(backend, with, mech, param, KMW__CRYPTO_REQUEST__OPERATION__DECRYPT, data,
+                      len, &text, &text_len));
+    if (text_len == 0)
+        return CKR_WRAPPED_KEY_INVALID;
+
+    bool has_memory = km_secret_new(ret, text_len) == KM_OK;
+    if (has_memory)
+        memcpy(ret->data, text, text_len);
+    km_wipe(text, text_len);
+    return has_memory ? CKR_OK : CKR_DEVICE_MEMORY;
 }
 
 static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *with,
@@ -339,24 +280,21 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *wi
     if (wrapped->len <= with->len)
         return CKR_WRAPPED_KEY_LEN_RANGE;
 
+    KM_CLEANUP(km_loaded_key_releasep)
     struct km_loaded_key *temporary = km_loaded_key_new(CKO_SECRET_KEY, CKK_AES);
     if (!temporary)
         return CKR_HOST_MEMORY;
 
-    CK_RV rv = decrypt(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, wrapped->data, with->len,
-                       &temporary->raw);
+    KM_TRY(decrypt(backend, with, km_mech(CKM_RSA_PKCS_OAEP), param, wrapped->data, with->len,
+                   &temporary->raw));
 
     /* The parameter's key size applies only to wrapping (PKCS#11 v3.2 6.1.23). */
-    if (rv == CKR_OK && !km_secret_len_is_valid(CKK_AES, temporary->raw.len))
-        rv = CKR_WRAPPED_KEY_INVALID;
-    if (rv == CKR_OK) {
-        temporary->len = temporary->raw.len;
-        rv = decrypt(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
-                     wrapped->data + with->len, wrapped->len - with->len, ret);
-    }
+    temporary->len = temporary->raw.len;
+    if (!km_secret_len_is_valid(CKK_AES, temporary->len))
+        return CKR_WRAPPED_KEY_INVALID;
 
-    km_loaded_key_release(temporary);
-    return rv;
+    return decrypt(backend, temporary, km_mech(CKM_AES_KEY_WRAP_KWP), &none,
+                   wrapped->data + with->len, wrapped->len - with->len, ret);
 }
 
 enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
@@ -365,20 +303,17 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
                                          Kml__Metadata *metadata, Kml__Object *ret,
                                          struct km_error *error)
 {
-    struct km_secret bytes = KM_SECRET_EMPTY;
-    struct km_secret sealed = KM_SECRET_EMPTY;
-    struct km_loaded_key *key = NULL;
-    enum km_backend_result result;
+    KM_CLEANUP(km_secret_free) struct km_secret bytes = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret sealed = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     CK_RV rv;
 
     if (wrapped->len == 0 || wrapped->len > WRAPPED_MAX) {
         km_error_set(error, "a wrapped key must be 1 to %d bytes", WRAPPED_MAX);
-        return result_from_rv(CKR_WRAPPED_KEY_LEN_RANGE, error);
+        return km_builtin_result(CKR_WRAPPED_KEY_LEN_RANGE, error);
     }
 
-    result = km_builtin_load(backend, with, &key, error);
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(km_builtin_load(backend, with, &key, error));
     if (mech->scheme == KM_MS_RSA_AES_WRAP)
         rv = unwrap_rsa_aes(backend, key, param, wrapped, &bytes);
     else
@@ -391,12 +326,8 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
     if (rv != CKR_OK && was_decrypted && km_unwrap_is_malleable(mech))
         rv = km_unwrap_refusal(error);
 
-    result = rv == CKR_OK ? km_builtin_seal_object(backend, metadata, &sealed, ret, error)
-                          : result_from_rv(rv, error);
-    km_secret_free(&sealed);
-    km_secret_free(&bytes);
-    km_loaded_key_release(key);
-    return result;
+    KM_TRY(km_builtin_result(rv, error));
+    return km_builtin_seal_object(backend, metadata, &sealed, ret, error);
 }
 
 /* --- encapsulating --- */
@@ -409,10 +340,16 @@ static enum km_backend_result create_shared_key(struct km_backend *backend,
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, secret->len);
 
     if (len == 0 || len > secret->len)
-        return result_from_rv(CKR_KEY_SIZE_RANGE, error);
+        return km_builtin_result(CKR_KEY_SIZE_RANGE, error);
 
     km_secret_shrink(secret, len);
     return create_from_value(backend, metadata, secret, ret, error);
+}
+
+static enum km_backend_result openssl_failed(CK_RV rv, struct km_error *error)
+{
+    ERR_clear_error();
+    return km_builtin_result(rv, error);
 }
 
 enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
@@ -422,44 +359,30 @@ enum km_backend_result km_builtin_encapsulate(struct km_backend *backend,
                                               Kml__Object *ret, uint8_t **ret_ciphertext,
                                               size_t *ret_len, struct km_error *error)
 {
-    struct km_secret secret = KM_SECRET_EMPTY;
-    struct km_loaded_key *key = NULL;
-    EVP_PKEY_CTX *ctx = NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     size_t len = 0;
     size_t secret_len = 0;
-    uint8_t *ciphertext = NULL;
-    enum km_backend_result result = km_builtin_load(backend, public_key, &key, error);
 
     (void)mech;
     (void)param;
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(km_builtin_load(backend, public_key, &key, error));
 
-    result = result_from_rv(CKR_FUNCTION_FAILED, error);
-    ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
+    KM_CLEANUP(km_pkey_ctx_freep)
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (!ctx || EVP_PKEY_encapsulate_init(ctx, NULL) != 1 ||
         EVP_PKEY_encapsulate(ctx, NULL, &len, NULL, &secret_len) != 1)
-        goto out;
+        return openssl_failed(CKR_FUNCTION_FAILED, error);
 
-    ciphertext = malloc(len);
+    KM_CLEANUP(km_freep) uint8_t *ciphertext = malloc(len);
     if (!ciphertext || km_secret_new(&secret, secret_len) != KM_OK ||
         EVP_PKEY_encapsulate(ctx, ciphertext, &len, secret.data, &secret_len) != 1)
-        goto out;
+        return openssl_failed(CKR_FUNCTION_FAILED, error);
 
-    result = create_shared_key(backend, &secret, metadata, ret, error);
-    if (result == KM_BE_OK) {
-        *ret_ciphertext = ciphertext;
-        *ret_len = len;
-        ciphertext = NULL;
-    }
-
-out:
-    free(ciphertext);
-    km_secret_free(&secret);
-    EVP_PKEY_CTX_free(ctx);
-    km_loaded_key_release(key);
-    ERR_clear_error();
-    return result;
+    KM_TRY(create_shared_key(backend, &secret, metadata, ret, error));
+    *ret_ciphertext = KM_TAKE(ciphertext);
+    *ret_len = len;
+    return KM_BE_OK;
 }
 
 enum km_backend_result
@@ -468,31 +391,21 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
                        const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
                        Kml__Object *ret, struct km_error *error)
 {
-    struct km_secret secret = KM_SECRET_EMPTY;
-    struct km_loaded_key *key = NULL;
-    EVP_PKEY_CTX *ctx = NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     size_t len = 0;
-    enum km_backend_result result = km_builtin_load(backend, private_key, &key, error);
 
     (void)mech;
     (void)param;
-    if (result != KM_BE_OK)
-        return result;
+    KM_TRY(km_builtin_load(backend, private_key, &key, error));
 
-    result = result_from_rv(CKR_WRAPPED_KEY_INVALID, error);
-    ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
+    KM_CLEANUP(km_pkey_ctx_freep)
+    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (!ctx || EVP_PKEY_decapsulate_init(ctx, NULL) != 1 ||
         EVP_PKEY_decapsulate(ctx, NULL, &len, ciphertext->data, ciphertext->len) != 1 ||
         km_secret_new(&secret, len) != KM_OK ||
         EVP_PKEY_decapsulate(ctx, secret.data, &len, ciphertext->data, ciphertext->len) != 1)
-        goto out;
+        return openssl_failed(CKR_WRAPPED_KEY_INVALID, error);
 
-    result = create_shared_key(backend, &secret, metadata, ret, error);
-
-out:
-    km_secret_free(&secret);
-    EVP_PKEY_CTX_free(ctx);
-    km_loaded_key_release(key);
-    ERR_clear_error();
-    return result;
+    return create_shared_key(backend, &secret, metadata, ret, error);
 }

@@ -37,6 +37,9 @@ bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech 
 /* Returns the back end's algorithms (borrowed). */
 const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend);
 
+/* Stores `rv` in `error`. Returns KM_BE_OK for CKR_OK, and otherwise KM_BE_ARG. */
+enum km_backend_result km_builtin_result(CK_RV rv, struct km_error *error);
+
 /* Authenticates the record and returns a reference to its key; see km_loaded_key_release. */
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
                                        struct km_loaded_key **ret, struct km_error *error);

@@ -95,6 +95,10 @@ BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value);
  * caller frees it. */
 EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *d);
 
+/* Like km_ec_from_scalar, with the given uncompressed `point`. Neither is checked. */
+EVP_PKEY *km_ec_from_parts(const struct km_param_set *param_set, const BIGNUM *d,
+                           const uint8_t *point);
+
 /* Validates a secret key's value and adds CKA_VALUE_LEN and CKA_CHECK_VALUE to its metadata.
  * Errors: CKR_ATTRIBUTE_VALUE_INVALID (an invalid value or a wrong check value),
  * CKR_TEMPLATE_INCONSISTENT (a different CKA_VALUE_LEN), CKR_DEVICE_MEMORY, CKR_FUNCTION_FAILED. */
@@ -112,5 +116,10 @@ CK_RV km_value_encode(const struct km_secret *value, struct km_secret *ret);
  * CKR_HOST_MEMORY. */
 CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
                   struct km_loaded_key **ret);
+
+/* Builds a key with one reference from the public attributes of a public or private key. Errors:
+ * KM_ERR_CORRUPT, KM_ERR_NOMEM. */
+enum km_err km_public_key_load(const Kml__Metadata *metadata,
+                               struct km_loaded_key **ret) KM_CHECKED;
 
 #endif

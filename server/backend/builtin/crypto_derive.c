@@ -2,18 +2,20 @@
  *
  * Computes the value of a derived key. Each scheme is a row of a table, with its default output
  * length and the function that implements it. A key shorter than the output takes its first bytes,
- * or its last bytes for an ECDH secret. No state; any thread.
+ * or its last bytes for an ECDH secret. km_derive clears OpenSSL's error queue after every scheme.
+ * No state; any thread.
  */
 #include "server/backend/builtin/derive_wrap.h"
 
 #include "common/util/array.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <openssl/ec.h>
 #include <openssl/err.h>
 
 #include <string.h>
+#include <sys/param.h>
 
 #define TAG_OCTETS 0x04
 
@@ -86,33 +88,22 @@ static EVP_PKEY *decode_peer_key(const struct km_loaded_key *base, const Protobu
 }
 
 /* Computes the shared secret, which is as long as a coordinate. OpenSSL checks that the peer's
- * point is on the curve. */
+ * point is on the curve. The caller frees `ret`, also on failure. */
 static CK_RV agree(const struct job *job, struct km_secret *ret)
 {
-    EVP_PKEY *peer = decode_peer_key(job->base, &job->param->public_data);
-    EVP_PKEY_CTX *ctx = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *peer = decode_peer_key(job->base, &job->param->public_data);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(job->base->pkey, NULL);
     size_t len = 0;
-    CK_RV rv = CKR_MECHANISM_PARAM_INVALID;
 
-    if (!peer)
-        goto out;
+    if (!peer || !ctx || EVP_PKEY_derive_init(ctx) != 1 ||
+        EVP_PKEY_derive_set_peer(ctx, peer) != 1 || EVP_PKEY_derive(ctx, NULL, &len) != 1)
+        return CKR_MECHANISM_PARAM_INVALID;
+    if (km_secret_new(ret, len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+    if (EVP_PKEY_derive(ctx, ret->data, &len) != 1)
+        return CKR_MECHANISM_PARAM_INVALID; /* a point of small order */
 
-    ctx = EVP_PKEY_CTX_new_from_pkey(NULL, job->base->pkey, NULL);
-    if (!ctx || EVP_PKEY_derive_init(ctx) != 1 || EVP_PKEY_derive_set_peer(ctx, peer) != 1 ||
-        EVP_PKEY_derive(ctx, NULL, &len) != 1)
-        goto out;
-
-    rv = km_secret_new(ret, len) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
-    if (rv == CKR_OK && EVP_PKEY_derive(ctx, ret->data, &len) != 1) {
-        km_secret_free(ret);
-        rv = CKR_MECHANISM_PARAM_INVALID; /* a point of small order */
-    }
-
-out:
-    EVP_PKEY_CTX_free(ctx);
-    EVP_PKEY_free(peer);
-    ERR_clear_error();
-    return rv;
+    return CKR_OK;
 }
 
 CK_RV km_ecdh_finish(const struct km_secret *z, const Kmw__Mechanism *param, struct km_secret *ret)
@@ -162,7 +153,7 @@ static CK_RV sp800_108(const struct job *job, struct km_secret *ret)
 /* Copies as much of `from` as fits at offset `at`, and returns the new offset. */
 static size_t append(struct km_secret *ret, size_t at, const uint8_t *from, size_t len)
 {
-    size_t n = len < ret->len - at ? len : ret->len - at;
+    size_t n = MIN(len, ret->len - at);
 
     if (n > 0)
         memcpy(ret->data + at, from, n);
@@ -226,17 +217,16 @@ static CK_RV extract(const struct job *job, struct km_secret *ret)
     return CKR_OK;
 }
 
+KM_DEFINE_CLEANUP(cipher_freep, EVP_CIPHER, EVP_CIPHER_free)
+
 static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
 {
     static const char *const names[2][3] = {{"AES-128-ECB", "AES-192-ECB", "AES-256-ECB"},
                                             {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"}};
     const ProtobufCBinaryData *data = &job->param->shared_data;
     bool has_iv = job->param->iv.len > 0;
-    struct km_secret text = KM_SECRET_EMPTY;
-    EVP_CIPHER *cipher;
-    EVP_CIPHER_CTX *ctx;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
     int n = 0;
-    CK_RV rv = CKR_FUNCTION_FAILED;
 
     if (job->base->key_type != CKK_AES)
         return CKR_KEY_TYPE_INCONSISTENT;
@@ -245,23 +235,18 @@ static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
     if (km_secret_new(&text, data->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    cipher = EVP_CIPHER_fetch(NULL, names[has_iv][job->base->len / 8 - 2], NULL);
-    ctx = EVP_CIPHER_CTX_new();
-    if (ctx && cipher &&
-        EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, has_iv ? job->param->iv.data : NULL,
-                            NULL) == 1 &&
-        EVP_CIPHER_CTX_set_padding(ctx, 0) == 1 &&
-        EVP_EncryptUpdate(ctx, text.data, &n, data->data, (int)data->len) == 1 &&
-        (size_t)n == data->len)
-        rv = CKR_OK;
-    if (rv == CKR_OK)
-        memcpy(ret->data, text.data, ret->len);
+    KM_CLEANUP(cipher_freep)
+    EVP_CIPHER *cipher = EVP_CIPHER_fetch(NULL, names[has_iv][job->base->len / 8 - 2], NULL);
+    KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    const uint8_t *iv = has_iv ? job->param->iv.data : NULL;
+    if (!ctx || !cipher || EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, iv, NULL) != 1 ||
+        EVP_CIPHER_CTX_set_padding(ctx, 0) != 1 ||
+        EVP_EncryptUpdate(ctx, text.data, &n, data->data, (int)data->len) != 1 ||
+        (size_t)n != data->len)
+        return CKR_FUNCTION_FAILED;
 
-    EVP_CIPHER_CTX_free(ctx);
-    EVP_CIPHER_free(cipher);
-    ERR_clear_error();
-    km_secret_free(&text);
-    return rv;
+    memcpy(ret->data, text.data, ret->len);
+    return CKR_OK;
 }
 
 static CK_RV hash(const struct job *job, struct km_secret *ret)
@@ -275,7 +260,6 @@ static CK_RV hash(const struct job *job, struct km_secret *ret)
     if (is_done && ret->len <= len)
         memcpy(ret->data, digest, ret->len);
     km_wipe(digest, sizeof(digest));
-    ERR_clear_error();
     if (!is_done)
         return CKR_FUNCTION_FAILED;
 
@@ -292,16 +276,10 @@ static CK_RV shake(const struct job *job, struct km_secret *ret)
                    EVP_DigestFinalXOF(ctx, ret->data, ret->len) == 1;
 
     EVP_MD_CTX_free(ctx);
-    ERR_clear_error();
     return is_done ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 
-/* --- default output lengths; 0 if the template must give one --- */
-
-static size_t md_len(const struct job *job, CK_ULONG id)
-{
-    return km_kdf_hash(job->mech->scheme, id)->len;
-}
+/* --- default output lengths --- */
 
 size_t km_ecdh_default_len(const Kmw__Mechanism *param, size_t z_len)
 {
@@ -315,7 +293,7 @@ static size_t ecdh_len(const struct job *job)
 
 static size_t hkdf_len(const struct job *job)
 {
-    return md_len(job, job->param->hash);
+    return km_kdf_hash(KM_MS_HKDF, job->param->hash)->len;
 }
 
 static size_t concatenation_len(const struct job *job)
@@ -325,9 +303,7 @@ static size_t concatenation_len(const struct job *job)
 
 static size_t xor_len(const struct job *job)
 {
-    size_t len = job->param->shared_data.len;
-
-    return len < job->base->raw.len ? len : job->base->raw.len;
+    return MIN(job->param->shared_data.len, job->base->raw.len);
 }
 
 static size_t data_len(const struct job *job)
@@ -337,34 +313,28 @@ static size_t data_len(const struct job *job)
 
 static size_t hash_len(const struct job *job)
 {
-    return md_len(job, job->mech->type);
-}
-
-static size_t no_default_len(const struct job *job)
-{
-    (void)job;
-    return 0;
+    return km_kdf_hash(KM_MS_HASH, job->mech->type)->len;
 }
 
 static const struct scheme {
     enum km_mech_scheme scheme;
-    bool needs_private_key; /* otherwise a secret key */
-    size_t (*default_len)(const struct job *job);
+    bool needs_private_key;                       /* otherwise a secret key */
+    size_t (*default_len)(const struct job *job); /* NULL: the template must give a length */
     CK_RV (*run)(const struct job *job, struct km_secret *ret);
 } schemes[] = {
     {KM_MS_ECDH, true, ecdh_len, ecdh},
     {KM_MS_HKDF, false, hkdf_len, hkdf},
-    {KM_MS_SP800_COUNTER, false, no_default_len, sp800_108},
-    {KM_MS_SP800_FEEDBACK, false, no_default_len, sp800_108},
-    {KM_MS_SP800_DOUBLE, false, no_default_len, sp800_108},
+    {KM_MS_SP800_COUNTER, false, NULL, sp800_108},
+    {KM_MS_SP800_FEEDBACK, false, NULL, sp800_108},
+    {KM_MS_SP800_DOUBLE, false, NULL, sp800_108},
     {KM_MS_CONCAT_KEY, false, concatenation_len, concatenate},
     {KM_MS_CONCAT_DATA, false, concatenation_len, concatenate},
     {KM_MS_DATA_CONCAT, false, concatenation_len, concatenate},
     {KM_MS_XOR, false, xor_len, xor_data},
-    {KM_MS_EXTRACT, false, no_default_len, extract},
+    {KM_MS_EXTRACT, false, NULL, extract},
     {KM_MS_ENCRYPT_DATA, false, data_len, encrypt_data},
     {KM_MS_HASH, false, hash_len, hash},
-    {KM_MS_SHAKE, false, no_default_len, shake},
+    {KM_MS_SHAKE, false, NULL, shake},
 };
 
 static bool is_agreement_key(const EVP_PKEY *pkey)
@@ -394,7 +364,7 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
         return CKR_KEY_TYPE_INCONSISTENT;
     if (other && other->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;
-    if (len == 0)
+    if (len == 0 && scheme->default_len)
         len = scheme->default_len(&job);
     if (len == 0)
         return CKR_TEMPLATE_INCOMPLETE;
@@ -404,7 +374,9 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
     if (km_secret_new(&out, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    KM_TRY(scheme->run(&job, &out));
-    *ret = km_secret_take(&out);
-    return CKR_OK;
+    CK_RV rv = scheme->run(&job, &out);
+    ERR_clear_error();
+    if (rv == CKR_OK)
+        *ret = km_secret_take(&out);
+    return rv;
 }

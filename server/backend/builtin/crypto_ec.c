@@ -4,6 +4,7 @@
  */
 #include "server/backend/builtin/crypto.h"
 
+#include "common/util/try.h"
 #include "common/crypto/ecdsa.h"
 
 #include <stdlib.h>
@@ -65,10 +66,9 @@ CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
     uint8_t digest[EVP_MAX_MD_SIZE];
     const uint8_t *data;
     size_t len;
-    CK_RV rv = km_use_input(crypto, mech, use, digest, &data, &len);
+    CK_RV rv;
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_use_input(crypto, mech, use, digest, &data, &len));
     if (!data)
         data = empty;
 

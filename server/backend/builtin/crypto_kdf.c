@@ -6,6 +6,8 @@
  */
 #include "server/backend/builtin/derive_wrap.h"
 
+#include "common/util/openssl_cleanup.h"
+
 #include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/params.h>
@@ -164,38 +166,30 @@ static bool compute_prf(const struct sp800 *s, uint64_t i, const uint8_t *previo
 
 static bool mac_of(const struct sp800 *s, const uint8_t *data, size_t len, uint8_t *out)
 {
-    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
     size_t n = 0;
-    bool is_ok =
-        ctx && EVP_MAC_update(ctx, data, len) == 1 && EVP_MAC_final(ctx, out, &n, PRF_MAX) == 1;
 
-    EVP_MAC_CTX_free(ctx);
-    return is_ok;
+    return ctx && EVP_MAC_update(ctx, data, len) == 1 && EVP_MAC_final(ctx, out, &n, PRF_MAX) == 1;
 }
 
 static EVP_MAC_CTX *new_keyed_prf(CK_ULONG type, const struct km_secret *key)
 {
     static const char *const ciphers[] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
     bool is_cmac = type == CKM_AES_CMAC;
-    const char *md = is_cmac ? NULL : km_kdf_hash(KM_MS_SP800_COUNTER, type)->md;
-    EVP_MAC *mac = EVP_MAC_fetch(NULL, is_cmac ? "CMAC" : "HMAC", NULL);
-    EVP_MAC_CTX *ctx = NULL;
     OSSL_PARAM params[2] = {OSSL_PARAM_construct_end(), OSSL_PARAM_construct_end()};
 
-    if (!mac || (is_cmac && key->len != 16 && key->len != 24 && key->len != 32))
-        goto out;
+    if (!is_cmac)
+        params[0] = text_param(OSSL_MAC_PARAM_DIGEST, km_kdf_hash(KM_MS_SP800_COUNTER, type)->md);
+    else if (key->len == 16 || key->len == 24 || key->len == 32)
+        params[0] = text_param(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2]);
+    else
+        return NULL;
 
-    params[0] = is_cmac ? text_param(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2])
-                        : text_param(OSSL_MAC_PARAM_DIGEST, md);
-    ctx = EVP_MAC_CTX_new(mac);
-    if (ctx && EVP_MAC_init(ctx, key->data, key->len, params) != 1) {
-        EVP_MAC_CTX_free(ctx);
-        ctx = NULL;
-    }
+    EVP_MAC *mac = EVP_MAC_fetch(NULL, is_cmac ? "CMAC" : "HMAC", NULL);
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
+    EVP_MAC_free(mac); /* the context has its own reference */
 
-out:
-    EVP_MAC_free(mac);
-    return ctx;
+    return ctx && EVP_MAC_init(ctx, key->data, key->len, params) == 1 ? KM_TAKE(ctx) : NULL;
 }
 
 static bool fill(const struct sp800 *s, struct km_secret *ret)

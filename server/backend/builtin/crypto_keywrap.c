@@ -7,7 +7,7 @@
 #include "server/backend/builtin/derive_wrap.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/x509.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -55,24 +55,17 @@ static CK_RV import_secret_key(const struct km_algorithms *crypto, Kml__Metadata
                                struct km_secret *ret_secret, struct km_error *error)
 {
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
-    struct km_secret value = KM_SECRET_EMPTY;
-    CK_RV rv;
+    const struct km_secret value = {.data = bytes->data, .len = len}; /* borrowed */
 
     if (len == 0 || len > bytes->len || (len < bytes->len && !is_padded))
         return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_VALUE_LEN,
                               KM_ATTR_MISMATCHES_KEY);
-    if (km_secret_new(&value, len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
 
-    memcpy(value.data, bytes->data, len);
-    rv = km_secret_describe(crypto, &value, metadata, error);
+    CK_RV rv = km_secret_describe(crypto, &value, metadata, error);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
-        rv = CKR_WRAPPED_KEY_LEN_RANGE; /* invalid length for this key type */
-    if (rv == CKR_OK)
-        rv = km_value_encode(&value, ret_secret);
+        return CKR_WRAPPED_KEY_LEN_RANGE; /* invalid length for this key type */
 
-    km_secret_free(&value);
-    return rv;
+    return rv == CKR_OK ? km_value_encode(&value, ret_secret) : rv;
 }
 
 /* Checks the key's type, size and consistency. */
@@ -126,44 +119,45 @@ static bool is_semiblock_padding(const unsigned char *p, const unsigned char *en
     return is_short && p == end;
 }
 
+KM_DEFINE_CLEANUP(pkcs8_freep, PKCS8_PRIV_KEY_INFO, PKCS8_PRIV_KEY_INFO_free)
+
 /* PKCS#8 encodes its own length, so padding after it can be ignored. */
 static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret *bytes,
                                 bool is_padded, struct km_secret *ret_secret,
                                 struct km_error *error)
 {
     const unsigned char *p = bytes->data;
+    KM_CLEANUP(pkcs8_freep)
     PKCS8_PRIV_KEY_INFO *info = d2i_PKCS8_PRIV_KEY_INFO(NULL, &p, (long)bytes->len);
-    EVP_PKEY *pkey = info ? km_x509_decode_private_key(info) : NULL;
-    CK_RV rv = CKR_WRAPPED_KEY_INVALID;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = info ? km_x509_decode_private_key(info) : NULL;
 
     if (!info)
-        km_error_set(error, "the wrapped key is not a PKCS#8 PrivateKeyInfo; check CKA_CLASS, or "
-                            "convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
-    else if (!is_padded && !is_semiblock_padding(p, bytes->data + bytes->len))
-        km_error_set(error, "the wrapped PKCS#8 key is followed by other data; wrap only the key");
-    else if (!pkey)
-        km_error_set(error, "the wrapped PKCS#8 key is malformed, too long, or has an unsupported "
-                            "curve or algorithm, such as DSA; check it with `openssl pkey`");
-    else
-        rv = check_pair(pkey, metadata, error);
-    if (rv == CKR_OK && metadata->key_type == CKK_EC)
-        rv = normalize_ec(&pkey);
-    if (rv == CKR_OK)
-        rv = km_pubkey_describe(pkey, metadata, error);
-    if (rv == CKR_OK)
-        rv = km_key_encode(pkey, ret_secret);
+        return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
+                          "the wrapped key is not a PKCS#8 PrivateKeyInfo; check CKA_CLASS, or "
+                          "convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
+    if (!is_padded && !is_semiblock_padding(p, bytes->data + bytes->len))
+        return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
+                          "the wrapped PKCS#8 key is followed by other data; wrap only the key");
+    if (!pkey)
+        return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
+                          "the wrapped PKCS#8 key is malformed, too long, or has an unsupported "
+                          "curve or algorithm, such as DSA; check it with `openssl pkey`");
 
-    EVP_PKEY_free(pkey);
-    PKCS8_PRIV_KEY_INFO_free(info);
-    ERR_clear_error();
-    return rv;
+    KM_TRY(check_pair(pkey, metadata, error));
+    if (metadata->key_type == CKK_EC)
+        KM_TRY(normalize_ec(&pkey));
+    KM_TRY(km_pubkey_describe(pkey, metadata, error));
+    return km_key_encode(pkey, ret_secret);
 }
 
 CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                               const struct km_secret *bytes, bool is_padded,
                               struct km_secret *ret_secret, struct km_error *error)
 {
-    return metadata->class_ == CKO_SECRET_KEY
-               ? import_secret_key(crypto, metadata, bytes, is_padded, ret_secret, error)
-               : import_private_key(metadata, bytes, is_padded, ret_secret, error);
+    if (metadata->class_ == CKO_SECRET_KEY)
+        return import_secret_key(crypto, metadata, bytes, is_padded, ret_secret, error);
+
+    CK_RV rv = import_private_key(metadata, bytes, is_padded, ret_secret, error);
+    ERR_clear_error();
+    return rv;
 }

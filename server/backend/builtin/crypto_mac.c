@@ -35,10 +35,9 @@ static CK_RV gmac(const struct km_algorithms *crypto, const struct km_loaded_key
                                    .key_len = key->raw.len,
                                    .is_encrypt = true,
                                    .out = mac};
-    CK_RV rv;
 
     m.aad = use->data;
-    rv = km_symmetric_run(&job);
+    CK_RV rv = km_symmetric_run(&job);
     *ret_len = job.out_len;
     return rv;
 }

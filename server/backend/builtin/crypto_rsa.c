@@ -10,7 +10,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/crypto/rsa.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <openssl/err.h>
 #include <openssl/rsa.h>
@@ -161,10 +161,8 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
     size_t digest_len = 0;
-    CK_RV rv = km_use_input(crypto, mech, use, digest, ret, ret_len);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(km_use_input(crypto, mech, use, digest, ret, ret_len));
     if (s->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION) {
         size_t len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], info);
         memcpy(info + len, *ret, *ret_len);
@@ -174,10 +172,10 @@ static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_
     }
 
     if (s->scheme == KM_MS_RAW) {
-        rv = pad_to_modulus(key, *ret, *ret_len, info);
+        KM_TRY(pad_to_modulus(key, *ret, *ret_len, info));
         *ret = info;
         *ret_len = key->len;
-        return rv;
+        return CKR_OK;
     }
 
     if (s->scheme == KM_MS_PKCS1)
@@ -199,9 +197,9 @@ CK_RV km_rsa_sign_input(const struct km_algorithms *crypto, const struct km_load
                         uint8_t buffer[KM_RSA_MODULUS_MAX], const uint8_t **ret, size_t *ret_len)
 {
     struct settings s;
-    CK_RV rv = read_settings(key, mech, use, &s);
 
-    return rv == CKR_OK ? signed_message(crypto, key, mech, use, &s, buffer, ret, ret_len) : rv;
+    KM_TRY(read_settings(key, mech, use, &s));
+    return signed_message(crypto, key, mech, use, &s, buffer, ret, ret_len);
 }
 
 static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
@@ -210,16 +208,14 @@ static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
 {
     static const uint8_t empty[1];
     uint8_t info[KM_RSA_MODULUS_MAX];
-    uint8_t *out = NULL;
     const uint8_t *data;
     size_t len;
     size_t out_len = key->len;
-    EVP_PKEY_CTX *ctx = NULL;
 
     KM_TRY(signed_message(crypto, key, mech, use, s, info, &data, &len));
 
-    out = malloc(key->len);
-    ctx = get_ctx(crypto, key, s);
+    uint8_t *out = malloc(key->len);
+    EVP_PKEY_CTX *ctx = get_ctx(crypto, key, s);
     if (!out || !ctx || EVP_PKEY_sign(ctx, out, &out_len, data ? data : empty, len) != 1) {
         EVP_PKEY_CTX_free(ctx);
         free(out);
@@ -239,19 +235,18 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
     uint8_t info[KM_RSA_MODULUS_MAX];
     const uint8_t *data;
     size_t len;
-    EVP_PKEY_CTX *ctx = NULL;
-    bool is_valid;
 
     KM_TRY(signed_message(crypto, key, mech, use, s, info, &data, &len));
 
     if (use->signature.len != key->len)
         return CKR_SIGNATURE_LEN_RANGE;
 
-    ctx = get_ctx(crypto, key, s);
+    EVP_PKEY_CTX *ctx = get_ctx(crypto, key, s);
     if (!ctx)
         return CKR_FUNCTION_FAILED;
 
-    is_valid = km_rsa_verify(ctx, s->scheme, data, len, use->signature.data, use->signature.len);
+    bool is_valid =
+        km_rsa_verify(ctx, s->scheme, data, len, use->signature.data, use->signature.len);
     km_loaded_key_put_ctx(key, kind_of(s), ctx);
     return is_valid ? CKR_OK : CKR_SIGNATURE_INVALID;
 }
@@ -268,74 +263,65 @@ static size_t plaintext_max(const struct km_loaded_key *key, const struct settin
     return key->len > overhead ? key->len - overhead : 0;
 }
 
+static CK_RV encrypt_padded(EVP_PKEY_CTX *ctx, const struct km_loaded_key *key,
+                            const struct settings *s, const ProtobufCBinaryData *data, uint8_t *out,
+                            size_t *out_len)
+{
+    static const uint8_t empty[1];
+    uint8_t number[KM_RSA_MODULUS_MAX];
+    int is_done;
+
+    if (s->scheme == KM_MS_RAW) {
+        KM_TRY(pad_to_modulus(key, data->data, data->len, number));
+        is_done = EVP_PKEY_encrypt(ctx, out, out_len, number, key->len);
+        km_wipe(number, sizeof(number));
+    } else {
+        is_done = EVP_PKEY_encrypt(ctx, out, out_len, data->data ? data->data : empty, data->len);
+    }
+
+    if (is_done == 1)
+        return CKR_OK;
+    return was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
+}
+
 static CK_RV encrypt_or_decrypt(const struct km_algorithms *crypto, struct km_loaded_key *key,
                                 const Kmw__CryptoRequest *use, const struct settings *s,
                                 uint8_t **ret, size_t *ret_len)
 {
-    static const uint8_t empty[1];
     const ProtobufCBinaryData *data = &use->data;
-    const ProtobufCBinaryData *label = &use->mechanism->label;
-    const uint8_t *in = data->data ? data->data : empty;
-    uint8_t number[KM_RSA_MODULUS_MAX];
-    size_t in_len = data->len;
     bool is_encrypt = s->op == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
-    bool has_label = s->scheme == KM_MS_OAEP && label->len > 0;
+    bool has_label = s->scheme == KM_MS_OAEP && use->mechanism->label.len > 0;
     size_t out_len = key->len;
-    uint8_t *out = NULL;
-    EVP_PKEY_CTX *ctx = NULL;
-    CK_RV rv;
-    int is_done;
+    CK_RV rv = CKR_OK;
 
     if (is_encrypt && data->len > plaintext_max(key, s))
         return CKR_DATA_LEN_RANGE;
     if (!is_encrypt && data->len != key->len)
         return CKR_ENCRYPTED_DATA_LEN_RANGE;
-    if (is_encrypt && s->scheme == KM_MS_RAW) {
-        rv = pad_to_modulus(key, in, in_len, number);
-        if (rv != CKR_OK)
-            return rv;
 
-        in = number;
-        in_len = key->len;
-    }
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(key->len);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = get_ctx(crypto, key, s);
+    if (!out || !ctx)
+        return CKR_FUNCTION_FAILED;
+    if (has_label)
+        KM_TRY(km_rsa_set_label(ctx, &use->mechanism->label));
 
-    out = malloc(key->len);
-    ctx = get_ctx(crypto, key, s);
-    rv = out && ctx ? CKR_OK : CKR_FUNCTION_FAILED;
-    if (rv == CKR_OK && has_label)
-        rv = km_rsa_set_label(ctx, label);
-    if (rv != CKR_OK)
-        goto out;
     if (is_encrypt)
-        is_done = EVP_PKEY_encrypt(ctx, out, &out_len, in, in_len);
-    else
-        is_done = EVP_PKEY_decrypt(ctx, out, &out_len, in, in_len);
-    if (is_done != 1) {
-        if (is_encrypt)
-            rv = was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
-        else
-            rv = CKR_ENCRYPTED_DATA_INVALID;
-        goto out;
-    }
-
-    *ret = out;
-    *ret_len = out_len;
-    out = NULL;
-
-out:
-    if (in == number)
-        km_wipe(number, sizeof(number));
-    if (out)
-        km_wipe(out, key->len);
-
-    free(out);
+        rv = encrypt_padded(ctx, key, s, data, out, &out_len);
+    else if (EVP_PKEY_decrypt(ctx, out, &out_len, data->data, data->len) != 1)
+        rv = CKR_ENCRYPTED_DATA_INVALID;
 
     /* A context with a label cannot be reused. */
-    if (ctx && !has_label)
-        km_loaded_key_put_ctx(key, kind_of(s), ctx);
-    else
-        EVP_PKEY_CTX_free(ctx);
-    return rv;
+    if (!has_label)
+        km_loaded_key_put_ctx(key, kind_of(s), KM_TAKE(ctx));
+    if (rv != CKR_OK) {
+        km_wipe(out, key->len);
+        return rv;
+    }
+
+    *ret = KM_TAKE(out);
+    *ret_len = out_len;
+    return CKR_OK;
 }
 
 CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
@@ -343,22 +329,15 @@ CK_RV km_rsa_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
                  size_t *ret_len)
 {
     struct settings s;
-    CK_RV rv = read_settings(key, mech, use, &s);
+    CK_RV rv;
 
-    if (rv != CKR_OK)
-        return rv;
-
-    switch (use->operation) {
-    case KMW__CRYPTO_REQUEST__OPERATION__SIGN:
+    KM_TRY(read_settings(key, mech, use, &s));
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
         rv = sign(crypto, key, mech, use, &s, ret, ret_len);
-        break;
-    case KMW__CRYPTO_REQUEST__OPERATION__VERIFY:
+    else if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
         rv = verify(crypto, key, mech, use, &s);
-        break;
-    default:
+    else
         rv = encrypt_or_decrypt(crypto, key, use, &s, ret, ret_len);
-        break;
-    }
 
     km_openssl_clear_errors();
     return rv;

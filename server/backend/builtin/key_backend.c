@@ -28,20 +28,6 @@ static struct km_key_process *process_of(struct km_backend *backend)
     return ((struct key_backend *)backend)->process;
 }
 
-/* Any of the pointers may be NULL. */
-static Kmh__Request new_request(Kmh__Request__Op op, const Kml__Object *object,
-                                const struct km_mech *mech, const Kmw__Mechanism *param)
-{
-    Kmh__Request request = KMH__REQUEST__INIT;
-
-    request.op = op;
-    request.object = BORROW(object);
-    request.param = BORROW(param);
-    if (mech)
-        request.mechanism = mech->type;
-    return request;
-}
-
 /* Moves the objects that `request` has created to the array `ret`, and completes its metadata. */
 static bool take_objects(const Kmh__Request *request, Kmh__Reply *reply, Kml__Object *ret)
 {
@@ -135,7 +121,7 @@ static enum km_backend_result generate(struct km_backend *backend, const struct 
                                        Kml__Object *ret_public, Kml__Object *ret_secret,
                                        struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
     Kml__Object made[] = {KML__OBJECT__INIT, KML__OBJECT__INIT};
 
     request.public_metadata = public_metadata;
@@ -151,7 +137,7 @@ static enum km_backend_result import_key(struct km_backend *backend, Kml__Metada
                                          Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                          struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__IMPORT, NULL, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__IMPORT, NULL, NULL, NULL);
 
     request.secrets = BORROW(secrets);
     request.n_secrets = n;
@@ -162,7 +148,7 @@ static enum km_backend_result reseal(struct km_backend *backend, const Kml__Obje
                                      const Kml__Metadata *metadata, Kml__Object *ret,
                                      struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__RESEAL, old, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RESEAL, old, NULL, NULL);
 
     return create(backend, &request, BORROW(metadata), ret, error);
 }
@@ -170,7 +156,7 @@ static enum km_backend_result reseal(struct km_backend *backend, const Kml__Obje
 static enum km_backend_result reveal(struct km_backend *backend, const Kml__Object *object,
                                      struct km_secret *ret, struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__REVEAL, object, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__REVEAL, object, NULL, NULL);
     Kmh__Reply *reply = call(backend, &request, NULL);
 
     if (reply && reply->result == KM_BE_OK) {
@@ -186,7 +172,7 @@ static enum km_backend_result reveal(struct km_backend *backend, const Kml__Obje
 static Kmh__Request new_use(const Kml__Object *object, const struct km_mech *mech,
                             const Kmw__CryptoRequest *use)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__USE, object, mech, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__USE, object, mech, NULL);
 
     request.use = BORROW(use);
     return request;
@@ -222,7 +208,8 @@ static enum km_backend_result derive(struct km_backend *backend, const struct km
                                      Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
                                      struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__DERIVE, d->base, d->mech, d->param);
+    Kmh__Request request =
+        km_child_request_of(KMH__REQUEST__OP__DERIVE, d->base, d->mech, d->param);
 
     request.other = BORROW(d->other);
     request.data_len = d->data_len;
@@ -236,7 +223,7 @@ static enum km_backend_result wrap(struct km_backend *backend, const Kml__Object
                                    const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
                                    struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__WRAP, with, mech, param);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__WRAP, with, mech, param);
 
     request.other = BORROW(key);
     return finish(call(backend, &request, NULL), ret, ret_len, error);
@@ -247,7 +234,7 @@ static enum km_backend_result unwrap(struct km_backend *backend, const Kml__Obje
                                      const ProtobufCBinaryData *wrapped, Kml__Metadata *metadata,
                                      Kml__Object *ret, struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__UNWRAP, with, mech, param);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__UNWRAP, with, mech, param);
 
     request.data = *wrapped;
     return create(backend, &request, metadata, ret, error);
@@ -259,7 +246,8 @@ static enum km_backend_result encapsulate(struct km_backend *backend, const Kml_
                                           uint8_t **ret_ciphertext, size_t *ret_len,
                                           struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__ENCAPSULATE, public_key, mech, param);
+    Kmh__Request request =
+        km_child_request_of(KMH__REQUEST__OP__ENCAPSULATE, public_key, mech, param);
 
     request.metadata = metadata;
     return finish(call(backend, &request, ret), ret_ciphertext, ret_len, error);
@@ -270,7 +258,8 @@ decapsulate(struct km_backend *backend, const Kml__Object *private_key, const st
             const Kmw__Mechanism *param, const ProtobufCBinaryData *ciphertext,
             Kml__Metadata *metadata, Kml__Object *ret, struct km_error *error)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__DECAPSULATE, private_key, mech, param);
+    Kmh__Request request =
+        km_child_request_of(KMH__REQUEST__OP__DECAPSULATE, private_key, mech, param);
 
     request.data = *ciphertext;
     return create(backend, &request, metadata, ret, error);
@@ -278,7 +267,7 @@ decapsulate(struct km_backend *backend, const Kml__Object *private_key, const st
 
 static void evict(struct km_backend *backend, const Kml__Object *object)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__FORGET, object, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__FORGET, object, NULL, NULL);
 
     query(backend, &request, NULL, 0);
 }
@@ -287,7 +276,7 @@ static enum km_backend_result mac(struct km_backend *backend, const char *purpos
                                   uint32_t generation, const uint8_t *data, size_t len,
                                   uint8_t ret[32])
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__MAC, NULL, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__MAC, NULL, NULL, NULL);
 
     request.purpose = BORROW(purpose);
     request.number = generation;
@@ -297,7 +286,7 @@ static enum km_backend_result mac(struct km_backend *backend, const char *purpos
 
 static enum km_backend_result probe(struct km_backend *backend)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__STATUS, NULL, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__STATUS, NULL, NULL, NULL);
 
     return query(backend, &request, NULL, 0);
 }
@@ -309,7 +298,6 @@ static void close_backend(struct km_backend *backend)
 }
 
 static const struct km_backend_ops ops = {
-    .class = "builtin",
     .close = close_backend,
     .mechanism_info = km_builtin_mechanism_info,
     .generate = generate,
@@ -334,7 +322,7 @@ static const struct km_backend_ops ops = {
 static bool read_files(struct km_backend *backend, bool must_sync,
                        struct km_key_file ret[KM_KEY_FILES])
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__READ_KEY_FILES, NULL, NULL, NULL);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__READ_KEY_FILES, NULL, NULL, NULL);
 
     request.must_sync = must_sync;
     if (query(backend, &request, ret, KM_KEY_FILES * sizeof(*ret)) == KM_BE_OK) {
@@ -356,7 +344,8 @@ static enum km_err load(struct km_backend *backend, ProtobufCBinaryData state,
 static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData state,
                           ProtobufCBinaryData check, ProtobufCBinaryData *ret)
 {
-    Kmh__Request request = new_request(KMH__REQUEST__OP__ROTATE_MASTER_KEY, NULL, NULL, NULL);
+    Kmh__Request request =
+        km_child_request_of(KMH__REQUEST__OP__ROTATE_MASTER_KEY, NULL, NULL, NULL);
 
     request.data = state;
     request.check = check;

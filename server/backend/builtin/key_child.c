@@ -7,6 +7,7 @@
 
 #include "server/backend/process/guard.h"
 #include "server/backend/process/messages.h"
+#include "common/util/try.h"
 #include "server/object/metadata.h"
 
 #include <poll.h>
@@ -24,14 +25,10 @@ static enum km_backend_result set_data(struct km_key_reply *reply, const void *d
 static enum km_backend_result reveal(struct km_backend *builtin, const Kmh__Request *in,
                                      struct km_key_reply *out)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
-    enum km_backend_result result = builtin->ops->reveal(builtin, in->object, &value, &out->error);
-    if (result == KM_BE_OK)
-        result = set_data(out, value.data, value.len);
-
-    km_secret_free(&value);
-    return result;
+    KM_TRY(builtin->ops->reveal(builtin, in->object, &value, &out->error));
+    return set_data(out, value.data, value.len);
 }
 
 static enum km_backend_result derive(struct km_backend *builtin, const Kmh__Request *in,
@@ -60,9 +57,8 @@ static enum km_backend_result mac(struct km_backend *builtin, const Kmh__Request
 {
     uint8_t value[MAC_LEN];
 
-    enum km_backend_result result =
-        builtin->ops->mac(builtin, in->purpose, in->number, in->data.data, in->data.len, value);
-    return result == KM_BE_OK ? set_data(out, value, sizeof(value)) : result;
+    KM_TRY(builtin->ops->mac(builtin, in->purpose, in->number, in->data.data, in->data.len, value));
+    return set_data(out, value, sizeof(value));
 }
 
 static enum km_backend_result read_key_files(struct km_backend *builtin, const Kmh__Request *in,
@@ -209,12 +205,12 @@ static enum km_err serve_batch(struct km_backend *builtin, struct km_ipc_channel
 
 void km_key_child_serve(void *builtin, struct km_ipc_channel *channel)
 {
-    ProtobufCMessage *batch;
-    enum km_err err = KM_OK;
-
     km_backend_set_cancel_check(is_closed, channel);
-    while (!err && km_ipc_receive(channel, &kmh__batch__descriptor, &batch) == KM_OK) {
-        err = serve_batch(builtin, channel, (Kmh__Batch *)batch);
-        protobuf_c_message_free_unpacked(batch, NULL);
+
+    for (;;) {
+        KM_CLEANUP(km_message_freep)
+        Kmh__Batch *batch = km_ipc_next(channel, &kmh__batch__descriptor);
+        if (!batch || serve_batch(builtin, channel, batch) != KM_OK)
+            return;
     }
 }

@@ -9,6 +9,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -59,18 +60,14 @@ static void add_value(struct encoding *e, CK_ATTRIBUTE_TYPE type, uint8_t *value
 static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *param,
                        CK_ATTRIBUTE_TYPE type, size_t len)
 {
-    BIGNUM *number = NULL;
+    KM_CLEANUP(km_bn_freep) BIGNUM *number = NULL;
     uint8_t *to = e->values.data + e->used;
-    int n;
 
     if (EVP_PKEY_get_bn_param(pkey, param, &number) != 1)
         return false;
     if (len == 0)
         len = (size_t)BN_num_bytes(number);
-
-    n = e->used + len <= e->values.len ? BN_bn2binpad(number, to, (int)len) : -1;
-    BN_clear_free(number);
-    if (n < 0)
+    if (e->used + len > e->values.len || BN_bn2binpad(number, to, (int)len) < 0)
         return false;
 
     add_value(e, type, to, len);
@@ -119,7 +116,6 @@ CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret)
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     struct encoding e = {.n = 0};
     bool is_complete = true;
-    CK_RV rv;
 
     if (km_secret_new(&e.values, RSA_SECRETS * NUMBER_MAX) != KM_OK)
         return CKR_DEVICE_MEMORY;
@@ -132,7 +128,7 @@ CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret)
     else
         is_complete = add_raw(&e, pkey, param_set);
 
-    rv = is_complete ? pack(&e, ret) : CKR_FUNCTION_FAILED;
+    CK_RV rv = is_complete ? pack(&e, ret) : CKR_FUNCTION_FAILED;
     km_secret_free(&e.values);
     return rv;
 }
@@ -149,7 +145,7 @@ CK_RV km_value_encode(const struct km_secret *value, struct km_secret *ret)
 
 /* The allocator for protobuf-c, so that no plaintext is left on the heap. */
 struct arena {
-    struct km_secret memory;
+    struct km_secret memory; /* borrowed */
     size_t used;
 };
 
@@ -220,19 +216,9 @@ static EVP_PKEY *load_ec(const struct km_param_set *param_set, const Kml__Metada
     const Kml__Attr *point = km_metadata_find(metadata, CKA_EC_POINT);
     const uint8_t *bare =
         point ? km_public_value(param_set, point->value.data, point->value.len) : NULL;
-    BIGNUM *d = secret_number(t, CKA_VALUE);
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_bn_freep) BIGNUM *d = secret_number(t, CKA_VALUE);
 
-    if (bld && d && bare &&
-        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) == 1 &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, bare,
-                                         param_set->public_len) == 1 &&
-        OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, param_set->secret_len) == 1)
-        pkey = km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, bld);
-    BN_clear_free(d);
-    OSSL_PARAM_BLD_free(bld);
-    return pkey;
+    return d && bare ? km_ec_from_parts(param_set, d, bare) : NULL;
 }
 
 static EVP_PKEY *load_raw(const struct km_param_set *param_set, const Kmw__Template *t)
@@ -282,24 +268,36 @@ static bool load_key(const Kml__Metadata *metadata, const Kmw__Template *t,
 CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
                   struct km_loaded_key **ret)
 {
-    struct arena arena = {.used = 0};
-    ProtobufCAllocator allocator = {arena_alloc, arena_free, &arena};
-    struct km_loaded_key *key = NULL;
-    Kmw__Template *t;
-    CK_RV rv = CKR_HOST_MEMORY;
+    KM_CLEANUP(km_secret_free) struct km_secret memory = KM_SECRET_EMPTY;
 
-    if (km_secret_new(&arena.memory, 2 * encoded->len + 1024) != KM_OK)
+    if (km_secret_new(&memory, 2 * encoded->len + 1024) != KM_OK)
         return CKR_HOST_MEMORY;
 
-    key = km_loaded_key_new(metadata->class_, metadata->key_type);
-    t = kmw__template__unpack(&allocator, encoded->len, encoded->data);
-    if (key && t)
-        rv = load_key(metadata, t, key) ? CKR_OK : CKR_FUNCTION_FAILED;
+    ProtobufCAllocator allocator = {arena_alloc, arena_free, &(struct arena){.memory = memory}};
+    Kmw__Template *t = kmw__template__unpack(&allocator, encoded->len, encoded->data);
+    KM_CLEANUP(km_loaded_key_releasep)
+    struct km_loaded_key *key = km_loaded_key_new(metadata->class_, metadata->key_type);
+    if (!t || !key)
+        return CKR_HOST_MEMORY;
+    if (!load_key(metadata, t, key))
+        return CKR_FUNCTION_FAILED;
 
-    km_secret_free(&arena.memory);
-    if (rv == CKR_OK)
-        *ret = key;
-    else
-        km_loaded_key_release(key);
-    return rv;
+    *ret = KM_TAKE(key);
+    return CKR_OK;
+}
+
+enum km_err km_public_key_load(const Kml__Metadata *metadata, struct km_loaded_key **ret)
+{
+    KM_CLEANUP(km_loaded_key_releasep)
+    struct km_loaded_key *key = km_loaded_key_new(CKO_PUBLIC_KEY, metadata->key_type);
+
+    if (!key)
+        return KM_ERR_NOMEM;
+    if (km_pubkey_load(metadata, &key->pkey, NULL) != CKR_OK)
+        return KM_ERR_CORRUPT;
+
+    key->param_set = km_metadata_param_set(metadata);
+    key->len = key->param_set ? key->param_set->secret_len : (size_t)EVP_PKEY_get_size(key->pkey);
+    *ret = KM_TAKE(key);
+    return KM_OK;
 }

@@ -115,6 +115,7 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData packed
                           ProtobufCBinaryData check, ProtobufCBinaryData *ret)
 {
     struct km_key_files *files = km_builtin_key_files(backend);
+    KM_CLEANUP(km_message_freep)
     Kml__MasterKeyState *state = kml__master_key_state__unpack(NULL, packed.len, packed.data);
     enum km_err err;
 
@@ -133,10 +134,7 @@ static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData packed
         err = km_keyring_rotate_state(backend->keyring, next, state);
     pthread_mutex_unlock(&files->lock);
 
-    if (!err)
-        err = km_message_pack(&state->base, ret);
-    kml__master_key_state__free_unpacked(state, NULL);
-    return err;
+    return err ? err : km_message_pack(&state->base, ret);
 }
 
 const struct km_master_key_ops km_builtin_master_key_ops = {

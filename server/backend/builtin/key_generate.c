@@ -4,11 +4,11 @@
  * numbers are in OpenSSL's heap and are wiped when freed; results are in struct km_secret.
  * Generating an RSA key can take seconds. No state; any thread.
  */
-#include "common/util/try.h"
-#include "server/backend/backend.h"
 #include "server/backend/builtin/crypto.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/openssl_cleanup.h"
+#include "server/backend/backend.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -32,33 +32,31 @@ static int should_continue(EVP_PKEY_CTX *ctx)
 static EVP_PKEY *generate_rsa(const Kml__Metadata *metadata)
 {
     const Kml__Attr *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, "RSA", NULL);
-    BIGNUM *e = exponent ? BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL) : NULL;
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, "RSA", NULL);
+    int bits = (int)km_metadata_ulong(metadata, CKA_MODULUS_BITS, 0);
     EVP_PKEY *pkey = NULL;
 
-    if (ctx)
-        EVP_PKEY_CTX_set_cb(ctx, should_continue);
-    if (!ctx || !e || EVP_PKEY_keygen_init(ctx) != 1 ||
-        EVP_PKEY_CTX_set_rsa_keygen_bits(
-            ctx, (int)km_metadata_ulong(metadata, CKA_MODULUS_BITS, 0)) != 1 ||
-        EVP_PKEY_CTX_set1_rsa_keygen_pubexp(ctx, e) != 1 || EVP_PKEY_generate(ctx, &pkey) != 1)
-        pkey = NULL;
+    if (!ctx || !exponent)
+        return NULL;
 
-    BN_free(e);
-    EVP_PKEY_CTX_free(ctx);
+    KM_CLEANUP(km_bn_freep)
+    BIGNUM *e = BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL);
+    EVP_PKEY_CTX_set_cb(ctx, should_continue);
+    if (!e || EVP_PKEY_keygen_init(ctx) != 1 || EVP_PKEY_CTX_set_rsa_keygen_bits(ctx, bits) != 1 ||
+        EVP_PKEY_CTX_set1_rsa_keygen_pubexp(ctx, e) != 1 || EVP_PKEY_generate(ctx, &pkey) != 1)
+        return NULL;
     return pkey;
 }
 
 static EVP_PKEY *generate_named(const char *type, const char *group)
 {
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
     EVP_PKEY *pkey = NULL;
 
     if (!ctx || EVP_PKEY_keygen_init(ctx) != 1 ||
         (group && EVP_PKEY_CTX_set_group_name(ctx, group) != 1) ||
         EVP_PKEY_generate(ctx, &pkey) != 1)
-        pkey = NULL;
-    EVP_PKEY_CTX_free(ctx);
+        return NULL;
     return pkey;
 }
 
@@ -66,9 +64,9 @@ static EVP_PKEY *generate_named(const char *type, const char *group)
 static EVP_PKEY *generate_with_extra_bits(const struct km_param_set *param_set)
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
-    BIGNUM *c = km_secret_bn_new();
-    BIGNUM *d = km_secret_bn_new();
-    BIGNUM *n = BN_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *c = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *d = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *n = BN_new();
     BN_CTX *ctx = BN_CTX_secure_new();
     EVP_PKEY *pkey = NULL;
 
@@ -80,9 +78,6 @@ static EVP_PKEY *generate_with_extra_bits(const struct km_param_set *param_set)
     }
 
     BN_CTX_free(ctx);
-    BN_free(n);
-    BN_clear_free(d);
-    BN_clear_free(c);
     EC_GROUP_free(group);
     return pkey;
 }
@@ -112,9 +107,9 @@ static CK_RV copy_param_set(const Kml__Metadata *public_metadata, Kml__Metadata 
 
     if (!from || (existing && existing->value.len > 0))
         return CKR_OK;
-    return km_metadata_put(metadata, type, from->value.data, from->value.len) == KM_OK
-               ? CKR_OK
-               : CKR_HOST_MEMORY;
+    if (km_metadata_put(metadata, type, from->value.data, from->value.len) != KM_OK)
+        return CKR_HOST_MEMORY;
+    return CKR_OK;
 }
 
 CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
@@ -142,27 +137,22 @@ CK_RV km_key_generate(const struct km_algorithms *crypto, const struct km_mech *
                       Kml__Metadata *public_metadata, Kml__Metadata *metadata,
                       struct km_secret *ret_secret)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
-    CK_ULONG len;
-    CK_RV rv;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
     if ((mech->flags & CKF_GENERATE_KEY_PAIR) != 0)
         return public_metadata ? generate_pair(mech, public_metadata, metadata, ret_secret)
                                : CKR_TEMPLATE_INCOMPLETE;
 
-    len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     if ((mech->flags & CKF_GENERATE) == 0 || len == 0 || len > KM_GENERIC_SECRET_MAX)
         return CKR_MECHANISM_INVALID;
     if (km_secret_new(&value, len) != KM_OK)
         return CKR_DEVICE_MEMORY;
+    if (RAND_priv_bytes(value.data, (int)len) != 1)
+        return CKR_FUNCTION_FAILED;
 
-    rv = RAND_priv_bytes(value.data, (int)len) == 1
-             ? km_secret_describe(crypto, &value, metadata, &(struct km_error){0})
-             : CKR_FUNCTION_FAILED;
-    if (rv == CKR_OK)
-        rv = km_value_encode(&value, ret_secret);
-    km_secret_free(&value);
-    return rv;
+    KM_TRY(km_secret_describe(crypto, &value, metadata, &(struct km_error){0}));
+    return km_value_encode(&value, ret_secret);
 }
 
 /* --- importing --- */
@@ -229,48 +219,44 @@ CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_sec
     return km_metadata_put(metadata, CKA_CHECK_VALUE, kcv, 3) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
 }
 
-static const Kml__Attr *given_value(Kml__Attr *const *secrets, size_t n)
+/* Makes `ret` borrow the CKA_VALUE among the secret attributes. False if there is none. */
+static bool find_value(Kml__Attr *const *secrets, size_t n, struct km_secret *ret)
 {
-    for (size_t i = 0; i < n; i++)
-        if (secrets[i]->type == CKA_VALUE)
-            return secrets[i];
-    return NULL;
+    for (size_t i = 0; i < n; i++) {
+        if (secrets[i]->type == CKA_VALUE) {
+            *ret = (struct km_secret){.data = secrets[i]->value.data, .len = secrets[i]->value.len};
+            return true;
+        }
+    }
+
+    return false;
 }
 
 /* The value of a private data object is opaque. */
 static CK_RV import_data(Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret)
 {
-    const Kml__Attr *given = given_value(secrets, n);
-    struct km_secret value = KM_SECRET_EMPTY;
-    CK_RV rv;
+    struct km_secret value;
 
-    if (!given || given->value.len == 0 || given->value.len > KM_ATTR_VALUE_MAX)
-        return !given ? CKR_TEMPLATE_INCOMPLETE : CKR_ATTRIBUTE_VALUE_INVALID;
-    if (km_secret_new(&value, given->value.len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
+    if (!find_value(secrets, n, &value))
+        return CKR_TEMPLATE_INCOMPLETE;
+    if (value.len == 0 || value.len > KM_ATTR_VALUE_MAX)
+        return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    memcpy(value.data, given->value.data, given->value.len);
-    rv = km_value_encode(&value, ret_secret);
-    km_secret_free(&value);
-    return rv;
+    return km_value_encode(&value, ret_secret);
 }
 
 static CK_RV import_secret(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                            Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
                            struct km_error *error)
 {
-    const Kml__Attr *given = given_value(secrets, n);
-    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
+    struct km_secret value;
 
-    if (!given)
+    if (!find_value(secrets, n, &value))
         return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE, KM_ATTR_IS_MISSING);
-    if (given->value.len == 0 || given->value.len > KM_GENERIC_SECRET_MAX)
+    if (value.len == 0 || value.len > KM_GENERIC_SECRET_MAX)
         return km_secret_len_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, metadata->key_type,
-                                    given->value.len);
-    if (km_secret_new(&value, given->value.len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
+                                    value.len);
 
-    memcpy(value.data, given->value.data, given->value.len);
     KM_TRY(km_secret_describe(crypto, &value, metadata, error));
     return km_value_encode(&value, ret_secret);
 }
@@ -279,8 +265,7 @@ CK_RV km_key_import(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                     Kml__Attr *const *secrets, size_t n, struct km_secret *ret_secret,
                     struct km_error *error)
 {
-    EVP_PKEY *pkey = NULL;
-    CK_RV rv;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
 
     if (metadata->class_ == CKO_DATA)
         return import_data(secrets, n, ret_secret);
@@ -289,13 +274,12 @@ CK_RV km_key_import(const struct km_algorithms *crypto, Kml__Metadata *metadata,
     if (metadata->class_ != CKO_PRIVATE_KEY)
         return CKR_ATTRIBUTE_VALUE_INVALID;
 
-    rv = km_pair_build(metadata, secrets, n, &pkey, error);
+    CK_RV rv = km_pair_build(metadata, secrets, n, &pkey, error);
     if (rv == CKR_OK)
         rv = km_pubkey_describe(pkey, metadata, error);
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
 
-    EVP_PKEY_free(pkey);
     ERR_clear_error();
     return rv;
 }

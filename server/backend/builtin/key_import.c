@@ -9,7 +9,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
@@ -109,34 +109,34 @@ static BIGNUM *public_number(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE ty
 /* Recovers p and q from n, e and d (SP 800-56B appendix C.1). */
 static bool recover_primes(struct rsa_numbers *r, BN_CTX *ctx)
 {
-    BIGNUM *k = km_secret_bn_new();
-    BIGNUM *g = km_secret_bn_new();
-    BIGNUM *x = km_secret_bn_new();
-    BIGNUM *y = km_secret_bn_new();
-    BIGNUM *minus_one = BN_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *k = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *g = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *x = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *y = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *minus_one = BN_new();
     int t = 0;
     bool is_found = false;
 
     if (!k || !g || !x || !y || !minus_one || !BN_sub(minus_one, r->n, BN_value_one()) ||
         !BN_mul(k, r->d, r->e, ctx) || !BN_sub_word(k, 1) || BN_is_odd(k) || BN_is_zero(k) ||
         BN_is_negative(k))
-        goto out;
+        return false;
 
     while (!BN_is_odd(k)) {
         if (!BN_rshift1(k, k))
-            goto out;
+            return false;
         t++;
     }
 
     for (int i = 0; i < WITNESSES_MAX && !is_found; i++) {
         if (!BN_priv_rand_range(g, r->n) || !BN_mod_exp_mont_consttime(y, g, k, r->n, ctx, NULL))
-            goto out;
+            return false;
         if (BN_is_zero(y) || BN_is_one(y) || BN_cmp(y, minus_one) == 0)
             continue;
 
         for (int j = 0; j < t; j++) {
             if (!BN_mod_sqr(x, y, r->n, ctx))
-                goto out;
+                return false;
             if (BN_is_one(x)) { /* y is a square root of 1 other than 1 and -1 */
                 is_found = true;
                 break;
@@ -148,39 +148,29 @@ static bool recover_primes(struct rsa_numbers *r, BN_CTX *ctx)
 
         /* If g^(de-1) is not 1, then d does not match n and e. */
         if (!is_found && BN_cmp(x, minus_one) != 0)
-            goto out;
+            return false;
     }
 
-    if (is_found) {
-        r->p = km_secret_bn_new();
-        r->q = km_secret_bn_new();
-        is_found = r->p && r->q && BN_sub_word(y, 1) && BN_gcd(r->p, y, r->n, ctx) &&
-                   BN_div(r->q, NULL, r->n, r->p, ctx);
-    }
+    if (!is_found)
+        return false;
 
-out:
-    BN_clear_free(k);
-    BN_clear_free(g);
-    BN_clear_free(x);
-    BN_clear_free(y);
-    BN_free(minus_one);
-    return is_found;
+    r->p = km_secret_bn_new();
+    r->q = km_secret_bn_new();
+    return r->p && r->q && BN_sub_word(y, 1) && BN_gcd(r->p, y, r->n, ctx) &&
+           BN_div(r->q, NULL, r->n, r->p, ctx);
 }
 
 static bool compute_crt(struct rsa_numbers *r, BN_CTX *ctx)
 {
-    BIGNUM *minus_one = km_secret_bn_new();
-    bool is_found;
+    KM_CLEANUP(km_bn_freep) BIGNUM *minus_one = km_secret_bn_new();
 
     r->dp = km_secret_bn_new();
     r->dq = km_secret_bn_new();
     r->qinv = km_secret_bn_new();
-    is_found = minus_one && r->dp && r->dq && r->qinv && BN_sub(minus_one, r->p, BN_value_one()) &&
-               !BN_is_zero(minus_one) && BN_mod(r->dp, r->d, minus_one, ctx) &&
-               BN_sub(minus_one, r->q, BN_value_one()) && !BN_is_zero(minus_one) &&
-               BN_mod(r->dq, r->d, minus_one, ctx) && BN_mod_inverse(r->qinv, r->q, r->p, ctx);
-    BN_clear_free(minus_one);
-    return is_found;
+    return minus_one && r->dp && r->dq && r->qinv && BN_sub(minus_one, r->p, BN_value_one()) &&
+           !BN_is_zero(minus_one) && BN_mod(r->dp, r->d, minus_one, ctx) &&
+           BN_sub(minus_one, r->q, BN_value_one()) && !BN_is_zero(minus_one) &&
+           BN_mod(r->dq, r->d, minus_one, ctx) && BN_mod_inverse(r->qinv, r->q, r->p, ctx);
 }
 
 /* Returns what is wrong with p and q, or NULL if their product is n. */
@@ -189,18 +179,14 @@ static const char *problem_of_factors(const struct rsa_numbers *r, BN_CTX *ctx)
     if (BN_num_bits(r->p) > PRIME_BITS_MAX || BN_num_bits(r->q) > PRIME_BITS_MAX)
         return UNBALANCED;
 
-    BIGNUM *product = km_secret_bn_new();
-    BIGNUM *rest = km_secret_bn_new();
-    const char *problem = WRONG_PRODUCT;
+    KM_CLEANUP(km_bn_freep) BIGNUM *product = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *rest = km_secret_bn_new();
+    if (!product || !rest || !BN_mul(product, r->p, r->q, ctx) ||
+        !BN_mod(rest, r->n, product, ctx) || !BN_is_zero(rest))
+        return WRONG_PRODUCT;
 
     /* PKCS#11 has no attribute for a third prime, so tools pass the first two. */
-    if (product && rest && BN_mul(product, r->p, r->q, ctx) && BN_mod(rest, r->n, product, ctx) &&
-        BN_is_zero(rest))
-        problem = BN_cmp(product, r->n) == 0 ? NULL : MULTI_PRIME;
-
-    BN_clear_free(product);
-    BN_clear_free(rest);
-    return problem;
+    return BN_cmp(product, r->n) == 0 ? NULL : MULTI_PRIME;
 }
 
 /* Computes the missing numbers. Returns what is wrong with the given ones, or NULL. */
@@ -400,33 +386,36 @@ static bool compute_point(const struct km_param_set *param_set, const BIGNUM *d,
     return is_done;
 }
 
+EVP_PKEY *km_ec_from_parts(const struct km_param_set *param_set, const BIGNUM *d,
+                           const uint8_t *point)
+{
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
+
+    if (!bld ||
+        !OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) ||
+        !OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
+                                          param_set->public_len) ||
+        !OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, param_set->secret_len))
+        return NULL;
+    return km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, bld);
+}
+
 EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *d)
 {
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    EVP_PKEY *pkey = NULL;
     uint8_t point[POINT_LEN_MAX];
 
-    if (bld && compute_point(param_set, d, point) &&
-        OSSL_PARAM_BLD_push_utf8_string(bld, OSSL_PKEY_PARAM_GROUP_NAME, param_set->name, 0) &&
-        OSSL_PARAM_BLD_push_octet_string(bld, OSSL_PKEY_PARAM_PUB_KEY, point,
-                                         param_set->public_len) &&
-        OSSL_PARAM_BLD_push_BN_pad(bld, OSSL_PKEY_PARAM_PRIV_KEY, d, param_set->secret_len))
-        pkey = km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, bld);
-    OSSL_PARAM_BLD_free(bld);
-    return pkey;
+    return compute_point(param_set, d, point) ? km_ec_from_parts(param_set, d, point) : NULL;
 }
 
 static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *secrets, size_t n,
                       EVP_PKEY **ret, struct km_error *error)
 {
-    BIGNUM *d = secret_number(secrets, n, CKA_VALUE);
-    EVP_PKEY *pkey;
+    KM_CLEANUP(km_bn_freep) BIGNUM *d = secret_number(secrets, n, CKA_VALUE);
 
     if (!d)
         return refuse_missing(error, CKA_VALUE);
 
-    pkey = km_ec_from_scalar(param_set, d);
-    BN_clear_free(d);
+    EVP_PKEY *pkey = km_ec_from_scalar(param_set, d);
     if (!pkey)
         return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID,
                           "CKA_VALUE is zero or not below the order of %s; give the big-endian "
@@ -440,25 +429,22 @@ static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *se
 static EVP_PKEY *build_from_seed(const struct km_param_set *param_set,
                                  const ProtobufCBinaryData *seed, const ProtobufCBinaryData *value)
 {
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    EVP_PKEY *pkey = NULL;
-    struct km_secret expanded = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
+    KM_CLEANUP(km_secret_free) struct km_secret expanded = KM_SECRET_EMPTY;
     size_t len = param_set->secret_len;
-    bool is_same = !value;
 
-    if (bld && OSSL_PARAM_BLD_push_octet_string(bld, KM_PKEY_PARAM_SEED, seed->data, seed->len))
-        pkey = km_pkey_from(NULL, param_set->name, EVP_PKEY_KEYPAIR, bld);
-    if (pkey && !is_same && km_secret_new(&expanded, len) == KM_OK)
-        is_same = EVP_PKEY_get_raw_private_key(pkey, expanded.data, &len) == 1 &&
-                  len == value->len && CRYPTO_memcmp(expanded.data, value->data, len) == 0;
-    if (!is_same) {
-        EVP_PKEY_free(pkey);
-        pkey = NULL;
-    }
+    if (!bld || !OSSL_PARAM_BLD_push_octet_string(bld, KM_PKEY_PARAM_SEED, seed->data, seed->len))
+        return NULL;
 
-    km_secret_free(&expanded);
-    OSSL_PARAM_BLD_free(bld);
-    return pkey;
+    KM_CLEANUP(km_pkey_freep)
+    EVP_PKEY *pkey = km_pkey_from(NULL, param_set->name, EVP_PKEY_KEYPAIR, bld);
+    if (!pkey || !value)
+        return KM_TAKE(pkey);
+
+    bool is_same = km_secret_new(&expanded, len) == KM_OK &&
+                   EVP_PKEY_get_raw_private_key(pkey, expanded.data, &len) == 1 &&
+                   len == value->len && CRYPTO_memcmp(expanded.data, value->data, len) == 0;
+    return is_same ? KM_TAKE(pkey) : NULL;
 }
 
 static CK_RV refuse_len(struct km_error *error, const struct km_param_set *param_set,

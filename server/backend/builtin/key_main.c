@@ -33,21 +33,17 @@ static enum km_err open_backend(const Kmh__Conf *conf, struct km_backend **ret,
 
 static int run(void)
 {
-    ProtobufCMessage *first;
     struct km_backend *builtin = NULL;
     struct km_ipc_channel control;
     struct km_error error = {0};
     Kmh__Reply reply = KMH__REPLY__INIT;
 
     km_ipc_init(&control, KM_CHILD_FD);
-    if (km_ipc_receive(&control, &kmh__request__descriptor, &first) != KM_OK)
+    const Kmh__Request *first = km_ipc_next(&control, &kmh__request__descriptor);
+    if (!first || !first->conf)
         return EXIT_FAILURE;
 
-    const Kmh__Conf *conf = ((Kmh__Request *)first)->conf;
-    if (!conf)
-        return EXIT_FAILURE;
-
-    reply.err = open_backend(conf, &builtin, &error);
+    reply.err = open_backend(first->conf, &builtin, &error);
     reply.reason = error.reason;
     if (km_ipc_send(&control, &reply.base) != KM_OK || reply.err)
         return EXIT_FAILURE;

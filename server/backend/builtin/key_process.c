@@ -65,12 +65,11 @@ static enum km_err receive_batch(struct km_ipc_channel *channel, unsigned timeou
     KM_TRY(km_ipc_receive(channel, &kmh__batch__descriptor, &message));
 
     KM_CLEANUP(km_message_freep) Kmh__Batch *batch = (Kmh__Batch *)message;
-    if (batch->n_replies == n) {
-        memcpy(ret, batch->replies, n * sizeof(*ret));
-        batch->n_replies = 0;
-    } else {
+    if (batch->n_replies != n)
         return KM_ERR_PROTO;
-    }
+
+    memcpy(ret, batch->replies, n * sizeof(*ret));
+    batch->n_replies = 0;
     return KM_OK;
 }
 
@@ -89,19 +88,17 @@ static void stop(struct km_key_process *process)
 
 static enum km_err start(struct km_key_process *process, struct km_error *error)
 {
-    ProtobufCMessage *message;
-
     int rc = km_child_request(false /* is_hsm */, 1, &process->control, &process->child);
     if (rc != 0)
         return km_fail(error, KM_ERR_IO, "cannot start the key process: %s", strerror(rc));
 
     km_ipc_set_timeout(&process->control, START_MS);
-    if (km_ipc_receive(&process->control, &kmh__reply__descriptor, &message) != KM_OK) {
+    Kmh__Reply *reply = km_ipc_next(&process->control, &kmh__reply__descriptor);
+    if (!reply) {
         stop(process);
         return km_fail(error, KM_ERR_IO, "the key process ended while it was starting");
     }
 
-    Kmh__Reply *reply = (Kmh__Reply *)message;
     enum km_err err = (enum km_err)reply->err;
     process->awaits_hardware = err == KM_ERR_BUSY;
     if (err) {
@@ -191,14 +188,13 @@ static void return_channel(struct km_key_process *process, struct km_ipc_channel
 static Kmh__Reply *call_locked(struct km_key_process *process, Kmh__Request__Op op,
                                ProtobufCBinaryData data)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(op, NULL, NULL, NULL);
     Kmh__Reply *reply = NULL;
     struct km_ipc_channel channel;
 
     if (!take_channel(process, &channel))
         return NULL;
 
-    request.op = op;
     request.data = data;
     enum km_err err = send_batch(&channel, &(Kmh__Request *){&request}, 1);
     if (!err)

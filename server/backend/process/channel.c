@@ -7,6 +7,7 @@
 #define _GNU_SOURCE /* TEMP_FAILURE_RETRY */
 #include "server/backend/process/channel.h"
 
+#include "common/util/try.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
 #include "server/backend/process/hsm.pb-c.h"
@@ -51,15 +52,13 @@ void km_ipc_set_timeout(struct km_ipc_channel *channel, unsigned ms)
 /* Grows the buffer to `size` bytes, keeping the first `used`. */
 static enum km_err reserve(struct km_ipc_channel *channel, size_t size, size_t used)
 {
-    uint8_t *grown;
-
     if (size <= channel->size)
         return KM_OK;
     if (size > MESSAGE_MAX)
         return KM_ERR_TOO_LARGE;
 
     size = size > BUFFER_MIN ? size : BUFFER_MIN;
-    grown = malloc(size);
+    uint8_t *grown = malloc(size);
     if (!grown)
         return KM_ERR_NOMEM;
     if (used > 0) {
@@ -89,11 +88,9 @@ enum km_err km_ipc_send(struct km_ipc_channel *channel, const ProtobufCMessage *
     size_t len = protobuf_c_message_get_packed_size(message);
     size_t done = 0;
     uint32_t header = (uint32_t)len;
-    enum km_err err = reserve(channel, HEADER + len, 0);
+    enum km_err err = KM_OK;
 
-    if (err != KM_OK)
-        return err;
-
+    KM_TRY(reserve(channel, HEADER + len, 0));
     memcpy(channel->buffer, &header, HEADER);
     protobuf_c_message_pack(message, channel->buffer + HEADER);
 
@@ -169,6 +166,13 @@ enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessag
     if (used > 0)
         wipe_buffer(channel, used);
     return err;
+}
+
+void *km_ipc_next(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type)
+{
+    ProtobufCMessage *message = NULL;
+
+    return km_ipc_receive(channel, type, &message) == KM_OK ? message : NULL;
 }
 
 /* --- passing descriptors --- */

@@ -48,6 +48,9 @@ enum km_err km_ipc_send(struct km_ipc_channel *channel, const ProtobufCMessage *
 enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type,
                            ProtobufCMessage **ret) KM_CHECKED;
 
+/* As km_ipc_receive, for a caller that treats all failures alike. Returns NULL on failure. */
+void *km_ipc_next(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type);
+
 /* Sends a copy of the descriptor `fd` on the socket `over`. False, with errno, on failure. */
 bool km_ipc_send_fd(int over, int fd);
 

@@ -6,6 +6,7 @@
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/process/child_spawn.h"
 
+#include "common/util/try.h"
 #include "common/util/array.h"
 #include "server/backend/process/monitor.h"
 #include "common/wire/message.h"
@@ -64,7 +65,6 @@ static bool is_inherited(const char *variable)
 static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, unsigned n)
 {
     int spare = KM_CHILD_FD;
-    int rc = 0;
 
     /* A source descriptor may have the target number of another, so move all to spare numbers
      * first. */
@@ -72,17 +72,13 @@ static int add_descriptors(posix_spawn_file_actions_t *actions, const int *fds, 
         if (fds[i] >= spare)
             spare = fds[i] + 1;
 
-    for (unsigned i = 0; i < n && rc == 0; i++)
-        rc = posix_spawn_file_actions_adddup2(actions, fds[i], spare + (int)i);
+    for (unsigned i = 0; i < n; i++)
+        KM_TRY(posix_spawn_file_actions_adddup2(actions, fds[i], spare + (int)i));
+    for (unsigned i = 0; i < n; i++)
+        KM_TRY(posix_spawn_file_actions_adddup2(actions, spare + (int)i, KM_CHILD_FD + (int)i));
 
-    for (unsigned i = 0; i < n && rc == 0; i++)
-        rc = posix_spawn_file_actions_adddup2(actions, spare + (int)i, KM_CHILD_FD + (int)i);
-
-    if (rc == 0)
-        rc = posix_spawn_file_actions_addopen(actions, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
-    if (rc == 0)
-        rc = posix_spawn_file_actions_addclosefrom_np(actions, KM_CHILD_FD + (int)n);
-    return rc;
+    KM_TRY(posix_spawn_file_actions_addopen(actions, STDIN_FILENO, "/dev/null", O_RDONLY, 0));
+    return posix_spawn_file_actions_addclosefrom_np(actions, KM_CHILD_FD + (int)n);
 }
 
 /* Blocks the signals that a terminal or a service manager sends to the whole group; a child ends
@@ -199,7 +195,6 @@ static enum km_err test_key_program(int fd, struct km_error *error)
     Kmh__Conf conf = KMH__CONF__INIT;
     struct km_ipc_channel channel;
     struct km_child child;
-    ProtobufCMessage *message = NULL;
 
     int rc = km_child_spawn_keys(fd, &conf, 1, &channel, &child);
     if (rc == EAGAIN) /* the caller's next step reports the limit of processes, with its remedy */
@@ -208,18 +203,13 @@ static enum km_err test_key_program(int fd, struct km_error *error)
         return km_fail(error, KM_ERR_IO, "%s", strerror(rc));
 
     km_ipc_set_timeout(&channel, TEST_MS);
-    enum km_err err = km_ipc_receive(&channel, &kmh__reply__descriptor, &message);
+    KM_CLEANUP(km_message_freep) Kmh__Reply *reply = km_ipc_next(&channel, &kmh__reply__descriptor);
     km_child_end(&child, channel.fd);
     km_ipc_fini(&channel);
-    if (err)
+    if (!reply)
         return km_fail(error, KM_ERR_IO, "it does not answer");
 
-    Kmh__Reply *reply = (Kmh__Reply *)message;
-    if (reply->err)
-        err = km_fail(error, KM_ERR_IO, "%s", reply->reason);
-
-    kmh__reply__free_unpacked(reply, NULL);
-    return err;
+    return reply->err ? km_fail(error, KM_ERR_IO, "%s", reply->reason) : KM_OK;
 }
 
 enum km_err km_key_program_open(int *ret_fd, struct km_error *error)

@@ -29,14 +29,6 @@
 #define PURPOSE_LEN_MAX 32
 #define SECRETS_MAX 6 /* attributes, those of an RSA key */
 
-/* Returns from the calling function if `call` fails. */
-#define REQUIRE(call)       \
-    do {                    \
-        CK_RV rv_ = (call); \
-        if (rv_ != CKR_OK)  \
-            return rv_;     \
-    } while (0)
-
 struct check {
     const Kmh__Request *request;
     const struct km_mech *mech;
@@ -103,7 +95,7 @@ static bool is_sealable(const Kml__Metadata *draft)
 
 static CK_RV check_new(const struct check *check, const Kml__Metadata *draft)
 {
-    REQUIRE(check_form(check, draft));
+    KM_TRY(check_form(check, draft));
     if (!is_sealable(draft))
         return refuse_field(check, "class or key type");
 
@@ -130,7 +122,7 @@ static CK_RV check_generate(const struct check *check)
     const Kml__Metadata *key = check->drafts[0];
     const struct km_mech *mech = check->mech;
 
-    REQUIRE(check_new(check, key));
+    KM_TRY(check_new(check, key));
     if (!mech || !(mech->flags & (public_key ? CKF_GENERATE_KEY_PAIR : CKF_GENERATE)) ||
         !km_metadata_is_secret_or_private_key(key) || key->key_type != mech->key_type)
         return refuse_field(check, "mechanism");
@@ -141,7 +133,7 @@ static CK_RV check_generate(const struct check *check)
         return CKR_OK;
     }
 
-    REQUIRE(check_form(check, public_key));
+    KM_TRY(check_form(check, public_key));
     if (public_key->class_ != CKO_PUBLIC_KEY || public_key->key_type != key->key_type)
         return refuse_field(check, "public key");
 
@@ -156,7 +148,7 @@ static CK_RV check_adopt(const struct check *check)
 {
     const Kml__Metadata *key = check->drafts[0];
 
-    REQUIRE(check_new(check, key));
+    KM_TRY(check_new(check, key));
     if (!km_metadata_is_secret_or_private_key(key) || is_extractable(key))
         return km_fail_rv(check->error, CKR_TEMPLATE_INCONSISTENT,
                           "an adopted key must be unextractable");
@@ -188,7 +180,7 @@ static CK_RV check_reseal(const struct check *check)
     const Kml__Metadata *old = check->key;
     const Kml__Metadata *draft = check->drafts[0];
 
-    REQUIRE(check_form(check, draft));
+    KM_TRY(check_form(check, draft));
     if (draft->class_ != old->class_ || draft->key_type != old->key_type ||
         !have_same_lineage(old, draft))
         return km_fail_rv(check->error, CKR_ATTRIBUTE_READ_ONLY,
@@ -227,8 +219,7 @@ static CK_RV check_mechanism(const struct check *check, enum km_operation_type o
     if (!check->mech || !param)
         return refuse_field(check, "mechanism");
 
-    REQUIRE(
-        km_mech_check_param(check->mech, km_operation_function(operation), param, check->error));
+    KM_TRY(km_mech_check_param(check->mech, km_operation_function(operation), param, check->error));
     if (operation == KM_OPERATION_GENERATE)
         return CKR_OK;
     return enforce(check, km_attributes_decide_use(check->key, operation, check->mech));
@@ -253,7 +244,7 @@ static CK_RV check_use(const struct check *check)
         km_metadata_bool(check->key, CKA_SIGN_RECOVER, false))
         operation = KM_OPERATION_SIGN_RECOVER;
 
-    REQUIRE(check_mechanism(check, operation, use->mechanism));
+    KM_TRY(check_mechanism(check, operation, use->mechanism));
     return km_mech_check_use(check->mech, use, check->error);
 }
 
@@ -302,11 +293,11 @@ static CK_RV check_secrets(const struct check *check, const Kml__Metadata *key)
 
 static CK_RV check_wrap(const struct check *check)
 {
-    REQUIRE(check_mechanism(check, KM_OPERATION_WRAP, check->request->param));
+    KM_TRY(check_mechanism(check, KM_OPERATION_WRAP, check->request->param));
     if (check->other)
         return check_extractable(check, check->other);
 
-    REQUIRE(check_new(check, check->drafts[0]));
+    KM_TRY(check_new(check, check->drafts[0]));
     return check_secrets(check, check->drafts[0]);
 }
 
@@ -331,7 +322,7 @@ static CK_RV check_source(const struct check *check, const Kml__Metadata *source
     if (!source)
         return CKR_OK;
     if (km_lineage_keeps_bytes(check->mech) && is_extractable(draft))
-        REQUIRE(check_extractable(check, source));
+        KM_TRY(check_extractable(check, source));
 
     KM_CLEANUP(km_message_freep)
     Kmw__Template *imposed = km_lineage_template(source, template_type);
@@ -378,11 +369,11 @@ static CK_RV check_results(const struct check *check, enum km_operation_type ope
     const struct km_mech *mech = check->mech;
     size_t output_len = check->request->data_len;
 
-    REQUIRE(check_mechanism(check, operation, param));
+    KM_TRY(check_mechanism(check, operation, param));
     if (!param->other != !check->other)
         return refuse_field(check, "second key");
     if (check->other)
-        REQUIRE(enforce(check, km_attributes_decide_use(check->other, operation, mech)));
+        KM_TRY(enforce(check, km_attributes_decide_use(check->other, operation, mech)));
 
     bool yields_several = mech->param == KM_MP_SP800 || mech->param == KM_MP_SP800_FEEDBACK;
     if (output_len > KM_ATTR_VALUE_MAX || (check->n_drafts > 1 && !yields_several))
@@ -391,17 +382,17 @@ static CK_RV check_results(const struct check *check, enum km_operation_type ope
     for (size_t i = 0; i < check->n_drafts; i++) {
         const Kml__Metadata *draft = check->drafts[i];
 
-        REQUIRE(check_new(check, draft));
+        KM_TRY(check_new(check, draft));
         if (!yields_class(mech, operation, draft->class_))
             return refuse_field(check, "class");
-        REQUIRE(check_source(check, check->key, template_type, draft));
-        REQUIRE(check_source(check, check->other, template_type, draft));
+        KM_TRY(check_source(check, check->key, template_type, draft));
+        KM_TRY(check_source(check, check->other, template_type, draft));
 
         CK_ULONG len = km_metadata_ulong(draft, CKA_VALUE_LEN, 0);
         output_len += len < KM_ATTR_VALUE_MAX ? len : KM_ATTR_VALUE_MAX;
     }
 
-    REQUIRE(check_separation(check, operation));
+    KM_TRY(check_separation(check, operation));
     return km_mech_check_work(mech, param, output_len, check->error);
 }
 
@@ -455,7 +446,6 @@ static const struct rule {
     {KMH__REQUEST__OP__DESTROY, true, NULL},
     {KMH__REQUEST__OP__STATUS, false, NULL},
     {KMH__REQUEST__OP__MECHANISMS, false, NULL},
-    {KMH__REQUEST__OP__RANDOM, false, NULL},
     {KMH__REQUEST__OP__RETIRE, false, NULL},
     {KMH__REQUEST__OP__RESCAN, false, NULL},
     {KMH__REQUEST__OP__LIST, false, NULL},

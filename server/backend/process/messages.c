@@ -8,6 +8,19 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 
+Kmh__Request km_child_request_of(Kmh__Request__Op op, const Kml__Object *object,
+                                 const struct km_mech *mech, const Kmw__Mechanism *param)
+{
+    Kmh__Request request = KMH__REQUEST__INIT;
+
+    request.op = op;
+    request.object = (Kml__Object *)object;
+    request.param = (Kmw__Mechanism *)param;
+    if (mech)
+        request.mechanism = mech->type;
+    return request;
+}
+
 void km_child_request_wipe(Kmh__Request *request)
 {
     for (size_t i = 0; i < request->n_secrets; i++)

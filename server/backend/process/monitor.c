@@ -30,15 +30,6 @@
 static const struct km_monitor_conf *conf;
 static int key_program_fd = -1;
 
-static Kmh__MonitorCall *next_call(struct km_ipc_channel *channel)
-{
-    ProtobufCMessage *message = NULL;
-
-    if (km_ipc_receive(channel, &kmh__monitor_call__descriptor, &message) != KM_OK)
-        return NULL;
-    return (Kmh__MonitorCall *)message;
-}
-
 static bool send_status(struct km_ipc_channel *channel, int status)
 {
     Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
@@ -47,20 +38,30 @@ static bool send_status(struct km_ipc_channel *channel, int status)
     return km_ipc_send(channel, &reply.base) == KM_OK;
 }
 
+/* Replies with `err`, the reason in `error`, and `data` unless that is NULL. */
+static bool send_result(struct km_ipc_channel *channel, enum km_err err, struct km_error *error,
+                        const struct km_secret *data)
+{
+    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+
+    reply.status = err;
+    reply.reason = error->reason;
+    if (data)
+        reply.data = km_bytes(data->data, data->len);
+    return km_ipc_send(channel, &reply.base) == KM_OK;
+}
+
 /* --- files and names --- */
 
 static void send_file(struct km_ipc_channel *channel, const char *path, int flags)
 {
+    KM_CLEANUP(km_closep)
     int fd = open(path, flags | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, KM_LOG_FILE_MODE);
 
-    if (fd < 0) {
+    if (fd < 0)
         send_status(channel, errno);
-        return;
-    }
-
-    if (send_status(channel, 0))
+    else if (send_status(channel, 0))
         km_ipc_send_fd(channel->fd, fd);
-    close(fd);
 }
 
 static void open_for_network(struct km_ipc_channel *channel, const char *path)
@@ -128,7 +129,6 @@ static enum km_err decrypt(const struct km_storage_key *key, struct km_secret *r
 
 static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
-    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
     struct km_storage_key key = {.protection = call->number, .len = call->data.len};
     const struct km_secret *value = NULL;
     struct km_error error = {0};
@@ -137,26 +137,17 @@ static bool send_storage_key(struct km_ipc_channel *channel, const Kmh__MonitorC
         return send_status(channel, KM_ERR_ARG);
 
     memcpy(key.encrypted, call->data.data, key.len);
-    reply.status = km_storage_key_get(&key, &value, &error);
-    reply.reason = error.reason;
-    if (value)
-        reply.data = km_bytes(value->data, value->len);
-    return km_ipc_send(channel, &reply.base) == KM_OK;
+    enum km_err err = km_storage_key_get(&key, &value, &error);
+    return send_result(channel, err, &error, value);
 }
 
 static bool send_tls_key(struct km_ipc_channel *channel)
 {
-    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
     struct km_error error = {0};
+    enum km_err err = km_tls_key_file_read(conf->tls_key, &key, &error);
 
-    reply.status = km_tls_key_file_read(conf->tls_key, &key, &error);
-    reply.reason = error.reason;
-    reply.data = km_bytes(key.data, key.len);
-
-    bool is_sent = km_ipc_send(channel, &reply.base) == KM_OK;
-    km_secret_free(&key);
-    return is_sent;
+    return send_result(channel, err, &error, &key);
 }
 
 /* The caller may be the event loop, so it gets its reply before the hardware is asked. */
@@ -168,20 +159,19 @@ static void protect_tls_key(struct km_ipc_channel *channel)
 
 static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
-    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
+    KM_CLEANUP(km_secret_free) struct km_secret result = KM_SECRET_EMPTY;
     struct km_error error = {0};
-    struct km_secret result = KM_SECRET_EMPTY;
+    enum km_err err = KM_OK;
     bool is_test = call->number == KM_KEY_STEP_TEST && call->data.len == 1 &&
                    call->data.data[0] < KM_KEY_FILES;
 
     /* A generated key exists nowhere else, and the kept storage key may be from lost hardware. */
     if (call->number == KM_KEY_STEP_ACCEPT)
-        reply.status = km_monitor_check_restart(conf, &error);
+        err = km_monitor_check_restart(conf, &error);
     if (is_test)
-        reply.status =
-            km_monitor_test_key_file(conf, conf->master_keys[call->data.data[0]], &error);
+        err = km_monitor_test_key_file(conf, conf->master_keys[call->data.data[0]], &error);
 
-    if (reply.status != KM_OK) {
+    if (err) {
         /* A reply to the operator is too short for the whole cause and its remedy. */
         km_log(KM_LOG_WARN, "refusing a new master key: %s", error.reason);
         error.reason[km_cause_len(error.reason)] = '\0';
@@ -189,34 +179,25 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
                      "a restart would fail: %.160s; restart no server, and see this server's log",
                      error.reason);
     } else if (!is_test) {
-        reply.status =
-            km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
+        err = km_master_key_step(conf->master_keys, call->number, call->data, &result, &error);
     }
 
-    reply.reason = error.reason;
-    reply.data = km_bytes(result.data, result.len);
+    return send_result(channel, err, &error, &result);
+}
 
-    bool is_sent = km_ipc_send(channel, &reply.base) == KM_OK;
-    km_secret_free(&result);
-    return is_sent;
+static bool check_restart(struct km_ipc_channel *channel)
+{
+    struct km_error error = {0};
+
+    send_status(channel, KM_OK);
+    return send_result(channel, km_monitor_check_restart(conf, &error), &error, NULL);
 }
 
 /* --- child processes --- */
 
-static bool check_restart(struct km_ipc_channel *channel)
-{
-    Kmh__MonitorReply reply = KMH__MONITOR_REPLY__INIT;
-    struct km_error error = {0};
-
-    send_status(channel, KM_OK);
-    reply.status = km_monitor_check_restart(conf, &error);
-    reply.reason = error.reason;
-    return km_ipc_send(channel, &reply.base) == KM_OK;
-}
-
 static void serve_key_process(void *arg, struct km_ipc_channel *channel)
 {
-    Kmh__MonitorCall *call = next_call(channel);
+    Kmh__MonitorCall *call = km_ipc_next(channel, &kmh__monitor_call__descriptor);
 
     (void)arg;
     if (call && call->op == KMH__MONITOR_CALL__OP__DECRYPT)
@@ -266,11 +247,8 @@ static int spawn(const Kmh__MonitorCall *call, struct km_ipc_channel *channels,
         call->number > KM_CHILD_CHANNELS_MAX)
         return EINVAL;
 
-    Kmh__Conf *settings = km_child_conf(conf->hsm);
-    int rc = settings ? km_child_spawn(NULL, settings, call->number, channels, ret) : ENOMEM;
-
-    kmh__conf__free_unpacked(settings, NULL);
-    return rc;
+    KM_CLEANUP(km_message_freep) Kmh__Conf *settings = km_child_conf(conf->hsm);
+    return settings ? km_child_spawn(NULL, settings, call->number, channels, ret) : ENOMEM;
 }
 
 /* Starts a child, hands over its channels, and serves the calls about it. The kernel kills a child
@@ -291,7 +269,7 @@ static void run_child(struct km_ipc_channel *channel, const Kmh__MonitorCall *st
         km_ipc_fini(&channels[i]);
     }
 
-    for (Kmh__MonitorCall *call; (call = next_call(channel));) {
+    for (Kmh__MonitorCall *call; (call = km_ipc_next(channel, &kmh__monitor_call__descriptor));) {
         send_status(channel, km_child_control(&child, (enum km_child_action)call->number));
         kmh__monitor_call__free_unpacked(call, NULL);
     }
@@ -304,7 +282,7 @@ static void run_child(struct km_ipc_channel *channel, const Kmh__MonitorCall *st
 
 static void serve_network(void *arg, struct km_ipc_channel *channel)
 {
-    Kmh__MonitorCall *call = next_call(channel);
+    Kmh__MonitorCall *call = km_ipc_next(channel, &kmh__monitor_call__descriptor);
 
     (void)arg;
     if (!call)

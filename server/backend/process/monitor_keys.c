@@ -8,6 +8,7 @@
 
 #include "server/backend/process/monitor.h"
 
+#include "common/util/try.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/backend/master_key_file.h"
@@ -149,9 +150,10 @@ enum km_err km_monitor_test_key_file(const struct km_monitor_conf *conf, const c
     if (km_source_protection(source) == KM_PROTECTION_NONE)
         return KM_OK;
 
-    /* The first check knows of a rejected PIN and of the TPM's timer, but either file passes it. */
-    enum km_err err = km_monitor_check_restart(conf, error);
-    return err ? err : km_master_key_test_hardware(source, error);
+    /* This check knows of a rejected PIN and of the TPM's timer. It passes if either key file can
+     * be read, so `source` is also tested itself. */
+    KM_TRY(km_monitor_check_restart(conf, error));
+    return km_master_key_test_hardware(source, error);
 }
 
 void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)

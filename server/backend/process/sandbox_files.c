@@ -9,6 +9,7 @@
 #include "server/backend/process/sandbox.h"
 
 #include "server/backend/process/child_spawn.h"
+#include "common/util/try.h"
 #include "server/backend/secret_source.h"
 
 #include <dirent.h>
@@ -302,18 +303,14 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
     const char *const programs[] = {km_key_program_path(key_program),
                                     realpath("/proc/self/exe", program), NULL};
 
-    struct rules *rules = calloc(1, sizeof(*rules));
-
+    KM_CLEANUP(km_freep) struct rules *rules = calloc(1, sizeof(*rules));
     if (!rules)
         return false;
 
     rules->conf = conf;
-
-    bool is_ok = protect(rules, conf->hidden, HIDDEN) && protect(rules, terminals, HIDDEN) &&
-                 protect(rules, conf->read_only, READ_ONLY) &&
-                 protect(rules, programs, READ_ONLY) && enforce(rules);
-    free(rules);
-    return is_ok;
+    return protect(rules, conf->hidden, HIDDEN) && protect(rules, terminals, HIDDEN) &&
+           protect(rules, conf->read_only, READ_ONLY) && protect(rules, programs, READ_ONLY) &&
+           enforce(rules);
 }
 
 bool km_sandbox_is_within(const char *path, const char *directory)

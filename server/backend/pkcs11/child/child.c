@@ -35,20 +35,11 @@ struct unused_channels {
 
 /* --- serving requests --- */
 
-static Kmh__Request *next_request(struct km_ipc_channel *channel)
-{
-    ProtobufCMessage *message = NULL;
-
-    if (km_ipc_receive(channel, &kmh__request__descriptor, &message) != KM_OK)
-        return NULL;
-    return (Kmh__Request *)message;
-}
-
 /* Returns false once the channel is closed. */
 static bool serve_request(struct km_p11 *p11, struct km_ipc_channel *channel)
 {
     struct km_p11_reply reply;
-    Kmh__Request *request = next_request(channel);
+    Kmh__Request *request = km_ipc_next(channel, &kmh__request__descriptor);
 
     if (!request)
         return false;
@@ -219,7 +210,7 @@ static enum km_err load_library(const struct km_hsm_conf *conf, void **ret_handl
 static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
 {
     struct km_error error = {0};
-    Kmh__Request *request = next_request(control);
+    Kmh__Request *request = km_ipc_next(control, &kmh__request__descriptor);
 
     if (!request)
         return false;
@@ -294,7 +285,7 @@ static int run(unsigned n_channels)
 
     km_ipc_init(&control, KM_CHILD_FD);
 
-    Kmh__Request *first = next_request(&control);
+    Kmh__Request *first = km_ipc_next(&control, &kmh__request__descriptor);
     const char **lists = first && first->conf ? read_conf(first->conf, &conf) : NULL;
     bool is_ok = lists && serve_library(&control, &conf, first->conf->is_proxy, n_channels - 1);
 

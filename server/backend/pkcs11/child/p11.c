@@ -14,7 +14,6 @@
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/backend/process/guard.h"
 #include "server/object/metadata.h"
-#include "server/object/pubkey.h"
 
 #include <openssl/rand.h>
 
@@ -309,15 +308,10 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Request *request,
 static enum km_backend_result forget(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
-    Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
-
     (void)ret;
     (void)error;
     if (request->object)
-        km_key_cache_evict(p11->cache, request->object);
-    if (metadata && metadata->id.len == KM_OBJECT_ID_LEN && !metadata->is_session)
-        km_key_cache_evict_descendants(p11->cache, metadata->id.data);
-    kml__metadata__free_unpacked(metadata, NULL);
+        km_key_cache_evict_with_descendants(p11->cache, request->object);
 
     km_p11_destroy_evicted(p11);
     return KM_BE_OK;
@@ -357,28 +351,6 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Request *request,
     return rescan(p11, request, ret, error);
 }
 
-static enum km_backend_result make_random(struct km_p11 *p11, Kmh__Request *request,
-                                          struct km_p11_reply *ret, struct km_error *error)
-{
-    ProtobufCBinaryData *data = &ret->message.data;
-    CK_SESSION_HANDLE session;
-    CK_RV rv;
-
-    if (request->number == 0)
-        return KM_BE_OK;
-
-    /* Zeroed, because the reply contains the buffer even if the HSM fails. */
-    data->data = calloc(request->number, 1);
-    rv = data->data ? km_library_session_take(&p11->library, &session) : CKR_HOST_MEMORY;
-    if (rv == CKR_OK) {
-        data->len = request->number;
-        rv = p11->library.f->C_GenerateRandom(session, data->data, data->len);
-        km_library_session_release(&p11->library, session, rv);
-    }
-
-    return km_p11_map_error(p11, rv, "generating random bytes", KM_BE_UNAVAILABLE, error);
-}
-
 /* --- checking a record --- */
 
 /* Returns the mechanism with which the key signs a nonce, or NULL if it can only be loaded. */
@@ -394,18 +366,14 @@ static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
 bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
                      const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature)
 {
-    KM_CLEANUP(km_loaded_key_releasep)
-    struct km_loaded_key *public = km_loaded_key_new(CKO_PUBLIC_KEY, metadata->key_type);
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *public = NULL;
     Kmw__CryptoRequest use = *signed_use;
     uint8_t *nothing = NULL;
     size_t len = 0;
 
-    if (!public || km_pubkey_load(metadata, &public->pkey, NULL) != CKR_OK)
+    if (km_public_key_load(metadata, &public) != KM_OK)
         return false;
 
-    public->param_set = km_metadata_param_set(metadata);
-    public->len =
-        public->param_set ? public->param_set->secret_len : (size_t)EVP_PKEY_get_size(public->pkey);
     use.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
     use.signature = *signature;
 
@@ -460,16 +428,25 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
 /* --- dispatching --- */
 
 static km_p11_op *const ops[] = {
-    [KMH__REQUEST__OP__LIST] = km_p11_list,     [KMH__REQUEST__OP__DESCRIBE] = km_p11_describe,
-    [KMH__REQUEST__OP__ADOPT] = km_p11_adopt,   [KMH__REQUEST__OP__REMOVE] = km_p11_remove,
-    [KMH__REQUEST__OP__STATUS] = status,        [KMH__REQUEST__OP__MECHANISMS] = km_p11_mechanisms,
-    [KMH__REQUEST__OP__USE] = km_p11_use,       [KMH__REQUEST__OP__GENERATE] = km_p11_generate,
-    [KMH__REQUEST__OP__IMPORT] = km_p11_import, [KMH__REQUEST__OP__RESEAL] = km_p11_reseal,
-    [KMH__REQUEST__OP__REWRAP] = km_p11_rewrap, [KMH__REQUEST__OP__CHECK_KEY] = km_p11_check_key,
-    [KMH__REQUEST__OP__DERIVE] = km_p11_derive, [KMH__REQUEST__OP__UNWRAP] = km_p11_unwrap,
-    [KMH__REQUEST__OP__WRAP] = km_p11_wrap,     [KMH__REQUEST__OP__FORGET] = forget,
-    [KMH__REQUEST__OP__RANDOM] = make_random,   [KMH__REQUEST__OP__DESTROY] = km_p11_destroy,
-    [KMH__REQUEST__OP__RETIRE] = retire,        [KMH__REQUEST__OP__RESCAN] = rescan,
+    [KMH__REQUEST__OP__LIST] = km_p11_list,
+    [KMH__REQUEST__OP__DESCRIBE] = km_p11_describe,
+    [KMH__REQUEST__OP__ADOPT] = km_p11_adopt,
+    [KMH__REQUEST__OP__REMOVE] = km_p11_remove,
+    [KMH__REQUEST__OP__STATUS] = status,
+    [KMH__REQUEST__OP__MECHANISMS] = km_p11_mechanisms,
+    [KMH__REQUEST__OP__USE] = km_p11_use,
+    [KMH__REQUEST__OP__GENERATE] = km_p11_generate,
+    [KMH__REQUEST__OP__IMPORT] = km_p11_import,
+    [KMH__REQUEST__OP__RESEAL] = km_p11_reseal,
+    [KMH__REQUEST__OP__REWRAP] = km_p11_rewrap,
+    [KMH__REQUEST__OP__CHECK_KEY] = km_p11_check_key,
+    [KMH__REQUEST__OP__DERIVE] = km_p11_derive,
+    [KMH__REQUEST__OP__UNWRAP] = km_p11_unwrap,
+    [KMH__REQUEST__OP__WRAP] = km_p11_wrap,
+    [KMH__REQUEST__OP__FORGET] = forget,
+    [KMH__REQUEST__OP__DESTROY] = km_p11_destroy,
+    [KMH__REQUEST__OP__RETIRE] = retire,
+    [KMH__REQUEST__OP__RESCAN] = rescan,
 };
 
 static enum km_backend_result execute(struct km_p11 *p11, Kmh__Request *request,

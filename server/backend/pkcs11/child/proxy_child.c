@@ -77,8 +77,6 @@ static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIB
         return f->C_GetSlotList((CK_BBOOL)call->first, output, n_items);
     case KMH__PROXY_CALL__FUNCTION__GET_TOKEN_INFO:
         return f->C_GetTokenInfo(handle, output);
-    case KMH__PROXY_CALL__FUNCTION__GET_MECHANISM_INFO:
-        return f->C_GetMechanismInfo(handle, call->first, output);
     case KMH__PROXY_CALL__FUNCTION__OPEN_SESSION:
         return f->C_OpenSession(handle, call->first, NULL, NULL, output);
     case KMH__PROXY_CALL__FUNCTION__CLOSE_SESSION:
@@ -89,14 +87,10 @@ static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIB
         return f->C_Logout(handle);
     case KMH__PROXY_CALL__FUNCTION__CREATE_OBJECT:
         return f->C_CreateObject(handle, attrs, call->n_attrs, output);
-    case KMH__PROXY_CALL__FUNCTION__COPY_OBJECT:
-        return f->C_CopyObject(handle, call->first, attrs, call->n_attrs, output);
     case KMH__PROXY_CALL__FUNCTION__DESTROY_OBJECT:
         return f->C_DestroyObject(handle, call->first);
     case KMH__PROXY_CALL__FUNCTION__GET_ATTRIBUTE_VALUE:
         return f->C_GetAttributeValue(handle, call->first, attrs, call->n_attrs);
-    case KMH__PROXY_CALL__FUNCTION__SET_ATTRIBUTE_VALUE:
-        return f->C_SetAttributeValue(handle, call->first, attrs, call->n_attrs);
     case KMH__PROXY_CALL__FUNCTION__FIND_OBJECTS_INIT:
         return f->C_FindObjectsInit(handle, attrs, call->n_attrs);
     case KMH__PROXY_CALL__FUNCTION__FIND_OBJECTS:
@@ -125,8 +119,6 @@ static CK_RV dispatch(CK_FUNCTION_LIST *f, const Kmh__ProxyCall *call, CK_ATTRIB
     case KMH__PROXY_CALL__FUNCTION__UNWRAP_KEY:
         return f->C_UnwrapKey(handle, &mechanism, call->first, call->input.data, call->input.len,
                               attrs, call->n_attrs, output);
-    case KMH__PROXY_CALL__FUNCTION__GENERATE_RANDOM:
-        return f->C_GenerateRandom(handle, output, call->item_size);
     default:
         return CKR_FUNCTION_NOT_SUPPORTED;
     }
@@ -159,11 +151,10 @@ static CK_RV execute(CK_FUNCTION_LIST *library, struct km_arena *arena, const Km
 
 void km_proxy_serve(struct km_ipc_channel *channel, CK_FUNCTION_LIST *library)
 {
-    ProtobufCMessage *message = NULL;
+    Kmh__ProxyCall *call;
     enum km_err err = KM_OK;
 
-    while (!err && km_ipc_receive(channel, &kmh__proxy_call__descriptor, &message) == KM_OK) {
-        Kmh__ProxyCall *call = (Kmh__ProxyCall *)message;
+    while (!err && (call = km_ipc_next(channel, &kmh__proxy_call__descriptor))) {
         Kmh__ProxyResult result = KMH__PROXY_RESULT__INIT;
         struct km_arena arena;
 

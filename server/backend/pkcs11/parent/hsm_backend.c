@@ -6,6 +6,7 @@
  */
 #include "server/backend/hsm.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/parent/supervisor.h"
 #include "server/backend/process/messages.h"
@@ -38,8 +39,7 @@ static struct hsm *of(struct km_backend *backend)
 
 static enum km_backend_result unsupported(struct km_error *error, const char *reason)
 {
-    error->rv = CKR_FUNCTION_FAILED;
-    km_error_set(error, "%s", reason);
+    km_fail_rv(error, CKR_FUNCTION_FAILED, "%s", reason);
     return KM_BE_UNSUPPORTED;
 }
 
@@ -95,6 +95,12 @@ static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
     return false;
 }
 
+/* Returns the result of `reply`, which is NULL if there was none. */
+static enum km_backend_result result_of(const Kmh__Reply *reply)
+{
+    return reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
+}
+
 /* Sends a request that creates the object `metadata` and, unless it is NULL, `public_metadata`.
  * If `ret_value` is not NULL, the child may return bytes there instead of an object. */
 static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request,
@@ -102,9 +108,6 @@ static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request
                                             Kml__Object *ret_public, Kml__Object *ret,
                                             ProtobufCBinaryData *ret_value, struct km_error *error)
 {
-    Kmh__Reply *reply;
-    enum km_backend_result result;
-
     request->public_metadata = public_metadata;
     request->metadata = metadata;
 
@@ -113,40 +116,43 @@ static enum km_backend_result create_object(struct hsm *h, Kmh__Request *request
     if (!admit(h, needs_current_set ? &request->number : NULL, error))
         return KM_BE_UNAVAILABLE;
 
-    reply = km_supervisor_request(h->supervisor, request, error);
+    KM_CLEANUP(km_child_reply_freep)
+    Kmh__Reply *reply = km_supervisor_request(h->supervisor, request, error);
     if (reply && reply->result == KM_BE_NO_SPACE) {
         /* The child has now emptied its key cache, so a second attempt may succeed. */
         km_child_reply_free(reply);
         reply = km_supervisor_request(h->supervisor, request, error);
     }
 
-    if (!reply) {
-        error->rv = CKR_DEVICE_ERROR;
-        return KM_BE_UNAVAILABLE;
-    }
-
-    result = (enum km_backend_result)reply->result;
-    error->rv = reply->rv;
-    if (result != KM_BE_OK)
-        goto out;
+    error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
+    KM_TRY(result_of(reply));
     if (ret_value && reply->data.len > 0) {
         *ret_value = reply->data;
         reply->data = (ProtobufCBinaryData){0, NULL};
-    } else if (ret && km_child_reply_take_metadata(reply->object, metadata) &&
-               (!public_metadata ||
-                km_child_reply_take_metadata(reply->public_object, public_metadata))) {
-        km_child_reply_take_object(reply->object, ret);
-        if (public_metadata)
-            km_child_reply_take_object(reply->public_object, ret_public);
-    } else {
-        km_error_set(error, "the reply of the HSM process does not match the request");
-        error->rv = CKR_DEVICE_ERROR;
-        result = KM_BE_UNAVAILABLE;
+        return KM_BE_OK;
     }
 
-out:
-    km_child_reply_free(reply);
-    return result;
+    if (!ret || !km_child_reply_take_metadata(reply->object, metadata) ||
+        (public_metadata && !km_child_reply_take_metadata(reply->public_object, public_metadata))) {
+        km_fail_rv(error, CKR_DEVICE_ERROR,
+                   "the reply of the HSM process does not match the request");
+        return KM_BE_UNAVAILABLE;
+    }
+
+    km_child_reply_take_object(reply->object, ret);
+    if (public_metadata)
+        km_child_reply_take_object(reply->public_object, ret_public);
+    return KM_BE_OK;
+}
+
+/* Sends a request whose reply consists only of a result. */
+static enum km_backend_result request_result(struct km_backend *backend,
+                                             const Kmh__Request *request, struct km_error *error)
+{
+    KM_CLEANUP(km_child_reply_freep)
+    Kmh__Reply *reply = km_supervisor_request(of(backend)->supervisor, request, error);
+
+    return result_of(reply);
 }
 
 /* --- struct km_backend_ops --- */
@@ -156,10 +162,8 @@ static enum km_backend_result hsm_generate(struct km_backend *backend, const str
                                            Kml__Object *ret_public, Kml__Object *ret_secret,
                                            struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
 
-    request.op = KMH__REQUEST__OP__GENERATE;
-    request.mechanism = mech->type;
     return create_object(of(backend), &request, public_metadata, metadata, ret_public, ret_secret,
                          NULL, error);
 }
@@ -168,9 +172,8 @@ static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metada
                                          Kml__Attr *const *secrets, size_t n, Kml__Object *ret,
                                          struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__IMPORT, NULL, NULL, NULL);
 
-    request.op = KMH__REQUEST__OP__IMPORT;
     request.secrets = (Kml__Attr **)secrets;
     request.n_secrets = n;
     return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
@@ -180,18 +183,12 @@ static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Re
                                              const Kml__Object *old, const Kml__Metadata *metadata,
                                              Kml__Object *ret, struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
-    enum km_backend_result result = KM_BE_NO_MEMORY;
-    Kml__Metadata *copy = NULL;
+    Kmh__Request request = km_child_request_of(op, old, NULL, NULL);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *copy = NULL;
 
-    request.op = op;
-    request.object = (Kml__Object *)old;
     if (km_metadata_dup(metadata, &copy) != KM_OK)
-        return result;
-
-    result = create_object(of(backend), &request, NULL, copy, NULL, ret, NULL, error);
-    kml__metadata__free_unpacked(copy, NULL);
-    return result;
+        return KM_BE_NO_MEMORY;
+    return create_object(of(backend), &request, NULL, copy, NULL, ret, NULL, error);
 }
 
 static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old,
@@ -246,7 +243,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
                                       uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct hsm *h = of(backend);
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__USE, object, mech, NULL);
 
     if (object->seal.len == 0) /* a public key */
         return h->builtin->ops->use(h->builtin, object, mech, use, ret, ret_len, error);
@@ -257,27 +254,19 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
         return KM_BE_ARG;
     }
 
-    request.op = KMH__REQUEST__OP__USE;
-    request.mechanism = mech->type;
-    request.object = (Kml__Object *)object;
     request.use = (Kmw__CryptoRequest *)use;
-
+    KM_CLEANUP(km_child_reply_freep)
     Kmh__Reply *reply =
         admit(h, NULL, error) ? km_supervisor_request(h->supervisor, &request, error) : NULL;
-    enum km_backend_result result =
-        reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
 
     error->rv = reply ? reply->rv : CKR_DEVICE_ERROR;
-    if (result == KM_BE_OK && use->mechanism->generate_iv)
-        result = take_iv(&reply->data, use, error);
-    if (result == KM_BE_OK) {
-        *ret = reply->data.data;
-        *ret_len = reply->data.len;
-        reply->data = (ProtobufCBinaryData){0, NULL};
-    }
+    KM_TRY(result_of(reply));
+    if (use->mechanism->generate_iv)
+        KM_TRY(take_iv(&reply->data, use, error));
 
-    km_child_reply_free(reply);
-    return result;
+    *ret = KM_TAKE(reply->data.data);
+    *ret_len = reply->data.len;
+    return KM_BE_OK;
 }
 
 static void hsm_interrupt(struct km_backend *backend)
@@ -285,48 +274,37 @@ static void hsm_interrupt(struct km_backend *backend)
     km_supervisor_interrupt(of(backend)->supervisor);
 }
 
-/* Stores a value that the application may read in the built-in back end. Frees `value`. */
-static enum km_backend_result store_readable(struct hsm *h, ProtobufCBinaryData *value,
-                                             Kml__Metadata *metadata, Kml__Object *ret,
-                                             struct km_error *error)
-{
-    Kml__Attr attr = KML__ATTR__INIT;
-    Kml__Attr *secrets[] = {&attr};
-    enum km_backend_result result;
-
-    attr.type = CKA_VALUE;
-    attr.value = *value;
-    result = h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, error);
-    km_wipe(value->data, value->len);
-    free(value->data);
-    return result;
-}
-
+/* Derives or unwraps a key. If the application may read it, the child returns its value, which is
+ * stored in the built-in back end. */
 static enum km_backend_result create_from_key(struct hsm *h, Kmh__Request *request,
                                               Kml__Metadata *metadata, Kml__Object *ret,
                                               struct km_error *error)
 {
-    ProtobufCBinaryData value = {0, NULL};
-    enum km_backend_result result =
-        create_object(h, request, NULL, metadata, NULL, ret, &value, error);
+    Kml__Attr attr = KML__ATTR__INIT;
+    Kml__Attr *secrets[] = {&attr};
 
-    return result == KM_BE_OK && value.len > 0 ? store_readable(h, &value, metadata, ret, error)
-                                               : result;
+    attr.type = CKA_VALUE;
+    KM_TRY(create_object(h, request, NULL, metadata, NULL, ret, &attr.value, error));
+    if (attr.value.len == 0)
+        return KM_BE_OK;
+
+    enum km_backend_result result =
+        h->builtin->ops->import(h->builtin, metadata, secrets, 1, ret, error);
+    km_wipe(attr.value.data, attr.value.len);
+    free(attr.value.data);
+    return result;
 }
 
 static enum km_backend_result hsm_derive(struct km_backend *backend, const struct km_derivation *d,
                                          Kml__Metadata *const *metadata, size_t n, Kml__Object *ret,
                                          struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request =
+        km_child_request_of(KMH__REQUEST__OP__DERIVE, d->base, d->mech, d->param);
 
     if (!d->base || d->other || n != 1 || metadata[0]->class_ == CKO_DATA)
         return unsupported(error, "an HSM can derive only a single key from a single HSM key");
 
-    request.op = KMH__REQUEST__OP__DERIVE;
-    request.mechanism = d->mech->type;
-    request.object = (Kml__Object *)d->base;
-    request.param = (Kmw__Mechanism *)d->param;
     return create_from_key(of(backend), &request, metadata[0], ret, error);
 }
 
@@ -337,35 +315,26 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
                                        struct km_error *error)
 {
     struct hsm *h = of(backend);
-    struct km_secret secrets = KM_SECRET_EMPTY;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__WRAP, with, mech, param);
+    KM_CLEANUP(km_secret_free) struct km_secret secrets = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
     ProtobufCBinaryData wrapped = {0, NULL};
-    Kmh__Request request = KMH__REQUEST__INIT;
-    enum km_backend_result result = KM_BE_OK;
-    Kml__Metadata *metadata = NULL;
 
-    request.op = KMH__REQUEST__OP__WRAP;
-    request.mechanism = mech->type;
-    request.object = (Kml__Object *)with;
-    request.param = (Kmw__Mechanism *)param;
     if (km_hsm_set_of(key) != 0) {
         request.other = (Kml__Object *)key;
     } else {
         metadata = km_metadata_unpack(key);
-        result =
-            metadata ? h->builtin->ops->reveal(h->builtin, key, &secrets, error) : KM_BE_NO_MEMORY;
+        if (!metadata)
+            return KM_BE_NO_MEMORY;
+
+        KM_TRY(h->builtin->ops->reveal(h->builtin, key, &secrets, error));
         request.data = km_bytes(secrets.data, secrets.len);
     }
 
-    if (result == KM_BE_OK)
-        result = create_object(h, &request, NULL, metadata, NULL, NULL, &wrapped, error);
-    if (result == KM_BE_OK) {
-        *ret = wrapped.data;
-        *ret_len = wrapped.len;
-    }
-
-    km_secret_free(&secrets);
-    kml__metadata__free_unpacked(metadata, NULL);
-    return result;
+    KM_TRY(create_object(h, &request, NULL, metadata, NULL, NULL, &wrapped, error));
+    *ret = wrapped.data;
+    *ret_len = wrapped.len;
+    return KM_BE_OK;
 }
 
 /* Whether the HSM may have decrypted the wrapped key before it refused it. */
@@ -403,18 +372,13 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
                                          Kml__Metadata *metadata, Kml__Object *ret,
                                          struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
-    enum km_backend_result result;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__UNWRAP, with, mech, param);
 
     if (check_wrapped_len(with, mech, wrapped->len, error) != CKR_OK)
         return KM_BE_ARG;
 
-    request.op = KMH__REQUEST__OP__UNWRAP;
-    request.mechanism = mech->type;
-    request.object = (Kml__Object *)with;
-    request.param = (Kmw__Mechanism *)param;
     request.data = *wrapped;
-    result = create_from_key(of(backend), &request, metadata, ret, error);
+    enum km_backend_result result = create_from_key(of(backend), &request, metadata, ret, error);
 
     if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, error->rv))
         return result;
@@ -422,17 +386,6 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
     error->rv = km_unwrap_refusal(error);
     km_error_set(error, "%s; an HSM may also need CKA_EXTRACTABLE set to false", error->reason);
     return KM_BE_ARG;
-}
-
-static enum km_backend_result
-hsm_encapsulate(struct km_backend *backend, const Kml__Object *public_key,
-                const struct km_mech *mech, const Kmw__Mechanism *param, Kml__Metadata *metadata,
-                Kml__Object *ret, uint8_t **ret_ciphertext, size_t *ret_len, struct km_error *error)
-{
-    struct km_backend *builtin = of(backend)->builtin; /* a public key */
-
-    return builtin->ops->encapsulate(builtin, public_key, mech, param, metadata, ret,
-                                     ret_ciphertext, ret_len, error);
 }
 
 static enum km_backend_result
@@ -454,42 +407,9 @@ hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
 /* A failure is harmless: a restarted child has an empty cache. */
 static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    struct km_error error = {0};
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__FORGET, object, NULL, NULL);
 
-    request.op = KMH__REQUEST__OP__FORGET;
-    request.object = (Kml__Object *)object;
-    km_child_reply_free(km_supervisor_request(of(backend)->supervisor, &request, &error));
-}
-
-/* PINs and tickets must be verifiable on servers without an HSM. */
-static enum km_backend_result hsm_mac(struct km_backend *backend, const char *purpose,
-                                      uint32_t generation, const uint8_t *data, size_t len,
-                                      uint8_t ret[32])
-{
-    struct km_backend *builtin = of(backend)->builtin;
-
-    return builtin->ops->mac(builtin, purpose, generation, data, len, ret);
-}
-
-static enum km_backend_result hsm_random(struct km_backend *backend, uint8_t *ret, size_t len)
-{
-    struct km_error error = {0};
-    Kmh__Request request = KMH__REQUEST__INIT;
-    enum km_backend_result result;
-    Kmh__Reply *reply;
-
-    request.op = KMH__REQUEST__OP__RANDOM;
-    request.number = (uint32_t)len;
-    reply = km_supervisor_request(of(backend)->supervisor, &request, &error);
-    result = reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
-    if (result == KM_BE_OK && reply->data.len != len)
-        result = KM_BE_UNAVAILABLE;
-    if (result == KM_BE_OK && len > 0)
-        memcpy(ret, reply->data.data, len);
-
-    km_child_reply_free(reply);
-    return result;
+    request_result(backend, &request, &(struct km_error){0});
 }
 
 static enum km_backend_result hsm_probe(struct km_backend *backend)
@@ -513,7 +433,6 @@ static void hsm_close(struct km_backend *backend)
 }
 
 static const struct km_backend_ops ops = {
-    .class = "hsm",
     .close = hsm_close,
     .mechanism_info = hsm_mechanism_info,
     .generate = hsm_generate,
@@ -524,46 +443,36 @@ static const struct km_backend_ops ops = {
     .derive = hsm_derive,
     .wrap = hsm_wrap,
     .unwrap = hsm_unwrap,
-    .encapsulate = hsm_encapsulate,
     .decapsulate = hsm_decapsulate,
     .evict = hsm_evict,
-    .mac = hsm_mac,
-    .random = hsm_random,
     .probe = hsm_probe,
 };
 
 /* --- token objects --- */
 
-/* Sends a request whose reply contains a packed message of `type` (NULL: none). */
+/* Sends a request whose reply contains a packed message of `type`. */
 static enum km_backend_result query(struct km_backend *backend, const Kmh__Request *request,
                                     const ProtobufCMessageDescriptor *type,
                                     ProtobufCAllocator *allocator, void **ret,
                                     struct km_error *error)
 {
+    KM_CLEANUP(km_child_reply_freep)
     Kmh__Reply *reply = km_supervisor_request(of(backend)->supervisor, request, error);
-    enum km_backend_result result =
-        reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
 
-    if (result == KM_BE_OK && type) {
-        *ret = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
-        if (!*ret)
-            result = KM_BE_NO_MEMORY;
-    }
-
-    km_child_reply_free(reply);
-    return result;
+    KM_TRY(result_of(reply));
+    *ret = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
+    return *ret ? KM_BE_OK : KM_BE_NO_MEMORY;
 }
 
 static enum km_backend_result hsm_list(struct km_backend *backend, uint64_t after,
                                        ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
                                        struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__LIST, NULL, NULL, NULL);
     Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
     void *page = NULL;
 
     cursor.handle = after;
-    request.op = KMH__REQUEST__OP__LIST;
     request.token_object = &cursor;
 
     enum km_backend_result result =
@@ -577,10 +486,9 @@ static enum km_backend_result hsm_describe(struct km_backend *backend,
                                            ProtobufCAllocator *allocator, Kmh__Description **ret,
                                            struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESCRIBE, NULL, NULL, NULL);
     void *description = NULL;
 
-    request.op = KMH__REQUEST__OP__DESCRIBE;
     request.token_object = adoption->object;
     request.data = adoption->public_key;
 
@@ -594,9 +502,8 @@ static enum km_backend_result hsm_adopt(struct km_backend *backend, Kml__Metadat
                                         const ProtobufCBinaryData *locator, Kml__Object *ret,
                                         struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__ADOPT, NULL, NULL, NULL);
 
-    request.op = KMH__REQUEST__OP__ADOPT;
     request.data = *locator;
     return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
 }
@@ -604,11 +511,10 @@ static enum km_backend_result hsm_adopt(struct km_backend *backend, Kml__Metadat
 static enum km_backend_result hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
                                          struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__REMOVE, NULL, NULL, NULL);
 
-    request.op = KMH__REQUEST__OP__REMOVE;
     request.token_object = object;
-    return query(backend, &request, NULL, NULL, NULL, error);
+    return request_result(backend, &request, error);
 }
 
 /* --- status and key sets --- */
@@ -630,52 +536,37 @@ static void hsm_follow_log(struct km_backend *backend, struct km_store *store)
     of(backend)->store = store;
 }
 
-/* Sends a request whose reply consists only of a result. */
-static enum km_backend_result request_result(struct km_backend *backend, Kmh__Request__Op op,
-                                             const Kml__Object *object, Kmw__HsmKeySets *listed,
-                                             struct km_error *error)
-{
-    Kmh__Request request = KMH__REQUEST__INIT;
-    enum km_backend_result result;
-    Kmh__Reply *reply;
-
-    request.op = op;
-    request.object = (Kml__Object *)object;
-    request.listed = listed;
-    reply = km_supervisor_request(of(backend)->supervisor, &request, error);
-    result = reply ? (enum km_backend_result)reply->result : KM_BE_UNAVAILABLE;
-    km_child_reply_free(reply);
-    return result;
-}
-
 static void hsm_rescan(struct km_backend *backend)
 {
-    struct km_error error = {0};
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RESCAN, NULL, NULL, NULL);
 
-    request_result(backend, KMH__REQUEST__OP__RESCAN, NULL, NULL, &error);
+    request_result(backend, &request, &(struct km_error){0});
 }
 
 static enum km_backend_result
 hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed, struct km_error *error)
 {
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RETIRE, NULL, NULL, NULL);
     struct km_keyset_message storage;
 
-    return request_result(backend, KMH__REQUEST__OP__RETIRE, NULL,
-                          km_keyset_list_encode(listed, &storage), error);
+    request.listed = km_keyset_list_encode(listed, &storage);
+    return request_result(backend, &request, error);
 }
 
 static enum km_backend_result hsm_check_key(struct km_backend *backend, const Kml__Object *object,
                                             struct km_error *error)
 {
-    return request_result(backend, KMH__REQUEST__OP__CHECK_KEY, object, NULL, error);
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__CHECK_KEY, object, NULL, NULL);
+
+    return request_result(backend, &request, error);
 }
 
 static enum km_backend_result hsm_destroy(struct km_backend *backend, const Kml__Object *object,
                                           struct km_error *error)
 {
-    return km_hsm_is_native(object)
-               ? request_result(backend, KMH__REQUEST__OP__DESTROY, object, NULL, error)
-               : KM_BE_OK;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESTROY, object, NULL, NULL);
+
+    return km_hsm_is_native(object) ? request_result(backend, &request, error) : KM_BE_OK;
 }
 
 /* --- opening --- */

@@ -131,17 +131,6 @@ static bool copy_output(const struct arguments *args, CK_ULONG capacity,
     return true;
 }
 
-/* Returns the child's reply, or NULL if the child has died or the reply is malformed. */
-static void *exchange(const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type)
-{
-    ProtobufCMessage *reply = NULL;
-
-    if (km_ipc_send(&channel, request) != KM_OK ||
-        km_ipc_receive(&channel, reply_type, &reply) != KM_OK)
-        return NULL;
-    return reply;
-}
-
 static CK_RV call(const struct arguments *args)
 {
     bool is_query = args->function == KMH__PROXY_CALL__FUNCTION__GET_ATTRIBUTE_VALUE;
@@ -171,7 +160,10 @@ static CK_RV call(const struct arguments *args)
     if (args->function == KMH__PROXY_CALL__FUNCTION__LOGIN)
         is_login_unanswered = true;
 
-    Kmh__ProxyResult *result = exchange(&request.base, &kmh__proxy_result__descriptor);
+    if (km_ipc_send(&channel, &request.base) != KM_OK)
+        return CKR_DEVICE_REMOVED;
+
+    Kmh__ProxyResult *result = km_ipc_next(&channel, &kmh__proxy_result__descriptor);
     if (!result)
         return CKR_DEVICE_REMOVED;
     is_login_unanswered = false;
@@ -208,12 +200,6 @@ static CK_RV proxy_get_token_info(CK_SLOT_ID slot, CK_TOKEN_INFO *ret)
     return CALL(GET_TOKEN_INFO, .handle = slot, OUTPUT(ret));
 }
 
-static CK_RV proxy_get_mechanism_info(CK_SLOT_ID slot, CK_MECHANISM_TYPE type,
-                                      CK_MECHANISM_INFO *ret)
-{
-    return CALL(GET_MECHANISM_INFO, .handle = slot, .first = type, OUTPUT(ret));
-}
-
 static CK_RV proxy_open_session(CK_SLOT_ID slot, CK_FLAGS flags, void *application,
                                 CK_NOTIFY notify, CK_SESSION_HANDLE *ret)
 {
@@ -243,13 +229,6 @@ static CK_RV proxy_create_object(CK_SESSION_HANDLE session, CK_ATTRIBUTE *attrs,
     return CALL(CREATE_OBJECT, .handle = session, .attrs = attrs, .n_attrs = n, OUTPUT(ret));
 }
 
-static CK_RV proxy_copy_object(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
-                               CK_ATTRIBUTE *attrs, CK_ULONG n, CK_OBJECT_HANDLE *ret)
-{
-    return CALL(COPY_OBJECT, .handle = session, .first = object, .attrs = attrs, .n_attrs = n,
-                OUTPUT(ret));
-}
-
 static CK_RV proxy_destroy_object(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object)
 {
     return CALL(DESTROY_OBJECT, .handle = session, .first = object);
@@ -259,13 +238,6 @@ static CK_RV proxy_get_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HAND
                                        CK_ATTRIBUTE *attrs, CK_ULONG n)
 {
     return CALL(GET_ATTRIBUTE_VALUE, .handle = session, .first = object, .attrs = attrs,
-                .n_attrs = n);
-}
-
-static CK_RV proxy_set_attribute_value(CK_SESSION_HANDLE session, CK_OBJECT_HANDLE object,
-                                       CK_ATTRIBUTE *attrs, CK_ULONG n)
-{
-    return CALL(SET_ATTRIBUTE_VALUE, .handle = session, .first = object, .attrs = attrs,
                 .n_attrs = n);
 }
 
@@ -367,26 +339,18 @@ static CK_RV proxy_unwrap_key(CK_SESSION_HANDLE session, CK_MECHANISM *mechanism
                 .input_len = len, .attrs = attrs, .n_attrs = n, OUTPUT(ret));
 }
 
-static CK_RV proxy_generate_random(CK_SESSION_HANDLE session, CK_BYTE *ret, CK_ULONG len)
-{
-    return CALL(GENERATE_RANDOM, .handle = session, .output = ret, .item_size = len);
-}
-
 static CK_FUNCTION_LIST functions = {
     .C_Initialize = proxy_initialize,
     .C_Finalize = proxy_finalize,
     .C_GetSlotList = proxy_get_slot_list,
     .C_GetTokenInfo = proxy_get_token_info,
-    .C_GetMechanismInfo = proxy_get_mechanism_info,
     .C_OpenSession = proxy_open_session,
     .C_CloseSession = proxy_close_session,
     .C_Login = proxy_login,
     .C_Logout = proxy_logout,
     .C_CreateObject = proxy_create_object,
-    .C_CopyObject = proxy_copy_object,
     .C_DestroyObject = proxy_destroy_object,
     .C_GetAttributeValue = proxy_get_attribute_value,
-    .C_SetAttributeValue = proxy_set_attribute_value,
     .C_FindObjectsInit = proxy_find_objects_init,
     .C_FindObjects = proxy_find_objects,
     .C_FindObjectsFinal = proxy_find_objects_final,
@@ -400,52 +364,32 @@ static CK_FUNCTION_LIST functions = {
     .C_GenerateKeyPair = proxy_generate_key_pair,
     .C_WrapKey = proxy_wrap_key,
     .C_UnwrapKey = proxy_unwrap_key,
-    .C_GenerateRandom = proxy_generate_random,
 };
 
 /* --- the child --- */
 
-static enum km_err load_in_child(const struct km_hsm_conf *conf, struct km_error *error)
+enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret,
+                          struct km_error *error)
 {
-    Kmh__Conf *settings = km_child_conf(conf);
-    ProtobufCMessage *message;
+    KM_CLEANUP(km_message_freep) Kmh__Conf *settings = km_child_conf(conf);
     int rc = ENOMEM;
 
+    assert(child.pid == 0);
     if (settings) {
         settings->is_proxy = true;
         rc = km_child_spawn(conf->program, settings, 1, &channel, &child);
     }
+    if (rc != 0)
+        return km_fail(error, KM_ERR_IO, "cannot start a process for the HSM's library: %s",
+                       strerror(rc));
 
-    kmh__conf__free_unpacked(settings, NULL);
-    if (rc != 0) {
-        km_error_set(error, "cannot start a process for the HSM's library: %s", strerror(rc));
-        return KM_ERR_IO;
-    }
-
-    if (km_ipc_receive(&channel, &kmh__reply__descriptor, &message) != KM_OK) {
-        km_error_set(error, "%s: the library crashed or exited while it was being loaded",
-                     conf->library);
-        return KM_ERR_IO;
-    }
-
-    Kmh__Reply *reply = (Kmh__Reply *)message;
-    enum km_err err = reply->result == KM_BE_OK ? KM_OK : KM_ERR_CONF;
-    if (err)
-        km_error_set(error, "%s", reply->reason);
-    kmh__reply__free_unpacked(reply, NULL);
-    return err;
-}
-
-enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret,
-                          struct km_error *error)
-{
-    assert(child.pid == 0);
-
-    enum km_err err = load_in_child(conf, error);
-    if (err) {
-        km_proxy_close();
-        return err;
-    }
+    KM_CLEANUP(km_message_freep) Kmh__Reply *reply = km_ipc_next(&channel, &kmh__reply__descriptor);
+    if (!reply)
+        return km_fail(error, KM_ERR_IO,
+                       "%s: the library crashed or exited while it was being loaded",
+                       conf->library);
+    if (reply->result != KM_BE_OK)
+        return km_fail(error, KM_ERR_CONF, "%s", reply->reason);
 
     *ret = &functions;
     return KM_OK;

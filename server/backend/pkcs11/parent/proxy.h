@@ -12,7 +12,7 @@
 /* Starts a child that loads conf->library, and returns static functions that call it. Functions
  * that no command needs are NULL. Mechanism parameters must not contain pointers, and nested
  * templates cannot be read. Calls have no timeout; they return CKR_DEVICE_REMOVED once the child
- * has died. One proxy per process, one thread. Errors:
+ * has died. One proxy per process, one thread. Call km_proxy_close also on failure. Errors:
  * KM_ERR_CONF (library or sandbox), KM_ERR_IO. */
 enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret,
                           struct km_error *error) KM_CHECKED;

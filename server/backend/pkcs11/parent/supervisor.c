@@ -7,12 +7,11 @@
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
+#include "common/util/clock.h"
+#include "common/util/log.h"
 #include "common/util/try.h"
 #include "server/backend/process/monitor.h"
 #include "server/backend/secret_source.h"
-
-#include "common/util/clock.h"
-#include "common/util/log.h"
 #include "server/util/thread.h"
 
 #include <assert.h>
@@ -20,6 +19,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <time.h>
 
@@ -29,7 +29,6 @@
 #define BACK_OFF_MIN_MS 50
 #define BACK_OFF_MAX_MS 1000
 
-/* Requires the lock. */
 bool km_supervisor_is_generating_slowly(const struct km_supervisor *supervisor)
 {
     const struct running_generation *oldest = TAILQ_FIRST(&supervisor->generating);
@@ -44,14 +43,13 @@ bool km_supervisor_has_backlog(const struct km_supervisor *supervisor)
 
 static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state, const char *reason)
 {
-    enum km_hsm_state old;
-
     pthread_mutex_lock(&supervisor->lock);
-    old = supervisor->status.state;
+    enum km_hsm_state old = supervisor->status.state;
     supervisor->status.state = state;
     snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "%s", reason);
     pthread_cond_broadcast(&supervisor->free);
     pthread_mutex_unlock(&supervisor->lock);
+
     if (old == state)
         return;
     if (state == KM_HSM_UP)
@@ -125,19 +123,24 @@ enum km_err km_supervisor_receive(struct km_ipc_channel *channel, unsigned timeo
 enum km_err km_supervisor_exchange(struct km_ipc_channel *channel, const Kmh__Request *request,
                                    unsigned timeout_ms, Kmh__Reply **ret)
 {
-    enum km_err err = km_ipc_send(channel, &request->base);
-
-    return err ? err : km_supervisor_receive(channel, timeout_ms, ret);
+    KM_TRY(km_ipc_send(channel, &request->base));
+    return km_supervisor_receive(channel, timeout_ms, ret);
 }
 
-static void explain_failure(struct km_error *error, enum km_err err, const Kmh__Reply *reply)
+/* True if `reply` has arrived and reports success. Otherwise sets the reason. */
+static bool check_reply(enum km_err err, const Kmh__Reply *reply, struct km_error *error)
 {
-    if (err != KM_OK)
-        km_error_set(error, "%s",
-                     err == KM_ERR_TIMEOUT ? "the library did not respond in time"
-                                           : "the HSM process crashed or exited");
+    assert(err || reply);
+    if (err == KM_OK && reply->result == KM_BE_OK)
+        return true;
+
+    if (err == KM_ERR_TIMEOUT)
+        km_error_set(error, "the library did not respond in time");
+    else if (err != KM_OK)
+        km_error_set(error, "the HSM process crashed or exited");
     else
         km_error_set(error, "%s", reply->reason);
+    return false;
 }
 
 static bool is_child_stopped(struct km_supervisor *supervisor)
@@ -175,39 +178,28 @@ static enum km_err log_in(struct km_supervisor *supervisor, const Kmh__Request *
 static bool open_step(struct km_supervisor *supervisor, Kmh__Request *request, bool is_login,
                       bool *ret_refused, struct km_error *error)
 {
-    Kmh__Reply *reply = NULL;
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
     enum km_err err = is_login ? log_in(supervisor, request, &reply)
                                : km_supervisor_receive(&supervisor->control, OPEN_MS, &reply);
-    bool is_ok = err == KM_OK && reply->result == KM_BE_OK;
 
-    if (!is_ok)
-        explain_failure(error, err, reply);
     *ret_refused = err == KM_OK ? reply->is_pin_refused : is_login && !supervisor->did_log_in;
-    if (reply)
-        km_child_reply_free(reply);
-    return is_ok;
+    return check_reply(err, reply, error);
 }
 
 static void store_mechanisms(struct km_supervisor *supervisor, const Kmh__Reply *reply)
 {
     struct mechanism_entry *mechanisms = calloc(reply->n_mechanisms + 1, sizeof(*mechanisms));
-    struct mechanism_entry *old;
 
     for (size_t i = 0; mechanisms && i < reply->n_mechanisms; i++)
         mechanisms[i] = (struct mechanism_entry){
             reply->mechanisms[i]->mechanism,
             {reply->mechanisms[i]->min, reply->mechanisms[i]->max, reply->mechanisms[i]->flags}};
+
     pthread_mutex_lock(&supervisor->lock);
-    old = supervisor->mechanisms;
+    free(supervisor->mechanisms);
     supervisor->mechanisms = mechanisms;
     supervisor->n_mechanisms = mechanisms ? reply->n_mechanisms : 0;
     pthread_mutex_unlock(&supervisor->lock);
-    free(old);
-}
-
-static void copy_text(char *to, size_t size, const char *from)
-{
-    snprintf(to, size, "%s", from);
 }
 
 void km_supervisor_take_status(struct km_supervisor *supervisor, const Kmh__Status *from)
@@ -218,18 +210,17 @@ void km_supervisor_take_status(struct km_supervisor *supervisor, const Kmh__Stat
         return;
 
     pthread_mutex_lock(&supervisor->lock);
-    copy_text(to->label, sizeof(to->label), from->label);
-    copy_text(to->serial, sizeof(to->serial), from->serial);
-    copy_text(to->model, sizeof(to->model), from->model);
-    copy_text(to->manufacturer, sizeof(to->manufacturer), from->manufacturer);
-    copy_text(to->firmware, sizeof(to->firmware), from->firmware);
+    snprintf(to->label, sizeof(to->label), "%s", from->label);
+    snprintf(to->serial, sizeof(to->serial), "%s", from->serial);
+    snprintf(to->model, sizeof(to->model), "%s", from->model);
+    snprintf(to->manufacturer, sizeof(to->manufacturer), "%s", from->manufacturer);
+    snprintf(to->firmware, sizeof(to->firmware), "%s", from->firmware);
     km_keyset_list_decode(from->key_sets, &to->sets);
     to->loaded = from->loaded;
     pthread_mutex_unlock(&supervisor->lock);
 }
 
-/* The health check is late. Marks the HSM busy and returns true if a key generation explains that.
- */
+/* If a key generation explains a late health check, marks the HSM busy and returns true. */
 static bool mark_busy(struct km_supervisor *supervisor)
 {
     pthread_mutex_lock(&supervisor->lock);
@@ -281,13 +272,10 @@ static enum km_err await_late_status(struct km_supervisor *supervisor, Kmh__Repl
  * is still awaited. */
 static bool check_health(struct km_supervisor *supervisor, struct km_error *error)
 {
-    Kmh__Request request = KMH__REQUEST__INIT;
-    Kmh__Reply *reply = NULL;
-    enum km_err err;
-    bool is_ok;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__STATUS, NULL, NULL, NULL);
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
 
-    request.op = KMH__REQUEST__OP__STATUS;
-    err = km_supervisor_exchange(&supervisor->control, &request, SLOW_MS, &reply);
+    enum km_err err = km_supervisor_exchange(&supervisor->control, &request, SLOW_MS, &reply);
     if (err == KM_ERR_TIMEOUT)
         err = await_late_status(supervisor, &reply);
 
@@ -297,15 +285,11 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
         reply && !reply->status && km_supervisor_is_generating_slowly(supervisor);
     pthread_mutex_unlock(&supervisor->lock);
 
-    assert(err || reply);
-    is_ok = err == KM_OK && reply->result == KM_BE_OK;
-    if (is_ok)
-        km_supervisor_take_status(supervisor, reply->status);
-    else
-        explain_failure(error, err, reply);
-    if (reply)
-        km_child_reply_free(reply);
-    return is_ok;
+    if (!check_reply(err, reply, error))
+        return false;
+
+    km_supervisor_take_status(supervisor, reply->status);
+    return true;
 }
 
 /* --- the supervisor thread --- */
@@ -329,10 +313,9 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     supervisor->n_idle = n;
     supervisor->failure.reason[0] = '\0';
     pthread_mutex_unlock(&supervisor->lock);
-    if (!open_step(supervisor, &request, false, ret_refused, error))
-        return false;
 
-    if (!open_step(supervisor, &request, true, ret_refused, error))
+    if (!open_step(supervisor, &request, false /* is_login */, ret_refused, error) ||
+        !open_step(supervisor, &request, true /* is_login */, ret_refused, error))
         return false;
 
     supervisor->did_log_in = true;
@@ -344,10 +327,8 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     int64_t start_ms = km_now_ms();
     unsigned timeout_ms = OPEN_MS + 3 * 1000 * supervisor->conf.generate_timeout_s;
     request.op = KMH__REQUEST__OP__MECHANISMS;
-    if (km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply) != KM_OK) {
-        explain_failure(error, KM_ERR_CLOSED, NULL);
-        return false;
-    }
+    if (km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply) != KM_OK)
+        return check_reply(KM_ERR_CLOSED, NULL, error);
 
     supervisor->is_listing_slow = km_now_ms() - start_ms > REQUEST_MS;
     store_mechanisms(supervisor, reply);
@@ -360,12 +341,11 @@ static bool sleep_until_event(struct km_supervisor *supervisor, unsigned ms)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, ms);
     int rc = 0;
-    bool should_continue;
 
     pthread_mutex_lock(&supervisor->lock);
     while (!supervisor->is_stopping && supervisor->failure.reason[0] == '\0' && rc == 0)
         rc = pthread_cond_timedwait(&supervisor->wake, &supervisor->lock, &until);
-    should_continue = !supervisor->is_stopping;
+    bool should_continue = !supervisor->is_stopping;
     pthread_mutex_unlock(&supervisor->lock);
     return should_continue;
 }
@@ -374,10 +354,8 @@ static bool sleep_until_event(struct km_supervisor *supervisor, unsigned ms)
  * check passes. */
 static bool take_failure(struct km_supervisor *supervisor, struct km_error *error)
 {
-    bool has_failed;
-
     pthread_mutex_lock(&supervisor->lock);
-    has_failed = supervisor->failure.reason[0] != '\0';
+    bool has_failed = supervisor->failure.reason[0] != '\0';
     if (has_failed)
         *error = supervisor->failure;
 
@@ -442,7 +420,7 @@ static void *supervise(void *arg)
             is_stopping = !await_new_pin(supervisor, pin_stamp);
 
         is_stopping = is_stopping || !sleep_until_event(supervisor, back_off);
-        back_off = 2 * back_off < BACK_OFF_MAX_MS ? 2 * back_off : BACK_OFF_MAX_MS;
+        back_off = MIN(2 * back_off, BACK_OFF_MAX_MS);
     }
 
     return NULL;
@@ -486,16 +464,15 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
         return KM_ERR_NOMEM;
     }
 
-    supervisor->conf =
-        (struct km_hsm_conf){.token = supervisor->copy->token, .sessions = conf->sessions};
-    supervisor->conf.generate_timeout_s =
-        conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S;
-    TAILQ_INIT(&supervisor->generating);
-    supervisor->conf.program = conf->program ? strdup(conf->program) : NULL;
-    if (supervisor->conf.sessions == 0 || supervisor->conf.sessions > KM_HSM_SESSIONS_MAX)
-        supervisor->conf.sessions =
-            supervisor->conf.sessions == 0 ? KM_HSM_SESSIONS : KM_HSM_SESSIONS_MAX;
+    supervisor->conf = (struct km_hsm_conf){
+        .token = supervisor->copy->token,
+        .sessions = conf->sessions ? MIN(conf->sessions, KM_HSM_SESSIONS_MAX) : KM_HSM_SESSIONS,
+        .generate_timeout_s =
+            conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S,
+        .program = conf->program ? strdup(conf->program) : NULL,
+    };
 
+    TAILQ_INIT(&supervisor->generating);
     km_ipc_init(&supervisor->control, -1);
     snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "connecting to the HSM");
     pthread_mutex_init(&supervisor->lock, NULL);

@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
+ *
  * Supervises the child process: starts it, checks the HSM's health, and replaces the process when
  * it or the HSM fails. While the HSM is up, each request borrows one of the process's channels.
  *

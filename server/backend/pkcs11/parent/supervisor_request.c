@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
+#include "common/util/try.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/wire/message.h"
@@ -47,13 +48,12 @@ static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel
                          unsigned *ret_incarnation, struct km_error *error)
 {
     struct timespec until = km_clock_after(CLOCK_MONOTONIC, WAIT_MS);
-    bool is_taken;
     int rc = 0;
 
     pthread_mutex_lock(&supervisor->lock);
     while (accepts_requests(supervisor) && supervisor->n_idle == 0 && rc == 0)
         rc = pthread_cond_timedwait(&supervisor->free, &supervisor->lock, &until);
-    is_taken = has_idle_channel(supervisor);
+    bool is_taken = has_idle_channel(supervisor);
     if (is_taken)
         take_idle(supervisor, ret, ret_incarnation);
     else if (supervisor->status.is_busy)
@@ -93,12 +93,9 @@ static void remove_busy(struct km_supervisor *supervisor, int fd)
 static void return_channel(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
                            unsigned incarnation, bool is_reusable, const struct km_error *error)
 {
-    bool is_kept;
-
     pthread_mutex_lock(&supervisor->lock);
     remove_busy(supervisor, channel->fd);
-    is_kept = is_reusable && incarnation == supervisor->incarnation;
-    if (is_kept) {
+    if (is_reusable && incarnation == supervisor->incarnation) {
         supervisor->idle[supervisor->n_idle++] = *channel;
         pthread_cond_signal(&supervisor->free);
     } else {
@@ -227,8 +224,7 @@ static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *
 
     pthread_mutex_lock(&supervisor->lock);
     if (copy && supervisor->status.state == KM_HSM_UP && supervisor->n_deferred < DEFERRED_MAX) {
-        supervisor->deferred[supervisor->n_deferred++] = copy;
-        copy = NULL;
+        supervisor->deferred[supervisor->n_deferred++] = KM_TAKE(copy);
         km_error_set(error, "the HSM is busy; the server will try again when it is free");
     }
 
@@ -381,13 +377,13 @@ Kmh__Reply *km_supervisor_request(struct km_supervisor *supervisor, const Kmh__R
         err = generate(supervisor, &channel, request, &reply);
     else
         err = exchange(supervisor, &channel, request, timeout_of(request), &reply);
+
+    explain(err, reply, error);
     if (err == KM_ERR_BUSY) {
-        explain(err, NULL, error);
         abandon(supervisor, &channel, incarnation, timeout_of(request));
         return NULL;
     }
 
-    explain(err, reply, error);
     if (reply)
         km_supervisor_take_status(supervisor, reply->status);
     return_channel(supervisor, &channel, incarnation,
