@@ -6,8 +6,8 @@
  */
 #include "server/backend/key_cache.h"
 
-#include "common/util/try.h"
 #include "common/util/hash_table.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/seal.h"
 #include "server/object/metadata.h"

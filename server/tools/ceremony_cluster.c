@@ -6,10 +6,10 @@
  */
 #include "server/tools/ceremony_cluster.h"
 
-#include "common/wire/revocation.h"
-#include "common/wire/sp.h"
 #include "common/util/result.h"
 #include "common/wire/message.h"
+#include "common/wire/revocation.h"
+#include "common/wire/sp.h"
 
 #include <inttypes.h>
 #include <netdb.h>

@@ -6,9 +6,9 @@
  */
 #include "server/tools/ceremony_cluster.h"
 
+#include "common/util/result.h"
 #include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
-#include "common/util/result.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -7,8 +7,8 @@
 
 #include "server/tools/ceremony_files.h"
 
-#include "common/util/try.h"
 #include "common/util/file.h"
+#include "common/util/try.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"

@@ -11,7 +11,6 @@
 #include "server/service/service.h"
 
 #include <stdlib.h>
-#include <string.h>
 #include <time.h>
 
 #define ATTEMPTS_MAX 100

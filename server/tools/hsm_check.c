@@ -9,12 +9,12 @@
 #include "server/backend/storage_key.h"
 #include "server/tools/hsm_check.h"
 
-#include "common/util/try.h"
 #include "common/util/array.h"
+#include "common/util/result.h"
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
-#include "common/util/result.h"
 
 #include <signal.h>
 #include <stdio.h>

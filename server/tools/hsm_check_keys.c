@@ -6,11 +6,11 @@
  */
 #include "server/tools/hsm_check.h"
 
-#include "common/util/try.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/param_set.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"

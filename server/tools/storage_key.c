@@ -7,8 +7,8 @@
  */
 #include "server/tools/storage_key.h"
 
-#include "common/util/try.h"
 #include "common/util/file.h"
+#include "common/util/try.h"
 #include "server/backend/backend.h"
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/backend/pkcs11/parent/proxy.h"

@@ -13,7 +13,6 @@
 #include "common/wire/message.h"
 #include "server/backend/key_cache.h"
 #include "server/object/metadata.h"
-#include "server/object/pubkey.h"
 
 #include <openssl/err.h>
 #include <openssl/rand.h>

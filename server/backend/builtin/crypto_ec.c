@@ -4,8 +4,8 @@
  */
 #include "server/backend/builtin/crypto.h"
 
-#include "common/util/try.h"
 #include "common/crypto/ecdsa.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 

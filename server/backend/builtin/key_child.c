@@ -5,9 +5,9 @@
  */
 #include "server/backend/builtin/key_child.h"
 
+#include "common/util/try.h"
 #include "server/backend/process/guard.h"
 #include "server/backend/process/messages.h"
-#include "common/util/try.h"
 #include "server/object/metadata.h"
 
 #include <poll.h>

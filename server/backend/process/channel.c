@@ -7,9 +7,9 @@
 #define _GNU_SOURCE /* TEMP_FAILURE_RETRY */
 #include "server/backend/process/channel.h"
 
-#include "common/util/try.h"
 #include "common/util/sanitize.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "server/backend/process/hsm.pb-c.h"
 #include "server/util/thread.h"
 

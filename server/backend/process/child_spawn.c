@@ -6,10 +6,10 @@
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/process/child_spawn.h"
 
-#include "common/util/try.h"
 #include "common/util/array.h"
-#include "server/backend/process/monitor.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
+#include "server/backend/process/monitor.h"
 
 #include <config.h>
 #include <errno.h>

@@ -8,9 +8,9 @@
 
 #include "server/backend/process/monitor.h"
 
-#include "common/util/try.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
 #include "server/util/thread.h"

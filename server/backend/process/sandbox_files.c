@@ -8,8 +8,8 @@
 #define _GNU_SOURCE /* O_PATH */
 #include "server/backend/process/sandbox.h"
 
-#include "server/backend/process/child_spawn.h"
 #include "common/util/try.h"
+#include "server/backend/process/child_spawn.h"
 #include "server/backend/secret_source.h"
 
 #include <dirent.h>

@@ -12,7 +12,6 @@
 #include "server/backend/pkcs11/parent/proxy.h"
 #include "server/backend/pkcs11/token/refusal.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 /* The library between km_ceremony_connect and km_ceremony_close. There is one proxy per process. */

@@ -9,10 +9,10 @@
 
 #include "common/util/log.h"
 #include "server/backend/pkcs11/child/p11.h"
+#include "server/backend/pkcs11/child/proxy_child.h"
+#include "server/backend/process/channel.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/sandbox.h"
-#include "server/backend/process/channel.h"
-#include "server/backend/pkcs11/child/proxy_child.h"
 
 #include <assert.h>
 #include <dlfcn.h>
@@ -21,7 +21,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #define CHANNELS_MAX 512
 

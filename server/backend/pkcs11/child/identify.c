@@ -22,7 +22,6 @@
 #include <openssl/rsa.h>
 #include <openssl/x509.h>
 
-#include <stdlib.h>
 #include <string.h>
 
 #define BLOCK_LEN 16

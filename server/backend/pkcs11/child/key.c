@@ -67,20 +67,20 @@ static ProtobufCBinaryData ec_point_of(const Kml__Metadata *metadata)
 }
 
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
-                     enum km_key_disposition disposition, struct km_key_template_storage *text,
+                     enum km_key_disposition disposition, struct km_key_template_storage *storage,
                      struct km_attrs *ret)
 {
     ret->ec_point = ec_point_of(metadata);
-    text->class = metadata->class_;
-    text->key_type = hsm_key_type(metadata->key_type);
-    km_attrs_ulong(ret, CKA_CLASS, &text->class);
-    km_attrs_ulong(ret, CKA_KEY_TYPE, &text->key_type);
+    storage->class = metadata->class_;
+    storage->key_type = hsm_key_type(metadata->key_type);
+    km_attrs_ulong(ret, CKA_CLASS, &storage->class);
+    km_attrs_ulong(ret, CKA_KEY_TYPE, &storage->key_type);
     km_attrs_bool(ret, CKA_TOKEN, is_token);
     if (is_token) {
         ret->is_cloned = true;
         km_attrs_bytes(ret, CKA_ID, metadata->id.data, metadata->id.len);
-        km_attrs_bytes(ret, CKA_LABEL, text->label,
-                       km_native_label(conf->cluster, metadata->mark, text->label));
+        km_attrs_bytes(ret, CKA_LABEL, storage->label,
+                       km_native_label(conf->cluster, metadata->mark, storage->label));
     }
 
     km_attrs_bool(ret, CKA_PRIVATE,
@@ -90,7 +90,7 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
                   disposition != KM_DISPOSITION_KEEP ||
                       km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
 
-    for (const CK_ATTRIBUTE_TYPE *use = uses_of(text->key_type); *use != 0; use++)
+    for (const CK_ATTRIBUTE_TYPE *use = uses_of(storage->key_type); *use != 0; use++)
         km_attrs_bool(ret, *use, permits(metadata, disposition, *use));
 }
 
@@ -115,10 +115,10 @@ CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const str
     struct km_wrapped_key key = {wrapped->data, wrapped->len,
                                  km_metadata_ulong(metadata, CKA_VALUE_LEN, 0)};
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage text;
+    struct km_key_template_storage storage;
 
     km_key_template(p11->library.conf, metadata, false,
-                    for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &text, &attrs);
+                    for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &storage, &attrs);
     return km_library_unwrap(&p11->library, session, &mechanism,
                              set->keys[km_record_kek(metadata, for_rewrap)], key, attrs, ret);
 }

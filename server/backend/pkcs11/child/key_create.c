@@ -261,7 +261,7 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs public_attrs = {.n = 0};
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
-    struct km_key_template_storage text;
+    struct km_key_template_storage storage;
 
     /* CKA_TOKEN is left out, so the public key is a session object if the HSM supports those. */
     km_attrs_bool(&public_attrs, CKA_VERIFY, true);
@@ -275,7 +275,7 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     }
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), new_key_disposition(p11),
-                    &text, &attrs);
+                    &storage, &attrs);
 
     km_p11_lock_objects(p11);
     CK_RV rv = km_library_generate_pair(&p11->library, session, &mechanism, public_attrs, attrs,
@@ -297,10 +297,10 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
         mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
     CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage text;
+    struct km_key_template_storage storage;
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), new_key_disposition(p11),
-                    &text, &attrs);
+                    &storage, &attrs);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
 
     km_p11_lock_objects(p11);
@@ -430,9 +430,9 @@ static CK_RV create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
 {
     const struct km_param_set *param_set = km_metadata_param_set(metadata);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage text;
+    struct km_key_template_storage storage;
 
-    km_key_template(p11->library.conf, metadata, is_token, disposition, &text, &attrs);
+    km_key_template(p11->library.conf, metadata, is_token, disposition, &storage, &attrs);
     if (metadata->key_type == CKK_RSA) {
         add_from_metadata(metadata, CKA_MODULUS, &attrs);
         add_from_metadata(metadata, CKA_PUBLIC_EXPONENT, &attrs);

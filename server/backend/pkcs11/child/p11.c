@@ -7,9 +7,9 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
-#include "common/util/try.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/backend/process/guard.h"

@@ -194,9 +194,9 @@ struct km_key_template_storage {
 };
 
 /* Appends the attributes of the key that `metadata` describes to `ret`. The template points into
- * `text` and `metadata`. A token object (native mode) gets the object id as its CKA_ID. */
+ * `storage` and `metadata`. A token object (native mode) gets the object id as its CKA_ID. */
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
-                     enum km_key_disposition disposition, struct km_key_template_storage *text,
+                     enum km_key_disposition disposition, struct km_key_template_storage *storage,
                      struct km_attrs *ret);
 
 /* Returns the record's key from the cache, or loads it. Release it with km_loaded_key_release. */

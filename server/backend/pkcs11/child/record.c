@@ -14,8 +14,8 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
-#include "common/util/try.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 

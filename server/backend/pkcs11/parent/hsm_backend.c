@@ -13,7 +13,6 @@
 #include "server/object/metadata.h"
 #include "server/store/store.h"
 
-#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -32,7 +31,7 @@ struct hsm {
     bool is_software;
 };
 
-static struct hsm *of(struct km_backend *backend)
+static struct hsm *as_hsm(struct km_backend *backend)
 {
     return (struct hsm *)backend;
 }
@@ -150,7 +149,7 @@ static enum km_backend_result request_result(struct km_backend *backend,
                                              const Kmh__Request *request, struct km_error *error)
 {
     KM_CLEANUP(km_child_reply_freep)
-    Kmh__Reply *reply = km_supervisor_request(of(backend)->supervisor, request, error);
+    Kmh__Reply *reply = km_supervisor_request(as_hsm(backend)->supervisor, request, error);
 
     return result_of(reply);
 }
@@ -164,8 +163,8 @@ static enum km_backend_result hsm_generate(struct km_backend *backend, const str
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__GENERATE, NULL, mech, NULL);
 
-    return create_object(of(backend), &request, public_metadata, metadata, ret_public, ret_secret,
-                         NULL, error);
+    return create_object(as_hsm(backend), &request, public_metadata, metadata, ret_public,
+                         ret_secret, NULL, error);
 }
 
 static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metadata *metadata,
@@ -176,7 +175,7 @@ static enum km_backend_result hsm_import(struct km_backend *backend, Kml__Metada
 
     request.secrets = (Kml__Attr **)secrets;
     request.n_secrets = n;
-    return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
+    return create_object(as_hsm(backend), &request, NULL, metadata, NULL, ret, NULL, error);
 }
 
 static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Request__Op op,
@@ -188,7 +187,7 @@ static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Re
 
     if (km_metadata_dup(metadata, &copy) != KM_OK)
         return KM_BE_NO_MEMORY;
-    return create_object(of(backend), &request, NULL, copy, NULL, ret, NULL, error);
+    return create_object(as_hsm(backend), &request, NULL, copy, NULL, ret, NULL, error);
 }
 
 static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__Object *old,
@@ -217,7 +216,7 @@ static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__
 static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
                                CK_MECHANISM_INFO *ret)
 {
-    return km_supervisor_mechanism_info(of(backend)->supervisor, mech->type, ret);
+    return km_supervisor_mechanism_info(as_hsm(backend)->supervisor, mech->type, ret);
 }
 
 /* Moves a generated IV from the end of `output` to the request's mechanism. */
@@ -242,7 +241,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
                                       const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                       uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
-    struct hsm *h = of(backend);
+    struct hsm *h = as_hsm(backend);
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__USE, object, mech, NULL);
 
     if (object->seal.len == 0) /* a public key */
@@ -271,7 +270,7 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
 
 static void hsm_interrupt(struct km_backend *backend)
 {
-    km_supervisor_interrupt(of(backend)->supervisor);
+    km_supervisor_interrupt(as_hsm(backend)->supervisor);
 }
 
 /* Derives or unwraps a key. If the application may read it, the child returns its value, which is
@@ -305,7 +304,7 @@ static enum km_backend_result hsm_derive(struct km_backend *backend, const struc
     if (!d->base || d->other || n != 1 || metadata[0]->class_ == CKO_DATA)
         return unsupported(error, "an HSM can derive only a single key from a single HSM key");
 
-    return create_from_key(of(backend), &request, metadata[0], ret, error);
+    return create_from_key(as_hsm(backend), &request, metadata[0], ret, error);
 }
 
 /* A key of the built-in back end is imported into the HSM temporarily and wrapped there. */
@@ -314,7 +313,7 @@ static enum km_backend_result hsm_wrap(struct km_backend *backend, const Kml__Ob
                                        const Kmw__Mechanism *param, uint8_t **ret, size_t *ret_len,
                                        struct km_error *error)
 {
-    struct hsm *h = of(backend);
+    struct hsm *h = as_hsm(backend);
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__WRAP, with, mech, param);
     KM_CLEANUP(km_secret_free) struct km_secret secrets = KM_SECRET_EMPTY;
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
@@ -378,7 +377,8 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
         return KM_BE_ARG;
 
     request.data = *wrapped;
-    enum km_backend_result result = create_from_key(of(backend), &request, metadata, ret, error);
+    enum km_backend_result result =
+        create_from_key(as_hsm(backend), &request, metadata, ret, error);
 
     if (!km_unwrap_is_malleable(mech) || !may_depend_on_plaintext(result, error->rv))
         return result;
@@ -423,7 +423,7 @@ static enum km_backend_result hsm_probe(struct km_backend *backend)
 
 static void hsm_close(struct km_backend *backend)
 {
-    struct hsm *h = of(backend);
+    struct hsm *h = as_hsm(backend);
 
     if (!h)
         return;
@@ -457,7 +457,7 @@ static enum km_backend_result query(struct km_backend *backend, const Kmh__Reque
                                     struct km_error *error)
 {
     KM_CLEANUP(km_child_reply_freep)
-    Kmh__Reply *reply = km_supervisor_request(of(backend)->supervisor, request, error);
+    Kmh__Reply *reply = km_supervisor_request(as_hsm(backend)->supervisor, request, error);
 
     KM_TRY(result_of(reply));
     *ret = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
@@ -505,7 +505,7 @@ static enum km_backend_result hsm_adopt(struct km_backend *backend, Kml__Metadat
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__ADOPT, NULL, NULL, NULL);
 
     request.data = *locator;
-    return create_object(of(backend), &request, NULL, metadata, NULL, ret, NULL, error);
+    return create_object(as_hsm(backend), &request, NULL, metadata, NULL, ret, NULL, error);
 }
 
 static enum km_backend_result hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
@@ -521,19 +521,19 @@ static enum km_backend_result hsm_remove(struct km_backend *backend, Kmw__HsmObj
 
 static bool hsm_is_software(struct km_backend *backend)
 {
-    return of(backend)->is_software;
+    return as_hsm(backend)->is_software;
 }
 
 static void hsm_status(struct km_backend *backend, struct km_hsm_status *ret)
 {
     struct km_keyset_list listed;
 
-    read_status(of(backend), ret, &listed);
+    read_status(as_hsm(backend), ret, &listed);
 }
 
 static void hsm_follow_log(struct km_backend *backend, struct km_store *store)
 {
-    of(backend)->store = store;
+    as_hsm(backend)->store = store;
 }
 
 static void hsm_rescan(struct km_backend *backend)

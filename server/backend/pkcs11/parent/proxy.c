@@ -7,15 +7,14 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/process/channel.h"
 #include "server/backend/pkcs11/token/library.h"
+#include "server/backend/process/channel.h"
 #include "server/backend/process/child_spawn.h"
 
 #include <assert.h>
 #include <errno.h>
 #include <signal.h>
 #include <string.h>
-#include <unistd.h>
 
 #define ATTRIBUTES_MAX (4 * KM_TEMPLATE_MAX) /* per call, including nested ones */
 

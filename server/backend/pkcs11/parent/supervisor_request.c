@@ -7,9 +7,9 @@
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
-#include "common/util/try.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <poll.h>

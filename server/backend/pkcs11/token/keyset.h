@@ -84,9 +84,9 @@ struct km_keyset_template_storage {
 };
 
 /* Appends the attributes of a key of `role` to `ret`, for the calls of template.h. With
- * `can_leave`, the key can be wrapped for another HSM. The template points into `text`. */
+ * `can_leave`, the key can be wrapped for another HSM. The template points into `storage`. */
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
-                        bool can_leave, struct km_keyset_template_storage *text,
+                        bool can_leave, struct km_keyset_template_storage *storage,
                         struct km_attrs *ret);
 
 /* Computes the MAC of `text` with the set's MAC key. Errors: the HSM's. */
