@@ -3,7 +3,6 @@
  * Reference-counted keys in memory. Initializing an OpenSSL context costs about as much as a P-256
  * signature, so each key keeps a few contexts for reuse. Any thread; a mutex protects the contexts.
  */
-#include "common/util/try.h"
 #include "server/backend/loaded_key.h"
 
 #include <openssl/evp.h>

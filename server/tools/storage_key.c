@@ -1,4 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
+ *
  * The work with a server's HSM or TPM that cannot be done inside the process that needs it. Root
  * runs "hand-over" and "test-tpm" from the systemd units, because only root can use the TPM. The
  * rest logs in to the HSM for the monitor or a command, which must neither change its user nor wait

@@ -6,9 +6,9 @@
  */
 #include "server/backend/pkcs11/ceremony/attest.h"
 
-#include <openssl/core_names.h>
 #include "common/util/openssl_cleanup.h"
 
+#include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/pkcs7.h>

@@ -425,12 +425,13 @@ static void add_from_metadata(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE t
 }
 
 static CK_RV create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
-                    const Kmw__Template *secrets, bool is_token,
-                    enum km_key_disposition disposition, CK_OBJECT_HANDLE *ret)
+                    const Kmw__Template *secrets, enum km_key_disposition disposition,
+                    CK_OBJECT_HANDLE *ret)
 {
     const struct km_param_set *param_set = km_metadata_param_set(metadata);
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
+    bool is_token = disposition == KM_DISPOSITION_KEEP;
 
     km_key_template(p11->library.conf, metadata, is_token, disposition, &storage, &attrs);
     if (metadata->key_type == CKK_RSA) {
@@ -458,8 +459,7 @@ CK_RV km_p11_create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
     if (!secrets)
         return CKR_HOST_MEMORY;
 
-    CK_RV rv = create(p11, session, metadata, secrets,
-                      disposition == KM_DISPOSITION_KEEP /* is_token */, disposition, ret);
+    CK_RV rv = create(p11, session, metadata, secrets, disposition, ret);
 
     for (size_t i = 0; i < secrets->n_attrs; i++)
         km_wipe(secrets->attrs[i]->value.data, secrets->attrs[i]->value.len);

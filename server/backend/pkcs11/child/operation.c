@@ -183,7 +183,8 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     CK_RV rv = (mech->scheme == KM_MS_CTR ? run_ctr : run)(
         p11, session, key->handle, &translated, use, len > 0 ? data : nothing, len, out, &out_len);
     km_operation_session_release(&p11->library, session, rv);
-    KM_TRY(rv);
+    if (rv != CKR_OK)
+        return rv;
 
     ProtobufCBinaryData result = km_bytes(out, out_len);
     if (is_gcm_encryption)

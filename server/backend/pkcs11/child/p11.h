@@ -17,13 +17,13 @@
 #ifndef KM_BACKEND_PKCS11_CHILD_P11_H
 #define KM_BACKEND_PKCS11_CHILD_P11_H
 
+#include "common/util/try.h"
 #include "server/backend/builtin/crypto.h"
+#include "server/backend/hsm_record.h"
 #include "server/backend/key_cache.h"
 #include "server/backend/pkcs11/token/keyset.h"
 #include "server/backend/pkcs11/token/refusal.h"
-#include "server/backend/hsm_record.h"
 #include "server/backend/process/hsm.pb-c.h"
-#include "common/util/try.h"
 #include "server/object/hsm_seal_format.h"
 
 #include <openssl/sha.h>
