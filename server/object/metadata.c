@@ -9,6 +9,7 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/util/secret.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <openssl/rand.h>
@@ -49,8 +50,8 @@ enum km_err km_metadata_set_id(Kml__Metadata *metadata, const uint8_t id[KM_OBJE
     char hex[KM_HEX_SIZE(KM_OBJECT_ID_LEN)];
 
     km_hex_encode(id, KM_OBJECT_ID_LEN, hex, sizeof(hex));
-    enum km_err err = km_metadata_bytes(&metadata->id, id, KM_OBJECT_ID_LEN);
-    return err ? err : km_metadata_put(metadata, CKA_UNIQUE_ID, hex, strlen(hex));
+    KM_TRY(km_metadata_bytes(&metadata->id, id, KM_OBJECT_ID_LEN));
+    return km_metadata_put(metadata, CKA_UNIQUE_ID, hex, strlen(hex));
 }
 
 enum km_err km_metadata_set_random_id(Kml__Metadata *metadata)
@@ -62,21 +63,15 @@ enum km_err km_metadata_set_random_id(Kml__Metadata *metadata)
 
 enum km_err km_metadata_new(Kml__Metadata **ret)
 {
-    Kml__Metadata *metadata = malloc(sizeof(*metadata));
-    enum km_err err;
-
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = malloc(sizeof(*metadata));
     if (!metadata)
         return KM_ERR_NOMEM;
 
     kml__metadata__init(metadata);
     metadata->version = 1;
-    err = km_metadata_set_random_id(metadata);
-    if (err != KM_OK) {
-        kml__metadata__free_unpacked(metadata, NULL);
-        return err;
-    }
+    KM_TRY(km_metadata_set_random_id(metadata));
 
-    *ret = metadata;
+    *ret = KM_TAKE(metadata);
     return KM_OK;
 }
 
@@ -135,8 +130,7 @@ const ProtobufCBinaryData *km_metadata_value(const Kml__Metadata *metadata, CK_A
 
 bool km_attr_is(const Kml__Attr *attr, const ProtobufCBinaryData *value)
 {
-    return attr && attr->value.len == value->len &&
-           (value->len == 0 || memcmp(attr->value.data, value->data, value->len) == 0);
+    return attr && km_bytes_equal(attr->value, *value);
 }
 
 bool km_metadata_same_value(const Kml__Metadata *a, const Kml__Metadata *b, CK_ATTRIBUTE_TYPE type)
@@ -158,6 +152,11 @@ CK_ULONG km_metadata_ulong(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type
     const Kml__Attr *attr = km_metadata_find(metadata, type);
 
     return attr && attr->value.len == 8 ? km_attr_get_u64(attr->value.data) : absent;
+}
+
+bool km_metadata_is_key(const Kml__Metadata *metadata)
+{
+    return metadata->class_ == CKO_PUBLIC_KEY || km_metadata_is_secret_or_private_key(metadata);
 }
 
 bool km_metadata_is_secret_or_private_key(const Kml__Metadata *metadata)
@@ -202,24 +201,20 @@ enum km_err km_metadata_put(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, con
                             size_t len)
 {
     size_t i = lower_bound(metadata, type);
-    Kml__Attr **grown;
-    Kml__Attr *attr;
 
     if (i < metadata->n_attrs && metadata->attrs[i]->type == type)
         return km_metadata_bytes(&metadata->attrs[i]->value, value, len);
 
-    attr = km_attr_new(type, value, len);
+    KM_CLEANUP(km_message_freep) Kml__Attr *attr = km_attr_new(type, value, len);
     if (!attr)
         return KM_ERR_NOMEM;
 
-    grown = realloc(metadata->attrs, (metadata->n_attrs + 1) * sizeof(metadata->attrs[0]));
-    if (!grown) {
-        kml__attr__free_unpacked(attr, NULL);
+    Kml__Attr **grown = realloc(metadata->attrs, (metadata->n_attrs + 1) * sizeof(*grown));
+    if (!grown)
         return KM_ERR_NOMEM;
-    }
 
     memmove(grown + i + 1, grown + i, (metadata->n_attrs - i) * sizeof(grown[0]));
-    grown[i] = attr;
+    grown[i] = KM_TAKE(attr);
     metadata->attrs = grown;
     metadata->n_attrs++;
     return KM_OK;
@@ -256,8 +251,7 @@ void km_metadata_remove(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
 void km_secret_attrs_free(Kml__Attr **secrets, size_t n)
 {
     for (size_t i = 0; i < n; i++) {
-        if (secrets[i]->value.len > 0)
-            km_wipe(secrets[i]->value.data, secrets[i]->value.len);
+        km_wipe(secrets[i]->value.data, secrets[i]->value.len);
         kml__attr__free_unpacked(secrets[i], NULL);
     }
 

@@ -64,10 +64,13 @@ bool km_metadata_same_value(const Kml__Metadata *a, const Kml__Metadata *b, CK_A
 bool km_metadata_bool(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, bool absent);
 CK_ULONG km_metadata_ulong(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, CK_ULONG absent);
 
+/* True for public, private and secret keys. */
+bool km_metadata_is_key(const Kml__Metadata *metadata);
+
 /* True for private and secret keys. */
 bool km_metadata_is_secret_or_private_key(const Kml__Metadata *metadata);
 
-/* True for those keys, and for data objects whose value is sealed. */
+/* True for private and secret keys, and for data objects whose value is sealed. */
 bool km_metadata_has_sealed_value(const Kml__Metadata *metadata);
 
 /* True for a version of a secret (common/pkcs11/secret_object.h). */

@@ -94,11 +94,9 @@ struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *cache
                                                  const uint8_t *packed, size_t len)
 {
     struct slot *slot = &cache->slots[hash(packed, len) % SLOTS];
-    struct km_shared_metadata *shared;
-    struct km_shared_metadata *old;
 
     pthread_mutex_lock(&slot->lock);
-    shared = slot->shared;
+    struct km_shared_metadata *shared = slot->shared;
 
     bool is_hit = shared && shared->len == len && !memcmp(shared->packed, packed, len);
     if (is_hit)
@@ -113,7 +111,7 @@ struct km_shared_metadata *km_metadata_cache_get(struct km_metadata_cache *cache
 
     atomic_fetch_add(&shared->refs, 1); /* for the cache */
     pthread_mutex_lock(&slot->lock);
-    old = slot->shared;
+    struct km_shared_metadata *old = slot->shared;
     slot->shared = shared;
     pthread_mutex_unlock(&slot->lock);
     km_shared_metadata_unref(old);

@@ -6,7 +6,8 @@
 #include "server/object/pubkey.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
+#include "common/wire/message.h"
 #include "server/object/metadata.h"
 
 #include <openssl/bn.h>
@@ -43,14 +44,9 @@ static CK_RV refuse_mismatch(struct km_error *error, CK_ATTRIBUTE_TYPE type)
     return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, type, KM_ATTR_MISMATCHES_KEY);
 }
 
-static CK_RV put_if_consistent(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
-                               size_t len, struct km_error *error)
+static CK_RV put_bytes(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const void *value,
+                       size_t len)
 {
-    const Kml__Attr *existing = km_metadata_find(metadata, type);
-
-    if (existing && existing->value.len > 0 &&
-        (existing->value.len != len || memcmp(existing->value.data, value, len) != 0))
-        return refuse_mismatch(error, type);
     return km_metadata_put(metadata, type, value, len) == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
 }
 
@@ -59,29 +55,23 @@ static CK_RV put_number(Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, const E
                         const char *param, struct km_error *error)
 {
     const Kml__Attr *existing = km_metadata_find(metadata, type);
-    BIGNUM *number = NULL;
-    BIGNUM *given = NULL;
+    KM_CLEANUP(km_bn_freep) BIGNUM *number = NULL;
     uint8_t bytes[KM_RSA_PUBLIC_BITS_MAX / 8];
-    CK_RV rv = CKR_OK;
 
     if (EVP_PKEY_get_bn_param(pkey, param, &number) != 1 ||
-        BN_num_bytes(number) > (int)sizeof(bytes)) {
-        BN_free(number);
+        BN_num_bytes(number) > (int)sizeof(bytes))
         return CKR_FUNCTION_FAILED;
-    }
 
     if (existing && existing->value.len > 0) {
-        given = BN_bin2bn(existing->value.data, (int)existing->value.len, NULL);
-        if (!given || BN_cmp(given, number) != 0)
-            rv = !given ? CKR_HOST_MEMORY : refuse_mismatch(error, type);
+        KM_CLEANUP(km_bn_freep)
+        BIGNUM *given = BN_bin2bn(existing->value.data, (int)existing->value.len, NULL);
+        if (!given)
+            return CKR_HOST_MEMORY;
+        if (BN_cmp(given, number) != 0)
+            return refuse_mismatch(error, type);
     }
 
-    if (rv == CKR_OK &&
-        km_metadata_put(metadata, type, bytes, (size_t)BN_bn2bin(number, bytes)) != KM_OK)
-        rv = CKR_HOST_MEMORY;
-    BN_free(given);
-    BN_free(number);
-    return rv;
+    return put_bytes(metadata, type, bytes, (size_t)BN_bn2bin(number, bytes));
 }
 
 static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct km_error *error)
@@ -95,8 +85,7 @@ static CK_RV describe_rsa(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct 
     if (km_metadata_ulong(metadata, CKA_MODULUS_BITS, bits) != bits)
         return refuse_mismatch(error, CKA_MODULUS_BITS);
 
-    return km_metadata_put_ulong(metadata, CKA_MODULUS_BITS, bits) == KM_OK ? CKR_OK
-                                                                            : CKR_HOST_MEMORY;
+    return km_metadata_put_ulong(metadata, CKA_MODULUS_BITS, bits) ? CKR_HOST_MEMORY : CKR_OK;
 }
 
 static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *param_set,
@@ -104,11 +93,11 @@ static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *pa
 {
     size_t len = param_set->public_len;
 
-    if (param_set->key_type == CKK_EC)
-        return EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len) ==
-                   1 &&
-               len == param_set->public_len;
-    return EVP_PKEY_get_raw_public_key(pkey, ret, &len) == 1 && len == param_set->public_len;
+    int status =
+        param_set->key_type == CKK_EC
+            ? EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len)
+            : EVP_PKEY_get_raw_public_key(pkey, ret, &len);
+    return status == 1 && len == param_set->public_len;
 }
 
 static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *param_set,
@@ -116,7 +105,6 @@ static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *p
 {
     CK_ATTRIBUTE_TYPE type = km_param_set_attr(param_set->key_type);
     const Kml__Attr *existing = km_metadata_find(metadata, type);
-    enum km_err err;
 
     if (existing && existing->value.len > 0 && km_metadata_param_set(metadata) != param_set)
         return refuse_mismatch(error, type);
@@ -124,9 +112,9 @@ static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *p
         (param_set->ckp != 0 || km_param_set_is_named(existing->value.data, existing->value.len)))
         return CKR_OK; /* keep the application's name for the curve */
 
-    err = param_set->ckp != 0 ? km_metadata_put_ulong(metadata, type, param_set->ckp)
-                              : km_metadata_put(metadata, type, param_set->oid, param_set->oid_len);
-    return err == KM_OK ? CKR_OK : CKR_HOST_MEMORY;
+    if (param_set->ckp == 0)
+        return put_bytes(metadata, type, param_set->oid, param_set->oid_len);
+    return km_metadata_put_ulong(metadata, type, param_set->ckp) ? CKR_HOST_MEMORY : CKR_OK;
 }
 
 /* Private EC keys get CKA_EC_POINT too, because applications read it from them. */
@@ -135,59 +123,55 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
 {
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     CK_ATTRIBUTE_TYPE type = km_public_attr(metadata->key_type);
-    const Kml__Attr *existing = type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY
-                                    ? NULL
-                                    : km_metadata_find(metadata, type);
+    const Kml__Attr *existing = km_metadata_find(metadata, type);
     uint8_t value[DER_HEADER_MAX + PUBLIC_LEN_MAX];
-    uint8_t *bare;
-    const uint8_t *given;
-    size_t prefix;
 
     if (!param_set || param_set->key_type != metadata->key_type ||
         param_set->public_len > PUBLIC_LEN_MAX)
         return CKR_CURVE_NOT_SUPPORTED;
 
-    prefix = param_set->ckp == 0 ? km_point_der_header(value, param_set->public_len) : 0;
-    bare = value + prefix;
-    if (!get_public_value(pkey, param_set, bare))
+    size_t prefix = param_set->ckp == 0 ? km_point_der_header(value, param_set->public_len) : 0;
+    if (!get_public_value(pkey, param_set, value + prefix))
         return CKR_FUNCTION_FAILED;
+
+    /* The CKA_VALUE of a private key is its secret, so leave that attribute alone. */
+    if (type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY)
+        return put_param_set(metadata, param_set, error);
+
     if (existing && existing->value.len > 0) {
-        given = km_public_value(param_set, existing->value.data, existing->value.len);
-        if (!given || memcmp(given, bare, param_set->public_len) != 0)
+        const uint8_t *given =
+            km_public_value(param_set, existing->value.data, existing->value.len);
+        if (!given || memcmp(given, value + prefix, param_set->public_len) != 0)
             return refuse_mismatch(error, type);
     }
 
     KM_TRY(put_param_set(metadata, param_set, error));
-    if ((type == CKA_VALUE && metadata->class_ != CKO_PUBLIC_KEY))
-        return CKR_OK;
-
-    return km_metadata_put(metadata, type, value, prefix + param_set->public_len) == KM_OK
-               ? CKR_OK
-               : CKR_HOST_MEMORY;
+    return put_bytes(metadata, type, value, prefix + param_set->public_len);
 }
 
 CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct km_error *error)
 {
     uint8_t *spki = NULL;
-    int len;
-    CK_RV rv = EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata, error)
-                                          : describe_by_param_set(pkey, metadata, error);
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata, error)
+                                      : describe_by_param_set(pkey, metadata, error));
 
-    len = i2d_PUBKEY(pkey, &spki);
+    int len = i2d_PUBKEY(pkey, &spki);
     if (len <= 0)
         return CKR_FUNCTION_FAILED;
 
-    rv = put_if_consistent(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len, error);
+    const ProtobufCBinaryData *given = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO);
+    bool differs = given && given->len > 0 && !km_bytes_equal(*given, km_bytes(spki, (size_t)len));
+    CK_RV rv = differs ? refuse_mismatch(error, CKA_PUBLIC_KEY_INFO)
+                       : put_bytes(metadata, CKA_PUBLIC_KEY_INFO, spki, (size_t)len);
+
     OPENSSL_free(spki);
     return rv;
 }
 
 CK_RV km_pubkey_complete(Kml__Metadata *metadata, struct km_error *error)
 {
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = NULL;
     CK_RV rv = km_pubkey_load(metadata, &pkey, error);
 
     if (rv == CKR_OK)
@@ -195,6 +179,5 @@ CK_RV km_pubkey_complete(Kml__Metadata *metadata, struct km_error *error)
     if (rv != CKR_OK && error)
         error->rv = rv;
 
-    EVP_PKEY_free(pkey);
     return rv;
 }

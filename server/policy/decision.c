@@ -4,6 +4,7 @@
  * and key states. The policy's rules are applied in query.c, its algorithms in algorithm.c, and
  * key separation in separation.c. The first rule that denies decides. No state; any thread.
  */
+#include "common/util/try.h"
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
@@ -154,13 +155,6 @@ static struct km_decision check_login(const struct km_policy_request *request)
     return KM_ALLOW;
 }
 
-static bool have_same_label(const Kml__Metadata *a, const Kml__Metadata *b)
-{
-    const ProtobufCBinaryData *label = km_metadata_value(a, CKA_LABEL);
-
-    return label && km_attr_is(km_metadata_find(b, CKA_LABEL), label);
-}
-
 /* Officers need no PIN, so they must not be able to give an application a value that they know. */
 static struct km_decision check_officer(const struct km_policy_request *request)
 {
@@ -189,7 +183,7 @@ static struct km_decision check_officer(const struct km_policy_request *request)
 
     /* Applications find both keys of a pair by one label. */
     if (request->operation == KM_OPERATION_GENERATE_PAIR && request->n_drafts == 2 &&
-        !have_same_label(request->drafts[0], request->drafts[1]))
+        !km_metadata_same_value(request->drafts[0], request->drafts[1], CKA_LABEL))
         return KM_DENY(CKR_ACTION_PROHIBITED, KM_RULE_ROLE,
                        "an officer must give both keys of a pair the same label");
 
@@ -294,6 +288,7 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "wrap-with-trusted",
                        "the key requires a wrapping key with CKA_TRUSTED");
 
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *required = km_lineage_template(wrapping_key, CKA_WRAP_TEMPLATE);
     if (!required)
         return KM_DENY(CKR_HOST_MEMORY, "wrap-template", "out of memory");
@@ -302,7 +297,6 @@ static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
     for (size_t i = 0; i < required->n_attrs; i++)
         is_match &= km_attr_is(km_metadata_find(metadata, required->attrs[i]->type),
                                &required->attrs[i]->value);
-    kmw__template__free_unpacked(required, NULL);
 
     if (!is_match)
         return KM_DENY(CKR_KEY_HANDLE_INVALID, "wrap-template",

@@ -4,6 +4,7 @@
  */
 #include "server/policy/key_class.h"
 
+#include "common/util/try.h"
 #include "common/policy/policy_private.h"
 #include "common/wire/message.h"
 
@@ -107,8 +108,8 @@ enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft)
     if (!draft->has_first_label)
         label = &no_label;
 
-    enum km_err err = km_metadata_bytes(&draft->first_label, label->data, label->len);
-    return err ? err : km_metadata_string(&draft->key_class, source->key_class);
+    KM_TRY(km_metadata_bytes(&draft->first_label, label->data, label->len));
+    return km_metadata_string(&draft->key_class, source->key_class);
 }
 
 enum km_err km_class_pair(Kml__Metadata *public_key, Kml__Metadata *private_key)
@@ -118,7 +119,7 @@ enum km_err km_class_pair(Kml__Metadata *public_key, Kml__Metadata *private_key)
     bool has_only_public_class =
         private_key->key_class[0] == '\0' && public_key->key_class[0] != '\0';
 
-    /* If one key is a token object, the other is not temporary either. */
+    /* Classify both halves of a pair as permanent if either is a token object. */
     if (public_key->scope != private_key->scope)
         public_key->scope = private_key->scope = KML__METADATA__SCOPE__FULL;
 

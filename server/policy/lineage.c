@@ -5,6 +5,7 @@
  */
 #include "server/policy/lineage.h"
 
+#include "common/util/try.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "server/object/pubkey.h"
@@ -93,6 +94,7 @@ bool km_lineage_is_repeatable(const Kml__Metadata *metadata)
  * CKA_UNWRAP_TEMPLATE says otherwise. */
 static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t *ret)
 {
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *imposed = km_lineage_template(metadata, CKA_UNWRAP_TEMPLATE);
     if (!imposed)
         return KM_ERR_NOMEM;
@@ -111,7 +113,6 @@ static enum km_err read_unwrap_template(const Kml__Metadata *metadata, uint32_t 
     }
 
     *ret = granted | ~denied;
-    kmw__template__free_unpacked(imposed, NULL);
     return KM_OK;
 }
 
@@ -218,8 +219,8 @@ bool km_lineage_is_kek(const Kml__Metadata *metadata)
 {
     const Kml__Lineage *lineage = metadata->lineage;
 
-    return lineage && lineage->origin == KML__LINEAGE__ORIGIN__GENERATED &&
-           lineage->was_sensitive && (lineage->usages & KM_USAGE_WRAPPING) != 0 &&
+    return km_lineage_is_generated(metadata) && lineage->was_sensitive &&
+           (lineage->usages & KM_USAGE_WRAPPING) != 0 &&
            (lineage->usages & ~(uint32_t)KM_USAGE_WRAPPING) == 0;
 }
 

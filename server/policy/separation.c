@@ -29,6 +29,7 @@
  */
 #include "server/policy/separation.h"
 
+#include "common/util/try.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/wire/message.h"
@@ -50,13 +51,12 @@ static struct km_decision apply(template_rule *rule, enum km_separation_mode mod
     if (!key)
         return KM_ALLOW;
 
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *imposed = km_lineage_template(key->metadata, template_type);
     if (!imposed)
         return KM_DENY(CKR_HOST_MEMORY, "lineage", "out of memory");
 
-    struct km_decision decision = rule(mode, request, key->metadata, imposed);
-    kmw__template__free_unpacked(imposed, NULL);
-    return decision;
+    return rule(mode, request, key->metadata, imposed);
 }
 
 static bool imposes_protection(const Kmw__Template *imposed)
@@ -67,16 +67,9 @@ static bool imposes_protection(const Kmw__Template *imposed)
 
 bool km_separation_protects_results(const Kml__Metadata *key, CK_ATTRIBUTE_TYPE type)
 {
-    Kmw__Template *imposed = km_lineage_template(key, type);
-    bool protects = !imposed || imposes_protection(imposed);
+    KM_CLEANUP(km_message_freep) Kmw__Template *imposed = km_lineage_template(key, type);
 
-    kmw__template__free_unpacked(imposed, NULL);
-    return protects;
-}
-
-static bool has_origin(const Kml__Metadata *key, Kml__Lineage__Origin origin)
-{
-    return key->lineage && key->lineage->origin == origin;
+    return !imposed || imposes_protection(imposed);
 }
 
 static bool makes_keys(const Kml__Metadata *key)
@@ -252,8 +245,7 @@ static struct km_decision check_wrap(enum km_separation_mode mode,
      * count if the private key is on this token and can do more than unwrap. */
     bool is_trusted = wrapping_key->class_ == CKO_PUBLIC_KEY &&
                       km_metadata_bool(wrapping_key, CKA_TRUSTED, false);
-    if (is_trusted && (km_lineage_is_kek(wrapping_key) ||
-                       !has_origin(wrapping_key, KML__LINEAGE__ORIGIN__GENERATED)))
+    if (is_trusted && (km_lineage_is_kek(wrapping_key) || !km_lineage_is_generated(wrapping_key)))
         return KM_ALLOW;
 
     if (!km_lineage_is_kek(wrapping_key))
@@ -403,6 +395,7 @@ static struct km_decision check_unwrapped_result(enum km_separation_mode mode,
 
 bool km_separation_may_reveal(const struct km_policy_request *request, const Kml__Metadata *base)
 {
+    const enum km_separation_mode mode = KM_SEPARATION_STRICT;
     const struct km_policy_object key = {.metadata = base};
     CK_ATTRIBUTE_TYPE template_type =
         request->mech->scheme == KM_MS_KEM ? CKA_DECAPSULATE_TEMPLATE : CKA_DERIVE_TEMPLATE;
@@ -417,12 +410,11 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
             return true;
     }
 
-    if (request->operation == KM_OPERATION_UNWRAP)
-        return request->n_drafts > 0 && apply(check_unwrapped_result, KM_SEPARATION_STRICT, request,
-                                              &key, CKA_UNWRAP_TEMPLATE)
-                                                .rv != CKR_OK;
+    if (request->operation != KM_OPERATION_UNWRAP)
+        return apply(check_results, mode, request, &key, template_type).rv != CKR_OK;
 
-    return apply(check_results, KM_SEPARATION_STRICT, request, &key, template_type).rv != CKR_OK;
+    return request->n_drafts > 0 &&
+           apply(check_unwrapped_result, mode, request, &key, CKA_UNWRAP_TEMPLATE).rv != CKR_OK;
 }
 
 /* --- other rules --- */

@@ -10,6 +10,7 @@
 #include "common/util/array.h"
 #include "common/util/try.h"
 #include "server/object/metadata.h"
+#include "server/policy/lineage.h"
 #include "server/policy/rotation.h"
 #include "server/policy/rules.h"
 
@@ -30,7 +31,7 @@ static const char *origin_refusal(const Kml__Metadata *key)
 {
     if (key->class_ != CKO_SECRET_KEY || key->key_type != CKK_AES || key->is_session)
         return "it is not an AES token key";
-    if (!key->lineage || key->lineage->origin != KML__LINEAGE__ORIGIN__GENERATED)
+    if (!km_lineage_is_generated(key))
         return "it was not generated in the cluster, so its value may be in use elsewhere";
     if (!km_metadata_bool(key, CKA_NEVER_EXTRACTABLE, false))
         return "it is or was extractable, so its value may be in use elsewhere";
