@@ -130,3 +130,19 @@ enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE
     ERR_clear_error();
     return err;
 }
+
+enum km_err km_ed25519_verify(const uint8_t public_key[32], const uint8_t *data, size_t len,
+                              const uint8_t signature[64])
+{
+    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, public_key, 32);
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    enum km_err err = KM_ERR_CRYPTO;
+
+    if (key && md && EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1)
+        err = EVP_DigestVerify(md, signature, 64, data, len) == 1 ? KM_OK : KM_ERR_DENIED;
+
+    EVP_MD_CTX_free(md);
+    EVP_PKEY_free(key);
+    km_openssl_clear_errors();
+    return err;
+}

@@ -37,4 +37,8 @@ void km_statement_fini(struct km_statement *statement);
 enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE *trusted,
                                 unsigned long flags, struct km_identity *ret_signer) KM_CHECKED;
 
+/* Verifies a plain Ed25519 signature (RFC 8032). Errors: KM_ERR_DENIED, KM_ERR_CRYPTO. */
+enum km_err km_ed25519_verify(const uint8_t public_key[32], const uint8_t *data, size_t len,
+                              const uint8_t signature[64]) KM_CHECKED;
+
 #endif

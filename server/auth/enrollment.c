@@ -6,7 +6,7 @@
 #include "server/auth/enrollment.h"
 
 #include "common/crypto/issuer.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/x509.h"
 
 #include <assert.h>
@@ -122,33 +122,26 @@ enum km_err km_enrollment_certify(struct km_backend *backend, const struct km_id
                                   ProtobufCBinaryData public_key, unsigned days, X509 **ret,
                                   struct km_error *error)
 {
-    struct km_issuer issuer = {0};
-    X509 *cert = NULL;
+    KM_CLEANUP(km_issuer_fini) struct km_issuer issuer = {0};
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     if (identity->role != KM_ROLE_CLIENT)
         return km_fail(error, KM_ERR_ARG,
                        "the cluster issues certificates only to clients; administrators and "
                        "servers get theirs from the offline CA (`keymoot pki issue`)");
 
-    EVP_PKEY *key = decode_key(public_key);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = decode_key(public_key);
     ERR_clear_error();
     if (!key)
         return km_fail(error, KM_ERR_ARG, "the public key is not an uncompressed P-256 key");
 
-    enum km_err err = init_issuer(backend, identity, &issuer, error);
-    if (!err)
-        err = km_issuer_certify(&issuer, identity, key, (int)days, &cert, error);
-    if (!err && !identity->is_workload && !add_stamp(backend, cert, issuer.key))
-        err = km_fail(error, KM_ERR_CLOSED, "cannot stamp the certificate");
+    KM_TRY(init_issuer(backend, identity, &issuer, error));
+    KM_TRY(km_issuer_certify(&issuer, identity, key, (int)days, &cert, error));
+    if (!identity->is_workload && !add_stamp(backend, cert, issuer.key))
+        return km_fail(error, KM_ERR_CLOSED, "cannot stamp the certificate");
 
-    if (err)
-        X509_free(cert);
-    else
-        *ret = cert;
-
-    km_issuer_fini(&issuer);
-    EVP_PKEY_free(key);
-    return err;
+    *ret = KM_TAKE(cert);
+    return KM_OK;
 }
 
 enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
@@ -157,12 +150,11 @@ enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
     enum km_err err = KM_ERR_CLOSED;
 
     ERR_set_mark();
-    EVP_PKEY *key = derive_key(backend, claimed);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = derive_key(backend, claimed);
     if (key)
         err = X509_verify(cert, key) == 1 ? KM_OK : KM_ERR_IDENTITY;
     ERR_pop_to_mark();
 
-    EVP_PKEY_free(key);
     return err;
 }
 
@@ -175,7 +167,7 @@ static bool crypt_jwt(struct km_backend *backend, const X509 *cert, uint32_t gen
 {
     static const uint8_t iv[16];
     const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
-    EVP_CIPHER_CTX *cipher = EVP_CIPHER_CTX_new();
+    KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *cipher = EVP_CIPHER_CTX_new();
     uint8_t key[32];
 
     assert(len <= KM_JWT_MAX);
@@ -186,7 +178,6 @@ static bool crypt_jwt(struct km_backend *backend, const X509 *cert, uint32_t gen
                    EVP_EncryptUpdate(cipher, ret, &len, in, len) == 1;
 
     km_wipe(key, sizeof(key));
-    EVP_CIPHER_CTX_free(cipher);
     return is_done;
 }
 
@@ -199,7 +190,7 @@ enum km_err km_enrollment_add_jwt(struct km_backend *backend, X509 *cert,
 
     km_workload_origin_format(&identity->workload, origin);
 
-    EVP_PKEY *key = derive_key(backend, identity);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = derive_key(backend, identity);
     ASN1_IA5STRING *comment = s2i_ASN1_IA5STRING(NULL, NULL, origin);
     ASN1_OBJECT *oid = OBJ_txt2obj(JWT_OID, 1 /* no_name */);
     ASN1_OCTET_STRING *value = ASN1_OCTET_STRING_new();
@@ -218,7 +209,6 @@ enum km_err km_enrollment_add_jwt(struct km_backend *backend, X509 *cert,
     ASN1_OCTET_STRING_free(value);
     ASN1_OBJECT_free(oid);
     ASN1_IA5STRING_free(comment);
-    EVP_PKEY_free(key);
     return is_signed ? KM_OK : KM_ERR_CLOSED;
 }
 

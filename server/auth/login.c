@@ -6,7 +6,9 @@
  */
 #include "server/auth/login.h"
 
-#include "common/util/try.h"
+#include "common/util/bytes.h"
+#include "common/util/openssl_cleanup.h"
+#include "common/wire/statement.h"
 
 #include <assert.h>
 #include <openssl/crypto.h>
@@ -29,27 +31,12 @@
 #define TICKET_HEADER_LEN (TICKET_KEY_AT + MAC_LEN + 1)
 #define TICKET_TRAILER_LEN (SIGNATURE_LEN + MAC_LEN)
 
-static uint8_t *put_u64(uint8_t *at, uint64_t value)
+static void put_binding(struct km_writer *writer, const struct km_pin_binding *binding)
 {
-    for (int i = 0; i < 8; i++)
-        *at++ = (uint8_t)(value >> (8 * i));
-    return at;
-}
-
-static uint64_t get_u64(const uint8_t **at)
-{
-    uint64_t value = 0;
-    for (int i = 0; i < 8; i++)
-        value |= (uint64_t)*(*at)++ << (8 * i);
-    return value;
-}
-
-static uint8_t *put_binding(uint8_t *at, const struct km_pin_binding *binding)
-{
-    memcpy(at, binding->token, KM_ID_LEN);
-    at = put_u64(at + KM_ID_LEN, binding->instance);
-    at = put_u64(at, binding->user_type);
-    return put_u64(at, binding->generation);
+    km_put(writer, binding->token, KM_ID_LEN);
+    km_put_uint(writer, binding->instance, 8);
+    km_put_uint(writer, binding->user_type, 8);
+    km_put_uint(writer, binding->generation, 8);
 }
 
 static enum km_err mac(struct km_backend *backend, const char *purpose, uint32_t generation,
@@ -93,27 +80,25 @@ static enum km_err compute_proof(struct km_backend *backend, uint32_t generation
                                  const uint8_t *pin, size_t pin_len, struct km_pin_proof *ret)
 {
     uint8_t data[1 + BINDING_LEN + SALT_LEN + KM_PIN_LEN_MAX] = {'V'};
+    struct km_writer writer = {data, 1};
 
     if (pin_len > KM_PIN_LEN_MAX)
         return KM_ERR_TOO_LARGE;
 
-    uint8_t *at = put_binding(data + 1, binding);
-    memcpy(at, salt, SALT_LEN);
-    at += SALT_LEN;
-    if (pin_len > 0)
-        memcpy(at, pin, pin_len);
+    put_binding(&writer, binding);
+    km_put(&writer, salt, SALT_LEN);
+    km_put(&writer, pin, pin_len);
 
-    enum km_err err =
-        mac(backend, "pin", generation, data, (size_t)(at - data) + pin_len, ret->value);
+    enum km_err err = mac(backend, "pin", generation, data, writer.len, ret->value);
     km_wipe(data, sizeof(data));
     if (err)
         return err;
 
+    KM_CLEANUP(km_pkey_freep)
     EVP_PKEY *key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, ret->value, MAC_LEN);
     if (!key || EVP_PKEY_get_raw_public_key(key, ret->public_key, &(size_t){MAC_LEN}) != 1)
-        err = KM_ERR_CRYPTO;
-    EVP_PKEY_free(key);
-    return err;
+        return KM_ERR_CRYPTO;
+    return KM_OK;
 }
 
 /* Sets proof->is_right. `verifier` has no mask. */
@@ -163,7 +148,7 @@ enum km_err km_pin_remask(struct km_backend *backend, const struct km_token *tok
     const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
     uint8_t nonce[BINDING_LEN];
 
-    put_binding(nonce, &binding);
+    put_binding(&(struct km_writer){nonce, 0}, &binding);
     memcpy(ret, stored->value, sizeof(stored->value));
 
     if (stored->masked_in != stored->made_in)
@@ -206,32 +191,13 @@ enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,
 /* Appends the signature of `len` bytes to `data`. */
 static enum km_err sign(const struct km_pin_proof *proof, uint8_t *data, size_t len)
 {
+    KM_CLEANUP(km_pkey_freep)
     EVP_PKEY *key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, proof->value, MAC_LEN);
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     bool is_signed = key && ctx && EVP_DigestSignInit(ctx, NULL, NULL, NULL, key) == 1 &&
                      EVP_DigestSign(ctx, data + len, &(size_t){SIGNATURE_LEN}, data, len) == 1;
 
-    EVP_MD_CTX_free(ctx);
-    EVP_PKEY_free(key);
     return is_signed ? KM_OK : KM_ERR_CRYPTO;
-}
-
-/* Checks the signature that follows `len` bytes of `data`. */
-static enum km_err verify(const uint8_t public_key[MAC_LEN], const uint8_t *data, size_t len)
-{
-    EVP_PKEY *key = EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, public_key, MAC_LEN);
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    enum km_err err = KM_OK;
-
-    if (!key || !ctx || EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, key) != 1)
-        err = KM_ERR_CRYPTO;
-    else if (EVP_DigestVerify(ctx, data + len, SIGNATURE_LEN, data, len) != 1)
-        err = KM_ERR_DENIED;
-
-    ERR_clear_error();
-    EVP_MD_CTX_free(ctx);
-    EVP_PKEY_free(key);
-    return err;
 }
 
 enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *ticket,
@@ -239,37 +205,31 @@ enum km_err km_ticket_issue(struct km_backend *backend, const struct km_ticket *
 {
     uint32_t generation = (uint32_t)ticket->mac_generation;
     size_t identity_len = strlen(ticket->identity);
+    struct km_writer writer = {ret, 0};
 
     assert(identity_len <= 0xff &&
            TICKET_HEADER_LEN + identity_len + TICKET_TRAILER_LEN <= KM_TICKET_MAX);
-    uint8_t *at = ret;
-    *at++ = TICKET_VERSION;
-    memcpy(at, ticket->token, KM_ID_LEN);
-    at = put_u64(at + KM_ID_LEN, ticket->instance);
-    at = put_u64(at, ticket->generation);
-    at = put_u64(at, ticket->user_type);
-    at = put_u64(at, ticket->issued_ms);
-    at = put_u64(at, ticket->epoch);
-    at = put_u64(at, generation);
-    memcpy(at, ticket->history, KM_HISTORY_LEN);
-    at += KM_HISTORY_LEN;
-    memcpy(at, proof->public_key, MAC_LEN);
-    at += MAC_LEN;
-    *at++ = (uint8_t)identity_len;
-    memcpy(at, ticket->identity, identity_len);
-    at += identity_len;
+    km_put_uint(&writer, TICKET_VERSION, 1);
+    km_put(&writer, ticket->token, KM_ID_LEN);
+    km_put_uint(&writer, ticket->instance, 8);
+    km_put_uint(&writer, ticket->generation, 8);
+    km_put_uint(&writer, ticket->user_type, 8);
+    km_put_uint(&writer, ticket->issued_ms, 8);
+    km_put_uint(&writer, ticket->epoch, 8);
+    km_put_uint(&writer, generation, 8);
+    km_put(&writer, ticket->history, KM_HISTORY_LEN);
+    km_put(&writer, proof->public_key, MAC_LEN);
+    km_put_uint(&writer, identity_len, 1);
+    km_put(&writer, ticket->identity, identity_len);
 
     /* The random epoch and the time make the nonce unique. */
-    enum km_err err = toggle_mask(backend, generation, ret, TICKET_KEY_AT, ret + TICKET_KEY_AT);
-    if (!err)
-        err = sign(proof, ret, (size_t)(at - ret));
+    KM_TRY(toggle_mask(backend, generation, ret, TICKET_KEY_AT, ret + TICKET_KEY_AT));
+    KM_TRY(sign(proof, ret, writer.len));
 
-    at += SIGNATURE_LEN;
-    if (!err)
-        err = mac(backend, "ticket", generation, ret, (size_t)(at - ret), at);
-    if (!err)
-        *ret_len = (size_t)(at - ret) + MAC_LEN;
-    return err;
+    size_t len = writer.len + SIGNATURE_LEN;
+    KM_TRY(mac(backend, "ticket", generation, ret, len, ret + len));
+    *ret_len = len + MAC_LEN;
+    return KM_OK;
 }
 
 bool km_ticket_decode(const uint8_t *data, size_t len, struct km_ticket *ret)
@@ -282,17 +242,16 @@ bool km_ticket_decode(const uint8_t *data, size_t len, struct km_ticket *ret)
         identity_len >= sizeof(ret->identity))
         return false;
 
-    const uint8_t *at = data + 1;
+    struct km_reader reader = {.data = data + 1, .len = len - 1};
     memset(ret, 0, sizeof(*ret));
-    memcpy(ret->token, at, KM_ID_LEN);
-    at += KM_ID_LEN;
-    ret->instance = get_u64(&at);
-    ret->generation = get_u64(&at);
-    ret->user_type = get_u64(&at);
-    ret->issued_ms = get_u64(&at);
-    ret->epoch = get_u64(&at);
-    ret->mac_generation = get_u64(&at);
-    memcpy(ret->history, at, KM_HISTORY_LEN);
+    memcpy(ret->token, km_get(&reader, KM_ID_LEN), KM_ID_LEN);
+    ret->instance = km_get_uint(&reader, 8);
+    ret->generation = km_get_uint(&reader, 8);
+    ret->user_type = km_get_uint(&reader, 8);
+    ret->issued_ms = km_get_uint(&reader, 8);
+    ret->epoch = km_get_uint(&reader, 8);
+    ret->mac_generation = km_get_uint(&reader, 8);
+    memcpy(ret->history, km_get(&reader, KM_HISTORY_LEN), KM_HISTORY_LEN);
     memcpy(ret->identity, data + TICKET_HEADER_LEN, identity_len);
     return ret->mac_generation < KM_MAC_CURRENT;
 }
@@ -316,7 +275,9 @@ enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket 
     KM_TRY(compare_proof(backend, made_in, verifier, &proof));
     if (!proof.is_right)
         return KM_ERR_DENIED;
-    return verify(proof.public_key, data, len - TICKET_TRAILER_LEN);
+
+    size_t signed_len = len - TICKET_TRAILER_LEN;
+    return km_ed25519_verify(proof.public_key, data, signed_len, data + signed_len);
 }
 
 static bool reject(struct km_error *error, const char *reason)

@@ -6,6 +6,7 @@
 #include "server/net/hello.h"
 
 #include "common/util/bytes.h"
+#include "common/wire/statement.h"
 #include "common/util/file.h"
 #include "common/util/secret.h"
 
@@ -110,19 +111,9 @@ static bool verify(const uint8_t hello[KM_HELLO_LEN], const uint8_t member_key[K
                    const struct km_channel *channel)
 {
     uint8_t data[SIGNED_LEN];
-    EVP_PKEY *key =
-        EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, NULL, member_key, KM_MEMBER_KEY_LEN);
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
 
-    bool is_valid =
-        key && md && encode_signed(hello, channel, data) &&
-        EVP_DigestVerifyInit(md, NULL, NULL, NULL, key) == 1 &&
-        EVP_DigestVerify(md, hello + BODY_LEN, KM_HELLO_SIGNATURE_LEN, data, sizeof(data)) == 1;
-
-    EVP_MD_CTX_free(md);
-    EVP_PKEY_free(key);
-    ERR_clear_error();
-    return is_valid;
+    return encode_signed(hello, channel, data) &&
+           km_ed25519_verify(member_key, data, sizeof(data), hello + BODY_LEN) == KM_OK;
 }
 
 static void get_bytes(struct km_reader *r, uint8_t *ret, size_t len)
