@@ -257,7 +257,6 @@ server_only_sources = \
 	server/recovery/recovery.h \
 	server/recovery/restore.c \
 	server/service/batch.c \
-	server/service/batch.h \
 	server/service/call/audit.c \
 	server/service/call/audit.h \
 	server/service/call/call.c \
@@ -308,8 +307,6 @@ server_only_sources = \
 	server/service/objects/key_info.h \
 	server/service/objects/keygen_queue.c \
 	server/service/objects/keygen_queue.h \
-	server/service/objects/local_use.c \
-	server/service/objects/local_use.h \
 	server/service/objects/omission.c \
 	server/service/objects/omission.h \
 	server/service/objects/recheck.c \
@@ -322,8 +319,6 @@ server_only_sources = \
 	server/service/objects/rotation_plan.h \
 	server/service/objects/search.c \
 	server/service/objects/search.h \
-	server/service/objects/secret_generate.c \
-	server/service/objects/secret_generate.h \
 	server/service/objects/secret_lookup.c \
 	server/service/objects/secret_lookup.h \
 	server/service/objects/template.c \
@@ -335,7 +330,6 @@ server_only_sources = \
 	server/service/ops/cluster/backup.c \
 	server/service/ops/cluster/backup.h \
 	server/service/ops/cluster/hsm.c \
-	server/service/ops/cluster/hsm.h \
 	server/service/ops/cluster/hsm_adopt.c \
 	server/service/ops/cluster/hsm_objects.c \
 	server/service/ops/cluster/hsm_objects.h \
@@ -344,7 +338,6 @@ server_only_sources = \
 	server/service/ops/cluster/master_key.c \
 	server/service/ops/cluster/membership.c \
 	server/service/ops/cluster/membership.h \
-	server/service/ops/cluster/metrics.c \
 	server/service/ops/cluster/settings.c \
 	server/service/ops/cluster/status.c \
 	server/service/ops/cluster/status.h \

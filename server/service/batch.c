@@ -9,7 +9,6 @@
  * The client then sends it separately. But a refused member waits for the leader's confirmation
  * within the batch, because each denial must be audited exactly once.
  */
-#include "server/service/batch.h"
 
 #include "common/client/client.h"
 #include "common/wire/message.h"
@@ -40,21 +39,18 @@ static enum km_flow reply_to_batch(struct km_batch *batch)
 {
     struct km_call *call = batch->call;
     size_t n = call->in->batch->n_messages;
-    size_t refusal_len = kmw__reply__get_packed_size(&not_batchable);
     Kmw__Batch *out = km_call_alloc(call, 1, sizeof(*out));
     ProtobufCBinaryData *replies = km_call_alloc(call, n, sizeof(*replies));
-    uint8_t *refusal = km_call_alloc(call, refusal_len, 1);
+    ProtobufCBinaryData refusal;
 
-    KM_CHECK_MEMORY(call, out && replies && refusal);
+    KM_CHECK_MEMORY(call, out && replies);
 
-    kmw__reply__pack(&not_batchable, refusal);
+    KM_STEP(km_call_encode(call, &not_batchable.base, &refusal));
     for (size_t i = 0; i < n; i++) {
         const struct km_call *member = batch->members[i];
 
-        if (member->packed_len > 0)
-            replies[i] = km_bytes(member->packed, member->packed_len);
-        else
-            replies[i] = km_bytes(refusal, refusal_len);
+        replies[i] =
+            member->packed_len > 0 ? km_bytes(member->packed, member->packed_len) : refusal;
     }
 
     kmw__batch__init(out);

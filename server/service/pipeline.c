@@ -133,7 +133,7 @@ static enum km_flow check_role(struct km_call *call, const char *what)
 static enum km_flow authenticate(struct km_call *call)
 {
     const struct km_identity *identity = call->identity;
-    long long now_s = (long long)(km_replica_time_ms(call->service->replica) / 1000);
+    long long now_s = (long long)(km_call_time_ms(call) / 1000);
     uint64_t history = km_replica_history_tag(call->service->replica);
 
     if (strcmp(identity->cluster, call->service->conf.cluster) != 0)
@@ -203,23 +203,16 @@ static enum km_flow check_master_key(struct km_call *call)
 }
 
 /* An audited request needs every part of the server. Others only need a correct clock. */
-static enum km_flow check_health(struct km_call *call)
+static bool is_healthy(struct km_call *call)
 {
     /* Without a lease, the audit log has not been compared with the committed head either. */
     if (call->parsed.is_audited && !(call->row->flags & KM_ROW_NO_LEASE) &&
         !km_audit_admits(call->service->audit, km_call_audit_priority(call), &call->error))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
+        return false;
 
-    if (call->parsed.is_audited && !call->parsed.needs_no_master_key) {
-        if (km_service_is_operational(call->service, &call->error))
-            return KM_FLOW_CONTINUE;
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
-    }
-
-    if (!km_replica_check_clock(call->service->replica, &call->error))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
-
-    return KM_FLOW_CONTINUE;
+    if (call->parsed.is_audited && !call->parsed.needs_no_master_key)
+        return km_service_is_operational(call->service, &call->error);
+    return km_replica_check_clock(call->service->replica, &call->error);
 }
 
 /* Waits for the leader's index, never for one that the client names. */
@@ -245,7 +238,8 @@ static enum km_flow synchronize(struct km_call *call)
     if (call->in->change)
         KM_STEP(km_call_require_quorum(call));
 
-    KM_STEP(check_health(call));
+    if (!is_healthy(call))
+        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
 
     bool will_block =
         kind != KM_KIND_USE || (call->parsed.is_audited && km_audit_is_synchronous(service->audit));
@@ -354,27 +348,16 @@ static enum km_flow verify_context_pin(struct km_call *call)
     return km_pin_verify(call, CKU_USER, &use->context_pin, use->generation);
 }
 
-/* The policy in report-only mode decides nothing; the audit record only names its denial. */
-static void consult_report_only_policy(struct km_call *call)
-{
-    if (!call->policies->report_only)
-        return;
-
-    struct km_decision decision = km_authorize_under(call, call->policies->report_only);
-    if (decision.rv != CKR_OK)
-        call->access.would_deny = decision.rule;
-}
-
 static enum km_flow authorize(struct km_call *call)
 {
     KM_STEP(km_authorize_list_effects(call));
 
-    struct km_decision decision = km_authorize_under(call, call->policy);
+    struct km_decision decision = km_call_decide(call, call->access.request);
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
 
     call->access.allowing_rule = decision.rule;
-    consult_report_only_policy(call);
+    km_call_consult_report_only(call, call->access.request);
     return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
 }
 
@@ -389,9 +372,8 @@ static enum km_flow check_deadline(struct km_call *call)
 
     if (!is_too_late && km_call_may_wait(call))
         return KM_FLOW_CONTINUE;
-    return km_call_verdict(
-        call, KMW__REPLY__VERDICT__BUSY,
-        "the deadline passed while this identity's share of the threads was in use");
+    return km_call_busy(
+        call, "the deadline passed while this identity's share of the threads was in use");
 }
 
 static enum km_flow run_stages(struct km_call *call)

@@ -10,7 +10,6 @@
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
-#include "server/service/batch.h"
 #include "server/service/call/call.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/progress.h"
@@ -78,16 +77,11 @@ static void run_call(struct km_work *work)
     enum km_flow flow = km_pipeline_run(call);
 
     assert(flow != KM_FLOW_CONTINUE);
-    if (flow == KM_FLOW_PENDING)
-        return;
-    if (flow == KM_FLOW_REPLY) {
+    if (flow == KM_FLOW_REPLY)
         km_call_finish(call);
-        return;
-    }
-
-    if (flow == KM_FLOW_NEEDS_WORKER)
+    else if (flow == KM_FLOW_NEEDS_WORKER)
         km_call_submit(call, km_call_worker_context(call));
-    else
+    else if (flow == KM_FLOW_NEEDS_BLOCKING)
         km_call_submit(call, KM_CONTEXT_BLOCKING);
 }
 
@@ -119,7 +113,7 @@ void km_call_submit(struct km_call *call, enum km_exec_context context)
     if (km_executor_submit(call->service->executor, &call->work, &error)) {
         call->context = KM_CONTEXT_NETWORK; /* this may still be a network thread */
         if (!call->out.is_unconfirmed)
-            km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
+            km_call_busy(call, error.reason);
         km_call_finish(call);
     }
 }
@@ -173,12 +167,13 @@ void km_service_call(struct km_service *service, const struct km_identity *ident
     km_call_free(call);
 }
 
+KM_DEFINE_CLEANUP(service_freep, struct km_service, km_service_free)
+
 enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *store,
                            struct km_replica *replica, struct km_backend *backend,
                            struct km_audit *audit, struct km_service **ret)
 {
-    enum km_err err = KM_ERR_NOMEM;
-    struct km_service *service = calloc(1, sizeof(*service));
+    KM_CLEANUP(service_freep) struct km_service *service = calloc(1, sizeof(*service));
 
     if (!service)
         return KM_ERR_NOMEM;
@@ -212,7 +207,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         !service->uncommitted || !service->keyset_status || !service->rate_counters ||
         !service->alert_queue || !service->policy_cache || !service->recent_reads ||
         !service->usage || !service->statistics || !service->hsm_sessions || !service->large_reads)
-        goto out;
+        return KM_ERR_NOMEM;
 
     const unsigned threads[KM_N_POOLS] = {
         [KM_POOL_COMPUTE] = conf->workers,
@@ -220,22 +215,15 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
         [KM_POOL_BLOCKING] = conf->blocking_workers,
         [KM_POOL_KEYGEN] = conf->keygen_threads ? conf->keygen_threads : conf->workers,
     };
-    err = km_executor_new(threads, conf->queue_max, &service->executor);
-
-    if (!err && (conf->credentials.cluster || km_router_hsm(backend)))
-        err = km_peer_checker_new(&conf->credentials, replica, &service->peer_checker);
-    if (err)
-        goto out;
+    KM_TRY(km_executor_new(threads, conf->queue_max, &service->executor));
+    if (conf->credentials.cluster || km_router_hsm(backend))
+        KM_TRY(km_peer_checker_new(&conf->credentials, replica, &service->peer_checker));
 
     if (km_router_hsm(backend))
         km_hsm_follow_log(km_router_hsm(backend), store);
 
-    *ret = service;
-    service = NULL;
-
-out:
-    km_service_free(service);
-    return err;
+    *ret = KM_TAKE(service);
+    return KM_OK;
 }
 
 void km_service_interrupt(struct km_service *service)
@@ -284,22 +272,18 @@ void km_service_free(struct km_service *service)
 Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
                                Kmw__Request *request)
 {
-    uint8_t *packed_reply = NULL;
+    KM_CLEANUP(km_freep) uint8_t *packed_reply = NULL;
     size_t reply_len = 0;
 
     request->version = KM_WIRE_VERSION;
 
-    uint8_t *packed = malloc(kmw__request__get_packed_size(request));
+    KM_CLEANUP(km_freep) uint8_t *packed = malloc(kmw__request__get_packed_size(request));
     if (!packed)
         return NULL;
 
     km_service_call(service, identity, packed, kmw__request__pack(request, packed), &packed_reply,
                     &reply_len);
-    free(packed);
-
-    Kmw__Reply *reply = packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;
-    free(packed_reply);
-    return reply;
+    return packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;
 }
 
 Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *request)

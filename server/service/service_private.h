@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The functions of service.c that batch.c uses for the members of a batch.
+ * What service.c and batch.c share to run the members of a batch.
  */
 #ifndef KM_SERVICE_SERVICE_PRIVATE_H
 #define KM_SERVICE_SERVICE_PRIVATE_H
@@ -18,5 +18,9 @@ void km_call_pack(struct km_call *call);
 /* Rechecks and audits the result, sends the reply and frees the call. A member of a batch is handed
  * to its batch instead. */
 void km_call_finish(struct km_call *call);
+
+/* Reports that one member has finished. After the last one, it replies to the batch and frees it
+ * with all its members. Any thread. */
+void km_batch_gather(struct km_batch *batch);
 
 #endif

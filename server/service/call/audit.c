@@ -102,9 +102,7 @@ static const Kml__Metadata *hidden_object(const struct km_call *call, const Prot
 {
     const Kml__Metadata *object = call->audit.hidden_object;
 
-    if (!object || id->len != KM_ID_LEN || memcmp(object->id.data, id->data, KM_ID_LEN) != 0)
-        return NULL;
-    return object;
+    return object && km_bytes_equal(object->id, *id) ? object : NULL;
 }
 
 static void add_named_keys(struct record *record, const struct km_call *call)
@@ -113,14 +111,13 @@ static void add_named_keys(struct record *record, const struct km_call *call)
         [KM_KEY_MAIN] = "key", [KM_KEY_OTHER] = "other", [KM_KEY_TARGET] = "target"};
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
-        const Kml__Metadata *key =
-            call->resolved.keys[role] ? call->resolved.keys[role]->policy_object.metadata : NULL;
+        const Kml__Metadata *key = km_call_key(call, role);
+        const Kmw__Key *named = call->parsed.named[role].key;
 
         if (key)
             add_object(record, roles[role], &key->id, key, call->prepared.changes);
-        else if (call->parsed.named[role].key)
-            add_object(record, roles[role], &call->parsed.named[role].key->id,
-                       hidden_object(call, &call->parsed.named[role].key->id), NULL);
+        else if (named)
+            add_object(record, roles[role], &named->id, hidden_object(call, &named->id), NULL);
     }
 
     for (size_t i = 0; i < call->parsed.n_listed; i++) {
@@ -195,6 +192,7 @@ static void add_new_objects(struct record *record, const struct km_call *call)
 static void describe(const struct km_call *call, struct record *ret)
 {
     struct km_audit_event *event = &ret->event;
+    const struct km_token *token = km_call_named_token(call);
 
     *event = (struct km_audit_event){
         .utc_ms = km_utc_ms(),
@@ -217,14 +215,13 @@ static void describe(const struct km_call *call, struct record *ret)
     event->operation =
         call->access.is_authenticated ? km_operation_name(call->parsed.operation) : call->row->name;
     event->request_id = call->in->id;
-    event->token_label =
-        call->resolved.has_token || call->audit.is_token_hidden ? call->resolved.token.label : NULL;
+    event->token_label = token ? token->label : NULL;
     event->on_behalf_of = call->in->on_behalf_of;
     event->program = call->in->program;
     event->uid = call->in->uid;
 
-    if (call->resolved.has_token || call->audit.is_token_hidden)
-        event->token = call->resolved.token.id;
+    if (token)
+        event->token = token->id;
     else if ((call->row->flags & KM_ROW_TOKEN) && call->in->token.len == KM_ID_LEN)
         event->token = call->in->token.data;
     if (call->resolved.has_ticket)
@@ -274,7 +271,7 @@ enum km_err km_service_audit_result(struct km_service *service, struct km_audit_
     return km_audit_write(service->audit, &event);
 }
 
-/* This function and the next two return false if the record has no room for an object. */
+/* This function and the next return false if the record has no room for an object. */
 static bool add_changed(struct record *record, const char *role, ProtobufCBinaryData id)
 {
     if (has_object(record, &id))
@@ -302,23 +299,13 @@ static bool add_copies(struct record *record, const struct km_call *call, struct
     return true;
 }
 
-static bool add_copies_of_version(struct record *record, const struct km_call *call,
-                                  const Kml__SeriesVersion *version)
-{
-    const struct km_object *key =
-        version->n_ids > 0 ? km_store_object(call->service->store, version->ids[0].data) : NULL;
-    bool fits = !key || add_copies(record, call, key->state_name);
-
-    km_object_unref(key);
-    return fits;
-}
-
 /* Adds the versions and copies that change with the request's keys, as far as they fit. */
 static void describe_key_state(struct record *record, const struct km_call *call,
                                const Kml__KeyState *body)
 {
-    Kml__Series *series =
-        body->series.len > 0 ? km_store_series(call->service->store, body->series.data) : NULL;
+    struct km_store *store = call->service->store;
+    KM_CLEANUP(km_message_freep)
+    Kml__Series *series = body->series.len > 0 ? km_store_series(store, body->series.data) : NULL;
     bool fits = true;
 
     /* All versions come first, because a client can make any number of copies. */
@@ -326,11 +313,17 @@ static void describe_key_state(struct record *record, const struct km_call *call
         for (size_t k = 0; k < series->versions[i]->n_ids && fits; k++)
             fits = add_changed(record, "version", series->versions[i]->ids[k]);
 
-    for (size_t i = 0; series && i < series->n_versions && fits; i++)
-        fits = add_copies_of_version(record, call, series->versions[i]);
+    for (size_t i = 0; series && i < series->n_versions && fits; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+        KM_CLEANUP(km_object_unrefp)
+        const struct km_object *key =
+            version->n_ids > 0 ? km_store_object(store, version->ids[0].data) : NULL;
+
+        fits = !key || add_copies(record, call, key->state_name);
+    }
+
     for (size_t i = 0; i < body->n_names && fits; i++)
         fits = add_copies(record, call, km_state_name_from(body->names[i]));
-    kml__series__free_unpacked(series, NULL);
 
     if (!fits)
         record->args[record->event.n_args++] =
@@ -359,22 +352,16 @@ static void describe_command(struct record *record, const struct km_call *call,
         describe_key_state(record, call, command->key_state);
 }
 
-static enum km_flow end_dry_run(struct km_call *call, const Kml__Command *command)
-{
-    struct km_trial trial;
-
-    if (command)
-        KM_STEP(km_call_try(call, command, &trial));
-    return km_call_done(call);
-}
-
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command)
 {
     struct record record;
 
     /* Every change passes here before it has any effect. */
-    if (km_call_is_dry_run(call))
-        return end_dry_run(call, command);
+    if (km_call_is_dry_run(call)) {
+        if (command)
+            KM_STEP(km_call_try(call, command, &(struct km_trial){0}));
+        return km_call_done(call);
+    }
 
     call->outcome.is_proposed = true;
     describe(call, &record);
@@ -394,13 +381,14 @@ static enum km_audit_budget budget_of(const struct km_call *call)
 {
     char rule[KM_NAME_MAX + 1];
 
-    /* Rate limits count neither replays, dry runs nor all requests that are not audited. */
+    /* These requests can escape the rate limits, so the budget for reads bounds their records. */
+    bool is_read = call->outcome.is_replay || !call->parsed.is_audited ||
+                   km_call_is_dry_run(call) ||
+                   km_operation_action(call->parsed.operation) == KM_ACTION_AUDIT;
+
     if (call->out.verdict == KMW__REPLY__VERDICT__ANSWER && call->out.rv == CKR_OK &&
         !call->access.rule)
-        return call->outcome.is_replay || !call->parsed.is_audited || km_call_is_dry_run(call) ||
-                       km_operation_action(call->parsed.operation) == KM_ACTION_AUDIT
-                   ? KM_AUDIT_BUDGET_READS
-                   : KM_AUDIT_BUDGET_NONE;
+        return is_read ? KM_AUDIT_BUDGET_READS : KM_AUDIT_BUDGET_NONE;
 
     /* A request can be refused for another reason before the block is checked. */
     if (!call->access.has_valid_certificate || km_caller_is_blocked(call, rule))

@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "server/backend/router.h"
 #include "server/service/call/audit.h"
+#include "server/policy/key_class.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
@@ -76,6 +77,26 @@ unsigned km_call_left_ms(const struct km_call *call)
 
 /* --- login, keys and policy --- */
 
+uint64_t km_call_time_ms(const struct km_call *call)
+{
+    return km_replica_time_ms(call->service->replica);
+}
+
+const struct km_token *km_call_named_token(const struct km_call *call)
+{
+    return call->resolved.has_token || call->audit.is_token_hidden ? &call->resolved.token : NULL;
+}
+
+const Kml__Metadata *km_call_key(const struct km_call *call, enum km_key_role role)
+{
+    return call->resolved.keys[role] ? call->resolved.keys[role]->policy_object.metadata : NULL;
+}
+
+const struct km_key_class *km_call_class_of(const struct km_call *call, const Kml__Metadata *object)
+{
+    return km_class_of(call->policy, &call->resolved.token, object);
+}
+
 bool km_call_is_user(const struct km_call *call)
 {
     return call->resolved.has_ticket && call->resolved.ticket.user_type == CKU_USER;
@@ -84,6 +105,11 @@ bool km_call_is_user(const struct km_call *call)
 bool km_call_is_so(const struct km_call *call)
 {
     return call->resolved.has_ticket && call->resolved.ticket.user_type == CKU_SO;
+}
+
+bool km_call_is_officer(const struct km_call *call)
+{
+    return call->identity->role == KM_ROLE_OFFICER;
 }
 
 bool km_call_is_dry_run(const struct km_call *call)
@@ -111,7 +137,7 @@ enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, stru
 
     attributed.actor = &actor;
     attributed.quota = &quota;
-    attributed.time_ms = km_replica_time_ms(call->service->replica);
+    attributed.time_ms = km_call_time_ms(call);
 
     if (km_store_try(call->service->store, &attributed, ret))
         return KM_FLOW_CONTINUE;
@@ -184,7 +210,7 @@ struct km_query km_call_query(const struct km_call *call, enum km_action action,
                     strcmp(call->resolved.token.owner, call->identity->uri) == 0,
         .class = class,
         .address = call->identity->address,
-        .now_ms = km_replica_time_ms(call->service->replica),
+        .now_ms = km_call_time_ms(call),
     };
 }
 
@@ -204,7 +230,7 @@ void km_call_complete_request(const struct km_call *call, struct km_policy_reque
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request)
 {
     km_call_complete_request(call, request);
-    return km_policy_decide(call->policy, request, km_replica_time_ms(call->service->replica));
+    return km_policy_decide(call->policy, request, km_call_time_ms(call));
 }
 
 void km_call_consult_report_only(struct km_call *call, struct km_policy_request *request)
@@ -213,8 +239,8 @@ void km_call_consult_report_only(struct km_call *call, struct km_policy_request 
         return;
 
     km_call_complete_request(call, request);
-    struct km_decision decision = km_policy_decide(call->policies->report_only, request,
-                                                   km_replica_time_ms(call->service->replica));
+    struct km_decision decision =
+        km_policy_decide(call->policies->report_only, request, km_call_time_ms(call));
     if (decision.rv != CKR_OK)
         call->access.would_deny = decision.rule;
 }
@@ -223,6 +249,14 @@ bool km_call_may(const struct km_call *call, enum km_operation_type operation,
                  const struct km_policy_object *object)
 {
     struct km_policy_request request = {.operation = operation, .key = object};
+
+    return km_call_decide(call, &request).rv == CKR_OK;
+}
+
+bool km_call_may_in_token(const struct km_call *call, enum km_operation_type operation,
+                          const struct km_token *token)
+{
+    struct km_policy_request request = {.operation = operation, .token = token};
 
     return km_call_decide(call, &request).rv == CKR_OK;
 }

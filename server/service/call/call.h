@@ -7,6 +7,7 @@
 #define KM_SERVICE_CALL_CALL_H
 
 #include "common/util/arena.h"
+#include "common/util/try.h"
 #include "common/wire/tls.h"
 #include "server/audit/audit.h"
 #include "server/auth/login.h"
@@ -112,6 +113,7 @@ struct km_call_access {
     bool has_valid_certificate; /* like is_authenticated, but even if the role is wrong */
     bool is_authenticated;
     char blocking_rule[KM_NAME_MAX + 1]; /* of the alert that blocks the identity, or empty */
+    struct km_policy_request *request;   /* the prepared call, as the policy sees it */
     const struct km_effects *effects;    /* also if the request is denied */
     struct km_query *queries;            /* the distinct queries of the effects under `policy` */
     size_t n_queries;
@@ -218,11 +220,27 @@ void km_call_renew_deadline(struct km_call *call);
  * would otherwise let an identity queue more than its share of threads. */
 unsigned km_call_left_ms(const struct km_call *call);
 
+/* Returns the cluster's time (UTC), by which the policy decides. */
+uint64_t km_call_time_ms(const struct km_call *call);
+
+/* Returns the call's token, even if the policy hides it from the caller, or NULL. */
+const struct km_token *km_call_named_token(const struct km_call *call);
+
+/* Returns the metadata of the resolved key in `role`, or NULL if there is none. */
+const Kml__Metadata *km_call_key(const struct km_call *call, enum km_key_role role);
+
+/* As km_class_of, under the call's policy and in its token. */
+const struct km_key_class *km_call_class_of(const struct km_call *call,
+                                            const Kml__Metadata *object);
+
 /* True if the request has a valid login of the normal user. */
 bool km_call_is_user(const struct km_call *call);
 
 /* True if the request has a valid login of the security officer. */
 bool km_call_is_so(const struct km_call *call);
+
+/* True if the caller has an officer's certificate. */
+bool km_call_is_officer(const struct km_call *call);
 
 /* True if the request only asks whether its change would be made. */
 bool km_call_is_dry_run(const struct km_call *call);
@@ -255,6 +273,10 @@ struct km_query km_call_query(const struct km_call *call, enum km_action action,
 /* Completes `request` with the call's identity, login and (unless it has one) token. */
 void km_call_complete_request(const struct km_call *call, struct km_policy_request *request);
 
+/* True if the policy allows `operation` on `token`, which need not be the call's. */
+bool km_call_may_in_token(const struct km_call *call, enum km_operation_type operation,
+                          const struct km_token *token);
+
 /* Completes `request` and asks the policy in force. */
 struct km_decision km_call_decide(const struct km_call *call, struct km_policy_request *request);
 
@@ -269,5 +291,6 @@ bool km_call_may(const struct km_call *call, enum km_operation_type operation,
 /* Reads this server's certificate, key and CA, which may have been renewed. May block. Release
  * `*ret` with km_tls_unref. Errors: CKR_FUNCTION_FAILED. */
 enum km_flow km_call_load_tls(struct km_call *call, struct km_tls **ret);
+KM_DEFINE_CLEANUP(km_tls_unrefp, struct km_tls, km_tls_unref)
 
 #endif

@@ -8,7 +8,9 @@
 
 #include "common/policy/workload.h"
 #include "common/wire/message.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/auth/enrollment.h"
+#include "server/service/call/memory.h"
 #include "server/service/call/call.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
@@ -17,6 +19,7 @@
 #include "server/service/state/usage.h"
 #include "server/store/store_alerts.h"
 
+#include <assert.h>
 #include <string.h>
 
 /* True if the policy would still issue a workload's certificate. Those of an old master key end
@@ -24,7 +27,8 @@
 static bool is_workload_admitted(struct km_service *service, const struct km_identity *identity)
 {
     const struct km_workload_origin *origin = &identity->workload;
-    const struct km_policies *policies = km_policy_cache_get(service->policy_cache, NULL);
+    KM_CLEANUP(km_policies_unrefp)
+    const struct km_policies *policies = km_service_policies(service);
 
     if (!policies)
         return false;
@@ -32,13 +36,11 @@ static bool is_workload_admitted(struct km_service *service, const struct km_ide
     const struct km_workload_rule *rule =
         km_workload_find_rule(policies->enforced, origin->binding);
     uint64_t now_ms = km_replica_time_ms(service->replica);
-    bool is_admitted = rule && strcmp(rule->client, identity->name) == 0 &&
-                       km_workload_is_current(rule, origin, now_ms) &&
-                       km_store_is_generation_recent(service->store, origin->generation,
-                                                     now_ms - rule->lifetime_ms);
 
-    km_policies_unref(policies);
-    return is_admitted;
+    return rule && strcmp(rule->client, identity->name) == 0 &&
+           km_workload_is_current(rule, origin, now_ms) &&
+           km_store_is_generation_recent(service->store, origin->generation,
+                                         now_ms - rule->lifetime_ms);
 }
 
 static enum km_standing standing_of(struct km_service *service, const struct km_identity *identity)
@@ -54,13 +56,9 @@ static enum km_standing standing_of(struct km_service *service, const struct km_
 
 static enum km_flow deny(struct km_call *call, const char *rule, const char *reason)
 {
-    const struct km_decision decision = {
-        .rv = CKR_FUNCTION_REJECTED,
-        .rule = rule,
-        .reason = reason,
-    };
+    const struct km_decision denial = {.rv = CKR_FUNCTION_REJECTED, .rule = rule, .reason = reason};
 
-    return km_call_deny(call, &decision);
+    return km_call_deny(call, &denial);
 }
 
 static enum km_flow deny_ended(struct km_call *call)
@@ -164,8 +162,38 @@ bool km_caller_is_unlisted(const struct km_call *call)
 
 bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy)
 {
-    return km_policy_is_changeable(policy, km_replica_time_ms(call->service->replica),
-                                   km_service_is_key_revoked, call->service->store);
+    return km_policy_is_changeable(policy, km_call_time_ms(call), km_service_is_key_revoked,
+                                   call->service->store);
+}
+
+enum km_flow km_call_certify(struct km_call *call, const struct km_identity *subject,
+                             ProtobufCBinaryData public_key, unsigned days,
+                             struct km_identity *ret_identity, ProtobufCBinaryData *ret_der)
+{
+    struct km_backend *backend = call->service->backend;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
+    struct km_error error = {0};
+
+    enum km_err err = km_enrollment_certify(backend, subject, public_key, days, &cert, &error);
+    if (!err && subject->is_workload) {
+        assert(call->in->op_case == KMW__REQUEST__OP_IDENTITY_EXCHANGE);
+        err = km_enrollment_add_jwt(backend, cert, subject, call->in->identity_exchange->jwt);
+    }
+
+    if (err == KM_ERR_CLOSED)
+        return km_call_err(call, err, "issuing the certificate");
+    if (err)
+        return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
+                          error.reason);
+
+    int len = i2d_X509(cert, NULL);
+    uint8_t *der = len > 0 ? km_call_alloc(call, (size_t)len, 1) : NULL;
+    uint8_t *end = der;
+    if (!der || i2d_X509(cert, &end) != len || km_identity_of(cert, ret_identity) != KM_OK)
+        return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
+
+    *ret_der = km_bytes(der, (size_t)len);
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- for the client listener --- */
@@ -187,11 +215,10 @@ static enum km_err check_enrolled(struct km_service *service, X509 *cert,
 static enum km_err check_anonymous(struct km_service *service)
 {
     bool has_lease = km_replica_has_lease(service->replica);
-    const struct km_policies *policies = km_policy_cache_get(service->policy_cache, NULL);
-    bool has_issuers = policies && policies->enforced->n_issuers > 0;
+    KM_CLEANUP(km_policies_unrefp)
+    const struct km_policies *policies = km_service_policies(service);
 
-    km_policies_unref(policies);
-    if (has_issuers)
+    if (policies && policies->enforced->n_issuers > 0)
         return KM_OK;
     return has_lease ? KM_ERR_IDENTITY : KM_ERR_CLOSED;
 }
@@ -206,7 +233,8 @@ static enum km_err check_jwt(struct km_service *service, const X509 *cert,
     if (!is_workload_admitted(service, claimed))
         return KM_ERR_DENIED;
 
-    const struct km_policies *policies = km_policy_cache_get(service->policy_cache, NULL);
+    KM_CLEANUP(km_policies_unrefp)
+    const struct km_policies *policies = km_service_policies(service);
     if (!policies)
         return KM_ERR_CLOSED;
 
@@ -215,7 +243,6 @@ static enum km_err check_jwt(struct km_service *service, const X509 *cert,
         err = KM_ERR_DENIED;
 
     km_wipe(jwt, len);
-    km_policies_unref(policies);
     return err;
 }
 

@@ -34,6 +34,13 @@ bool km_caller_is_unlisted(const struct km_call *call);
 /* True if enough officers are not revoked to change `policy`. */
 bool km_call_is_changeable(const struct km_call *call, const struct km_policy *policy);
 
+/* Issues a certificate as km_enrollment_certify does; a workload's also gets the request's JWT.
+ * `*ret_identity` is what the certificate says. The call owns `*ret_der`. Errors:
+ * CKR_ARGUMENTS_BAD, CKR_FUNCTION_FAILED, RETRY_OTHER. */
+enum km_flow km_call_certify(struct km_call *call, const struct km_identity *subject,
+                             ProtobufCBinaryData public_key, unsigned days,
+                             struct km_identity *ret_identity, ProtobufCBinaryData *ret_der);
+
 /* The functions for struct km_client_listener_conf; `service` is a struct km_service. */
 enum km_err km_service_check_issuer(void *service, X509 *cert);
 bool km_service_is_revoked(void *service, const struct km_identity *identity);

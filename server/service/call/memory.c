@@ -38,6 +38,15 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size)
     return km_arena_array(&call->arena, n, size);
 }
 
+void *km_call_copy(struct km_call *call, const void *data, size_t len)
+{
+    void *copy = km_call_alloc(call, len + 1, 1);
+
+    if (copy && len > 0)
+        memcpy(copy, data, len);
+    return copy;
+}
+
 static void clean(const struct km_call *call, enum cleanup_kind kind, void *data, size_t len)
 {
     if (kind == FREE_MESSAGE) {
@@ -128,8 +137,7 @@ enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
 
     *identity = *call->identity;
     if (!km_fair_share_acquire_wait(call->service->large_reads, identity, 1, wait_ms))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "other requests for very large keys are in progress; try again");
+        return km_call_busy(call, "other requests for very large keys are in progress; try again");
     KM_CHECK_MEMORY(call, add_cleanup(call, END_LARGE_READ, identity, 0));
 
     return KM_FLOW_CONTINUE;
@@ -166,23 +174,5 @@ enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *messag
     KM_CHECK_MEMORY(call, ret->data);
 
     protobuf_c_message_pack(message, ret->data);
-    return KM_FLOW_CONTINUE;
-}
-
-enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
-                                   Kml__Object *ret_record, const Kml__Metadata **ret_metadata)
-{
-    Kml__Object *record = kml__object__unpack(&call->arena.allocator, packed->len, packed->data);
-    Kml__Metadata *metadata =
-        record ? kml__metadata__unpack(&call->arena.allocator, record->metadata.len,
-                                       record->metadata.data)
-               : NULL;
-
-    KM_CHECK_MEMORY(call, metadata);
-
-    kml__object__init(ret_record);
-    ret_record->metadata = record->metadata;
-    ret_record->seal = record->seal;
-    *ret_metadata = metadata;
     return KM_FLOW_CONTINUE;
 }

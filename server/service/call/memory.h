@@ -14,6 +14,9 @@
  * out of memory, or over KM_ARENA_MAX. */
 void *km_call_alloc(struct km_call *call, size_t n, size_t size);
 
+/* As km_call_alloc, for a copy of `len` bytes that is followed by a NUL byte. */
+void *km_call_copy(struct km_call *call, const void *data, size_t len);
+
 /* Each km_call_own function transfers ownership to the call. When out of memory, it releases its
  * argument at once and returns false. */
 
@@ -45,11 +48,6 @@ enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
 /* Encodes `message` into the call's memory. Errors: out of memory. */
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
                             ProtobufCBinaryData *ret);
-
-/* Decodes a kml.Object into the call's memory. The bytes must be known to come from a server.
- * Errors: out of memory. */
-enum km_flow km_call_decode_object(struct km_call *call, const ProtobufCBinaryData *packed,
-                                   Kml__Object *ret_record, const Kml__Metadata **ret_metadata);
 
 /* Counts `len` bytes of stored attributes that the call is about to decode. Only the quotas limit
  * the size of a key's versions, so an identity can have one call at a time that decodes very much.

@@ -14,6 +14,7 @@
 #include "common/wire/message.h"
 
 #include <inttypes.h>
+#include <stdarg.h>
 #include <stdio.h>
 
 static Kmw__Reply__Failure failure_of(CK_RV rv)
@@ -65,6 +66,17 @@ enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
     return set_result(call, KMW__REPLY__VERDICT__ANSWER, rv, reason);
 }
 
+enum km_flow km_call_rvf(struct km_call *call, CK_RV rv, const char *format, ...)
+{
+    char reason[KM_REPLY_REASON_MAX];
+    va_list args;
+
+    va_start(args, format);
+    vsnprintf(reason, sizeof(reason), format, args);
+    va_end(args);
+    return km_call_rv(call, rv, reason);
+}
+
 enum km_flow km_call_refuse(struct km_call *call, Kmw__Reply__Failure failure, CK_RV rv,
                             const char *reason)
 {
@@ -91,10 +103,15 @@ enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, 
                       verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
 }
 
+enum km_flow km_call_busy(struct km_call *call, const char *reason)
+{
+    return set_result(call, KMW__REPLY__VERDICT__BUSY, CKR_DEVICE_ERROR, reason);
+}
+
 enum km_flow km_call_conflict(struct km_call *call, const char *reason)
 {
     call->outcome.is_conflict = true;
-    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, reason);
+    return km_call_busy(call, reason);
 }
 
 bool km_call_was_deferred(const struct km_call *call)
@@ -124,11 +141,10 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
 {
     struct km_error error = {0};
 
-    if (err == KM_ERR_NOMEM && call->arena.is_over_limit) {
-        km_error_set(&error, "%s: over the limit of %u MiB of memory per request", what,
-                     KM_ARENA_MAX >> 20);
-        return km_call_rv(call, CKR_DEVICE_MEMORY, error.reason);
-    }
+    if (err == KM_ERR_NOMEM && call->arena.is_over_limit)
+        return km_call_rvf(call, CKR_DEVICE_MEMORY,
+                           "%s: over the limit of %u MiB of memory per request", what,
+                           KM_ARENA_MAX >> 20);
 
     km_error_set(&error, "%s: %s", what, km_err_text(err));
 
@@ -136,7 +152,7 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     case KM_ERR_UNDECIDED:
         return km_call_verdict(call, KMW__REPLY__VERDICT__UNDECIDED, error.reason);
     case KM_ERR_BUSY:
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
+        return km_call_busy(call, error.reason);
     case KM_ERR_VERSION: /* the command needs a higher feature level */
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
                           "the cluster's feature level is too low for this request; run `keymoot "

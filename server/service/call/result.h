@@ -16,6 +16,10 @@
 /* Replies with the return value `rv` for the application. `reason` may be NULL. */
 enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
 
+/* As km_call_rv, with a formatted reason. */
+enum km_flow km_call_rvf(struct km_call *call, CK_RV rv, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
 #define KM_FAILURE(name) KMW__REPLY__FAILURE__##name
 
 /* As km_call_rv, for a `failure` that does not follow from `rv`. */
@@ -30,6 +34,9 @@ enum km_flow km_call_login_ended(struct km_call *call, const char *reason);
 
 /* Replies without a result, so that the client retries on this server or another. */
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
+
+/* Replies with the verdict BUSY: the client sends the request again. */
+enum km_flow km_call_busy(struct km_call *call, const char *reason);
 
 /* Replies with BUSY, because another change has overtaken this one; see KM_ROW_RERUNS. */
 enum km_flow km_call_conflict(struct km_call *call, const char *reason);
@@ -72,6 +79,8 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 /* Shows the static analyzer, which reads one file at a time, that these functions end the call. */
 #if defined(__clang_analyzer__) && !defined(KM_DEFINING_CALL_RESULT)
 #define km_call_rv(...) (km_call_rv(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_rvf(...) (km_call_rvf(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_busy(...) (km_call_busy(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_refuse(...) (km_call_refuse(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_fail(...) (km_call_fail(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_login_ended(...) (km_call_login_ended(__VA_ARGS__), KM_FLOW_REPLY)

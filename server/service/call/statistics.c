@@ -161,7 +161,7 @@ void km_statistics_count(struct km_statistics *statistics, const struct km_call 
     if (op != KM_OP_BATCH)
         count_by_name(statistics, call, outcome, now_us / 1000);
 
-    /* A key can be probed through either, so the alert "failed-decryptions" counts both too. */
+    /* Unwrapping can probe a key too, so count it, as the alert "failed-decryptions" does. */
     enum km_action action = km_operation_action(call->parsed.operation);
     if (action == KM_ACTION_DECRYPT || action == KM_ACTION_UNWRAP)
         add(&statistics->decryptions[outcome], 1);
@@ -298,9 +298,12 @@ static void collect_rotations(struct km_statistics *statistics, struct km_sample
     km_samples_add(samples, KM_LABELS("reason", "retiring"), (double)statistics->retiring_keys);
 }
 
-/* Adds the statistics to `samples`. */
-static void collect_statistics(struct km_statistics *statistics, struct km_samples *samples)
+void km_service_collect_metrics(struct km_service *service, struct km_samples *samples)
 {
+    struct km_statistics *statistics = service->statistics;
+
+    if (service->conf.collect_metrics)
+        service->conf.collect_metrics(service->conf.collect_metrics_arg, samples);
     collect_requests(statistics, samples);
 
     km_samples_begin(samples, "request_duration_seconds", "histogram",
@@ -322,11 +325,4 @@ static void collect_statistics(struct km_statistics *statistics, struct km_sampl
 
     collect_denials(statistics, samples);
     collect_rotations(statistics, samples);
-}
-
-void km_service_collect_metrics(struct km_service *service, struct km_samples *samples)
-{
-    if (service->conf.collect_metrics)
-        service->conf.collect_metrics(service->conf.collect_metrics_arg, samples);
-    collect_statistics(service->statistics, samples);
 }

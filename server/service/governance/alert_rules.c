@@ -63,13 +63,7 @@ static bool is_denial(const struct km_call *call)
            call->audit.is_denied_by_omission;
 }
 
-/* Returns the token that the request is about, even if the policy hides it, or NULL. */
-static const struct km_token *token_of(const struct km_call *call)
-{
-    return call->resolved.has_token || call->audit.is_token_hidden ? &call->resolved.token : NULL;
-}
-
-/* Likewise for the object. */
+/* Returns the object that the request is about, even if the policy hides it, or NULL. */
 static const Kml__Metadata *object_of(const struct km_call *call, bool prefers_target)
 {
     const struct km_resolved_object *object = call->resolved.keys[KM_KEY_MAIN];
@@ -89,7 +83,7 @@ static const Kml__Metadata *object_of(const struct km_call *call, bool prefers_t
 static bool selects_as(const struct km_alert_rule *rule, const struct km_call *call,
                        enum km_action action)
 {
-    const struct km_token *token = token_of(call);
+    const struct km_token *token = km_call_named_token(call);
     const Kml__Metadata *object = object_of(call, action == KM_ACTION_EXPORT);
     const char *class = object ? km_class_name_of(call->policy, token, object) : NULL;
     struct km_query query = km_call_query(call, action, class);
@@ -185,13 +179,13 @@ static void describe_key(const Kml__Metadata *key, struct km_alert_event *event)
 
 static struct km_alert_event event_of(const struct km_alert_rule *rule, const struct km_call *call)
 {
-    const struct km_token *token = token_of(call);
+    const struct km_token *token = km_call_named_token(call);
     const Kml__Metadata *key = object_of(call, rule->kind == KM_ALERT_EXPORT);
     struct km_alert_event event = {
         .identity = *call->identity,
         .kind = rule->kind,
         .blocks = rule->blocks && can_be_blocked(call->identity),
-        .time_ms = km_replica_time_ms(call->service->replica),
+        .time_ms = km_call_time_ms(call),
         .operation = km_operation_name(call->parsed.operation),
         .has_token = token != NULL,
     };
@@ -252,7 +246,7 @@ static void apply_rule(const struct km_alert_rule *rule, const struct km_call *c
 {
     switch (rule->kind) {
     case KM_ALERT_OUTSIDE_HOURS:
-        if (!km_hours_include(&rule->usual_hours, km_replica_time_ms(call->service->replica)) &&
+        if (!km_hours_include(&rule->usual_hours, km_call_time_ms(call)) &&
             selects_action(rule, call))
             raise_alert(rule, call);
         break;

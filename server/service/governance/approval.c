@@ -69,7 +69,7 @@ static enum km_flow propose(struct km_call *call, const struct km_subject *subje
 
     KM_STEP(km_change_propose(call, command, &result));
     if (result->rv == CKR_FUNCTION_REJECTED)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+        return km_call_busy(call, result->reason);
 
     return result->rv == CKR_OK ? KM_FLOW_CONTINUE
                                 : refuse(call, subject->approval.rules[0], result->reason, NULL);
@@ -155,7 +155,7 @@ static enum km_flow decide(struct km_call *call, const struct km_subject *subjec
 static Kml__Approval *find_approval(struct km_call *call, const struct km_subject *subject)
 {
     return km_store_find_approval(call->service->store, subject->approval.digest, subject->attempt,
-                                  km_replica_time_ms(call->service->replica));
+                                  km_call_time_ms(call));
 }
 
 /* False for a read, and for a derivation or unwrapping that makes only session keys. */
@@ -187,9 +187,8 @@ enum km_flow km_approval_require(struct km_call *call)
     /* A lease does not prove that this store has the latest votes, rejections and uses. */
     KM_STEP(km_call_sync(call));
 
-    /* An approval may be older than the master key. The last digest is the one for a new approval.
-     */
-    Kml__Approval *approval = NULL;
+    /* An approval may be older than the master key. A new one gets the digest of the last round. */
+    KM_CLEANUP(km_message_freep) Kml__Approval *approval = NULL;
     uint32_t newest = km_store_mac_generation(call->service->store);
     for (uint32_t generation = 0; generation <= newest && !approval; generation++) {
         KM_STEP(km_subject_set_digest(subject, generation));
@@ -202,10 +201,7 @@ enum km_flow km_approval_require(struct km_call *call)
     }
 
     if (!approval)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the approval ended during the request");
+        return km_call_busy(call, "the approval ended during the request");
 
-    enum km_flow flow = decide(call, subject, approval);
-    kml__approval__free_unpacked(approval, NULL);
-    return flow;
+    return decide(call, subject, approval);
 }

@@ -5,6 +5,7 @@
  */
 #include "server/service/governance/approval_quorum.h"
 
+#include "common/wire/message.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
 
@@ -53,8 +54,8 @@ bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approva
     for (size_t i = 0; i < approval->n_voters; i++) {
         const Kml__Voter *voter = approval->voters[i];
 
-        if (strcmp(voter->who, approver->who) == 0 && voter->tls_key.len == KM_TLS_KEY_LEN &&
-            memcmp(voter->tls_key.data, approver->key, KM_TLS_KEY_LEN) == 0)
+        if (strcmp(voter->who, approver->who) == 0 &&
+            km_bytes_equal(voter->tls_key, km_bytes(approver->key, KM_TLS_KEY_LEN)))
             return true;
     }
 

@@ -101,14 +101,13 @@ static bool list_object(struct km_subject *subject, const char *role,
     if (!must_show && subject->n_listed++ >= KM_SUBJECT_LISTED_MAX)
         return false;
 
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     if (!metadata) {
         subject->has_failed = true;
         return false;
     }
 
     km_subject_say_object(subject, role, metadata, object->fingerprint);
-    kml__metadata__free_unpacked(metadata, NULL);
     return true;
 }
 

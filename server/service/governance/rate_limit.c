@@ -31,7 +31,7 @@
 /* No limit may keep the officers from correcting the policy. */
 static bool is_exempt(const struct km_call *call, const struct km_query *query)
 {
-    return call->identity->role == KM_ROLE_OFFICER &&
+    return km_call_is_officer(call) &&
            (query->action == KM_ACTION_POLICY || query->action == KM_ACTION_INSPECT);
 }
 
@@ -87,22 +87,16 @@ static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit
 
 static bool sees_a_token(const struct km_call *call)
 {
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     size_t n = 0;
-    bool is_visible = false;
 
     if (km_store_tokens(call->service->store, &tokens, &n) != KM_OK)
         return false;
 
-    for (size_t i = 0; i < n && !is_visible; i++) {
-        struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
-                                            .token = &tokens[i]};
-
-        is_visible = km_call_decide(call, &request).rv == CKR_OK;
-    }
-
-    free(tokens);
-    return is_visible;
+    for (size_t i = 0; i < n; i++)
+        if (km_call_may_in_token(call, KM_OPERATION_TOKEN_SEE, &tokens[i]))
+            return true;
+    return false;
 }
 
 static bool is_allowed_anything(const struct km_call *call)

@@ -4,6 +4,7 @@
  */
 #include "server/service/objects/authorize.h"
 
+#include "common/policy/action.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 #include "server/policy/lineage.h"
@@ -39,7 +40,7 @@ static void add_query(struct km_call *call, const struct km_query *query)
 static enum km_flow list_queries(struct km_call *call)
 {
     const struct km_effects *effects = call->access.effects;
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
 
     call->access.queries =
         km_call_alloc(call, effects->n * KM_QUERIES_PER_EFFECT, sizeof(*call->access.queries));
@@ -82,17 +83,11 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
 
     km_effects_init(effects, request, &call->arena.allocator);
     (*call->row->effects)(call, effects);
-    if (effects->has_failed)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, !effects->has_failed);
 
+    call->access.request = request;
     call->access.effects = effects;
     return list_queries(call);
-}
-
-struct km_decision km_authorize_under(const struct km_call *call, const struct km_policy *policy)
-{
-    return km_policy_decide(policy, call->access.effects->request,
-                            km_replica_time_ms(call->service->replica));
 }
 
 /* Orders the keys of one type. km_lineage_strength does not tell all sizes of XTS, RSA and SLH-DSA
@@ -122,7 +117,7 @@ static enum km_flow check_imported_version(struct km_call *call, const Kml__Meta
                           "the token has suspended or revoked this value; import another one");
 
     /* Generated versions, also the replacement of a compromised one, inherit the size. */
-    const Kml__Metadata *current = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *current = km_call_key(call, KM_KEY_MAIN);
     if (size_of(version) == size_of(current) &&
         km_metadata_param_set(version) != km_metadata_param_set(current))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -147,14 +142,13 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
         call, km_fingerprint_of(metadata->class_, record->metadata.data, record->metadata.len),
         &duplicate));
 
-    struct km_policy_request request = *call->access.effects->request;
-    struct km_decision decision;
+    struct km_policy_request request = *call->access.request;
 
     request.made = metadata;
     if (duplicate.stored && km_metadata_is_secret_or_private_key(duplicate.policy_object.metadata))
         request.duplicate = duplicate.policy_object.metadata;
 
-    decision = km_call_decide(call, &request);
+    struct km_decision decision = km_call_decide(call, &request);
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
     if (call->parsed.operation == KM_OPERATION_VERSION_IMPORT)
@@ -177,4 +171,81 @@ enum km_flow km_authorize_records(struct km_call *call, const Kml__Object *recor
             KM_STEP(authorize_record(call, &records[i]));
 
     return KM_FLOW_CONTINUE;
+}
+
+/* --- access without supervision --- */
+
+static bool names_action(const struct km_selector *selector)
+{
+    return selector->actions != KM_ACTIONS_ALL;
+}
+
+static bool alert_watches(const struct km_alert_rule *alert, const struct km_query *query)
+{
+    if (!km_selector_matches(&alert->selector, query))
+        return false;
+
+    switch (alert->kind) {
+    case KM_ALERT_EXPORT:
+        return query->action == KM_ACTION_EXPORT && !query->is_routine;
+    case KM_ALERT_FAILED_DECRYPTIONS:
+        return query->action == KM_ACTION_DECRYPT;
+    default:
+        return names_action(&alert->selector);
+    }
+}
+
+/* True if an approval, a rate limit or an alert is about this access in particular. */
+static bool is_supervised(const struct km_policy *policy, const struct km_query *query)
+{
+    for (size_t i = 0; i < policy->n_approvals; i++)
+        if (km_approval_rule_matches(&policy->approvals[i], query))
+            return true;
+
+    for (size_t i = 0; i < policy->n_rate_limits; i++) {
+        const struct km_selector *selector = &policy->rate_limits[i].selector;
+
+        if (names_action(selector) && km_selector_matches(selector, query))
+            return true;
+    }
+
+    for (size_t i = 0; i < policy->n_alerts; i++)
+        if (alert_watches(&policy->alerts[i], query))
+            return true;
+
+    return false;
+}
+
+bool km_call_may_freely(const struct km_call *call, enum km_operation_type operation,
+                        const struct km_policy_object *key, const struct km_mech *mech)
+{
+    static const Kmw__Mechanism no_param = KMW__MECHANISM__INIT;
+    struct km_policy_request request = {
+        .operation = operation,
+        .mech = mech,
+        .param = mech ? &no_param : NULL,
+        .key = key,
+    };
+    struct km_effects effects;
+
+    km_call_complete_request(call, &request);
+    km_effects_init(&effects, &request, NULL /* arena */);
+    km_effects_add_operation(&effects);
+    request.effects = &effects;
+
+    struct km_decision decision = km_call_decide(call, &request);
+    if (decision.rv != CKR_OK || decision.needs_pin)
+        return false;
+
+    uint64_t now_ms = km_call_time_ms(call);
+    for (size_t i = 0; i < effects.n; i++) {
+        struct km_query queries[KM_QUERIES_PER_EFFECT];
+        size_t n = km_effect_queries(call->policy, &request, &effects.items[i], now_ms, queries);
+
+        for (size_t j = 0; j < n; j++)
+            if (is_supervised(call->policy, &queries[j]))
+                return false;
+    }
+
+    return true;
 }

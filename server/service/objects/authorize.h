@@ -7,12 +7,14 @@
 
 #include "server/service/call/call.h"
 
-/* Sets call->access.effects and call->access.queries for a prepared call. Errors: out of memory. */
+/* Sets the request, effects and queries in call->access for a prepared call. Errors: out of memory.
+ */
 enum km_flow km_authorize_list_effects(struct km_call *call);
 
-/* Decides the call's effects under `policy`, which need not be the policy in force. Changes
- * nothing. */
-struct km_decision km_authorize_under(const struct km_call *call, const struct km_policy *policy);
+/* True if the policy allows `operation` on `key`, and no approval, rate limit or alert is about
+ * that access in particular. `mech` is NULL for an export. Records nothing and cannot fail. */
+bool km_call_may_freely(const struct km_call *call, enum km_operation_type operation,
+                        const struct km_policy_object *key, const struct km_mech *mech);
 
 /* Decides again on the objects that a back end has made from the call's drafts, because only they
  * show the size and the fingerprint of a key. Errors: a denial; out of memory. */

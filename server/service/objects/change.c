@@ -22,6 +22,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such
  * command in progress, and two identities that do still leave room for small ones. */
@@ -188,14 +189,12 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
 static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *command,
                                   size_t *ret_charge)
 {
-    size_t size = kml__command__get_packed_size(command);
-    size_t charge = size < CHARGE_MAX ? size : CHARGE_MAX;
+    size_t charge = MIN(kml__command__get_packed_size(command), CHARGE_MAX);
 
     if (!km_fair_share_acquire_wait(call->service->uncommitted, call->identity, charge,
                                     km_call_left_ms(call)))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "over this identity's share of 256 KiB of uncommitted changes; "
-                               "write fewer large objects at a time");
+        return km_call_busy(call, "over this identity's share of 256 KiB of uncommitted changes; "
+                                  "write fewer large objects at a time");
 
     *ret_charge = charge;
     return KM_FLOW_CONTINUE;
@@ -227,6 +226,20 @@ enum km_flow km_change_require(struct km_call *call, Kml__Command *command)
     KM_STEP(km_change_propose(call, command, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_change_attempt(struct km_call *call, Kml__Command *command)
+{
+    const Kml__Result *result = NULL;
+
+    KM_STEP(km_change_propose(call, command, &result));
+    if (result->rv == CKR_FUNCTION_REJECTED)
+        return km_call_busy(call, result->reason);
+    if (result->rv != CKR_OK)
+        return km_call_rv(call, result->rv, result->reason);
+
+    call->outcome.is_committed = true;
     return KM_FLOW_CONTINUE;
 }
 
@@ -270,8 +283,7 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     km_call_await_lease(call);
     KM_STEP(reserve_bytes(call, command, charge));
     if (km_call_is_abandoned(call))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the client stopped waiting, so the change was discarded");
+        return km_call_busy(call, "the client stopped waiting, so the change was discarded");
 
     KM_STEP(km_effects_check_command(call, command));
     KM_STEP(km_call_audit_proposal(call, command));
@@ -280,11 +292,9 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     /* An earlier attempt at this same change may have ended the login or deleted the token. A retry
      * gets its result. */
     if (flow == KM_FLOW_REPLY && call->out.rv == CKR_USER_NOT_LOGGED_IN)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the login ended during the request");
+        return km_call_busy(call, "the login ended during the request");
     if (flow == KM_FLOW_REPLY && call->out.rv == CKR_TOKEN_NOT_PRESENT)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the token was deleted during the request");
+        return km_call_busy(call, "the token was deleted during the request");
 
     /* The store would refuse the command, but its MACs under the old key would be in the log. */
     if (flow == KM_FLOW_CONTINUE &&

@@ -36,6 +36,10 @@ enum km_flow km_change_propose(struct km_call *call, Kml__Command *command,
 /* As km_change_propose, but ends the call with the store's error if it refuses the command. */
 enum km_flow km_change_require(struct km_call *call, Kml__Command *command);
 
+/* As km_change_require, for the change that the request asks for: marks it as committed. After a
+ * conflict with another change, replies with BUSY. */
+enum km_flow km_change_attempt(struct km_call *call, Kml__Command *command);
+
 /* As km_change_propose, but ends the call: with an empty success, or with CKR_ARGUMENTS_BAD and the
  * store's reason for refusing the command. */
 enum km_flow km_change_run(struct km_call *call, Kml__Command *command);

@@ -78,8 +78,7 @@ static enum km_err add_ancestor(Kml__Metadata *metadata, const ProtobufCBinaryDa
     size_t n = metadata->n_ancestors;
 
     for (size_t i = 0; i < n; i++)
-        if (metadata->ancestors[i].len == id->len &&
-            !memcmp(metadata->ancestors[i].data, id->data, id->len))
+        if (km_bytes_equal(metadata->ancestors[i], *id))
             return KM_OK;
     if (n >= KM_ANCESTORS_MAX)
         return KM_ERR_ARG;
@@ -154,10 +153,9 @@ static enum km_err classify_new(const struct km_call *call, Kml__Metadata *draft
     draft->scope = scope_of(call, draft);
 
     for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++) {
-        const Kml__Metadata *source =
-            call->resolved.keys[role] ? call->resolved.keys[role]->policy_object.metadata : NULL;
+        const Kml__Metadata *source = km_call_key(call, role);
 
-        if (source && km_class_of(call->policy, &call->resolved.token, source))
+        if (source && km_call_class_of(call, source))
             return km_class_inherit(source, draft);
     }
 
@@ -232,23 +230,22 @@ static enum km_flow append(struct km_call *call, Kml__Metadata *metadata,
 static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 {
     const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
+    const struct km_token *token = &call->resolved.token;
     const char *owner = call->identity->uri;
 
     /* A scheduled rotation counts against the same quota as the previous version. */
     if (key && km_identity_is_system(call->identity))
         owner = key->policy_object.metadata->owner;
 
-    KM_STEP(check_memory(call,
-                         km_metadata_bytes(&metadata->token, call->resolved.token.id, KM_ID_LEN)));
+    KM_STEP(check_memory(call, km_metadata_bytes(&metadata->token, token->id, KM_ID_LEN)));
     KM_STEP(check_memory(call, km_metadata_string(&metadata->owner, owner)));
-    metadata->token_instance = call->resolved.token.instance;
+    metadata->token_instance = token->instance;
     metadata->created_ms = km_store_time_ms(call->service->store);
 
     if (metadata->is_session) {
         metadata->login_epoch = metadata->is_private ? call->resolved.ticket.epoch : 0;
-        KM_STEP(
-            check_memory(call, km_metadata_bytes(&metadata->session_history,
-                                                 call->resolved.token.history, KM_HISTORY_LEN)));
+        KM_STEP(check_memory(
+            call, km_metadata_bytes(&metadata->session_history, token->history, KM_HISTORY_LEN)));
     }
 
     KM_STEP(add_ancestors(call, metadata, call->resolved.keys[KM_KEY_MAIN]));
@@ -258,8 +255,7 @@ static enum km_flow bind_to_call(struct km_call *call, Kml__Metadata *metadata)
 static bool creates_unseparated_keys(const struct km_call *call)
 {
     for (enum km_key_role role = KM_KEY_MAIN; role <= KM_KEY_OTHER; role++)
-        if (call->resolved.keys[role] &&
-            km_separation_binds(call->resolved.keys[role]->policy_object.metadata))
+        if (call->resolved.keys[role] && km_separation_binds(km_call_key(call, role)))
             return false;
 
     return km_policy_token_settings(call->policy, call->resolved.token.label).separation ==
@@ -350,11 +346,13 @@ static enum km_flow share_label(struct km_call *call, Kml__Metadata *public_key,
 
 enum km_flow km_drafts_pair(struct km_call *call)
 {
-    km_lineage_pair(call->prepared.drafts[0], call->prepared.drafts[1]);
-    KM_STEP(check_memory(call, km_class_pair(call->prepared.drafts[0], call->prepared.drafts[1])));
-    KM_STEP(share_label(call, call->prepared.drafts[0], call->prepared.drafts[1]));
-    return check_memory(
-        call, km_lineage_share_template(call->prepared.drafts[0], call->prepared.drafts[1]));
+    Kml__Metadata *public_key = call->prepared.drafts[0];
+    Kml__Metadata *private_key = call->prepared.drafts[1];
+
+    km_lineage_pair(public_key, private_key);
+    KM_STEP(check_memory(call, km_class_pair(public_key, private_key)));
+    KM_STEP(share_label(call, public_key, private_key));
+    return check_memory(call, km_lineage_share_template(public_key, private_key));
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */
@@ -399,13 +397,12 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
 {
     enum km_separation_mode mode =
         km_policy_token_settings(call->policy, call->resolved.token.label).separation;
-    const Kml__Metadata *source = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
-    const struct km_resolved_object *other = call->resolved.keys[KM_KEY_OTHER];
+    const Kml__Metadata *source = km_call_key(call, KM_KEY_MAIN);
+    const Kml__Metadata *other = km_call_key(call, KM_KEY_OTHER);
 
     if (call->parsed.operation != KM_OPERATION_UNWRAP)
-        return check_memory(call, km_lineage_inherit(mode, source,
-                                                     other ? other->policy_object.metadata : NULL,
-                                                     call->parsed.mech, metadata));
+        return check_memory(call,
+                            km_lineage_inherit(mode, source, other, call->parsed.mech, metadata));
 
     /* Where the policy requires a sensitive key, that is the default. */
     if (km_lineage_unwraps_sensitive(mode, source) &&
@@ -455,10 +452,8 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     Kml__Metadata *metadata = NULL;
     struct km_error error = {0};
 
-    CK_RV rv = change(call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata, or_empty(template),
-                      km_call_is_so(call), &metadata, &error);
-
-    if (rv != CKR_OK)
+    if (change(km_call_key(call, KM_KEY_MAIN), or_empty(template), km_call_is_so(call), &metadata,
+               &error) != CKR_OK)
         return km_call_fail(call, &error);
 
     KM_STEP(append(call, metadata, template));
@@ -472,7 +467,7 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
 
 enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
 {
-    const Kml__Metadata *source = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *source = km_call_key(call, KM_KEY_MAIN);
 
     KM_STEP(draft_changed(call, km_template_copy, template));
     KM_STEP(bind_to_call(call, call->prepared.drafts[0]));
@@ -519,7 +514,7 @@ static bool needs_unused_label(const struct km_call *call)
             return true;
 
     /* An officer must not add a key that applications would take for one of theirs. */
-    if (call->identity->role == KM_ROLE_OFFICER)
+    if (km_call_is_officer(call))
         return call->parsed.operation == KM_OPERATION_GENERATE ||
                call->parsed.operation == KM_OPERATION_GENERATE_PAIR;
 

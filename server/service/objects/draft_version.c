@@ -27,7 +27,7 @@ static enum km_flow find_public_key(struct km_call *call, const struct km_rotati
         version && version->n_ids > 1 ? km_store_object(call->service->store, version->ids[0].data)
                                       : NULL;
 
-    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
+    return km_resolve_stored(call, object, ret);
 }
 
 /* --- templates --- */
@@ -185,7 +185,7 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
                               struct km_resolved_object *ret_public)
 {
     const Kml__Metadata *key = rotation->model.policy_object.metadata;
-    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, key);
+    const struct km_key_class *class = km_call_class_of(call, key);
     bool is_pair = key->class_ == CKO_PRIVATE_KEY;
     Kmw__Template *template = NULL;
 
@@ -216,11 +216,11 @@ enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *ro
     if (rotation->mode == KM_ROTATION_TRANSPARENT)
         return KM_FLOW_CONTINUE;
 
-    /* Object ids are random. */
+    /* Give the version a CKA_ID of its own: its object id, which is random. */
     const ProtobufCBinaryData *id = &call->prepared.drafts[call->prepared.n_drafts - 1]->id;
     for (size_t i = 0; i < call->prepared.n_drafts; i++)
-        if (km_metadata_put(call->prepared.drafts[i], CKA_ID, id->data, id->len) != KM_OK)
-            return km_call_no_memory(call);
+        KM_CHECK_MEMORY(call,
+                        !km_metadata_put(call->prepared.drafts[i], CKA_ID, id->data, id->len));
 
     return KM_FLOW_CONTINUE;
 }

@@ -24,6 +24,12 @@ void km_effects_of_operation(struct km_call *call, struct km_effects *effects)
     km_effects_add_operation(effects);
 }
 
+void km_effects_of_routine(struct km_call *call, struct km_effects *effects)
+{
+    (void)call;
+    km_effects_add_step(effects, false /* makes_change */);
+}
+
 void km_effects_of_creation(struct km_call *call, struct km_effects *effects)
 {
     km_effects_of_operation(call, effects);
@@ -66,20 +72,18 @@ static bool has_sample(const struct km_call *call, const struct km_effects *effe
 void km_effects_add_sample(struct km_call *call, struct km_effects *effects, enum km_action action,
                            const struct km_object *object)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     if (!metadata) {
         effects->has_failed = true;
         return;
     }
 
     const struct km_policy_object facts = km_policy_object_of(call, object, metadata);
-    if (has_sample(call, effects, action, &facts)) {
-        kml__metadata__free_unpacked(metadata, NULL);
+    if (has_sample(call, effects, action, &facts))
         return;
-    }
 
     struct km_policy_object *sample = km_call_alloc(call, 1, sizeof(*sample));
-    if (!km_call_own_message(call, &metadata->base) || !sample) {
+    if (!km_call_own_message(call, &KM_TAKE(metadata)->base) || !sample) {
         effects->has_failed = true;
         return;
     }

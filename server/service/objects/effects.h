@@ -11,12 +11,15 @@
 /* The km_effects_fn of an operation that has only its own action, with its mechanism. */
 void km_effects_of_operation(struct km_call *call, struct km_effects *effects);
 
+/* The km_effects_fn of an operation without keys that never needs an approval. */
+void km_effects_of_routine(struct km_call *call, struct km_effects *effects);
+
 /* The km_effects_fn of an operation that also creates its drafts. */
 void km_effects_of_creation(struct km_call *call, struct km_effects *effects);
 
 /* Adds the call's own action, for an operation without keys in which only one step makes the
- * change. The others are routine, so that a command with several requests needs one approval. So is
- * a variant of a request that one person may make because it can be undone. */
+ * change. The other steps are routine, so that a command with several requests needs one approval.
+ * A variant that one person may make, because it can be undone, is routine too. */
 void km_effects_add_step(struct km_effects *effects, bool makes_change);
 
 /* Adds an implied effect on `object` (borrowed), which is one of arbitrarily many. To keep the list

@@ -51,13 +51,12 @@ enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *bod
                should_check_again(call));
 
         if (check.able + 1 < service->conf.min_hsms && check.unable > 0) {
-            struct km_error error = {0};
-
-            km_error_set(&error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
+            km_error_set(&check.error,
+                         "the new key works on %u of the %u HSMs required (min_hsms): %s",
                          check.able + 1, service->conf.min_hsms, check.error.reason);
             if (check.refusing == check.unable)
-                return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
-            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error.reason);
+                return km_call_rv(call, CKR_FUNCTION_FAILED, check.error.reason);
+            return km_call_busy(call, check.error.reason);
         }
     }
 
@@ -75,9 +74,8 @@ enum km_flow km_hsm_session_acquire(struct km_call *call, size_t *ret_n)
         km_fair_share_acquire_wait(service->hsm_sessions, call->identity, 1, km_call_left_ms(call)))
         return KM_FLOW_CONTINUE;
 
-    return km_call_verdict(
-        call, KMW__REPLY__VERDICT__BUSY,
-        "this identity's share of the HSM's sessions is in use; send fewer requests at once");
+    return km_call_busy(
+        call, "this identity's share of the HSM's sessions is in use; send fewer requests at once");
 }
 
 void km_hsm_session_release(struct km_call *call, size_t n)
@@ -102,21 +100,18 @@ static void destroy_key(struct km_service *service, const Kml__Object *object)
 void km_hsm_destroy_removed(struct km_service *service, const struct km_object *object)
 {
     Kml__Object record = km_object_record(object);
-    const struct km_object *newer = km_store_object(service->store, object->id);
 
-    if (!newer)
+    if (!km_service_has_object(service, object->id))
         destroy_key(service, &record);
-    km_object_unref(newer);
 }
 
 static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
 {
-    Kml__Metadata *metadata = km_metadata_unpack(object);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
     bool is_committed = !metadata; /* keep a key that cannot be identified */
 
     for (size_t i = 0; i < n_ids && !is_committed; i++)
         is_committed = km_bytes_equal(ids[i], metadata->id);
-    kml__metadata__free_unpacked(metadata, NULL);
     return is_committed;
 }
 

@@ -5,6 +5,7 @@
  */
 #include "server/service/objects/key_info.h"
 
+#include "common/wire/message.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
@@ -29,25 +30,17 @@
 #define CKA_ID_MAX 256
 #define VIOLATIONS_MAX 2 /* the algorithm and the rotation */
 
-/* The copy is followed by a NUL byte. */
 static enum km_flow copy_bytes(struct km_call *call, const void *data, size_t len,
                                ProtobufCBinaryData *ret)
 {
-    *ret = (ProtobufCBinaryData){len, km_call_alloc(call, len + 1, 1)};
-    KM_CHECK_MEMORY(call, ret->data);
-
-    if (len > 0)
-        memcpy(ret->data, data, len);
-    return KM_FLOW_CONTINUE;
+    *ret = km_bytes(km_call_copy(call, data, len), len);
+    return ret->data ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static enum km_flow copy_text(struct km_call *call, const char *text, char **ret)
 {
-    ProtobufCBinaryData copy;
-
-    KM_STEP(copy_bytes(call, text, strlen(text), &copy));
-    *ret = (char *)copy.data;
-    return KM_FLOW_CONTINUE;
+    *ret = km_call_copy(call, text, strlen(text));
+    return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static enum km_flow copy_attr(struct km_call *call, const Kml__Metadata *metadata,
@@ -63,20 +56,19 @@ static enum km_flow copy_attr(struct km_call *call, const Kml__Metadata *metadat
 uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *object,
                              uint64_t created_ms)
 {
-    Kml__Series *series = km_store_series(store, object->id);
+    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, object->id);
 
     for (size_t i = 0; series && i < series->n_versions; i++)
         if (series->versions[i]->n_ids > 0 && !series->versions[i]->is_prepared)
             created_ms = series->versions[i]->created_ms;
 
-    kml__series__free_unpacked(series, NULL);
     return created_ms;
 }
 
 static void explain_secret(struct km_store *store, const struct km_resolved_object *secret,
                            struct km_error *ret)
 {
-    Kml__Series *series = km_store_series(store, secret->stored->id);
+    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, secret->stored->id);
     const Kml__SeriesVersion *newest = series ? km_series_version(series, series->newest) : NULL;
 
     if (newest && newest->n_ids > 0 && newest->awaits_backup)
@@ -85,8 +77,6 @@ static void explain_secret(struct km_store *store, const struct km_resolved_obje
         km_error_set(ret, "the schedule skips a secret whose current version is not active");
     else if (!km_metadata_find(secret->policy_object.metadata, CKA_KEYMOOT_FORMAT))
         km_error_set(ret, "the cluster did not generate the secret; use `keymoot secret put`");
-
-    kml__series__free_unpacked(series, NULL);
 }
 
 enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *object,
@@ -96,11 +86,9 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     struct km_rotation rotation;
 
     /* The call needs a reference of its own. */
-    object = km_store_object(call->service->store, object->id);
-    if (!object)
+    KM_STEP(km_resolve_id(call, object->id, &key));
+    if (!key.stored)
         return KM_FLOW_CONTINUE;
-
-    KM_STEP(km_resolve_stored(call, object, &key));
 
     if (km_metadata_is_named_secret(key.policy_object.metadata))
         explain_secret(call->service->store, &key, ret);
@@ -110,7 +98,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     KM_STEP(km_rotation_read(call, &key, &rotation));
 
     const struct km_version *pending = &rotation.pending.policy_object.version;
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
 
     if (rotation.pending.stored &&
         !km_lineage_is_generated(rotation.pending.policy_object.metadata))
@@ -137,8 +125,8 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
 static enum km_flow put_compliance(struct km_call *call, const struct km_object *object,
                                    const Kml__Metadata *metadata, Kmw__KeyInfo *info)
 {
-    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, metadata);
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    const struct km_key_class *class = km_call_class_of(call, metadata);
+    uint64_t now_ms = km_call_time_ms(call);
     struct km_error violation = {0};
     struct km_error cause = {0};
 
@@ -194,13 +182,13 @@ static void apply_dates(const Kml__Metadata *metadata, uint64_t now_ms, Kmw__Key
     info->since_ms = 0;
 }
 
-/* Shows an active key outside its dates in the state that it is in effect. The dates of a
- * transparent key are those of its handle. */
+/* Shows an active key as pre-activation before its start date, and as deactivated after its end
+ * date. The dates of a transparent key are those of its handle. */
 static enum km_flow put_dates(struct km_call *call, const struct km_policy_object *key,
                               Kmw__KeyInfo *info)
 {
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
-    const struct km_object *handle = NULL;
+    uint64_t now_ms = km_call_time_ms(call);
+    KM_CLEANUP(km_object_unrefp) const struct km_object *handle = NULL;
 
     if (info->state != KMW__KEY_STATE__KEY_ACTIVE)
         return KM_FLOW_CONTINUE;
@@ -212,12 +200,10 @@ static enum km_flow put_dates(struct km_call *call, const struct km_policy_objec
         return KM_FLOW_CONTINUE;
     }
 
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, handle->metadata_len, handle->metadata);
-    km_object_unref(handle);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(handle);
     KM_CHECK_MEMORY(call, metadata);
 
     apply_dates(metadata, now_ms, info);
-    kml__metadata__free_unpacked(metadata, NULL);
     return KM_FLOW_CONTINUE;
 }
 
@@ -239,8 +225,7 @@ static enum km_flow put_certificate(struct km_call *call, const struct km_object
 
     /* A client could rename a certificate of its own class so that it fits another class's key. */
     if (key.stored && km_call_may(call, KM_OPERATION_OBJECT_SEE, &key.policy_object) &&
-        km_class_of(call->policy, &call->resolved.token, metadata) ==
-            km_class_of(call->policy, &call->resolved.token, key.policy_object.metadata))
+        km_call_class_of(call, metadata) == km_call_class_of(call, key.policy_object.metadata))
         KM_STEP(put_version(call, &key.policy_object.version, info));
 
     return copy_attr(call, metadata, CKA_VALUE, KM_ATTR_VALUE_MAX, &info->certificate);
@@ -250,7 +235,6 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
                                 const struct km_policy_object *key, Kmw__KeyInfo *info)
 {
     const Kml__Metadata *metadata = key->metadata;
-    struct km_identity creator;
 
     KM_STEP(put_version(call, &key->version, info));
 
@@ -268,8 +252,8 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->created_ms = metadata->created_ms;
     info->last_use_ms = km_store_last_use_ms(call->service->store, object->id);
 
-    bool is_identity = km_identity_parse(metadata->owner, &creator) == KM_OK;
-    return copy_text(call, is_identity ? creator.who : metadata->owner, &info->creator);
+    info->creator = km_call_who_of(call, metadata->owner);
+    return info->creator ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static void put_exposure(const Kml__Metadata *metadata, Kmw__KeyInfo *info)
@@ -338,25 +322,20 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
 enum km_flow km_describe_object(struct km_call *call, const struct km_object *object,
                                 Kmw__KeyInfo **ret)
 {
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     KM_CHECK_MEMORY(call, metadata);
 
-    enum km_flow flow = describe(call, object, metadata, ret);
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    return flow;
+    return describe(call, object, metadata, ret);
 }
 
 /* Takes the reference to `object`, which may be NULL. */
 static enum km_flow describe_taken(struct km_call *call, const struct km_object *object,
                                    Kmw__KeyInfo **ret)
 {
+    KM_CLEANUP(km_object_unrefp) const struct km_object *owned = object;
+
     *ret = NULL;
-
-    enum km_flow flow = object ? km_describe_object(call, object, ret) : KM_FLOW_CONTINUE;
-
-    km_object_unref(object);
-    return flow;
+    return owned ? km_describe_object(call, owned, ret) : KM_FLOW_CONTINUE;
 }
 
 enum km_flow km_describe_key(struct km_call *call, const struct km_object *object,

@@ -173,8 +173,7 @@ enum km_flow km_keygen_enter(struct km_call *call)
     if (turn == TURN_NOT_NEEDED || (turn == TURN_TAKEN && await_other_servers(queue, call)))
         return KM_FLOW_CONTINUE;
 
-    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                           "the HSMs are generating other keys; try again later");
+    return km_call_busy(call, "the HSMs are generating other keys; try again later");
 }
 
 void km_keygen_record(struct km_call *call, int64_t duration_ms)

@@ -18,8 +18,7 @@ static enum km_flow recheck_policy(struct km_call *call)
         (call->row->kind == KM_KIND_BLOCKING && call->outcome.is_proposed))
         return KM_FLOW_CONTINUE;
 
-    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                           "the policy changed during the request");
+    return km_call_busy(call, "the policy changed during the request");
 }
 
 /* The lease is read first, because it guarantees only that later reads of the store are current. */

@@ -16,6 +16,14 @@
 
 #include <string.h>
 
+char *km_call_who_of(struct km_call *call, const char *uri)
+{
+    struct km_identity identity;
+    const char *text = km_identity_parse(uri, &identity) == KM_OK ? identity.who : uri;
+
+    return km_call_copy(call, text, strlen(text));
+}
+
 enum km_flow km_reply_objects(struct km_call *call, size_t n)
 {
     Kmw__ObjectsReply *reply = km_call_alloc(call, 1, sizeof(*reply));
@@ -25,8 +33,7 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
 
     kmw__objects_reply__init(reply);
     reply->objects = objects;
-    call->out.result_case = KMW__REPLY__RESULT_OBJECTS;
-    call->out.objects = reply;
+    km_message_select(&call->out.base, &reply->base);
     return KM_FLOW_CONTINUE;
 }
 
@@ -59,7 +66,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
     Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
-    uint8_t *series = km_call_alloc(call, KM_ID_LEN, 1);
+    uint8_t *series = km_call_copy(call, object->version.series, KM_ID_LEN);
 
     KM_CHECK_MEMORY(call, out && list && storage && series);
 
@@ -72,7 +79,6 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     out->attrs = list;
 
     if (object->version.number > 0) {
-        memcpy(series, object->version.series, KM_ID_LEN);
         out->series = km_bytes(series, KM_ID_LEN);
         out->key_version = object->version.number;
     }
@@ -136,9 +142,14 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
     struct km_resolved_object session_half = {0}; /* the session half of a key pair */
     bool has_session_half = result->session_half.len > 0;
 
-    if (has_session_half)
-        KM_STEP(km_call_decode_object(call, &result->session_half, &session_half.record,
-                                      &session_half.policy_object.metadata));
+    if (has_session_half) {
+        const Kml__Object *record = kml__object__unpack(
+            &call->arena.allocator, result->session_half.len, result->session_half.data);
+
+        KM_CHECK_MEMORY(call, record);
+        KM_STEP(km_resolve_record(call, record, &session_half));
+    }
+
     KM_STEP(km_reply_objects(call, result->n_ids + 1));
 
     /* The public key comes first. */
@@ -147,15 +158,12 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const ProtobufCBinaryData *id = &result->ids[i];
-        const struct km_object *stored =
-            id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
-        struct km_resolved_object object;
+        struct km_resolved_object object = {0};
 
-        if (!stored)
-            continue;
-
-        KM_STEP(km_resolve_stored(call, stored, &object));
-        KM_STEP(reply_if_visible(call, &object));
+        if (id->len == KM_ID_LEN)
+            KM_STEP(km_resolve_id(call, id->data, &object));
+        if (object.stored)
+            KM_STEP(reply_if_visible(call, &object));
     }
 
     if (has_session_half && session_half.policy_object.metadata->class_ == CKO_PRIVATE_KEY)

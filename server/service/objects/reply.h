@@ -11,6 +11,10 @@
 /* Replies with the `len` bytes at `data`, which are malloc'ed. The call takes them in any case. */
 enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len);
 
+/* Returns "client/app" for "spiffe://prod/client/app", and any other text as it is, in the call's
+ * memory. NULL: out of memory. */
+char *km_call_who_of(struct km_call *call, const char *uri);
+
 /* Begins a reply with room for `n` objects. */
 enum km_flow km_reply_objects(struct km_call *call, size_t n);
 

@@ -87,25 +87,23 @@ bool km_resolve_is_pin_waived(const struct km_call *call, const struct km_token 
 
 static bool claims_waiver(const struct km_call *call)
 {
-    return call->in->ticket.len == KM_WAIVER_TICKET_LEN &&
-           memcmp(call->in->ticket.data, KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN) == 0;
+    return km_bytes_equal(call->in->ticket, km_bytes(KM_WAIVER_TICKET, KM_WAIVER_TICKET_LEN));
 }
 
-static enum km_flow resolve_waiver(struct km_call *call, struct km_error *error)
+static void resolve_waiver(struct km_call *call, struct km_error *error)
 {
+    struct km_ticket *ticket = &call->resolved.ticket;
+
     call->resolved.has_ticket = km_resolve_is_pin_waived(call, &call->resolved.token);
     if (!call->resolved.has_ticket) {
         km_error_set(error, "the policy does not waive this token's PIN for this certificate; log "
                             "in with the PIN, or ask an officer to check without_pin");
-        return KM_FLOW_CONTINUE;
+        return;
     }
 
     /* Replicas share a name, so the certificate's key keeps their private session objects apart. */
-    call->resolved.ticket =
-        (struct km_ticket){.user_type = CKU_USER, .instance = call->resolved.token.instance};
-    memcpy(&call->resolved.ticket.epoch, call->identity->tls_key,
-           sizeof(call->resolved.ticket.epoch));
-    return KM_FLOW_CONTINUE;
+    *ticket = (struct km_ticket){.user_type = CKU_USER, .instance = call->resolved.token.instance};
+    memcpy(&ticket->epoch, call->identity->tls_key, sizeof(ticket->epoch));
 }
 
 static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
@@ -120,8 +118,7 @@ static bool has_login_expired(const struct km_call *call, struct km_error *error
         km_policy_token_settings(call->policy, call->resolved.token.label).login_max_age_ms;
     char max_age[KM_DURATION_TEXT_MAX];
 
-    if (max_age_ms == 0 ||
-        km_replica_time_ms(call->service->replica) < call->resolved.ticket.issued_ms + max_age_ms)
+    if (max_age_ms == 0 || km_call_time_ms(call) < call->resolved.ticket.issued_ms + max_age_ms)
         return false;
 
     km_error_set(error, "the login is older than the policy's login_max_age of %s; log in again",
@@ -158,8 +155,10 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 
     if (data->len == 0)
         return KM_FLOW_CONTINUE;
-    if (claims_waiver(call))
-        return resolve_waiver(call, error);
+    if (claims_waiver(call)) {
+        resolve_waiver(call, error);
+        return KM_FLOW_CONTINUE;
+    }
 
     if (!km_ticket_decode(data->data, data->len, &call->resolved.ticket)) {
         km_error_set(error, "%s", forged);
@@ -236,8 +235,10 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
                                struct km_resolved_object *ret)
 {
     *ret = (struct km_resolved_object){0};
-    KM_CHECK_MEMORY(call, km_call_own_object(call, object));
+    if (!object)
+        return KM_FLOW_CONTINUE;
 
+    KM_CHECK_MEMORY(call, km_call_own_object(call, object));
     KM_STEP(km_call_charge_decoding(call, object->metadata_len));
 
     struct km_shared_metadata *shared = km_metadata_cache_get(
@@ -248,13 +249,17 @@ enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *obj
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_resolve_id(struct km_call *call, const uint8_t id[KM_ID_LEN],
+                           struct km_resolved_object *ret)
+{
+    return km_resolve_stored(call, km_store_object(call->service->store, id), ret);
+}
+
 enum km_flow km_resolve_version(struct km_call *call, const uint8_t series[KM_ID_LEN],
                                 uint32_t number, struct km_resolved_object *ret)
 {
-    const struct km_object *object = km_store_version_object(call->service->store, series, number);
-
-    *ret = (struct km_resolved_object){0};
-    return object ? km_resolve_stored(call, object, ret) : KM_FLOW_CONTINUE;
+    return km_resolve_stored(call, km_store_version_object(call->service->store, series, number),
+                             ret);
 }
 
 /* As km_resolve_stored, but a version of a transparently rotated key gets the metadata of its
@@ -264,23 +269,15 @@ static enum km_flow resolve_with_handle(struct km_call *call, const struct km_ob
 {
     struct km_resolved_object handle;
 
-    *ret = (struct km_resolved_object){0};
-    if (!object)
-        return KM_FLOW_CONTINUE;
-
     KM_STEP(km_resolve_stored(call, object, ret));
     if (!km_transparent_is_rotated(&ret->policy_object))
         return KM_FLOW_CONTINUE;
 
-    const struct km_object *first =
-        km_store_object(call->service->store, ret->policy_object.version.series);
-    if (!first) {
+    KM_STEP(km_resolve_id(call, ret->policy_object.version.series, &handle));
+    if (handle.stored)
+        ret->policy_object.metadata = handle.policy_object.metadata;
+    else
         *ret = (struct km_resolved_object){0};
-        return KM_FLOW_CONTINUE;
-    }
-
-    KM_STEP(km_resolve_stored(call, first, &handle));
-    ret->policy_object.metadata = handle.policy_object.metadata;
     return KM_FLOW_CONTINUE;
 }
 
@@ -322,11 +319,9 @@ enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *obj
 {
     struct km_resolved_object resolved;
 
-    if (!object)
-        return KM_FLOW_CONTINUE;
-
     KM_STEP(km_resolve_stored(call, object, &resolved));
-    call->audit.hidden_object = resolved.policy_object.metadata;
+    if (resolved.stored)
+        call->audit.hidden_object = resolved.policy_object.metadata;
     return KM_FLOW_CONTINUE;
 }
 
@@ -338,8 +333,8 @@ static enum km_flow resolve_hidden_key(struct km_call *call)
     return km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL);
 }
 
-static enum km_flow resolve_id(struct km_call *call, const ProtobufCBinaryData *id,
-                               uint32_t version, CK_RV invalid, struct km_resolved_object *ret)
+static enum km_flow resolve_visible(struct km_call *call, const ProtobufCBinaryData *id,
+                                    uint32_t version, CK_RV invalid, struct km_resolved_object *ret)
 {
     const struct km_object *object = find_in_token(call, id, version);
     if (!object) {
@@ -387,8 +382,7 @@ enum km_flow km_resolve_fingerprint(struct km_call *call, struct km_fingerprint 
     if (!found)
         found = km_store_next_copy(store, call->resolved.token.id, fingerprint, &any);
 
-    *ret = (struct km_resolved_object){0};
-    return found ? km_resolve_stored(call, found, ret) : KM_FLOW_CONTINUE;
+    return km_resolve_stored(call, found, ret);
 }
 
 enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolved_object *key,
@@ -440,8 +434,20 @@ enum km_flow km_resolve_certified_key(struct km_call *call, ProtobufCBinaryData 
     const struct km_object *key =
         km_store_certificate_key(call->service->store, call->resolved.token.id, metadata);
 
-    *ret = (struct km_resolved_object){0};
-    return key ? km_resolve_stored(call, key, ret) : KM_FLOW_CONTINUE;
+    return km_resolve_stored(call, key, ret);
+}
+
+enum km_flow km_resolve_secrets(struct km_call *call, const struct km_resolved_object *object,
+                                Kmw__Template **ret)
+{
+    struct km_backend *backend = call->service->backend;
+    KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    KM_STEP(km_call_backend(call, backend->ops->reveal(backend, &object->record, &packed, &error),
+                            &error));
+    *ret = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
+    return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 /* --- session objects --- */
@@ -478,8 +484,8 @@ static const char *session_fault(const struct km_call *call, const Kml__Metadata
     if (memcmp(metadata->token.data, call->resolved.token.id, KM_ID_LEN) != 0 ||
         metadata->token_instance != call->resolved.token.instance)
         return "the session object belongs to another token, or to one that was initialized again";
-    if (metadata->session_history.len != KM_HISTORY_LEN ||
-        memcmp(metadata->session_history.data, call->resolved.token.history, KM_HISTORY_LEN) != 0)
+    if (!km_bytes_equal(metadata->session_history,
+                        km_bytes(call->resolved.token.history, KM_HISTORY_LEN)))
         return "the cluster was restored after the session object was made";
     if (strcmp(metadata->owner, call->identity->uri) != 0)
         return "the session object belongs to another identity";
@@ -554,6 +560,18 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_resolve_record(struct km_call *call, const Kml__Object *record,
+                               struct km_resolved_object *ret)
+{
+    kml__object__init(&ret->record);
+    ret->record.metadata = record->metadata;
+    ret->record.seal = record->seal;
+
+    ret->policy_object.metadata =
+        kml__metadata__unpack(&call->arena.allocator, record->metadata.len, record->metadata.data);
+    return ret->policy_object.metadata ? KM_FLOW_CONTINUE : km_call_no_memory(call);
+}
+
 static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryData *blob,
                                     CK_RV invalid, struct km_resolved_object *ret)
 {
@@ -573,7 +591,7 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
     if (err)
         return km_call_err(call, err, "verifying the session object");
 
-    /* A former server can make tags until its master key is retired. */
+    /* A former server can make tags until its master key is retired, so decode strictly. */
     const Kml__Object *record =
         km_message_decode(&kml__object__descriptor, &call->arena.allocator, blob->data, blob->len);
     if (!record || record->seal.len == 0 ||
@@ -583,7 +601,7 @@ static enum km_flow resolve_session(struct km_call *call, const ProtobufCBinaryD
     ret->is_outdated = found < newest;
     ret->tag_generation = found;
 
-    KM_STEP(km_call_decode_object(call, blob, &ret->record, &ret->policy_object.metadata));
+    KM_STEP(km_resolve_record(call, record, ret));
     KM_STEP(check_key_set(call, &ret->record, invalid));
     return check_session(call, ret, invalid);
 }
@@ -642,7 +660,7 @@ static enum km_flow resolve_key(struct km_call *call, enum km_key_role role,
     if (key->sealed.len > 0)
         return resolve_session(call, &key->sealed, invalid, ret);
 
-    return resolve_id(call, &key->id, key->version, invalid, ret);
+    return resolve_visible(call, &key->id, key->version, invalid, ret);
 }
 
 enum km_flow km_resolve_keys(struct km_call *call)
@@ -653,8 +671,8 @@ enum km_flow km_resolve_keys(struct km_call *call)
     KM_CHECK_MEMORY(call, objects);
 
     for (size_t i = 0; i < call->parsed.n_listed; i++)
-        KM_STEP(resolve_id(call, &call->parsed.listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID,
-                           &objects[i]));
+        KM_STEP(resolve_visible(call, &call->parsed.listed_ids[i], 0, CKR_OBJECT_HANDLE_INVALID,
+                                &objects[i]));
     call->resolved.listed = objects;
 
     for (enum km_key_role role = 0; role < KM_KEY_ROLES; role++) {
@@ -701,10 +719,10 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
 
         if (km_transparent_is_handle(&key->policy_object))
             KM_STEP(resolve_with_handle(call, stored, &now));
-        else if (stored)
+        else
             KM_STEP(km_resolve_stored(call, stored, &now));
 
-        if (!stored || !now.stored)
+        if (!now.stored)
             return km_call_rv(call, invalid, "the key was destroyed during the request");
     } else if (key->record.seal.len > 0) {
         KM_STEP(check_session(call, &now, invalid));
@@ -713,8 +731,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
     if (now.policy_object.metadata->version != key->policy_object.metadata->version ||
         now.policy_object.state != key->policy_object.state ||
         now.policy_object.may_process != key->policy_object.may_process)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the key was changed, suspended or revoked during the request");
+        return km_call_busy(call, "the key was changed, suspended or revoked during the request");
     return KM_FLOW_CONTINUE;
 }
 

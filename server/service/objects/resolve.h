@@ -43,10 +43,25 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const struct km_object *object,
                                             const Kml__Metadata *metadata);
 
-/* Resolves an object from the store, such as a search result, and takes the reference. The caller
- * asks km_call_may before it discloses anything. Errors: as km_call_charge_decoding. */
+/* Resolves an object from the store, such as a search result, and takes the reference. If `object`
+ * is NULL, so is ret->stored. The caller asks km_call_may before it discloses anything. Errors: as
+ * km_call_charge_decoding. */
 enum km_flow km_resolve_stored(struct km_call *call, const struct km_object *object,
                                struct km_resolved_object *ret);
+
+/* As km_resolve_stored, for the object that has this id, in any token. */
+enum km_flow km_resolve_id(struct km_call *call, const uint8_t id[KM_ID_LEN],
+                           struct km_resolved_object *ret);
+
+/* Sets the record and the metadata of `ret` from a session object that is known to come from a
+ * server. Borrows from `record`. Errors: out of memory. */
+enum km_flow km_resolve_record(struct km_call *call, const Kml__Object *record,
+                               struct km_resolved_object *ret);
+
+/* Has the back end reveal the secret attributes of `object`. The call owns and wipes `*ret`.
+ * Errors: as km_call_backend. */
+enum km_flow km_resolve_secrets(struct km_call *call, const struct km_resolved_object *object,
+                                Kmw__Template **ret);
 
 /* Resolves the secret or private key, or the value of a secret, that is version `number` of
  * `series`. ret->stored is NULL if there is none. Otherwise as km_resolve_stored. */

@@ -58,8 +58,7 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
     if (!ret->model.stored)
         ret->model = ret->current;
 
-    ret->class =
-        km_class_of(call->policy, &call->resolved.token, ret->model.policy_object.metadata);
+    ret->class = km_call_class_of(call, ret->model.policy_object.metadata);
     return KM_FLOW_CONTINUE;
 }
 
@@ -151,8 +150,7 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
         return false;
     }
 
-    if (!km_attr_is_within_dates(NULL, km_metadata_value(key, CKA_END_DATE),
-                                 km_replica_time_ms(call->service->replica),
+    if (!km_attr_is_within_dates(NULL, km_metadata_value(key, CKA_END_DATE), km_call_time_ms(call),
                                  true /* applies_protection */)) {
         km_error_set(error, "a new version would have the key's CKA_END_DATE, which has passed; "
                             "change that date, or create a new key");

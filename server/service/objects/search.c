@@ -63,16 +63,16 @@ static void build_query(const Kmw__Template *template, struct query *query)
 }
 
 /* False if the object that applications find in place of `object` has been destroyed. */
-static bool has_representative(struct km_store *store, const struct km_object *object,
+static bool has_representative(struct km_service *service, const struct km_object *object,
                                const struct km_version *version)
 {
-    const struct km_object *found =
-        version->mode == KML__SERIES__MODE__TRANSPARENT
-            ? km_store_object(store, version->series)
-            : km_store_version_object(store, object->id, version->current);
+    if (version->mode == KML__SERIES__MODE__TRANSPARENT)
+        return km_service_has_object(service, version->series);
 
-    km_object_unref(found);
-    return found != NULL;
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *current =
+        km_store_version_object(service->store, object->id, version->current);
+    return current != NULL;
 }
 
 /* A certificate counts as a part of its key's version. */
@@ -82,12 +82,11 @@ static struct km_version version_of(struct km_store *store, const struct km_obje
     if (object->class != CKO_CERTIFICATE)
         return facts->version;
 
+    KM_CLEANUP(km_object_unrefp)
     const struct km_object *key =
         km_store_certificate_key(store, object->token, km_object_record(object).metadata);
-    const struct km_version version = key ? km_store_version_of(store, key->id) : facts->version;
 
-    km_object_unref(key);
-    return version;
+    return key ? km_store_version_of(store, key->id) : facts->version;
 }
 
 /* An application that searches by label must get one key and its certificate, however many versions
@@ -95,15 +94,14 @@ static struct km_version version_of(struct km_store *store, const struct km_obje
 static bool is_version_found(const struct km_call *call, const struct query *query,
                              const struct km_object *object, const struct km_policy_object *facts)
 {
-    struct km_store *store = call->service->store;
-    const struct km_version version = version_of(store, object, facts);
+    const struct km_version version = version_of(call->service->store, object, facts);
 
     if (call->in->op_case == KMW__REQUEST__OP_KEY_LIST) {
         const ProtobufCBinaryData series = call->in->key_list->series;
 
         if (series.len > 0 && !km_bytes_equal(series, km_bytes(version.series, KM_ID_LEN)))
             return false;
-        if (!call->in->key_list->by_key || !has_representative(store, object, &version))
+        if (!call->in->key_list->by_key || !has_representative(call->service, object, &version))
             return true;
     } else if (facts->erase_ms != 0 && !query->key_namespace) {
         return false;
@@ -193,9 +191,8 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
 
     while (has_candidates && !page->has_more) {
         if (km_now_ms() >= call->deadline_ms)
-            return km_call_verdict(
-                call, KMW__REPLY__VERDICT__BUSY,
-                "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
+            return km_call_busy(
+                call, "the search exceeded its deadline; add CKA_LABEL or CKA_ID to the template");
 
         size_t n = km_store_find(call->service->store, call->resolved.token.id, query->attrs,
                                  query->n_attrs, !skips_private, after, candidates, query->max,

@@ -34,34 +34,39 @@ static CK_RV no_memory(struct km_error *error)
     return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 }
 
+static CK_RV check_memory(const struct builder *builder, enum km_err err)
+{
+    return err ? no_memory(builder->error) : CKR_OK;
+}
+
 /* --- one attribute --- */
 
 /* The attributes of a nested template are checked only by their kind, because the object that
  * they will apply to is not known yet. */
 static bool is_nested_valid(const ProtobufCBinaryData *value)
 {
+    KM_CLEANUP(km_message_freep)
     Kmw__Template *template =
         km_message_decode(&kmw__template__descriptor, NULL, value->data, value->len);
-    bool is_valid = template && template->n_attrs <= KM_ATTRS_MAX;
+    if (!template || template->n_attrs > KM_ATTRS_MAX)
+        return false;
 
-    for (size_t i = 0; is_valid && i < template->n_attrs; i++) {
+    for (size_t i = 0; i < template->n_attrs; i++) {
         const Kmw__Attr *attr = template->attrs[i];
-        is_valid = km_attr_kind(attr->type) != KM_ATTR_TEMPLATE &&
-                   km_attr_is_valid(attr->type, attr->value.data, attr->value.len);
+
+        if (km_attr_kind(attr->type) == KM_ATTR_TEMPLATE ||
+            !km_attr_is_valid(attr->type, attr->value.data, attr->value.len))
+            return false;
     }
 
-    kmw__template__free_unpacked(template, NULL);
-    return is_valid;
+    return true;
 }
 
 bool km_template_is_valid(const struct km_attr_row *row, const ProtobufCBinaryData *value)
 {
     if (!km_attr_is_valid(row->type, value->data, value->len))
         return false;
-    if (row->kind == KM_ATTR_TEMPLATE)
-        return is_nested_valid(value);
-
-    return true;
+    return row->kind != KM_ATTR_TEMPLATE || is_nested_valid(value);
 }
 
 static bool append_secret(Kml__Attr ***secrets, size_t *n, CK_ATTRIBUTE_TYPE type,
@@ -137,11 +142,10 @@ static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
         return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, attr->type,
                               KM_ATTR_IS_REPEATED);
 
-    if (is_secret &&
-        !append_secret(&builder->secrets, &builder->n_secrets, attr->type, &attr->value))
-        return no_memory(builder->error);
-    if (!is_secret &&
-        km_metadata_put(builder->metadata, attr->type, attr->value.data, attr->value.len))
+    if (!is_secret)
+        return check_memory(builder, km_metadata_put(builder->metadata, attr->type,
+                                                     attr->value.data, attr->value.len));
+    if (!append_secret(&builder->secrets, &builder->n_secrets, attr->type, &attr->value))
         return no_memory(builder->error);
 
     return CKR_OK;
@@ -150,10 +154,9 @@ static CK_RV take_attr(struct builder *builder, const Kmw__Attr *attr)
 /* Checks for required attributes and adds the defaults from attr.def. */
 static CK_RV add_defaults(struct builder *builder, const Kmw__Template *template)
 {
-    const struct km_attr_row *rows;
     size_t n;
+    const struct km_attr_row *rows = km_attr_rows(&n);
 
-    rows = km_attr_rows(&n);
     for (size_t i = 0; i < n; i++) {
         const struct km_attr_row *row = &rows[i];
         uint8_t value[8];
@@ -169,8 +172,7 @@ static CK_RV add_defaults(struct builder *builder, const Kmw__Template *template
             continue;
 
         size_t len = km_attr_default(row, template, builder->phase == KM_PHASE_UNWRAP, value);
-        if (km_metadata_put(builder->metadata, row->type, value, len) != KM_OK)
-            return no_memory(builder->error);
+        KM_TRY(check_memory(builder, km_metadata_put(builder->metadata, row->type, value, len)));
     }
 
     return CKR_OK;
@@ -201,7 +203,7 @@ void km_template_read_flags(Kml__Metadata *metadata)
 }
 
 /* Adds the attributes that record how a key came to exist. */
-static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
+static enum km_err add_origin(struct builder *builder, const struct km_mech *mech)
 {
     Kml__Metadata *metadata = builder->metadata;
     static const Kml__Lineage__Origin origins[] = {
@@ -214,25 +216,19 @@ static CK_RV add_origin(struct builder *builder, const struct km_mech *mech)
     bool is_generated = builder->phase == KM_PHASE_GENERATE;
     bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
     bool is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, true);
-    bool has_secret = km_metadata_is_secret_or_private_key(metadata);
-    enum km_err err = km_metadata_put_bool(metadata, CKA_LOCAL, is_generated);
 
-    if (err == KM_OK)
-        err = km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM,
-                                    is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION);
-    if (err == KM_OK && has_secret)
-        err = km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive);
-    if (err == KM_OK && has_secret)
-        err =
-            km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable);
+    KM_TRY(km_metadata_put_bool(metadata, CKA_LOCAL, is_generated));
+    KM_TRY(km_metadata_put_ulong(metadata, CKA_KEY_GEN_MECHANISM,
+                                 is_generated ? mech->type : CK_UNAVAILABLE_INFORMATION));
+    if (km_metadata_is_secret_or_private_key(metadata)) {
+        KM_TRY(km_metadata_put_bool(metadata, CKA_ALWAYS_SENSITIVE, is_generated && is_sensitive));
+        KM_TRY(
+            km_metadata_put_bool(metadata, CKA_NEVER_EXTRACTABLE, is_generated && !is_extractable));
+    }
 
     /* A key that is made from a password counts as imported, because its owner can compute it. */
     bool is_from_password = is_generated && mech->scheme == KM_MS_PBKDF2;
-    if (err == KM_OK)
-        err =
-            km_lineage_init(metadata, origins[is_from_password ? KM_PHASE_CREATE : builder->phase]);
-
-    return err == KM_OK ? CKR_OK : no_memory(builder->error);
+    return km_lineage_init(metadata, origins[is_from_password ? KM_PHASE_CREATE : builder->phase]);
 }
 
 /* Checks the curve or parameter set of a key pair. */
@@ -266,9 +262,8 @@ static CK_RV check_rsa_request(struct builder *builder, const struct km_mech *me
                           "CKA_MODULUS_BITS is %lu; choose an even number from %lu to %lu", bits,
                           mech->min, mech->max);
     if (!exponent || exponent->value.len == 0)
-        return km_metadata_put(builder->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3) == KM_OK
-                   ? CKR_OK
-                   : no_memory(builder->error);
+        return check_memory(
+            builder, km_metadata_put(builder->metadata, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3));
 
     for (size_t i = 0; i < exponent->value.len; i++) {
         if (e >> 24 != 0)
@@ -293,8 +288,7 @@ static CK_RV check_secret_request(struct builder *builder)
         if (len == 0)
             return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, CKA_VALUE_LEN,
                                   KM_ATTR_IS_MISSING);
-        if (km_metadata_put_ulong(builder->metadata, CKA_VALUE_LEN, len) != KM_OK)
-            return no_memory(builder->error);
+        KM_TRY(check_memory(builder, km_metadata_put_ulong(builder->metadata, CKA_VALUE_LEN, len)));
     }
 
     if (!km_secret_len_is_valid(builder->metadata->key_type, len))
@@ -336,17 +330,15 @@ static CK_RV complete_certificate(struct builder *builder)
     struct km_cert_derived derived;
 
     KM_TRY(km_cert_check(NULL, &cert, &derived, builder->error));
-    enum km_err err = KM_OK;
+    KM_CLEANUP(km_freep) uint8_t *key_info = derived.public_key_info;
 
-    if (derived.check_value_len > 0)
-        err = km_metadata_put(metadata, CKA_CHECK_VALUE, derived.check_value,
-                              derived.check_value_len);
-    if (err == KM_OK && derived.public_key_info)
-        err = km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, derived.public_key_info,
-                              derived.public_key_info_len);
-
-    free(derived.public_key_info);
-    return err == KM_OK ? CKR_OK : no_memory(builder->error);
+    if (derived.check_value_len > 0 &&
+        km_metadata_put(metadata, CKA_CHECK_VALUE, derived.check_value, derived.check_value_len))
+        return no_memory(builder->error);
+    if (key_info &&
+        km_metadata_put(metadata, CKA_PUBLIC_KEY_INFO, key_info, derived.public_key_info_len))
+        return no_memory(builder->error);
+    return CKR_OK;
 }
 
 static CK_RV complete_created(struct builder *builder)
@@ -370,63 +362,49 @@ static CK_RV complete_created(struct builder *builder)
 
 /* --- class and key type --- */
 
-static bool is_key(CK_OBJECT_CLASS class)
+/* Reads a CK_ULONG that the template must have. A malformed one is CK_UNAVAILABLE_INFORMATION. */
+static CK_RV read_required(const Kmw__Template *template, CK_ATTRIBUTE_TYPE type, uint64_t *ret,
+                           struct km_error *error)
 {
-    return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
-}
+    if (!km_attr_find(template->attrs, template->n_attrs, type))
+        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, type, KM_ATTR_IS_MISSING);
 
-static CK_RV read_class(const Kmw__Template *template, Kml__Metadata *metadata,
-                        struct km_error *error)
-{
-    const Kmw__Attr *class = km_attr_find(template->attrs, template->n_attrs, CKA_CLASS);
-
-    if (!class)
-        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CLASS, KM_ATTR_IS_MISSING);
-
-    metadata->class_ =
-        km_attr_ulong(template->attrs, template->n_attrs, CKA_CLASS, CK_UNAVAILABLE_INFORMATION);
-    if (metadata->class_ != CKO_DATA && metadata->class_ != CKO_CERTIFICATE &&
-        !is_key(metadata->class_))
-        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
-                              "is not a supported object class");
-
+    *ret = km_attr_ulong(template->attrs, template->n_attrs, type, CK_UNAVAILABLE_INFORMATION);
     return CKR_OK;
 }
 
 static CK_RV read_key_type(const Kmw__Template *template, Kml__Metadata *metadata,
                            struct km_error *error)
 {
-    bool is_secret = metadata->class_ == CKO_SECRET_KEY;
-    CK_KEY_TYPE type;
+    KM_TRY(read_required(template, CKA_KEY_TYPE, &metadata->key_type, error));
 
-    if (!km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
-        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_KEY_TYPE, KM_ATTR_IS_MISSING);
-
-    type =
-        km_attr_ulong(template->attrs, template->n_attrs, CKA_KEY_TYPE, CK_UNAVAILABLE_INFORMATION);
-    if (is_secret ? !km_secret_type_is_known(type) : !km_key_type_is_asymmetric(type))
+    bool is_supported = metadata->class_ == CKO_SECRET_KEY
+                            ? km_secret_type_is_known(metadata->key_type)
+                            : km_key_type_is_asymmetric(metadata->key_type);
+    if (!is_supported)
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_KEY_TYPE,
                               KM_ATTR_IS_UNSUPPORTED);
-
-    metadata->key_type = type;
     return CKR_OK;
 }
 
-/* A certificate's type is stored in `key_type`, because it selects the rows of attr.def in the
- * same way. */
-static CK_RV read_certificate_type(const Kmw__Template *template, Kml__Metadata *metadata,
-                                   struct km_error *error)
+static CK_RV read_class_and_type(const Kmw__Template *template, Kml__Metadata *metadata,
+                                 struct km_error *error)
 {
-    if (!km_attr_find(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE))
-        return km_attr_refuse(error, CKR_TEMPLATE_INCOMPLETE, CKA_CERTIFICATE_TYPE,
-                              KM_ATTR_IS_MISSING);
+    KM_TRY(read_required(template, CKA_CLASS, &metadata->class_, error));
+    if (km_metadata_is_key(metadata))
+        return read_key_type(template, metadata, error);
+    if (metadata->class_ == CKO_DATA)
+        return CKR_OK;
+    if (metadata->class_ != CKO_CERTIFICATE)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CLASS,
+                              "is not a supported object class");
 
-    metadata->key_type = km_attr_ulong(template->attrs, template->n_attrs, CKA_CERTIFICATE_TYPE,
-                                       CK_UNAVAILABLE_INFORMATION);
+    /* A certificate's type is stored in `key_type`, because it selects the rows of attr.def in the
+     * same way. */
+    KM_TRY(read_required(template, CKA_CERTIFICATE_TYPE, &metadata->key_type, error));
     if (metadata->key_type > CKC_WTLS)
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CERTIFICATE_TYPE,
                               "is not a supported certificate type");
-
     return CKR_OK;
 }
 
@@ -437,13 +415,14 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
 
     if (builder->phase == KM_PHASE_GENERATE) {
         CK_FLAGS flag = class == CKO_SECRET_KEY ? CKF_GENERATE : CKF_GENERATE_KEY_PAIR;
-        assert(is_key(class) && mech);
+        assert(mech);
         if ((mech->flags & flag) == 0)
             return km_fail_rv(builder->error, CKR_MECHANISM_INVALID,
                               "the mechanism does not generate keys of this class");
 
         metadata->class_ = class;
         metadata->key_type = mech->key_type;
+        assert(km_metadata_is_key(metadata));
         if (mech->scheme == KM_MS_PBKDF2 &&
             km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
             KM_TRY(read_key_type(template, metadata, builder->error));
@@ -454,26 +433,20 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
                               "the mechanism does not derive objects of this class");
 
         metadata->key_type = CKK_GENERIC_SECRET;
-        if (is_key(class) && km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
+        if (km_metadata_is_key(metadata) &&
+            km_attr_find(template->attrs, template->n_attrs, CKA_KEY_TYPE))
             KM_TRY(read_key_type(template, metadata, builder->error));
     } else {
-        KM_TRY(read_class(template, metadata, builder->error));
-        if (is_key(metadata->class_))
-            KM_TRY(read_key_type(template, metadata, builder->error));
-        if (metadata->class_ == CKO_CERTIFICATE)
-            KM_TRY(read_certificate_type(template, metadata, builder->error));
-        if (builder->phase == KM_PHASE_UNWRAP && metadata->class_ != CKO_PRIVATE_KEY &&
-            metadata->class_ != CKO_SECRET_KEY)
+        KM_TRY(read_class_and_type(template, metadata, builder->error));
+        if (builder->phase == KM_PHASE_UNWRAP && !km_metadata_is_secret_or_private_key(metadata))
             return km_attr_refuse(builder->error, CKR_TEMPLATE_INCONSISTENT, CKA_CLASS,
                                   "must be a private or secret key for unwrapping");
     }
 
-    if (km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_) != KM_OK ||
-        (is_key(metadata->class_) &&
-         km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type) != KM_OK))
-        return no_memory(builder->error);
-
-    return CKR_OK;
+    if (km_metadata_is_key(metadata))
+        KM_TRY(check_memory(builder,
+                            km_metadata_put_ulong(metadata, CKA_KEY_TYPE, metadata->key_type)));
+    return check_memory(builder, km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_));
 }
 
 /* --- public functions --- */
@@ -504,47 +477,45 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
     return CKR_OK;
 }
 
+static void builder_fini(struct builder *builder)
+{
+    km_secret_attrs_free(builder->secrets, builder->n_secrets);
+    kml__metadata__free_unpacked(builder->metadata, NULL);
+}
+
 CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phase,
                       const struct km_mech *mech, CK_OBJECT_CLASS class, bool is_so,
                       Kml__Metadata **ret_metadata, Kml__Attr ***ret_secrets, size_t *ret_n_secrets,
                       struct km_error *error)
 {
+    KM_CLEANUP(builder_fini)
     struct builder builder = {.phase = phase, .is_so = is_so, .error = error};
-    CK_RV rv;
 
     if (template->n_attrs > KM_ATTRS_MAX)
         return km_fail_rv(error, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
 
-    if (km_metadata_new(&builder.metadata) != KM_OK)
-        return no_memory(error);
-
-    rv = set_class_and_type(template, &builder, mech, class);
-    for (size_t i = 0; i < template->n_attrs && rv == CKR_OK; i++)
-        rv = take_attr(&builder, template->attrs[i]);
-    if (rv == CKR_OK)
-        rv = add_defaults(&builder, template);
+    KM_TRY(check_memory(&builder, km_metadata_new(&builder.metadata)));
+    KM_TRY(set_class_and_type(template, &builder, mech, class));
+    for (size_t i = 0; i < template->n_attrs; i++)
+        KM_TRY(take_attr(&builder, template->attrs[i]));
+    KM_TRY(add_defaults(&builder, template));
 
     km_template_read_flags(builder.metadata);
-    if (rv == CKR_OK && is_key(builder.metadata->class_))
-        rv = add_origin(&builder, mech);
-    if (rv == CKR_OK)
-        rv = km_template_check(builder.metadata, error);
-    if (rv == CKR_OK && phase == KM_PHASE_GENERATE)
-        rv = check_request(&builder, mech);
-    if (rv == CKR_OK && phase == KM_PHASE_CREATE)
-        rv = complete_created(&builder);
-    if (rv == CKR_OK && builder.n_secrets == 0 &&
+    if (km_metadata_is_key(builder.metadata))
+        KM_TRY(check_memory(&builder, add_origin(&builder, mech)));
+
+    KM_TRY(km_template_check(builder.metadata, error));
+    if (phase == KM_PHASE_GENERATE)
+        KM_TRY(check_request(&builder, mech));
+    if (phase == KM_PHASE_CREATE)
+        KM_TRY(complete_created(&builder));
+    if (builder.n_secrets == 0 &&
         km_template_take_secrets(builder.metadata, &builder.secrets, &builder.n_secrets) != CKR_OK)
-        rv = no_memory(error);
+        return no_memory(error);
 
-    if (rv == CKR_OK) {
-        *ret_metadata = builder.metadata;
-        *ret_secrets = builder.secrets;
-        *ret_n_secrets = builder.n_secrets;
-        return CKR_OK;
-    }
-
-    km_secret_attrs_free(builder.secrets, builder.n_secrets);
-    kml__metadata__free_unpacked(builder.metadata, NULL);
-    return rv;
+    *ret_metadata = builder.metadata;
+    *ret_secrets = builder.secrets;
+    *ret_n_secrets = builder.n_secrets;
+    builder = (struct builder){0};
+    return CKR_OK;
 }

@@ -83,41 +83,32 @@ static CK_RV check_kmip(const Kml__Metadata *old, const Kml__Metadata *draft, bo
 static CK_RV change(const Kml__Metadata *old, const Kmw__Template *template, unsigned allowed,
                     bool is_so, Kml__Metadata **ret_metadata, struct km_error *error)
 {
-    Kml__Metadata *metadata = NULL;
-    CK_RV rv = check_duplicates(template, error);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
 
-    if (rv != CKR_OK)
-        return rv;
+    KM_TRY(check_duplicates(template, error));
     if (km_metadata_dup(old, &metadata) != KM_OK)
         return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 
-    for (size_t i = 0; i < template->n_attrs && rv == CKR_OK; i++)
-        rv = change_attr(metadata, template->attrs[i], allowed, is_so, error);
-    km_template_read_flags(metadata);
-    if (rv == CKR_OK)
-        rv = km_template_check(metadata, error);
-    if (rv == CKR_OK)
-        rv = check_kmip(old, metadata, allowed & KM_AF_COPY, error);
-    if (rv != CKR_OK) {
-        kml__metadata__free_unpacked(metadata, NULL);
-        return rv;
-    }
+    for (size_t i = 0; i < template->n_attrs; i++)
+        KM_TRY(change_attr(metadata, template->attrs[i], allowed, is_so, error));
 
-    *ret_metadata = metadata;
+    km_template_read_flags(metadata);
+    KM_TRY(km_template_check(metadata, error));
+    KM_TRY(check_kmip(old, metadata, allowed & KM_AF_COPY, error));
+
+    *ret_metadata = KM_TAKE(metadata);
     return CKR_OK;
 }
 
 CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                        Kml__Metadata **ret_metadata, struct km_error *error)
 {
-    Kml__Metadata *metadata = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
 
     KM_TRY(change(old, template, KM_AF_SET | KM_AF_COPY, is_so, &metadata, error));
-    if (km_metadata_set_random_id(metadata) != KM_OK) {
-        kml__metadata__free_unpacked(metadata, NULL);
+    if (km_metadata_set_random_id(metadata) != KM_OK)
         return km_fail_rv(error, CKR_HOST_MEMORY,
                           "cannot generate an object id: out of memory or random bytes");
-    }
 
     metadata->version = 1;
     metadata->revised = 0;
@@ -137,7 +128,7 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, 
         metadata->n_ancestors = metadata->n_ancestors_revised = 0;
     }
 
-    *ret_metadata = metadata;
+    *ret_metadata = KM_TAKE(metadata);
     return CKR_OK;
 }
 

@@ -51,11 +51,10 @@ static enum km_flow select_handle(struct km_call *call)
 
     KM_CHECK_MEMORY(call, handle);
 
-    const struct km_object *object = km_store_object(call->service->store, named->series);
-    if (!object)
+    KM_STEP(km_resolve_id(call, named->series, handle));
+    if (!handle->stored)
         return km_call_rv(call, call->parsed.named[KM_KEY_MAIN].invalid, "the key was destroyed");
 
-    KM_STEP(km_resolve_stored(call, object, handle));
     call->resolved.keys[KM_KEY_MAIN] = handle;
     return KM_FLOW_CONTINUE;
 }
@@ -209,8 +208,7 @@ static enum km_flow confirm_failure(struct km_call *call)
     KM_STEP(find_candidates(call, &usable, &n_usable));
     if (n_usable > call->resolved.n_tried + 1 ||
         km_store_version_of(call->service->store, tried->series).current != tried->current)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the key's versions changed during the request");
+        return km_call_busy(call, "the key's versions changed during the request");
     return KM_FLOW_REPLY;
 }
 

@@ -6,6 +6,7 @@
 #include "server/service/state/master_keys.h"
 
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/secret_source.h"
 
@@ -170,7 +171,7 @@ static void load_state(struct km_master_keys *keys)
     if (keys->version == version)
         return;
 
-    Kml__ClusterState *cluster = km_store_cluster(keys->store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(keys->store);
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
     ProtobufCBinaryData packed = {0, NULL};
 
@@ -182,7 +183,6 @@ static void load_state(struct km_master_keys *keys)
     keys->fault = err ? describe_fault(keys, state, err) : NULL;
     if (!err || err == KM_ERR_DENIED) /* other errors may be temporary */
         keys->version = version;
-    kml__cluster_state__free_unpacked(cluster, NULL);
 }
 
 bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error)

@@ -9,6 +9,7 @@
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <pthread.h>
@@ -22,6 +23,8 @@
 #define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request to a nearby server */
 #define PAUSE_MS 50                   /* between two rounds */
 #define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
+
+static const ProtobufCBinaryData no_object; /* asks only for the status */
 
 struct peer {
     struct peer *next;
@@ -190,7 +193,7 @@ static enum km_err send_check(struct peer *peer, const ProtobufCBinaryData *obje
 static void check_peer(struct peer *peer, const struct km_member *member,
                        const ProtobufCBinaryData *object, struct km_key_check *ret)
 {
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     enum km_err err = send_check(peer, object, &reply);
     bool has_status =
         !err && reply->rv == CKR_OK && reply->result_case == KMW__REPLY__RESULT_HSM_CHECK;
@@ -206,8 +209,6 @@ static void check_peer(struct peer *peer, const struct km_member *member,
             reason = has_status ? reply->hsm_check->reason : reply->reason;
         km_error_set(&ret->error, "%.32s: %s", member->name, reason);
     }
-
-    kmw__reply__free_unpacked(reply, NULL);
 }
 
 static bool has_failed_recently(const struct peer *peer)
@@ -218,24 +219,20 @@ static bool has_failed_recently(const struct peer *peer)
 
 static void add_load(struct peer *peer, int64_t waited_ms, struct km_peer_hsm_load *load)
 {
-    static const ProtobufCBinaryData no_object = {0, NULL};
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
-    if (send_check(peer, &no_object, &reply) != KM_OK)
+    if (send_check(peer, &no_object, &reply) != KM_OK ||
+        reply->result_case != KMW__REPLY__RESULT_HSM_CHECK)
         return;
 
-    if (reply->result_case == KMW__REPLY__RESULT_HSM_CHECK) {
-        const Kmw__HsmStatus *status = reply->hsm_check;
-        bool is_busy = strcmp(status->state, "busy") == 0;
+    const Kmw__HsmStatus *status = reply->hsm_check;
+    bool is_busy = strcmp(status->state, "busy") == 0;
 
-        load->n_busy += is_busy;
-        if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + REQUEST_MS)
-            load->n_generating++;
-        else if (strcmp(status->state, "up") == 0)
-            load->n_free++;
-    }
-
-    kmw__reply__free_unpacked(reply, NULL);
+    load->n_busy += is_busy;
+    if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + REQUEST_MS)
+        load->n_generating++;
+    else if (strcmp(status->state, "up") == 0)
+        load->n_free++;
 }
 
 struct km_peer_hsm_load km_peer_check_load(struct km_peer_checker *checker, int64_t waited_ms)
@@ -292,11 +289,7 @@ void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryDat
     static const struct timespec pause = {0, PAUSE_MS * 1000000};
     int64_t end = km_now_ms() + wait_ms;
     struct km_replica_status status;
-    struct km_member *members = calloc(KM_REPLICA_MEMBERS_MAX, sizeof(*members));
-
-    *ret = (struct km_key_check){.unable = 1};
-    if (!members)
-        return;
+    struct km_member members[KM_REPLICA_MEMBERS_MAX];
 
     km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
     size_t n = status.n_members;
@@ -311,8 +304,6 @@ void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryDat
         was_refused = ret->refusing == ret->unable;
         nanosleep(&pause, NULL);
     }
-
-    free(members);
 }
 
 enum km_holding km_peer_check_holding(struct km_peer_checker *checker,
@@ -336,8 +327,8 @@ enum km_holding km_peer_check_holding(struct km_peer_checker *checker,
 static bool survey_member(struct km_peer_checker *checker, const struct km_member *member,
                           struct km_peer_hsm *ret)
 {
-    static const ProtobufCBinaryData no_object;
     struct peer *peer = peer_of(checker, member);
+    KM_CLEANUP(km_message_freep)
     Kmw__Reply *reply = NULL;
 
     *ret = (struct km_peer_hsm){.state = "unreachable"};
@@ -353,7 +344,6 @@ static bool survey_member(struct km_peer_checker *checker, const struct km_membe
         km_keyset_list_decode(reply->hsm_check->key_sets, &ret->sets);
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return !peer->has_no_hsm;
 }
 

@@ -54,7 +54,8 @@ static struct entry *load(struct km_store *store, struct km_error *error)
     entry->refs = 1;
     entry->stamp = read_stamp(store);
 
-    Kml__Policy *current = km_store_current_policy(store);
+    KM_CLEANUP(km_message_freep) Kml__Policy *current = km_store_current_policy(store);
+    KM_CLEANUP(km_message_freep)
     Kml__Policy *report_only = km_store_report_only_policy(store);
     entry->policies.version = current ? current->version : 0;
 
@@ -65,11 +66,9 @@ static struct entry *load(struct km_store *store, struct km_error *error)
         km_error_set(error, "this server cannot load version %" PRIu64 " of the policy: %s",
                      entry->policies.version, cause.reason);
         km_policies_unref(&entry->policies);
-        entry = NULL;
+        return NULL;
     }
 
-    kml__policy__free_unpacked(current, NULL);
-    kml__policy__free_unpacked(report_only, NULL);
     return entry;
 }
 

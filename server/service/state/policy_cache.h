@@ -6,6 +6,7 @@
 #define KM_SERVICE_STATE_POLICY_CACHE_H
 
 #include "common/policy/policy.h"
+#include "common/util/try.h"
 #include "server/store/store.h"
 
 /* Immutable and reference-counted. */
@@ -29,11 +30,12 @@ void km_policy_cache_free(struct km_policy_cache *cache);
 const struct km_policies *km_policy_cache_get(struct km_policy_cache *cache,
                                               struct km_error *error);
 
-/* True if km_policy_cache_get would still return `policy`. Lock-free. */
+/* True if km_policy_cache_get would still return `policies`. Lock-free. */
 bool km_policy_cache_is_current(const struct km_policy_cache *cache,
                                 const struct km_policies *policies);
 
 /* Releases a reference. Accepts NULL. */
 void km_policies_unref(const struct km_policies *policies);
+KM_DEFINE_CLEANUP(km_policies_unrefp, const struct km_policies, km_policies_unref)
 
 #endif

@@ -50,6 +50,19 @@ void km_service_evict_key(struct km_service *service, const struct km_object *ob
     service->backend->ops->evict(service->backend, &record);
 }
 
+Kml__Metadata *km_stored_metadata(const struct km_object *object)
+{
+    return kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+}
+
+bool km_service_has_object(const struct km_service *service, const uint8_t id[KM_ID_LEN])
+{
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *object = km_store_object(service->store, id);
+
+    return object != NULL;
+}
+
 bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key)
 {
     return km_store_is_revoked(store, who, key);

@@ -65,6 +65,12 @@ struct km_statistics *km_service_statistics(const struct km_service *service);
 /* Makes the back end wipe its cached key for an object that has left the store. */
 void km_service_evict_key(struct km_service *service, const struct km_object *object);
 
+/* Decodes the metadata of a stored object. The caller frees it. NULL: out of memory. */
+Kml__Metadata *km_stored_metadata(const struct km_object *object);
+
+/* True if the store has an object with this id. */
+bool km_service_has_object(const struct km_service *service, const uint8_t id[KM_ID_LEN]);
+
 /* km_store_is_revoked as a km_is_revoked_fn. */
 bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key);
 

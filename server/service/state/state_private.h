@@ -17,6 +17,8 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+KM_DEFINE_CLEANUP(km_object_unrefp, const struct km_object, km_object_unref)
+
 /* Constant after km_service_new, except for the atomic and the locked fields. */
 struct km_service {
     struct km_service_conf conf;

@@ -134,14 +134,10 @@ void km_usage_free(struct km_usage *usage)
 /* Returns true if the command reached the store, even if the store refused it. */
 static bool propose(struct km_service *service, Kml__Command *command)
 {
-    Kml__Result *result = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
-    if (!km_replica_has_lease(service->replica) ||
-        km_service_propose(service, command, PROPOSAL_TIMEOUT_MS, &result) != KM_OK)
-        return false;
-
-    kml__result__free_unpacked(result, NULL);
-    return true;
+    return km_replica_has_lease(service->replica) &&
+           km_service_propose(service, command, PROPOSAL_TIMEOUT_MS, &result) == KM_OK;
 }
 
 /* --- objects --- */

@@ -168,25 +168,19 @@ static void check_identities(const struct km_service *service, const struct km_p
 static bool shares_class(const void *policy, const struct km_token *token,
                          const struct km_object *certificate, const struct km_object *key)
 {
-    Kml__Metadata *a =
-        kml__metadata__unpack(NULL, certificate->metadata_len, certificate->metadata);
-    Kml__Metadata *b = kml__metadata__unpack(NULL, key->metadata_len, key->metadata);
-    bool differs =
-        policy && a && b && km_class_of(policy, token, a) != km_class_of(policy, token, b);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *a = km_stored_metadata(certificate);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *b = km_stored_metadata(key);
 
-    kml__metadata__free_unpacked(a, NULL);
-    kml__metadata__free_unpacked(b, NULL);
-    return !differs;
+    return !policy || !a || !b || km_class_of(policy, token, a) == km_class_of(policy, token, b);
 }
 
 struct km_certificate_expiry km_service_survey_key_certificates(struct km_service *service)
 {
     long long now_s = (long long)(km_replica_time_ms(service->replica) / 1000);
+    KM_CLEANUP(km_policies_unrefp)
     const struct km_policies *policies = km_service_policies(service);
     const struct km_certificate_expiry expiry = km_store_certificate_expiry(
         service->store, now_s, shares_class, policies ? policies->enforced : NULL);
-
-    km_policies_unref(policies);
 
     pthread_mutex_lock(&service->key_certificates_lock);
     service->key_certificates = expiry;
@@ -213,9 +207,9 @@ static void check_key_certificates(struct km_service *service, long long now_s,
     if (expiry.n_near == 0)
         return;
 
+    KM_CLEANUP(km_object_unrefp)
     const struct km_object *key = km_store_object(store, expiry.near_key);
-    Kml__Metadata *metadata =
-        key ? kml__metadata__unpack(NULL, key->metadata_len, key->metadata) : NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = key ? km_stored_metadata(key) : NULL;
     const ProtobufCBinaryData *label = metadata ? km_metadata_value(metadata, CKA_LABEL) : NULL;
     char name[LABEL_SHOWN_MAX + 1] = "";
     char date[KM_UTC_TEXT_MAX];
@@ -229,9 +223,6 @@ static void check_key_certificates(struct km_service *service, long long now_s,
         km_error_set(ret, "a certificate of key '%s' in token '%s' %s on %s (%zu due for renewal)",
                      name, token.label, expiry.near_end_s < now_s ? "expired" : "expires",
                      km_utc_format_date((uint64_t)expiry.near_end_s * 1000, date), expiry.n_near);
-
-    kml__metadata__free_unpacked(metadata, NULL);
-    km_object_unref(key);
 }
 
 /* --- backups, erasures and the policy --- */
@@ -303,7 +294,7 @@ static void check_policy(struct km_store *store, const struct km_policy *policy,
 
 /* --- restarting --- */
 
-/* It concerns the whole process, and not one service. */
+/* The problem concerns the whole process, and not one service. */
 static struct km_error restart_problem;
 static pthread_mutex_t restart_lock = PTHREAD_MUTEX_INITIALIZER;
 
@@ -337,20 +328,20 @@ static void check_restart(struct km_error *ret)
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
 {
     uint64_t now_ms = km_replica_time_ms(service->replica);
+    long long now_s = (long long)(now_ms / 1000);
+    KM_CLEANUP(km_policies_unrefp)
     const struct km_policies *policies = km_service_policies(service);
     const struct km_policy *policy = policies ? policies->enforced : NULL;
 
     memcpy(ret, topics, sizeof(topics));
-    check_own_certificates(service, (long long)(now_ms / 1000), ret);
-    check_identities(service, policy, (long long)(now_ms / 1000), ret);
-    check_key_certificates(service, (long long)(now_ms / 1000),
-                           &ret[KM_WARNING_KEY_CERTIFICATES].message);
+    check_own_certificates(service, now_s, ret);
+    check_identities(service, policy, now_s, ret);
+    check_key_certificates(service, now_s, &ret[KM_WARNING_KEY_CERTIFICATES].message);
     check_backups(service->store, ret);
     check_erasures(service->store, ret);
     check_restart(&ret[KM_WARNING_RESTART].message);
     if (policy)
         check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);
-    km_policies_unref(policies);
 
     if (km_replica_hears_other_history(service->replica))
         km_error_set(

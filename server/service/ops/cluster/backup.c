@@ -16,6 +16,7 @@
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
 #include "server/service/ops/cluster/backup.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 
@@ -53,13 +54,12 @@ static const struct km_pinned_key *find_pinned(const struct km_call *call, size_
 {
     const struct km_pinned_custodians *pinned = &call->policy->custodians;
     struct km_identity identity;
-    X509 *certificate = decode_custodian(call->in->backup, i, &identity);
+    KM_CLEANUP(km_x509_freep) X509 *certificate = decode_custodian(call->in->backup, i, &identity);
     const EVP_PKEY *key = certificate ? X509_get0_pubkey(certificate) : NULL;
 
     /* A fingerprint does not cover the curve. Refuse other curves, because a caller who chooses the
      * generator knows the private key of any point. */
     bool is_sound = key && (EVP_PKEY_is_a(key, "RSA") || km_key_has_tls_curve(key));
-    X509_free(certificate);
     km_openssl_clear_errors();
 
     for (size_t j = 0; is_sound && j < pinned->n; j++)
@@ -94,26 +94,22 @@ static bool is_for_pinned_custodians(const struct km_call *call)
 
 static enum km_flow refuse_revoked_custodians(struct km_call *call)
 {
-    struct km_error error = {0};
     struct km_identity identity;
 
     for (size_t i = 0; i < call->in->backup->n_custodians; i++) {
+        KM_CLEANUP(km_x509_freep)
         X509 *certificate = decode_custodian(call->in->backup, i, &identity);
         if (!certificate)
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
                               "a custodian's certificate is malformed or has an unsupported key");
 
-        X509_free(certificate);
-
         const Kml__Credential custodian = km_credential_of(&identity);
-        if (km_store_standing(call->service->store, &custodian) != KM_STANDING_ACTIVE) {
-            km_error_set(
-                &error,
+        if (km_store_standing(call->service->store, &custodian) != KM_STANDING_ACTIVE)
+            return km_call_rvf(
+                call, CKR_ARGUMENTS_BAD,
                 "the certificate of %s is revoked or suspended, so no backup was written; name "
                 "another custodian in --custodians",
                 identity.who);
-            return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
-        }
     }
 
     return KM_FLOW_CONTINUE;
@@ -123,16 +119,13 @@ static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_
                               ProtobufCBinaryData *ret)
 {
     struct km_identity identity;
-    X509 *certificate = decode_custodian(call->in->backup, i, &identity);
+    KM_CLEANUP(km_x509_freep) X509 *certificate = decode_custodian(call->in->backup, i, &identity);
 
     if (!certificate)
         return KM_ERR_NOMEM;
 
-    enum km_err err = km_share_seal(certificate, i + 1, shares->data + i * KM_SHARE_LEN, ret);
-    X509_free(certificate);
-    if (!err && !km_call_own(call, ret->data, ret->len))
-        return KM_ERR_NOMEM;
-    return err;
+    KM_TRY(km_share_seal(certificate, i + 1, shares->data + i * KM_SHARE_LEN, ret));
+    return km_call_own(call, ret->data, ret->len) ? KM_OK : KM_ERR_NOMEM;
 }
 
 /* Returns a cipher with a new key, and puts that key's shares into `out`. */
@@ -150,9 +143,9 @@ static enum km_err new_cipher(struct km_call *call, Kmw__BackupReply *out, EVP_C
     KM_TRY(km_shares_generate(n, call->in->backup->quorum, &key, &shares));
     for (unsigned i = 0; i < n; i++)
         KM_TRY(seal_share(call, i, &shares, &out->inner_shares[i]));
-    if (!(*ret = km_backup_cipher_new(key.data, true /* encrypts */)))
-        return KM_ERR_CRYPTO;
-    return KM_OK;
+
+    *ret = km_backup_cipher_new(key.data, true /* encrypts */);
+    return *ret ? KM_OK : KM_ERR_CRYPTO;
 }
 
 /* --- copies --- */
@@ -204,40 +197,32 @@ static struct copy *find_copy(const char *identity)
     return oldest;
 }
 
-/* Takes a snapshot that ends with the objects' tags, and summarizes it. */
-static enum km_err take_snapshot(struct km_call *call, struct copy *copy,
-                                 ProtobufCBinaryData *ret_summary)
+KM_DEFINE_CLEANUP(store_freep, struct km_store, km_store_free)
+
+/* Takes a snapshot that ends with the objects' tags under `key`, and summarizes it. */
+static enum km_err take_snapshot(struct km_call *call, const uint8_t key[KM_BACKUP_TAG_KEY_LEN],
+                                 struct copy *copy, ProtobufCBinaryData *ret_summary)
 {
-    uint8_t key[KM_BACKUP_TAG_KEY_LEN];
-    enum km_err err = KM_ERR_NOMEM;
+    KM_CLEANUP(store_freep) struct km_store *view = km_store_new();
+    if (!view)
+        return KM_ERR_NOMEM;
 
-    if (km_backup_tag_key(call->service->backend, call->sync.mac_generation, key) != KM_BE_OK)
-        return KM_ERR_CLOSED;
-
-    struct km_store *view = km_store_new();
-    if (view)
-        err = km_store_snapshot_view(call->service->store, view, &copy->parts, &copy->n_parts);
+    KM_TRY(km_store_snapshot_view(call->service->store, view, &copy->parts, &copy->n_parts));
 
     /* The tags must be under the snapshot's master key. */
-    if (!err && call->sync.mac_generation != km_store_mac_generation(call->service->store))
-        err = KM_ERR_CLOSED;
-    if (!err)
-        err = km_contents_summarize(view, ret_summary);
-    if (!err && !km_call_own(call, ret_summary->data, ret_summary->len))
-        err = KM_ERR_NOMEM;
+    if (call->sync.mac_generation != km_store_mac_generation(call->service->store))
+        return KM_ERR_CLOSED;
 
-    if (!err) {
-        struct km_snapshot_part *last = &copy->parts[copy->n_parts - 1];
-        ProtobufCBinaryData end = {last->len, last->base};
+    KM_TRY(km_contents_summarize(view, ret_summary));
+    if (!km_call_own(call, ret_summary->data, ret_summary->len))
+        return KM_ERR_NOMEM;
 
-        copy->index = km_store_index(view);
-        err = km_backup_add_tags(&end, view, key);
-        *last = (struct km_snapshot_part){end.data, end.len};
-    }
+    struct km_snapshot_part *last = &copy->parts[copy->n_parts - 1];
+    ProtobufCBinaryData end = {last->len, last->base};
+    enum km_err err = km_backup_add_tags(&end, view, key);
 
-    km_store_free(view);
-    malloc_trim(0); /* or this thread's heap would keep the view's memory */
-    km_wipe(key, sizeof(key));
+    *last = (struct km_snapshot_part){end.data, end.len};
+    copy->index = km_store_index(view);
     return err;
 }
 
@@ -246,8 +231,14 @@ static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__Back
     /* A copy that needed no approval must be encrypted. Go by the effect that was authorized,
      * because the policy may have changed since. */
     bool is_encrypted = call->access.effects->items[0].is_routine;
+    uint8_t key[KM_BACKUP_TAG_KEY_LEN];
+    enum km_err err = KM_ERR_CLOSED;
 
-    enum km_err err = take_snapshot(call, copy, &out->summary);
+    if (km_backup_tag_key(call->service->backend, call->sync.mac_generation, key) == KM_BE_OK)
+        err = take_snapshot(call, key, copy, &out->summary);
+    km_wipe(key, sizeof(key));
+    malloc_trim(0); /* or this thread's heap would keep the snapshot's working memory */
+
     if (!err && is_encrypted) {
         err = new_cipher(call, out, &copy->cipher);
 
@@ -291,16 +282,16 @@ static bool read_next(struct copy *copy, uint8_t *ret, size_t len)
  * immutable, so the nonce is never used for another plaintext. */
 static bool seek(struct copy *copy, size_t offset, uint8_t scratch[PIECE_LEN])
 {
-    bool is_ok = true;
-
     if (offset < copy->offset) {
         copy->offset = copy->part = copy->part_offset = 0;
-        is_ok = !copy->cipher || km_backup_cipher_rewind(copy->cipher);
+        if (copy->cipher && !km_backup_cipher_rewind(copy->cipher))
+            return false;
     }
 
-    while (is_ok && copy->offset < offset)
-        is_ok = read_next(copy, scratch, MIN(offset - copy->offset, PIECE_LEN));
-    return is_ok;
+    while (copy->offset < offset)
+        if (!read_next(copy, scratch, MIN(offset - copy->offset, PIECE_LEN)))
+            return false;
+    return true;
 }
 
 static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
@@ -422,13 +413,6 @@ static enum km_flow parse_backup_done(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* The report belongs to a backup that was approved when it was taken. */
-static void effects_of_backup_done(struct km_call *call, struct km_effects *effects)
-{
-    (void)call;
-    km_effects_add_step(effects, false /* makes_change */);
-}
-
 static enum km_flow record_backup(struct km_call *call)
 {
     const Kmw__BackupDone *in = call->in->backup_done;
@@ -517,5 +501,6 @@ static enum km_flow execute_backup_done(struct km_call *call)
     return reply_coverage(call, in->index);
 }
 
-KM_DEFINE_OP(km_op_backup_done, effects_of_backup_done, .parse = parse_backup_done,
+/* The report needs no votes: its backup was approved when it was taken. */
+KM_DEFINE_OP(km_op_backup_done, km_effects_of_routine, .parse = parse_backup_done,
              .execute = execute_backup_done);

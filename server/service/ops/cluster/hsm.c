@@ -4,12 +4,12 @@
  * key. The status alone is answered on the network thread; checking a key runs on the compute
  * pool.
  */
-#include "server/service/ops/cluster/hsm.h"
 
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/service/objects/keygen_queue.h"
+#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/keyset_status.h"
 
@@ -17,12 +17,9 @@
 
 static char *copy_text(struct km_call *call, const char *text)
 {
-    size_t len = strlen(text);
-    char *ret = km_call_alloc(call, len + 1, 1);
+    char *copy = km_call_copy(call, text, strlen(text));
 
-    if (ret)
-        memcpy(ret, text, len);
-    return ret ? ret : (char *)"";
+    return copy ? copy : (char *)"";
 }
 
 Kmw__HsmStatus *km_hsm_report(struct km_call *call)
@@ -63,8 +60,8 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
 
     km_keygen_report(service->keygen_queue, out);
     if (status.state == KM_HSM_UP && status.is_busy) {
-        out->state = copy_text(call, "busy");
-        out->reason = copy_text(call, "it is generating a key");
+        out->state = (char *)"busy";
+        out->reason = (char *)"it is generating a key";
     }
 
     return out;
@@ -72,11 +69,9 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
 
 static enum km_flow reply_status(struct km_call *call)
 {
-    call->out.hsm_check = km_hsm_report(call);
-    KM_CHECK_MEMORY(call, call->out.hsm_check);
+    Kmw__HsmStatus *out = km_hsm_report(call);
 
-    call->out.result_case = KMW__REPLY__RESULT_HSM_CHECK;
-    return km_call_rv(call, CKR_OK, NULL);
+    return out ? km_call_reply(call, &out->base) : km_call_no_memory(call);
 }
 
 static enum km_flow execute_check(struct km_call *call)
@@ -87,29 +82,29 @@ static enum km_flow execute_check(struct km_call *call)
 
     if (!hsm)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
-    if (packed->len > 0) {
-        if (!km_router_has_hsm(call->service->backend))
-            return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is unavailable");
-        if (call->context < KM_CONTEXT_COMPUTE)
-            return KM_FLOW_NEEDS_WORKER;
+    if (packed->len == 0)
+        return reply_status(call);
+    if (!km_router_has_hsm(call->service->backend))
+        return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is unavailable");
+    if (call->context < KM_CONTEXT_COMPUTE)
+        return KM_FLOW_NEEDS_WORKER;
 
-        Kml__Object *object = km_message_decode(&kml__object__descriptor, &call->arena.allocator,
-                                                packed->data, packed->len);
-        if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data,
-                                        object->metadata.len, NULL) != KM_OK)
-            return km_call_rv(call, CKR_ARGUMENTS_BAD, "the key record is malformed");
+    Kml__Object *object = km_message_decode(&kml__object__descriptor, &call->arena.allocator,
+                                            packed->data, packed->len);
+    if (!object || km_message_check(&kml__metadata__descriptor, object->metadata.data,
+                                    object->metadata.len, NULL) != KM_OK)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the key record is malformed");
 
-        enum km_backend_result result = km_hsm_check_key(hsm, object, &error);
-        if (result == KM_BE_UNAVAILABLE)
-            return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+    enum km_backend_result result = km_hsm_check_key(hsm, object, &error);
+    if (result == KM_BE_UNAVAILABLE)
+        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
 
-        /* The requesting server decides whether to try again. */
-        if (result == KM_BE_RETRY_OTHER)
-            return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
-        if (result == KM_BE_REFUSED || result == KM_BE_UNSUPPORTED || result == KM_BE_DENIED)
-            return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
-        KM_STEP(km_call_backend(call, result, &error));
-    }
+    /* The requesting server decides whether to try again. */
+    if (result == KM_BE_RETRY_OTHER)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
+    if (result == KM_BE_REFUSED || result == KM_BE_UNSUPPORTED || result == KM_BE_DENIED)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+    KM_STEP(km_call_backend(call, result, &error));
 
     return reply_status(call);
 }

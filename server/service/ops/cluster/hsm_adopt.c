@@ -12,6 +12,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/ops/cluster/hsm_objects.h"
+#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 
 #include <string.h>
@@ -35,14 +36,13 @@ static enum km_flow parse_adopt(struct km_call *call)
 
 static bool has_adopted_record(struct km_call *call, const uint8_t id[KM_ID_LEN])
 {
+    KM_CLEANUP(km_object_unrefp)
     const struct km_object *stored = km_store_object(call->service->store, id);
     if (!stored)
         return false;
 
     Kml__Object record = km_object_record(stored);
-    bool is_adopted = km_hsm_is_adopted(&record);
-    km_object_unref(stored);
-    return is_adopted;
+    return km_hsm_is_adopted(&record);
 }
 
 static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
@@ -153,8 +153,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     KM_STEP(draft_described(call, description->object, in->object->class_));
     if (in->object->class_ == CKO_PRIVATE_KEY) {
         KM_STEP(draft_described(call, description->public_key, CKO_PUBLIC_KEY));
-        if (km_class_pair(call->prepared.drafts[1], call->prepared.drafts[0]) != KM_OK)
-            return km_call_no_memory(call);
+        KM_CHECK_MEMORY(call, !km_class_pair(call->prepared.drafts[1], call->prepared.drafts[0]));
     }
 
     /* A recovered native key gets its former object id back, by which `hsm orphans` recognizes
@@ -174,7 +173,7 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
                       CK_ATTRIBUTE_TYPE second)
 {
     const CK_ATTRIBUTE_TYPE types[] = {CKA_CLASS, first, second};
-    const struct km_object *found = NULL;
+    KM_CLEANUP(km_object_unrefp) const struct km_object *found = NULL;
     Kml__Attr *template[KM_COUNT(types)];
     size_t n = 0;
     bool has_more;
@@ -183,16 +182,13 @@ static bool token_has(struct km_call *call, const Kml__Metadata *metadata, CK_AT
         if (km_metadata_find(metadata, types[i]))
             template[n++] = (Kml__Attr *)km_metadata_find(metadata, types[i]);
 
-    size_t n_found = km_store_find(call->service->store, call->resolved.token.id, template, n,
-                                   true /* with_private */, NULL, &found, 1, &has_more);
-    km_object_unref(found);
-    return n_found > 0;
+    return km_store_find(call->service->store, call->resolved.token.id, template, n,
+                         true /* with_private */, NULL, &found, 1, &has_more) > 0;
 }
 
 /* If the token has adopted the key before, replaces `record` by the stored one. */
 static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__HsmAdoptReply *out)
 {
-    struct km_error error = {0};
     struct km_key_location location;
 
     if (!km_store_locate_key(call->service->store,
@@ -201,12 +197,11 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
         return KM_FLOW_CONTINUE;
 
     if (location.is_revoked || memcmp(location.token.id, call->resolved.token.id, KM_ID_LEN) != 0 ||
-        !has_adopted_record(call, location.id)) {
-        km_fail_rv(&error, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
-                   location.is_revoked ? "is suspended or revoked in" : "already belongs to",
-                   location.token.label);
-        return km_call_fail(call, &error);
-    }
+        !has_adopted_record(call, location.id))
+        return km_call_rvf(call, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
+                           location.is_revoked ? "is suspended or revoked in"
+                                               : "already belongs to",
+                           location.token.label);
 
     const struct km_object *stored = km_store_object(call->service->store, location.id);
     if (!stored)
@@ -226,9 +221,8 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
     struct km_error error = {0};
     struct km_backend *hsm = km_router_hsm(call->service->backend);
     struct km_fingerprint *fingerprint = km_call_alloc(call, 1, sizeof(*fingerprint));
-    char *text = km_call_alloc(call, KM_HEX_SIZE(KM_FINGERPRINT_LEN), 1);
 
-    KM_CHECK_MEMORY(call, fingerprint && text);
+    KM_CHECK_MEMORY(call, fingerprint);
 
     KM_STEP(km_call_local_hsm_result(
         call, km_hsm_adopt(hsm, call->prepared.drafts[0], locator, &records[0], &error), &error));
@@ -241,9 +235,7 @@ static enum km_flow make_key_record(struct km_call *call, const ProtobufCBinaryD
                           "the HSM gave no fingerprint for the key, so it cannot be adopted");
 
     out->fingerprint = km_bytes(fingerprint->data, fingerprint->len);
-    km_hex_encode(fingerprint->data, fingerprint->len, text, KM_HEX_SIZE(KM_FINGERPRINT_LEN));
-    km_call_audit_text(call, "fingerprint", text);
-    return KM_FLOW_CONTINUE;
+    return km_call_audit_hex(call, "fingerprint", out->fingerprint);
 }
 
 /* Finds the servers whose HSMs can use the record. */
@@ -252,10 +244,8 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
 {
     struct km_error error = {0};
     struct km_service *service = call->service;
-    struct km_replica_status status;
+    struct km_members *members = km_call_members(call);
     ProtobufCBinaryData packed;
-
-    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
 
     out->holders = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->holders));
     out->unknown = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*out->unknown));
@@ -266,17 +256,17 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
         KM_STEP(km_call_local_hsm_result(call, own, &error));
 
     KM_STEP(km_call_encode(call, &record->base, &packed));
-    km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
-
-    for (size_t i = 0; i < status.n_members; i++) {
+    for (size_t i = 0; i < members->status.n_members; i++) {
+        struct km_member *member = &members->list[i];
         enum km_holding holding = own == KM_BE_OK ? KM_HOLDING_YES : KM_HOLDING_NO;
-        if (members[i].id != service->conf.server_id)
-            holding = km_peer_check_holding(service->peer_checker, &members[i], &packed);
+
+        if (member->id != service->conf.server_id)
+            holding = km_peer_check_holding(service->peer_checker, member, &packed);
 
         if (holding == KM_HOLDING_YES)
-            out->holders[out->n_holders++] = members[i].name;
+            out->holders[out->n_holders++] = member->name;
         else if (holding == KM_HOLDING_UNKNOWN)
-            out->unknown[out->n_unknown++] = members[i].name;
+            out->unknown[out->n_unknown++] = member->name;
     }
 
     return KM_FLOW_CONTINUE;
@@ -287,7 +277,6 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     Kml__Object *objects[] = {&records[0], &records[1]};
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
     Kml__Command command = km_command_of(&body.base);
-    const Kml__Result *result = NULL;
 
     /* The public key may be left from an earlier adoption. */
     if (call->prepared.n_drafts == 2 &&
@@ -308,15 +297,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (km_call_is_dry_run(call))
         return km_call_try(call, &command, &(struct km_trial){0});
 
-    KM_STEP(km_change_propose(call, &command, &result));
-
-    if (result->rv == CKR_FUNCTION_REJECTED)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
-
-    call->outcome.is_committed = true;
-    return KM_FLOW_CONTINUE;
+    return km_change_attempt(call, &command);
 }
 
 static enum km_flow execute_adopt(struct km_call *call)
@@ -343,16 +324,15 @@ static enum km_flow execute_adopt(struct km_call *call)
     }
 
     /* Requirements that were added after an adoption do not keep it from being repeated. */
-    if (!out->was_present)
-        KM_STEP(authorize_drafts(call));
-
-    if (out->was_present)
+    if (out->was_present) {
         km_call_audit_number(call, "was_present", 1);
-    else if (in->object->cka_label.len > 0)
-        out->shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
+        return km_call_reply(call, &out->base);
+    }
 
-    if (!out->was_present)
-        KM_STEP(commit(call, records));
+    KM_STEP(authorize_drafts(call));
+    if (in->object->cka_label.len > 0)
+        out->shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
+    KM_STEP(commit(call, records));
 
     return km_call_reply(call, &out->base);
 }

@@ -17,17 +17,6 @@
 
 #define AUDITED_NAME_SIZE 129
 
-static bool has_record(struct km_service *service, const Kmw__HsmObject *object)
-{
-    if (object->id.len != KM_ID_LEN || object->class_ == CKO_CERTIFICATE)
-        return false;
-
-    const struct km_object *record = km_store_object(service->store, object->id.data);
-    bool is_found = record != NULL;
-    km_object_unref(record);
-    return is_found;
-}
-
 Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object,
                                         uint32_t min_age_s)
 {
@@ -39,7 +28,8 @@ Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__H
         return KMW__HSM_OBJECT__KIND__RESERVED;
     if (creator == KM_CREATOR_TRANSPORT)
         return KMW__HSM_OBJECT__KIND__TRANSPORT;
-    if (has_record(service, object))
+    if (object->id.len == KM_ID_LEN && object->class_ != CKO_CERTIFICATE &&
+        km_service_has_object(service, object->id.data))
         return KMW__HSM_OBJECT__KIND__RECORDED;
     if (creator == KM_CREATOR_FOREIGN)
         return KMW__HSM_OBJECT__KIND__FOREIGN;
@@ -83,7 +73,7 @@ enum km_flow km_call_local_hsm_result(struct km_call *call, enum km_backend_resu
                                       struct km_error *error)
 {
     if (result == KM_BE_UNAVAILABLE || result == KM_BE_RETRY_OTHER)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, error->reason);
+        return km_call_busy(call, error->reason);
 
     error->rv = CKR_FUNCTION_FAILED;
     return km_call_backend(call, result, error);

@@ -11,7 +11,9 @@
 #include "common/wire/message.h"
 #include "server/auth/enrollment.h"
 #include "server/backend/keyring.h"
+#include "server/service/call/caller.h"
 #include "server/service/ops/cluster/membership.h"
+#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 
@@ -51,32 +53,14 @@ static enum km_flow certify(struct km_call *call, struct km_identity *ret_identi
                             ProtobufCBinaryData *ret_der)
 {
     const Kmw__ClusterInvite *in = call->in->cluster_invite;
-    struct km_error error = {0};
-    X509 *cert = NULL;
+    struct km_identity subject;
 
-    enum km_err err =
-        km_identity_parse_who(call->service->conf.cluster, KM_JOINING_WHO, ret_identity);
-    if (!err)
-        err = km_enrollment_certify(call->service->backend, ret_identity, in->public_key,
-                                    in->valid_s / DAY_S + 1, &cert, &error);
-    if (err == KM_ERR_CLOSED)
-        return km_call_err(call, err, "issuing the certificate");
+    enum km_err err = km_identity_parse_who(call->service->conf.cluster, KM_JOINING_WHO, &subject);
     if (err)
-        return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
-                          error.reason);
+        return km_call_err(call, err, "issuing the certificate");
 
-    int len = i2d_X509(cert, NULL);
-    uint8_t *der = len > 0 ? km_call_alloc(call, (size_t)len, 1) : NULL;
-    uint8_t *end = der;
-    bool is_encoded =
-        der && i2d_X509(cert, &end) == len && km_identity_of(cert, ret_identity) == KM_OK;
-
-    X509_free(cert);
-    if (!is_encoded)
-        return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
-
-    *ret_der = km_bytes(der, (size_t)len);
-    return KM_FLOW_CONTINUE;
+    return km_call_certify(call, &subject, in->public_key, in->valid_s / DAY_S + 1, ret_identity,
+                           ret_der);
 }
 
 /* Withdrawing an invitation changes no member. */
@@ -176,20 +160,16 @@ static enum km_flow read_invitation(struct km_call *call, struct join *join)
 {
     Kml__Credential caller = km_credential_of(call->identity);
     Kml__ServerInvitation *record = km_store_server_invitation(call->service->store, &caller);
-    ProtobufCBinaryData packed = {0};
 
     if (!record)
         return km_call_rv(call, CKR_ACTION_PROHIBITED, "joining requires a server's invitation");
 
-    enum km_flow flow = km_call_encode(call, &record->base, &packed);
-    kml__server_invitation__free_unpacked(record, NULL);
-    KM_STEP(flow);
-
-    join->record = kml__server_invitation__unpack(&call->arena.allocator, packed.len, packed.data);
-    if (!join->record || km_member_unpack(join->record->address, &join->invited) != KM_OK)
+    if (!km_call_own_message(call, &record->base) ||
+        km_member_unpack(record->address, &join->invited) != KM_OK)
         return km_call_err(call, KM_ERR_NOMEM, "reading the invitation");
 
-    join->invited.id = join->record->id;
+    join->record = record;
+    join->invited.id = record->id;
     return KM_FLOW_CONTINUE;
 }
 
@@ -209,8 +189,7 @@ static enum km_flow claim(struct km_call *call, struct join *join)
         KM_STEP(read_invitation(call, join));
     }
 
-    ProtobufCBinaryData used_by = join->record->invitation->used_by;
-    if (used_by.len != sizeof(hash) || memcmp(used_by.data, hash, sizeof(hash)) != 0)
+    if (!km_bytes_equal(join->record->invitation->used_by, km_bytes(hash, sizeof(hash))))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the invitation has been used; if not by you, its user has the master "
                           "key: remove that server and rotate the master key");
@@ -238,17 +217,12 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     out->id = join->invited.id;
     out->seal_key = km_bytes(key, SEAL_KEY_LEN);
     out->members = list;
+    out->n_members = join->status.n_members;
 
-    for (; out->n_members < join->status.n_members; out->n_members++) {
-        struct km_member *member = &join->members[out->n_members];
-        Kmw__Server *server = list[out->n_members] = &servers[out->n_members];
-
-        kmw__server__init(server);
-        server->id = member->id;
-        server->name = member->name;
-        server->zone = member->zone;
-        server->address = member->address;
-        server->peer_address = member->peer_address;
+    for (size_t i = 0; i < out->n_members; i++) {
+        list[i] = &servers[i];
+        km_server_init(list[i], &join->members[i]);
+        list[i]->peer_address = join->members[i].peer_address;
     }
 
     return km_call_reply(call, &out->base);
@@ -268,17 +242,9 @@ static const struct km_member *find_invited(const struct join *join)
     return NULL;
 }
 
-/* The client repeats the request. */
-static enum km_flow reply_pending(struct km_call *call, const char *state, const char *detail)
-{
-    struct km_error error = {0};
-
-    km_error_set(&error, "%s%s", state, detail);
-    return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
-}
-
-/* Takes the next step. The server gets a vote only while it is up and has caught up, because a
- * second voter that is down would stop a cluster of one. */
+/* Takes the next step. After CKR_DEVICE_ERROR, the client repeats the request. The server gets a
+ * vote only while it is up and has caught up, because a second voter that is down would stop a
+ * cluster of one. */
 static enum km_flow add(struct km_call *call, struct join *join)
 {
     struct km_replica *replica = call->service->replica;
@@ -293,15 +259,15 @@ static enum km_flow add(struct km_call *call, struct join *join)
             return km_call_member_result(call, err, "adding the server");
 
         call->outcome.is_committed = true;
-        return reply_pending(call, "added as a standby", "");
+        return km_call_rv(call, CKR_DEVICE_ERROR, "added as a standby");
     }
 
     if (!member->is_up)
-        return reply_pending(call, "the cluster has no contact with it: ",
-                             member->down_reason[0] != '\0' ? member->down_reason
-                                                            : "check its peer address");
+        return km_call_rvf(call, CKR_DEVICE_ERROR, "the cluster has no contact with it: %s",
+                           member->down_reason[0] != '\0' ? member->down_reason
+                                                          : "check its peer address");
     if (member->applied == 0 || member->applied + LAG_MAX < join->status.commit_index)
-        return reply_pending(call, "catching up", "");
+        return km_call_rv(call, CKR_DEVICE_ERROR, "catching up");
     if (member->role == RAFT_VOTER || !join->record->is_voter)
         return km_call_done(call);
 

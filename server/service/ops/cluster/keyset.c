@@ -6,7 +6,6 @@
  */
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
-#include "server/service/ops/cluster/hsm.h"
 #include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/keyset_status.h"
@@ -99,13 +98,11 @@ static enum km_flow commit(struct km_call *call, Kml__Command *command)
 static enum km_flow refuse_hsm(struct km_call *call, const char *server, const char *state,
                                unsigned number)
 {
-    struct km_error error = {0};
-
-    km_fail_rv(&error, CKR_ACTION_PROHIBITED,
-               "the HSM of server %.64s (%.16s) is not known to have key set %u; start that server "
-               "and see keymoot hsm status there, or remove it if it is lost",
-               server, state, number);
-    return km_call_fail(call, &error);
+    return km_call_rvf(
+        call, CKR_ACTION_PROHIBITED,
+        "the HSM of server %.64s (%.16s) is not known to have key set %u; start that server "
+        "and see keymoot hsm status there, or remove it if it is lost",
+        server, state, number);
 }
 
 static enum km_flow check_retirement(struct km_call *call, unsigned current)
@@ -208,7 +205,7 @@ static enum km_flow execute_retire(struct km_call *call)
 KM_DEFINE_OP(km_op_hsm_retire, effects_of_retire, .parse = parse_retire,
              .describe = describe_retire, .execute = execute_retire);
 
-/* The numbers of key sets start again, so a used approval to retire some must end. */
+/* The numbers of key sets start again. Sharing the target ends a used approval to retire some. */
 static void describe_reset(struct km_subject *subject)
 {
     strcpy(subject->target, "key sets");

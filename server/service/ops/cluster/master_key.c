@@ -9,6 +9,7 @@
 #include "server/backend/key_envelope.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
+#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 
 #include <pthread.h>
@@ -19,13 +20,10 @@
 static Kml__MasterKeyState *copy_state(struct km_call *call)
 {
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
-    Kml__MasterKeyState *state = NULL;
-    ProtobufCBinaryData packed;
 
-    if (km_call_encode(call, &km_cluster_master_key(cluster)->base, &packed) == KM_FLOW_CONTINUE)
-        state = kml__master_key_state__unpack(&call->arena.allocator, packed.len, packed.data);
-    kml__cluster_state__free_unpacked(cluster, NULL);
-    return state;
+    return km_call_own_message(call, &cluster->base)
+               ? (Kml__MasterKeyState *)km_cluster_master_key(cluster)
+               : NULL;
 }
 
 /* Returns why the old keys cannot be retired now (static), or NULL. */
@@ -186,48 +184,24 @@ static void describe_change(struct km_subject *subject)
         km_subject_say(subject, "replace the master key %s", check);
 }
 
-static enum km_flow commit(struct km_call *call, Kml__Command *command)
-{
-    const Kml__Result *result = NULL;
-
-    KM_STEP(km_change_propose(call, command, &result));
-    if (result->rv == CKR_FUNCTION_REJECTED)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
-
-    call->outcome.is_committed = true;
-    return km_call_done(call);
-}
-
-static enum km_flow list_members(struct km_call *call, uint64_t ret[KM_REPLICA_MEMBERS_MAX],
-                                 size_t *ret_n)
-{
-    struct km_member *members = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*members));
-    struct km_replica_status status;
-
-    KM_CHECK_MEMORY(call, members);
-
-    km_replica_status(call->service->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members; i++)
-        ret[i] = members[i].id;
-
-    *ret_n = status.n_members;
-    return KM_FLOW_CONTINUE;
-}
-
 /* Returns once no server with a lease uses the previous state. A repeated step therefore commits
  * the unchanged state again: its first attempt may have ended before that. */
 static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
     Kml__Command command = km_command_of(&body.base);
+    const struct km_members *members = km_call_members(call);
     uint64_t ids[KM_REPLICA_MEMBERS_MAX];
 
-    KM_STEP(list_members(call, ids, &body.n_members));
+    KM_CHECK_MEMORY(call, members);
+
+    for (size_t i = 0; i < members->status.n_members; i++)
+        ids[body.n_members++] = members->list[i].id;
     body.members = ids;
     body.state = state;
-    return commit(call, &command);
+
+    KM_STEP(km_change_attempt(call, &command));
+    return km_call_done(call);
 }
 
 static enum km_flow refuse_missing_key(struct km_call *call)
@@ -270,7 +244,8 @@ static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check,
     body.server = call->service->conf.server_id;
     body.check = check;
     body.public_key = public_key;
-    return commit(call, &command);
+    KM_STEP(km_change_attempt(call, &command));
+    return km_call_done(call);
 }
 
 /* `current` is the cluster's check value. The call owns the result, unless `ret` is NULL. */
@@ -280,7 +255,7 @@ static enum km_flow ask_monitor(struct km_call *call, ProtobufCBinaryData curren
 {
     const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
     struct km_key_file files[KM_KEY_FILES];
-    struct km_secret result = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret result = KM_SECRET_EMPTY;
     struct km_error error = {0};
 
     /* An interrupted command may be repeated before the job has finished the last rotation. */
@@ -296,10 +271,7 @@ static enum km_flow ask_monitor(struct km_call *call, ProtobufCBinaryData curren
     if (!ret)
         return KM_FLOW_CONTINUE;
 
-    *ret = km_bytes(km_call_alloc(call, result.len, 1), result.len);
-    if (ret->data)
-        memcpy(ret->data, result.data, result.len);
-    km_secret_free(&result);
+    *ret = km_bytes(km_call_copy(call, result.data, result.len), result.len);
     return ret->data ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
@@ -318,14 +290,13 @@ static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state
 {
     Kmw__MasterKeyStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t public_keys[KM_REPLICA_MEMBERS_MAX][KM_ENVELOPE_KEY_LEN];
-    uint64_t ids[KM_REPLICA_MEMBERS_MAX];
-    size_t n = 0;
+    const struct km_members *members = km_call_members(call);
 
-    KM_CHECK_MEMORY(call, out);
-    KM_STEP(list_members(call, ids, &n));
+    KM_CHECK_MEMORY(call, out && members);
 
+    size_t n = members->status.n_members;
     for (size_t i = 0; i < n; i++) {
-        const Kml__MasterKeyReport *offer = km_master_key_report_of(&state, ids[i]);
+        const Kml__MasterKeyReport *offer = km_master_key_report_of(&state, members->list[i].id);
 
         if (offer->public_key.len != KM_ENVELOPE_KEY_LEN ||
             !km_bytes_equal(offer->check, state.check))
@@ -341,12 +312,7 @@ static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state
     out->check = km_bytes(state.envelopes.data, KM_MASTER_CHECK_LEN); /* the first field */
 
     enum km_flow flow = commit_state(call, &state);
-    if (call->outcome.is_committed) {
-        call->out.result_case = KMW__REPLY__RESULT_MASTER_KEY_STATUS;
-        call->out.master_key_status = out;
-    }
-
-    return flow;
+    return call->outcome.is_committed ? km_call_reply(call, &out->base) : flow;
 }
 
 static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState *state,
@@ -411,8 +377,7 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "too many old master keys; run `keymoot master-key retire`");
     case KM_ERR_DENIED:
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the master key changed during the request");
+        return km_call_busy(call, "the master key changed during the request");
     default:
         return km_call_err(call, err, "sealing under the new master key");
     }
@@ -463,15 +428,14 @@ static enum km_flow execute_change(struct km_call *call)
         call->in->master_key_change->step != KMW__MASTER_KEY_CHANGE__STEP__RETIRE)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "this step has no dry run");
     if (prepares && pthread_mutex_trylock(&lock) != 0)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "another request is preparing a master key");
+        return km_call_busy(call, "another request is preparing a master key");
 
+    KM_CLEANUP(km_message_freep)
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
     enum km_flow flow = run_step(call, cluster->master_key, call->in->master_key_change->check);
 
     if (prepares)
         pthread_mutex_unlock(&lock);
-    kml__cluster_state__free_unpacked(cluster, NULL);
     return flow;
 }
 

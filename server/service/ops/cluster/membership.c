@@ -142,7 +142,7 @@ static const char *name_server(struct km_subject *subject, uint64_t id, char ret
     return ret;
 }
 
-/* Repeating a change of a member does nothing, until another change of that member ends that. */
+/* Repeating a change of a member does nothing, so allow it until that member is changed again. */
 static void target_server(struct km_subject *subject, uint64_t id)
 {
     km_subject_allow_repetition(subject);
@@ -275,13 +275,10 @@ static enum km_flow parse_remove(struct km_call *call)
 /* Only the first notice is kept, so one that clients would ignore must not be stored. */
 static enum km_flow verify_notice(struct km_call *call)
 {
-    struct km_tls *tls = NULL;
+    KM_CLEANUP(km_tls_unrefp) struct km_tls *tls = NULL;
 
     KM_STEP(km_call_load_tls(call, &tls));
-    enum km_err err = km_revocation_verify(tls, call->in->cluster_remove->notice);
-    km_tls_unref(tls);
-
-    if (err)
+    if (km_revocation_verify(tls, call->in->cluster_remove->notice) != KM_OK)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the removal notice is not signed by an operator of this cluster; "
                           "repeat `keymoot cluster remove`");
@@ -319,17 +316,16 @@ static void describe_remove(struct km_subject *subject)
 
 static enum km_flow execute_remove(struct km_call *call)
 {
-    if (call->in->cluster_remove->notice.len > 0)
+    const Kmw__ClusterRemove *in = call->in->cluster_remove;
+
+    if (in->notice.len > 0)
         return store_notice(call);
 
-    KM_STEP(km_call_await_quorum(call, call->in->cluster_remove->id, false /* will_vote */,
-                                 CKR_FUNCTION_REJECTED));
+    KM_STEP(km_call_await_quorum(call, in->id, false /* will_vote */, CKR_FUNCTION_REJECTED));
     KM_STEP(km_call_audit_proposal(call, NULL));
-    return km_call_member_result(call,
-                                 km_replica_remove(call->service->replica,
-                                                   call->in->cluster_remove->id,
-                                                   km_call_step_ms(call)),
-                                 "removing the server");
+
+    enum km_err err = km_replica_remove(call->service->replica, in->id, km_call_step_ms(call));
+    return km_call_member_result(call, err, "removing the server");
 }
 
 KM_DEFINE_OP(km_op_cluster_remove, effects_of_remove, .parse = parse_remove,
@@ -375,13 +371,6 @@ static enum km_flow parse_transfer(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* Any election can have the same result. */
-static void effects_of_transfer(struct km_call *call, struct km_effects *effects)
-{
-    (void)call;
-    km_effects_add_step(effects, false /* makes_change */);
-}
-
 static enum km_flow execute_transfer(struct km_call *call)
 {
     KM_STEP(km_call_audit_proposal(call, NULL));
@@ -400,5 +389,6 @@ static enum km_flow execute_transfer(struct km_call *call)
     }
 }
 
-KM_DEFINE_OP(km_op_cluster_transfer, effects_of_transfer, .parse = parse_transfer,
+/* A transfer needs no votes, because any election can have the same result. */
+KM_DEFINE_OP(km_op_cluster_transfer, km_effects_of_routine, .parse = parse_transfer,
              .execute = execute_transfer);

@@ -99,7 +99,6 @@ static bool has_voter_in(const struct km_member *members, size_t n, const char *
 static enum km_flow check_leader_zone(struct km_call *call, const struct km_member *members,
                                       size_t n, const char *zone)
 {
-    struct km_error error = {0};
     char zones[KM_ERROR_REASON_MAX] = "";
     size_t len = 0;
 
@@ -111,26 +110,23 @@ static enum km_flow check_leader_zone(struct km_call *call, const struct km_memb
             len += (size_t)snprintf(zones + len, sizeof(zones) - len, "%s%s", len > 0 ? ", " : "",
                                     members[i].zone);
 
-    km_error_set(&error, "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
-    return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+    return km_call_rvf(call, CKR_ARGUMENTS_BAD,
+                       "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
 }
 
 /* Refuses an election timeout with which no leader would last long enough to commit a change. */
 static enum km_flow check_election_timeout(struct km_call *call, const struct km_member *members,
                                            size_t n, unsigned election_ms)
 {
-    struct km_error error = {0};
-
     for (size_t i = 0; i < n; i++) {
         unsigned round_trip_ms = members[i].round_trip_us / 1000;
 
-        if (members[i].role == RAFT_VOTER && election_ms < 3 * round_trip_ms) {
-            km_error_set(&error,
-                         "the round trip to server %s takes %u ms, too long for this election "
-                         "timeout; use five times the round trip",
-                         members[i].name, round_trip_ms);
-            return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
-        }
+        if (members[i].role == RAFT_VOTER && election_ms < 3 * round_trip_ms)
+            return km_call_rvf(
+                call, CKR_ARGUMENTS_BAD,
+                "the round trip to server %s takes %u ms, too long for this election "
+                "timeout; use five times the round trip",
+                members[i].name, round_trip_ms);
     }
 
     return KM_FLOW_CONTINUE;
@@ -141,19 +137,17 @@ static enum km_flow execute_set(struct km_call *call)
     const Kmw__ClusterSet *in = call->in->cluster_set;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
     Kml__Command command = km_command_of(&body.base);
-    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
-    struct km_replica_status status;
+    const struct km_members *members = km_call_members(call);
 
     KM_CHECK_MEMORY(call, members);
-
-    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
 
     /* A longer timeout is never refused: it is the remedy for round trips that are too long. */
     if (in->election_ms != 0 &&
         in->election_ms < km_store_settings(call->service->store).election_ms)
-        KM_STEP(check_election_timeout(call, members, status.n_members, in->election_ms));
+        KM_STEP(check_election_timeout(call, members->list, members->status.n_members,
+                                       in->election_ms));
     if (in->leader_zone[0] != '\0')
-        KM_STEP(check_leader_zone(call, members, status.n_members, in->leader_zone));
+        KM_STEP(check_leader_zone(call, members->list, members->status.n_members, in->leader_zone));
 
     body.election_ms = in->election_ms;
     body.lease_ms = in->lease_ms;
@@ -161,11 +155,9 @@ static enum km_flow execute_set(struct km_call *call)
     body.leader_zone = in->leader_zone;
 
     enum km_flow flow = km_change_run(call, &command);
-    if (call->outcome.is_committed)
-        call->out.cluster_settings = km_call_settings(call);
-    if (call->out.cluster_settings)
-        call->out.result_case = KMW__REPLY__RESULT_CLUSTER_SETTINGS;
-    return flow;
+    Kmw__ClusterSettings *out = call->outcome.is_committed ? km_call_settings(call) : NULL;
+
+    return out ? km_call_reply(call, &out->base) : flow;
 }
 
 KM_DEFINE_OP(km_op_cluster_set, effects_of_set, .parse = parse_set, .describe = describe_set,

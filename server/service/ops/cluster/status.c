@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reports the cluster as this server sees it: the status for administrators, and the list of
- * servers for clients. Neither request changes anything or needs a lease. Any thread.
+ * Reports the cluster as this server sees it: the status and the metrics for administrators, and
+ * the list of servers for clients. None of these requests changes anything. Any thread.
  */
 #include "config.h"
 
@@ -11,7 +11,7 @@
 #include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
-#include "server/service/ops/cluster/hsm.h"
+#include "server/service/call/statistics.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/health.h"
 #include "server/service/state/warnings.h"
@@ -36,13 +36,28 @@ const char *km_member_role_text(int role)
     }
 }
 
-static void put_member(Kmw__Server *server, struct km_member *member)
+struct km_members *km_call_members(struct km_call *call)
+{
+    struct km_members *members = km_call_alloc(call, 1, sizeof(*members));
+
+    if (members)
+        km_replica_status(call->service->replica, &members->status, members->list,
+                          KM_REPLICA_MEMBERS_MAX);
+    return members;
+}
+
+void km_server_init(Kmw__Server *server, struct km_member *member)
 {
     kmw__server__init(server);
     server->id = member->id;
     server->name = member->name;
     server->zone = member->zone;
     server->address = member->address;
+}
+
+static void put_member(Kmw__Server *server, struct km_member *member)
+{
+    km_server_init(server, member);
     server->peer_address = member->peer_address;
     server->role = (char *)km_member_role_text(member->role);
     server->is_leader = member->is_leader;
@@ -242,18 +257,14 @@ bool km_call_list_revocations(struct km_call *call, ProtobufCBinaryData **ret, s
     const Kml__ClusterState *cluster =
         km_replica_cluster(call->service->replica, &call->arena.allocator);
 
-    ProtobufCBinaryData *notices =
-        cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(*notices)) : NULL;
-
-    if (!notices)
+    *ret = cluster ? km_call_alloc(call, cluster->n_servers + 1, sizeof(**ret)) : NULL;
+    if (!*ret)
         return false;
 
-    *ret = notices;
     *ret_n = 0;
-
     for (size_t i = 0; i < cluster->n_servers; i++)
         if (cluster->servers[i]->notice.len > 0)
-            notices[(*ret_n)++] = cluster->servers[i]->notice;
+            (*ret)[(*ret_n)++] = cluster->servers[i]->notice;
     return true;
 }
 
@@ -345,3 +356,25 @@ static enum km_flow execute_server_list(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);
+
+/* Collecting takes up to milliseconds, so it runs on the compute pool. That is available even while
+ * requests that wait for a quorum fill the blocking pool. */
+static enum km_flow collect_metrics(struct km_call *call)
+{
+    struct km_samples *samples = km_call_alloc(call, 1, sizeof(*samples));
+
+    KM_CHECK_MEMORY(call, samples);
+
+    km_samples_init(samples, &call->arena);
+    km_service_collect_metrics(call->service, samples);
+    KM_CHECK_MEMORY(call, !samples->has_failed);
+
+    return km_call_reply(call, &samples->reply.base);
+}
+
+static enum km_flow execute_metrics(struct km_call *call)
+{
+    return km_call_run_on_worker(call, collect_metrics);
+}
+
+KM_DEFINE_OP(km_op_metrics, km_effects_of_operation, .execute = execute_metrics);

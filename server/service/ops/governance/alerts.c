@@ -19,10 +19,8 @@ struct listing {
 
 static void *copy_bytes(struct listing *listing, const void *data, size_t len)
 {
-    void *copy = km_call_alloc(listing->call, len + 1, 1);
+    void *copy = km_call_copy(listing->call, data, len);
 
-    if (copy && len > 0)
-        memcpy(copy, data, len);
     listing->has_failed |= !copy;
     return copy;
 }
@@ -79,8 +77,7 @@ static enum km_flow execute_list(struct km_call *call)
     kmw__alert_list_reply__init(out);
     out->alerts = alerts;
     km_store_each_alert(store, add_alert, &listing);
-    if (listing.has_failed)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, !listing.has_failed);
 
     return km_call_reply(call, &out->base);
 }

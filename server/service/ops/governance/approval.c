@@ -196,9 +196,8 @@ static Kmw__ApprovalInfo *info_of(struct km_call *call, const Kml__Approval *app
     for (; has_details && info->n_voters < approval->n_voters; info->n_voters++)
         voters[info->n_voters] = approval->voters[info->n_voters]->who;
 
-    info->state =
-        (char *)km_approval_final_state(call->service->store, approval, call->policies->version,
-                                        km_replica_time_ms(call->service->replica));
+    info->state = (char *)km_approval_final_state(call->service->store, approval,
+                                                  call->policies->version, km_call_time_ms(call));
     if (!info->state && !put_quorums(call, approval, has_details, info))
         return NULL;
     if (info->new_policy.len > 0 && !put_old_policy(call, approval->policy_version, info))

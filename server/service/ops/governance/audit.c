@@ -12,6 +12,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/audit/copy.h"
+#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/recent_reads.h"
 
@@ -20,28 +21,9 @@
 #include <string.h>
 #include <sys/param.h>
 
-struct members {
-    size_t n;
-    struct km_member list[KM_REPLICA_MEMBERS_MAX];
-};
-
-/* NULL: out of memory. */
-static struct members *get_members(struct km_call *call)
+static const struct km_member *find_member(const struct km_members *members, uint64_t id)
 {
-    struct members *members = km_call_alloc(call, 1, sizeof(*members));
-    struct km_replica_status status;
-
-    if (!members)
-        return NULL;
-
-    km_replica_status(call->service->replica, &status, members->list, KM_REPLICA_MEMBERS_MAX);
-    members->n = status.n_members;
-    return members;
-}
-
-static const struct km_member *find_member(const struct members *members, uint64_t id)
-{
-    for (size_t i = 0; i < members->n; i++)
+    for (size_t i = 0; i < members->status.n_members; i++)
         if (members->list[i].id == id)
             return &members->list[i];
     return NULL;
@@ -64,12 +46,11 @@ static Kmw__AuditPosition *new_position(struct km_call *call, uint64_t server,
                                         struct km_audit_chain head)
 {
     Kmw__AuditPosition *position = km_call_alloc(call, 1, sizeof(*position));
-    uint8_t *hash = km_call_alloc(call, KM_AUDIT_HASH_LEN, 1);
+    uint8_t *hash = km_call_copy(call, head.hash, KM_AUDIT_HASH_LEN);
 
     if (!position || !hash)
         return NULL;
 
-    memcpy(hash, head.hash, KM_AUDIT_HASH_LEN);
     kmw__audit_position__init(position);
     position->server = server;
     position->sequence = head.sequence;
@@ -118,7 +99,7 @@ static bool put_copies(struct km_call *call, Kmw__AuditHeadsReply *out)
     return true;
 }
 
-static bool put_members(struct km_call *call, struct members *members, Kmw__AuditHeadsReply *out)
+static bool put_members(struct km_call *call, struct km_members *members, Kmw__AuditHeadsReply *out)
 {
     Kmw__Server *servers = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*servers));
 
@@ -126,12 +107,8 @@ static bool put_members(struct km_call *call, struct members *members, Kmw__Audi
     if (!servers || !out->members)
         return false;
 
-    for (size_t i = 0; i < members->n; i++) {
-        kmw__server__init(&servers[i]);
-        servers[i].id = members->list[i].id;
-        servers[i].name = members->list[i].name;
-        servers[i].zone = members->list[i].zone;
-        servers[i].address = members->list[i].address;
+    for (size_t i = 0; i < members->status.n_members; i++) {
+        km_server_init(&servers[i], &members->list[i]);
         out->members[out->n_members++] = &servers[i];
     }
 
@@ -174,7 +151,7 @@ static const Kmw__AuditPosition *find_position(Kmw__AuditPosition *const *list, 
 
 /* A former member writes no more records about what is dropped, so the checkpoint says where its
  * copy begins. Once its copy has expired, it is left out. */
-static enum km_err collect_heads(struct km_service *service, const struct members *members,
+static enum km_err collect_heads(struct km_service *service, const struct km_members *members,
                                  const Kmw__AuditHeadsReply *out, struct km_audit_anchors *heads)
 {
     KM_TRY(add_head(heads, out->own, 0));
@@ -210,12 +187,12 @@ static enum km_err collect_heads(struct km_service *service, const struct member
     return KM_OK;
 }
 
-static enum km_flow put_checkpoint(struct km_call *call, const struct members *members,
+static enum km_flow put_checkpoint(struct km_call *call, const struct km_members *members,
                                    Kmw__AuditHeadsReply *out)
 {
     const struct km_server_credentials *self = &call->service->conf.credentials;
-    struct km_audit_anchors heads = {0};
-    struct km_tls *tls = NULL;
+    KM_CLEANUP(km_audit_anchors_fini) struct km_audit_anchors heads = {0};
+    KM_CLEANUP(km_tls_unrefp) struct km_tls *tls = NULL;
     char *line = NULL;
     uint8_t id[KM_AUDIT_HISTORY_LEN];
     const uint8_t *history = km_store_history(call->service->store, id) ? id : NULL;
@@ -228,8 +205,6 @@ static enum km_flow put_checkpoint(struct km_call *call, const struct members *m
     if (!err && !km_call_own(call, line, strlen(line)))
         err = KM_ERR_NOMEM;
 
-    km_audit_anchors_fini(&heads);
-    km_tls_unref(tls);
     if (err)
         return km_call_err(call, err, "signing the checkpoint");
 
@@ -242,7 +217,7 @@ static enum km_flow execute_heads(struct km_call *call)
     struct km_service *service = call->service;
     uint64_t self = service->conf.server_id;
     Kmw__AuditHeadsReply *out = km_call_alloc(call, 1, sizeof(*out));
-    struct members *members = get_members(call);
+    struct km_members *members = km_call_members(call);
     struct km_audit_chain committed;
     struct km_audit_status status;
 
@@ -347,7 +322,7 @@ KM_DEFINE_OP(km_op_audit_read, km_effects_of_operation, .parse = parse_read,
 /* --- copying --- */
 
 /* A member's log is accepted only from that member. Any member passes on a former member's. */
-static bool may_append(struct km_call *call, const struct members *members, uint64_t server)
+static bool may_append(struct km_call *call, const struct km_members *members, uint64_t server)
 {
     const struct km_member *owner = find_member(members, server);
     struct km_audit_chain committed;
@@ -356,7 +331,7 @@ static bool may_append(struct km_call *call, const struct members *members, uint
         return strcmp(owner->name, call->identity->name) == 0;
 
     km_store_audit_head(call->service->store, server, &committed.sequence, committed.hash);
-    return members->n > 0 && committed.sequence > 0;
+    return members->status.n_members > 0 && committed.sequence > 0;
 }
 
 static enum km_flow execute_copy(struct km_call *call)
@@ -367,7 +342,7 @@ static enum km_flow execute_copy(struct km_call *call)
     if (call->context < KM_CONTEXT_BLOCKING)
         return KM_FLOW_NEEDS_BLOCKING;
 
-    struct members *members = get_members(call);
+    struct km_members *members = km_call_members(call);
     KM_CHECK_MEMORY(call, members);
 
     if (in->lines.len > KM_AUDIT_PAGE_MAX)

@@ -34,38 +34,12 @@ static ProtobufCBinaryData key_of(struct issued *issued)
 static enum km_flow issue(struct km_call *call, const struct km_identity *subject,
                           ProtobufCBinaryData public_key, unsigned days, struct issued **ret)
 {
-    struct km_error error = {0};
-    X509 *cert = NULL;
-
-    enum km_err err =
-        km_enrollment_certify(call->service->backend, subject, public_key, days, &cert, &error);
-    if (!err && subject->is_workload) {
-        assert(call->in->op_case == KMW__REQUEST__OP_IDENTITY_EXCHANGE);
-        err = km_enrollment_add_jwt(call->service->backend, cert, subject,
-                                    call->in->identity_exchange->jwt);
-    }
-
-    if (err)
-        X509_free(cert);
-    if (err == KM_ERR_CLOSED)
-        return km_call_err(call, err, "issuing the certificate");
-    if (err)
-        return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
-                          error.reason);
-
     struct issued *issued = km_call_alloc(call, 1, sizeof(*issued));
-    int len = i2d_X509(cert, NULL);
-    uint8_t *der = len > 0 ? km_call_alloc(call, (size_t)len, 1) : NULL;
-    uint8_t *end = der;
-    bool is_encoded = issued && der && i2d_X509(cert, &end) == len &&
-                      km_identity_of(cert, &issued->identity) == KM_OK;
-
-    X509_free(cert);
-    if (!is_encoded)
-        return km_call_err(call, KM_ERR_NOMEM, "issuing the certificate");
+    KM_CHECK_MEMORY(call, issued);
 
     kmw__certificate_reply__init(&issued->reply);
-    issued->reply.certificate = km_bytes(der, (size_t)len);
+    KM_STEP(km_call_certify(call, subject, public_key, days, &issued->identity,
+                            &issued->reply.certificate));
     km_hex_encode(issued->identity.tls_key, KM_TLS_KEY_LEN, issued->fingerprint,
                   sizeof(issued->fingerprint));
     *ret = issued;
@@ -274,9 +248,8 @@ static enum km_flow parse_exchange(struct km_call *call)
     KM_STEP(km_caller_check(call));
     KM_STEP(km_call_load_policy(call));
 
-    enum km_err err =
-        km_workload_verify(call->policy, (const char *)jwt.data, jwt.len,
-                           km_replica_time_ms(call->service->replica), &workload, &error);
+    enum km_err err = km_workload_verify(call->policy, (const char *)jwt.data, jwt.len,
+                                         km_call_time_ms(call), &workload, &error);
     if (!err)
         return assume_identity(call, &workload);
 
@@ -294,12 +267,11 @@ static enum km_flow execute_exchange(struct km_call *call)
     struct km_identity subject = *call->identity;
     const struct km_workload_rule *rule =
         km_workload_find_rule(call->policy, subject.workload.binding);
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
     struct issued *issued = NULL;
 
     if (!rule)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the policy changed during the request");
+        return km_call_busy(call, "the policy changed during the request");
 
     subject.not_after = (long long)((now_ms + rule->lifetime_ms) / 1000);
     KM_STEP(issue(call, &subject, call->in->identity_exchange->public_key, 0 /* days */, &issued));

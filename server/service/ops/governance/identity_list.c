@@ -75,7 +75,7 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
                        const Kml__Identity *record)
 {
     const Kml__Invitation *invitation = record->invitation;
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
 
     if (record->revocation)
         add_entry(out, record, "revoked", record->revocation);
@@ -113,24 +113,6 @@ static void add_record(struct km_call *call, Kmw__IdentityListReply *out,
     }
 }
 
-/* Copies the record of `who`, if there is one, into the call's memory. */
-static enum km_flow read_record(struct km_call *call, const char *who, const Kml__Identity **ret)
-{
-    ProtobufCBinaryData packed = {0};
-    Kml__Identity *record =
-        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
-
-    if (!record)
-        return KM_FLOW_CONTINUE;
-
-    enum km_flow flow = km_call_encode(call, &record->base, &packed);
-    kml__identity__free_unpacked(record, NULL);
-    KM_STEP(flow);
-
-    *ret = kml__identity__unpack(&call->arena.allocator, packed.len, packed.data);
-    return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
-}
-
 static enum km_flow execute_list(struct km_call *call)
 {
     const Kmw__IdentityList *in = call->in->identity_list;
@@ -157,11 +139,14 @@ static enum km_flow execute_list(struct km_call *call)
         km_store_table_each(call->service->store, KM_TABLE_IDENTITIES, collect, page);
 
     while (n_done < page->n && out->n_entries < PAGE_ENTRIES) {
-        const Kml__Identity *record = NULL;
+        const char *who = page->who[n_done++];
+        Kml__Identity *record =
+            km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
+        if (!record)
+            continue;
 
-        KM_STEP(read_record(call, page->who[n_done++], &record));
-        if (record)
-            add_record(call, out, record);
+        KM_CHECK_MEMORY(call, km_call_own_message(call, &record->base));
+        add_record(call, out, record);
     }
 
     /* The table lacks workloads, but an officer must be able to tell them from a misspelling. */

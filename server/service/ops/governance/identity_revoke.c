@@ -112,7 +112,7 @@ static bool is_revoked_afterwards(void *arg, const char *who, const uint8_t *key
 
 static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *body)
 {
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
 
     if (call->in->identity_revoke->kind != REVOKE)
         return KM_FLOW_CONTINUE;

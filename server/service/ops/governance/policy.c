@@ -93,9 +93,7 @@ static enum km_flow execute_get(struct km_call *call)
     /* The command that applied this policy may have been interrupted. */
     KM_STEP(km_change_await_revocations(call));
 
-    call->out.result_case = KMW__REPLY__RESULT_POLICY;
-    call->out.policy = out;
-    return KM_FLOW_REPLY;
+    return km_call_reply(call, &out->base);
 }
 
 KM_DEFINE_OP(km_op_policy_get, km_effects_of_operation, .execute = execute_get);
@@ -106,21 +104,19 @@ static enum km_flow parse_apply(struct km_call *call)
 {
     const Kmw__PolicyApply *in = call->in->policy_apply;
     uint8_t hash[KM_SHA256_LEN];
-    size_t hex_size = 2 * sizeof(hash) + 1;
-    char *hex = km_call_alloc(call, hex_size, 1);
 
     if (in->text.len > KM_POLICY_TEXT_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a policy has at most 256 KiB");
     if (strlen(in->comment) > KM_POLICY_COMMENT_MAX || !km_is_printable(in->comment))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "the comment must be one line of at most 200 bytes");
-    KM_CHECK_MEMORY(call, hex);
+
     km_sha256(in->text.data, in->text.len, hash);
 
     if (in->is_report_only)
         call->parsed.operation = KM_OPERATION_POLICY_REPORT_ONLY;
     km_call_audit_number(call, "replaces", in->expect_version);
-    km_call_audit_text(call, "sha256", km_hex_encode(hash, sizeof(hash), hex, hex_size));
+    KM_STEP(km_call_audit_hex(call, "sha256", km_bytes(hash, sizeof(hash))));
     km_call_audit_text(call, "comment", in->comment);
     return KM_FLOW_CONTINUE;
 }
@@ -149,7 +145,7 @@ static enum km_action find_missing_action(const struct km_call *call,
 static enum km_err check_caller(const struct km_call *call, const struct km_policy *policy,
                                 struct km_error *error)
 {
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
     uint64_t later_ms = now_ms + BEYOND_END_DATES_MS;
     enum km_action missing = find_missing_action(call, policy, now_ms);
 
@@ -194,7 +190,7 @@ static enum km_err check_document(const struct km_call *call, const struct km_po
         return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s", policy->cluster,
                        cluster);
 
-    KM_TRY(km_policy_check(policy, km_replica_time_ms(call->service->replica), error));
+    KM_TRY(km_policy_check(policy, km_call_time_ms(call), error));
 
     if (!km_call_is_changeable(call, policy))
         return km_fail(
@@ -221,11 +217,9 @@ static enum km_flow check_apply(struct km_call *call)
         err = check_document(call, policy, &error);
     km_policy_free(policy);
 
-    if (!err)
-        return KM_FLOW_CONTINUE;
-
-    km_error_set(&error, "policy not applied: %s", error.reason);
-    return km_call_rv(call, CKR_ARGUMENTS_BAD, error.reason);
+    if (err)
+        return km_call_rvf(call, CKR_ARGUMENTS_BAD, "policy not applied: %s", error.reason);
+    return KM_FLOW_CONTINUE;
 }
 
 /* A policy in report-only mode decides nothing, but it is evaluated for every request and can slow

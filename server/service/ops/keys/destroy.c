@@ -15,6 +15,7 @@
 
 #include <inttypes.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* Certificates beyond these limits stay, so that a client cannot make a key too big to destroy. */
 #define CERTIFICATES_MAX 256
@@ -32,11 +33,6 @@ struct plan {
     uint32_t newest;
     uint32_t current;
 };
-
-static bool is_officer(const struct km_call *call)
-{
-    return call->identity->role == KM_ROLE_OFFICER;
-}
 
 static bool is_cancellation(const struct km_call *call)
 {
@@ -243,8 +239,7 @@ static void note_certificate(void *arg, const struct km_object *certificate,
 /* Adds the certificates of the selected keys, except those that could get the request refused. */
 static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
 {
-    const struct km_key_class *class =
-        km_class_of(call->policy, &call->resolved.token, plan->named->policy_object.metadata);
+    const struct km_key_class *class = km_call_class_of(call, plan->named->policy_object.metadata);
     struct certificates found = {.call = call};
 
     if (plan->named->stored->class == CKO_PRIVATE_KEY)
@@ -252,17 +247,16 @@ static enum km_flow select_certificates(struct km_call *call, struct plan *plan)
                                   &found);
 
     for (size_t i = 0; i < found.n; i++) {
-        const struct km_object *object = km_store_object(call->service->store, found.ids[i]);
         struct km_resolved_object certificate;
 
-        if (!object)
+        KM_STEP(km_resolve_id(call, found.ids[i], &certificate));
+        if (!certificate.stored)
             continue;
-        KM_STEP(km_resolve_stored(call, object, &certificate));
 
         const Kml__Metadata *metadata = certificate.policy_object.metadata;
-        if (km_class_of(call->policy, &call->resolved.token, metadata) == class &&
+        if (km_call_class_of(call, metadata) == class &&
             (km_metadata_bool(metadata, CKA_DESTROYABLE, true) || is_cancellation(call) ||
-             call->identity->role == KM_ROLE_OFFICER))
+             km_call_is_officer(call)))
             plan->objects[plan->n_objects++] = certificate;
     }
 
@@ -284,10 +278,7 @@ static uint64_t longest_wait_ms(const struct km_call *call)
         uint64_t class_ms = km_class_destruction_wait_ms(call->policy, &call->resolved.token,
                                                          object->policy_object.metadata);
 
-        if (begun_ms > longest_ms)
-            longest_ms = begun_ms;
-        if (class_ms > longest_ms)
-            longest_ms = class_ms;
+        longest_ms = MAX(longest_ms, MAX(begun_ms, class_ms));
     }
 
     return longest_ms;
@@ -299,9 +290,10 @@ static bool would_change(const struct km_call *call, const struct km_resolved_ob
     Kml__Destruction destruction = destruction_of(call, object->stored->id);
 
     if (is_cancellation(call))
-        return destruction.erase_ms != 0 && (is_officer(call) || !destruction.is_by_officer);
+        return destruction.erase_ms != 0 &&
+               (km_call_is_officer(call) || !destruction.is_by_officer);
     return destruction.erase_ms == 0 || destruction.is_on_hold ||
-           (is_officer(call) && !destruction.is_by_officer);
+           (km_call_is_officer(call) && !destruction.is_by_officer);
 }
 
 /* The command names only objects that it changes, because only those need an approval. */
@@ -327,8 +319,7 @@ static enum km_flow prepare(struct km_call *call)
 
     KM_STEP(km_call_series(call, named->stored->id, &series));
     if (named->policy_object.version.mode != (series ? series->mode : KML__SERIES__MODE__NONE))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the key was rotated during the request");
+        return km_call_busy(call, "the key was rotated during the request");
 
     call->prepared.extra = plan;
     plan->named = named;
@@ -474,7 +465,7 @@ static enum km_flow execute_destroy(struct km_call *call)
     body.n_ids = plan->n_objects;
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.wait_ms = plan->wait_ms;
-    body.is_by_officer = is_officer(call);
+    body.is_by_officer = km_call_is_officer(call);
     body.series = km_bytes(series, KM_ID_LEN);
     body.expect_newest = plan->newest;
     body.expect_current = plan->current;
@@ -497,7 +488,7 @@ static enum km_flow execute_cancel(struct km_call *call)
     KM_STEP(list_ids(call, &body.ids));
     body.n_ids = plan->n_objects;
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
-    body.is_by_officer = is_officer(call);
+    body.is_by_officer = km_call_is_officer(call);
 
     return km_change_commit(call, &command);
 }
@@ -526,8 +517,8 @@ static enum km_flow parse_key(struct km_call *call)
     const Kmw__KeyDestroy *in = call->in->key_destroy;
 
     if (in->cancels)
-        call->parsed.operation = is_officer(call) ? KM_OPERATION_DESTRUCTION_CANCEL
-                                                  : KM_OPERATION_DESTRUCTION_CANCEL_OWN;
+        call->parsed.operation = km_call_is_officer(call) ? KM_OPERATION_DESTRUCTION_CANCEL
+                                                          : KM_OPERATION_DESTRUCTION_CANCEL_OWN;
     if (in->key && in->key->sealed.len > 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the servers do not store session keys");
 

@@ -127,15 +127,15 @@ static enum km_flow describe_destroyed(struct km_call *call, const Kml__Series *
 static enum km_flow put_version(struct km_call *call, const Kml__Series *series,
                                 const Kml__SeriesVersion *version, Kmw__KeyShowReply *out)
 {
+    KM_CLEANUP(km_object_unrefp)
     const struct km_object *object = km_store_version_object(
         call->service->store, call->resolved.keys[KM_KEY_MAIN]->stored->id, version->number);
     Kmw__KeyInfo *info = NULL;
 
-    enum km_flow flow = object ? km_describe_object(call, object, &info)
-                               : describe_destroyed(call, series, version, &info);
-    km_object_unref(object);
-    if (flow != KM_FLOW_CONTINUE || !info)
-        return flow;
+    KM_STEP(object ? km_describe_object(call, object, &info)
+                   : describe_destroyed(call, series, version, &info));
+    if (!info)
+        return KM_FLOW_CONTINUE;
 
     info->created_ms = version->created_ms;
     info->creator = version->creator;
@@ -167,7 +167,7 @@ static enum km_flow execute_show(struct km_call *call)
 {
     const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
     const Kml__Metadata *metadata = key->policy_object.metadata;
-    const struct km_key_class *class = km_class_of(call->policy, &call->resolved.token, metadata);
+    const struct km_key_class *class = km_call_class_of(call, metadata);
     Kmw__KeyShowReply *out = km_call_alloc(call, 1, sizeof(*out));
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 

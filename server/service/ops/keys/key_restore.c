@@ -45,10 +45,9 @@ struct item {
 static enum km_flow refuse(struct km_call *call, const struct item *item, const char *reason)
 {
     char name[KM_SUBJECT_NAME_SIZE];
-    struct km_error error = {0};
 
-    km_error_set(&error, "%s %s", km_subject_object_name(item->metadata, name), reason);
-    return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+    return km_call_rvf(call, CKR_ACTION_PROHIBITED, "%s %s",
+                       km_subject_object_name(item->metadata, name), reason);
 }
 
 static enum km_flow parse_restore(struct km_call *call)
@@ -70,6 +69,7 @@ static enum km_flow check_age(struct km_call *call, const struct item *item, uin
 {
     const ProtobufCBinaryData *seal = &item->source->record->seal;
     const uint8_t *check = km_seal_master_check(seal->data, seal->len);
+    KM_CLEANUP(km_message_freep)
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
     const Kml__MasterKeyState *keys = km_cluster_master_key(cluster);
     size_t age = keys->mac_generation - generation;
@@ -79,7 +79,6 @@ static enum km_flow check_age(struct km_call *call, const struct item *item, uin
         is_covered = check ? km_master_check_is(keys->old_keys[i]->check, check)
                            : item->metadata->created_ms < keys->old_keys[i]->replaced_ms;
 
-    kml__cluster_state__free_unpacked(cluster, NULL);
     if (!is_covered)
         return refuse(call, item, "is newer than the backup's master key; use a newer backup");
     return KM_FLOW_CONTINUE;
@@ -131,15 +130,6 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, str
     ret->facts.metadata = ret->metadata;
     ret->fingerprint = km_fingerprint_of_metadata(ret->metadata);
     return KM_FLOW_CONTINUE;
-}
-
-static bool exists(const struct km_call *call, ProtobufCBinaryData id)
-{
-    const struct km_object *stored = km_store_object(call->service->store, id.data);
-    bool is_found = stored != NULL;
-
-    km_object_unref(stored);
-    return is_found;
 }
 
 /* The series of a secret follows from its name and the token's id, which may be a new one. */
@@ -206,16 +196,11 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
 
     const struct km_key_class *class =
         km_policy_classify(call->policy, call->resolved.token.label, wanted.data, wanted.len);
-    if (class && class != km_class_of(call->policy, &call->resolved.token, item->metadata))
+    if (class && class != km_call_class_of(call, item->metadata))
         return refuse(call, item,
                       "cannot have a label of another class; choose another --new-label");
 
     return set_label(call, item, wanted);
-}
-
-static bool is_key(const Kml__Metadata *metadata)
-{
-    return km_metadata_is_secret_or_private_key(metadata) || metadata->class_ == CKO_PUBLIC_KEY;
 }
 
 /* True if applications that find `holder` by `type`, a label or a CKA_ID, could get `item` instead.
@@ -235,29 +220,29 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     /* Objects may share their names again if they did in the backup; but see is_taken. */
     if (is_from_same_backup && !has_new_label)
         return false;
-    if (type == CKA_LABEL && is_key(metadata))
-        return is_same_class || (is_key(holder) && (!is_older || (has_new_label && !is_same_key)));
+    if (type == CKA_LABEL && km_metadata_is_key(metadata))
+        return is_same_class ||
+               (km_metadata_is_key(holder) && (!is_older || (has_new_label && !is_same_key)));
     if (is_older && (!holder->is_restored || is_from_same_backup))
         return false;
 
     /* A key's versions, its public key and its certificate may have its CKA_ID. */
     if (type == CKA_ID && km_metadata_is_secret_or_private_key(holder))
-        return (is_key(metadata) || has_new_label) &&
+        return (km_metadata_is_key(metadata) || has_new_label) &&
                !km_metadata_same_value(holder, metadata, CKA_LABEL) &&
                (is_same_class || !is_same_key);
-    if (!is_same_class || is_key(metadata))
+    if (!is_same_class || km_metadata_is_key(metadata))
         return false;
     if (type == CKA_ID || holder->class_ != CKO_CERTIFICATE)
         return true;
 
     /* A label finds only the certificate of a key's current version. */
     struct km_store *store = call->service->store;
+    KM_CLEANUP(km_object_unrefp)
     const struct km_object *key = km_store_certificate_key(
         store, call->resolved.token.id, km_bytes(stored->metadata, stored->metadata_len));
-    bool has_versions = key && km_store_version_of(store, key->id).mode != KML__SERIES__MODE__NONE;
 
-    km_object_unref(key);
-    return !has_versions;
+    return !key || km_store_version_of(store, key->id).mode == KML__SERIES__MODE__NONE;
 }
 
 /* True if the token has a rival of `item` for the attribute `type`. */
@@ -277,12 +262,10 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
     size_t n = km_store_find(call->service->store, call->resolved.token.id, &name, 1,
                              true /* with_private */, NULL, found, HOLDERS_MAX, &has_more);
     for (size_t i = 0; i < n; i++) {
-        Kml__Metadata *holder =
-            kml__metadata__unpack(NULL, found[i]->metadata_len, found[i]->metadata);
+        KM_CLEANUP(km_message_freep) Kml__Metadata *holder = km_stored_metadata(found[i]);
 
         has_rival |= !holder || is_rival(call, item, type, found[i], holder);
         n_same_class += holder && holder->class_ == item->metadata->class_;
-        kml__metadata__free_unpacked(holder, NULL);
         km_object_unref(found[i]);
     }
 
@@ -318,7 +301,7 @@ static enum km_flow draft(struct km_call *call, struct item *item)
 {
     Kml__Metadata *metadata = item->metadata;
 
-    item->is_missing = !exists(call, metadata->id);
+    item->is_missing = !km_service_has_object(call->service, metadata->id.data);
     item->is_from_erased_token =
         metadata->token_instance != call->resolved.token.instance ||
         memcmp(metadata->token.data, call->resolved.token.id, KM_ID_LEN) != 0;
@@ -392,16 +375,13 @@ static void effects_of_restore(struct km_call *call, struct km_effects *effects)
     const struct item *items = call->prepared.extra;
 
     for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
-        bool is_routine = !items[i].is_missing;
-
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESUME,
                                                    .object = &items[i].facts,
-                                                   .is_routine = is_routine});
+                                                   .is_routine = !items[i].is_missing});
 
         /* The object comes under other PINs than those that protected it. */
         if (items[i].is_missing && items[i].is_from_erased_token)
-            km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESET_PIN,
-                                                       .is_routine = is_routine});
+            km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESET_PIN});
     }
 }
 
@@ -486,7 +466,7 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
     /* A key that still has other objects holds its names already. */
     if (!item->has_relatives) {
         restoration->needs_unused_label =
-            (item->is_label_free && is_key(metadata)) ||
+            (item->is_label_free && km_metadata_is_key(metadata)) ||
             km_class_requires_unique(call->policy, &call->resolved.token, metadata);
         restoration->needs_unused_id =
             km_class_needs_unused_id(call->policy, &call->resolved.token, NULL, metadata);
@@ -640,13 +620,11 @@ static enum km_flow report_missing(struct km_call *call, const struct item *item
 static enum km_flow execute_restore(struct km_call *call)
 {
     Kml__ObjectCreate body = *call->prepared.create_command;
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body.base);
 
     if (km_call_is_dry_run(call))
         return report_missing(call, call->prepared.extra, call->in->key_restore->n_objects);
 
-    command.body_case = KML__COMMAND__BODY_OBJECT_CREATE;
-    command.object_create = &body;
     return body.n_objects > 0 ? km_change_commit(call, &command) : km_call_done(call);
 }
 

@@ -23,19 +23,6 @@
 #include <assert.h>
 #include <string.h>
 
-static bool is_key(uint64_t class)
-{
-    return class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
-}
-
-static enum km_flow parse_fingerprint(struct km_call *call, const ProtobufCBinaryData *fingerprint)
-{
-    if (fingerprint->len != KM_FINGERPRINT_LEN)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
-
-    return km_call_audit_hex(call, "fingerprint", *fingerprint);
-}
-
 static enum km_flow parse_state(struct km_call *call)
 {
     static const enum km_operation_type operations[] = {
@@ -52,8 +39,10 @@ static enum km_flow parse_state(struct km_call *call)
     call->parsed.operation = operations[in->state];
     km_call_audit_number(call, "may_process", in->may_process);
 
+    if (in->fingerprint.len == KM_FINGERPRINT_LEN)
+        return km_call_audit_hex(call, "fingerprint", in->fingerprint);
     if (in->fingerprint.len > 0)
-        return parse_fingerprint(call, &in->fingerprint);
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
 
     if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
@@ -136,11 +125,12 @@ static enum km_flow prepare_state(struct km_call *call)
     }
 
     for (size_t i = 0; i < call->parsed.n_listed; i++) {
-        if (!is_key(call->resolved.listed[i].stored->class) &&
-            !km_metadata_is_named_secret(call->resolved.listed[i].policy_object.metadata))
+        const struct km_resolved_object *key = &call->resolved.listed[i];
+
+        if (!km_metadata_is_key(key->policy_object.metadata) &&
+            !km_metadata_is_named_secret(key->policy_object.metadata))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
-        KM_STEP(add_key(call, call->resolved.listed[i].stored->state_name,
-                        call->resolved.listed[i].stored));
+        KM_STEP(add_key(call, key->stored->state_name, key->stored));
     }
 
     if (plan->series)

@@ -3,6 +3,7 @@
  * Prepares the state change of a key that has versions. Each version has a state of its own, and
  * the store changes them all in one log entry. Runs on a thread that may block.
  */
+#include "common/wire/message.h"
 #include "server/service/ops/keys/key_state.h"
 
 #include "server/service/ops/operations.h"
@@ -22,8 +23,8 @@ static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN
 
     KM_STEP(km_call_series(call, id, &series));
 
-    bool is_found = series && series->token.len == KM_ID_LEN &&
-                    memcmp(series->token.data, call->resolved.token.id, KM_ID_LEN) == 0;
+    bool is_found =
+        series && km_bytes_equal(series->token, km_bytes(call->resolved.token.id, KM_ID_LEN));
     *ret = is_found ? series : NULL;
     return KM_FLOW_CONTINUE;
 }
@@ -32,12 +33,10 @@ static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN
 static uint64_t version_index(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
     uint32_t number = km_store_version_of(store, id).number;
-    Kml__Series *series = km_store_series(store, id);
+    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, id);
     const Kml__SeriesVersion *version = series ? km_series_version(series, number) : NULL;
-    uint64_t index = version ? version->created_index : UINT64_MAX;
 
-    kml__series__free_unpacked(series, NULL);
-    return index;
+    return version ? version->created_index : UINT64_MAX;
 }
 
 /* A client can copy a key and rotate the copy. The original is the oldest object. */
@@ -87,12 +86,9 @@ static enum km_flow list_version(struct km_call *call, const Kml__SeriesVersion 
     KM_CHECK_MEMORY(call, objects);
 
     for (size_t i = 0; i < version->n_ids; i++) {
-        const struct km_object *key = km_store_object(call->service->store, version->ids[i].data);
-
-        if (!key)
-            return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                                   "a version was destroyed during the request");
-        KM_STEP(km_resolve_stored(call, key, &objects[i]));
+        KM_STEP(km_resolve_id(call, version->ids[i].data, &objects[i]));
+        if (!objects[i].stored)
+            return km_call_busy(call, "a version was destroyed during the request");
     }
 
     call->resolved.listed = objects;

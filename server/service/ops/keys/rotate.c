@@ -28,6 +28,7 @@ struct plan {
     Kml__NewVersion version;
     Kml__SeriesVersion first;
     ProtobufCBinaryData first_ids[KM_OBJECTS_PER_VERSION];
+    struct km_identity first_creator;
     Kml__KeyState revocation;
     ProtobufCBinaryData revoked_name;
 };
@@ -45,16 +46,6 @@ static ProtobufCBinaryData series_of(const struct km_resolved_object *key)
 static bool is_current(const struct km_resolved_object *key)
 {
     return km_version_is_current(&key->policy_object.version);
-}
-
-static bool is_officer(const struct km_call *call)
-{
-    return call->identity->role == KM_ROLE_OFFICER;
-}
-
-static enum km_flow refuse(struct km_call *call, const char *reason)
-{
-    return km_call_rv(call, CKR_ACTION_PROHIBITED, reason);
 }
 
 static bool is_refused(const struct plan *plan)
@@ -209,7 +200,7 @@ static void check_state(const struct km_call *call, struct plan *plan)
     if (state == KML__KEY_STATUS__STATE__SUSPENDED && !revokes_current)
         km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
                                      "it with `keymoot key rotate --compromised`");
-    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !is_officer(call))
+    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !km_call_is_officer(call))
         km_error_set(&plan->refusal,
                      "the key's current version is revoked; only an officer can rotate it");
 }
@@ -279,13 +270,11 @@ static void describe_rotate(struct km_subject *subject)
 }
 
 /* Describes the key as version 1, for its first rotation. */
-static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
+static void build_first_version(struct plan *plan)
 {
     const Kml__Metadata *key = plan->rotation.model.policy_object.metadata;
     Kml__SeriesVersion *first = &plan->first;
-    struct km_identity *creator = km_call_alloc(call, 1, sizeof(*creator));
-
-    KM_CHECK_MEMORY(call, creator);
+    struct km_identity *creator = &plan->first_creator;
 
     kml__series_version__init(first);
     first->ids = plan->first_ids;
@@ -299,10 +288,9 @@ static enum km_flow build_first_version(struct km_call *call, struct plan *plan)
 
     plan->version.first = first;
     plan->version.is_first_restored = key->is_restored;
-    return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow build_creation(struct km_call *call, struct plan *plan)
+static void build_creation(struct km_call *call, struct plan *plan)
 {
     const struct km_rotation *rotation = &plan->rotation;
     Kml__NewVersion *version = &plan->version;
@@ -321,18 +309,16 @@ static enum km_flow build_creation(struct km_call *call, struct plan *plan)
                                call->in->key_rotate->imported;
 
     /* Without `first`, the store would begin a new series if this one is destroyed meanwhile. */
-    KM_STEP(build_first_version(call, plan));
+    build_first_version(plan);
 
     kml__object_create__init(&plan->creation);
     plan->creation.new_version = version;
     if (rotation->current.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE)
         plan->creation.source = id_of(rotation->current.stored);
-    if (!plan->revoked.stored)
-        return KM_FLOW_CONTINUE;
-
-    plan->creation.revocation = &plan->revocation;
-    build_revocation(call, plan);
-    return KM_FLOW_CONTINUE;
+    if (plan->revoked.stored) {
+        build_revocation(call, plan);
+        plan->creation.revocation = &plan->revocation;
+    }
 }
 
 static enum km_flow reply_rotate(struct km_call *call, const Kml__Result *result)
@@ -378,11 +364,11 @@ static enum km_flow execute_rotate(struct km_call *call)
     struct plan *plan = call->prepared.extra;
 
     if (is_refused(plan))
-        return refuse(call, plan->refusal.reason);
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, plan->refusal.reason);
     if (plan->existing)
         return reply_existing(call, plan);
 
-    KM_STEP(build_creation(call, plan));
+    build_creation(call, plan);
 
     /* A dry run makes no key, so it can try only the revocation. */
     if (km_call_is_dry_run(call) && !plan->revoked.stored)
@@ -443,11 +429,12 @@ static enum km_flow execute_promote(struct km_call *call)
     Kml__Command command = km_command_of(&body.base);
 
     if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
-        return refuse(call, "the key has only one version; run `keymoot key rotate` first");
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key has only one version; run `keymoot key rotate` first");
 
     body.series = series_of(key);
     body.number = key->policy_object.version.number;
-    body.is_by_officer = is_officer(call);
+    body.is_by_officer = km_call_is_officer(call);
     return km_change_commit(call, &command);
 }
 
@@ -488,7 +475,7 @@ static enum km_flow prepare_retire(struct km_call *call)
     else if (key->state == KML__KEY_STATUS__STATE__SUSPENDED)
         km_error_set(&plan->refusal,
                      "the version is suspended; an officer must resume or revoke it");
-    else if (!is_officer(call))
+    else if (!km_call_is_officer(call))
         check_client_retirement(call, plan);
 
     set_revoked_status(plan, KML__KEY_STATUS__STATE__DEACTIVATED, true /* may_process */);
@@ -498,16 +485,15 @@ static enum km_flow prepare_retire(struct km_call *call)
 static enum km_flow execute_retire(struct km_call *call)
 {
     struct plan *plan = call->prepared.extra;
-    Kml__Command command = KML__COMMAND__INIT;
 
     if (is_refused(plan))
-        return refuse(call, plan->refusal.reason);
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, plan->refusal.reason);
 
     build_revocation(call, plan);
     plan->revocation.retired_id = id_of(plan->revoked.stored);
-    plan->revocation.is_by_client = !is_officer(call);
-    command.body_case = KML__COMMAND__BODY_KEY_STATE;
-    command.key_state = &plan->revocation;
+    plan->revocation.is_by_client = !km_call_is_officer(call);
+
+    Kml__Command command = km_command_of(&plan->revocation.base);
     return km_change_commit(call, &command);
 }
 

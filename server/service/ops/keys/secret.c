@@ -10,12 +10,13 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
-#include "server/service/objects/local_use.h"
-#include "server/service/objects/secret_generate.h"
+#include "server/service/objects/authorize.h"
+#include "common/util/hex.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 
 #include <openssl/crypto.h>
+#include <openssl/evp.h>
 #include <string.h>
 
 /* What `prepare` passes to `execute`. */
@@ -52,7 +53,7 @@ static enum km_flow parse_put(struct km_call *call)
         (in->generate->len < KM_SECRET_RANDOM_MIN || in->generate->len > KM_SECRET_RANDOM_MAX))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a generated value needs a length from 8 to 1024");
-    if (in->generate && call->identity->role == KM_ROLE_OFFICER && is_guessable(in->generate))
+    if (in->generate && km_call_is_officer(call) && is_guessable(in->generate))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "an officer cannot generate a secret that is short enough to guess; use "
                           "at least 16 bytes, or 22 alphanumeric characters");
@@ -102,8 +103,7 @@ static enum km_flow find_previous(struct km_call *call, struct put *put)
     KM_STEP(km_change_replay(call));
 
     if (put->secret.newest > 0 && !put->previous.stored)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "a version of the secret was destroyed during the request");
+        return km_call_busy(call, "a version of the secret was destroyed during the request");
     return KM_FLOW_CONTINUE;
 }
 
@@ -162,8 +162,7 @@ static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat
     Kml__Metadata *draft = call->prepared.drafts[0];
     ProtobufCBinaryData value = call->in->secret_put->value;
     bool has_fields = call->in->secret_put->has_fields;
-    bool is_deleted = has_fields && value.len == strlen(KM_SECRET_NO_FIELDS) &&
-                      memcmp(value.data, KM_SECRET_NO_FIELDS, value.len) == 0;
+    bool is_deleted = has_fields && km_bytes_equal(value, km_text_bytes(KM_SECRET_NO_FIELDS));
     ProtobufCBinaryData packed;
 
     km_metadata_remove(draft, CKA_VALUE); /* the empty default; the value is in the seal */
@@ -175,9 +174,7 @@ static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_call_encode(call, &format->base, &packed));
-    if (km_metadata_put(draft, CKA_KEYMOOT_FORMAT, packed.data, packed.len))
-        return km_call_no_memory(call);
-
+    KM_CHECK_MEMORY(call, !km_metadata_put(draft, CKA_KEYMOOT_FORMAT, packed.data, packed.len));
     return KM_FLOW_CONTINUE;
 }
 
@@ -204,13 +201,12 @@ static enum km_flow prepare_put(struct km_call *call)
 /* True if the caller supplies the value, or a new format, which could be short enough to guess. */
 static bool chooses_value(const struct km_call *call)
 {
-    const struct km_resolved_object *previous = call->resolved.keys[KM_KEY_MAIN];
+    const Kml__Metadata *previous = km_call_key(call, KM_KEY_MAIN);
     const ProtobufCBinaryData *format =
         km_metadata_value(call->prepared.drafts[0], CKA_KEYMOOT_FORMAT);
 
     return !previous || !format ||
-           !km_attr_is(km_metadata_find(previous->policy_object.metadata, CKA_KEYMOOT_FORMAT),
-                       format);
+           !km_attr_is(km_metadata_find(previous, CKA_KEYMOOT_FORMAT), format);
 }
 
 static void effects_of_put(struct km_call *call, struct km_effects *effects)
@@ -220,21 +216,71 @@ static void effects_of_put(struct km_call *call, struct km_effects *effects)
         km_effects_add_drafts(effects);
 }
 
+/* --- generating a value --- */
+
+#define ALPHANUMERIC "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+
+static enum km_flow fill_randomly(struct km_call *call, uint8_t *ret, size_t len)
+{
+    struct km_backend *backend = call->service->backend;
+
+    return km_call_backend(call, backend->ops->random(backend, ret, len), NULL);
+}
+
+/* Each character takes six bits. The two values beyond the alphabet are skipped, because mapping
+ * them to characters would make those more likely. `random` is a buffer of `len` bytes. */
+static enum km_flow choose_characters(struct km_call *call, uint8_t *random, size_t len, char *ret)
+{
+    size_t n = 0;
+
+    while (n < len) {
+        KM_STEP(fill_randomly(call, random, len));
+
+        for (size_t i = 0; i < len && n < len; i++)
+            if (random[i] % 64 < strlen(ALPHANUMERIC))
+                ret[n++] = ALPHANUMERIC[random[i] % 64];
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* Generates text in `format`. Every value is equally likely. The call owns `*ret` and wipes it. */
+static enum km_flow generate_value(struct km_call *call, const Kmw__SecretFormat *format,
+                                   ProtobufCBinaryData *ret)
+{
+    size_t size = KM_HEX_SIZE(format->len); /* the longest of the encodings */
+    uint8_t *random = km_call_alloc(call, format->len, 1);
+    char *text = km_call_alloc(call, size, 1);
+
+    KM_CHECK_MEMORY(call, random && text);
+
+    if (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC) {
+        KM_STEP(choose_characters(call, random, format->len, text));
+    } else if (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__BASE64) {
+        KM_STEP(fill_randomly(call, random, format->len));
+        EVP_EncodeBlock((uint8_t *)text, random, (int)format->len);
+    } else {
+        KM_STEP(fill_randomly(call, random, format->len));
+        km_hex_encode(random, format->len, text, size);
+    }
+
+    *ret = km_text_bytes(text);
+    return KM_FLOW_CONTINUE;
+}
+
 /* --- execute --- */
 
 static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
 {
     const Kmw__SecretPut *in = call->in->secret_put;
-    struct km_error error = {0};
 
     if (!in->has_expectation || in->expect_newest == newest)
         return KM_FLOW_CONTINUE;
 
     if (newest == 0)
-        km_error_set(&error, "the secret does not exist");
-    else
-        km_error_set(&error, "the newest version is %u, not %u", newest, in->expect_newest);
-    return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, error.reason);
+        return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the secret does not exist");
+    return km_call_rvf(call, CKR_KEYMOOT_VERSION_MISMATCH, "the newest version is %u, not %u",
+                       newest, in->expect_newest);
 }
 
 /* A comparison reveals something of the value, so it needs the rights of a reader. A version that
@@ -244,7 +290,7 @@ static bool may_compare(const struct km_call *call, const struct km_policy_objec
     if (version->state != KML__KEY_STATUS__STATE__ACTIVE)
         return false;
     return km_call_may(call, KM_OPERATION_OBJECT_SEE, version) &&
-           km_may_export_freely(call, version);
+           km_call_may_freely(call, KM_OPERATION_OBJECT_EXPORT, version, NULL /* mech */);
 }
 
 /* Replies with the current version if the request would only repeat it. */
@@ -252,9 +298,7 @@ static enum km_flow skip_equal(struct km_call *call, const struct put *put)
 {
     const Kmw__SecretPut *in = call->in->secret_put;
     const struct km_policy_object *previous = &put->previous.policy_object;
-    struct km_backend *backend = call->service->backend;
-    struct km_secret packed = KM_SECRET_EMPTY;
-    struct km_error error = {0};
+    Kmw__Template *secrets = NULL;
 
     if (!in->skips_equal || put->format || !put->previous.stored ||
         previous->version.number != put->secret.current || !may_compare(call, previous))
@@ -263,13 +307,7 @@ static enum km_flow skip_equal(struct km_call *call, const struct put *put)
         (bool)in->has_fields)
         return KM_FLOW_CONTINUE;
 
-    KM_STEP(km_call_backend(
-        call, backend->ops->reveal(backend, &put->previous.record, &packed, &error), &error));
-
-    /* The arena wipes this copy. */
-    Kmw__Template *secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
-    km_secret_free(&packed);
-    KM_CHECK_MEMORY(call, secrets);
+    KM_STEP(km_resolve_secrets(call, &put->previous, &secrets));
 
     const Kmw__Attr *value = km_attr_find(secrets->attrs, secrets->n_attrs, CKA_VALUE);
     if (!value || value->value.len != in->value.len ||
@@ -294,7 +332,7 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
     value.type = CKA_VALUE;
     value.value = call->in->secret_put->value;
     if (format)
-        KM_STEP(km_named_secret_generate(call, format, &value.value));
+        KM_STEP(generate_value(call, format, &value.value));
 
     enum km_backend_result result =
         backend->ops->import(backend, call->prepared.drafts[0], secrets, 1, ret, &error);
@@ -304,8 +342,7 @@ static enum km_flow seal_value(struct km_call *call, const Kmw__SecretFormat *fo
 static enum km_flow execute_put(struct km_call *call)
 {
     struct put *put = call->prepared.extra;
-    const struct km_key_class *class =
-        km_class_of(call->policy, &call->resolved.token, call->prepared.drafts[0]);
+    const struct km_key_class *class = km_call_class_of(call, call->prepared.drafts[0]);
     Kml__Object record = KML__OBJECT__INIT;
     Kml__Object *records[] = {&record};
     Kml__NewVersion version = KML__NEW_VERSION__INIT;

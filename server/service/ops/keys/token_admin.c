@@ -71,6 +71,7 @@ static enum km_flow execute_create(struct km_call *call)
 /* True if the name is revoked, and no key has been enrolled for it since. */
 static bool is_shut_out(const struct km_call *call, const char *who)
 {
+    KM_CLEANUP(km_message_freep)
     Kml__Identity *record =
         km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
     bool result = record && record->revocation;
@@ -78,7 +79,6 @@ static bool is_shut_out(const struct km_call *call, const char *who)
     for (size_t i = 0; result && i < record->n_keys; i++)
         result = record->keys[i]->revocation != NULL;
 
-    kml__identity__free_unpacked(record, NULL);
     return result;
 }
 

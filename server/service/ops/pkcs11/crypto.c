@@ -93,8 +93,7 @@ static enum km_cost_class cost_of(const struct km_call *call)
     if (call->resolved.n_candidates > 0)
         return KM_COST_HIGH;
 
-    return km_mech_cost_class(
-        call->parsed.mech, call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata, call->in->use);
+    return km_mech_cost_class(call->parsed.mech, km_call_key(call, KM_KEY_MAIN), call->in->use);
 }
 
 bool km_use_is_quick(const struct km_call *call)

@@ -51,7 +51,7 @@ static enum km_flow generate_and_publish(struct km_call *call)
     km_backend_set_cancel_check(NULL, NULL);
 
     if (result != KM_BE_OK && km_call_is_abandoned(call))
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, "the key generation was canceled");
+        return km_call_busy(call, "the key generation was canceled");
 
     KM_STEP(km_call_take_records(call, result, records, &error));
     km_keygen_record(call, km_now_ms() - start_ms);
@@ -82,9 +82,7 @@ static enum km_flow prepare_generate(struct km_call *call)
         km_draft_new(call, call->in->key_generate->template_, KM_PHASE_GENERATE, CKO_SECRET_KEY));
 
     Kml__Metadata *draft = call->prepared.drafts[0];
-    if (km_transparent_limit(km_class_of(call->policy, &call->resolved.token, draft), draft) !=
-        KM_OK)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, !km_transparent_limit(km_call_class_of(call, draft), draft));
     return KM_FLOW_CONTINUE;
 }
 

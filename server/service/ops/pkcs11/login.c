@@ -51,7 +51,7 @@ static enum km_flow count_failure(struct km_call *call, struct km_pin_failure *f
     if (rv == CKR_TOKEN_NOT_PRESENT)
         failure->is_pending = false;
     if (rv != CKR_PIN_INCORRECT && rv != CKR_PIN_LOCKED && rv != CKR_FUNCTION_REJECTED)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, (*ret)->reason);
+        return km_call_busy(call, (*ret)->reason);
 
     if (rv == CKR_PIN_LOCKED)
         km_log(KM_LOG_WARN,
@@ -119,15 +119,13 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
 
     if (!km_store_token(call->service->store, call->resolved.token.id, &call->resolved.token) ||
         call->resolved.token.instance != instance)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "the token was initialized or deleted during the request");
+        return km_call_busy(call, "the token was initialized or deleted during the request");
     if (user_type == CKU_USER && !call->resolved.token.has_user_pin)
         return km_call_rv(call, CKR_USER_PIN_NOT_INITIALIZED, "the token has no user PIN yet");
 
     uint64_t current = km_pin_binding_of(&call->resolved.token, user_type).generation;
     if (generation > current)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY,
-                               "this server does not know the newest PIN yet");
+        return km_call_busy(call, "this server does not know the newest PIN yet");
     if (generation != 0 && generation != current)
         return km_call_rv(
             call, CKR_PIN_EXPIRED,
@@ -180,7 +178,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     const Kml__Result *result = NULL;
     KM_STEP(count_failure(call, failure, &result));
     if (result->rv == CKR_FUNCTION_REJECTED)
-        return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, result->reason);
+        return km_call_busy(call, result->reason);
 
     return km_call_rv(call, result->rv, result->reason);
 }
@@ -266,7 +264,7 @@ static enum km_flow execute_login(struct km_call *call)
     if (err)
         return km_call_err(call, err, "issuing the ticket");
 
-    return reply_ticket(call, in->user_type, &proof, km_replica_time_ms(call->service->replica));
+    return reply_ticket(call, in->user_type, &proof, km_call_time_ms(call));
 }
 
 KM_DEFINE_OP(km_op_login, km_effects_of_operation, .parse = parse_login, .execute = execute_login);

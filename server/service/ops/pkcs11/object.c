@@ -10,7 +10,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
-#include "server/service/objects/local_use.h"
+#include "server/service/objects/authorize.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"
 
@@ -60,7 +60,7 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 /* True if the call's draft gives the attribute a new value. */
 static bool is_changed(const struct km_call *call, CK_ATTRIBUTE_TYPE type)
 {
-    const Kml__Metadata *old = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *old = km_call_key(call, KM_KEY_MAIN);
 
     return km_metadata_find(call->prepared.drafts[0], type) &&
            !km_metadata_same_value(call->prepared.drafts[0], old, type);
@@ -113,7 +113,7 @@ static enum km_flow draft_renewal(struct km_call *call, Kml__Metadata *draft)
 {
     static const CK_ATTRIBUTE_TYPE kept[] = {CKA_UNIQUE_ID, CKA_LABEL, CKA_PRIVATE, CKA_COPYABLE,
                                              CKA_DESTROYABLE};
-    const Kml__Metadata *old = call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata;
+    const Kml__Metadata *old = km_call_key(call, KM_KEY_MAIN);
 
     if (!km_call_is_user(call))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to renew a certificate");
@@ -354,7 +354,7 @@ static enum km_flow parse_get(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* An alert that blocks the caller waits for no lease, and a value cannot be taken back. */
+/* Catches up first: a lease does not cover a block by an alert, and an export cannot be undone. */
 static enum km_flow make_export(struct km_call *call)
 {
     call->parsed.operation = KM_OPERATION_OBJECT_EXPORT;
@@ -362,9 +362,30 @@ static enum km_flow make_export(struct km_call *call)
     return km_call_require_current(call);
 }
 
+/* Returns what the module may do with its own copy of the key (the policy's `local_use`). The
+ * lifetime is 0 if the servers must perform every operation. The application has not asked for this
+ * optimization, so it must not need an approval, raise an alert or escape a rate limit. */
 static Kmw__LocalUse local_use_of(const struct km_call *call)
 {
-    return km_local_use_decide(call, call->in->object_get->local_use_mechanism);
+    const struct km_policy_object *key = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
+    const struct km_token *token = &call->resolved.token;
+    const struct km_mech *mech = km_mech(call->in->object_get->local_use_mechanism);
+    Kmw__LocalUse use = KMW__LOCAL_USE__INIT;
+
+    if (!mech || !(mech->flags & CKF_ENCRYPT))
+        return use;
+    if (!key->metadata->is_session || key->metadata->class_ != CKO_SECRET_KEY || token->is_strict)
+        return use;
+    if (!km_call_may_freely(call, KM_OPERATION_OBJECT_EXPORT, key, NULL /* mech */))
+        return use;
+
+    use.may_encrypt = km_call_may_freely(call, KM_OPERATION_ENCRYPT, key, mech);
+    use.may_decrypt = km_call_may_freely(call, KM_OPERATION_DECRYPT, key, mech);
+    if (use.may_encrypt || use.may_decrypt)
+        use.lifetime_ms =
+            (uint32_t)km_policy_token_settings(call->policy, token->label).local_use_ms;
+
+    return use;
 }
 
 /* The request is an export if the policy permits local use, and otherwise reads no secret. */
@@ -410,7 +431,7 @@ static enum km_flow prepare_get(struct km_call *call)
 
 static void effects_of_get(struct km_call *call, struct km_effects *effects)
 {
-    if (km_metadata_has_sealed_value(call->resolved.keys[KM_KEY_MAIN]->policy_object.metadata))
+    if (km_metadata_has_sealed_value(km_call_key(call, KM_KEY_MAIN)))
         km_effects_add_operation(effects);
 }
 
@@ -425,20 +446,11 @@ static void describe_get(struct km_subject *subject)
 
 static enum km_flow execute_get(struct km_call *call)
 {
-    struct km_error error = {0};
-    struct km_backend *backend = call->service->backend;
     const struct km_resolved_object *object = call->resolved.keys[KM_KEY_MAIN];
     Kmw__Template *secrets = NULL;
 
-    if (call->prepared.reads_secret && object->record.seal.len > 0) {
-        struct km_secret packed = KM_SECRET_EMPTY;
-
-        KM_STEP(km_call_backend(
-            call, backend->ops->reveal(backend, &object->record, &packed, &error), &error));
-        secrets = kmw__template__unpack(&call->arena.allocator, packed.len, packed.data);
-        km_secret_free(&packed);
-        KM_CHECK_MEMORY(call, secrets);
-    }
+    if (call->prepared.reads_secret && object->record.seal.len > 0)
+        KM_STEP(km_resolve_secrets(call, object, &secrets));
 
     KM_STEP(km_reply_objects(call, 1));
     KM_STEP(km_reply_object(call, &object->policy_object, secrets));

@@ -69,16 +69,6 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->in_hsm = !strcmp(km_call_backend_for(call, token->label), "hsm");
 }
 
-/* Returns "client/app" for "spiffe://prod/client/app", in memory that the call owns, or NULL. */
-static char *who_of(struct km_call *call, const char *uri)
-{
-    struct km_identity identity;
-    const char *text = km_identity_parse(uri, &identity) == KM_OK ? identity.who : uri;
-    char *copy = km_call_alloc(call, strlen(text) + 1, 1);
-
-    return copy ? strcpy(copy, text) : NULL;
-}
-
 struct failure_list {
     struct km_call *call;
     Kmw__TokenInfo *info;
@@ -100,7 +90,7 @@ static void add_failures(void *arg, const char *identity, uint64_t user_type, ui
         return;
 
     Kmw__PinFailures *failures = km_call_alloc(list->call, 1, sizeof(*failures));
-    char *who = who_of(list->call, identity);
+    char *who = km_call_who_of(list->call, identity);
     if (!failures || !who) {
         list->has_failed = true;
         return;
@@ -118,29 +108,20 @@ static void add_failures(void *arg, const char *identity, uint64_t user_type, ui
 static enum km_flow put_identities(struct km_call *call, const struct km_token *token,
                                    Kmw__TokenInfo *info)
 {
-    struct km_policy_request request = {.operation = KM_OPERATION_KEY_INSPECT, .token = token};
     struct failure_list list = {.call = call, .info = info};
 
-    if (km_call_decide(call, &request).rv != CKR_OK)
+    if (!km_call_may_in_token(call, KM_OPERATION_KEY_INSPECT, token))
         return KM_FLOW_CONTINUE;
 
     km_store_each_pin_failures(call->service->store, token->id, count_failures, &list);
-    info->owner = who_of(call, token->owner);
+    info->owner = km_call_who_of(call, token->owner);
     info->is_from_officer = token->officer[0] != '\0';
     info->pin_failures = km_call_alloc(call, list.capacity + 1, sizeof(*info->pin_failures));
     if (info->pin_failures)
         km_store_each_pin_failures(call->service->store, token->id, add_failures, &list);
 
-    if (!info->owner || !info->pin_failures || list.has_failed)
-        return km_call_no_memory(call);
+    KM_CHECK_MEMORY(call, info->owner && info->pin_failures && !list.has_failed);
     return KM_FLOW_CONTINUE;
-}
-
-static bool is_visible(const struct km_call *call, const struct km_token *token)
-{
-    struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE, .token = token};
-
-    return km_call_decide(call, &request).rv == CKR_OK;
 }
 
 /* Reads all tokens into memory that the call owns. */
@@ -165,7 +146,7 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     const struct km_mech *mechs = km_mechs(&n);
     Kmw__MechanismInfo **list = km_call_alloc(call, n, sizeof(*list));
     Kmw__MechanismInfo *infos = km_call_alloc(call, n, sizeof(*infos));
-    uint64_t now_ms = km_replica_time_ms(call->service->replica);
+    uint64_t now_ms = km_call_time_ms(call);
     CK_MECHANISM_INFO info;
 
     if (!list || !infos)
@@ -193,8 +174,7 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
 static bool may_create_token(const struct km_call *call)
 {
     return km_call_may(call, KM_OPERATION_TOKEN_CREATE, NULL) &&
-           km_policy_may_create_token(call->policy, call->identity,
-                                      km_replica_time_ms(call->service->replica));
+           km_policy_may_create_token(call->policy, call->identity, km_call_time_ms(call));
 }
 
 static enum km_flow execute_list(struct km_call *call)
@@ -337,7 +317,7 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
                                 const struct km_pin_binding *pin_id,
                                 const ProtobufCBinaryData *so_pin)
 {
-    Kml__Command command = KML__COMMAND__INIT;
+    Kml__Command command = km_command_of(&body->base);
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
 
@@ -350,8 +330,6 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     so.generation = pin_id->generation;
     body->so = &so;
     body->label = (char *)call->parsed.label;
-    command.body_case = KML__COMMAND__BODY_TOKEN_INIT;
-    command.token_init = body;
     return km_change_commit(call, &command);
 }
 
@@ -387,22 +365,23 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
 /* Reinitializing a token requires its SO PIN. */
 static enum km_flow init_again(struct km_call *call)
 {
+    const ProtobufCBinaryData *so_pin = &call->in->token_init->so_pin;
+    struct km_token *token = &call->resolved.token;
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
 
-    body.expect_version = call->resolved.token.version; /* km_pin_verify reads the token again */
-    KM_STEP(km_pin_verify(call, CKU_SO, &call->in->token_init->so_pin, 0));
-    km_call_audit_number(call, "destroyed_objects", call->resolved.token.objects);
+    body.expect_version = token->version; /* km_pin_verify reads the token again */
+    KM_STEP(km_pin_verify(call, CKU_SO, so_pin, 0));
+    km_call_audit_number(call, "destroyed_objects", token->objects);
 
-    body.id = km_bytes(call->resolved.token.id, KM_ID_LEN);
-    body.serial = call->resolved.token.serial;
-    body.owner = call->resolved.token.owner;
-    body.expect_instance = call->resolved.token.instance;
-    body.slot = call->resolved.token.slot;
+    body.id = km_bytes(token->id, KM_ID_LEN);
+    body.serial = token->serial;
+    body.owner = token->owner;
+    body.expect_instance = token->instance;
+    body.slot = token->slot;
 
-    const struct km_pin_binding pin_id = {call->resolved.token.id,
-                                          call->resolved.token.instance + 1, CKU_SO,
-                                          call->resolved.token.so_generation + 1};
-    return commit_init(call, &body, &pin_id, &call->in->token_init->so_pin);
+    const struct km_pin_binding pin_id = {token->id, token->instance + 1, CKU_SO,
+                                          token->so_generation + 1};
+    return commit_init(call, &body, &pin_id, so_pin);
 }
 
 enum km_flow km_token_parse_label(struct km_call *call, char *label)
@@ -496,7 +475,8 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
     if (!call->resolved.has_token)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
                           "the change was made, but the token has been deleted since");
-    if (call->outcome.is_replay && !is_visible(call, &call->resolved.token))
+    if (call->outcome.is_replay &&
+        !km_call_may_in_token(call, KM_OPERATION_TOKEN_SEE, &call->resolved.token))
         return km_call_rv(
             call, CKR_TOKEN_NOT_PRESENT,
             "the change was made, but this identity no longer has access to the token");
