@@ -47,6 +47,22 @@ void *km_call_copy(struct km_call *call, const void *data, size_t len)
     return copy;
 }
 
+void *km_call_alloc_messages(struct km_call *call, const ProtobufCMessageDescriptor *type, size_t n)
+{
+    void **list = km_call_alloc(call, n, sizeof(*list));
+    uint8_t *messages = km_call_alloc(call, n, type->sizeof_message);
+
+    if (!list || !messages)
+        return NULL;
+
+    for (size_t i = 0; i < n; i++) {
+        list[i] = messages + i * type->sizeof_message;
+        protobuf_c_message_init(type, list[i]);
+    }
+
+    return list;
+}
+
 static void clean(const struct km_call *call, enum cleanup_kind kind, void *data, size_t len)
 {
     if (kind == FREE_MESSAGE) {

@@ -147,7 +147,7 @@ void km_call_await_lease(struct km_call *call)
 
 /* --- the Progress request --- */
 
-/* A partitioned server cannot deliver the result. */
+/* False on a partitioned server, whose client should not wait for the result. */
 static bool can_deliver(const struct km_call *call)
 {
     return km_replica_has_lease(call->service->replica) &&

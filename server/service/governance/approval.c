@@ -63,11 +63,11 @@ static enum km_flow refuse(struct km_call *call, const char *rule, const char *r
 }
 
 static enum km_flow propose(struct km_call *call, const struct km_subject *subject,
-                            Kml__Command *command)
+                            ProtobufCMessage *body)
 {
     const Kml__Result *result = NULL;
 
-    KM_STEP(km_change_propose(call, command, &result));
+    KM_STEP(km_change_propose(call, body, &result));
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_busy(call, result->reason);
 
@@ -79,7 +79,6 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
 {
     Kml__Approval approval = subject->approval;
     Kml__ApprovalRequest body = KML__APPROVAL_REQUEST__INIT;
-    Kml__Command command = km_command_of(&body.base);
     const struct km_workload_origin *workload = &call->identity->workload;
     char address[KM_ADDRESS_TEXT_MAX];
     char pod[sizeof(address) + sizeof(workload->description) + sizeof(" ()")];
@@ -101,18 +100,17 @@ static enum km_flow request_approval(struct km_call *call, const struct km_subje
     body.within_ms = subject->within_ms;
 
     KM_STEP(km_call_audit_approval(call, approval.id));
-    return propose(call, subject, &command);
+    return propose(call, subject, &body.base);
 }
 
 static enum km_flow use_approval(struct km_call *call, const struct km_subject *subject,
                                  uint64_t id)
 {
     Kml__ApprovalUse body = KML__APPROVAL_USE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.id = id;
     body.attempt = subject->attempt;
-    return propose(call, subject, &command);
+    return propose(call, subject, &body.base);
 }
 
 static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *approval,

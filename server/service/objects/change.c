@@ -200,40 +200,41 @@ static enum km_flow reserve_bytes(struct km_call *call, const Kml__Command *comm
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_change_propose(struct km_call *call, Kml__Command *command, const Kml__Result **ret)
+enum km_flow km_change_propose(struct km_call *call, ProtobufCMessage *body,
+                               const Kml__Result **ret)
 {
+    Kml__Command command = km_command_of(body);
     size_t charge = 0;
 
-    KM_STEP(km_effects_check_command(call, command));
+    KM_STEP(km_effects_check_command(call, &command));
 
-    /* Small commands do not wait, so that a full share cannot keep a wrong PIN from being counted.
-     */
-    if (kml__command__get_packed_size(command) > UNCHARGED_MAX)
-        KM_STEP(reserve_bytes(call, command, &charge));
+    /* Small commands do not wait, so that a full share cannot keep a wrong PIN from counting. */
+    if (kml__command__get_packed_size(&command) > UNCHARGED_MAX)
+        KM_STEP(reserve_bytes(call, &command, &charge));
 
-    enum km_flow flow = km_call_audit_proposal(call, command);
+    enum km_flow flow = km_call_audit_proposal(call, &command);
     if (flow == KM_FLOW_CONTINUE)
-        flow = submit(call, command, ret);
+        flow = submit(call, &command, ret);
 
     km_fair_share_release(call->service->uncommitted, call->identity, charge);
     return flow;
 }
 
-enum km_flow km_change_require(struct km_call *call, Kml__Command *command)
+enum km_flow km_change_require(struct km_call *call, ProtobufCMessage *body)
 {
     const Kml__Result *result = NULL;
 
-    KM_STEP(km_change_propose(call, command, &result));
+    KM_STEP(km_change_propose(call, body, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_change_attempt(struct km_call *call, Kml__Command *command)
+enum km_flow km_change_attempt(struct km_call *call, ProtobufCMessage *body)
 {
     const Kml__Result *result = NULL;
 
-    KM_STEP(km_change_propose(call, command, &result));
+    KM_STEP(km_change_propose(call, body, &result));
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_busy(call, result->reason);
     if (result->rv != CKR_OK)
@@ -243,11 +244,11 @@ enum km_flow km_change_attempt(struct km_call *call, Kml__Command *command)
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_change_run(struct km_call *call, Kml__Command *command)
+enum km_flow km_change_run(struct km_call *call, ProtobufCMessage *body)
 {
     const Kml__Result *result = NULL;
 
-    KM_STEP(km_change_propose(call, command, &result));
+    KM_STEP(km_change_propose(call, body, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
 
@@ -304,18 +305,18 @@ static enum km_flow prepare_commit(struct km_call *call, const Kml__Command *com
     return flow;
 }
 
-enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
+enum km_flow km_change_commit(struct km_call *call, ProtobufCMessage *body)
 {
-    bool creates_objects = command->body_case == KML__COMMAND__BODY_OBJECT_CREATE;
-    Kml__Command numbered = *command;
+    Kml__Command command = km_command_of(body);
+    bool creates_objects = command.body_case == KML__COMMAND__BODY_OBJECT_CREATE;
     Kml__Origin origin = KML__ORIGIN__INIT;
     const Kml__Result *result = NULL;
     size_t charge = 0;
 
-    if (prepare_commit(call, command, &charge) != KM_FLOW_CONTINUE) {
+    if (prepare_commit(call, &command, &charge) != KM_FLOW_CONTINUE) {
         km_fair_share_release(call->service->uncommitted, call->identity, charge);
         if (creates_objects)
-            km_hsm_discard_uncommitted(call->service, command->object_create, NULL, 0);
+            km_hsm_discard_uncommitted(call->service, command.object_create, NULL, 0);
         return KM_FLOW_REPLY;
     }
 
@@ -326,16 +327,16 @@ enum km_flow km_change_commit(struct km_call *call, Kml__Command *command)
         origin.hash = km_bytes(call->outcome.hash, sizeof(call->outcome.hash));
         origin.mac_generation = call->sync.mac_generation;
         origin.identity = (char *)call->identity->uri;
-        numbered.origin = &origin;
+        command.origin = &origin;
     }
 
-    enum km_flow flow = submit(call, &numbered, &result);
+    enum km_flow flow = submit(call, &command, &result);
     km_fair_share_release(call->service->uncommitted, call->identity, charge);
     KM_STEP(flow);
 
     /* The store may have refused the objects, or taken those of an earlier attempt. */
     if (creates_objects)
-        km_hsm_discard_uncommitted(call->service, command->object_create, result->ids,
+        km_hsm_discard_uncommitted(call->service, command.object_create, result->ids,
                                    result->n_ids);
     return reply_with_result(call, result);
 }

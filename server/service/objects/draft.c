@@ -44,18 +44,12 @@ static enum km_flow check_memory(struct km_call *call, enum km_err err)
 enum km_flow km_draft_template(struct km_call *call, Kmw__Template **ret)
 {
     Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
-    Kmw__Attr **attrs = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*attrs));
-    Kmw__Attr *storage = km_call_alloc(call, KM_ATTRS_MAX, sizeof(*storage));
+    Kmw__Attr **attrs = km_call_alloc_messages(call, &kmw__attr__descriptor, KM_ATTRS_MAX);
 
-    KM_CHECK_MEMORY(call, template && attrs && storage);
+    KM_CHECK_MEMORY(call, template && attrs);
 
     kmw__template__init(template);
     template->attrs = attrs;
-    for (size_t i = 0; i < KM_ATTRS_MAX; i++) {
-        kmw__attr__init(&storage[i]);
-        attrs[i] = &storage[i];
-    }
-
     *ret = template;
     return KM_FLOW_CONTINUE;
 }
@@ -527,7 +521,6 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *stored[KM_DRAFTS_MAX];
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     if (call->prepared.create_command)
         body = *call->prepared.create_command;
@@ -557,18 +550,18 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     body.needs_unused_label = needs_unused_label(call);
 
-    enum km_flow flow = km_change_commit(call, &command);
+    enum km_flow flow = km_change_commit(call, &body.base);
     bool has_passed = call->out.result_case == KMW__REPLY__RESULT_DONE;
     if (call->parsed.operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) ||
         !has_passed)
         return flow;
 
-    /* Only the client can see that the objects of several dry runs would collide. */
+    /* Only the client sees several dry runs together, so tell it which names must be unused. */
     KM_STEP(km_reply_objects(call, 0));
     call->out.objects->needs_unused_label = body.needs_unused_label;
     call->out.objects->needs_unused_id = body.needs_unused_label || body.needs_unused_id;
 
-    /* An import must not find this out by trying, which would raise an alert. */
+    /* Tell an import whether it could read the value back, because a try would raise an alert. */
     const struct km_policy_object object = {.metadata = call->prepared.drafts[0]};
     call->out.objects->is_unreadable = object.metadata->class_ == CKO_DATA &&
                                        km_metadata_has_sealed_value(object.metadata) &&

@@ -45,15 +45,10 @@ Kmw__KeyState km_reply_state(const struct km_policy_object *object)
     return (Kmw__KeyState)object->state;
 }
 
-static void add_attribute(Kmw__Object *out, Kmw__Attr *storage, uint64_t type,
-                          ProtobufCBinaryData value)
+static void add_attribute(Kmw__Object *out, uint64_t type, ProtobufCBinaryData value)
 {
-    Kmw__Attr *attr = &storage[out->n_attrs];
-
-    kmw__attr__init(attr);
-    attr->type = type;
-    attr->value = value;
-    out->attrs[out->n_attrs++] = attr;
+    out->attrs[out->n_attrs]->type = type;
+    out->attrs[out->n_attrs++]->value = value;
 }
 
 static enum km_flow add_object(struct km_call *call, const struct km_policy_object *object,
@@ -64,11 +59,10 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     size_t n_attrs = metadata->n_attrs + n_secrets + 1;
 
     Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__Attr **list = km_call_alloc(call, n_attrs, sizeof(*list));
-    Kmw__Attr *storage = km_call_alloc(call, n_attrs, sizeof(*storage));
+    Kmw__Attr **list = km_call_alloc_messages(call, &kmw__attr__descriptor, n_attrs);
     uint8_t *series = km_call_copy(call, object->version.series, KM_ID_LEN);
 
-    KM_CHECK_MEMORY(call, out && list && storage && series);
+    KM_CHECK_MEMORY(call, out && list && series);
 
     kmw__object__init(out);
     out->id = metadata->id;
@@ -83,15 +77,15 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
         out->key_version = object->version.number;
     }
 
-    /* A check value would describe only one of the versions. */
+    /* Leave out the check value of a rotated key, which would describe only one version. */
     for (size_t i = 0; i < metadata->n_attrs; i++)
         if (metadata->attrs[i]->type != CKA_CHECK_VALUE || !km_transparent_is_rotated(object))
-            add_attribute(out, storage, metadata->attrs[i]->type, metadata->attrs[i]->value);
+            add_attribute(out, metadata->attrs[i]->type, metadata->attrs[i]->value);
 
     for (size_t i = 0; i < n_secrets; i++)
-        add_attribute(out, storage, secrets->attrs[i]->type, secrets->attrs[i]->value);
+        add_attribute(out, secrets->attrs[i]->type, secrets->attrs[i]->value);
     if (km_metadata_is_secret_or_private_key(metadata)) {
-        add_attribute(out, storage, CKA_KEYMOOT_BACKEND, km_text_bytes(metadata->backend));
+        add_attribute(out, CKA_KEYMOOT_BACKEND, km_text_bytes(metadata->backend));
         out->needs_hsm = strcmp(metadata->backend, "hsm") == 0;
     }
 

@@ -34,42 +34,61 @@
 #define TAG_LEN 32
 #define COPIES_EXAMINED_MAX 64
 
-static enum km_flow resolve_hidden_key(struct km_call *call);
+/* Returns a reference to an object of the call's token, or NULL. `version` is as in kmw.Key. */
+static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id,
+                                             uint32_t version)
+{
+    struct km_store *store = call->service->store;
+
+    if (id->len != KM_ID_LEN)
+        return NULL;
+
+    const struct km_object *object = version > 0 ? km_store_version_object(store, id->data, version)
+                                                 : km_store_object(store, id->data);
+
+    if (object && memcmp(object->token, call->resolved.token.id, KM_ID_LEN) == 0)
+        return object;
+
+    km_object_unref(object);
+    return NULL;
+}
 
 /* --- token and login --- */
 
+/* Reads the request's token, and decides whether the caller may see it. */
+static struct km_decision look_up_token(struct km_call *call)
+{
+    struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
+                                        .token = &call->resolved.token};
+
+    if (!km_store_token(call->service->store, call->in->token.data, &call->resolved.token))
+        return (struct km_decision){.rv = CKR_TOKEN_NOT_PRESENT};
+    return km_call_decide(call, &request);
+}
+
 enum km_flow km_resolve_token(struct km_call *call)
 {
-    struct km_store *store = call->service->store;
-    const ProtobufCBinaryData *id = &call->in->token;
+    const Kmw__Key *key = call->parsed.named[KM_KEY_MAIN].key;
 
-    if (id->len != KM_ID_LEN)
+    if (call->in->token.len != KM_ID_LEN)
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the request names no token");
 
-    for (bool is_synced = false;; is_synced = true) {
-        struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
-                                            .token = &call->resolved.token};
-        struct km_decision decision = {.rv = CKR_TOKEN_NOT_PRESENT};
-
-        if (km_store_token(store, id->data, &call->resolved.token))
-            decision = km_call_decide(call, &request);
-        if (decision.rv == CKR_OK)
-            break;
-
-        /* Token ids are random, so only a caller that once saw the token learns the rule. */
-        if (is_synced && decision.rule) {
-            call->audit.is_token_hidden = true;
-            KM_STEP(resolve_hidden_key(call));
-            decision.rv = CKR_TOKEN_NOT_PRESENT;
-            return km_call_deny(call, &decision);
-        }
-
-        if (is_synced)
-            return km_call_rv(call, CKR_TOKEN_NOT_PRESENT,
-                              "there is no such token for this identity");
-
+    struct km_decision decision = look_up_token(call);
+    if (decision.rv != CKR_OK) {
         KM_STEP(km_call_sync(call));
+        decision = look_up_token(call);
     }
+
+    /* Token ids are random, so only a caller that once saw the token learns the rule. */
+    if (decision.rv != CKR_OK && decision.rule) {
+        call->audit.is_token_hidden = true;
+        KM_STEP(km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL));
+        decision.rv = CKR_TOKEN_NOT_PRESENT;
+        return km_call_deny(call, &decision);
+    }
+
+    if (decision.rv != CKR_OK)
+        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token for this identity");
 
     call->resolved.has_token = true;
     return KM_FLOW_CONTINUE;
@@ -296,25 +315,6 @@ enum km_flow km_resolve_with_handle(struct km_call *call, const struct km_policy
     return KM_FLOW_CONTINUE;
 }
 
-/* Returns a reference to an object of the call's token, or NULL. `version` is as in kmw.Key. */
-static const struct km_object *find_in_token(struct km_call *call, const ProtobufCBinaryData *id,
-                                             uint32_t version)
-{
-    struct km_store *store = call->service->store;
-
-    if (id->len != KM_ID_LEN)
-        return NULL;
-
-    const struct km_object *object = version > 0 ? km_store_version_object(store, id->data, version)
-                                                 : km_store_object(store, id->data);
-
-    if (object && memcmp(object->token, call->resolved.token.id, KM_ID_LEN) == 0)
-        return object;
-
-    km_object_unref(object);
-    return NULL;
-}
-
 enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *object)
 {
     struct km_resolved_object resolved;
@@ -323,14 +323,6 @@ enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *obj
     if (resolved.stored)
         call->audit.hidden_object = resolved.policy_object.metadata;
     return KM_FLOW_CONTINUE;
-}
-
-/* Finds the key that a request names in a hidden token. */
-static enum km_flow resolve_hidden_key(struct km_call *call)
-{
-    const Kmw__Key *key = call->parsed.named[KM_KEY_MAIN].key;
-
-    return km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL);
 }
 
 static enum km_flow resolve_visible(struct km_call *call, const ProtobufCBinaryData *id,

@@ -197,19 +197,14 @@ static Kml__Sighting sighting_of(const struct km_identity *identity,
     return sighting;
 }
 
-static bool is_new(struct km_service *service, const struct km_identity *identity)
-{
-    Kml__Credential credential;
-    Kml__Sighting sighting = sighting_of(identity, &credential);
-
-    return km_store_is_sighting_new(service->store, &sighting);
-}
-
 void km_usage_note_certificate(struct km_service *service, const struct km_identity *identity)
 {
     struct queue *queue = &service->usage->certificates;
+    Kml__Credential credential;
+    Kml__Sighting sighting = sighting_of(identity, &credential);
 
-    if (identity->role == KM_ROLE_SERVER || identity->not_after == 0 || !is_new(service, identity))
+    if (identity->role == KM_ROLE_SERVER || identity->not_after == 0 ||
+        !km_store_is_sighting_new(service->store, &sighting))
         return;
 
     pthread_mutex_lock(&queue->lock);

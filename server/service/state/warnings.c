@@ -318,13 +318,6 @@ void km_service_set_restart_problem(struct km_service *service, const char *reas
         km_log(KM_LOG_WARN, "this server can be restarted again");
 }
 
-static void check_restart(struct km_error *ret)
-{
-    pthread_mutex_lock(&restart_lock);
-    *ret = restart_problem;
-    pthread_mutex_unlock(&restart_lock);
-}
-
 void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WARNING_TOPICS])
 {
     uint64_t now_ms = km_replica_time_ms(service->replica);
@@ -339,9 +332,12 @@ void km_service_warnings(struct km_service *service, struct km_warning ret[KM_WA
     check_key_certificates(service, now_s, &ret[KM_WARNING_KEY_CERTIFICATES].message);
     check_backups(service->store, ret);
     check_erasures(service->store, ret);
-    check_restart(&ret[KM_WARNING_RESTART].message);
     if (policy)
         check_policy(service->store, policy, now_ms, &ret[KM_WARNING_POLICY].message);
+
+    pthread_mutex_lock(&restart_lock);
+    ret[KM_WARNING_RESTART].message = restart_problem;
+    pthread_mutex_unlock(&restart_lock);
 
     if (km_replica_hears_other_history(service->replica))
         km_error_set(

@@ -417,7 +417,6 @@ static enum km_flow record_backup(struct km_call *call)
 {
     const Kmw__BackupDone *in = call->in->backup_done;
     Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct km_key_file files[KM_KEY_FILES];
 
     km_master_keys_files(call->service->master_keys, files);
@@ -428,7 +427,7 @@ static enum km_flow record_backup(struct km_call *call)
     body.has_master_key = in->has_master_key;
     body.is_key_file_plain = files[0].has_key && !files[0].is_encrypted &&
                              !km_master_keys_is_only_in_memory(call->service->master_keys);
-    return km_change_require(call, &command);
+    return km_change_require(call, &body.base);
 }
 
 static enum km_flow record_spare(struct km_call *call)
@@ -436,7 +435,6 @@ static enum km_flow record_spare(struct km_call *call)
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
     Kml__KeySet set = KML__KEY_SET__INIT;
     Kml__KeySetSpare body = KML__KEY_SET_SPARE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct km_keyset_list listed;
 
     KM_STEP(km_call_sync(call));
@@ -450,7 +448,7 @@ static enum km_flow record_spare(struct km_call *call)
         set.number = info->number;
         set.check_values = km_bytes(info->checks, sizeof(info->checks));
         body.set = &set;
-        return km_change_require(call, &command);
+        return km_change_require(call, &body.base);
     }
 
     return km_call_rv(call, CKR_ARGUMENTS_BAD, UNKNOWN_FINGERPRINT);

@@ -72,18 +72,13 @@ static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
 }
 
 /* Adds an attribute unless the template has it. */
-static void add_attribute(Kmw__Template *template, Kmw__Attr *storage, uint64_t type,
-                          ProtobufCBinaryData value)
+static void add_attribute(Kmw__Template *template, uint64_t type, ProtobufCBinaryData value)
 {
-    Kmw__Attr *attr = &storage[template->n_attrs];
-
     if (km_attr_find(template->attrs, template->n_attrs, type))
         return;
 
-    kmw__attr__init(attr);
-    attr->type = type;
-    attr->value = value;
-    template->attrs[template->n_attrs++] = attr;
+    template->attrs[template->n_attrs]->type = type;
+    template->attrs[template->n_attrs++]->value = value;
 }
 
 /* The description comes from the vendor library's process, so it is checked like a client's
@@ -98,21 +93,20 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
 
     Kmw__Template *template = km_call_alloc(call, 1, sizeof(*template));
-    Kmw__Attr **list = km_call_alloc(call, described->n_attrs + KM_COUNT(fixed), sizeof(*list));
-    Kmw__Attr *storage =
-        km_call_alloc(call, described->n_attrs + KM_COUNT(fixed), sizeof(*storage));
+    Kmw__Attr **list =
+        km_call_alloc_messages(call, &kmw__attr__descriptor, described->n_attrs + KM_COUNT(fixed));
 
-    KM_CHECK_MEMORY(call, template && list && storage);
+    KM_CHECK_MEMORY(call, template && list);
 
     kmw__template__init(template);
     template->attrs = list;
 
     for (size_t i = 0; i < KM_COUNT(fixed); i++)
         if (has_secret || fixed[i].is_for_all)
-            add_attribute(template, storage, fixed[i].type, km_bytes(&fixed[i].value, 1));
+            add_attribute(template, fixed[i].type, km_bytes(&fixed[i].value, 1));
 
     for (size_t i = 0; i < described->n_attrs; i++)
-        add_attribute(template, storage, described->attrs[i]->type, described->attrs[i]->value);
+        add_attribute(template, described->attrs[i]->type, described->attrs[i]->value);
 
     KM_STEP(km_draft_new(call, template, has_secret ? KM_PHASE_ADOPT : KM_PHASE_CREATE, class));
     if (call->prepared.drafts[call->prepared.n_drafts - 1]->class_ != class ||
@@ -276,7 +270,6 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *objects[] = {&records[0], &records[1]};
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     /* The public key may be left from an earlier adoption. */
     if (call->prepared.n_drafts == 2 &&
@@ -294,10 +287,14 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
         km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]);
     body.needs_unused_id = km_class_needs_unused_id(call->policy, &call->resolved.token, NULL,
                                                     call->prepared.drafts[0]);
-    if (km_call_is_dry_run(call))
-        return km_call_try(call, &command, &(struct km_trial){0});
 
-    return km_change_attempt(call, &command);
+    if (km_call_is_dry_run(call)) {
+        const Kml__Command trial = km_command_of(&body.base);
+
+        return km_call_try(call, &trial, &(struct km_trial){0});
+    }
+
+    return km_change_attempt(call, &body.base);
 }
 
 static enum km_flow execute_adopt(struct km_call *call)

@@ -123,12 +123,11 @@ static enum km_flow require_orphan(struct km_call *call)
 static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *mark)
 {
     Kml__CreationFence fence = KML__CREATION_FENCE__INIT;
-    Kml__Command command = km_command_of(&fence.base);
 
     KM_STEP(require_orphan(call));
 
     fence.index = mark->index;
-    KM_STEP(km_change_require(call, &command));
+    KM_STEP(km_change_require(call, &fence.base));
 
     return require_orphan(call);
 }

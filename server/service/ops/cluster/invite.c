@@ -89,7 +89,6 @@ static enum km_flow execute_invite(struct km_call *call)
 {
     const Kmw__ClusterInvite *in = call->in->cluster_invite;
     Kml__ServerInvite body = KML__SERVER_INVITE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct km_identity holder;
     struct km_member member;
     ProtobufCBinaryData der;
@@ -98,7 +97,7 @@ static enum km_flow execute_invite(struct km_call *call)
 
     body.name = in->server->name;
     if (in->valid_s == 0)
-        return km_change_commit(call, &command);
+        return km_change_commit(call, &body.base);
 
     KM_STEP(km_call_read_member(call, in->server, &member, packed));
     KM_STEP(certify(call, &holder, &der));
@@ -113,7 +112,7 @@ static enum km_flow execute_invite(struct km_call *call)
     body.is_voter = member.role == RAFT_VOTER;
     body.nonce = km_bytes(nonce, sizeof(nonce));
     body.master_key_check = in->master_key_check;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 /* A retry does not run execute_invite, so the certificate that is sent is issued here. */
@@ -181,10 +180,9 @@ static enum km_flow claim(struct km_call *call, struct join *join)
     km_sha256(call->in->cluster_join->claim.data, CLAIM_LEN, hash);
     if (join->record->invitation->used_by.len == 0) {
         Kml__ServerClaim body = KML__SERVER_CLAIM__INIT;
-        Kml__Command command = km_command_of(&body.base);
 
         body.claim_hash = km_bytes(hash, sizeof(hash));
-        KM_STEP(km_change_require(call, &command));
+        KM_STEP(km_change_require(call, &body.base));
 
         KM_STEP(read_invitation(call, join));
     }
@@ -202,11 +200,11 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     struct km_backend *backend = call->service->backend;
     ProtobufCBinaryData nonce = join->record->nonce;
     Kmw__ClusterJoinReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__Server *servers = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*servers));
-    Kmw__Server **list = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*list));
+    Kmw__Server **list =
+        km_call_alloc_messages(call, &kmw__server__descriptor, join->status.n_members);
     uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
 
-    KM_CHECK_MEMORY(call, out && servers && list && key);
+    KM_CHECK_MEMORY(call, out && list && key);
 
     KM_STEP(km_call_backend(call,
                             backend->ops->mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT,
@@ -220,7 +218,6 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     out->n_members = join->status.n_members;
 
     for (size_t i = 0; i < out->n_members; i++) {
-        list[i] = &servers[i];
         km_server_init(list[i], &join->members[i]);
         list[i]->peer_address = join->members[i].peer_address;
     }

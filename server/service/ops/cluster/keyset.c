@@ -87,9 +87,9 @@ static enum km_flow execute_survey(struct km_call *call)
 
 KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_operation, .execute = execute_survey);
 
-static enum km_flow commit(struct km_call *call, Kml__Command *command)
+static enum km_flow commit(struct km_call *call, ProtobufCMessage *body)
 {
-    KM_STEP(km_change_require(call, command));
+    KM_STEP(km_change_require(call, body));
 
     call->outcome.is_committed = true;
     return km_call_done(call);
@@ -188,7 +188,6 @@ static enum km_flow execute_retire(struct km_call *call)
 {
     const Kmw__HsmRetire *in = call->in->hsm_retire;
     Kml__KeySetRetire body = KML__KEY_SET_RETIRE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(km_call_sync(call));
     if (in->step == KMW__HSM_RETIRE__STEP__DESTROY)
@@ -199,7 +198,7 @@ static enum km_flow execute_retire(struct km_call *call)
         return km_call_done(call);
 
     body.current = in->current;
-    return commit(call, &command);
+    return commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_hsm_retire, effects_of_retire, .parse = parse_retire,
@@ -215,9 +214,8 @@ static void describe_reset(struct km_subject *subject)
 static enum km_flow execute_reset(struct km_call *call)
 {
     Kml__KeySetReset body = KML__KEY_SET_RESET__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
-    return commit(call, &command);
+    return commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_hsm_reset, km_effects_of_operation, .describe = describe_reset,

@@ -21,9 +21,9 @@ static Kml__MasterKeyState *copy_state(struct km_call *call)
 {
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
 
-    return km_call_own_message(call, &cluster->base)
-               ? (Kml__MasterKeyState *)km_cluster_master_key(cluster)
-               : NULL;
+    if (!km_call_own_message(call, &cluster->base))
+        return NULL;
+    return (Kml__MasterKeyState *)km_cluster_master_key(cluster);
 }
 
 /* Returns why the old keys cannot be retired now (static), or NULL. */
@@ -189,7 +189,6 @@ static void describe_change(struct km_subject *subject)
 static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *state)
 {
     Kml__MasterKeyUpdate body = KML__MASTER_KEY_UPDATE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     const struct km_members *members = km_call_members(call);
     uint64_t ids[KM_REPLICA_MEMBERS_MAX];
 
@@ -200,7 +199,7 @@ static enum km_flow commit_state(struct km_call *call, Kml__MasterKeyState *stat
     body.members = ids;
     body.state = state;
 
-    KM_STEP(km_change_attempt(call, &command));
+    KM_STEP(km_change_attempt(call, &body.base));
     return km_call_done(call);
 }
 
@@ -237,14 +236,13 @@ static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check,
                                ProtobufCBinaryData public_key)
 {
     Kml__MasterKeyReport body = KML__MASTER_KEY_REPORT__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(sync_key_file(call, check));
 
     body.server = call->service->conf.server_id;
     body.check = check;
     body.public_key = public_key;
-    KM_STEP(km_change_attempt(call, &command));
+    KM_STEP(km_change_attempt(call, &body.base));
     return km_call_done(call);
 }
 

@@ -238,7 +238,6 @@ static enum km_flow execute_move(struct km_call *call)
 {
     const Kmw__ClusterMove *in = call->in->cluster_move;
     Kml__ServerMove body = KML__SERVER_MOVE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct km_member member;
     char packed[KM_MEMBER_PACKED_MAX];
 
@@ -258,7 +257,7 @@ static enum km_flow execute_move(struct km_call *call)
 
     body.id = in->id;
     body.address = packed;
-    return km_change_run(call, &command);
+    return km_change_run(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_cluster_move, km_effects_of_operation, .parse = parse_move,
@@ -288,7 +287,6 @@ static enum km_flow verify_notice(struct km_call *call)
 static enum km_flow store_notice(struct km_call *call)
 {
     Kml__ServerNotice body = KML__SERVER_NOTICE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     if (call->in->cluster_remove->notice.len > KM_NOTICE_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a removal notice must not exceed 16 KiB");
@@ -296,7 +294,7 @@ static enum km_flow store_notice(struct km_call *call)
 
     body.id = call->in->cluster_remove->id;
     body.notice = call->in->cluster_remove->notice;
-    return km_change_run(call, &command);
+    return km_change_run(call, &body.base);
 }
 
 /* A notice only tells clients of a removal that has happened. */

@@ -39,11 +39,10 @@ static void describe_auto_promote(struct km_subject *subject)
 static enum km_flow execute_auto_promote(struct km_call *call)
 {
     Kml__AutoPromote body = KML__AUTO_PROMOTE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.voters = call->in->cluster_auto_promote->voters;
     body.after_s = call->in->cluster_auto_promote->after_s;
-    return km_change_run(call, &command);
+    return km_change_run(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_cluster_auto_promote, km_effects_of_operation, .parse = parse_auto_promote,
@@ -136,7 +135,6 @@ static enum km_flow execute_set(struct km_call *call)
 {
     const Kmw__ClusterSet *in = call->in->cluster_set;
     Kml__SettingsChange body = KML__SETTINGS_CHANGE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     const struct km_members *members = km_call_members(call);
 
     KM_CHECK_MEMORY(call, members);
@@ -154,7 +152,7 @@ static enum km_flow execute_set(struct km_call *call)
     body.sets_leader_zone = in->sets_leader_zone;
     body.leader_zone = in->leader_zone;
 
-    enum km_flow flow = km_change_run(call, &command);
+    enum km_flow flow = km_change_run(call, &body.base);
     Kmw__ClusterSettings *out = call->outcome.is_committed ? km_call_settings(call) : NULL;
 
     return out ? km_call_reply(call, &out->base) : flow;
@@ -179,10 +177,9 @@ static void describe_upgrade(struct km_subject *subject)
 static enum km_flow execute_upgrade(struct km_call *call)
 {
     Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.level = call->in->cluster_upgrade->level;
-    return km_change_run(call, &command);
+    return km_change_run(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_operation, .parse = parse_upgrade,

@@ -168,10 +168,9 @@ static Kmw__AuditStatus *audit_status_of(struct km_call *call)
 static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
 {
     struct km_warning *found = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*found));
-    Kmw__Warning *warnings = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*warnings));
 
-    out->warnings = km_call_alloc(call, KM_WARNING_TOPICS, sizeof(*out->warnings));
-    if (!found || !warnings || !out->warnings)
+    out->warnings = km_call_alloc_messages(call, &kmw__warning__descriptor, KM_WARNING_TOPICS);
+    if (!found || !out->warnings)
         return false;
 
     km_service_warnings(call->service, found);
@@ -179,11 +178,10 @@ static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
         if (found[i].message.reason[0] == '\0')
             continue;
 
-        kmw__warning__init(&warnings[i]);
-        warnings[i].topic = (char *)found[i].topic;
-        warnings[i].message = found[i].message.reason;
-        warnings[i].remedy = (char *)found[i].remedy;
-        out->warnings[out->n_warnings++] = &warnings[i];
+        Kmw__Warning *warning = out->warnings[out->n_warnings++];
+        warning->topic = (char *)found[i].topic;
+        warning->message = found[i].message.reason;
+        warning->remedy = (char *)found[i].remedy;
     }
 
     return true;
@@ -192,18 +190,16 @@ static bool put_warnings(struct km_call *call, Kmw__ClusterStatusReply *out)
 static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
-    struct km_replica_status status;
     uint64_t digest_index;
     Kmw__ClusterStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
-    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
-    Kmw__Server *servers = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*servers));
-    Kmw__Server **list = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*list));
+    struct km_members *members = km_call_members(call);
+    Kmw__Server **list = km_call_alloc_messages(call, &kmw__server__descriptor, KM_SERVERS_MAX);
     uint8_t *digest = km_call_alloc(call, 32, 1);
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
-    KM_CHECK_MEMORY(call, out && members && servers && list && digest && problem);
+    KM_CHECK_MEMORY(call, out && members && list && digest && problem);
 
-    km_replica_status(service->replica, &status, members, KM_SERVERS_MAX);
+    const struct km_replica_status status = members->status;
     km_store_digest(service->store, digest, &digest_index);
     kmw__cluster_status_reply__init(out);
     out->cluster = (char *)service->conf.cluster;
@@ -239,11 +235,8 @@ static enum km_flow execute_status(struct km_call *call)
 
     out->servers = list;
     out->n_servers = status.n_members;
-
-    for (size_t i = 0; i < out->n_servers; i++) {
-        list[i] = &servers[i];
-        put_member(&servers[i], &members[i]);
-    }
+    for (size_t i = 0; i < out->n_servers; i++)
+        put_member(list[i], &members->list[i]);
 
     KM_CHECK_MEMORY(call, put_history_and_keys(call, out) && put_warnings(call, out));
 
@@ -320,33 +313,29 @@ static enum km_flow put_endorsements(struct km_call *call, const struct km_membe
 
 static enum km_flow execute_server_list(struct km_call *call)
 {
-    struct km_replica_status status;
     Kmw__ServerListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    struct km_member *members = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*members));
-    Kmw__Server *servers = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*servers));
-    Kmw__Server **list = km_call_alloc(call, KM_SERVERS_MAX, sizeof(*list));
+    struct km_members *members = km_call_members(call);
+    Kmw__Server **list = km_call_alloc_messages(call, &kmw__server__descriptor, KM_SERVERS_MAX);
 
-    KM_CHECK_MEMORY(call, out && members && servers && list);
+    KM_CHECK_MEMORY(call, out && members && list);
 
-    km_replica_status(call->service->replica, &status, members, KM_SERVERS_MAX);
     kmw__server_list_reply__init(out);
     out->servers = list;
 
-    /* Without a lease the members may be out of date, but a signed revocation always stays
-     * valid. */
-    for (; status.has_lease && out->n_servers < status.n_members; out->n_servers++) {
-        Kmw__Server *server = list[out->n_servers] = &servers[out->n_servers];
-        kmw__server__init(server);
-        server->name = members[out->n_servers].name;
-        server->zone = members[out->n_servers].zone;
-        server->address = members[out->n_servers].address;
+    /* Without a lease, leave out the members, which may be out of date. A signed revocation always
+     * stays valid. */
+    out->n_servers = members->status.has_lease ? members->status.n_members : 0;
+    for (size_t i = 0; i < out->n_servers; i++) {
+        list[i]->name = members->list[i].name;
+        list[i]->zone = members->list[i].zone;
+        list[i]->address = members->list[i].address;
         if (call->identity->role == KM_ROLE_SERVER)
-            server->peer_address = members[out->n_servers].peer_address;
+            list[i]->peer_address = members->list[i].peer_address;
     }
 
     /* An anonymous caller gets only what it needs to keep its JWT from a removed server. */
     if (!call->identity->is_anonymous) {
-        KM_STEP(put_endorsements(call, members, out));
+        KM_STEP(put_endorsements(call, members->list, out));
         KM_CHECK_MEMORY(call, put_own_state(call, out));
     }
 

@@ -113,7 +113,6 @@ static enum km_flow parse_clear(struct km_call *call)
 static enum km_flow execute_clear(struct km_call *call)
 {
     Kml__AlertClear body = KML__ALERT_CLEAR__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct search *search = km_call_alloc(call, 1, sizeof(*search));
 
     KM_CHECK_MEMORY(call, search);
@@ -126,7 +125,7 @@ static enum km_flow execute_clear(struct km_call *call)
 
     body.id = search->id;
     body.who = search->who;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_alert_clear, km_effects_of_operation, .parse = parse_clear,

@@ -278,7 +278,6 @@ static enum km_flow execute_vote(struct km_call *call)
 {
     Kml__Voter voter = KML__VOTER__INIT;
     Kml__ApprovalVote body = KML__APPROVAL_VOTE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct selection selection;
 
     if (voted_id(call) == 0)
@@ -293,7 +292,7 @@ static enum km_flow execute_vote(struct km_call *call)
     voter.tls_key = km_bytes(call->identity->tls_key, KM_TLS_KEY_LEN);
     body.voter = &voter;
 
-    KM_STEP(km_change_require(call, &command));
+    KM_STEP(km_change_require(call, &body.base));
 
     call->outcome.is_committed = true;
     return reply_approvals(call, body.id);

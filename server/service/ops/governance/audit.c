@@ -101,17 +101,13 @@ static bool put_copies(struct km_call *call, Kmw__AuditHeadsReply *out)
 
 static bool put_members(struct km_call *call, struct km_members *members, Kmw__AuditHeadsReply *out)
 {
-    Kmw__Server *servers = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*servers));
-
-    out->members = km_call_alloc(call, KM_REPLICA_MEMBERS_MAX, sizeof(*out->members));
-    if (!servers || !out->members)
+    out->n_members = members->status.n_members;
+    out->members = km_call_alloc_messages(call, &kmw__server__descriptor, out->n_members);
+    if (!out->members)
         return false;
 
-    for (size_t i = 0; i < members->status.n_members; i++) {
-        km_server_init(&servers[i], &members->list[i]);
-        out->members[out->n_members++] = &servers[i];
-    }
-
+    for (size_t i = 0; i < out->n_members; i++)
+        km_server_init(out->members[i], &members->list[i]);
     return true;
 }
 
@@ -165,8 +161,7 @@ static enum km_err collect_heads(struct km_service *service, const struct km_mem
         if (!find_member(members, copy->server))
             first = first_in_copy(service->audit, copy->server);
 
-        /* Even a longer copy does not replace the committed head: it may be from before a restore.
-         */
+        /* A longer copy may be from before a restore, so keep the committed head too. */
         if (committed)
             KM_TRY(add_head(heads, committed, first));
 

@@ -84,7 +84,6 @@ static enum km_flow execute_invite(struct km_call *call)
 {
     const Kmw__IdentityInvite *in = call->in->identity_invite;
     Kml__IdentityInvite body = KML__IDENTITY_INVITE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct issued *issued = NULL;
 
     KM_STEP(issue_invitation(call, &issued));
@@ -94,7 +93,7 @@ static enum km_flow execute_invite(struct km_call *call)
     body.valid_s = in->valid_s;
     body.days = in->days;
     body.may_replace = in->may_replace;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 /* A retry does not run execute_invite, so the certificate that is sent is issued here. */
@@ -155,7 +154,6 @@ static enum km_flow execute_enroll(struct km_call *call)
 {
     const Kmw__IdentityEnroll *in = call->in->identity_enroll;
     Kml__IdentityEnroll body = KML__IDENTITY_ENROLL__INIT;
-    Kml__Command command = km_command_of(&body.base);
     struct issued *issued = NULL;
     unsigned days = lifetimes_of(call).invited_days;
 
@@ -171,7 +169,7 @@ static enum km_flow execute_enroll(struct km_call *call)
     body.is_retry = in->is_retry;
 
     audit_certificate(call, issued);
-    KM_STEP(km_change_require(call, &command));
+    KM_STEP(km_change_require(call, &body.base));
 
     call->outcome.is_committed = true;
     return km_call_reply(call, &issued->reply.base);

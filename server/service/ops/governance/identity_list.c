@@ -39,7 +39,6 @@ static Kmw__IdentityInfo *add_entry(Kmw__IdentityListReply *out, const Kml__Iden
 {
     Kmw__IdentityInfo *info = out->entries[out->n_entries++];
 
-    kmw__identity_info__init(info);
     info->who = record->who;
     info->state = (char *)(revocation ? "revoked" : state);
     if (!revocation && record->suspension) {
@@ -118,18 +117,16 @@ static enum km_flow execute_list(struct km_call *call)
     const Kmw__IdentityList *in = call->in->identity_list;
     struct page *page = km_call_alloc(call, 1, sizeof(*page));
     Kmw__IdentityListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__IdentityInfo *infos = km_call_alloc(call, ENTRIES_MAX, sizeof(*infos));
-    Kmw__IdentityInfo **entries = km_call_alloc(call, ENTRIES_MAX, sizeof(*entries));
+    Kmw__IdentityInfo **entries =
+        km_call_alloc_messages(call, &kmw__identity_info__descriptor, ENTRIES_MAX);
     size_t n_done = 0;
 
     if (strlen(in->after) >= KM_WHO_MAX || strlen(in->only) >= KM_WHO_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
-    KM_CHECK_MEMORY(call, page && out && infos && entries);
+    KM_CHECK_MEMORY(call, page && out && entries);
 
     kmw__identity_list_reply__init(out);
     out->entries = entries;
-    for (size_t i = 0; i < ENTRIES_MAX; i++)
-        entries[i] = &infos[i];
 
     page->in = in;
     if (in->only[0] != '\0')

@@ -256,7 +256,6 @@ static enum km_flow execute_revoke(struct km_call *call)
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
     const uint8_t *pinned = km_policy_pinned_key(call->policy, in->who);
     Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.kind = (Kml__IdentityRevoke__Kind)in->kind;
     body.who = in->who;
@@ -266,7 +265,7 @@ static enum km_flow execute_revoke(struct km_call *call)
                      memcmp(pinned, in->key.data, KM_TLS_KEY_LEN) == 0;
     KM_STEP(check_lockout(call, &body));
 
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_identity_revoke, effects_of_revoke, .parse = parse_revoke,

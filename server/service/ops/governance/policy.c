@@ -258,7 +258,6 @@ static enum km_flow execute_apply(struct km_call *call)
     const Kmw__PolicyApply *in = call->in->policy_apply;
     Kml__Policy policy = KML__POLICY__INIT;
     Kml__PolicyChange body = KML__POLICY_CHANGE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     /* The request was authorized by this version, so it must not replace a later one. */
     if (in->expect_version > call->policies->version)
@@ -271,7 +270,7 @@ static enum km_flow execute_apply(struct km_call *call)
     body.policy = in->text.len > 0 ? &policy : NULL;
     body.expect_version = in->expect_version;
     body.is_report_only = in->is_report_only;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_policy_apply, effects_of_apply, .parse = parse_apply, .check = check_apply,

@@ -456,7 +456,6 @@ static enum km_flow execute_destroy(struct km_call *call)
     const struct plan *plan = call->prepared.extra;
     const uint8_t *series = plan->named->policy_object.version.series;
     Kml__ObjectDestroy body = KML__OBJECT_DESTROY__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     if (plan->n_objects == 0)
         return reply_unchanged(call);
@@ -470,14 +469,13 @@ static enum km_flow execute_destroy(struct km_call *call)
     body.expect_newest = plan->newest;
     body.expect_current = plan->current;
 
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 static enum km_flow execute_cancel(struct km_call *call)
 {
     const struct plan *plan = call->prepared.extra;
     Kml__DestructionCancel body = KML__DESTRUCTION_CANCEL__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     if (plan->n_objects == 0 && plan->named->policy_object.erase_ms != 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -490,7 +488,7 @@ static enum km_flow execute_cancel(struct km_call *call)
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.is_by_officer = km_call_is_officer(call);
 
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 /* --- C_DestroyObject --- */
@@ -535,28 +533,25 @@ static enum km_flow execute_key(struct km_call *call)
 static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
 {
     Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__KeyInfo **keys = km_call_alloc(call, result->n_ids, sizeof(*keys));
-    Kmw__KeyInfo *infos = km_call_alloc(call, result->n_ids, sizeof(*infos));
+    Kmw__KeyInfo **keys = km_call_alloc_messages(call, &kmw__key_info__descriptor, result->n_ids);
 
-    KM_CHECK_MEMORY(call, out && keys && infos);
+    KM_CHECK_MEMORY(call, out && keys);
 
     kmw__key_list_reply__init(out);
     out->keys = keys;
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const uint8_t *id = result->ids[i].data;
+        KM_CLEANUP(km_object_unrefp)
         const struct km_object *object = km_store_object(call->service->store, id);
-
         if (!object)
             continue;
 
-        kmw__key_info__init(&infos[i]);
-        infos[i].id = result->ids[i];
-        infos[i].class_ = object->class;
-        infos[i].key_version = km_store_version_of(call->service->store, id).number;
-        infos[i].erase_ms = destruction_of(call, id).erase_ms;
-        keys[out->n_keys++] = &infos[i];
-        km_object_unref(object);
+        Kmw__KeyInfo *info = keys[out->n_keys++];
+        info->id = result->ids[i];
+        info->class_ = object->class;
+        info->key_version = km_store_version_of(call->service->store, id).number;
+        info->erase_ms = destruction_of(call, id).erase_ms;
     }
 
     return km_call_reply(call, &out->base);

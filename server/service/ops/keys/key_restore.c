@@ -620,12 +620,11 @@ static enum km_flow report_missing(struct km_call *call, const struct item *item
 static enum km_flow execute_restore(struct km_call *call)
 {
     Kml__ObjectCreate body = *call->prepared.create_command;
-    Kml__Command command = km_command_of(&body.base);
 
     if (km_call_is_dry_run(call))
         return report_missing(call, call->prepared.extra, call->in->key_restore->n_objects);
 
-    return body.n_objects > 0 ? km_change_commit(call, &command) : km_call_done(call);
+    return body.n_objects > 0 ? km_change_commit(call, &body.base) : km_call_done(call);
 }
 
 KM_DEFINE_OP(km_op_key_restore, effects_of_restore, .parse = parse_restore,

@@ -218,16 +218,13 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 
 /* Disables a key without versions, and then checks that it still has none. A command with that
  * condition would let a client delay a suspension by causing conflicts. */
-static enum km_flow disable_unrotated(struct km_call *call, Kml__Command command)
+static enum km_flow disable_unrotated(struct km_call *call, Kml__KeyState body)
 {
-    Kml__KeyState body = *command.key_state;
     const Kml__Series *series;
 
     body.skips_lease_wait = true;
-    command.key_state = &body;
-
     KM_STEP(km_change_check_number(call));
-    KM_STEP(km_change_require(call, &command));
+    KM_STEP(km_change_require(call, &body.base));
 
     /* The key's first rotation may have overtaken this request. Its versions were not authorized,
      * so start again. */
@@ -243,7 +240,6 @@ static enum km_flow execute_state(struct km_call *call)
     ProtobufCBinaryData names[KM_OBJECTS_PER_COMMAND];
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = km_key_state_wanted(call);
-    Kml__Command command = km_command_of(&body.base);
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
     if (call->parsed.operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
@@ -272,11 +268,11 @@ static enum km_flow execute_state(struct km_call *call)
         body.series = plan->series->id;
     } else if (call->in->key_state->version == 0 && !body.is_resumption) {
         status.is_whole_key = true;
-        KM_STEP(disable_unrotated(call, command));
+        KM_STEP(disable_unrotated(call, body));
     }
 
     /* Only now may a retry find the change complete. */
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_key_state, km_effects_of_key_state, .parse = parse_state,

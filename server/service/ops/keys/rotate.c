@@ -426,7 +426,6 @@ static enum km_flow execute_promote(struct km_call *call)
 {
     const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
     Kml__VersionPromote body = KML__VERSION_PROMOTE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -435,7 +434,7 @@ static enum km_flow execute_promote(struct km_call *call)
     body.series = series_of(key);
     body.number = key->policy_object.version.number;
     body.is_by_officer = km_call_is_officer(call);
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_key_promote, km_effects_of_operation, .parse = parse_promote,
@@ -493,8 +492,7 @@ static enum km_flow execute_retire(struct km_call *call)
     plan->revocation.retired_id = id_of(plan->revoked.stored);
     plan->revocation.is_by_client = !km_call_is_officer(call);
 
-    Kml__Command command = km_command_of(&plan->revocation.base);
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &plan->revocation.base);
 }
 
 KM_DEFINE_OP(km_op_key_retire, effects_of_revocation, .parse = parse_retire,

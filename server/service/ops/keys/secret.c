@@ -347,7 +347,6 @@ static enum km_flow execute_put(struct km_call *call)
     Kml__Object *records[] = {&record};
     Kml__NewVersion version = KML__NEW_VERSION__INIT;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     KM_STEP(check_expectation(call, put->secret.newest));
     KM_STEP(skip_equal(call, put));
@@ -364,7 +363,7 @@ static enum km_flow execute_put(struct km_call *call)
     body.objects = records;
     body.n_objects = 1;
     body.new_version = &version;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_secret_put, effects_of_put, .parse = parse_put, .prepare = prepare_put,

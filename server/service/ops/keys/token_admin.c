@@ -132,12 +132,11 @@ static void describe_delete(struct km_subject *subject)
 static enum km_flow execute_delete(struct km_call *call)
 {
     Kml__TokenDelete body = KML__TOKEN_DELETE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.token = call->in->token_delete->token;
     body.expect_instance = call->in->token_delete->instance;
     body.expect_version = call->resolved.token.version;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_token_delete, km_effects_of_erasure, .prepare = prepare_delete,
@@ -162,14 +161,13 @@ static enum km_flow execute_unlock(struct km_call *call)
     const char *who = call->in->token_unlock->identity;
     struct km_identity identity = {0};
     Kml__TokenUnlock body = KML__TOKEN_UNLOCK__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     if (who[0] != '\0')
         KM_STEP(parse_client(call, who, &identity));
 
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.identity = identity.uri;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_token_unlock, km_effects_of_operation, .parse = parse_unlock,

@@ -27,7 +27,6 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
                                     bool is_good, const Kml__Result **ret)
 {
     Kml__PinAttempt body = KML__PIN_ATTEMPT__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.user_type = attempt->user_type;
@@ -37,7 +36,7 @@ static enum km_flow propose_attempt(struct km_call *call, struct km_pin_failure 
     body.expect_instance = attempt->instance;
     body.expect_generation = attempt->generation;
 
-    return km_change_propose(call, &command, ret);
+    return km_change_propose(call, &body.base, ret);
 }
 
 /* The failure stays pending unless the store has counted it, or the PIN has changed or is gone. */
@@ -274,7 +273,6 @@ KM_DEFINE_OP(km_op_login, km_effects_of_operation, .parse = parse_login, .execut
 enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin)
 {
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
-    Kml__Command command = km_command_of(&body.base);
     uint8_t verifier[32];
     struct km_pin_binding pin_id = km_pin_binding_of(&call->resolved.token, user_type);
 
@@ -289,7 +287,7 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.user_type = user_type;
     body.verifier = km_bytes(verifier, sizeof(verifier));
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,

@@ -71,7 +71,6 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
 {
     const struct km_resolved_object *old = call->resolved.keys[KM_KEY_MAIN];
     Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.object = record;
     body.expect_version = old->stored->version;
@@ -83,7 +82,7 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
         call->parsed.wants_unused_label && km_call_is_user(call) && is_changed(call, CKA_LABEL);
     body.skips_lease_wait = call->prepared.changes && call->prepared.changes->n_attrs == 1 &&
                             call->prepared.changes->attrs[0]->type == CKA_KEYMOOT_KMIP;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 /* --- certificates --- */

@@ -144,28 +144,24 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
     struct km_backend *backend = call->service->backend;
     size_t n = 0;
     const struct km_mech *mechs = km_mechs(&n);
-    Kmw__MechanismInfo **list = km_call_alloc(call, n, sizeof(*list));
-    Kmw__MechanismInfo *infos = km_call_alloc(call, n, sizeof(*infos));
     uint64_t now_ms = km_call_time_ms(call);
     CK_MECHANISM_INFO info;
 
-    if (!list || !infos)
+    out->mechanisms = km_call_alloc_messages(call, &kmw__mechanism_info__descriptor, n);
+    if (!out->mechanisms)
         return false;
 
-    out->mechanisms = list;
     for (size_t i = 0; i < n; i++) {
         if (!offers(backend, &mechs[i], &info))
             continue;
 
         km_algorithm_limit_mechanism(call->policy, &mechs[i], now_ms, &info);
 
-        Kmw__MechanismInfo *next = &infos[out->n_mechanisms];
-        kmw__mechanism_info__init(next);
+        Kmw__MechanismInfo *next = out->mechanisms[out->n_mechanisms++];
         next->type = mechs[i].type;
         next->flags = info.flags;
         next->min = info.ulMinKeySize;
         next->max = info.ulMaxKeySize;
-        list[out->n_mechanisms++] = next;
     }
 
     return true;
@@ -186,10 +182,9 @@ static enum km_flow execute_list(struct km_call *call)
 
     KM_STEP(read_tokens(call, &tokens, &n));
     Kmw__TokenListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__TokenInfo **list = km_call_alloc(call, n + 1, sizeof(*list));
-    Kmw__TokenInfo *infos = km_call_alloc(call, n + 1, sizeof(*infos));
+    Kmw__TokenInfo **list = km_call_alloc_messages(call, &kmw__token_info__descriptor, n);
 
-    KM_CHECK_MEMORY(call, out && list && infos);
+    KM_CHECK_MEMORY(call, out && list);
 
     kmw__token_list_reply__init(out);
     out->tokens = list;
@@ -202,10 +197,9 @@ static enum km_flow execute_list(struct km_call *call)
         if (!km_omission_check(call, &omission, &request, is_named))
             continue;
 
-        put_info(call, &tokens[i], &infos[out->n_tokens]);
-        KM_STEP(put_identities(call, &tokens[i], &infos[out->n_tokens]));
-        list[out->n_tokens] = &infos[out->n_tokens];
-        out->n_tokens++;
+        Kmw__TokenInfo *info = list[out->n_tokens++];
+        put_info(call, &tokens[i], info);
+        KM_STEP(put_identities(call, &tokens[i], info));
     }
 
     if (out->n_tokens == 0)
@@ -238,14 +232,13 @@ KM_DEFINE_OP(km_op_token_list, km_effects_of_operation, .execute = execute_list)
 static enum km_flow execute_register(struct km_call *call)
 {
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
-    Kml__Command command = km_command_of(&body.base);
     const Kml__Result *result = NULL;
     Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
 
     KM_CHECK_MEMORY(call, out);
 
     body.identity = (char *)call->identity->uri;
-    KM_STEP(km_change_propose(call, &command, &result));
+    KM_STEP(km_change_propose(call, &body.base, &result));
     if (result->rv != CKR_OK)
         return km_call_rv(call, result->rv, result->reason);
 
@@ -317,7 +310,6 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
                                 const struct km_pin_binding *pin_id,
                                 const ProtobufCBinaryData *so_pin)
 {
-    Kml__Command command = km_command_of(&body->base);
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[32];
 
@@ -330,7 +322,7 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     so.generation = pin_id->generation;
     body->so = &so;
     body->label = (char *)call->parsed.label;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body->base);
 }
 
 enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *owner,
@@ -503,12 +495,11 @@ static enum km_flow execute_set(struct km_call *call)
 {
     const Kmw__TokenSet *in = call->in->token_set;
     Kml__TokenSet body = KML__TOKEN_SET__INIT;
-    Kml__Command command = km_command_of(&body.base);
 
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.expect_instance = call->resolved.token.instance;
     body.is_strict = in->is_strict;
-    return km_change_commit(call, &command);
+    return km_change_commit(call, &body.base);
 }
 
 KM_DEFINE_OP(km_op_token_set, km_effects_of_operation, .parse = parse_set, .execute = execute_set,
