@@ -5,7 +5,6 @@
 #include "server/policy/key_class.h"
 
 #include "common/util/try.h"
-#include "common/policy/policy_private.h"
 #include "common/wire/message.h"
 
 #include <string.h>

@@ -8,7 +8,6 @@
 
 #include "common/util/array.h"
 #include "server/object/metadata.h"
-#include "server/policy/key_class.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/draft.h"

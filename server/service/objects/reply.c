@@ -12,7 +12,6 @@
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"
-#include "server/service/state/state_private.h"
 
 #include <string.h>
 

@@ -6,7 +6,6 @@
 #include "server/service/objects/rotation_plan.h"
 
 #include "common/pkcs11/attr.h"
-#include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/policy/rotation.h"
 #include "server/service/call/memory.h"

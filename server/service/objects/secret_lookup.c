@@ -11,7 +11,6 @@
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
 #include "server/service/objects/resolve.h"
-#include "server/service/state/state_private.h"
 #include "server/store/store_series.h"
 
 #include <string.h>

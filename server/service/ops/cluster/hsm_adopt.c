@@ -6,7 +6,6 @@
  */
 #include "common/client/client.h"
 #include "common/util/array.h"
-#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"

@@ -9,7 +9,6 @@
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
-#include "server/auth/enrollment.h"
 #include "server/backend/keyring.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/cluster/membership.h"

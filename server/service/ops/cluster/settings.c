@@ -3,7 +3,6 @@
  * Changes the cluster's settings: automatic promotion, the timers, the leader's zone and the
  * feature level. Each change is one log command. Runs on a thread that may block.
  */
-#include "common/client/client.h"
 #include "common/util/sanitize.h"
 #include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"

@@ -7,7 +7,6 @@
 #include "common/policy/workload.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
-#include "server/auth/enrollment.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"

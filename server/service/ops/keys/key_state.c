@@ -16,7 +16,6 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/objects/key_info.h"
-#include "server/service/objects/resolve.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"
 

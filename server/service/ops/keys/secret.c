@@ -9,7 +9,6 @@
 #include "common/util/array.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
-#include "server/policy/key_class.h"
 #include "server/service/objects/authorize.h"
 #include "common/util/hex.h"
 #include "server/service/objects/secret_lookup.h"

@@ -7,7 +7,6 @@
 #include "server/service/ops/pkcs11/generate.h"
 
 #include "common/util/clock.h"
-#include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
 #include "server/service/call/progress.h"
 #include "server/service/objects/keygen_queue.h"
