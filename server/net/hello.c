@@ -6,9 +6,9 @@
 #include "server/net/hello.h"
 
 #include "common/util/bytes.h"
-#include "common/wire/statement.h"
 #include "common/util/file.h"
 #include "common/util/secret.h"
+#include "common/wire/statement.h"
 
 #include <limits.h>
 #include <openssl/err.h>

@@ -93,10 +93,10 @@ static bool get_public_value(const EVP_PKEY *pkey, const struct km_param_set *pa
 {
     size_t len = param_set->public_len;
 
-    int status =
-        param_set->key_type == CKK_EC
-            ? EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len)
-            : EVP_PKEY_get_raw_public_key(pkey, ret, &len);
+    if (param_set->key_type != CKK_EC)
+        return EVP_PKEY_get_raw_public_key(pkey, ret, &len) == 1 && len == param_set->public_len;
+
+    int status = EVP_PKEY_get_octet_string_param(pkey, OSSL_PKEY_PARAM_PUB_KEY, ret, len, &len);
     return status == 1 && len == param_set->public_len;
 }
 

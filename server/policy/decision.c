@@ -4,13 +4,13 @@
  * and key states. The policy's rules are applied in query.c, its algorithms in algorithm.c, and
  * key separation in separation.c. The first rule that denies decides. No state; any thread.
  */
-#include "common/util/try.h"
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/action.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "server/policy/attributes.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"

@@ -5,9 +5,9 @@
  */
 #include "server/policy/lineage.h"
 
-#include "common/util/try.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "server/object/pubkey.h"
 
 #include <stdlib.h>

@@ -52,6 +52,7 @@ static struct km_decision check_change(const struct km_policy *policy,
                                        const Kml__Metadata *draft)
 {
     const Kml__Metadata *old = request->key->metadata;
+    const struct km_key_class *class = km_class_of(policy, request->token, draft);
     const ProtobufCBinaryData *id = km_metadata_value(old, CKA_ID);
     bool is_relabeled = differs(old, draft, CKA_LABEL);
 
@@ -59,10 +60,8 @@ static struct km_decision check_change(const struct km_policy *policy,
     bool loses_id = id && id->len > 0 && differs(old, draft, CKA_ID);
 
     if (km_class_requires_unique(policy, request->token, draft) && (is_relabeled || loses_id))
-        return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class",
-                      km_class_of(policy, request->token, draft));
+        return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class", class);
 
-    const struct km_key_class *class = km_class_of(policy, request->token, draft);
     if (class && class->rotation.every_ms > 0 && km_metadata_find(draft, CKA_KEYMOOT_KMIP) &&
         !km_metadata_find(old, CKA_KEYMOOT_KMIP))
         return REFUSE("a KMIP key is never rotated; create it in a class without a schedule, and "

@@ -9,10 +9,6 @@
 #include "common/policy/policy.h"
 #include "server/object/object.pb-c.h"
 
-/* Returns the reason why `key` cannot be rotated transparently (static), or NULL if it can. The
- * caller must also check that the token has no copy of the key. */
-const char *km_transparent_refusal(const Kml__Metadata *key);
-
 /* Returns the reason why `key` cannot be rotated in versioned mode (static), or NULL if it can. */
 const char *km_versioned_refusal(const Kml__Metadata *key);
 

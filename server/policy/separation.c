@@ -29,9 +29,9 @@
  */
 #include "server/policy/separation.h"
 
-#include "common/util/try.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/policy/lineage.h"
 #include "server/policy/rules.h"

@@ -11,7 +11,6 @@
 #include "common/util/try.h"
 #include "server/object/metadata.h"
 #include "server/policy/lineage.h"
-#include "server/policy/rotation.h"
 #include "server/policy/rules.h"
 
 #define FULL_TAG_BITS 128

@@ -8,6 +8,10 @@
 
 #include "server/policy/decision.h"
 
+/* Returns the reason why `key` cannot be rotated transparently (static), or NULL if it can. The
+ * caller must also check that the token has no copy of the key. */
+const char *km_transparent_refusal(const Kml__Metadata *key);
+
 /* Gives a key that is being generated in `class` (may be NULL) the limits that transparent rotation
  * requires, if the class has that mode and the key's template permits. Errors: KM_ERR_NOMEM. */
 enum km_err km_transparent_limit(const struct km_key_class *class, Kml__Metadata *draft) KM_CHECKED;

@@ -9,7 +9,6 @@
  * The client then sends it separately. But a refused member waits for the leader's confirmation
  * within the batch, because each denial must be audited exactly once.
  */
-
 #include "common/client/client.h"
 #include "common/wire/message.h"
 #include "server/service/governance/rate_limit.h"

@@ -404,6 +404,8 @@ static enum km_flow run_stages(struct km_call *call)
     KM_STEP(km_approval_require(call));
 
     call->outcome.is_executed = true;
+    if (call->row->functions->runs_on_worker)
+        return km_call_run_on_worker(call, call->row->functions->execute);
     return call->row->functions->execute(call);
 }
 

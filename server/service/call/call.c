@@ -7,8 +7,8 @@
 
 #include "common/util/clock.h"
 #include "server/backend/router.h"
-#include "server/service/call/audit.h"
 #include "server/policy/key_class.h"
+#include "server/service/call/audit.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"

@@ -7,11 +7,11 @@
 #include "server/service/call/caller.h"
 
 #include "common/policy/workload.h"
-#include "common/wire/message.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/wire/message.h"
 #include "server/auth/enrollment.h"
-#include "server/service/call/memory.h"
 #include "server/service/call/call.h"
+#include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
 #include "server/service/state/alert_queue.h"

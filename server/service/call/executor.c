@@ -7,9 +7,9 @@
  */
 #include "server/service/call/executor.h"
 
-#include "common/util/try.h"
 #include "common/client/client.h"
 #include "common/pkcs11/mech.h"
+#include "common/util/try.h"
 #include "server/util/fair_share.h"
 
 #include <stdlib.h>

@@ -146,12 +146,10 @@ enum km_flow km_call_charge_decoding(struct km_call *call, size_t len)
         return KM_FLOW_CONTINUE;
 
     /* Copy the identity, because the cleanup runs after the reply. */
-    struct km_identity *identity = km_call_alloc(call, 1, sizeof(*identity));
+    struct km_identity *identity = km_call_copy(call, call->identity, sizeof(*identity));
     KM_CHECK_MEMORY(call, identity);
 
     unsigned wait_ms = call->context == KM_CONTEXT_BLOCKING ? km_call_left_ms(call) : 0;
-
-    *identity = *call->identity;
     if (!km_fair_share_acquire_wait(call->service->large_reads, identity, 1, wait_ms))
         return km_call_busy(call, "other requests for very large keys are in progress; try again");
     KM_CHECK_MEMORY(call, add_cleanup(call, END_LARGE_READ, identity, 0));

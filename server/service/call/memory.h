@@ -17,8 +17,7 @@ void *km_call_alloc(struct km_call *call, size_t n, size_t size);
 /* As km_call_alloc, for a copy of `len` bytes that is followed by a NUL byte. */
 void *km_call_copy(struct km_call *call, const void *data, size_t len);
 
-/* As km_call_alloc, for a repeated field: returns an array of pointers to `n` initialized messages.
- */
+/* As km_call_alloc, for a repeated field: returns `n` pointers to initialized messages. */
 void *km_call_alloc_messages(struct km_call *call, const ProtobufCMessageDescriptor *type,
                              size_t n);
 

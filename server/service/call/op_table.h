@@ -71,6 +71,8 @@ struct km_op {
     void (*describe)(struct km_subject *subject);
     /* The handler: does the authorized work and fills call->out. */
     enum km_flow (*execute)(struct km_call *call);
+    /* The handler is too slow for a network thread; see km_call_run_on_worker. */
+    bool runs_on_worker;
     /* Builds the reply to a committed change or its retry. NULL: an empty reply. */
     enum km_flow (*reply)(struct km_call *call, const Kml__Result *result);
 };

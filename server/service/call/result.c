@@ -9,9 +9,9 @@
 #include "common/pkcs11/error_rv.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/log_limiter.h"
+#include "common/wire/message.h"
 #include "server/service/call/call.h"
 #include "server/service/state/state_private.h"
-#include "common/wire/message.h"
 
 #include <inttypes.h>
 #include <stdarg.h>

@@ -18,6 +18,7 @@
 #include <openssl/rand.h>
 #include <stdarg.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* --- building --- */
 
@@ -174,8 +175,7 @@ static void list_rules(struct km_subject *subject)
 
         approval->rules[approval->n_rules++] = (char *)rule->id;
         km_subject_bind(subject, rule->id, strlen(rule->id));
-        if (rule->within_ms < subject->within_ms)
-            subject->within_ms = rule->within_ms;
+        subject->within_ms = MIN(subject->within_ms, rule->within_ms);
     }
 }
 

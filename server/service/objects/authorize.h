@@ -7,8 +7,7 @@
 
 #include "server/service/call/call.h"
 
-/* Sets the request, effects and queries in call->access for a prepared call. Errors: out of memory.
- */
+/* Sets request, effects and queries in call->access for a prepared call. Errors: out of memory. */
 enum km_flow km_authorize_list_effects(struct km_call *call);
 
 /* True if the policy allows `operation` on `key`, and no approval, rate limit or alert is about

@@ -18,10 +18,8 @@
  * number. */
 enum km_flow km_change_replay(struct km_call *call);
 
-/* Rechecks the call, proposes the command exactly once under the request's change number, and
- * answers through the operation's `reply` function. Errors: the store's refusals; UNDECIDED on a
- * timeout.
- */
+/* Rechecks the call, proposes `body` exactly once under the request's change number, and answers
+ * through the operation's `reply` function. Errors: the store's refusals, UNDECIDED (timeout). */
 enum km_flow km_change_commit(struct km_call *call, ProtobufCMessage *body);
 
 /* Checks that the request has the client session and number that km_change_commit needs, for steps

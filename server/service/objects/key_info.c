@@ -5,10 +5,10 @@
  */
 #include "server/service/objects/key_info.h"
 
-#include "common/wire/message.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/object/metadata.h"
 #include "server/policy/algorithm.h"

@@ -8,6 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "server/policy/lineage.h"
 #include "server/policy/rotation.h"
+#include "server/policy/transparent.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"

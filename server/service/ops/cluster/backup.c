@@ -8,15 +8,16 @@
  * If the policy pins the request's custodians, the server also encrypts the copy for them. The
  * operator then cannot read it, so it needs no approval. Runs on a thread that may block.
  */
+#include "server/service/ops/cluster/backup.h"
+
 #include "common/backup/shares.h"
 #include "common/crypto/issuer.h"
 #include "common/util/clock.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
-#include "server/service/ops/cluster/backup.h"
-#include "common/util/openssl_cleanup.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 

@@ -4,7 +4,6 @@
  * key. The status alone is answered on the network thread; checking a key runs on the compute
  * pool.
  */
-
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"

@@ -249,6 +249,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
         KM_STEP(km_call_local_hsm_result(call, own, &error));
 
     KM_STEP(km_call_encode(call, &record->base, &packed));
+
     for (size_t i = 0; i < members->status.n_members; i++) {
         struct km_member *member = &members->list[i];
         enum km_holding holding = own == KM_BE_OK ? KM_HOLDING_YES : KM_HOLDING_NO;

@@ -3,14 +3,13 @@
  * Reports the cluster as this server sees it: the status and the metrics for administrators, and
  * the list of servers for clients. None of these requests changes anything. Any thread.
  */
-#include "config.h"
-
 #include "server/service/ops/cluster/status.h"
 
 #include "common/client/client.h"
 #include "common/util/clock.h"
 #include "common/wire/message.h"
 #include "common/wire/revocation.h"
+#include "config.h"
 #include "server/service/call/statistics.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/health.h"
@@ -348,7 +347,7 @@ KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_serv
 
 /* Collecting takes up to milliseconds, so it runs on the compute pool. That is available even while
  * requests that wait for a quorum fill the blocking pool. */
-static enum km_flow collect_metrics(struct km_call *call)
+static enum km_flow execute_metrics(struct km_call *call)
 {
     struct km_samples *samples = km_call_alloc(call, 1, sizeof(*samples));
 
@@ -361,9 +360,5 @@ static enum km_flow collect_metrics(struct km_call *call)
     return km_call_reply(call, &samples->reply.base);
 }
 
-static enum km_flow execute_metrics(struct km_call *call)
-{
-    return km_call_run_on_worker(call, collect_metrics);
-}
-
-KM_DEFINE_OP(km_op_metrics, km_effects_of_operation, .execute = execute_metrics);
+KM_DEFINE_OP(km_op_metrics, km_effects_of_operation, .execute = execute_metrics,
+             .runs_on_worker = true);

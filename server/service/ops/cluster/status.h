@@ -5,8 +5,8 @@
 #ifndef KM_SERVICE_OPS_CLUSTER_STATUS_H
 #define KM_SERVICE_OPS_CLUSTER_STATUS_H
 
-#include "server/raft/replica.h"
 #include "common/wire/wire.pb-c.h"
+#include "server/raft/replica.h"
 #include "server/service/call/flow.h"
 
 #include <stdbool.h>

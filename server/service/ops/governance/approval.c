@@ -236,14 +236,10 @@ KM_DEFINE_OP(km_op_approval_list, km_effects_of_operation, .execute = execute_li
 
 /* --- voting --- */
 
-static uint64_t voted_id(const struct km_call *call)
-{
-    return call->in->approval_approve->id; /* approval_reject is the same member of the union */
-}
-
+/* approval_approve and approval_reject are the same member of the request's union. */
 static enum km_flow parse_vote(struct km_call *call)
 {
-    return km_call_audit_approval(call, voted_id(call));
+    return km_call_audit_approval(call, call->in->approval_approve->id);
 }
 
 static enum km_flow check_voter(struct km_call *call, const Kml__Approval *approval, bool rejects)
@@ -280,10 +276,10 @@ static enum km_flow execute_vote(struct km_call *call)
     Kml__ApprovalVote body = KML__APPROVAL_VOTE__INIT;
     struct selection selection;
 
-    if (voted_id(call) == 0)
+    body.id = call->in->approval_approve->id;
+    if (body.id == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no approval");
 
-    body.id = voted_id(call);
     body.rejects = call->parsed.operation == KM_OPERATION_APPROVAL_REJECT;
     KM_STEP(select_approvals(call, body.id, &selection));
     KM_STEP(check_voter(call, selection.approvals[0], body.rejects));

@@ -26,8 +26,9 @@ struct plan {
     const struct km_resolved_object *named; /* the object that the request names */
     struct km_resolved_object *objects;     /* those that it changes */
     size_t n_objects;
-    bool is_whole_key; /* it applies to all versions */
-    uint64_t wait_ms;  /* 0: the objects are erased at once */
+    ProtobufCBinaryData *ids; /* of `objects`, once the selection is complete */
+    bool is_whole_key;        /* it applies to all versions */
+    uint64_t wait_ms;         /* 0: the objects are erased at once */
 
     /* Of the key's kml.Series when the objects were chosen; 0 if there was none: */
     uint32_t newest;
@@ -297,16 +298,22 @@ static bool would_change(const struct km_call *call, const struct km_resolved_ob
 }
 
 /* The command names only objects that it changes, because only those need an approval. */
-static void keep_changed_objects(struct km_call *call)
+static enum km_flow keep_changed_objects(struct km_call *call, struct plan *plan)
 {
-    struct plan *plan = call->prepared.extra;
     size_t n = 0;
 
-    for (size_t i = 0; i < plan->n_objects; i++)
-        if (would_change(call, &plan->objects[i]))
+    plan->ids = km_call_alloc(call, plan->n_objects, sizeof(*plan->ids));
+    KM_CHECK_MEMORY(call, plan->ids);
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        if (would_change(call, &plan->objects[i])) {
+            plan->ids[n] = plan->objects[i].policy_object.metadata->id;
             plan->objects[n++] = plan->objects[i];
+        }
+    }
 
     plan->n_objects = n;
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow prepare(struct km_call *call)
@@ -329,7 +336,7 @@ static enum km_flow prepare(struct km_call *call)
     KM_STEP(select_certificates(call, plan));
 
     plan->wait_ms = longest_wait_ms(call);
-    keep_changed_objects(call);
+    KM_STEP(keep_changed_objects(call, plan));
 
     if (!is_cancellation(call) && plan->wait_ms > 0)
         km_call_audit_number(call, "wait_ms", plan->wait_ms);
@@ -424,20 +431,6 @@ static void describe(struct km_subject *subject)
 
 /* --- the commands --- */
 
-static enum km_flow list_ids(struct km_call *call, ProtobufCBinaryData **ret)
-{
-    const struct plan *plan = call->prepared.extra;
-    ProtobufCBinaryData *ids = km_call_alloc(call, plan->n_objects, sizeof(*ids));
-
-    KM_CHECK_MEMORY(call, ids);
-
-    for (size_t i = 0; i < plan->n_objects; i++)
-        ids[i] = plan->objects[i].policy_object.metadata->id;
-
-    *ret = ids;
-    return KM_FLOW_CONTINUE;
-}
-
 /* Answers a request that repeats an earlier one, whose server may have failed before the other
  * servers had applied it. */
 static enum km_flow reply_unchanged(struct km_call *call)
@@ -460,7 +453,7 @@ static enum km_flow execute_destroy(struct km_call *call)
     if (plan->n_objects == 0)
         return reply_unchanged(call);
 
-    KM_STEP(list_ids(call, &body.ids));
+    body.ids = plan->ids;
     body.n_ids = plan->n_objects;
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.wait_ms = plan->wait_ms;
@@ -483,7 +476,7 @@ static enum km_flow execute_cancel(struct km_call *call)
     if (plan->n_objects == 0)
         return reply_unchanged(call);
 
-    KM_STEP(list_ids(call, &body.ids));
+    body.ids = plan->ids;
     body.n_ids = plan->n_objects;
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.is_by_officer = km_call_is_officer(call);

@@ -222,6 +222,7 @@ static enum km_flow disable_unrotated(struct km_call *call, Kml__KeyState body)
     const Kml__Series *series;
 
     body.skips_lease_wait = true;
+
     KM_STEP(km_change_check_number(call));
     KM_STEP(km_change_require(call, &body.base));
 

@@ -121,14 +121,14 @@ static int compare_keys(const void *a, const void *b)
 /* The digest must not depend on the copies by which the request names its keys, or their order. */
 static void omit_key_names(struct km_subject *subject)
 {
-    Kmw__KeySetState *request = km_call_alloc(subject->call, 1, sizeof(*request));
+    Kmw__KeySetState *request =
+        km_call_copy(subject->call, subject->call->in->key_state, sizeof(*request));
 
     if (!request) {
         subject->has_failed = true;
         return;
     }
 
-    *request = *subject->call->in->key_state;
     request->n_ids = 0;
     request->fingerprint.len = 0;
     subject->request = &request->base;

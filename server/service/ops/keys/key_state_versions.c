@@ -3,9 +3,9 @@
  * Prepares the state change of a key that has versions. Each version has a state of its own, and
  * the store changes them all in one log entry. Runs on a thread that may block.
  */
-#include "common/wire/message.h"
 #include "server/service/ops/keys/key_state.h"
 
+#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 
 #include <string.h>

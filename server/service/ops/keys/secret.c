@@ -7,10 +7,10 @@
  */
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
+#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/service/objects/authorize.h"
-#include "common/util/hex.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 

@@ -32,7 +32,7 @@ static enum km_flow prepare_encapsulate(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow encapsulate(struct km_call *call)
+static enum km_flow execute_encapsulate(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     Kml__Object record = KML__OBJECT__INIT;
@@ -53,13 +53,9 @@ static enum km_flow encapsulate(struct km_call *call)
     return km_call_rv(call, CKR_OK, NULL);
 }
 
-static enum km_flow execute_encapsulate(struct km_call *call)
-{
-    return km_call_run_on_worker(call, encapsulate);
-}
-
 KM_DEFINE_OP(km_op_key_encapsulate, km_effects_of_creation, .parse = parse_encapsulate,
-             .prepare = prepare_encapsulate, .execute = execute_encapsulate);
+             .prepare = prepare_encapsulate, .execute = execute_encapsulate,
+             .runs_on_worker = true);
 
 static enum km_flow parse_decapsulate(struct km_call *call)
 {

@@ -401,17 +401,6 @@ static enum km_flow prepare_local_use(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_flow reply_local_use(struct km_call *call)
-{
-    Kmw__LocalUse *use = km_call_alloc(call, 1, sizeof(*use));
-
-    KM_CHECK_MEMORY(call, use);
-
-    *use = local_use_of(call);
-    call->out.objects->local_use = use;
-    return KM_FLOW_CONTINUE;
-}
-
 /* A request for a sensitive key's secrets still gets the other attributes (PKCS#11 v3.2 5.7.5). */
 static enum km_flow prepare_get(struct km_call *call)
 {
@@ -453,8 +442,12 @@ static enum km_flow execute_get(struct km_call *call)
 
     KM_STEP(km_reply_objects(call, 1));
     KM_STEP(km_reply_object(call, &object->policy_object, secrets));
-    if (secrets && call->in->object_get->local_use_mechanism != 0)
-        KM_STEP(reply_local_use(call));
+    if (secrets && call->in->object_get->local_use_mechanism != 0) {
+        const Kmw__LocalUse use = local_use_of(call);
+
+        call->out.objects->local_use = km_call_copy(call, &use, sizeof(use));
+        KM_CHECK_MEMORY(call, call->out.objects->local_use);
+    }
 
     return km_call_rv(call, CKR_OK, NULL);
 }

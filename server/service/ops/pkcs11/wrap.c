@@ -44,7 +44,7 @@ static void describe_wrap(struct km_subject *subject)
             km_subject_say(subject, "this can reveal other keys that the wrapping key protects");
 }
 
-static enum km_flow wrap_key(struct km_call *call)
+static enum km_flow execute_wrap(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     const Kml__Object *wrapping_key = &call->resolved.keys[KM_KEY_MAIN]->record;
@@ -63,13 +63,8 @@ static enum km_flow wrap_key(struct km_call *call)
     return km_iv_reply(call, &param, data, len);
 }
 
-static enum km_flow execute_wrap(struct km_call *call)
-{
-    return km_call_run_on_worker(call, wrap_key);
-}
-
 KM_DEFINE_OP(km_op_key_wrap, effects_of_wrap, .parse = parse_wrap, .prepare = km_version_select,
-             .describe = describe_wrap, .execute = execute_wrap);
+             .describe = describe_wrap, .execute = execute_wrap, .runs_on_worker = true);
 
 static enum km_flow parse_unwrap(struct km_call *call)
 {
