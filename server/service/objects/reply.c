@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Converts objects to their wire form. Runs on the call's thread.
+ * Converts objects and servers to their wire form. Runs on the call's thread.
  */
 #include "server/service/objects/reply.h"
 
@@ -12,6 +12,7 @@
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"
+#include "server/service/state/state_private.h"
 
 #include <string.h>
 
@@ -176,4 +177,23 @@ enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
         out->key_version = call->resolved.keys[KM_KEY_MAIN]->policy_object.version.number;
 
     return km_call_reply(call, &out->base);
+}
+
+struct km_members *km_call_members(struct km_call *call)
+{
+    struct km_members *members = km_call_alloc(call, 1, sizeof(*members));
+
+    if (members)
+        km_replica_status(call->service->replica, &members->status, members->list,
+                          KM_REPLICA_MEMBERS_MAX);
+    return members;
+}
+
+void km_server_init(Kmw__Server *server, struct km_member *member)
+{
+    kmw__server__init(server);
+    server->id = member->id;
+    server->name = member->name;
+    server->zone = member->zone;
+    server->address = member->address;
 }

@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Puts objects into call->out. Everything passed in must live as long as the call. Errors: out of
- * memory, unless stated otherwise.
+ * Puts objects and servers into call->out. Everything passed in must live as long as the call.
+ * Errors: out of memory, unless stated otherwise.
  */
 #ifndef KM_SERVICE_OBJECTS_REPLY_H
 #define KM_SERVICE_OBJECTS_REPLY_H
 
+#include "server/raft/replica.h"
 #include "server/service/call/call.h"
 
 /* Replies with the `len` bytes at `data`, which are malloc'ed. The call takes them in any case. */
@@ -32,5 +33,17 @@ enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *
 /* Answers a committed change with the objects that it made, except those destroyed since. Errors:
  * CKR_USER_NOT_LOGGED_IN if a retry lacks the login to see them. */
 enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result);
+
+/* This server's view of the cluster. */
+struct km_members {
+    struct km_replica_status status;
+    struct km_member list[KM_REPLICA_MEMBERS_MAX]; /* has status.n_members */
+};
+
+/* Returns the view in the call's memory, or NULL when out of memory. */
+struct km_members *km_call_members(struct km_call *call);
+
+/* Initializes `server` with the id, name, zone and address of `member`, which it borrows. */
+void km_server_init(Kmw__Server *server, struct km_member *member);
 
 #endif

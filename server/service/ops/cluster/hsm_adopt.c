@@ -11,7 +11,6 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/ops/cluster/hsm_objects.h"
-#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 
 #include <string.h>

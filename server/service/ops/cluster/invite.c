@@ -12,7 +12,6 @@
 #include "server/backend/keyring.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/cluster/membership.h"
-#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 

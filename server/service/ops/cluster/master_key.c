@@ -9,7 +9,6 @@
 #include "server/backend/key_envelope.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/router.h"
-#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 
 #include <pthread.h>

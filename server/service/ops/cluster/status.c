@@ -35,25 +35,6 @@ const char *km_member_role_text(int role)
     }
 }
 
-struct km_members *km_call_members(struct km_call *call)
-{
-    struct km_members *members = km_call_alloc(call, 1, sizeof(*members));
-
-    if (members)
-        km_replica_status(call->service->replica, &members->status, members->list,
-                          KM_REPLICA_MEMBERS_MAX);
-    return members;
-}
-
-void km_server_init(Kmw__Server *server, struct km_member *member)
-{
-    kmw__server__init(server);
-    server->id = member->id;
-    server->name = member->name;
-    server->zone = member->zone;
-    server->address = member->address;
-}
-
 static void put_member(Kmw__Server *server, struct km_member *member)
 {
     km_server_init(server, member);

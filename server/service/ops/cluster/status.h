@@ -6,22 +6,9 @@
 #define KM_SERVICE_OPS_CLUSTER_STATUS_H
 
 #include "common/wire/wire.pb-c.h"
-#include "server/raft/replica.h"
 #include "server/service/call/flow.h"
 
 #include <stdbool.h>
-
-/* This server's view of the cluster. */
-struct km_members {
-    struct km_replica_status status;
-    struct km_member list[KM_REPLICA_MEMBERS_MAX]; /* has status.n_members */
-};
-
-/* Returns that view in the call's memory, or NULL when out of memory. */
-struct km_members *km_call_members(struct km_call *call);
-
-/* Initializes `server` with the id, name, zone and address of `member`, which it borrows. */
-void km_server_init(Kmw__Server *server, struct km_member *member);
 
 /* Returns the status of this server's HSM in the call's memory. NULL: no HSM, or out of memory. */
 Kmw__HsmStatus *km_hsm_report(struct km_call *call);

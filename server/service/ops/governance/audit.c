@@ -12,7 +12,6 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/audit/copy.h"
-#include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
 #include "server/service/state/recent_reads.h"
 
