@@ -272,18 +272,22 @@ void km_service_free(struct km_service *service)
 Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
                                Kmw__Request *request)
 {
-    KM_CLEANUP(km_freep) uint8_t *packed_reply = NULL;
+    uint8_t *packed_reply = NULL;
     size_t reply_len = 0;
 
     request->version = KM_WIRE_VERSION;
 
-    KM_CLEANUP(km_freep) uint8_t *packed = malloc(kmw__request__get_packed_size(request));
+    uint8_t *packed = malloc(kmw__request__get_packed_size(request));
     if (!packed)
         return NULL;
 
     km_service_call(service, identity, packed, kmw__request__pack(request, packed), &packed_reply,
                     &reply_len);
-    return packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;
+    free(packed);
+
+    Kmw__Reply *reply = packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;
+    free(packed_reply);
+    return reply;
 }
 
 Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *request)

@@ -9,7 +9,6 @@
 
 #include "common/client/client.h"
 #include "common/pkcs11/mech.h"
-#include "common/util/try.h"
 #include "server/util/fair_share.h"
 
 #include <stdlib.h>
@@ -34,26 +33,27 @@ struct km_executor {
     struct km_fair_share *memory;
 };
 
-KM_DEFINE_CLEANUP(executor_freep, struct km_executor, km_executor_free)
-
 enum km_err km_executor_new(const unsigned threads[KM_N_POOLS], unsigned queue_max,
                             struct km_executor **ret)
 {
-    KM_CLEANUP(executor_freep) struct km_executor *executor = calloc(1, sizeof(*executor));
+    struct km_executor *executor = calloc(1, sizeof(*executor));
 
     if (!executor)
         return KM_ERR_NOMEM;
 
     executor->entries = km_fair_share_new(queue_max, QUEUE_RESERVE);
     executor->memory = km_fair_share_new(MEMORY_CAPACITY, MEMORY_RESERVE);
-    if (!executor->entries || !executor->memory)
-        return KM_ERR_NOMEM;
 
-    for (int pool = 0; pool < KM_N_POOLS; pool++)
-        KM_TRY(km_thread_pool_new(pools[pool].name, threads[pool], pools[pool].reserve,
-                                  &executor->pools[pool]));
+    enum km_err err = executor->entries && executor->memory ? KM_OK : KM_ERR_NOMEM;
+    for (int pool = 0; pool < KM_N_POOLS && !err; pool++)
+        err = km_thread_pool_new(pools[pool].name, threads[pool], pools[pool].reserve,
+                                 &executor->pools[pool]);
+    if (err) {
+        km_executor_free(executor);
+        return err;
+    }
 
-    *ret = KM_TAKE(executor);
+    *ret = executor;
     return KM_OK;
 }
 

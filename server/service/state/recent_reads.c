@@ -5,7 +5,6 @@
 #include "server/service/state/recent_reads.h"
 
 #include "common/util/clock.h"
-#include "common/util/openssl_cleanup.h"
 
 #include <openssl/evp.h>
 #include <openssl/sha.h>
@@ -49,15 +48,18 @@ static bool hash_read(const struct km_identity *identity, const Kmw__AuditRead *
     any_page.from = 0;
     any_page.to = 0;
 
-    KM_CLEANUP(km_freep) uint8_t *packed = malloc(kmw__audit_read__get_packed_size(&any_page) + 1);
-    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
+    uint8_t *packed = malloc(kmw__audit_read__get_packed_size(&any_page) + 1);
+    EVP_MD_CTX *md = EVP_MD_CTX_new();
+    bool is_done = packed && md && EVP_DigestInit(md, EVP_sha256()) &&
+                   EVP_DigestUpdate(md, identity->who, strlen(identity->who) + 1) &&
+                   EVP_DigestUpdate(md, identity->serial, strlen(identity->serial) + 1) &&
+                   EVP_DigestUpdate(md, identity->address, sizeof(identity->address)) &&
+                   EVP_DigestUpdate(md, packed, kmw__audit_read__pack(&any_page, packed)) &&
+                   EVP_DigestFinal(md, ret, NULL);
 
-    return packed && md && EVP_DigestInit(md, EVP_sha256()) &&
-           EVP_DigestUpdate(md, identity->who, strlen(identity->who) + 1) &&
-           EVP_DigestUpdate(md, identity->serial, strlen(identity->serial) + 1) &&
-           EVP_DigestUpdate(md, identity->address, sizeof(identity->address)) &&
-           EVP_DigestUpdate(md, packed, kmw__audit_read__pack(&any_page, packed)) &&
-           EVP_DigestFinal(md, ret, NULL);
+    EVP_MD_CTX_free(md);
+    free(packed);
+    return is_done;
 }
 
 bool km_recent_reads_has(struct km_recent_reads *reads, const struct km_identity *identity,
