@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot cluster set: changes the timers and the preferred leader zone of a running cluster. Main
- * thread.
+ * keymoot cluster set: changes the timers, the preferred leader zone and the automatic promotion of
+ * a running cluster. Main thread.
  */
 #include "cli/client/cluster.h"
 
@@ -11,6 +11,9 @@
 #include "common/wire/timers.h"
 
 #include <string.h>
+
+#define NOT_GIVEN UINT_MAX
+#define PROMOTE_AFTER_S 300
 
 static void warn_about_lease(const Kmw__ClusterSettings *settings)
 {
@@ -29,20 +32,54 @@ static void warn_about_lease(const Kmw__ClusterSettings *settings)
                km_duration_text(wait_ms - wait_ms % 1000, text));
 }
 
+static void change_settings(Kmw__ClusterSet *body)
+{
+    const Kmw__Reply *reply = cluster_call_or_exit(&body->base);
+
+    if (reply->result_case != KMW__REPLY__RESULT_CLUSTER_SETTINGS)
+        return;
+
+    cluster_print_settings(reply->cluster_settings);
+    if (body->election_ms != 0 || body->lease_ms != 0)
+        warn_about_lease(reply->cluster_settings);
+}
+
+static void change_promotion(Kmw__ClusterAutoPromote *body)
+{
+    if (body->voters == 0)
+        body->after_s = 0;
+    else if (body->after_s == 0)
+        body->after_s = PROMOTE_AFTER_S;
+
+    km_result_set("auto_promote_voters=%u auto_promote_after_s=%u", body->voters, body->after_s);
+    cluster_call_or_exit(&body->base);
+
+    if (body->voters > 0)
+        printf("automatic promotion is on: target of %u voters, each replaced if down for %u s\n",
+               body->voters, body->after_s);
+    else
+        printf("automatic promotion is off\n");
+}
+
 enum cli_exit cli_cluster_set(void)
 {
+    Kmw__ClusterSet set = KMW__CLUSTER_SET__INIT;
+    Kmw__ClusterAutoPromote promotion = KMW__CLUSTER_AUTO_PROMOTE__INIT;
     const char *zone = NULL;
-    unsigned election_ms = 0;
-    unsigned lease_ms = 0;
     const struct km_option options[] = {
-        {"election-timeout", KM_OPT_DURATION, &election_ms, "DURATION",
+        {"election-timeout", KM_OPT_DURATION, &set.election_ms, "DURATION",
          .help = "how long the leader may be silent before an election starts, such as 1500ms",
          .min = KM_ELECTION_MIN_MS, .max = KM_ELECTION_MAX_MS},
-        {"lease", KM_OPT_DURATION, &lease_ms, "DURATION",
+        {"lease", KM_OPT_DURATION, &set.lease_ms, "DURATION",
          .help = "how long a server may use keys after losing the leader or the quorum, such as 5s",
          .min = KM_ELECTION_MIN_MS, .max = KM_LEASE_MAX_MS},
         {"leader-zone", KM_OPT_TEXT, &zone, "ZONE|none",
          .help = "the zone in which the leader should be"},
+        {"auto-promote", KM_OPT_NUMBER, &promotion.voters, "VOTERS",
+         .help = "keep this many voters by promoting standbys; 0 turns that off", .max = 9},
+        {"promote-after", KM_OPT_NUMBER, &promotion.after_s, "SECONDS",
+         .help = "with --auto-promote: how long a voter may be down (default: 300)", .min = 1,
+         .max = 30 * 86400},
         {0},
     };
     const struct cli_usage usage = {
@@ -50,29 +87,30 @@ enum cli_exit cli_cluster_set(void)
         "Settings that are not given stay unchanged. They take effect on all servers without a "
         "restart. The defaults suit round trips of up to 300 ms.\n"
         "A revocation waits for up to one lease after a server was lost, because that server may "
-        "still be using the key.",
+        "still be using the key.\n"
+        "With --auto-promote, a voter that is down for too long trades roles with a standby, "
+        "preferably one in a zone without a voter.",
         "--election-timeout 600ms --lease 2s",
     };
 
+    promotion.voters = NOT_GIVEN;
     cli_parse(&usage);
-    if (election_ms == 0 && lease_ms == 0 && !zone)
-        return KM_LOG_FAILURE(
-            CLI_USAGE, "nothing to change; give --election-timeout, --lease or --leader-zone, "
-                       "or run `keymoot cluster status` to see the settings");
 
-    Kmw__ClusterSet set = KMW__CLUSTER_SET__INIT;
-    set.election_ms = election_ms;
-    set.lease_ms = lease_ms;
+    bool has_settings = set.election_ms != 0 || set.lease_ms != 0 || zone;
+    if (promotion.after_s != 0 && promotion.voters == NOT_GIVEN)
+        return KM_LOG_FAILURE(CLI_USAGE, "--promote-after needs --auto-promote; give both");
+    if (!has_settings && promotion.voters == NOT_GIVEN)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "nothing to change; give --election-timeout, --lease, --leader-zone "
+                       "or --auto-promote, or run `keymoot cluster status` to see the settings");
+
     set.sets_leader_zone = zone != NULL;
     if (zone && strcmp(zone, "none") != 0)
         set.leader_zone = (char *)zone;
 
-    const Kmw__Reply *reply = cluster_call_or_exit(&set.base);
-    if (reply->result_case == KMW__REPLY__RESULT_CLUSTER_SETTINGS) {
-        cluster_print_settings(reply->cluster_settings);
-        if (election_ms != 0 || lease_ms != 0)
-            warn_about_lease(reply->cluster_settings);
-    }
-
+    if (has_settings)
+        change_settings(&set);
+    if (promotion.voters != NOT_GIVEN)
+        change_promotion(&promotion);
     return CLI_OK;
 }

@@ -127,7 +127,7 @@ class Voters(LeaderTest):
         # A silent standby counts as up for one election timeout, so make that a long time.
         self.use_longest_election_timeout()
         standby.kill()
-        self.cluster.run("cluster", "auto-promote", "--voters=3")
+        self.cluster.run("cluster", "set", "--auto-promote=3")
         wait_until(lambda: not self.cluster.member_status(standby)["up"], "it counts as down")
         changes = [r["args"] for r in self.leader.audit_records() if r["op"] == "cluster.assign"]
         self.assertNotIn("voter", [change["role"] for change in changes])

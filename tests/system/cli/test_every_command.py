@@ -357,7 +357,7 @@ class Walk:
         self.step(f"cluster remove d --dry-run {OPERATOR}", "removed_id=4 dry_run=true")
         self.step(f"cluster transfer-leader --zone a {OPERATOR}", "id=1")
         self.step(f"cluster set --leader-zone a {OPERATOR}", 'leader_zone="a"')
-        self.step(f"cluster auto-promote --voters 3 {OPERATOR}", "voters=3")
+        self.step(f"cluster set --auto-promote 3 {OPERATOR}", "auto_promote_voters=3")
         self.step(f"cluster upgrade --yes {OPERATOR}", "feature_level")
         new.stop()
 

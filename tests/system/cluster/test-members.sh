@@ -60,7 +60,7 @@ a_standby_serves_clients_without_a_vote() {
 a_standby_replaces_a_lost_voter() {
     local victim
     start_all_servers
-    ops auto-promote --voters 3 --after 4 | contains 'target of 3 voters'
+    ops set --auto-promote 3 --promote-after 4 | contains 'target of 3 voters'
     victim=$(current_leader)
     light_load_start ecdsa 4
     load_wait_calls 200
@@ -71,7 +71,7 @@ a_standby_replaces_a_lost_voter() {
     wait_member "$victim" up true
     load_stop_without_errors
     ops status | grep 'target of 3 voters'
-    ops auto-promote --voters 0 | contains 'promotion is off'
+    ops set --auto-promote 0 | contains 'promotion is off'
     ops promote "$victim" | contains 'is a voter'
     ops demote --id 4 | contains 'server d (4) is a standby'
 }

@@ -201,7 +201,7 @@ def add_part(cluster, part):
     apply_policy(cluster, part)
     lease = {"snapshot": "3s", "log": "2s"}[part]
     cluster.run("cluster", "set", "--lease", lease, "--leader-zone", "a")
-    cluster.run("cluster", "auto-promote", "--voters", "1", "--after", "600")
+    cluster.run("cluster", "set", "--auto-promote", "1", "--promote-after", "600")
 
     user = cluster.new_token(part)
     add_keys(cluster, user)

@@ -220,7 +220,7 @@ class Waiting(ApprovalTest):
             Waiter(self, "client/app", "secret", "get", "password", *login),
             Waiter(self, "client/app", "key", "destroy", "old", "--yes", *login),
             Waiter(self, OPERATOR, "backup", "create", "--out=b", "--shares=2", "--quorum=2"),
-            Waiter(self, OPERATOR, "cluster", "auto-promote", "--voters=3"),
+            Waiter(self, OPERATOR, "cluster", "set", "--auto-promote=3"),
         ]
         for waiter in waiters:
             self.assertEqual(self.show(waiter.id)["voters"], [])

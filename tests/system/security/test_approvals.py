@@ -662,9 +662,9 @@ class Coverage(ApprovalTest):
         change("promote", "--id", "3")
         change("demote", "--id", "3")  # the promotion has ended the first approval
 
-        change("auto-promote", "--voters", "3")
+        change("set", "--auto-promote", "3")
         wait_until(lambda: self.cluster.member_status(server)["role"] == "voter", "a promotion")
-        change("auto-promote", "--voters", "0")
+        change("set", "--auto-promote", "0")
         change("demote", "--id", "3")  # so has the automatic one
         change("move", "--id", "3", "--address", "%s:%d" % server.address)
 
