@@ -244,7 +244,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/workload.c \
 	cli/pki/workload.h \
 	cli/setup/cluster_create.c \
-	cli/setup/cluster_init.c \
 	cli/setup/cluster_invite.c \
 	cli/setup/cluster_join.c \
 	cli/setup/context_commands.c \
