@@ -225,6 +225,8 @@ static void move(const Kmw__Server *server, const char *address, const char *pee
     cluster_call_or_exit(&body.base);
     km_print(stdout, "server %s (%" PRIu64 ") is advertised at %s, peer address %s\n", server->name,
              server->id, body.address, body.peer_address);
+    km_result_set("changed=%d", strcmp(body.address, server->address) != 0 ||
+                                    strcmp(body.peer_address, server->peer_address) != 0);
 }
 
 enum cli_exit cli_cluster_move(void)

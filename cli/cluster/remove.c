@@ -251,7 +251,11 @@ enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector
                               server->name);
 
     confirm_removal();
-    return remove_server(server, timeout_s);
+    KM_TRY(remove_server(server, timeout_s));
+
+    bool lacked_notice = server->tls_keys.len > 0 && !server->has_notice;
+    km_result_set("changed=%d", cluster_find(status, server->id) || lacked_notice);
+    return CLI_OK;
 }
 
 enum cli_exit cli_cluster_remove(void)

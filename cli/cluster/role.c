@@ -43,6 +43,7 @@ static enum cli_exit assign(const char *role, const char *text)
 
     KM_TRY(cluster_reconfigure(&request, timeout_s, progress_of, &assign));
     printf("server %s (%" PRIu64 ") is a %s\n", server->name, server->id, role);
+    km_result_set("changed=%d", strcmp(server->role, role) != 0);
     return CLI_OK;
 }
 

@@ -61,6 +61,20 @@ static void change_promotion(Kmw__ClusterAutoPromote *body)
         printf("automatic promotion is off\n");
 }
 
+static bool changes_settings(const Kmw__ClusterSet *set, const Kmw__ClusterSettings *now)
+{
+    return !now || (set->election_ms != 0 && set->election_ms != now->election_ms) ||
+           (set->lease_ms != 0 && set->lease_ms != now->lease_ms) ||
+           (set->sets_leader_zone && strcmp(set->leader_zone, now->leader_zone) != 0);
+}
+
+static bool changes_promotion(const Kmw__ClusterAutoPromote *promotion,
+                              const Kmw__ClusterStatusReply *now)
+{
+    return promotion->voters != NOT_GIVEN && (promotion->voters != now->auto_promote_voters ||
+                                              promotion->after_s != now->auto_promote_after_s);
+}
+
 enum cli_exit cli_cluster_set(void)
 {
     Kmw__ClusterSet set = KMW__CLUSTER_SET__INIT;
@@ -92,6 +106,8 @@ enum cli_exit cli_cluster_set(void)
         "preferably one in a zone without a voter.",
         "--election-timeout 600ms --lease 2s",
     };
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *before = NULL;
+    struct km_error error = {0};
 
     promotion.voters = NOT_GIVEN;
     cli_parse(&usage);
@@ -108,9 +124,17 @@ enum cli_exit cli_cluster_set(void)
     if (zone && strcmp(zone, "none") != 0)
         set.leader_zone = (char *)zone;
 
+    /* A status that the policy hides does not prevent the change, which then counts as one. */
+    if (cluster_try_status(cluster_connect(), &before, &error) == CLI_UNREACHABLE)
+        return cli_fail(CLI_UNREACHABLE, &error);
+
     if (has_settings)
         change_settings(&set);
     if (promotion.voters != NOT_GIVEN)
         change_promotion(&promotion);
+
+    km_result_set("changed=%d", !before ||
+                                    changes_settings(&set, before->cluster_status->settings) ||
+                                    changes_promotion(&promotion, before->cluster_status));
     return CLI_OK;
 }

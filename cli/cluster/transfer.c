@@ -140,6 +140,7 @@ enum cli_exit cli_cluster_transfer(void)
     if (!server)
         return CLI_REFUSED;
     KM_TRY(transfer_to(server, timeout_s));
+    km_result_set("changed=%d", server->id != status->leader);
     warn_about_preferred_zone(status->settings, server);
     return CLI_OK;
 }

@@ -29,8 +29,8 @@ enum cli_exit cli_cluster_upgrade(void)
         else if (server->feature_level <= status->feature_level)
             printf("server %s supports no higher level\n", server->name);
     }
-    km_result_set("previous_level=%u feature_level=%u", status->feature_level,
-                  MAX(level, status->feature_level));
+    km_result_set("previous_level=%u feature_level=%u changed=%d", status->feature_level,
+                  MAX(level, status->feature_level), level > status->feature_level);
     if (level <= status->feature_level) {
         printf("the cluster stays at feature level %u\n", status->feature_level);
         return CLI_OK;

@@ -154,7 +154,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
     struct km_error error = {0};
 
     if (exists(setup, claim))
-        return KM_LOG_FAILURE(CLI_FAILED,
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s shows an unfinished `keymoot cluster join`; repeat it",
                               setup_path(setup, claim).text);
     if (exists(setup, SETUP_PENDING_CONF))
@@ -173,7 +173,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
 
 static enum cli_exit create_files(struct setup *setup)
 {
-    struct km_issuer ca = {0};
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
     struct km_member self = {0};
 
@@ -181,19 +181,16 @@ static enum cli_exit create_files(struct setup *setup)
     snprintf(self.address, sizeof(self.address), "%s", setup->self->address);
     if (km_known_servers_check_new(setup_path(setup, "server.conf").text, setup->cluster,
                                    setup->self->name, &self, 1, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_CONFLICT, &error);
 
-    enum cli_exit code = mark_unfinished(setup);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(mark_unfinished(setup));
 
-    if (open_ca(setup, &ca, &error) == KM_OK)
-        code = create_credentials(setup, &ca);
-    else
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    enum km_err err = open_ca(setup, &ca, &error);
+    if (err)
+        return cli_fail(err == KM_ERR_EXISTS ? CLI_CONFLICT : CLI_FAILED, &error);
 
-    km_issuer_fini(&ca);
-    return code == CLI_OK ? setup_finish(setup, NULL, 0) : code;
+    KM_TRY(create_credentials(setup, &ca));
+    return setup_finish(setup, NULL, 0);
 }
 
 static void add_contexts(const struct setup *setup)
@@ -248,7 +245,7 @@ static enum cli_exit create(struct setup *setup)
 
     if (setup->is_done && setup->self->id != 1)
         return KM_LOG_FAILURE(
-            CLI_FAILED,
+            CLI_CONFLICT,
             "server %s has joined cluster %s, which exists already; use another machine or --dir",
             setup->self->name, setup->cluster);
 

@@ -89,7 +89,7 @@ static bool has_invited_certificate(const struct join *job)
 
 static enum cli_exit refuse_earlier_server(const struct setup *setup)
 {
-    return KM_LOG_FAILURE(CLI_FAILED,
+    return KM_LOG_FAILURE(CLI_CONFLICT,
                           "an earlier server %s was set up here; to start afresh, stop it and move "
                           "server.conf, server/ and its data directory to a safe place; if it has "
                           "an HSM, give the --hsm- options too",
@@ -230,7 +230,7 @@ static void print_outcome(const struct setup *setup, size_t n_members)
 
     printf("Server %s (%" PRIu64 ") is a %s and serves at %s.\n", self->name, self->id, self->role,
            self->address);
-    km_result_set("role=%s members=%zu", self->role, n_members);
+    km_result_set("role=%s members=%zu changed=%d", self->role, n_members, true);
     if (n_members == 2)
         printf("Two servers do not survive the loss of a voter; invite a third.\n");
     if (setup->options.hsm_library)

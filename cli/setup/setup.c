@@ -263,7 +263,7 @@ static enum cli_exit check_existing_protection(const struct setup *setup, const 
     if (storage.protection == setup->protection)
         return CLI_OK;
 
-    return KM_LOG_FAILURE(CLI_FAILED,
+    return KM_LOG_FAILURE(CLI_CONFLICT,
                           "%s exists already and is %s; to change that, run `keymoot master-key "
                           "protect --protection %s --server-config %s`",
                           path, km_protection_text(storage.protection), setup->options.protection,
@@ -285,12 +285,12 @@ static enum cli_exit check_existing_conf(struct setup *setup)
     if (strcmp(conf.cluster, setup->cluster) != 0 || strcmp(conf.name, self->name) != 0 ||
         strcmp(conf.zone, self->zone) != 0 || strcmp(conf.address, self->address) != 0 ||
         strcmp(conf.peer_address, self->peer_address) != 0)
-        code = KM_LOG_FAILURE(CLI_FAILED,
+        code = KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s exists already, for server %s of cluster %s in zone %s at %s; "
                               "nothing was changed; choose another --dir for another server",
                               path.text, conf.name, conf.cluster, conf.zone, conf.address);
     else if (unmet)
-        code = KM_LOG_FAILURE(CLI_FAILED,
+        code = KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s exists already and does not match %s; nothing was changed; "
                               "leave out the option, or edit the file and restart the server",
                               path.text, unmet);
@@ -372,7 +372,7 @@ static enum cli_exit choose_user(struct setup *setup)
 
 enum cli_exit setup_refuse_server(const char *path, const char *what)
 {
-    return KM_LOG_FAILURE(CLI_FAILED,
+    return KM_LOG_FAILURE(CLI_CONFLICT,
                           "%s %s; nothing was changed; if its server.conf was lost, put a copy "
                           "back or write it after the sample, and start the server; another "
                           "server needs directories of its own for configuration and data; to "
@@ -499,7 +499,7 @@ bool setup_file_equals(const char *path, ProtobufCBinaryData content)
 
 enum cli_exit setup_refuse_file(const struct setup *setup, const char *name)
 {
-    return KM_LOG_FAILURE(CLI_FAILED,
+    return KM_LOG_FAILURE(CLI_CONFLICT,
                           "%s is from another setup and was left as it is; move it to a safe "
                           "place, or choose another --dir",
                           setup_path(setup, name).text);

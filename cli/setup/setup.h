@@ -146,10 +146,10 @@ bool setup_file_equals(const char *path, ProtobufCBinaryData content);
 enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode_t mode,
                                ProtobufCBinaryData content);
 
-/* Logs that the file `name` is in the way, and returns CLI_FAILED. */
+/* Logs that the file `name` is in the way, and returns CLI_CONFLICT. */
 enum cli_exit setup_refuse_file(const struct setup *setup, const char *name);
 
-/* Logs that `path` is an existing server's, as the predicate `what` says. Returns CLI_FAILED. */
+/* Logs that `path` is an existing server's, as the predicate `what` says. Returns CLI_CONFLICT. */
 enum cli_exit setup_refuse_server(const char *path, const char *what);
 
 /* Writes the PEM texts `ca` and `own` to server/ca.crt and server/server.crt. An existing
@@ -182,7 +182,8 @@ enum cli_exit setup_choose_listen_addresses(struct setup *setup);
 enum cli_exit setup_check_ports(const struct setup *setup);
 
 /* Starts keymootd.service if this is the installed layout and systemd is running, and otherwise
- * prints how to start the server. `*ret_is_started` is also set if it was running already. */
+ * prints how to start the server. `*ret_is_started` is also set if it was running already. Sets
+ * the fields of the JSON result. */
 enum cli_exit setup_start(struct setup *setup, bool *ret_is_started);
 
 /* Waits until the server accepts connections. */

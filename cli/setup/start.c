@@ -181,9 +181,9 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
 {
     const char *start[] = {"systemctl", "enable", "--quiet", "--now", "keymootd.service", NULL};
 
-    km_result_set("cluster=%s server=%s id=%" PRIu64 " address=%s config=%s", setup->cluster,
-                  setup->self->name, setup->self->id, setup->self->address,
-                  setup_path(setup, "server.conf").text);
+    km_result_set("cluster=%s server=%s id=%" PRIu64 " address=%s config=%s changed=%d",
+                  setup->cluster, setup->self->name, setup->self->id, setup->self->address,
+                  setup_path(setup, "server.conf").text, !setup->is_done);
 
     setup->deadline_ms = km_boot_ms() + (int64_t)setup->options.timeout_s * 1000;
     *ret_is_started = try_address(setup->listen_address, true /* connects */) == 0;
@@ -204,6 +204,7 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
                               "cannot start keymootd.service; see %s, and repeat this command",
                               log_hint(setup));
 
+    km_result_set("changed=%d", true);
     printf("Started keymootd.service.\n");
     fflush(stdout);
     *ret_is_started = true;

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from fixture import BUILD, USER_PIN, ck, master_key
 from fixture.approval import ApprovalTest, entry
+from fixture.bootstrap import BootstrapTest
 from fixture.environment import TIMEOUT_S
 
 APP, OFFICER = "client/app", "officer/ana"
@@ -133,3 +134,48 @@ class Scripts(ApprovalTest):
         foreign, _ = self.user.generate_ec({"TOKEN": True}, TOKEN=True)
         self.assert_ok(self.user.set(foreign, LABEL=b"pair", ID=b"\x02"))
         self.error("conflict", APP, line)
+
+
+class ClusterScripts(BootstrapTest):
+    def changed(self, process):
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return json.loads(process.stdout)["changed"]
+
+    def assert_conflicts(self, process):
+        self.assertEqual(process.returncode, STATUSES["conflict"], process.stderr)
+        self.assertEqual(json.loads(process.stdout)["error"]["code"], "conflict")
+
+    def test_a_repeated_create_changes_nothing_or_conflicts(self):
+        create = [*self.create_arguments(), "--json"]
+        self.assertEqual([self.changed(self.keymoot(*create)) for _ in range(2)], [True, False])
+
+        self.assert_conflicts(self.keymoot(*create[:2], "another", *create[3:]))
+        self.assert_conflicts(self.keymoot(*create, "--metrics", "127.0.0.1:7002"))
+        self.a.config.unlink()
+        self.assert_conflicts(self.keymoot(*create))
+
+    def test_a_repeated_change_of_the_members_changes_nothing(self):
+        self.create()
+        invitation = self.invite(self.b, "--standby")
+        self.assertIn('"changed": true', self.join(self.b, invitation, "--json"))
+        self.assertFalse(self.changed(self.try_join(self.b, invitation, "--json")))
+        self.assert_conflicts(self.try_join(self.a, invitation, "--json"))
+
+        for line in (
+            "set --lease 6s",
+            "set --election-timeout 1600ms --lease 6s",
+            "set --leader-zone a",
+            "set --leader-zone none",
+            "set --auto-promote 1",
+            "set --auto-promote 1 --promote-after 600",
+            "set --auto-promote 0 --lease 5s",
+            "promote b",
+            "transfer-leader b",
+            "demote b",
+            "move b --address 127.0.0.1:1",
+            "remove b --yes",
+        ):
+            command = ["operator", "cluster", *line.split(), "--json"]
+            changes = [self.changed(self.administer(*command)) for _ in range(2)]
+            self.assertEqual(changes, [True, False], line)
+        self.b.wait_for_exit()
