@@ -10,6 +10,7 @@
 #define KM_CLI_CLIENT_CLUSTER_H
 
 #include "cli/core/cli.h"
+#include "common/util/try.h"
 #include "libclient/call.h"
 
 #include <limits.h>
@@ -42,6 +43,8 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret);
 /* Reads `config` and creates a client. `timeout_s` replaces the configured timeouts unless it is
  * 0. Free the client with km_client_free. */
 enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret);
+
+KM_DEFINE_CLEANUP(cluster_free_client, struct km_client, km_client_free)
 
 /* Returns the command's client (borrowed), which the first call opens as cli_options says. Exits
  * with CLI_CONF if that fails. */

@@ -26,16 +26,16 @@
 static enum km_err add(struct credentials *list, const char *cert, const char *key, const char *ca,
                        struct km_error *error)
 {
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *chain = NULL;
     struct credential item = {0};
 
-    enum km_err err = pki_read_certs(cert, &item.chain, error);
-    if (!err && km_identity_of(sk_X509_value(item.chain, 0), &item.identity) != KM_OK)
-        err = km_fail(error, KM_ERR_IDENTITY, "%s has no spiffe:// URI", cert);
-    if (err || item.identity.is_enrolled) {
-        sk_X509_pop_free(item.chain, X509_free);
-        return err;
-    }
+    KM_TRY(pki_read_certs(cert, &chain, error));
+    if (km_identity_of(sk_X509_value(chain, 0), &item.identity) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY, "%s has no spiffe:// URI", cert);
+    if (item.identity.is_enrolled)
+        return KM_OK;
 
+    item.chain = KM_TAKE(chain);
     snprintf(item.paths.cert, PKI_PATH_MAX, "%s", cert);
     snprintf(item.paths.key, PKI_PATH_MAX, "%s", key);
     snprintf(item.ca, PKI_PATH_MAX, "%s", ca);
@@ -48,14 +48,12 @@ static enum km_err add(struct credentials *list, const char *cert, const char *k
 
 static enum km_err add_server(struct credentials *list, const char *path, struct km_error *error)
 {
-    struct km_server_conf conf;
+    KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
 
     KM_TRY(km_server_conf_read(path, &conf, error));
 
     cli_prepare_key_file(NULL, path);
-    enum km_err err = add(list, conf.certificate, conf.key, conf.ca, error);
-    km_server_conf_fini(&conf);
-    return err;
+    return add(list, conf.certificate, conf.key, conf.ca, error);
 }
 
 static enum km_err add_client(struct credentials *list, const char *path, struct km_error *error)
@@ -85,7 +83,7 @@ static void add_custodians(struct credentials *list)
 {
     struct km_error error = {0};
     char pattern[PATH_MAX];
-    glob_t paths = {0};
+    KM_CLEANUP(globfree) glob_t paths = {0};
 
     snprintf(pattern, sizeof(pattern), "%s/custodians/*.crt", list->dir);
     cli_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
@@ -93,15 +91,13 @@ static void add_custodians(struct credentials *list)
     for (size_t i = 0; i < paths.gl_pathc; i++)
         if (add(list, paths.gl_pathv[i], "", list->conf.ca, &error) != KM_OK)
             km_log(KM_LOG_WARN, "%s", error.reason);
-    globfree(&paths);
 }
 
 enum cli_exit credentials_read(struct credentials *list)
 {
     struct km_error error = {0};
     char pattern[PATH_MAX];
-    glob_t paths = {0};
-    enum km_err err = KM_OK;
+    KM_CLEANUP(globfree) glob_t paths = {0};
 
     if (!list->dir)
         list->dir = CLI_CONF_DIR;
@@ -113,26 +109,24 @@ enum cli_exit credentials_read(struct credentials *list)
     snprintf(pattern, sizeof(pattern), "%s/{admin/,}*.conf", list->dir);
     cli_check_allocation(glob(pattern, GLOB_BRACE, NULL, &paths) != GLOB_NOSPACE);
 
-    for (size_t i = 0; i < paths.gl_pathc && !err; i++) {
-        if (strcmp(basename(paths.gl_pathv[i]), "server.conf") == 0)
-            err = add_server(list, paths.gl_pathv[i], &error);
-        else
-            err = add_client(list, paths.gl_pathv[i], &error);
+    for (size_t i = 0; i < paths.gl_pathc; i++) {
+        const char *path = paths.gl_pathv[i];
+        bool is_server = strcmp(basename(path), "server.conf") == 0;
 
+        enum km_err err =
+            is_server ? add_server(list, path, &error) : add_client(list, path, &error);
         if (err)
-            km_log(KM_LOG_ERROR, "%s; correct %s, or move it away", error.reason,
-                   paths.gl_pathv[i]);
+            return KM_LOG_FAILURE(CLI_CONF, "%s; correct %s, or move it away", error.reason, path);
     }
 
-    globfree(&paths);
     if (list->conf.cluster)
         add_custodians(list);
-    if (!err && list->run && !list->conf.cluster)
+    else if (list->run)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s has no configuration that lists the servers for --run; name an "
                               "administrator's directory with --dir",
                               list->dir);
-    return err ? CLI_CONF : cli_disable_core_dumps();
+    return cli_disable_core_dumps();
 }
 
 void credentials_fini(struct credentials *list)
@@ -184,8 +178,7 @@ enum cli_exit credentials_run(const struct credentials *list, size_t i, const ch
                               BIO *input, BIO *output)
 {
     const struct km_client_server *server = &list->conf.servers[i];
-    enum cli_exit code = CLI_OK;
-    char *line = NULL;
+    KM_CLEANUP(km_freep) char *line = NULL;
     size_t len = 0;
     FILE *text = open_memstream(&line, &len);
 
@@ -196,8 +189,7 @@ enum cli_exit credentials_run(const struct credentials *list, size_t i, const ch
     fputs("\"'", text);
     cli_check_allocation(fclose(text) == 0);
 
-    /* A server that cannot be reached closes the pipe, and must not keep the others from their
-     * turn. */
+    /* A server that cannot be reached closes the pipe, which must not end this process. */
     signal(SIGPIPE, SIG_IGN);
     fflush(stdout);
     km_wait_announce(server->name);
@@ -205,10 +197,8 @@ enum cli_exit credentials_run(const struct credentials *list, size_t i, const ch
     FILE *pipe = popen(line, input ? "we" : "re");
     bool is_complete = pipe && exchange(pipe, input, output);
     if (!pipe || pclose(pipe) != 0 || !is_complete)
-        code = KM_LOG_FAILURE(
+        return KM_LOG_FAILURE(
             CLI_FAILED, "this failed for server %s; fix the cause and repeat the command: `%s`",
             server->name, line);
-
-    free(line);
-    return code;
+    return CLI_OK;
 }

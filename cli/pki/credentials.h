@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The certificates that `keymoot pki request` and `install` work on: those of one machine and,
- * through
- * --run, those of all servers. The functions log their errors. Main thread only.
+ * through --run, those of all servers. The functions log their errors. Main thread only.
  */
 #ifndef KM_CLI_PKI_CREDENTIALS_H
 #define KM_CLI_PKI_CREDENTIALS_H

@@ -27,30 +27,12 @@ static bool is_acceptable(const EVP_PKEY *key)
 /* Finds defects such as an RSA exponent of 1, a small factor, or a point at infinity. */
 static bool is_well_formed(EVP_PKEY *key)
 {
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key, NULL);
-    bool is_valid = ctx && EVP_PKEY_public_check(ctx) == 1;
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key, NULL);
 
-    EVP_PKEY_CTX_free(ctx);
-    return is_valid;
+    return ctx && EVP_PKEY_public_check(ctx) == 1;
 }
 
-static enum km_err check_request(const char *path, X509_REQ *request, struct km_error *error)
-{
-    EVP_PKEY *key = X509_REQ_get0_pubkey(request);
-
-    if (!key || !is_acceptable(key) || !is_well_formed(key))
-        return km_fail(error, KM_ERR_CRYPTO,
-                       "%s has a weak or unsupported key; use P-256, P-384, P-521, Ed25519, or RSA "
-                       "with at least %d bits",
-                       path, RSA_BITS_MIN);
-    if (X509_REQ_verify(request, key) != 1)
-        return km_fail(error, KM_ERR_CRYPTO, "%s has an invalid signature; ask for a new request",
-                       path);
-    return KM_OK;
-}
-
-/* A role that is mistyped for one of many requests could give a server's key an officer's rights.
- */
+/* Warns because a mistyped role could give a server's key an officer's rights. */
 static void warn_of_other_identity(const char *path, X509_REQ *request, const char *uri)
 {
     STACK_OF(X509_EXTENSION) *extensions = X509_REQ_get_extensions(request);
@@ -73,22 +55,27 @@ static void warn_of_other_identity(const char *path, X509_REQ *request, const ch
 enum km_err pki_csr_read_key(const char *path, const char *uri, EVP_PKEY **ret,
                              struct km_error *error)
 {
-    FILE *file = fopen(path, "re");
+    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
     if (!file)
         return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
 
+    KM_CLEANUP(pki_request_freep)
     X509_REQ *request = PEM_read_X509_REQ(file, NULL, NULL, (char *)"");
-    fclose(file);
     if (!request)
         return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate request: %s", path,
                        km_openssl_reason());
 
-    enum km_err err = check_request(path, request, error);
-    if (!err) {
-        warn_of_other_identity(path, request, uri);
-        *ret = X509_REQ_get_pubkey(request);
-    }
+    EVP_PKEY *key = X509_REQ_get0_pubkey(request);
+    if (!key || !is_acceptable(key) || !is_well_formed(key))
+        return km_fail(error, KM_ERR_CRYPTO,
+                       "%s has a weak or unsupported key; use P-256, P-384, P-521, Ed25519, or RSA "
+                       "with at least %d bits",
+                       path, RSA_BITS_MIN);
+    if (X509_REQ_verify(request, key) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "%s has an invalid signature; ask for a new request",
+                       path);
 
-    X509_REQ_free(request);
-    return err;
+    warn_of_other_identity(path, request, uri);
+    *ret = X509_REQ_get_pubkey(request);
+    return KM_OK;
 }

@@ -5,6 +5,7 @@
 #include "cli/pki/identity.h"
 
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
@@ -33,6 +34,11 @@ ProtobufCBinaryData identity_public_key(EVP_PKEY *key)
     return km_bytes(der, (size_t)len);
 }
 
+void identity_der_free(ProtobufCBinaryData *der)
+{
+    OPENSSL_free(der->data);
+}
+
 /* Returns NULL unless `reply` has the certificate of an identity for `key`. */
 static X509 *decode_certificate(const Kmw__Reply *reply, EVP_PKEY *key,
                                 struct km_identity *ret_identity)
@@ -55,18 +61,15 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
                                         X509 **ret)
 {
     struct km_identity identity;
-    X509 *cert = decode_certificate(reply, key, &identity);
+    KM_CLEANUP(km_x509_freep) X509 *cert = decode_certificate(reply, key, &identity);
 
-    if (cert && strcmp(identity.who, who) == 0) {
-        *ret = cert;
-        return CLI_OK;
-    }
+    if (!cert || strcmp(identity.who, who) != 0)
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "the server's reply is not a certificate of %s for this key; check its version", who);
 
-    X509_free(cert);
-    return KM_LOG_FAILURE(CLI_FAILED,
-                          "the server's reply is not a certificate of %s for this key; check its "
-                          "version",
-                          who);
+    *ret = KM_TAKE(cert);
+    return CLI_OK;
 }
 
 enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
@@ -75,34 +78,27 @@ enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData
     Kmw__IdentityExchange body = KMW__IDENTITY_EXCHANGE__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
+    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(key);
     struct km_identity identity;
 
     /* Connect anonymously, because an existing certificate may have ended. */
     free(conf->certificate);
     conf->certificate = NULL;
-    if (km_client_new(conf, NULL /* previous */, &client, error) != KM_OK) {
-        km_client_conf_fini(conf);
+    if (km_client_new(conf, NULL /* previous */, &client, error) != KM_OK)
         return CLI_CONF;
-    }
 
-    body.public_key = identity_public_key(key);
+    body.public_key = public_key;
     body.jwt = jwt;
+    KM_TRY(cluster_try_call(client, &request, &reply, error));
 
-    enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-    OPENSSL_free(body.public_key.data);
-    km_client_free(client);
-    if (code != CLI_OK)
-        return code;
-
-    X509 *cert = decode_certificate(reply, key, &identity);
+    KM_CLEANUP(km_x509_freep) X509 *cert = decode_certificate(reply, key, &identity);
     if (!cert || !identity.is_workload) {
-        X509_free(cert);
         km_error_set(error, CLUSTER_MALFORMED_REPLY);
         return CLI_FAILED;
     }
 
-    *ret = cert;
+    *ret = KM_TAKE(cert);
     return CLI_OK;
 }
 

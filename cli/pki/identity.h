@@ -13,8 +13,11 @@
 /* Parses ROLE/NAME. The cluster's name in `ret` is a placeholder. */
 enum cli_exit identity_parse(const char *who, struct km_identity *ret);
 
-/* Returns the SubjectPublicKeyInfo of `key` in DER. Free its data with OPENSSL_free. */
+/* Returns the SubjectPublicKeyInfo of `key` in DER. Free it with identity_der_free. */
 ProtobufCBinaryData identity_public_key(EVP_PKEY *key);
+
+/* Frees der->data with OPENSSL_free. */
+void identity_der_free(ProtobufCBinaryData *der);
 
 /* Decodes the certificate in `reply`, and checks that it is of `who` and for `key`. Free `*ret`
  * with X509_free. */
@@ -22,7 +25,7 @@ enum cli_exit identity_take_certificate(const Kmw__Reply *reply, const char *who
                                         X509 **ret);
 
 /* Exchanges `jwt` for a workload's certificate of `key`, which the caller frees with X509_free.
- * Always takes the content of `conf`, whose certificate and key it does not read. Logs nothing.
+ * May take the content of `conf`, whose certificate and key it does not read. Logs nothing.
  * Errors: CLI_CONF, and those of cluster_try_call. */
 enum cli_exit identity_exchange(struct km_client_conf *conf, ProtobufCBinaryData jwt, EVP_PKEY *key,
                                 X509 **ret, struct km_error *error);

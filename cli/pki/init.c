@@ -9,16 +9,6 @@
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 
-static enum km_err create_ca(const char *dir, const char *cluster, const struct pki_paths *paths,
-                             bool is_forced, struct km_error *error)
-{
-    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
-
-    KM_TRY(km_directory_create(dir, error));
-    KM_TRY(km_issuer_init(&ca, cluster, PKI_CA_DAYS, error));
-    return pki_pair_write(paths, ca.cert, ca.key, is_forced, error);
-}
-
 enum cli_exit cli_pki_init(void)
 {
     const char *dir = NULL;
@@ -39,6 +29,7 @@ enum cli_exit cli_pki_init(void)
         "read it.",
         "prod --ca-dir pki",
     };
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
     struct pki_paths paths;
 
@@ -63,7 +54,8 @@ enum cli_exit cli_pki_init(void)
     if (replaces_key || cli_options.confirm.dry_run)
         cli_confirm_or_exit("Replace the CA?");
 
-    if (create_ca(dir, cluster, &paths, is_forced, &error) != KM_OK)
+    if (km_directory_create(dir, &error) || km_issuer_init(&ca, cluster, PKI_CA_DAYS, &error) ||
+        pki_pair_write(&paths, ca.cert, ca.key, is_forced, &error))
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     printf("Created the CA of cluster %s.\n"

@@ -10,7 +10,6 @@
 #include "cli/pki/credentials.h"
 #include "cli/pki/invitation.h"
 
-#include "cli/pki/pki.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
@@ -19,7 +18,6 @@
 #include <glob.h>
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
-#include <stdlib.h>
 #include <string.h>
 
 struct job {
@@ -38,18 +36,17 @@ struct job {
 /* Takes `file`, which may be NULL. */
 static void add_answers(struct job *job, BIO *file)
 {
-    STACK_OF(X509) *certs = pki_parse_certs(file);
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = pki_parse_certs(file);
 
     cli_check_allocation(
         X509_add_certs(job->answers, certs, X509_ADD_FLAG_UP_REF | X509_ADD_FLAG_NO_DUP) == 1);
-    sk_X509_pop_free(certs, X509_free);
     BIO_free(file);
 }
 
 static void read_answers(struct job *job)
 {
     char pattern[PATH_MAX];
-    glob_t paths = {0};
+    KM_CLEANUP(globfree) glob_t paths = {0};
 
     assert(job->source); /* the operand is required */
     snprintf(pattern, sizeof(pattern), "%s/*", job->source);
@@ -61,7 +58,6 @@ static void read_answers(struct job *job)
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
         add_answers(job, BIO_new_file(paths.gl_pathv[i], "re"));
-    globfree(&paths);
 }
 
 /* True if the answers also have a newer certificate for the identity and key `id`. */
@@ -83,11 +79,9 @@ static bool is_superseded(const struct job *job, const struct km_identity *id)
 static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca, const char *path,
                                struct km_error *error)
 {
-    struct km_file_edit edit;
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
+    KM_CLEANUP(km_bio_freep) BIO *pem = NULL;
     char expiry[PKI_TIME_SIZE];
-    uint8_t *old = NULL;
-    size_t len = 0;
-    BIO *pem = NULL;
 
     if (pki_build_chain(ca, cert, job->answers, &pem, error) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY,
@@ -95,27 +89,19 @@ static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca
                        "docs/reference/certificates.md",
                        error->reason, ca);
 
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
-    enum km_err err = km_file_edit_begin(&edit, path, CLI_PEM_FILE_MAX, &old, &len, error);
-    if (err == KM_ERR_NOT_FOUND)
-        err = km_file_edit_create(&edit, 0644, text.data, text.len, error);
-    else if (!err && memmem(old, len, "PRIVATE KEY", strlen("PRIVATE KEY")))
-        err = km_fail(error, KM_ERR_EXISTS,
-                      "%s also contains a private key; move it to its own file", path);
-    else if (!err)
-        err = km_file_edit_commit(&edit, text.data, text.len, error);
+    enum km_err err = pki_file_open(&file, path, error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return err;
+    if (!err && memmem(file.data, file.len, "PRIVATE KEY", strlen("PRIVATE KEY")))
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s also contains a private key; move it to its own file", path);
 
-    if (!err) {
-        printf("Installed %s, valid until %s.\n", path,
-               pki_format_time(X509_get0_notAfter(cert), expiry));
-        km_result_append("installed", "certificate=%s expires=%s", path, expiry);
-    }
+    KM_TRY(pki_file_write(&file, 0644, identity_bio_bytes(pem), error));
 
-    km_wipe(old, len);
-    free(old);
-    km_file_edit_end(&edit);
-    BIO_free(pem);
-    return err;
+    printf("Installed %s, valid until %s.\n", path,
+           pki_format_time(X509_get0_notAfter(cert), expiry));
+    km_result_append("installed", "certificate=%s expires=%s", path, expiry);
+    return KM_OK;
 }
 
 /* --- a new identity --- */
@@ -123,14 +109,11 @@ static enum km_err write_chain(const struct job *job, X509 *cert, const char *ca
 static bool has_key(const struct pki_paths *paths, X509 *cert)
 {
     struct km_error error = {0};
-    EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
 
     if (km_file_exists(paths->key) && pki_read_key(paths->key, &key, &error) != KM_OK)
         km_log(KM_LOG_WARN, "%s", error.reason);
-
-    bool is_match = key && X509_check_private_key(cert, key) == 1;
-    EVP_PKEY_free(key);
-    return is_match;
+    return key && X509_check_private_key(cert, key) == 1;
 }
 
 static enum km_err copy_file(const char *from, const char *to, struct km_error *error)
@@ -149,7 +132,7 @@ static enum km_err write_conf(const char *path, const struct km_identity *id,
 
     KM_TRY(pki_paths_init(&names, NULL, id->name, error));
 
-    BIO *text = client_settings_format(&(struct client_settings){
+    const struct client_settings settings = {
         .comment = "Written by `keymoot pki install`. `keymoot renew` updates the servers.",
         .cluster = id->cluster,
         .certificate = names.cert,
@@ -157,12 +140,8 @@ static enum km_err write_conf(const char *path, const struct km_identity *id,
         .ca = "ca.crt",
         .servers = servers,
         .n_servers = n,
-    });
-    ProtobufCBinaryData bytes = identity_bio_bytes(text);
-
-    enum km_err err = km_file_write(path, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, error);
-    BIO_free(text);
-    return err;
+    };
+    return pki_write_text(path, client_settings_format(&settings), error);
 }
 
 /* Asks the server of --server for the members, with a configuration in the file `pending`. */
@@ -172,7 +151,7 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
     Kmw__Server server = KMW__SERVER__INIT;
-    struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
     const char *sign = job->server ? strchr(job->server, '=') : NULL;
     char name[KM_NAME_MAX + 2] = "";
 
@@ -185,52 +164,42 @@ static enum km_err fetch_members(const struct job *job, const struct km_identity
     server.name = server.zone = name;
     server.address = (char *)(sign + 1);
 
-    enum km_err err = write_conf(pending, id, (Kmw__Server *[]){&server}, 1, error);
-    if (!err &&
-        (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
-         cluster_call(client, &request, ret) != CLI_OK || (*ret)->server_list->n_servers == 0))
-        err = km_fail(error, KM_ERR_NET,
-                      "server %s did not list the members; repeat this with a --server that works",
-                      name);
-
-    km_client_free(client);
-    return err;
+    KM_TRY(write_conf(pending, id, (Kmw__Server *[]){&server}, 1, error));
+    if (cluster_open(pending, 0 /* timeout_s */, &client) != CLI_OK ||
+        cluster_call(client, &request, ret) != CLI_OK || (*ret)->server_list->n_servers == 0)
+        return km_fail(error, KM_ERR_NET,
+                       "server %s did not list the members; repeat this with a --server that works",
+                       name);
+    return KM_OK;
 }
 
-static enum km_err configure(const struct job *job, const struct km_identity *id,
-                             struct km_error *error)
+/* Prepares the configuration in the file `pending`, and copies it to `path`. */
+static enum km_err configure(const struct job *job, const struct km_identity *id, const char *path,
+                             const char *pending, struct km_error *error)
 {
-    char path[PKI_PATH_MAX];
-    char pending[PKI_PATH_MAX + 16];
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    snprintf(path, sizeof(path), "%s/%s.conf", job->list.dir, id->name);
-    snprintf(pending, sizeof(pending), "%s.pending", path);
+    KM_TRY(fetch_members(job, id, pending, &reply, error));
+    KM_TRY(
+        write_conf(pending, id, reply->server_list->servers, reply->server_list->n_servers, error));
 
-    enum km_err err = fetch_members(job, id, pending, &reply, error);
-    if (!err)
-        err = write_conf(pending, id, reply->server_list->servers, reply->server_list->n_servers,
-                         error);
+    /* Add the keys of removed servers before `path` exists, because a repeated command leaves that
+     * file alone. */
+    if (server_list_update(pending, true /* is_new */) != CLI_OK)
+        return km_fail(error, KM_ERR_IO, "%s was not written; repeat this command", path);
+    KM_TRY(copy_file(pending, path, error));
 
-    /* This adds the keys of removed servers. It comes before `path` exists, because a repeated
-     * command leaves that file alone. */
-    if (!err && server_list_update(pending, true /* is_new */) != CLI_OK)
-        err = km_fail(error, KM_ERR_IO, "%s was not written; repeat this command", path);
-    if (!err)
-        err = copy_file(pending, path, error);
-    remove(pending);
-
-    if (!err) {
-        printf("To act as %s:\n  export KEYMOOT_CONF=%s\n", id->who, path);
-        km_result_append("configurations", "identity=%s config=%s", id->who, path);
-    }
-    return err;
+    printf("To act as %s:\n  export KEYMOOT_CONF=%s\n", id->who, path);
+    km_result_append("configurations", "identity=%s config=%s", id->who, path);
+    return KM_OK;
 }
 
 static enum km_err set_up(const struct job *job, X509 *cert, const struct km_identity *id,
                           const struct pki_paths *paths, struct km_error *error)
 {
     char ca[PKI_PATH_MAX];
+    char config[PKI_PATH_MAX];
+    char pending[PKI_PATH_MAX + 16];
 
     snprintf(ca, sizeof(ca), "%s/ca.crt", job->list.dir);
     bool has_ca = km_file_exists(ca);
@@ -241,9 +210,15 @@ static enum km_err set_up(const struct job *job, X509 *cert, const struct km_ide
     KM_TRY(write_chain(job, cert, has_ca ? ca : job->ca, paths->cert, error));
     if (!has_ca)
         KM_TRY(copy_file(job->ca, ca, error));
-    if (id->role != KM_ROLE_SERVER && id->role != KM_ROLE_CUSTODIAN)
-        KM_TRY(configure(job, id, error));
-    return KM_OK;
+    if (id->role == KM_ROLE_SERVER || id->role == KM_ROLE_CUSTODIAN)
+        return KM_OK;
+
+    snprintf(config, sizeof(config), "%s/%s.conf", job->list.dir, id->name);
+    snprintf(pending, sizeof(pending), "%s.pending", config);
+
+    enum km_err err = configure(job, id, config, pending, error);
+    remove(pending);
+    return err;
 }
 
 /* --- the command --- */
@@ -276,9 +251,8 @@ static enum km_err install_answer(const struct job *job, X509 *cert, const struc
         is_key_in_use |= has_same_key;
         is_own_server |= has_same_name && id->role == KM_ROLE_SERVER;
         is_installed |= has_same_key && has_same_name;
-        if (has_same_key && has_same_name &&
-            write_chain(job, cert, item->ca, item->paths.cert, error) != KM_OK)
-            return KM_ERR_IO;
+        if (has_same_key && has_same_name)
+            KM_TRY(write_chain(job, cert, item->ca, item->paths.cert, error));
     }
 
     if (is_installed)
@@ -300,7 +274,7 @@ static enum km_err install_answer(const struct job *job, X509 *cert, const struc
 static enum cli_exit install_all(const struct job *job)
 {
     enum cli_exit code = CLI_OK;
-    BIO *text = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
     size_t n = 0;
 
     for (int i = 0; i < sk_X509_num(job->answers); i++) {
@@ -325,18 +299,17 @@ static enum cli_exit install_all(const struct job *job)
     }
 
     if (n == 0)
-        code = KM_LOG_FAILURE(CLI_FAILED,
+        return KM_LOG_FAILURE(CLI_FAILED,
                               "cannot read the certificate of an identity from %s; check the name, "
                               "and ask the CA for PEM files",
                               job->source);
 
-    for (size_t i = 0; n > 0 && job->list.run && i < job->list.conf.n_servers; i++) {
+    for (size_t i = 0; job->list.run && i < job->list.conf.n_servers; i++) {
         printf("On server %s:\n", job->list.conf.servers[i].name);
         if (credentials_run(&job->list, i, "install - --ignore-others", text, NULL) != CLI_OK)
             code = CLI_FAILED;
     }
 
-    BIO_free(text);
     return code;
 }
 

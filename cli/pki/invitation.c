@@ -56,7 +56,7 @@ static enum cli_exit choose_paths(struct invitation_draft *draft, const char *na
 /* Copies only the certificates, because the CA file might also hold a private key. */
 static enum cli_exit read_ca(struct invitation_draft *draft)
 {
-    BIO *file = BIO_new_file(draft->conf.ca, "re");
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(draft->conf.ca, "re");
     X509 *cert = NULL;
 
     draft->ca = BIO_new(BIO_s_mem());
@@ -67,7 +67,6 @@ static enum cli_exit read_ca(struct invitation_draft *draft)
         X509_free(cert);
     }
 
-    BIO_free(file);
     draft->file.ca = identity_bio_bytes(draft->ca);
     if (draft->file.ca.len == 0 || draft->file.ca.len > CA_FILE_MAX)
         return KM_LOG_FAILURE(
@@ -98,11 +97,8 @@ static EVP_PKEY *read_pending_key(const char *path, char *passphrase)
     if (lstat(path, &st) != 0 || st.st_uid != geteuid() || (st.st_mode & (S_IRWXG | S_IRWXO)))
         return NULL;
 
-    BIO *file = BIO_new_file(path, "re");
-    EVP_PKEY *key = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, passphrase) : NULL;
-
-    BIO_free(file);
-    return key;
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "re");
+    return file ? PEM_read_bio_PrivateKey(file, NULL, NULL, passphrase) : NULL;
 }
 
 static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PKEY **ret,
@@ -111,16 +107,14 @@ static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PK
     KM_TRY(km_issuer_generate_key(ret, error));
 
     const EVP_CIPHER *cipher = passphrase[0] != '\0' ? EVP_aes_256_cbc() : NULL;
-    BIO *pem = BIO_new(BIO_s_secmem());
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_secmem());
 
     cli_check_allocation(
         pem && PEM_write_bio_PKCS8PrivateKey(pem, *ret, cipher, NULL, 0, NULL, passphrase) == 1);
 
     ProtobufCBinaryData text = identity_bio_bytes(pem);
-    enum km_err err = km_file_write_pending(path, NULL /* replaced */, 0600, text.data, text.len,
-                                            KM_FILE_REPLACE, error);
-    BIO_free(pem);
-    return err;
+    return km_file_write_pending(path, NULL /* replaced */, 0600, text.data, text.len,
+                                 KM_FILE_REPLACE, error);
 }
 
 enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
@@ -189,26 +183,25 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
 
     KM_TRY(fetch_servers(draft));
 
-    draft->certificate = identity_certificate_pem(cert);
-    draft->key = identity_key_pem(key);
-    draft->file.certificate = identity_bio_bytes(draft->certificate);
-    draft->file.key = identity_bio_bytes(draft->key);
+    KM_CLEANUP(km_bio_freep) BIO *cert_pem = identity_certificate_pem(cert);
+    KM_CLEANUP(km_bio_freep) BIO *key_pem = identity_key_pem(key);
+    KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
+    Kmw__InvitationFile file = draft->file;
 
-    BIO *text = BIO_new(BIO_s_mem());
-    cli_check_allocation(text && km_invitation_encode(&draft->file, text) == KM_OK);
+    file.certificate = identity_bio_bytes(cert_pem);
+    file.key = identity_bio_bytes(key_pem);
+    cli_check_allocation(text && km_invitation_encode(&file, text) == KM_OK);
 
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
+    KM_CLEANUP(km_closep)
     int pending = open(draft->pending, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     enum km_err err = write_text(draft, bytes, &error);
 
-    /* A later thief of this disk may have the master key, under which that file was encrypted. */
-    if (pending >= 0) {
+    /* Erase the pending key, because a later thief of this disk may be able to decrypt it. */
+    if (pending >= 0)
         km_file_erase_unlinked(pending);
-        close(pending);
-    }
 
     km_wipe(bytes.data, bytes.len);
-    BIO_free(text);
     if (err == KM_ERR_EXISTS)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason) : CLI_OK;
@@ -216,8 +209,6 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
 
 void invitation_draft_close(struct invitation_draft *draft)
 {
-    BIO_free(draft->key);
-    BIO_free(draft->certificate);
     BIO_free(draft->ca);
     kmw__reply__free_unpacked(draft->servers, NULL);
     km_client_conf_fini(&draft->conf);
@@ -239,13 +230,10 @@ static enum km_err decode(FILE *file, Kmw__InvitationFile **ret, struct km_ident
     if (err)
         return err;
 
-    BIO *bio = BIO_new_mem_buf((*ret)->certificate.data, (int)(*ret)->certificate.len);
-    X509 *cert = bio ? PEM_read_bio_X509(bio, NULL, NULL, (char *)"") : NULL;
+    const ProtobufCBinaryData pem = (*ret)->certificate;
+    KM_CLEANUP(km_x509_freep) X509 *cert = pki_parse_cert(pem.data, pem.len);
 
-    err = cert ? km_identity_of(cert, ret_holder) : KM_ERR_PROTO;
-    X509_free(cert);
-    BIO_free(bio);
-    return err;
+    return cert ? km_identity_of(cert, ret_holder) : KM_ERR_PROTO;
 }
 
 enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__InvitationFile **ret,
@@ -279,15 +267,12 @@ enum cli_exit invitation_read(const char *source, bool is_for_server, Kmw__Invit
 bool invitation_peek(const char *path, Kmw__InvitationFile **ret, struct km_identity *ret_holder)
 {
     struct stat st;
-    FILE *file = stat(path, &st) == 0 && S_ISREG(st.st_mode) ? fopen(path, "re") : NULL;
 
-    if (!file)
+    if (stat(path, &st) != 0 || !S_ISREG(st.st_mode))
         return false;
 
-    enum km_err err = decode(file, ret, ret_holder);
-
-    fclose(file);
-    return err == KM_OK;
+    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
+    return file && decode(file, ret, ret_holder) == KM_OK;
 }
 
 enum cli_exit memory_file_open(ProtobufCBinaryData content, struct memory_file *ret)
@@ -314,6 +299,7 @@ enum cli_exit invitation_files_open(const Kmw__InvitationFile *invitation,
     KM_TRY(memory_file_open(invitation->certificate, &ret->certificate));
     KM_TRY(memory_file_open(invitation->ca, &ret->ca));
 
+    KM_CLEANUP(km_bio_freep)
     BIO *text = client_settings_format(&(struct client_settings){
         .comment = "For an invitation.",
         .cluster = invitation->cluster,
@@ -324,9 +310,7 @@ enum cli_exit invitation_files_open(const Kmw__InvitationFile *invitation,
         .n_servers = invitation->n_servers,
     });
 
-    enum cli_exit code = memory_file_open(identity_bio_bytes(text), &ret->config);
-    BIO_free(text);
-    return code;
+    return memory_file_open(identity_bio_bytes(text), &ret->config);
 }
 
 void invitation_files_close(struct invitation_files *files)
@@ -368,83 +352,71 @@ BIO *client_settings_format(const struct client_settings *settings)
 
 /* --- the secrets in a server's invitation --- */
 
-/* Returns a copy of `len` bytes, or an empty secret if there is no locked memory. */
-static struct km_secret secret_of(const void *data, size_t len)
-{
-    struct km_secret secret = KM_SECRET_EMPTY;
+KM_DEFINE_CLEANUP(keyring_freep, struct km_keyring, km_keyring_free)
 
-    if (km_secret_new(&secret, len) == KM_OK)
-        memcpy(secret.data, data, len);
-    return secret;
+static enum km_err copy_secret(const uint8_t *data, size_t len, struct km_secret *ret)
+{
+    KM_TRY(km_secret_new(ret, len));
+    memcpy(ret->data, data, len);
+    return KM_OK;
 }
 
-/* Derives what a server's back end derives for the invitation's holder. */
-static enum km_err derive_seal_key(const struct km_algorithms *crypto,
-                                   const struct km_secret *master_key, ProtobufCBinaryData nonce,
-                                   struct km_secret *ret)
+static enum km_err seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
+                        const struct km_secret *master_key, ProtobufCBinaryData tls_key)
 {
-    struct km_keyring *keyring = NULL;
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+    KM_CLEANUP(keyring_freep) struct km_keyring *keyring = NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
-    enum km_err err = km_keyring_new(crypto, master_key, &keyring);
-    if (!err)
-        err = km_secret_new(ret, KM_MASTER_KEY_LEN);
-    if (!err)
-        err = km_keyring_mac(keyring, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len,
-                             ret->data);
+    /* Derive the key that a server's back end derives for the invitation's holder. */
+    KM_TRY(km_algorithms_open(&crypto));
+    KM_TRY(km_keyring_new(&crypto, master_key, &keyring));
+    KM_TRY(km_secret_new(&key, KM_MASTER_KEY_LEN));
+    KM_TRY(km_keyring_mac(keyring, KM_INVITATION_PURPOSE, KM_MAC_CURRENT, nonce.data, nonce.len,
+                          key.data));
 
-    km_keyring_free(keyring);
-    return err;
+    KM_TRY(km_secret_new(&content, KM_MASTER_KEY_LEN + tls_key.len));
+    memcpy(content.data, master_key->data, KM_MASTER_KEY_LEN);
+    memcpy(content.data + KM_MASTER_KEY_LEN, tls_key.data, tls_key.len);
+    return km_seal(&crypto, &(struct km_master_key){.secret = key}, &file->server_certificate,
+                   &content, &file->sealed);
 }
 
 enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
                               const struct km_secret *master_key, EVP_PKEY *tls_key)
 {
-    struct km_algorithms crypto = {0};
-    struct km_master_key seal_key = {0};
-    struct km_secret content = KM_SECRET_EMPTY;
-    BIO *pem = identity_key_pem(tls_key);
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
+    KM_CLEANUP(km_bio_freep) BIO *pem = identity_key_pem(tls_key);
 
-    enum km_err err = km_algorithms_open(&crypto);
-    if (!err)
-        err = derive_seal_key(&crypto, master_key, nonce, &seal_key.secret);
-    if (!err)
-        err = km_secret_new(&content, KM_MASTER_KEY_LEN + text.len);
-    if (!err) {
-        memcpy(content.data, master_key->data, KM_MASTER_KEY_LEN);
-        memcpy(content.data + KM_MASTER_KEY_LEN, text.data, text.len);
-        err = km_seal(&crypto, &seal_key, &file->server_certificate, &content, &file->sealed);
-    }
+    enum km_err err = seal(file, nonce, master_key, identity_bio_bytes(pem));
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot seal the invitation: %s", km_err_text(err));
+    return CLI_OK;
+}
 
-    BIO_free(pem);
-    km_secret_free(&content);
-    km_secret_free(&seal_key.secret);
-    km_algorithms_close(&crypto);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot seal the invitation: %s", km_err_text(err))
-               : CLI_OK;
+static enum km_err unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
+                          struct km_secret *ret_master_key, struct km_secret *ret_tls_key)
+{
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
+
+    KM_TRY(copy_secret(seal_key.data, seal_key.len, &key));
+    KM_TRY(km_algorithms_open(&crypto));
+    KM_TRY(km_unseal(&crypto, &(struct km_master_key){.secret = key}, &file->server_certificate,
+                     &file->sealed, &content));
+    if (content.len <= KM_MASTER_KEY_LEN)
+        return KM_ERR_CORRUPT;
+
+    KM_TRY(copy_secret(content.data, KM_MASTER_KEY_LEN, ret_master_key));
+    return copy_secret(content.data + KM_MASTER_KEY_LEN, content.len - KM_MASTER_KEY_LEN,
+                       ret_tls_key);
 }
 
 enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
                                 struct km_secret *ret_master_key, struct km_secret *ret_tls_key)
 {
-    struct km_algorithms crypto = {0};
-    struct km_master_key key = {.secret = secret_of(seal_key.data, seal_key.len)};
-    struct km_secret content = KM_SECRET_EMPTY;
-
-    enum km_err err = key.secret.data ? km_algorithms_open(&crypto) : KM_ERR_NOMEM;
-    if (!err)
-        err = km_unseal(&crypto, &key, &file->server_certificate, &file->sealed, &content);
-    if (!err && content.len <= KM_MASTER_KEY_LEN)
-        err = KM_ERR_CORRUPT;
-    if (!err) {
-        *ret_master_key = secret_of(content.data, KM_MASTER_KEY_LEN);
-        *ret_tls_key = secret_of(content.data + KM_MASTER_KEY_LEN, content.len - KM_MASTER_KEY_LEN);
-        err = ret_master_key->data && ret_tls_key->data ? KM_OK : KM_ERR_NOMEM;
-    }
-
-    km_secret_free(&content);
-    km_secret_free(&key.secret);
-    km_algorithms_close(&crypto);
+    enum km_err err = unseal(file, seal_key, ret_master_key, ret_tls_key);
 
     if (err == KM_ERR_NOMEM)
         return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);

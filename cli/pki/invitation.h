@@ -37,8 +37,6 @@ struct invitation_draft {
     struct km_client *client;
     Kmw__Reply *servers;
     BIO *ca;
-    BIO *certificate;
-    BIO *key;
 };
 
 /* Begins the invitation of `name`, and connects as cluster_open does. `out` is the value of --out,

@@ -6,17 +6,15 @@
  */
 #include "config.h"
 
-#include "cli/core/cli.h"
+#include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/util/secret.h"
 #include "common/util/try.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define ROLES_ROW(name, text) " " text
@@ -42,16 +40,15 @@ struct issue_options {
 static enum km_err check_replaceable(const struct km_identity *id, const char *path,
                                      bool *ret_is_custodian, struct km_error *error)
 {
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
     struct km_identity old;
 
-    BIO *file = BIO_new_file(path, "re");
-    X509 *cert = file ? PEM_read_bio_X509(file, NULL, NULL, NULL) : NULL;
-    bool is_ca = cert && X509_check_ca(cert) == 1;
-    bool is_custodian =
-        cert && km_identity_of(cert, &old) == KM_OK && old.role == KM_ROLE_CUSTODIAN;
+    if (pki_read_certs(path, &certs, NULL) != KM_OK)
+        return KM_OK;
 
-    X509_free(cert);
-    BIO_free(file);
+    X509 *cert = sk_X509_value(certs, 0);
+    bool is_ca = X509_check_ca(cert) == 1;
+    bool is_custodian = km_identity_of(cert, &old) == KM_OK && old.role == KM_ROLE_CUSTODIAN;
 
     if (is_ca || (is_custodian && strcmp(old.uri, id->uri) != 0))
         return km_fail(error, KM_ERR_EXISTS,
@@ -72,9 +69,8 @@ static enum km_err keep_custodian_key(const struct km_identity *id, const char *
         return km_issuer_generate_key(ret, error);
     }
 
-    BIO *file = BIO_new_file(path, "re");
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "re");
     *ret = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, (char *)"") : NULL;
-    BIO_free(file);
     if (!*ret)
         return km_fail(error, KM_ERR_IO, "cannot read %s: %s; keep it, and use --out", path,
                        km_openssl_reason());
@@ -122,8 +118,8 @@ enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const c
     if (km_identity_parse_who(cluster, who, &id) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY, "invalid identity %s of cluster %s", who, cluster);
 
-    enum km_err err = choose_days(ca, id.role, 0, &days, error);
-    return err ? err : km_issuer_certify(ca, &id, key, days, ret, error);
+    KM_TRY(choose_days(ca, id.role, 0, &days, error));
+    return km_issuer_certify(ca, &id, key, days, ret, error);
 }
 
 static enum km_err make_identity(const struct issue_options *opt, const struct km_issuer *ca,
@@ -161,56 +157,41 @@ static enum km_err get_key(const struct issue_options *opt, const struct km_iden
     return km_issuer_generate_key(ret, error);
 }
 
-static enum km_err write_files(const struct issue_options *opt, const struct pki_paths *paths,
-                               X509 *cert, EVP_PKEY *key, struct km_error *error)
+static enum km_err issue(const struct issue_options *opt, struct km_error *error)
 {
-    if (!opt->csr)
-        return pki_pair_write(paths, cert, key, opt->is_forced, error);
-
-    return km_pem_write_cert(paths->cert, cert, opt->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE,
-                             error);
-}
-
-static enum km_err issue(const struct issue_options *opt, const struct km_issuer *ca,
-                         struct km_error *error)
-{
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
     char expiry[PKI_TIME_SIZE];
     struct km_identity id;
     struct pki_paths paths;
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
     int days = 0;
-    enum km_err err;
 
+    KM_TRY(pki_ca_read(opt->dir, &ca, error));
     if (opt->out)
-        err = pki_paths_init(&paths, NULL, opt->out, error);
+        KM_TRY(pki_paths_init(&paths, NULL, opt->out, error));
     else
-        err = pki_paths_init(&paths, opt->dir, opt->name, error);
-    if (!err)
-        err = make_identity(opt, ca, &id, error);
-    if (!err)
-        err = choose_days(ca, id.role, opt->days, &days, error);
-    if (!err)
-        err = get_key(opt, &id, &paths, &key, error);
-    if (!err)
-        err = km_issuer_certify(ca, &id, key, days, &cert, error);
-    if (!err)
-        err = write_files(opt, &paths, cert, key, error);
+        KM_TRY(pki_paths_init(&paths, opt->dir, opt->name, error));
 
-    if (!err)
-        printf("Issued %s, valid until %s.\n  certificate: %s\n", id.uri,
-               pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert);
-    if (!err)
-        km_result_set("identity=%s expires=%s certificate=%s key=%s", id.who, expiry, paths.cert,
-                      opt->csr ? "" : paths.key);
-    if (!err && !opt->csr)
-        printf("  private key: %s (keep it secret)\n", paths.key);
-    if (!err && opt->csr)
+    KM_TRY(make_identity(opt, &ca, &id, error));
+    KM_TRY(choose_days(&ca, id.role, opt->days, &days, error));
+    KM_TRY(get_key(opt, &id, &paths, &key, error));
+    KM_TRY(km_issuer_certify(&ca, &id, key, days, &cert, error));
+    if (opt->csr)
+        KM_TRY(km_pem_write_cert(paths.cert, cert,
+                                 opt->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE, error));
+    else
+        KM_TRY(pki_pair_write(&paths, cert, key, opt->is_forced, error));
+
+    printf("Issued %s, valid until %s.\n  certificate: %s\n", id.uri,
+           pki_format_time(X509_get0_notAfter(cert), expiry), paths.cert);
+    km_result_set("identity=%s expires=%s certificate=%s key=%s", id.who, expiry, paths.cert,
+                  opt->csr ? "" : paths.key);
+    if (opt->csr)
         printf("Send it and %s/ca.crt to its holder, for `keymoot pki install`.\n", opt->dir);
-
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    return err;
+    else
+        printf("  private key: %s (keep it secret)\n", paths.key);
+    return KM_OK;
 }
 
 enum cli_exit cli_pki_issue(void)
@@ -241,7 +222,6 @@ enum cli_exit cli_pki_issue(void)
         "client/web-1 --ca-dir pki --days 90",
     };
     struct km_error error = {0};
-    struct km_issuer ca = {0};
     enum km_role role;
 
     cli_parse(&usage);
@@ -266,108 +246,77 @@ enum cli_exit cli_pki_issue(void)
         return KM_LOG_FAILURE(
             CLI_USAGE, "ca.crt and ca.key are the CA's own files; use another name or --out");
 
-    enum km_err err = pki_ca_read(opt.dir, &ca, &error);
-    if (!err)
-        err = issue(&opt, &ca, &error);
-
-    km_issuer_fini(&ca);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return issue(&opt, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }
 
-/* A file whose first certificate is renewed. The rest of it may be a chain and a private key. */
-struct cert_file {
-    struct km_file_edit edit;
-    uint8_t *data;
-    size_t len;
-    size_t begin; /* the offset of PEM_BEGIN */
-    size_t end;   /* the offset after PEM_END */
-    X509 *cert;
-};
-
-/* The caller frees the content of `ret`, also after a failure. */
-static enum km_err read_cert_file(const char *path, struct cert_file *ret, struct km_error *error)
+/* Decodes the first certificate in `text`, whose rest may be a chain and a private key. Its PEM
+ * block is from `*ret_begin` to before `*ret_end`. Returns NULL if it is missing or damaged. */
+static X509 *find_certificate(const char *text, size_t *ret_begin, size_t *ret_end)
 {
-    KM_TRY(km_file_edit_begin(&ret->edit, path, CLI_PEM_FILE_MAX, &ret->data, &ret->len, error));
-
-    const char *text = (const char *)ret->data;
     const char *begin = strstr(text, PEM_BEGIN);
     const char *end = begin ? strchr(begin + strlen(PEM_BEGIN), '-') : NULL;
 
-    if (end && strncmp(end, PEM_END, strlen(PEM_END)) == 0) {
-        ret->begin = (size_t)(begin - text);
-        ret->end = (size_t)(end - text) + strlen(PEM_END);
+    if (!end || strncmp(end, PEM_END, strlen(PEM_END)) != 0)
+        return NULL;
 
-        BIO *pem = BIO_new_mem_buf(begin, (int)(ret->end - ret->begin));
-        ret->cert = pem ? PEM_read_bio_X509(pem, NULL, NULL, NULL) : NULL;
-        BIO_free(pem);
-    }
-
-    if (!ret->cert)
-        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate, or a damaged one",
-                       path);
-    return KM_OK;
+    *ret_begin = (size_t)(begin - text);
+    *ret_end = (size_t)(end - text) + strlen(PEM_END);
+    return pki_parse_cert(begin, *ret_end - *ret_begin);
 }
 
-static enum km_err replace_cert(const char *path, const struct cert_file *old, X509 *cert,
-                                struct km_error *error)
+/* Puts `cert` in the place of the bytes of `file` from `begin` to before `end`. */
+static enum km_err replace_certificate(const struct pki_file *file, size_t begin, size_t end,
+                                       X509 *cert, struct km_error *error)
 {
-    /* OpenSSL ends the certificate with a newline. */
-    size_t rest = old->end + strspn((const char *)old->data + old->end, "\r");
-    rest += old->data[rest] == '\n';
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_secmem());
 
-    BIO *pem = BIO_new(BIO_s_secmem());
-    enum km_err err;
-    char *text;
+    /* Skip the old line break, because OpenSSL writes its own. */
+    end += strspn((const char *)file->data + end, "\r");
+    end += file->data[end] == '\n';
 
-    if (pem && BIO_write(pem, old->data, (int)old->begin) == (int)old->begin &&
-        PEM_write_bio_X509(pem, cert) == 1 &&
-        BIO_write(pem, old->data + rest, (int)(old->len - rest)) == (int)(old->len - rest)) {
-        long len = BIO_get_mem_data(pem, &text);
-        err = km_file_edit_commit(&old->edit, text, (size_t)len, error);
-    } else {
-        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
-    }
-
-    BIO_free(pem);
-    return err;
+    if (!pem || BIO_write(pem, file->data, (int)begin) != (int)begin ||
+        PEM_write_bio_X509(pem, cert) != 1 ||
+        BIO_write(pem, file->data + end, (int)(file->len - end)) != (int)(file->len - end))
+        return km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", file->edit.path,
+                       km_openssl_reason());
+    return pki_file_write(file, 0644, identity_bio_bytes(pem), error);
 }
 
-/* The CA must have issued the old certificate, or its holder could choose any identity. */
-static enum km_err renew(const char *path, unsigned wanted_days, const struct km_issuer *ca,
+static enum km_err renew(const char *path, const char *ca_dir, unsigned wanted_days,
                          struct km_error *error)
 {
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
     char expiry[PKI_TIME_SIZE];
     struct km_identity id;
-    struct cert_file old = {0};
-    X509 *cert = NULL;
+    size_t begin = 0;
+    size_t end = 0;
     int days = 0;
 
+    KM_TRY(pki_ca_read(ca_dir, &ca, error));
     if (!km_file_exists(path))
         return km_fail(error, KM_ERR_IO, "%s does not exist; use `keymoot pki issue`", path);
+    KM_TRY(pki_file_open(&file, path, error));
 
-    enum km_err err = read_cert_file(path, &old, error);
-    if (!err && (X509_verify(old.cert, ca->key) != 1 || km_identity_of(old.cert, &id) != KM_OK))
-        err = km_fail(error, KM_ERR_IDENTITY,
-                      "%s is not a certificate that `keymoot pki issue` made with this CA", path);
-    if (!err)
-        err = choose_days(ca, id.role, wanted_days, &days, error);
-    if (!err)
-        err = km_issuer_certify(ca, &id, X509_get0_pubkey(old.cert), days, &cert, error);
-    if (!err)
-        err = replace_cert(path, &old, cert, error);
+    KM_CLEANUP(km_x509_freep) X509 *old = find_certificate((char *)file.data, &begin, &end);
+    if (!old)
+        return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate, or a damaged one",
+                       path);
 
-    if (!err)
-        km_print(stdout, "Renewed %s with the same key, valid until %s.\n  certificate: %s\n",
-                 id.uri, pki_format_time(X509_get0_notAfter(cert), expiry), path);
-    if (!err)
-        km_result_set("identity=%s expires=%s certificate=%s", id.who, expiry, path);
+    /* The CA must have issued the old certificate, or its holder could choose any identity. */
+    if (X509_verify(old, ca.key) != 1 || km_identity_of(old, &id) != KM_OK)
+        return km_fail(error, KM_ERR_IDENTITY,
+                       "%s is not a certificate that `keymoot pki issue` made with this CA", path);
 
-    X509_free(cert);
-    X509_free(old.cert);
-    km_wipe(old.data, old.len);
-    free(old.data);
-    km_file_edit_end(&old.edit);
-    return err;
+    KM_TRY(choose_days(&ca, id.role, wanted_days, &days, error));
+    KM_TRY(km_issuer_certify(&ca, &id, X509_get0_pubkey(old), days, &cert, error));
+    KM_TRY(replace_certificate(&file, begin, end, cert, error));
+
+    km_print(stdout, "Renewed %s with the same key, valid until %s.\n  certificate: %s\n", id.uri,
+             pki_format_time(X509_get0_notAfter(cert), expiry), path);
+    km_result_set("identity=%s expires=%s certificate=%s", id.who, expiry, path);
+    return KM_OK;
 }
 
 enum cli_exit cli_pki_renew(void)
@@ -390,14 +339,7 @@ enum cli_exit cli_pki_renew(void)
         "pki/web-1.crt --ca-dir pki",
     };
     struct km_error error = {0};
-    struct km_issuer ca = {0};
 
     cli_parse(&usage);
-
-    enum km_err err = pki_ca_read(dir, &ca, &error);
-    if (!err)
-        err = renew(path, days, &ca, &error);
-
-    km_issuer_fini(&ca);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return renew(path, dir, days, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }

@@ -19,6 +19,13 @@
 #include <time.h>
 #include <unistd.h>
 
+#define FILE_MAX (4 * 1024 * 1024)
+
+/* The name of a certificate while its key is being written. It is written first, and renamed last.
+ * A key that has only a pending certificate was therefore left by an interrupted run, was never in
+ * use, and can be replaced. */
+#define PENDING_PATH "%s.incomplete"
+
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error)
 {
@@ -50,36 +57,61 @@ int pki_days_left(const X509 *cert)
     return seconds < 0 ? days - 1 : days;
 }
 
-static FILE *open_pem(const char *path, bool is_private, struct km_error *error)
+enum km_err pki_file_open(struct pki_file *ret, const char *path, struct km_error *error)
+{
+    return km_file_edit_begin(&ret->edit, path, FILE_MAX, &ret->data, &ret->len, error);
+}
+
+enum km_err pki_file_write(const struct pki_file *file, mode_t mode, ProtobufCBinaryData content,
+                           struct km_error *error)
+{
+    if (!file->data)
+        return km_file_edit_create(&file->edit, mode, content.data, content.len, error);
+    return km_file_edit_commit(&file->edit, content.data, content.len, error);
+}
+
+void pki_file_close(struct pki_file *file)
+{
+    if (file->edit.path)
+        km_file_edit_end(&file->edit);
+    km_wipe(file->data, file->len);
+    free(file->data);
+}
+
+enum km_err pki_write_text(const char *path, BIO *text, struct km_error *error)
+{
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+    enum km_err err = km_file_write(path, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, error);
+
+    BIO_free(text);
+    return err;
+}
+
+/* The caller closes `*ret`, also after a failure. */
+static enum km_err open_pem(const char *path, bool is_private, FILE **ret, struct km_error *error)
 {
     struct stat st;
-    FILE *file = fopen(path, "re");
 
-    if (!file || fstat(fileno(file), &st) != 0)
-        km_error_set(error, "cannot read %s: %s%s", path, strerror(errno),
-                     errno == ENOENT && strstr(path, "/ca.")
-                         ? "; fetch the CA's files if they are offline; only a new "
-                           "cluster needs `keymoot pki init`"
-                         : "");
-    else if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
-        km_error_set(error, "cannot use %s: mode %04o is too open; run `chmod 600 %s`", path,
-                     (unsigned)st.st_mode & 0777, path);
-    else
-        return file;
-
-    if (file)
-        fclose(file);
-    return NULL;
+    *ret = fopen(path, "re");
+    if (!*ret || fstat(fileno(*ret), &st) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s%s", path, strerror(errno),
+                       errno == ENOENT && strstr(path, "/ca.")
+                           ? "; fetch the CA's files if they are offline; only a new "
+                             "cluster needs `keymoot pki init`"
+                           : "");
+    if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot use %s: mode %04o is too open; run `chmod 600 %s`",
+                       path, (unsigned)st.st_mode & 0777, path);
+    return KM_OK;
 }
 
 static enum km_err read_cert(const char *path, X509 **ret, struct km_error *error)
 {
-    FILE *file = open_pem(path, false /* is_private */, error);
-    if (!file)
-        return KM_ERR_IO;
+    KM_CLEANUP(km_fclosep) FILE *file = NULL;
+
+    KM_TRY(open_pem(path, false /* is_private */, &file, error));
 
     *ret = PEM_read_X509(file, NULL, NULL, NULL);
-    fclose(file);
     if (!*ret)
         return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate: %s", path,
                        km_openssl_reason());
@@ -88,16 +120,22 @@ static enum km_err read_cert(const char *path, X509 **ret, struct km_error *erro
 
 enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error)
 {
-    FILE *file = open_pem(path, true /* is_private */, error);
-    if (!file)
-        return KM_ERR_IO;
+    KM_CLEANUP(km_fclosep) FILE *file = NULL;
+
+    KM_TRY(open_pem(path, true /* is_private */, &file, error));
 
     *ret = PEM_read_PrivateKey(file, NULL, NULL, (char *)"");
-    fclose(file);
     if (!*ret)
         return km_fail(error, KM_ERR_CRYPTO, "%s contains no unencrypted PEM private key: %s", path,
                        km_openssl_reason());
     return KM_OK;
+}
+
+X509 *pki_parse_cert(const void *text, size_t len)
+{
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_mem_buf(text, (int)len);
+
+    return pem ? PEM_read_bio_X509(pem, NULL, NULL, (char *)"") : NULL;
 }
 
 STACK_OF(X509) * pki_parse_certs(BIO *pem)
@@ -113,23 +151,24 @@ STACK_OF(X509) * pki_parse_certs(BIO *pem)
     return certs;
 }
 
+void pki_certs_freep(STACK_OF(X509) * *certs)
+{
+    sk_X509_pop_free(*certs, X509_free);
+}
+
 enum km_err pki_read_certs(const char *path, STACK_OF(X509) * *ret, struct km_error *error)
 {
     FILE *file = fopen(path, "re");
     if (!file)
         return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
 
-    BIO *pem = BIO_new_fp(file, BIO_NOCLOSE);
-    STACK_OF(X509) *certs = pki_parse_certs(pem);
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_fp(file, BIO_CLOSE);
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = pki_parse_certs(pem);
 
-    BIO_free(pem);
-    fclose(file);
-    if (sk_X509_num(certs) == 0) {
-        sk_X509_free(certs);
+    if (sk_X509_num(certs) == 0)
         return km_fail(error, KM_ERR_CRYPTO, "%s contains no PEM certificate", path);
-    }
 
-    *ret = certs;
+    *ret = KM_TAKE(certs);
     return KM_OK;
 }
 
@@ -215,11 +254,6 @@ static enum km_file_policy replace_if(bool exists)
     return exists ? KM_FILE_REPLACE : KM_FILE_CREATE;
 }
 
-/* The certificate is written first, under a pending name, and renamed last. A key that has only a
- * pending certificate was therefore left by an interrupted run, was never in use, and can be
- * replaced. */
-#define PENDING_PATH "%s.incomplete" /* of a certificate whose key is being written */
-
 enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced, struct km_error *error)
 {
     char pending[PKI_PATH_MAX + 16];
@@ -255,14 +289,11 @@ enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *
 
     KM_TRY(pki_pair_check(paths, is_forced, error));
 
-    BIO *pem = identity_certificate_pem(cert);
+    KM_CLEANUP(km_bio_freep) BIO *pem = identity_certificate_pem(cert);
     ProtobufCBinaryData text = identity_bio_bytes(pem);
 
-    enum km_err err = km_file_write_pending(pending, paths->cert, 0644, text.data, text.len,
-                                            replace_if(has_pending), error);
-    BIO_free(pem);
-    if (err)
-        return err;
+    KM_TRY(km_file_write_pending(pending, paths->cert, 0644, text.data, text.len,
+                                 replace_if(has_pending), error));
 
     /* Without --force, the owner of a leftover key must not get the new one. */
     if (has_key && !is_forced)

@@ -6,6 +6,7 @@
 #define KM_CLI_PKI_PKI_H
 
 #include "common/crypto/issuer.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 
 #include <stdbool.h>
@@ -14,6 +15,8 @@
 #define PKI_CLIENT_DAYS 365
 #define PKI_PATH_MAX 4096
 #define PKI_TIME_SIZE 32
+
+KM_DEFINE_CLEANUP(pki_request_freep, X509_REQ, X509_REQ_free)
 
 /* The names of a certificate file and its key file. */
 struct pki_paths {
@@ -26,6 +29,30 @@ struct pki_paths {
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error) KM_CHECKED;
 
+/* A file that is read and then replaced, with its content, which may include a private key. */
+struct pki_file {
+    struct km_file_edit edit;
+    uint8_t *data; /* NULL if the file could not be read; ends with a zero byte */
+    size_t len;
+};
+
+/* Fills the zeroed `ret` with km_file_edit_begin, and has its errors. Call pki_file_close
+ * afterwards, also after a failure. */
+enum km_err pki_file_open(struct pki_file *ret, const char *path,
+                          struct km_error *error) KM_CHECKED;
+
+/* Replaces the content of an open file, which keeps its owner and mode. After KM_ERR_NOT_FOUND from
+ * pki_file_open, creates it with `mode`. Errors: KM_ERR_EXISTS, KM_ERR_IO. */
+enum km_err pki_file_write(const struct pki_file *file, mode_t mode, ProtobufCBinaryData content,
+                           struct km_error *error) KM_CHECKED;
+
+/* Closes the file, and wipes and frees its content. A zeroed struct is fine. */
+void pki_file_close(struct pki_file *file);
+
+/* Creates or replaces a public file with the memory BIO `text`, which it frees. Errors: KM_ERR_IO.
+ */
+enum km_err pki_write_text(const char *path, BIO *text, struct km_error *error) KM_CHECKED;
+
 /* Writes the cluster's name if `cert` is a CA from `keymoot pki init`, and else "". */
 void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
 
@@ -33,9 +60,15 @@ void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
  * KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
 
+/* Returns the first certificate in `len` bytes of PEM text, or NULL. Free it with X509_free. */
+X509 *pki_parse_cert(const void *text, size_t len);
+
 /* Returns the certificates in the PEM text `pem`, which may be NULL, up to the first damaged one.
- * Exits the process if memory runs out. Free the list with sk_X509_pop_free. */
+ * Exits the process if memory runs out. Free the list with pki_certs_freep. */
 STACK_OF(X509) * pki_parse_certs(BIO *pem);
+
+/* For KM_CLEANUP: frees a list, which may be NULL, and its certificates. */
+void pki_certs_freep(STACK_OF(X509) * *certs);
 
 /* Like pki_parse_certs, for a file. Errors: KM_ERR_IO, KM_ERR_CRYPTO (there is none). */
 enum km_err pki_read_certs(const char *path, STACK_OF(X509) * *ret,

@@ -10,12 +10,9 @@
 #include "cli/pki/workload.h"
 
 #include "common/util/log.h"
-#include "common/util/secret.h"
 #include "common/util/try.h"
 
 #include <glob.h>
-#include <openssl/pem.h>
-#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -25,47 +22,8 @@ struct renewal {
     bool is_forced;
     bool ignores_offline; /* a certificate from the offline CA is no error */
     const char *path;
-    struct km_file_edit edit;
-    X509 *cert;
     struct km_identity identity;
 };
-
-/* The caller ends the edit and frees the certificate, also after a failure. */
-static enum cli_exit read_certificate(struct renewal *renewal)
-{
-    struct km_error error = {0};
-    uint8_t *text = NULL;
-    size_t len = 0;
-
-    if (km_file_edit_begin(&renewal->edit, renewal->path, CLI_PEM_FILE_MAX, &text, &len, &error))
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
-
-    BIO *pem = BIO_new_mem_buf(text, (int)len);
-    bool has_key = strstr((const char *)text, "PRIVATE KEY") != NULL;
-
-    cli_check_allocation(pem != NULL);
-    renewal->cert = PEM_read_bio_X509(pem, NULL, NULL, NULL);
-    BIO_free(pem);
-    km_wipe(text, len);
-    free(text);
-
-    if (!renewal->cert || km_identity_of(renewal->cert, &renewal->identity) != KM_OK)
-        return KM_LOG_FAILURE(
-            CLI_CONF, "%s contains no certificate of an identity; check it with `keymoot pki show`",
-            renewal->path);
-    if (!renewal->identity.is_enrolled && renewal->ignores_offline)
-        return CLI_OK;
-    if (!renewal->identity.is_enrolled)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s is from the offline CA; use `keymoot pki renew`, or ask an "
-                              "officer for an invitation and use `keymoot enroll`",
-                              renewal->path);
-    if (has_key)
-        return KM_LOG_FAILURE(CLI_CONF, "%s also contains a private key; move it to its own file",
-                              renewal->path);
-
-    return CLI_OK;
-}
 
 static void report(const struct renewal *renewal, long long end_s)
 {
@@ -77,16 +35,26 @@ static void report(const struct renewal *renewal, long long end_s)
                      expiry, renewal->path);
 }
 
-static enum cli_exit install(struct renewal *renewal, X509 *cert)
+/* Has the cluster certify `key` again, and writes the certificate to `file`. */
+static enum cli_exit replace_certificate(const struct renewal *renewal, const struct pki_file *file,
+                                         EVP_PKEY *key)
 {
+    Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
+    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(key);
     struct km_error error = {0};
-    BIO *pem = identity_certificate_pem(cert);
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
 
-    enum km_err err = km_file_edit_commit(&renewal->edit, text.data, text.len, &error);
-    BIO_free(pem);
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    body.public_key = public_key;
+    KM_TRY(cluster_open(renewal->config, cli_options.timeout_s, &client));
+    KM_TRY(cluster_call(client, &request, &reply));
+    KM_TRY(identity_take_certificate(reply, renewal->identity.who, key, &cert));
+
+    KM_CLEANUP(km_bio_freep) BIO *pem = identity_certificate_pem(cert);
+    if (pki_file_write(file, 0644, identity_bio_bytes(pem), &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
 
     report(renewal, km_validity_of(cert).end_s);
     return CLI_OK;
@@ -94,13 +62,29 @@ static enum cli_exit install(struct renewal *renewal, X509 *cert)
 
 static enum cli_exit renew_if_due(struct renewal *renewal)
 {
-    const struct km_identity *identity = &renewal->identity;
-    Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    struct km_client *client = NULL;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    X509 *cert = NULL;
-    long long now_s = (long long)time(NULL);
+    struct km_identity *identity = &renewal->identity;
+    const long long now_s = (long long)time(NULL);
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
+    struct km_error error = {0};
+
+    if (pki_file_open(&file, renewal->path, &error) != KM_OK)
+        return cli_fail(CLI_CONF, &error);
+
+    KM_CLEANUP(km_x509_freep) X509 *cert = pki_parse_cert(file.data, file.len);
+    if (!cert || km_identity_of(cert, identity) != KM_OK)
+        return KM_LOG_FAILURE(
+            CLI_CONF, "%s contains no certificate of an identity; check it with `keymoot pki show`",
+            renewal->path);
+    if (!identity->is_enrolled && renewal->ignores_offline)
+        return CLI_OK;
+    if (!identity->is_enrolled)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is from the offline CA; use `keymoot pki renew`, or ask an "
+                              "officer for an invitation and use `keymoot enroll`",
+                              renewal->path);
+    if (strstr((const char *)file.data, "PRIVATE KEY"))
+        return KM_LOG_FAILURE(CLI_CONF, "%s also contains a private key; move it to its own file",
+                              renewal->path);
 
     if (!renewal->is_forced && now_s < (identity->not_before + identity->not_after) / 2) {
         /* A timer or the agent repeats this, so tell only a person. */
@@ -114,35 +98,7 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
                               "%s has expired; ask an officer for a new invitation, and use "
                               "`keymoot enroll --force`",
                               renewal->path);
-
-    KM_TRY(cluster_open(renewal->config, cli_options.timeout_s, &client));
-
-    EVP_PKEY *key = X509_get0_pubkey(renewal->cert);
-    body.public_key = identity_public_key(key);
-
-    enum cli_exit code = cluster_call(client, &request, &reply);
-    if (code == CLI_OK)
-        code = identity_take_certificate(reply, identity->who, key, &cert);
-    if (code == CLI_OK)
-        code = install(renewal, cert);
-
-    X509_free(cert);
-    OPENSSL_free(body.public_key.data);
-    km_client_free(client);
-    return code;
-}
-
-static enum cli_exit renew_enrolled(struct renewal *renewal)
-{
-    enum cli_exit code = read_certificate(renewal);
-    if (code == CLI_OK && renewal->identity.is_enrolled)
-        code = renew_if_due(renewal);
-
-    X509_free(renewal->cert);
-    km_file_edit_end(&renewal->edit);
-
-    enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
-    return code != CLI_OK ? code : list_code;
+    return replace_certificate(renewal, &file, X509_get0_pubkey(cert));
 }
 
 static enum cli_exit renew_workload(struct renewal *renewal)
@@ -163,15 +119,18 @@ static enum cli_exit renew_workload(struct renewal *renewal)
 
 static enum cli_exit renew(struct renewal *renewal)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     KM_TRY(cluster_read_conf(renewal->config, &conf));
 
     renewal->path = conf.certificate;
-    enum cli_exit code = conf.jwt ? renew_workload(renewal) : renew_enrolled(renewal);
+    if (conf.jwt)
+        return renew_workload(renewal);
 
-    km_client_conf_fini(&conf);
-    return code;
+    /* Update the servers even if the certificate could not be renewed. */
+    enum cli_exit code = renew_if_due(renewal);
+    enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
+    return code != CLI_OK ? code : list_code;
 }
 
 /* Continues after a failure, so that one configuration does not hold up the others. */
@@ -179,12 +138,12 @@ static enum cli_exit renew_directory(const struct renewal *options, const char *
 {
     enum cli_exit result = CLI_OK;
     char pattern[PATH_MAX];
-    glob_t paths = {0};
+    KM_CLEANUP(globfree) glob_t paths = {0};
 
     snprintf(pattern, sizeof(pattern), "%s/{client,admin/*}.conf", dir);
     if (glob(pattern, GLOB_BRACE, NULL, &paths) != 0)
-        result =
-            KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir", dir);
+        return KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir",
+                              dir);
 
     for (size_t i = 0; i < paths.gl_pathc; i++) {
         struct renewal renewal = *options;
@@ -195,18 +154,12 @@ static enum cli_exit renew_directory(const struct renewal *options, const char *
             result = code;
     }
 
-    globfree(&paths);
     return result;
 }
 
 enum cli_exit identity_renew_if_due(void)
 {
-    struct renewal renewal = {
-        .config = cli_options.config,
-        .ignores_offline = true,
-    };
-
-    return renew(&renewal);
+    return renew(&(struct renewal){.config = cli_options.config, .ignores_offline = true});
 }
 
 enum cli_exit cli_renew(void)

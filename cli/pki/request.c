@@ -4,6 +4,7 @@
  * that are in use. A CA signs what an operator sends it, and any server may have been stolen. So a
  * server can ask only for its own certificate, exactly as the CA has issued it before. Main thread.
  */
+#include "cli/core/diff.h"
 #include "cli/pki/credentials.h"
 #include "cli/pki/identity.h"
 
@@ -12,9 +13,9 @@
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "common/wire/revocation.h"
 #include "common/wire/tls_key.h"
-#include "cli/core/diff.h"
 
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
@@ -67,19 +68,15 @@ static X509_REQ *draft_request(const struct km_identity *id, EVP_PKEY *key)
 static enum km_err sign_request(const struct km_identity *id, const char *key_path, X509_REQ **ret,
                                 struct km_error *error)
 {
-    EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
 
-    enum km_err err = km_tls_key_read(key_path, id->role, &key, error);
-    if (err)
-        return err;
+    KM_TRY(km_tls_key_read(key_path, id->role, &key, error));
 
     *ret = draft_request(id, key);
     if (X509_REQ_sign(*ret, key, NULL /* the default digest */) <= 0)
-        err =
-            km_fail(error, KM_ERR_CRYPTO, "cannot sign with %s: %s", key_path, km_openssl_reason());
-
-    EVP_PKEY_free(key);
-    return err;
+        return km_fail(error, KM_ERR_CRYPTO, "cannot sign with %s: %s", key_path,
+                       km_openssl_reason());
+    return KM_OK;
 }
 
 static enum km_err write_request(const char *path, X509_REQ *request, struct km_error *error)
@@ -87,11 +84,7 @@ static enum km_err write_request(const char *path, X509_REQ *request, struct km_
     BIO *pem = BIO_new(BIO_s_mem());
 
     cli_check_allocation(pem && PEM_write_bio_X509_REQ(pem, request) == 1);
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
-
-    enum km_err err = km_file_write(path, 0644, text.data, text.len, KM_FILE_REPLACE, error);
-    BIO_free(pem);
-    return err;
+    return pki_write_text(path, pem, error);
 }
 
 /* --- a new identity --- */
@@ -100,14 +93,13 @@ static enum km_err write_request(const char *path, X509_REQ *request, struct km_
 static enum km_err create_key(const struct km_identity *id, const struct pki_paths *paths,
                               struct km_error *error)
 {
-    STACK_OF(X509) *chain = NULL;
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *chain = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
     struct km_identity old;
-    EVP_PKEY *key = NULL;
 
     bool is_taken =
         pki_read_certs(paths->cert, &chain, error) == KM_OK &&
         (km_identity_of(sk_X509_value(chain, 0), &old) != KM_OK || strcmp(old.uri, id->uri) != 0);
-    sk_X509_pop_free(chain, X509_free);
     if (is_taken || strcmp(id->name, "ca") == 0)
         return km_fail(error, KM_ERR_EXISTS,
                        "%s is the name of another certificate; choose another name or --dir",
@@ -115,12 +107,8 @@ static enum km_err create_key(const struct km_identity *id, const struct pki_pat
     if (km_file_exists(paths->key))
         return KM_OK;
 
-    enum km_err err = km_issuer_generate_key(&key, error);
-    if (!err)
-        err = km_pem_write_key(paths->key, key, KM_FILE_CREATE, error);
-
-    EVP_PKEY_free(key);
-    return err;
+    KM_TRY(km_issuer_generate_key(&key, error));
+    return km_pem_write_key(paths->key, key, KM_FILE_CREATE, error);
 }
 
 static void print_new_request(const struct km_identity *id, X509_REQ *request, const char *path,
@@ -149,29 +137,22 @@ static enum cli_exit request_new(const char *cluster, const char *who, const cha
     struct km_identity id;
     struct pki_paths paths;
     char path[PKI_PATH_MAX];
-    X509_REQ *request = NULL;
+    KM_CLEANUP(pki_request_freep) X509_REQ *request = NULL;
 
-    if (identity_parse(who, &id) != CLI_OK)
-        return CLI_USAGE;
+    KM_TRY(identity_parse(who, &id));
     if (km_identity_parse_who(cluster, who, &id) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
                               cluster);
 
     snprintf(path, sizeof(path), "%s/%s.csr", dir, id.name);
-    enum km_err err = pki_paths_init(&paths, dir, id.name, &error);
-    if (!err)
-        err = km_directory_create(dir, &error);
-    if (!err)
-        err = create_key(&id, &paths, &error);
-    if (!err)
-        err = sign_request(&id, paths.key, &request, &error);
-    if (!err)
-        err = write_request(path, request, &error);
-    if (!err)
-        print_new_request(&id, request, path, paths.key);
+    if (pki_paths_init(&paths, dir, id.name, &error) || km_directory_create(dir, &error) ||
+        create_key(&id, &paths, &error))
+        return cli_fail(CLI_FAILED, &error);
+    if (sign_request(&id, paths.key, &request, &error) || write_request(path, request, &error))
+        return cli_fail(CLI_FAILED, &error);
 
-    X509_REQ_free(request);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    print_new_request(&id, request, path, paths.key);
+    return CLI_OK;
 }
 
 /* --- the certificates in use --- */
@@ -183,7 +164,7 @@ static enum cli_exit format_requests(const struct credentials *list, BIO *text)
 
     for (const struct credential *item = list->items; item < list->items + list->n; item++) {
         struct km_error error = {0};
-        X509_REQ *request = NULL;
+        KM_CLEANUP(pki_request_freep) X509_REQ *request = NULL;
 
         if (item->paths.key[0] == '\0')
             continue;
@@ -196,7 +177,6 @@ static enum cli_exit format_requests(const struct credentials *list, BIO *text)
 
         for (int i = 0; i < sk_X509_num(item->chain); i++)
             cli_check_allocation(PEM_write_bio_X509(text, sk_X509_value(item->chain, i)) == 1);
-        X509_REQ_free(request);
     }
 
     return code;
@@ -225,14 +205,13 @@ static bool renews(const struct collection *job, X509_REQ *request, X509 *cert,
         return false;
 
     STACK_OF(X509) *chain = sk_X509_dup(certs);
-    X509_REQ *expected = draft_request(ret, key);
+    KM_CLEANUP(pki_request_freep) X509_REQ *expected = draft_request(ret, key);
 
     cli_check_allocation(chain && sk_X509_unshift(chain, cert) > 0);
     bool is_valid = has_same_content(request, expected) &&
                     km_backup_check_chain(chain, job->own->ca, job->own->identity.cluster,
                                           ret->role, ret, &(struct km_error){0}) == KM_OK;
 
-    X509_REQ_free(expected);
     sk_X509_free(chain);
     return is_valid;
 }
@@ -286,7 +265,7 @@ static enum cli_exit save_requests(const struct collection *job, const char *sou
 
     /* Read the text twice: first the certificates, and then the requests. */
     BIO_set_flags(text, BIO_FLAGS_NONCLEAR_RST);
-    STACK_OF(X509) *certs = pki_parse_certs(text);
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = pki_parse_certs(text);
     cli_check_allocation(BIO_reset(text) == 1);
 
     for (; (request = PEM_read_bio_X509_REQ(text, NULL, NULL, (char *)"")); n++) {
@@ -295,7 +274,6 @@ static enum cli_exit save_requests(const struct collection *job, const char *sou
         X509_REQ_free(request);
     }
 
-    sk_X509_pop_free(certs, X509_free);
     return n > 0 ? code : KM_LOG_FAILURE(CLI_FAILED, "got no request from %s", source);
 }
 
@@ -336,7 +314,7 @@ static enum cli_exit request_existing(const struct credentials *list, const char
 
 enum cli_exit cli_pki_request(void)
 {
-    struct credentials list = {0};
+    KM_CLEANUP(credentials_fini) struct credentials list = {0};
     const char *who = NULL;
     const char *cluster = NULL;
     const char *out = NULL;
@@ -369,10 +347,6 @@ enum cli_exit cli_pki_request(void)
 
     /* A server that was just removed must not be asked, and one that has just joined must. */
     list.updates_servers = list.run != NULL;
-    enum cli_exit code = credentials_read(&list);
-    if (code == CLI_OK)
-        code = request_existing(&list, out ? out : "requests");
-
-    credentials_fini(&list);
-    return code;
+    KM_TRY(credentials_read(&list));
+    return request_existing(&list, out ? out : "requests");
 }

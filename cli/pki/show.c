@@ -78,18 +78,11 @@ static void cert_info_init(struct cert_info *info, X509 *cert)
     /* X509_NAME_oneline escapes unprintable characters. */
     info->issuer = X509_NAME_oneline(X509_get_issuer_name(cert), NULL, 0);
 
-    BIGNUM *serial = ASN1_INTEGER_to_BN(X509_get0_serialNumber(cert), NULL);
+    KM_CLEANUP(km_bn_freep) BIGNUM *serial = ASN1_INTEGER_to_BN(X509_get0_serialNumber(cert), NULL);
     info->serial = serial ? BN_bn2hex(serial) : NULL;
-    BN_free(serial);
 
     if (X509_digest(cert, EVP_sha256(), digest, &len) == 1)
         km_hex_encode(digest, len, info->sha256, sizeof(info->sha256));
-}
-
-static void cert_info_fini(struct cert_info *info)
-{
-    OPENSSL_free(info->issuer);
-    OPENSSL_free(info->serial);
 }
 
 static void print_text(const struct cert_info *info, bool is_first)
@@ -126,25 +119,26 @@ static void add_json_row(struct cli_table *table, const struct cert_info *info)
     cli_table_cell(table, "%s", info->key);
 }
 
-static enum cli_exit show_file(FILE *file, const char *path, bool is_json)
+static enum cli_exit show_file(const char *path)
 {
+    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
+    if (!file)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
+
     struct cli_table *table = cli_table_new("certificates", json_columns, true /* is_json */);
     unsigned n_shown = 0;
 
-    for (;; n_shown++) {
-        X509 *cert = PEM_read_X509(file, NULL, NULL, NULL);
+    for (X509 *cert; (cert = PEM_read_X509(file, NULL, NULL, NULL)); n_shown++) {
         struct cert_info info;
 
-        if (!cert)
-            break;
-
         cert_info_init(&info, cert);
-        if (is_json)
+        if (cli_options.is_json)
             add_json_row(table, &info);
         else
             print_text(&info, n_shown == 0);
 
-        cert_info_fini(&info);
+        OPENSSL_free(info.issuer);
+        OPENSSL_free(info.serial);
         X509_free(cert);
     }
 
@@ -152,7 +146,7 @@ static enum cli_exit show_file(FILE *file, const char *path, bool is_json)
     if (!is_complete)
         km_log(KM_LOG_ERROR, "%s contains no PEM certificate%s: %s", path,
                n_shown > 0 ? " after the ones shown" : "", km_openssl_reason());
-    else if (is_json)
+    else if (cli_options.is_json)
         cli_table_print(table);
 
     ERR_clear_error();
@@ -171,12 +165,5 @@ enum cli_exit cli_pki_show(void)
     const struct cli_usage usage = {options, NULL, "pki/web-1.crt"};
 
     cli_parse(&usage);
-
-    FILE *file = fopen(path, "re");
-    if (!file)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
-
-    enum cli_exit code = show_file(file, path, cli_options.is_json);
-    fclose(file);
-    return code;
+    return show_file(path);
 }

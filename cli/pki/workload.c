@@ -27,7 +27,6 @@
 #include <pthread.h>
 #include <signal.h>
 #include <sodium.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <time.h>
@@ -49,7 +48,7 @@ struct workload {
     struct km_error last_error;
 };
 
-/* That of the running command. Its `config` is NULL unless it is a workload's. */
+/* The running command's own workload. Its `config` is NULL if the command has no JWT. */
 static struct workload own;
 static pthread_mutex_t own_lock = PTHREAD_MUTEX_INITIALIZER;
 static struct km_identity first_identity;
@@ -98,19 +97,16 @@ static enum km_err read_own_key(const char *path, EVP_PKEY **ret, struct km_erro
                        "cannot open %s: %s; `key` must be this user's own file, and no link", path,
                        strerror(errno));
 
-    BIO *file = BIO_new_fd(fd, BIO_CLOSE);
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_fd(fd, BIO_CLOSE);
     cli_check_allocation(file != NULL);
 
-    bool is_own = fstat(fd, &st) == 0 && st.st_uid == geteuid();
-    if (is_own)
-        *ret = PEM_read_bio_PrivateKey(file, NULL, NULL, (char[]){""});
-    BIO_free(file);
-
-    if (!is_own)
+    if (fstat(fd, &st) != 0 || st.st_uid != geteuid())
         return km_fail(error, KM_ERR_DENIED,
                        "%s belongs to another user; use a directory of your own", path);
     if (st.st_mode & S_IWOTH)
         return km_fail(error, KM_ERR_DENIED, "every user can change %s; remove it", path);
+
+    *ret = PEM_read_bio_PrivateKey(file, NULL, NULL, (char[]){""});
     if (!*ret)
         return km_fail(error, KM_ERR_IO, "%s contains no private key; check `key`", path);
     return KM_OK;
@@ -120,20 +116,12 @@ static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct k
 {
     if (!km_file_exists(path)) {
         struct km_error cause = {0};
-        EVP_PKEY *key = NULL;
+        KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
 
-        enum km_err err = km_issuer_generate_key(&key, error);
-        if (err)
-            return err;
-
-        BIO *pem = identity_key_pem(key);
-        ProtobufCBinaryData text = identity_bio_bytes(pem);
-
-        err = km_file_write(path, 0600, text.data, text.len, KM_FILE_CREATE, &cause);
-        BIO_free(pem);
-        EVP_PKEY_free(key);
+        KM_TRY(km_issuer_generate_key(&key, error));
 
         /* Another process may have been first, so always use the key in the file. */
+        enum km_err err = km_pem_write_key(path, key, KM_FILE_CREATE, &cause);
         if (err && err != KM_ERR_EXISTS)
             return km_fail(error, err, "%s; `key` needs a writable directory", cause.reason);
     }
@@ -144,22 +132,20 @@ static enum km_err read_or_create_key(const char *path, EVP_PKEY **ret, struct k
 /* Leaves zeros in `ret` if the file does not exist. */
 static enum km_err read_identity(const char *path, struct km_identity *ret, struct km_error *error)
 {
-    STACK_OF(X509) *certs = NULL;
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
     struct km_identity identity = {0};
 
     *ret = identity;
     if (!km_file_exists(path))
         return KM_OK;
 
-    enum km_err err = pki_read_certs(path, &certs, error);
-    if (!err && (km_identity_of(sk_X509_value(certs, 0), &identity) || !identity.is_workload))
-        err = km_fail(error, KM_ERR_EXISTS,
-                      "%s is not from a JWT and was left as it is; use another directory", path);
-    if (!err)
-        *ret = identity;
+    KM_TRY(pki_read_certs(path, &certs, error));
+    if (km_identity_of(sk_X509_value(certs, 0), &identity) != KM_OK || !identity.is_workload)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s is not from a JWT and was left as it is; use another directory", path);
 
-    sk_X509_pop_free(certs, X509_free);
-    return err;
+    *ret = identity;
+    return KM_OK;
 }
 
 static bool is_other_user(uid_t uid)
@@ -205,7 +191,6 @@ static bool is_refused(struct workload *workload)
 {
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error ignored = {0};
     struct km_client_conf conf;
 
@@ -221,7 +206,7 @@ static bool is_refused(struct workload *workload)
 
     /* A refusal in the handshake is reported as a timeout while another server is down, so treat
      * all failures alike. */
-    return cluster_try_call(workload->probe, &request, &reply, &ignored) != CLI_OK;
+    return cluster_try_call(workload->probe, &request, NULL, &ignored) != CLI_OK;
 }
 
 static bool is_due(struct workload *workload)
@@ -231,16 +216,15 @@ static bool is_due(struct workload *workload)
     return time(NULL) >= identity->not_after - lifetime_s(identity) / 2 || is_refused(workload);
 }
 
-/* Takes the content of `conf`, unless it fails before the request. */
+/* May take the content of `conf`. */
 static enum cli_exit exchange(struct workload *workload, struct km_client_conf *conf,
                               struct km_error *error)
 {
-    struct km_secret jwt = KM_SECRET_EMPTY;
     const bool is_variable = km_conf_variable(conf->jwt) != NULL;
-    enum cli_exit code = CLI_CONF;
+    KM_CLEANUP(km_secret_free) struct km_secret jwt = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
     char path[PATH_MAX];
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
 
     if (is_variable && workload->is_jwt_spent) {
         km_error_set(error, "%s has expired; restart with a new JWT, or use a file", conf->jwt);
@@ -255,38 +239,29 @@ static enum cli_exit exchange(struct workload *workload, struct km_client_conf *
     if (workload_check_owner(workload->config, error) || workload_check_owner(conf->ca, error)) {
         km_error_set(error, "%s; use files and a directory that only this user or root can change",
                      error->reason);
-        goto out;
+        return CLI_CONF;
     }
 
     if (read_jwt(conf->jwt, &jwt, error) || read_or_create_key(conf->key, &key, error))
-        goto out;
+        return CLI_CONF;
 
-    code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
+    enum cli_exit code = identity_exchange(conf, km_bytes(jwt.data, jwt.len), key, &cert, error);
     workload->is_jwt_spent = cli_is_refusal(code) && is_variable && has_expired(&jwt);
     if (code != CLI_OK)
-        goto out;
+        return code;
 
-    BIO *pem = identity_certificate_pem(cert);
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
-
-    if (km_file_write(path, 0644, text.data, text.len, KM_FILE_REPLACE, error) ||
+    if (km_pem_write_cert(path, cert, KM_FILE_REPLACE, error) ||
         read_identity(path, &workload->identity, error))
-        code = CLI_FAILED;
+        return CLI_FAILED;
 
-    workload->is_renewed = code == CLI_OK;
-    BIO_free(pem);
-
-out:
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    km_secret_free(&jwt);
-    return code;
+    workload->is_renewed = true;
+    return CLI_OK;
 }
 
 /* Reads all files again, because the platform replaces the configuration and the JWT. */
 static enum cli_exit renew(struct workload *workload, bool is_forced, struct km_error *error)
 {
-    struct km_client_conf conf = {0};
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     enum cli_exit code = CLI_OK;
 
     if (km_client_conf_read(workload->config, &conf, error) ||
@@ -299,7 +274,6 @@ static enum cli_exit renew(struct workload *workload, bool is_forced, struct km_
 
     if (code != CLI_OK)
         km_error_set(error, "cannot exchange the JWT for a certificate: %s", error->reason);
-    km_client_conf_fini(&conf);
     return code;
 }
 
@@ -308,8 +282,7 @@ enum cli_exit workload_renew(const char *config, bool is_forced, struct km_ident
     struct workload workload = {.config = cluster_find_config(config)};
     struct km_error error = {0};
 
-    if (cli_disable_core_dumps() != CLI_OK)
-        return CLI_FAILED;
+    KM_TRY(cli_disable_core_dumps());
 
     enum cli_exit code = renew(&workload, is_forced, &error);
     close_probe(&workload);
@@ -367,22 +340,17 @@ static enum cli_exit renew_for_request(void)
 enum cli_exit workload_prepare(bool is_forced, bool waits)
 {
     const char *config = cluster_find_config(cli_options.config);
-    struct km_client_conf conf = {0};
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     struct stat st;
 
     /* The command reports a bad configuration itself, and could not read a pipe again. */
-    if (stat(config, &st) == 0 && S_ISREG(st.st_mode) &&
-        km_client_conf_read(config, &conf, NULL) == KM_OK && conf.jwt) {
-        own.config = config;
-        pin_hide(conf.jwt);
-    }
-
-    km_client_conf_fini(&conf);
-    if (!own.config)
+    if (stat(config, &st) != 0 || !S_ISREG(st.st_mode) ||
+        km_client_conf_read(config, &conf, NULL) != KM_OK || !conf.jwt)
         return CLI_OK;
-    if (cli_disable_core_dumps() != CLI_OK)
-        return CLI_FAILED;
 
+    own.config = config;
+    pin_hide(conf.jwt);
+    KM_TRY(cli_disable_core_dumps());
     login_set_renewal(renew_for_request);
 
     for (;;) {

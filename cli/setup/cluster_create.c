@@ -20,11 +20,6 @@
 
 static const char *const roles[] = {"operator", "officer", "auditor"};
 
-static bool exists(const struct setup *setup, const char *name)
-{
-    return km_file_exists(setup_path(setup, name).text);
-}
-
 static enum km_err open_ca(const struct setup *setup, struct km_issuer *ret, struct km_error *error)
 {
     struct setup_path dir = setup_path(setup, "admin/pki");
@@ -47,22 +42,16 @@ static enum km_err open_ca(const struct setup *setup, struct km_issuer *ret, str
     return KM_OK;
 }
 
-/* Writes the certificate and a new key of ROLE/NAME to `paths`, in place of any existing ones. */
-static enum km_err issue(const struct km_issuer *ca, const char *role, const char *name,
+/* Writes the certificate and a new key of an administrator, in place of any existing ones. */
+static enum km_err issue(const struct km_issuer *ca, const char *role,
                          const struct pki_paths *paths, struct km_error *error)
 {
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
-    enum km_err err = km_issuer_generate_key(&key, error);
-    if (!err)
-        err = pki_certify(ca, ca->cluster, role, name, key, &cert, error);
-    if (!err)
-        err = pki_pair_write(paths, cert, key, true /* is_forced */, error);
-
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    return err;
+    KM_TRY(km_issuer_generate_key(&key, error));
+    KM_TRY(pki_certify(ca, ca->cluster, role, ADMIN_NAME, key, &cert, error));
+    return pki_pair_write(paths, cert, key, true /* is_forced */, error);
 }
 
 /* The paths in the file are relative, so that the directory can be moved. */
@@ -78,9 +67,9 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
 
     /* A copy of admin/ from a lost server can have a key that only its hardware decrypted. */
     if (!km_file_exists(paths.cert) || km_tls_key_protection(paths.key, NULL) != KM_PROTECTION_NONE)
-        KM_TRY(issue(ca, role, ADMIN_NAME, &paths, error));
+        KM_TRY(issue(ca, role, &paths, error));
 
-    BIO *text = client_settings_format(&(struct client_settings){
+    const struct client_settings settings = {
         .comment = "Written by `keymoot cluster create`. `keymoot cluster invite` adds servers.",
         .cluster = setup->cluster,
         .certificate = names.cert,
@@ -89,60 +78,50 @@ static enum km_err create_administrator(const struct setup *setup, const struct 
         .zone = setup->self->zone,
         .servers = &setup->self,
         .n_servers = 1,
-    });
-    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+    };
 
     snprintf(conf, sizeof(conf), "admin/%s.conf", role);
-    enum km_err err = km_file_write(setup_path(setup, conf).text, 0644, bytes.data, bytes.len,
-                                    KM_FILE_REPLACE, error);
-    BIO_free(text);
-    return err;
+    return pki_write_text(setup_path(setup, conf).text, client_settings_format(&settings), error);
 }
 
 /* The key stays in memory until setup_finish can encrypt it. */
 static enum cli_exit certify_server(struct setup *setup, const struct km_issuer *ca, BIO *ca_text)
 {
     struct km_error error = {0};
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     if (km_issuer_generate_key(&key, &error) != KM_OK ||
-        pki_certify(ca, ca->cluster, "server", setup->self->name, key, &cert, &error) != KM_OK) {
-        EVP_PKEY_free(key);
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
-    }
+        pki_certify(ca, ca->cluster, "server", setup->self->name, key, &cert, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
 
-    BIO *key_text = identity_key_pem(key);
-    BIO *cert_text = identity_certificate_pem(cert);
+    KM_CLEANUP(km_bio_freep) BIO *key_text = identity_key_pem(key);
+    KM_CLEANUP(km_bio_freep) BIO *cert_text = identity_certificate_pem(cert);
     ProtobufCBinaryData pem = identity_bio_bytes(key_text);
 
     cli_check_allocation(km_secret_new(&setup->tls_key, pem.len) == KM_OK);
     memcpy(setup->tls_key.data, pem.data, pem.len);
-
-    enum cli_exit code =
-        setup_store_certificates(setup, identity_bio_bytes(ca_text), identity_bio_bytes(cert_text));
-    BIO_free(cert_text);
-    BIO_free(key_text);
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    return code;
+    return setup_store_certificates(setup, identity_bio_bytes(ca_text),
+                                    identity_bio_bytes(cert_text));
 }
 
-static enum cli_exit create_credentials(struct setup *setup, const struct km_issuer *ca)
+static enum cli_exit create_credentials(struct setup *setup)
 {
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
-    BIO *ca_text = identity_certificate_pem(ca->cert);
 
-    enum cli_exit code = setup_write_file(setup, "admin/ca.crt", 0644, identity_bio_bytes(ca_text));
-    for (size_t i = 0; code == CLI_OK && i < KM_COUNT(roles); i++)
-        if (create_administrator(setup, ca, roles[i], &error) != KM_OK)
-            code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    enum km_err err = open_ca(setup, &ca, &error);
+    if (err)
+        return cli_fail(err == KM_ERR_EXISTS ? CLI_CONFLICT : CLI_FAILED, &error);
 
-    if (code == CLI_OK)
-        code = certify_server(setup, ca, ca_text);
+    KM_CLEANUP(km_bio_freep) BIO *ca_text = identity_certificate_pem(ca.cert);
+    KM_TRY(setup_write_file(setup, "admin/ca.crt", identity_bio_bytes(ca_text)));
 
-    BIO_free(ca_text);
-    return code;
+    for (size_t i = 0; i < KM_COUNT(roles); i++)
+        if (create_administrator(setup, &ca, roles[i], &error) != KM_OK)
+            return cli_fail(CLI_FAILED, &error);
+
+    return certify_server(setup, &ca, ca_text);
 }
 
 /* Marks the run as unfinished. Only a marked run may continue with existing credentials. */
@@ -150,18 +129,17 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
 {
     static const char *const credentials[] = {"server/server.key", "server/server.crt",
                                               "server/ca.crt", "admin/operator.conf"};
-    const char *const claim = SETUP_PENDING_CLAIM;
     struct km_error error = {0};
 
-    if (exists(setup, claim))
+    if (setup_has_file(setup, SETUP_PENDING_CLAIM))
         return KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s shows an unfinished `keymoot cluster join`; repeat it",
-                              setup_path(setup, claim).text);
-    if (exists(setup, SETUP_PENDING_CONF))
+                              setup_path(setup, SETUP_PENDING_CLAIM).text);
+    if (setup_has_file(setup, SETUP_PENDING_CONF))
         return CLI_OK;
 
     for (size_t i = 0; i < KM_COUNT(credentials); i++)
-        if (exists(setup, credentials[i]))
+        if (setup_has_file(setup, credentials[i]))
             return setup_refuse_server(setup_path(setup, credentials[i]).text,
                                        "shows that a server was set up here");
 
@@ -173,7 +151,6 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
 
 static enum cli_exit create_files(struct setup *setup)
 {
-    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
     struct km_member self = {0};
 
@@ -184,12 +161,7 @@ static enum cli_exit create_files(struct setup *setup)
         return cli_fail(CLI_CONFLICT, &error);
 
     KM_TRY(mark_unfinished(setup));
-
-    enum km_err err = open_ca(setup, &ca, &error);
-    if (err)
-        return cli_fail(err == KM_ERR_EXISTS ? CLI_CONFLICT : CLI_FAILED, &error);
-
-    KM_TRY(create_credentials(setup, &ca));
+    KM_TRY(create_credentials(setup));
     return setup_finish(setup, NULL, 0);
 }
 
@@ -216,7 +188,7 @@ static void print_advice(const struct setup *setup)
     else
         km_print(stdout, "\nBack up the master key %s. Without it, the keys are lost.\n", key.text);
 
-    if (!exists(setup, "admin"))
+    if (!setup_has_file(setup, "admin"))
         return;
 
     /* Name the configuration if the default one is that of another cluster or role. */
@@ -265,7 +237,7 @@ static enum cli_exit create(struct setup *setup)
 
 enum cli_exit cli_cluster_create(void)
 {
-    struct setup setup = {0};
+    KM_CLEANUP(setup_close) struct setup setup = {0};
     struct member_options member = {0};
     const char *cluster = NULL;
     const struct km_option options[] = {
@@ -287,15 +259,11 @@ enum cli_exit cli_cluster_create(void)
 
     cli_parse(&usage);
 
-    enum cli_exit code = member_options_read(&member, &server);
-    if (code == CLI_OK && !km_is_name(cluster))
-        code = KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
+    KM_TRY(member_options_read(&member, &server));
+    if (!km_is_name(cluster))
+        return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
                               cluster);
-    if (code == CLI_OK)
-        code = setup_open(&setup, cluster, &server);
-    if (code == CLI_OK)
-        code = create(&setup);
 
-    setup_close(&setup);
-    return code;
+    KM_TRY(setup_open(&setup, cluster, &server));
+    return create(&setup);
 }

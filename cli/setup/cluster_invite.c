@@ -42,6 +42,15 @@ struct invite {
     BIO *certificate;
 };
 
+static void invite_fini(struct invite *job)
+{
+    free(job->draft.file.sealed.data);
+    BIO_free(job->certificate);
+    EVP_PKEY_free(job->tls_key);
+    km_secret_free(&job->master_key);
+    invitation_draft_close(&job->draft);
+}
+
 /* Returns the path of `name`, relative to the directory of the operator's configuration. */
 static struct setup_path beside_config(const char *name)
 {
@@ -144,14 +153,10 @@ static enum cli_exit obtain_certificate(struct invite *job)
 {
     struct setup_path usual = beside_config("pki");
     const char *dir = job->pki ? job->pki : usual.text;
-    STACK_OF(X509) *chain = NULL;
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *chain = NULL;
 
-    enum cli_exit code = job->pair ? read_pair(job, &chain) : issue_certificate(job, dir, &chain);
-    if (code == CLI_OK)
-        code = take_certificate(job, job->pair ? job->pair : dir, chain);
-
-    sk_X509_pop_free(chain, X509_free);
-    return code;
+    KM_TRY(job->pair ? read_pair(job, &chain) : issue_certificate(job, dir, &chain));
+    return take_certificate(job, job->pair ? job->pair : dir, chain);
 }
 
 /* --- the administrators' configurations --- */
@@ -167,15 +172,13 @@ static void edit_confs(const struct invite *job, const char *cluster,
 
     for (size_t i = 0; i < KM_COUNT(others); i++) {
         struct setup_path path = beside_config(others[i]);
-        struct km_client_conf conf;
+        KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
-        if (strcmp(path.text, cli_options.config) == 0 ||
-            km_client_conf_read(path.text, &conf, NULL) != KM_OK)
+        if (strcmp(path.text, cli_options.config) == 0)
             continue;
-
-        if (strcmp(conf.cluster, cluster) == 0)
+        if (km_client_conf_read(path.text, &conf, NULL) == KM_OK &&
+            strcmp(conf.cluster, cluster) == 0)
             server_list_set(path.text, job->server.name, server);
-        km_client_conf_fini(&conf);
     }
 }
 
@@ -187,26 +190,23 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
     Kmw__ClusterInvite body = KMW__CLUSTER_INVITE__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(key);
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     cli_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);
     body.server = &job->server;
-    body.public_key = identity_public_key(key);
+    body.public_key = public_key;
     body.valid_s = job->valid_ms / 1000;
     body.master_key_check = km_bytes(check, sizeof(check));
 
-    enum cli_exit code = cluster_call_once(job->draft.client, &request, &reply);
-    if (code == CLI_OK && reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE)
+    KM_TRY(cluster_call_once(job->draft.client, &request, &reply));
+    if (reply->result_case == KMW__REPLY__RESULT_CLUSTER_INVITE)
         *ret = km_x509_decode(reply->cluster_invite->certificate, KM_X509_IDENTITY);
+    if (!*ret || reply->cluster_invite->nonce.len == 0)
+        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
-    if (code == CLI_OK && (!*ret || reply->cluster_invite->nonce.len == 0))
-        code = KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
-    if (code == CLI_OK)
-        code = invitation_seal(&job->draft.file, reply->cluster_invite->nonce, &job->master_key,
-                               job->tls_key);
-
-    OPENSSL_free(body.public_key.data);
-    return code;
+    return invitation_seal(&job->draft.file, reply->cluster_invite->nonce, &job->master_key,
+                           job->tls_key);
 }
 
 static enum cli_exit write_invitation(struct invite *job)
@@ -214,8 +214,8 @@ static enum cli_exit write_invitation(struct invite *job)
     struct km_error error = {0};
     char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
     const struct km_client_server server = cluster_address_of(&job->server);
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     if (km_issuer_generate_key(&key, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
@@ -226,15 +226,9 @@ static enum cli_exit write_invitation(struct invite *job)
     fflush(job->draft.messages);
 
     job->draft.file.invited = &job->server;
-    enum cli_exit code = register_invitation(job, key, &cert);
-    if (code == CLI_OK) {
-        edit_confs(job, job->draft.conf.cluster, &server);
-        code = invitation_draft_write(&job->draft, cert, key);
-    }
-
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    return code;
+    KM_TRY(register_invitation(job, key, &cert));
+    edit_confs(job, job->draft.conf.cluster, &server);
+    return invitation_draft_write(&job->draft, cert, key);
 }
 
 static enum cli_exit invite(struct invite *job)
@@ -247,31 +241,21 @@ static enum cli_exit invite(struct invite *job)
     job->server.role = job->is_standby ? "standby" : "voter";
     km_result_set("server=%s role=%s valid_ms=%u", job->server.name, job->server.role,
                   job->valid_ms);
-    enum cli_exit code = invitation_draft_open(draft, job->server.name, job->out, job->is_forced);
-    if (code == CLI_OK)
-        code = cli_disable_core_dumps();
-    if (code == CLI_OK)
-        code = read_master_key(job);
-    if (code == CLI_OK)
-        code = obtain_certificate(job);
-    if (code == CLI_OK)
-        code = write_invitation(job);
 
-    if (code == CLI_OK)
-        km_print(draft->messages,
-                 "Invited server %s to cluster %s. The invitation works once, within %s. Keep it "
-                 "secret: its user gets the master key.\n",
-                 job->server.name, draft->file.cluster, km_duration_text(job->valid_ms, duration));
-    if (code == CLI_OK && draft->messages == stdout)
+    KM_TRY(invitation_draft_open(draft, job->server.name, job->out, job->is_forced));
+    KM_TRY(cli_disable_core_dumps());
+    KM_TRY(read_master_key(job));
+    KM_TRY(obtain_certificate(job));
+    KM_TRY(write_invitation(job));
+
+    km_print(draft->messages,
+             "Invited server %s to cluster %s. The invitation works once, within %s. Keep it "
+             "secret: its user gets the master key.\n",
+             job->server.name, draft->file.cluster, km_duration_text(job->valid_ms, duration));
+    if (draft->messages == stdout)
         km_print(stdout, "Copy %s to %s, and run `keymoot cluster join` with it there.\n",
                  draft->out, job->member.host);
-
-    free(draft->file.sealed.data);
-    BIO_free(job->certificate);
-    EVP_PKEY_free(job->tls_key);
-    km_secret_free(&job->master_key);
-    invitation_draft_close(draft);
-    return code;
+    return CLI_OK;
 }
 
 static enum cli_exit withdraw(struct invite *job)
@@ -298,7 +282,7 @@ static enum cli_exit withdraw(struct invite *job)
 
 enum cli_exit cli_cluster_invite(void)
 {
-    struct invite job = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
+    KM_CLEANUP(invite_fini) struct invite job = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
     const struct km_option options[] = {
         MEMBER_OPTIONS(&job.member, NULL /* the operand */, false),
         {"standby", KM_OPT_FLAG, &job.is_standby, NULL,

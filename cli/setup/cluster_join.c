@@ -2,10 +2,10 @@
  *
  * keymoot cluster join: uses a server's invitation, sets the server up and has it added.
  *
- * An invitation answers only the claim with which it was first used. So the claim is written to a
- * file before it is sent, and a repeated command continues with it. That file also marks a join as
- * unfinished, which a new invitation may complete. The cluster is asked to add the server only once
- * that is running. Main thread.
+ * The cluster binds an invitation to the random claim of its first use. So the claim is written to
+ * a file before it is sent, and a repeated command continues with it. That file also marks a join
+ * as unfinished, which a new invitation may complete. The cluster is asked to add the server only
+ * once the server is running. Main thread.
  */
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
@@ -33,6 +33,15 @@ struct join {
     uint8_t claim[CLAIM_LEN];
     bool awaits_start; /* wait even if somebody else has to start the server */
 };
+
+static void join_fini(struct join *job)
+{
+    km_wipe(job->claim, CLAIM_LEN);
+    km_client_free(job->client);
+    invitation_files_close(&job->files);
+    setup_close(&job->setup);
+    km_invitation_free(job->invitation);
+}
 
 /* --- the claim --- */
 
@@ -104,14 +113,14 @@ static enum cli_exit check_existing_files(const struct join *job)
 
     if (has_invited_certificate(job))
         return CLI_OK;
-    if (km_file_exists(setup_path(setup, ca).text) &&
+    if (setup_has_file(setup, ca) &&
         !setup_file_equals(setup_path(setup, ca).text, job->invitation->ca))
         return setup_refuse_file(setup, ca);
     if (km_file_exists(job->claim_path.text))
         return CLI_OK;
     if (setup->is_done)
         return refuse_earlier_server(setup);
-    if (km_file_exists(setup_path(setup, "server/server.key").text))
+    if (setup_has_file(setup, "server/server.key"))
         return setup_refuse_file(setup, "server");
     return CLI_OK;
 }
@@ -119,7 +128,7 @@ static enum cli_exit check_existing_files(const struct join *job)
 static enum cli_exit check_existing_master_key(const struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server/master.key");
-    struct km_secret existing = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret existing = KM_SECRET_EMPTY;
     struct km_error error = {0};
     char source[PATH_MAX + 8];
 
@@ -133,10 +142,9 @@ static enum cli_exit check_existing_master_key(const struct setup *setup)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "%s; fix the cause or move the file away, and repeat this command",
                               error.reason);
-
-    bool is_same = !err && km_secret_equal(&existing, &setup->master_key);
-    km_secret_free(&existing);
-    return is_same ? CLI_OK : setup_refuse_file(setup, "server/master.key");
+    if (err || !km_secret_equal(&existing, &setup->master_key))
+        return setup_refuse_file(setup, "server/master.key");
+    return CLI_OK;
 }
 
 static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData seal_key)
@@ -167,19 +175,19 @@ static enum cli_exit create_files(struct join *job)
     if (!answer || answer->seal_key.len != KM_MASTER_KEY_LEN || answer->n_members == 0)
         return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
-    /* No server has been a member under the id that the cluster assigns. */
+    /* The cluster assigns an unused id, so a server.conf with another id is an earlier member's. */
     if (job->setup.is_done && job->setup.self->id != answer->id)
         return refuse_earlier_server(&job->setup);
 
     job->setup.self->id = answer->id;
     code = write_credentials(job, answer->seal_key);
     km_wipe(answer->seal_key.data, answer->seal_key.len);
-    if (code == CLI_OK && job->setup.is_done)
-        code = setup_update_members(&job->setup, answer->members, answer->n_members);
-    else if (code == CLI_OK)
-        code = setup_finish(&job->setup, answer->members, answer->n_members);
+    if (code != CLI_OK)
+        return code;
 
-    return code;
+    if (job->setup.is_done)
+        return setup_update_members(&job->setup, answer->members, answer->n_members);
+    return setup_finish(&job->setup, answer->members, answer->n_members);
 }
 
 /* --- the membership --- */
@@ -281,7 +289,7 @@ static enum cli_exit join(struct join *job)
 
 enum cli_exit cli_cluster_join(void)
 {
-    struct join job = {0};
+    KM_CLEANUP(join_fini) struct join job = {0};
     struct km_identity holder;
     const char *source = NULL;
     const struct km_option options[] = {
@@ -304,17 +312,7 @@ enum cli_exit cli_cluster_join(void)
     cli_parse(&usage);
     job.awaits_start = job.setup.options.timeout_s != 0;
 
-    enum cli_exit code =
-        invitation_read(source, true /* is_for_server */, &job.invitation, &holder);
-    if (code == CLI_OK)
-        code = setup_open(&job.setup, job.invitation->cluster, job.invitation->invited);
-    if (code == CLI_OK)
-        code = join(&job);
-
-    km_wipe(job.claim, CLAIM_LEN);
-    km_client_free(job.client);
-    invitation_files_close(&job.files);
-    setup_close(&job.setup);
-    km_invitation_free(job.invitation);
-    return code;
+    KM_TRY(invitation_read(source, true /* is_for_server */, &job.invitation, &holder));
+    KM_TRY(setup_open(&job.setup, job.invitation->cluster, job.invitation->invited));
+    return join(&job);
 }

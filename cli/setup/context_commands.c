@@ -7,8 +7,8 @@
 #include "cli/core/pin.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -32,7 +32,7 @@ static struct cli_table *table;
 static void add_row(const char *name)
 {
     struct km_error error = {0};
-    struct context context = {0};
+    KM_CLEANUP(context_fini) struct context context = {0};
 
     if (context_read(name, &context, &error) != KM_OK) {
         km_log(KM_LOG_WARN, "%s", error.reason);
@@ -45,7 +45,6 @@ static void add_row(const char *name)
     cli_table_cell(table, "%s", context.token ? context.token : "");
     cli_table_cell(table, "%s", context.config);
     cli_table_cell(table, "%s", context.pin_file ? context.pin_file : "");
-    context_fini(&context);
 }
 
 static enum cli_exit print_list(bool is_about_current)
@@ -118,7 +117,7 @@ enum cli_exit cli_context_add(void)
 enum cli_exit cli_context_use(void)
 {
     struct km_error error = {0};
-    struct context context = {0};
+    KM_CLEANUP(context_fini) struct context context = {0};
     const char *name = NULL;
     const struct km_option options[] = {NAME_OPTION(&name), {0}};
     const struct cli_usage usage = {
@@ -129,12 +128,7 @@ enum cli_exit cli_context_use(void)
     };
 
     cli_parse(&usage);
-    enum km_err err = context_read(name, &context, &error);
-    if (!err)
-        err = context_check(&context, &error);
-
-    context_fini(&context);
-    if (err)
+    if (context_read(name, &context, &error) != KM_OK || context_check(&context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     if (context_use(name, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);

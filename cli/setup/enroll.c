@@ -17,18 +17,15 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/util/secret.h"
 #include "common/util/try.h"
 
 #include <errno.h>
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define DIR_MAX (PATH_MAX - 64)
-#define FILE_MAX (4 * 1024 * 1024)
 
 enum file { KEY, CERTIFICATE, CA, CONFIG, N_FILES };
 
@@ -54,49 +51,39 @@ struct enrollment {
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
     uint64_t history;
+    bool keeps_conf; /* client.conf existed, and has kept its settings */
 };
 
-/* --- access to the directory, in which the application's user may have placed links --- */
-
-/* As km_file_edit_begin, without the content. */
-static enum km_err open_file(const char *path, struct km_file_edit *ret, struct km_error *error)
+static void enrollment_fini(struct enrollment *job)
 {
-    uint8_t *data = NULL;
-    size_t len = 0;
-
-    enum km_err err = km_file_edit_begin(ret, path, FILE_MAX, &data, &len, error);
-    km_wipe(data, len);
-    free(data);
-    return err;
+    X509_free(job->cert);
+    EVP_PKEY_free(job->key);
+    km_invitation_free(job->invitation);
 }
+
+/* --- access to the directory, in which the application's user may have placed links --- */
 
 /* An existing file keeps its owner and mode, so that the application can still read it. */
 static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
                            struct km_error *error)
 {
-    struct km_file_edit edit;
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
 
-    enum km_err err = open_file(path, &edit, error);
-    if (err == KM_ERR_NOT_FOUND)
-        err = km_file_edit_create(&edit, mode, content.data, content.len, error);
-    else if (!err)
-        err = km_file_edit_commit(&edit, content.data, content.len, error);
-
-    km_file_edit_end(&edit);
-    return err;
+    enum km_err err = pki_file_open(&file, path, error);
+    if (err && err != KM_ERR_NOT_FOUND)
+        return err;
+    return pki_file_write(&file, mode, content, error);
 }
 
 /* Checked first, so that the invitation is not used up. */
 static enum cli_exit check_links(const struct enrollment *job)
 {
-    for (enum file file = 0; file < N_FILES; file++) {
-        struct km_file_edit edit;
+    for (size_t i = 0; i < N_FILES; i++) {
+        KM_CLEANUP(pki_file_close) struct pki_file file = {0};
         struct km_error error = {0};
 
-        enum km_err err = open_file(job->paths[file], &edit, &error);
-        km_file_edit_end(&edit);
-        if (err == KM_ERR_DENIED)
-            return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        if (pki_file_open(&file, job->paths[i], &error) == KM_ERR_DENIED)
+            return cli_fail(CLI_FAILED, &error);
     }
 
     return CLI_OK;
@@ -117,11 +104,7 @@ static enum cli_exit prepare_directory(struct enrollment *job)
     for (enum file file = 0; file < N_FILES; file++)
         snprintf(job->paths[file], PATH_MAX, "%.*s/%s", DIR_MAX, job->dir, file_names[file]);
 
-    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
-    umask(022);
-    if (mkdir(job->dir, 0755) != 0 && errno != EEXIST)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", job->dir,
-                              strerror(errno));
+    KM_TRY(setup_create_directory(job->dir));
     if (km_file_sync_parent(job->dir, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
@@ -148,36 +131,30 @@ static enum cli_exit refuse_to_replace(const char *path)
                           path);
 }
 
-static enum km_err create_pending_key(struct enrollment *job, const struct km_file_edit *edit,
-                                      struct km_error *error)
-{
-    KM_TRY(km_issuer_generate_key(&job->key, error));
-
-    BIO *pem = identity_key_pem(job->key);
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
-
-    enum km_err err = km_file_edit_create(edit, 0600, text.data, text.len, error);
-    BIO_free(pem);
-    return err;
-}
-
 /* Reads through the descriptor, because the directory's owner can change what the path leads to. */
-static bool read_key(struct enrollment *job, const struct km_file_edit *edit)
+static bool read_key(struct enrollment *job, const struct pki_file *file)
 {
     char path[32];
 
-    snprintf(path, sizeof(path), "/proc/self/fd/%d", edit->fd);
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", file->edit.fd);
     return pki_read_key(path, &job->key, NULL) == KM_OK;
 }
 
-static enum cli_exit read_installed_key(struct enrollment *job)
+static enum km_err read_or_create_pending_key(struct enrollment *job, struct km_error *error)
 {
-    struct km_file_edit edit;
-    struct km_error error = {0};
-    bool is_read = open_file(job->paths[KEY], &edit, &error) == KM_OK && read_key(job, &edit);
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
 
-    km_file_edit_end(&edit);
-    return is_read ? CLI_OK : refuse_to_replace(job->paths[KEY]);
+    enum km_err err = pki_file_open(&file, job->pending, error);
+    if (!err && !read_key(job, &file))
+        return km_fail(error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
+                       job->pending);
+    if (err != KM_ERR_NOT_FOUND)
+        return err;
+
+    KM_TRY(km_issuer_generate_key(&job->key, error));
+
+    KM_CLEANUP(km_bio_freep) BIO *pem = identity_key_pem(job->key);
+    return pki_file_write(&file, 0600, identity_bio_bytes(pem), error);
 }
 
 /* Without --force, existing files must be from an earlier run with this invitation. That run wrote
@@ -187,67 +164,52 @@ static enum cli_exit choose_key(struct enrollment *job)
     struct km_error error = {0};
 
     job->is_retry = !job->is_forced && km_file_exists(job->paths[KEY]);
-    if (job->is_retry)
-        return read_installed_key(job);
+    if (job->is_retry) {
+        KM_CLEANUP(pki_file_close) struct pki_file file = {0};
+        bool is_read =
+            pki_file_open(&file, job->paths[KEY], &error) == KM_OK && read_key(job, &file);
+
+        return is_read ? CLI_OK : refuse_to_replace(job->paths[KEY]);
+    }
 
     for (enum file file = CERTIFICATE; !job->is_forced && file < N_FILES; file++)
         if (km_file_exists(job->paths[file]) &&
             !(file == CA && setup_file_equals(job->paths[CA], job->invitation->ca)))
             return refuse_to_replace(job->paths[file]);
 
-    struct km_file_edit edit;
-    enum km_err err = open_file(job->pending, &edit, &error);
-
-    if (err == KM_ERR_NOT_FOUND)
-        err = create_pending_key(job, &edit, &error);
-    else if (!err && !read_key(job, &edit))
-        err = km_fail(&error, KM_ERR_CRYPTO, "%s is not a private key with mode 0600; remove it",
-                      job->pending);
-
-    km_file_edit_end(&edit);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return read_or_create_pending_key(job, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }
 
 /* --- the request --- */
 
 static enum cli_exit request_certificate(struct enrollment *job)
 {
-    struct invitation_files files = {0};
     Kmw__IdentityEnroll body = KMW__IDENTITY_ENROLL__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    struct km_error error = {0};
-    struct km_client *client = NULL;
+    KM_CLEANUP(invitation_files_close) struct invitation_files files = {0};
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
+    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(job->key);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct km_error error = {0};
 
-    body.public_key = identity_public_key(job->key);
+    body.public_key = public_key;
     body.is_retry = job->is_retry;
 
-    enum cli_exit code = invitation_files_open(job->invitation, &files);
-    if (code == CLI_OK)
-        code = cluster_open(files.config.path, cli_options.timeout_s, &client);
-    if (code != CLI_OK)
-        goto out;
+    KM_TRY(invitation_files_open(job->invitation, &files));
+    KM_TRY(cluster_open(files.config.path, cli_options.timeout_s, &client));
 
-    code = cluster_try_call(client, &request, &reply, &error);
-    if (code == CLI_OK)
-        code = identity_take_certificate(reply, job->identity.who, job->key, &job->cert);
-    else if (cli_is_refusal(code) && job->is_retry)
-        code = refuse_to_replace(job->paths[KEY]);
-    else
-        cli_fail(code, &error);
+    enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
+    if (cli_is_refusal(code) && job->is_retry)
+        return refuse_to_replace(job->paths[KEY]);
 
-    if (code == CLI_OK)
-        job->history = reply->history;
-
-    /* After any other failure, the cluster may have enrolled the key. */
+    /* Keep the pending key after any other failure, because the cluster may have enrolled it. */
     if (cli_is_refusal(code))
         unlink(job->pending);
+    if (code != CLI_OK)
+        return cli_fail(code, &error);
 
-out:
-    km_client_free(client);
-    OPENSSL_free(body.public_key.data);
-    invitation_files_close(&files);
-    return code;
+    job->history = reply->history;
+    return identity_take_certificate(reply, job->identity.who, job->key, &job->cert);
 }
 
 /* --- the files --- */
@@ -260,18 +222,15 @@ static bool is_same_file(const char *a, const char *b)
 /* True if an existing client.conf uses the files already. It may have other settings. */
 static bool conf_fits(const struct enrollment *job)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     if (km_client_conf_read(job->paths[CONFIG], &conf, NULL) != KM_OK)
         return false;
 
-    bool fits = !conf.jwt && strcmp(conf.cluster, job->invitation->cluster) == 0 &&
-                is_same_file(conf.key, job->paths[KEY]) &&
-                is_same_file(conf.certificate, job->paths[CERTIFICATE]) &&
-                is_same_file(conf.ca, job->paths[CA]);
-
-    km_client_conf_fini(&conf);
-    return fits;
+    return !conf.jwt && strcmp(conf.cluster, job->invitation->cluster) == 0 &&
+           is_same_file(conf.key, job->paths[KEY]) &&
+           is_same_file(conf.certificate, job->paths[CERTIFICATE]) &&
+           is_same_file(conf.ca, job->paths[CA]);
 }
 
 /* Makes [servers] in an existing client.conf that of the invitation. The servers are added first,
@@ -279,7 +238,7 @@ static bool conf_fits(const struct enrollment *job)
 static void replace_servers(const struct enrollment *job)
 {
     const Kmw__InvitationFile *invitation = job->invitation;
-    struct km_client_conf old;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf old = {0};
 
     if (km_client_conf_read(job->paths[CONFIG], &old, NULL) != KM_OK)
         return;
@@ -298,8 +257,6 @@ static void replace_servers(const struct enrollment *job)
         if (!is_member)
             server_list_set(job->paths[CONFIG], old.servers[i].name, NULL);
     }
-
-    km_client_conf_fini(&old);
 }
 
 /* Returns the text of client.conf. Free it with BIO_free. */
@@ -325,85 +282,77 @@ static BIO *format_conf(const struct enrollment *job)
 static enum km_err install_private(const struct enrollment *job, const char *path,
                                    ProtobufCBinaryData content, struct km_error *error)
 {
-    struct km_file_edit edit;
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
 
     KM_TRY(install(path, 0600, content, error));
     if (!job->user)
         return KM_OK;
 
-    enum km_err err = open_file(path, &edit, error);
-    if (!err && fchown(edit.fd, job->uid, job->gid) != 0)
-        err = km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", path, job->user,
-                      strerror(errno));
-
-    km_file_edit_end(&edit);
-    return err;
+    KM_TRY(pki_file_open(&file, path, error));
+    if (fchown(file.edit.fd, job->uid, job->gid) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot give %s to user %s: %s", path, job->user,
+                       strerror(errno));
+    return KM_OK;
 }
 
 /* Replaces job->cert with the installed certificate and returns true, if that is still usable. */
 static bool keep_certificate(struct enrollment *job)
 {
-    KM_CLEANUP(km_file_edit_end) struct km_file_edit edit;
-    KM_CLEANUP(km_freep) uint8_t *data = NULL;
-    size_t len = 0;
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
 
-    if (km_file_edit_begin(&edit, job->paths[CERTIFICATE], FILE_MAX, &data, &len, NULL) != KM_OK)
+    if (pki_file_open(&file, job->paths[CERTIFICATE], NULL) != KM_OK)
         return false;
 
-    BIO *pem = BIO_new_mem_buf(data, (int)len);
-    STACK_OF(X509) *chain = pki_parse_certs(pem);
-    X509 *cert = sk_X509_shift(chain);
-    bool is_usable = cert && X509_check_private_key(cert, job->key) == 1 &&
-                     X509_cmp_current_time(X509_get0_notAfter(cert)) > 0;
+    KM_CLEANUP(km_x509_freep) X509 *cert = pki_parse_cert(file.data, file.len);
+    if (!cert || X509_check_private_key(cert, job->key) != 1 ||
+        X509_cmp_current_time(X509_get0_notAfter(cert)) <= 0)
+        return false;
 
-    sk_X509_pop_free(chain, X509_free);
-    BIO_free(pem);
-    X509_free(is_usable ? job->cert : cert);
-    if (is_usable)
-        job->cert = cert;
-    return is_usable;
+    X509_free(job->cert);
+    job->cert = KM_TAKE(cert);
+    return true;
 }
 
-static enum cli_exit write_files(struct enrollment *job)
+static enum km_err write_files(struct enrollment *job, struct km_error *error)
 {
-    struct km_error error = {0};
-    char expiry[PKI_TIME_SIZE];
-    BIO *key = identity_key_pem(job->key);
-    BIO *cert = identity_certificate_pem(job->cert);
-    BIO *conf = format_conf(job);
+    KM_CLEANUP(km_bio_freep) BIO *key = identity_key_pem(job->key);
+    KM_CLEANUP(km_bio_freep) BIO *cert = identity_certificate_pem(job->cert);
+    KM_CLEANUP(km_bio_freep) BIO *conf = format_conf(job);
 
-    /* What a finished run wrote may have been edited since. */
+    /* Keep what a finished run wrote, because it may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
     bool keeps_certificate = was_finished && keep_certificate(job);
     bool has_pin = job->pin_file[0] == '\0' || km_file_exists(job->pin_file);
 
-    enum km_err err = install_private(job, job->paths[KEY], identity_bio_bytes(key), &error);
-    if (!err && job->pin_file[0] != '\0')
-        err = install_private(job, job->pin_file, job->invitation->pin, &error);
-    if (!err && !keeps_certificate)
-        err = install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), &error);
-    if (!err && !was_finished && !setup_file_equals(job->paths[CA], job->invitation->ca))
-        err = install(job->paths[CA], 0644, job->invitation->ca, &error);
+    KM_TRY(install_private(job, job->paths[KEY], identity_bio_bytes(key), error));
+    if (job->pin_file[0] != '\0')
+        KM_TRY(install_private(job, job->pin_file, job->invitation->pin, error));
+    if (!keeps_certificate)
+        KM_TRY(install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), error));
+    if (!was_finished && !setup_file_equals(job->paths[CA], job->invitation->ca))
+        KM_TRY(install(job->paths[CA], 0644, job->invitation->ca, error));
 
-    bool keeps_conf = !err && (was_finished || conf_fits(job));
-    if (keeps_conf && !was_finished)
+    job->keeps_conf = was_finished || conf_fits(job);
+    if (!job->keeps_conf)
+        KM_TRY(install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), error));
+    else if (!was_finished)
         replace_servers(job);
-    if (!err && !keeps_conf)
-        err = install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), &error);
-
-    BIO_free(conf);
-    BIO_free(cert);
-    BIO_free(key);
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
 
     unlink(job->pending);
+    km_result_set("changed=%d", !keeps_certificate || !has_pin);
+    return KM_OK;
+}
+
+static void print_outcome(const struct enrollment *job)
+{
+    char expiry[PKI_TIME_SIZE];
+
     km_print_hanging(stdout, 4,
                      "Enrolled %s, valid until %s.\n"
                      "  configuration: %s%s\n"
                      "  private key:   %s (%s%s)\n",
                      job->identity.who, pki_format_time(X509_get0_notAfter(job->cert), expiry),
-                     job->paths[CONFIG], keeps_conf ? " (settings kept)" : "", job->paths[KEY],
+                     job->paths[CONFIG], job->keeps_conf ? " (settings kept)" : "", job->paths[KEY],
                      job->user ? "owned by "
                                : "the application's user must be able to read it; see --user",
                      job->user ? job->user : "");
@@ -413,7 +362,6 @@ static enum cli_exit write_files(struct enrollment *job)
     km_result_set("identity=%s expires=%s config=%s certificate=%s key=%s pin_file=%s",
                   job->identity.who, expiry, job->paths[CONFIG], job->paths[CERTIFICATE],
                   job->paths[KEY], job->pin_file);
-    km_result_set("changed=%d", !keeps_certificate || !has_pin);
 
     if (strcmp(job->dir, CLI_CONF_DIR) == 0)
         km_print(stdout,
@@ -424,7 +372,6 @@ static enum cli_exit write_files(struct enrollment *job)
                  "A running agent or KMIP gateway renews the certificate. Without one, run "
                  "`keymoot renew --config %s` daily, as that file's owner.\n",
                  job->paths[CONFIG]);
-    return CLI_OK;
 }
 
 static void add_context(const struct enrollment *job)
@@ -442,7 +389,7 @@ static void add_context(const struct enrollment *job)
 /* A mistyped zone works, but the application then prefers no server. */
 static void check_zone(const struct enrollment *job)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     bool has_server = false;
 
     for (size_t i = 0; i < job->invitation->n_servers; i++)
@@ -456,7 +403,6 @@ static void check_zone(const struct enrollment *job)
     if (!conf.zone || strcmp(conf.zone, job->zone) != 0)
         km_log(KM_LOG_WARN, "--zone has no effect on the existing %s; set `zone = %s` there",
                job->paths[CONFIG], job->zone);
-    km_client_conf_fini(&conf);
 }
 
 static enum cli_exit find_user(struct enrollment *job)
@@ -477,7 +423,8 @@ static enum cli_exit find_user(struct enrollment *job)
 
 enum cli_exit cli_enroll(void)
 {
-    struct enrollment job = {.source = "-", .dir = CLI_CONF_DIR};
+    KM_CLEANUP(enrollment_fini) struct enrollment job = {.source = "-", .dir = CLI_CONF_DIR};
+    struct km_error error = {0};
     struct jwt_options workload = {0};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.source, "FILE",
@@ -524,27 +471,21 @@ enum cli_exit cli_enroll(void)
         return code;
     }
 
-    enum cli_exit code = job.user ? find_user(&job) : CLI_OK;
-    if (code == CLI_OK)
-        code =
-            invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity);
-    if (code == CLI_OK)
-        code = prepare_directory(&job);
-    if (code == CLI_OK && job.invitation->pin.len > 0)
-        code = choose_pin_file(&job);
-    if (code == CLI_OK)
-        code = choose_key(&job);
-    if (code == CLI_OK)
-        code = request_certificate(&job);
-    if (code == CLI_OK)
-        code = write_files(&job);
-    if (code == CLI_OK)
-        add_context(&job);
-    if (code == CLI_OK && job.zone)
-        check_zone(&job);
+    if (job.user)
+        KM_TRY(find_user(&job));
+    KM_TRY(invitation_read(job.source, false /* is_for_server */, &job.invitation, &job.identity));
+    KM_TRY(prepare_directory(&job));
+    if (job.invitation->pin.len > 0)
+        KM_TRY(choose_pin_file(&job));
 
-    X509_free(job.cert);
-    EVP_PKEY_free(job.key);
-    km_invitation_free(job.invitation);
-    return code;
+    KM_TRY(choose_key(&job));
+    KM_TRY(request_certificate(&job));
+    if (write_files(&job, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+
+    print_outcome(&job);
+    add_context(&job);
+    if (job.zone)
+        check_zone(&job);
+    return CLI_OK;
 }

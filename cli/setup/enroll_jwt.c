@@ -39,6 +39,11 @@ struct job {
     struct km_identity identity;
 };
 
+static void job_fini(struct job *job)
+{
+    free(job->ca.data);
+}
+
 /* --- options --- */
 
 static enum km_err parse_jwt(struct job *job, const char *source, struct km_error *error)
@@ -83,12 +88,11 @@ static enum km_err parse_servers(struct job *job, const struct km_option_list *l
 static enum km_err read_ca(struct job *job, const struct jwt_options *options,
                            struct km_error *error)
 {
-    STACK_OF(X509) *certs = NULL;
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
 
     KM_TRY(pki_read_certs(options->ca, &certs, error));
 
     pki_ca_cluster(sk_X509_value(certs, 0), job->cluster);
-    sk_X509_pop_free(certs, X509_free);
     if (options->cluster)
         snprintf(job->cluster, sizeof(job->cluster), "%s", options->cluster);
     if (!km_is_name(job->cluster))
@@ -103,18 +107,11 @@ static enum km_err read_ca(struct job *job, const struct jwt_options *options,
 /* True if client.conf is from an earlier run. It may have other settings and servers by now. */
 static bool conf_fits(const struct job *job)
 {
-    struct km_client_conf conf = {0};
-    bool fits = km_client_conf_read(job->config, &conf, NULL) == KM_OK && conf.jwt &&
-                strcmp(conf.jwt, job->jwt) == 0 && strcmp(conf.cluster, job->cluster) == 0 &&
-                setup_file_equals(conf.ca, job->ca);
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
-    km_client_conf_fini(&conf);
-    return fits;
-}
-
-static bool has_other_ca(const struct job *job)
-{
-    return km_file_exists(job->ca_path) && !setup_file_equals(job->ca_path, job->ca);
+    return km_client_conf_read(job->config, &conf, NULL) == KM_OK && conf.jwt &&
+           strcmp(conf.jwt, job->jwt) == 0 && strcmp(conf.cluster, job->cluster) == 0 &&
+           setup_file_equals(conf.ca, job->ca);
 }
 
 static enum cli_exit write_file(const char *path, const char *replaced, ProtobufCBinaryData content)
@@ -129,6 +126,7 @@ static enum cli_exit write_file(const char *path, const char *replaced, Protobuf
 
 static enum cli_exit write_pending_conf(const struct job *job, const char *ca, const char *zone)
 {
+    KM_CLEANUP(km_bio_freep)
     BIO *text = client_settings_format(&(struct client_settings){
         .comment = "Written by `keymoot enroll --jwt`.",
         .cluster = job->cluster,
@@ -144,9 +142,7 @@ static enum cli_exit write_pending_conf(const struct job *job, const char *ca, c
         cli_check_allocation(BIO_printf(text, "%s = " SERVER_LIST_NO_ZONE " %s\n",
                                         job->servers[i].name, job->servers[i].address) > 0);
 
-    enum cli_exit code = write_file(job->pending, job->config, identity_bio_bytes(text));
-    BIO_free(text);
-    return code;
+    return write_file(job->pending, job->config, identity_bio_bytes(text));
 }
 
 /* `ca` is the absolute path of --ca. It is copied only after a server has been verified with it. */
@@ -154,34 +150,24 @@ static enum cli_exit configure(struct job *job, const char *ca, const char *zone
 {
     struct km_error error = {0};
 
-    enum cli_exit code = write_pending_conf(job, ca, zone);
-    if (code == CLI_OK)
-        code = workload_renew(job->pending, true /* is_forced */, &job->identity);
+    KM_TRY(write_pending_conf(job, ca, zone));
+    KM_TRY(workload_renew(job->pending, true /* is_forced */, &job->identity));
 
-    if (code == CLI_OK && !setup_file_equals(job->ca_path, job->ca))
-        code = write_file(job->ca_path, job->ca_path, job->ca);
-    if (code == CLI_OK)
-        code = write_pending_conf(job, "ca.crt", zone);
-    if (code == CLI_OK && km_file_rename(job->pending, job->config, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
+    if (!setup_file_equals(job->ca_path, job->ca))
+        KM_TRY(write_file(job->ca_path, job->ca_path, job->ca));
+    KM_TRY(write_pending_conf(job, "ca.crt", zone));
+    if (km_file_rename(job->pending, job->config, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason);
 
     /* The given servers have worked, and `keymoot renew` completes the list if this fails. */
-    if (code == CLI_OK)
-        (void)server_list_update(job->config, true /* is_new */);
-
-    unlink(job->pending);
-    return code;
+    (void)server_list_update(job->config, true /* is_new */);
+    return CLI_OK;
 }
 
 /* Jobs may share the directory, so they take turns. The lock lasts until the process exits. */
-static enum km_err claim_directory(const struct job *job, const char *dir, struct km_error *error)
+static enum km_err lock_directory(const struct job *job, const char *dir, struct km_error *error)
 {
     KM_WAITING_FOR("another command that uses %s", dir);
-
-    /* Processes that have dropped their privileges must be able to read a renewed certificate. */
-    umask(022);
-    if (mkdir(dir, 0755) != 0 && errno != EEXIST)
-        return km_fail(error, KM_ERR_IO, "cannot create %s: %s", dir, strerror(errno));
 
     KM_TRY(workload_check_owner(job->ca_path, error));
 
@@ -205,9 +191,8 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
                               bool is_forced)
 {
     struct km_error error = {0};
-    struct job job = {0};
+    KM_CLEANUP(job_fini) struct job job = {0};
     char ca[PATH_MAX];
-    enum cli_exit code;
 
     if (!options->jwt || !options->ca || options->servers.n == 0)
         return KM_LOG_FAILURE(CLI_USAGE, "--jwt, --ca and --server belong together; give all");
@@ -222,20 +207,25 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
         read_ca(&job, options, &error))
         return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
 
-    if (claim_directory(&job, dir, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
-    else if (is_forced || (!km_file_exists(job.config) && !has_other_ca(&job)))
+    KM_TRY(setup_create_directory(dir));
+    if (lock_directory(&job, dir, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
+
+    bool has_other_ca = km_file_exists(job.ca_path) && !setup_file_equals(job.ca_path, job.ca);
+    enum cli_exit code;
+
+    if (is_forced || (!km_file_exists(job.config) && !has_other_ca)) {
         code = configure(&job, ca, zone);
-    else if (conf_fits(&job))
+        unlink(job.pending);
+    } else if (conf_fits(&job)) {
         code = workload_renew(job.config, true /* is_forced */, &job.identity);
-    else
+    } else {
         code = KM_LOG_FAILURE(
             CLI_FAILED,
             "%s has another client.conf or ca.crt; choose another --dir, or add --force", dir);
+    }
 
     if (code == CLI_OK)
         report(&job);
-
-    free(job.ca.data);
     return code;
 }

@@ -47,6 +47,11 @@ struct setup_path setup_path(const struct setup *setup, const char *name)
     return path;
 }
 
+bool setup_has_file(const struct setup *setup, const char *name)
+{
+    return km_file_exists(setup_path(setup, name).text);
+}
+
 __attribute__((format(printf, 2, 3))) static void append(BIO *text, const char *format, ...)
 {
     va_list args;
@@ -198,29 +203,23 @@ static enum cli_exit choose_protection(struct setup *setup, const char *name, bo
 /* Reads the settings as the server would. A joining server does not know its id yet. */
 static enum cli_exit check_settings(struct setup *setup)
 {
-    struct memory_file file = {0};
-    struct km_server_conf conf;
+    KM_CLEANUP(memory_file_close) struct memory_file file = {0};
+    KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
 
     if (!are_options_valid(setup))
         return CLI_USAGE;
 
     setup->self->id = 1;
-    BIO *text = format_conf(setup, NULL, 0);
-    enum cli_exit code = memory_file_open(identity_bio_bytes(text), &file);
+    KM_CLEANUP(km_bio_freep) BIO *text = format_conf(setup, NULL, 0);
 
-    if (code == CLI_OK && km_server_conf_read(file.path, &conf, &error) == KM_OK) {
-        km_server_conf_fini(&conf);
-    } else if (code == CLI_OK) {
-        const char *space = strchr(error.reason, ' '); /* after the file's name */
+    KM_TRY(memory_file_open(identity_bio_bytes(text), &file));
+    if (km_server_conf_read(file.path, &conf, &error) == KM_OK)
+        return CLI_OK;
 
-        code = KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf:%s",
-                              space ? space : "");
-    }
-
-    memory_file_close(&file);
-    BIO_free(text);
-    return code;
+    const char *space = strchr(error.reason, ' '); /* after the file's name */
+    return KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf:%s",
+                          space ? space : "");
 }
 
 static bool differs(const char *option, const char *setting)
@@ -274,9 +273,8 @@ static enum cli_exit check_existing_conf(struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server.conf");
     Kmw__Server *self = setup->self;
-    struct km_server_conf conf;
+    KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
-    enum cli_exit code = CLI_OK;
 
     if (km_server_conf_read(path.text, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s; correct that file, or move it away", error.reason);
@@ -285,28 +283,23 @@ static enum cli_exit check_existing_conf(struct setup *setup)
     if (strcmp(conf.cluster, setup->cluster) != 0 || strcmp(conf.name, self->name) != 0 ||
         strcmp(conf.zone, self->zone) != 0 || strcmp(conf.address, self->address) != 0 ||
         strcmp(conf.peer_address, self->peer_address) != 0)
-        code = KM_LOG_FAILURE(CLI_CONFLICT,
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s exists already, for server %s of cluster %s in zone %s at %s; "
                               "nothing was changed; choose another --dir for another server",
                               path.text, conf.name, conf.cluster, conf.zone, conf.address);
-    else if (unmet)
-        code = KM_LOG_FAILURE(CLI_CONFLICT,
+    if (unmet)
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s exists already and does not match %s; nothing was changed; "
                               "leave out the option, or edit the file and restart the server",
                               path.text, unmet);
-    else
-        printf("%s exists already and is kept as it is.%s\n", path.text,
-               setup->options.hsm_set.n > 0 ? " --hsm-set has no effect on it." : "");
 
-    if (code == CLI_OK)
-        code = choose_protection(setup, "server.conf", conf.hsm.is_there);
-    if (code == CLI_OK)
-        code = check_existing_protection(setup, conf.master_key);
-
+    printf("%s exists already and is kept as it is.%s\n", path.text,
+           setup->options.hsm_set.n > 0 ? " --hsm-set has no effect on it." : "");
     self->id = conf.id;
     snprintf(setup->listen_address, SETUP_ADDRESS_SIZE, "%s", conf.listen_address);
-    km_server_conf_fini(&conf);
-    return code;
+
+    KM_TRY(choose_protection(setup, "server.conf", conf.hsm.is_there));
+    return check_existing_protection(setup, conf.master_key);
 }
 
 /* --- directories and files --- */
@@ -394,12 +387,12 @@ static enum cli_exit check_data_dir(const struct setup *setup)
     return CLI_OK;
 }
 
-static enum cli_exit read_hsm_pin(struct setup *setup)
+enum cli_exit setup_create_directory(const char *dir)
 {
-    struct km_error error = {0};
-
-    if (pin_read("HSM's user PIN", setup->options.hsm_pin_file, &setup->hsm_pin, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "--hsm-pin-file: %s", error.reason);
+    umask(022);
+    if (mkdir(dir, 0755) != 0 && errno != EEXIST)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", dir,
+                              strerror(errno));
     return CLI_OK;
 }
 
@@ -408,11 +401,7 @@ static enum cli_exit create_directories(struct setup *setup)
     struct km_error error = {0};
     struct stat st;
 
-    /* The server's user must be able to read server.conf. */
-    umask(022);
-    if (mkdir(setup->dir, 0755) != 0 && errno != EEXIST)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot create %s: %s; choose another --dir", setup->dir,
-                              strerror(errno));
+    KM_TRY(setup_create_directory(setup->dir));
 
     setup->lock_fd = open(setup->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (setup->lock_fd < 0 || fstat(setup->lock_fd, &st) != 0)
@@ -424,8 +413,7 @@ static enum cli_exit create_directories(struct setup *setup)
                               "another user can write to %s and could supply the keys; check its "
                               "contents and correct its owner and mode, or choose another --dir",
                               setup->dir);
-    if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 ||
-        km_file_exists(setup_path(setup, "server.conf").text))
+    if (flock(setup->lock_fd, LOCK_EX | LOCK_NB) != 0 || setup_has_file(setup, "server.conf"))
         return KM_LOG_FAILURE(CLI_FAILED, "another command is setting up %s; wait for it to end",
                               setup->dir);
 
@@ -438,6 +426,9 @@ static enum cli_exit create_directories(struct setup *setup)
 
 enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *self)
 {
+    const char *pin_file = setup->options.hsm_pin_file;
+    struct km_error error = {0};
+
     setup->cluster = cluster;
     setup->self = self;
     if (setup->options.timeout_s == 0)
@@ -448,7 +439,7 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     KM_TRY(choose_user(setup));
     KM_TRY(setup_choose_listen_addresses(setup));
 
-    setup->is_done = km_file_exists(setup_path(setup, "server.conf").text);
+    setup->is_done = setup_has_file(setup, "server.conf");
     if (setup->is_done)
         return check_existing_conf(setup);
 
@@ -456,8 +447,8 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     KM_TRY(choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options)));
     KM_TRY(check_data_dir(setup));
     KM_TRY(setup_check_ports(setup));
-    if (setup->options.hsm_pin_file)
-        KM_TRY(read_hsm_pin(setup));
+    if (pin_file && pin_read("HSM's user PIN", pin_file, &setup->hsm_pin, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "--hsm-pin-file: %s", error.reason);
     return create_directories(setup);
 }
 
@@ -505,7 +496,7 @@ enum cli_exit setup_refuse_file(const struct setup *setup, const char *name)
                           setup_path(setup, name).text);
 }
 
-enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode_t mode,
+enum cli_exit setup_write_file(const struct setup *setup, const char *name,
                                ProtobufCBinaryData content)
 {
     struct km_error error = {0};
@@ -513,7 +504,7 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode
     if (setup_file_equals(setup_path(setup, name).text, content))
         return CLI_OK;
 
-    enum km_err err = km_file_write(setup_path(setup, name).text, mode, content.data, content.len,
+    enum km_err err = km_file_write(setup_path(setup, name).text, 0644, content.data, content.len,
                                     KM_FILE_CREATE, &error);
     if (err == KM_ERR_EXISTS)
         return setup_refuse_file(setup, name);
@@ -526,13 +517,48 @@ enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinar
     struct km_error error = {0};
 
     setup_act_as_server(setup, true);
-    enum cli_exit code = setup_write_file(setup, "server/ca.crt", 0644, ca);
+    enum cli_exit code = setup_write_file(setup, "server/ca.crt", ca);
     if (code == CLI_OK && km_file_write(setup_path(setup, "server/server.crt").text, 0644, own.data,
                                         own.len, KM_FILE_REPLACE, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     setup_act_as_server(setup, false);
     return code;
+}
+
+/* Writes the private file `name` as the server's user, in place of any existing one. */
+static enum km_err write_secret(const struct setup *setup, const char *name,
+                                const struct km_secret *secret, struct km_error *error)
+{
+    setup_act_as_server(setup, true);
+    enum km_err err = km_file_write(setup_path(setup, name).text, 0600, secret->data, secret->len,
+                                    KM_FILE_REPLACE, error);
+    setup_act_as_server(setup, false);
+    return err;
+}
+
+static enum km_err store_master_key(const struct setup *setup, const char *path,
+                                    struct km_error *error)
+{
+    const struct km_secret *key = setup->master_key.data ? &setup->master_key : NULL;
+    struct km_storage_key storage;
+    char sources[KM_KEY_FILES][PATH_MAX + 16];
+
+    snprintf(sources[0], sizeof(sources[0]), "file:%s", path);
+    snprintf(sources[1], sizeof(sources[1]), "file:%s.next", path);
+    if (km_file_exists(path))
+        return km_master_key_protect((char *[]){sources[0], sources[1]}, setup->protection,
+                                     false /* renews */, &(bool){false}, error);
+
+    enum km_err err = km_storage_key_new(setup->protection, &storage, error);
+    if (err)
+        return km_fail(error, err, "%s (%s--protection none writes a plain file)", error->reason,
+                       has_hsm(&setup->options) ? "--hsm-set changes [hsm]; " : "");
+
+    setup_act_as_server(setup, true);
+    err = km_master_key_write(path, key, &storage, KM_FILE_CREATE, error);
+    setup_act_as_server(setup, false);
+    return err;
 }
 
 static enum km_err store_tls_key(struct setup *setup, const char *master_key_path,
@@ -542,47 +568,21 @@ static enum km_err store_tls_key(struct setup *setup, const char *master_key_pat
 
     KM_TRY(km_master_key_file_storage(master_key_path, &storage, error));
     KM_TRY(km_storage_seal(&storage, &setup->tls_key, error));
+    return write_secret(setup, "server/server.key", &setup->tls_key, error);
+}
 
-    setup_act_as_server(setup, true);
-    enum km_err err =
-        km_file_write(setup_path(setup, "server/server.key").text, 0600, setup->tls_key.data,
-                      setup->tls_key.len, KM_FILE_REPLACE, error);
-    setup_act_as_server(setup, false);
-    return err;
+static enum cli_exit advise_repetition(const struct km_error *error)
+{
+    return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command", error->reason);
 }
 
 enum cli_exit setup_store_keys(struct setup *setup)
 {
     struct setup_path path = setup_path(setup, "server/master.key");
-    const struct km_secret *key = setup->master_key.data ? &setup->master_key : NULL;
-    struct km_storage_key storage;
     struct km_error error = {0};
-    char sources[KM_KEY_FILES][PATH_MAX + 16];
-    enum km_err err;
 
-    snprintf(sources[0], sizeof(sources[0]), "file:%s", path.text);
-    snprintf(sources[1], sizeof(sources[1]), "file:%s.next", path.text);
-
-    if (km_file_exists(path.text)) {
-        err = km_master_key_protect((char *[]){sources[0], sources[1]}, setup->protection,
-                                    false /* renews */, &(bool){false}, &error);
-    } else {
-        err = km_storage_key_new(setup->protection, &storage, &error);
-        if (err)
-            km_error_set(&error, "%s (%s--protection none writes a plain file)", error.reason,
-                         has_hsm(&setup->options) ? "--hsm-set changes [hsm]; " : "");
-
-        setup_act_as_server(setup, true);
-        if (!err)
-            err = km_master_key_write(path.text, key, &storage, KM_FILE_CREATE, &error);
-        setup_act_as_server(setup, false);
-    }
-
-    if (!err)
-        err = store_tls_key(setup, path.text, &error);
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
-                              error.reason);
+    if (store_master_key(setup, path.text, &error) || store_tls_key(setup, path.text, &error))
+        return advise_repetition(&error);
     return CLI_OK;
 }
 
@@ -592,30 +592,19 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
     const char *init[] = {
         "keymootd", "--init", "--config", pending.text, n_members ? "--join" : NULL, NULL};
     struct km_error error = {0};
-    enum km_err err = KM_OK;
 
-    setup_act_as_server(setup, true);
-    if (setup->hsm_pin.data)
-        err = km_file_write(setup_path(setup, "server/hsm.pin").text, 0600, setup->hsm_pin.data,
-                            setup->hsm_pin.len, KM_FILE_REPLACE, &error);
-    setup_act_as_server(setup, false);
+    if (setup->hsm_pin.data && write_secret(setup, "server/hsm.pin", &setup->hsm_pin, &error))
+        return advise_repetition(&error);
+    if (pki_write_text(pending.text, format_conf(setup, members, n_members), &error) != KM_OK)
+        return advise_repetition(&error);
+    KM_TRY(setup_store_keys(setup));
 
-    BIO *text = format_conf(setup, members, n_members);
-    ProtobufCBinaryData bytes = identity_bio_bytes(text);
-
-    if (!err)
-        err = km_file_write(pending.text, 0644, bytes.data, bytes.len, KM_FILE_REPLACE, &error);
-    BIO_free(text);
-
-    if (!err && setup_store_keys(setup) != CLI_OK)
-        return CLI_FAILED;
-    if (!err && !cli_run_program(init))
-        err = km_fail(&error, KM_ERR_IO, "cannot create the data directory %s", setup->data_dir);
-    if (!err)
-        err = km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error);
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s; fix the cause and repeat this command",
-                              error.reason);
+    if (!cli_run_program(init)) {
+        km_error_set(&error, "cannot create the data directory %s", setup->data_dir);
+        return advise_repetition(&error);
+    }
+    if (km_file_rename(pending.text, setup_path(setup, "server.conf").text, &error) != KM_OK)
+        return advise_repetition(&error);
 
     printf("Set up server %s (%" PRIu64 ") of cluster %s.\n"
            "  configuration: %s\n"
@@ -631,41 +620,33 @@ enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const
                                    size_t n_members)
 {
     struct setup_path path = setup_path(setup, "server.conf");
-    struct km_file_edit edit;
+    KM_CLEANUP(pki_file_close) struct pki_file file = {0};
     struct km_error error = {0};
-    uint8_t *old = NULL;
-    size_t old_len = 0;
-    bool has_changed = false;
 
-    enum km_err err = km_file_edit_begin(&edit, path.text, FILE_MAX, &old, &old_len, &error);
-    const char *section = err ? NULL : strstr((const char *)old, MEMBERS_HEADING);
+    if (pki_file_open(&file, path.text, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
 
-    if (section) {
-        const char *next = strstr(section + 1, "\n[");
-        BIO *text = BIO_new(BIO_s_mem());
+    const char *old = (const char *)file.data;
+    const char *section = strstr(old, MEMBERS_HEADING);
+    if (!section)
+        return CLI_OK;
 
-        cli_check_allocation(text != NULL);
-        append(text, "%.*s", (int)(section - (const char *)old), (const char *)old);
-        append_members(text, setup->self, members, n_members);
-        if (next)
-            append(text, "%s", next);
+    const char *next = strstr(section + 1, "\n[");
+    KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
 
-        ProtobufCBinaryData bytes = identity_bio_bytes(text);
-        has_changed = bytes.len != old_len || memcmp(bytes.data, old, old_len) != 0;
-        if (has_changed)
-            err = km_file_edit_commit(&edit, bytes.data, bytes.len, &error);
-        BIO_free(text);
-    }
+    cli_check_allocation(text != NULL);
+    append(text, "%.*s", (int)(section - old), old);
+    append_members(text, setup->self, members, n_members);
+    if (next)
+        append(text, "%s", next);
 
-    free(old);
-    km_file_edit_end(&edit);
-    if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+    if (km_bytes_equal(identity_bio_bytes(text), km_bytes(old, file.len)))
+        return CLI_OK;
+    if (pki_file_write(&file, 0644, identity_bio_bytes(text), &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
 
-    if (has_changed)
-        km_print(
-            stdout,
-            "Updated [members] in %s. If the server is running and does not join, restart it.\n",
-            path.text);
+    km_print(stdout,
+             "Updated [members] in %s. If the server is running and does not join, restart it.\n",
+             path.text);
     return CLI_OK;
 }

@@ -126,6 +126,9 @@ struct setup_path {
 /* Returns the path of `name` in the configuration directory. */
 struct setup_path setup_path(const struct setup *setup, const char *name);
 
+/* True if `name` exists in the configuration directory. */
+bool setup_has_file(const struct setup *setup, const char *name);
+
 /* Completes `setup`, which has only its options, for the server `self` of `cluster` (both
  * borrowed). If server.conf exists, it must be of that server, and sets self->id. Otherwise this
  * checks that the server could start with the options, and creates the directories. Call
@@ -139,11 +142,15 @@ void setup_close(struct setup *setup);
  * owns the directory and could otherwise redirect root's writes. Exits the process on failure. */
 void setup_act_as_server(const struct setup *setup, bool is_server);
 
+/* Creates the directory of --dir, unless it exists. Also sets the umask, so that a server or an
+ * application that runs as another user can read the public files in it. */
+enum cli_exit setup_create_directory(const char *dir);
+
 /* True if the file `path` has exactly this content, which may be a secret. */
 bool setup_file_equals(const char *path, ProtobufCBinaryData content);
 
-/* Writes the file `name`, unless it exists with `content`. Other content is an error. */
-enum cli_exit setup_write_file(const struct setup *setup, const char *name, mode_t mode,
+/* Writes the public file `name`, unless it exists with `content`. Other content is an error. */
+enum cli_exit setup_write_file(const struct setup *setup, const char *name,
                                ProtobufCBinaryData content);
 
 /* Logs that the file `name` is in the way, and returns CLI_CONFLICT. */

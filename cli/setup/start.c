@@ -17,11 +17,10 @@
 #include <stdlib.h>
 #include <string.h>
 #include <systemd/sd-daemon.h>
-#include <time.h>
 #include <unistd.h>
 
 #define ATTEMPT_MS 3000
-#define POLL_INTERVAL_NS (250 * 1000 * 1000)
+#define POLL_US 250000
 
 /* --- addresses --- */
 
@@ -45,13 +44,11 @@ static unsigned port_of(const char *address)
 static struct addrinfo *resolve(const char *address, int flags)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
-    const char *colon = strrchr(address, ':');
-    int brackets = address[0] == '[';
-    char host[SETUP_ADDRESS_SIZE];
+    const char *port = strrchr(address, ':') + 1;
+    char host[CLUSTER_HOST_SIZE];
     struct addrinfo *list = NULL;
 
-    snprintf(host, sizeof(host), "%.*s", (int)(colon - address) - 2 * brackets, address + brackets);
-    return getaddrinfo(host, colon + 1, &hints, &list) == 0 ? list : NULL;
+    return getaddrinfo(cluster_host_of(address, host), port, &hints, &list) == 0 ? list : NULL;
 }
 
 /* Tries to bind `address`, or to connect to it. Returns 0 or an errno value. */
@@ -157,8 +154,7 @@ enum cli_exit setup_check_ports(const struct setup *setup)
                                   addresses[i]);
         if (problem != 0)
             return KM_LOG_FAILURE(CLI_FAILED,
-                                  "cannot listen on %s: %s; free the port or choose "
-                                  "another",
+                                  "cannot listen on %s: %s; free the port or choose another",
                                   addresses[i], strerror(problem));
     }
 
@@ -213,12 +209,10 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
 
 bool setup_pause(const struct setup *setup)
 {
-    const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
-
     if (km_boot_ms() >= setup->deadline_ms)
         return false;
 
-    nanosleep(&pause, NULL);
+    usleep(POLL_US);
     return true;
 }
 
@@ -242,24 +236,24 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
     Kmw__Request request = km_request_of(&body.base);
 
     snprintf(server.address, sizeof(server.address), "%s", setup->listen_address);
-    *ret_n = 0;
 
     /* A server without a lease lists no members. */
     do {
-        struct km_client *client = cluster_open_server(config, &server, ATTEMPT_MS, true);
+        KM_CLEANUP(cluster_free_client)
+        struct km_client *client =
+            cluster_open_server(config, &server, ATTEMPT_MS, true /* is_pinned */);
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
         if (!client)
             return CLI_CONF;
-        if (cluster_try_call(client, &request, &reply, NULL) == CLI_OK)
-            *ret_n = reply->server_list->n_servers;
 
-        km_client_free(client);
-    } while (*ret_n == 0 && setup_pause(setup));
+        bool has_replied = cluster_try_call(client, &request, &reply, NULL) == CLI_OK;
+        *ret_n = has_replied ? reply->server_list->n_servers : 0;
+        if (*ret_n > 0)
+            return CLI_OK;
+    } while (setup_pause(setup));
 
-    if (*ret_n == 0)
-        return KM_LOG_FAILURE(
-            CLI_UNREACHABLE, "server %s does not serve after %u s; see %s, and repeat this command",
-            setup->self->name, setup->options.timeout_s, log_hint(setup));
-    return CLI_OK;
+    return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                          "server %s does not serve after %u s; see %s, and repeat this command",
+                          setup->self->name, setup->options.timeout_s, log_hint(setup));
 }
