@@ -5,15 +5,14 @@
  * commands can be repeated. Main thread.
  */
 #include "cli/client/cluster.h"
-#include "cli/cluster/remove.h"
 
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 
 #include <errno.h>
 #include <inttypes.h>
-#include <limits.h>
 #include <openssl/pem.h>
 #include <stdarg.h>
 #include <string.h>
@@ -91,37 +90,24 @@ static bool is_address_valid(const char *address)
     return true;
 }
 
-static bool are_values_valid(const char *name, const char *zone, const char *address,
-                             const char *peer)
+static bool is_name_valid(const char *name)
 {
-    const char *const names[] = {name, zone};
-
-    for (size_t i = 0; i < 2; i++)
-        if (!km_is_name(names[i]))
-            return KM_LOG_FAILURE(false, "invalid name '%s': expected " KM_NAME_SYNTAX, names[i]);
-
-    return is_address_valid(address) && is_address_valid(peer);
+    if (!km_is_name(name))
+        return KM_LOG_FAILURE(false, "invalid name '%s': expected " KM_NAME_SYNTAX, name);
+    return true;
 }
 
-/* Sets the first key of `server` from the certificate in `path`, unless that is NULL. `key` is the
- * storage for it. */
+/* Sets the first key of `server` from the certificate in `path`. `key` is the storage for it. */
 static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM_TLS_KEY_LEN])
 {
     struct km_identity identity;
 
-    if (!path)
-        return true;
-
-    FILE *file = fopen(path, "re");
+    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
     if (!file)
         return KM_LOG_FAILURE(false, "cannot read %s: %s", path, strerror(errno));
 
-    X509 *cert = PEM_read_X509(file, NULL, NULL, NULL);
-    bool has_identity = cert && km_identity_of(cert, &identity) == KM_OK;
-    X509_free(cert);
-    fclose(file);
-
-    if (!has_identity || identity.role != KM_ROLE_SERVER ||
+    KM_CLEANUP(km_x509_freep) X509 *cert = PEM_read_X509(file, NULL, NULL, NULL);
+    if (!cert || km_identity_of(cert, &identity) != KM_OK || identity.role != KM_ROLE_SERVER ||
         strcmp(identity.name, server->name) != 0)
         return KM_LOG_FAILURE(false, "%s is not a certificate of server %s; see `keymoot pki show`",
                               path, server->name);
@@ -155,25 +141,23 @@ static enum cli_exit add(Kmw__Server *server, unsigned timeout_s)
 
 enum cli_exit cli_cluster_add(void)
 {
-    const char *name = NULL;
-    const char *zone = NULL;
-    const char *address = NULL;
-    const char *peer = NULL;
+    Kmw__Server server = KMW__SERVER__INIT;
     const char *certificate = NULL;
+    uint8_t key[KM_TLS_KEY_LEN];
     unsigned id = 0;
     unsigned timeout_s = TIMEOUT_S;
     bool is_standby = false;
     const struct km_option options[] = {
         {"id", KM_OPT_NUMBER, &id, "ID", .help = "id of the new server; ids cannot be reused",
          .is_required = true, .min = 1, .max = UINT_MAX},
-        {"name", KM_OPT_TEXT, &name, "NAME", .help = "server name, as in its certificate",
+        {"name", KM_OPT_TEXT, &server.name, "NAME", .help = "server name, as in its certificate",
          .is_required = true},
-        {"zone", KM_OPT_TEXT, &zone, "ZONE", .help = "zone (failure domain) of the server",
+        {"zone", KM_OPT_TEXT, &server.zone, "ZONE", .help = "zone (failure domain) of the server",
          .is_required = true},
-        {"address", KM_OPT_TEXT, &address, "HOST:PORT", .help = "address for clients",
+        {"address", KM_OPT_TEXT, &server.address, "HOST:PORT", .help = "address for clients",
          .is_required = true},
-        {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "address for the other servers",
-         .is_required = true},
+        {"peer", KM_OPT_TEXT, &server.peer_address, "HOST:PORT",
+         .help = "address for the other servers", .is_required = true},
         {"certificate", KM_OPT_TEXT, &certificate, "FILE",
          .help = "the new server's certificate; only its key can then join"},
         {"standby", KM_OPT_FLAG, &is_standby, NULL,
@@ -192,19 +176,13 @@ enum cli_exit cli_cluster_add(void)
     };
 
     cli_parse(&usage);
-    if (!are_values_valid(name, zone, address, peer))
+    if (!is_name_valid(server.name) || !is_name_valid(server.zone) ||
+        !is_address_valid(server.address) || !is_address_valid(server.peer_address))
         return CLI_USAGE;
 
-    Kmw__Server server = KMW__SERVER__INIT;
     server.id = id;
-    server.name = (char *)name;
-    server.zone = (char *)zone;
-    server.address = (char *)address;
-    server.peer_address = (char *)peer;
     server.role = is_standby ? "standby" : "voter";
-
-    uint8_t key[KM_TLS_KEY_LEN];
-    if (!read_first_key(certificate, &server, key))
+    if (certificate && !read_first_key(certificate, &server, key))
         return CLI_USAGE;
 
     cluster_connect_for_reconfigure(timeout_s);

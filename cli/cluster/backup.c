@@ -2,9 +2,9 @@
  *
  * keymoot backup create and hsm confirm-spare, which tell the servers what is backed up.
  *
- * The order of a backup's steps makes an interruption harmless: printed shares are
- * flushed before the file exists, the file appears complete or not at all, and the cluster
- * records the backup only after the file was synced and read back. Main thread.
+ * The order of a backup's steps makes an interruption harmless: printed shares are flushed before
+ * the file exists, the file appears complete or not at all, and the cluster records the backup only
+ * after the file was synced and read back. Main thread.
  */
 #include "cli/client/cluster.h"
 #include "cli/cluster/custodian.h"
@@ -14,6 +14,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls.h"
@@ -103,8 +104,8 @@ static enum cli_exit read_identities(struct job *job)
     KM_TRY(cluster_read_conf(cli_options.config, &job->conf));
 
     if (job->custodian_paths &&
-        custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares) != KM_OK)
-        return CLI_USAGE;
+        custodians_read(job->custodian_paths, conf, job->custodians, &job->n_shares, &error))
+        return cli_fail(CLI_USAGE, &error);
     if (job->quorum > job->n_shares)
         return KM_LOG_FAILURE(CLI_USAGE, "--quorum %u exceeds the number of shares, %u",
                               job->quorum, job->n_shares);
@@ -206,40 +207,31 @@ static void compute_content_id(struct job *job)
 {
     const uint64_t numbers[] = {job->quorum, job->n_shares, job->header.has_master_key};
     const ProtobufCBinaryData *state = &job->summary->content_id;
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    bool is_ok = ctx && EVP_DigestInit(ctx, EVP_sha256()) &&
-                 EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
-                 EVP_DigestUpdate(ctx, state->data, state->len);
-
-    for (size_t i = 0; i < job->n_shares && is_ok; i++)
-        is_ok = EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id));
-
-    cli_check_allocation(is_ok && EVP_DigestFinal(ctx, job->content_id, NULL));
-    EVP_MD_CTX_free(ctx);
-}
-
-static enum km_err read_summary(struct job *job)
-{
-    const Kmw__BackupReply *first = job->first->backup;
-
-    job->payload.snapshot = first->data;
-    if (first->n_inner_shares == 0 ||
-        (job->custodian_paths && first->n_inner_shares == job->n_shares))
-        job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
-    if (first->summary.len == 0 || !job->summary)
-        return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
-    return KM_OK;
+    cli_check_allocation(ctx && EVP_DigestInit(ctx, EVP_sha256()) &&
+                         EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
+                         EVP_DigestUpdate(ctx, state->data, state->len));
+    for (size_t i = 0; i < job->n_shares; i++)
+        cli_check_allocation(
+            EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id)));
+    cli_check_allocation(EVP_DigestFinal(ctx, job->content_id, NULL));
 }
 
 /* The header is derived from the snapshot itself, so a concurrent rotation cannot make the two
  * disagree. */
 static enum km_err describe_snapshot(struct job *job)
 {
+    const Kmw__BackupReply *first = job->first->backup;
     Kmw__BackupHeader *header = &job->header;
 
-    KM_TRY(read_summary(job));
+    if (first->n_inner_shares == 0 ||
+        (job->custodian_paths && first->n_inner_shares == job->n_shares))
+        job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
+    if (first->summary.len == 0 || !job->summary)
+        return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
+    job->payload.snapshot = first->data;
     header->history = job->summary->history;
     header->index = job->summary->index;
     header->objects = job->summary->objects;
@@ -285,7 +277,6 @@ static enum km_err add_master_key(struct job *job)
 static enum km_err add_certificate(struct job *job, const X509 *certificate)
 {
     size_t i = job->header.n_certificates;
-
     int len = i < CHAIN_MAX ? i2d_X509(certificate, &job->certificates[i].data) : 0;
 
     if (len <= 0)
@@ -303,10 +294,10 @@ static enum km_err add_signer(struct job *job)
     STACK_OF(X509) *intermediates = NULL;
 
     SSL_CTX_get0_chain_certs(job->signer->ctx, &intermediates);
-    enum km_err err = add_certificate(job, SSL_CTX_get0_certificate(job->signer->ctx));
-    for (int i = 0; i < sk_X509_num(intermediates) && !err; i++)
-        err = add_certificate(job, sk_X509_value(intermediates, i));
-    return err;
+    KM_TRY(add_certificate(job, SSL_CTX_get0_certificate(job->signer->ctx)));
+    for (int i = 0; i < sk_X509_num(intermediates); i++)
+        KM_TRY(add_certificate(job, sk_X509_value(intermediates, i)));
+    return KM_OK;
 }
 
 static bool is_output_discarded(void)
@@ -337,9 +328,9 @@ static enum km_err generate_shares(struct job *job)
                               "standard output is closed or /dev/null, so the shares would be "
                               "lost; send it to a terminal or a file, or use --custodians");
 
-    enum km_err err = km_shares_generate(job->n_shares, job->quorum, &job->key, &job->key_shares);
+    KM_TRY(km_shares_generate(job->n_shares, job->quorum, &job->key, &job->key_shares));
 
-    for (unsigned i = 0; i < job->n_shares && !err; i++) {
+    for (unsigned i = 0; i < job->n_shares; i++) {
         Kmw__BackupShare *share = &job->shares[i];
 
         kmw__backup_share__init(share);
@@ -350,14 +341,14 @@ static enum km_err generate_shares(struct job *job)
             share->inner = job->first->backup->inner_shares[i];
 
         if (job->custodian_paths)
-            err = km_share_seal(job->custodians[i].certificate, share->number,
-                                job->key_shares.data + i * KM_SHARE_LEN, &share->sealed);
+            KM_TRY(km_share_seal(job->custodians[i].certificate, share->number,
+                                 job->key_shares.data + i * KM_SHARE_LEN, &share->sealed));
     }
 
     job->header.quorum = job->quorum;
     job->header.shares = job->share_list;
     job->header.n_shares = job->n_shares;
-    return err;
+    return KM_OK;
 }
 
 static enum km_err print_shares(const struct job *job)
@@ -396,38 +387,30 @@ static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
 {
     struct km_identity signer;
 
-    enum km_err err = km_backup_read(job->out, ret);
-    return err ? err : km_backup_check_signer(ret, job->conf.ca, &signer);
+    KM_TRY(km_backup_read(job->out, ret));
+    return km_backup_check_signer(ret, job->conf.ca, &signer);
 }
 
 /* Writes the backup, and reads it back into `ret`. */
 static enum km_err write_file(struct job *job, struct km_backup *ret)
 {
     EVP_PKEY *signing_key = SSL_CTX_get0_privatekey(job->signer->ctx);
-    struct km_file_draft draft;
+    KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
     struct km_error error = {0};
 
-    enum km_err err = km_file_draft_open(&draft, job->out, KM_FILE_CREATE, &error);
+    if (km_file_draft_open(&draft, job->out, KM_FILE_CREATE, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+
     const struct km_backup_output output = {draft.fd, job->out, fetch_next, job};
 
-    if (!err)
-        err = add_signer(job);
-    if (!err)
-        err = generate_shares(job);
-    if (!err)
-        err = km_backup_write(&output, &job->header, &job->payload, &job->key, signing_key);
-    if (!err)
-        err = check_history(job);
-    if (!err && !job->custodian_paths)
-        err = print_shares(job);
-    if (!err)
-        err = km_file_draft_commit(&draft, 0600, &error);
-
-    km_file_draft_close(&draft);
-    if (error.reason[0] != '\0')
-        km_log(KM_LOG_ERROR, "%s", error.reason);
-    if (err)
-        return err;
+    KM_TRY(add_signer(job));
+    KM_TRY(generate_shares(job));
+    KM_TRY(km_backup_write(&output, &job->header, &job->payload, &job->key, signing_key));
+    KM_TRY(check_history(job));
+    if (!job->custodian_paths)
+        KM_TRY(print_shares(job));
+    if (km_file_draft_commit(&draft, 0600, &error) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
 
     if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, NULL) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
@@ -443,8 +426,7 @@ static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
     KM_TRY(check_history(job));
 
     if (read_own_file(job, ret) != KM_OK ||
-        ret->header->content_id.len != sizeof(job->content_id) ||
-        memcmp(ret->header->content_id.data, job->content_id, sizeof(job->content_id)) != 0)
+        !km_bytes_equal(ret->header->content_id, job->header.content_id))
         return KM_LOG_FAILURE(
             KM_ERR_EXISTS,
             "%s exists already with other content and was left as it is; choose another name",
@@ -548,51 +530,42 @@ static enum cli_exit record_backup(const struct job *job, const Kmw__BackupHeade
 
 /* --- the commands --- */
 
-static enum cli_exit save_snapshot(struct job *job)
+static enum km_err save_snapshot(struct job *job, struct km_backup *ret)
 {
-    struct km_backup backup = {0};
-    enum cli_exit code = CLI_FAILED;
+    KM_TRY(describe_snapshot(job));
+    if (job->master_key_path)
+        KM_TRY(add_master_key(job));
 
-    enum km_err err = describe_snapshot(job);
-
-    if (!err && job->master_key_path)
-        err = add_master_key(job);
-    if (!err)
-        err = km_file_exists(job->out) ? accept_existing_file(job, &backup)
-                                       : write_file(job, &backup);
-
-    if (!err) {
-        printf("file:        %s\n", job->out);
-        km_result_set("file=%s", job->out);
-        km_contents_print_header(&backup);
-        printf("objects:     %" PRIu64 "\n", backup.header->objects);
-        code = record_backup(job, backup.header);
-    }
-
-    km_backup_fini(&backup);
-    return job->fetch_code != CLI_OK ? job->fetch_code : code;
+    return km_file_exists(job->out) ? accept_existing_file(job, ret) : write_file(job, ret);
 }
 
 /* Only one server has the snapshot. Sets `*ret_may_retry` if that server was lost, but others may
  * still serve; nothing has then been written or printed. */
-static enum cli_exit try_backup(struct job job, bool *ret_may_retry)
+static enum cli_exit try_backup(const struct job *options, bool *ret_may_retry)
 {
-    enum cli_exit code = read_identities(&job);
+    KM_CLEANUP(job_fini) struct job job = *options;
+    KM_CLEANUP(km_backup_fini) struct km_backup backup = {0};
 
-    if (code == CLI_OK)
-        code = fetch_first(&job);
+    KM_TRY(read_identities(&job));
 
-    if (code == CLI_OK) {
-        code = save_snapshot(&job);
-        *ret_may_retry = job.fetch_code != CLI_OK;
-    } else {
+    enum cli_exit code = fetch_first(&job);
+    if (code != CLI_OK) {
         *ret_may_retry = code == CLI_UNREACHABLE &&
                          cluster_try_status(cluster_connect(), &job.status, NULL) == CLI_OK &&
                          job.status->cluster_status->lease_valid;
+        return code;
     }
 
-    job_fini(&job);
-    return code;
+    if (save_snapshot(&job, &backup) != KM_OK) {
+        *ret_may_retry = job.fetch_code != CLI_OK;
+        return *ret_may_retry ? job.fetch_code : CLI_FAILED;
+    }
+
+    printf("file:        %s\n", job.out);
+    km_result_set("file=%s", job.out);
+    km_contents_print_header(&backup);
+    printf("objects:     %" PRIu64 "\n", backup.header->objects);
+    return record_backup(&job, backup.header);
 }
 
 enum cli_exit cli_backup(void)
@@ -615,9 +588,8 @@ enum cli_exit cli_backup(void)
     const struct cli_usage usage = {
         options,
         "The file contains all tokens, keys, PIN verifiers and replicated settings. It is "
-        "encrypted under a "
-        "random key that is split into shares (Shamir's secret sharing), and signed with the "
-        "operator certificate.\n"
+        "encrypted under a random key that is split into shares (Shamir's secret sharing), and "
+        "signed with the operator certificate.\n"
         "Test the file with `keymoot backup verify`. A custodian obtains a share with "
         "`keymoot backup share`.",
         "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt "
@@ -631,7 +603,7 @@ enum cli_exit cli_backup(void)
     for (unsigned attempt = 1;; attempt++) {
         bool may_retry = false;
 
-        enum cli_exit code = try_backup(job, &may_retry);
+        enum cli_exit code = try_backup(&job, &may_retry);
         if (!may_retry || attempt == ATTEMPTS_MAX)
             return code;
 

@@ -17,6 +17,7 @@ static const struct cli_column columns[] = {
 /* Sends no request, so that it also works during an outage. */
 static enum cli_exit read_identity(struct km_identity *ret)
 {
+    KM_CLEANUP(cluster_free_client)
     struct km_client *client =
         cluster_open_server(cli_options.config, &(struct km_client_server){0}, 1 /* timeout_ms */,
                             true /* is_pinned */);
@@ -28,7 +29,6 @@ static enum cli_exit read_identity(struct km_identity *ret)
     *ret = *km_tls_self(tls);
 
     km_tls_unref(tls);
-    km_client_free(client);
     return CLI_OK;
 }
 
@@ -51,17 +51,13 @@ static void print_caller(const struct km_identity *self)
         {"Token:", "token", cli_options.token},
         {"PIN file:", "pin_file", pin_file ? pin_source_name(pin_file) : NULL},
     };
-    json_t *object = cli_options.is_json ? json_object() : NULL;
 
     for (size_t i = 0; i < KM_COUNT(fields); i++) {
         if (cli_options.is_json)
-            json_object_set_new(object, fields[i].json_name, json_pack("s?", fields[i].value));
+            cli_json_print(json_pack("{s:o?}", fields[i].json_name, json_string(fields[i].value)));
         else if (fields[i].value)
             printf("%-10s%s\n", fields[i].heading, fields[i].value);
     }
-
-    if (cli_options.is_json)
-        cli_json_print(object);
 }
 
 /* Asks `server` about itself. Returns true if it accepts key operations. */

@@ -33,7 +33,7 @@ static bool compute_key_id(const EVP_PKEY *key, uint8_t ret[KM_SHA256_LEN])
 static enum km_err read_custodian(const char *path, const struct km_client_conf *conf,
                                   struct custodian *ret, struct km_error *error)
 {
-    STACK_OF(X509) *chain = NULL;
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *chain = NULL;
 
     if (pki_read_certs(path, &chain, error) != KM_OK)
         return KM_ERR_CONF;
@@ -41,7 +41,6 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
     enum km_err err = km_backup_check_chain(chain, conf->ca, conf->cluster, KM_ROLE_CUSTODIAN,
                                             &ret->identity, error);
     ret->certificate = sk_X509_shift(chain);
-    sk_X509_pop_free(chain, X509_free);
 
     if (!err && !compute_key_id(X509_get0_pubkey(ret->certificate), ret->key_id))
         err = km_fail(error, KM_ERR_CRYPTO, "unusable public key");
@@ -84,39 +83,27 @@ static enum km_err add_custodian(const char *path, const struct km_client_conf *
     return KM_OK;
 }
 
-static enum km_err read_all(const char *paths, const struct km_client_conf *conf,
+enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
                             struct custodian ret[KM_SHARES_MAX], unsigned *ret_n,
                             struct km_error *error)
 {
-    enum km_err err = KM_OK;
     unsigned n = 0;
 
-    while (*paths != '\0' && !err) {
+    while (*paths != '\0') {
         size_t len = strcspn(paths, ",");
         char pattern[PKI_PATH_MAX];
-        glob_t found = {0};
+        KM_CLEANUP(globfree) glob_t found = {0};
 
         snprintf(pattern, sizeof(pattern), "%.*s", (int)len, paths);
         paths += len + (paths[len] == ',');
 
         cli_check_allocation(glob(pattern, GLOB_NOCHECK, NULL, &found) != GLOB_NOSPACE);
-        for (size_t i = 0; i < found.gl_pathc && !err; i++)
-            err = add_custodian(found.gl_pathv[i], conf, ret, n++, error);
-        globfree(&found);
+        for (size_t i = 0; i < found.gl_pathc; i++)
+            KM_TRY(add_custodian(found.gl_pathv[i], conf, ret, n++, error));
     }
 
-    if (!err)
-        *ret_n = n;
-    return err;
-}
-
-enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
-                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n)
-{
-    struct km_error error = {0};
-    enum km_err err = read_all(paths, conf, ret, ret_n, &error);
-
-    return err ? KM_LOG_FAILURE(err, "%s", error.reason) : KM_OK;
+    *ret_n = n;
+    return KM_OK;
 }
 
 void custodians_fini(struct custodian list[KM_SHARES_MAX])
@@ -135,7 +122,7 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
     Kmw__Backup body = KMW__BACKUP__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
 
     if (cluster_open(config, cli_options.timeout_s, &client) != CLI_OK)
         return true;
@@ -149,30 +136,28 @@ static bool ask_servers(const char *config, const struct custodian *list, unsign
     request.dry_run = true;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, error);
-    bool needs_approval = code == CLI_OK && reply->rule[0] != '\0';
-    if (needs_approval)
-        km_error_set(error, "the policy does not pin these custodians with this quorum, so %s",
-                     reply->reason);
+    if (code != CLI_OK || reply->rule[0] == '\0')
+        return !cli_is_refusal(code);
 
-    km_client_free(client);
-    return !cli_is_refusal(code) && !needs_approval;
+    km_error_set(error, "the policy does not pin these custodians with this quorum, so %s",
+                 reply->reason);
+    return false;
 }
 
 bool custodians_check(const char *config, const char *paths, unsigned quorum, bool asks_servers,
                       struct km_error *error)
 {
     struct custodian list[KM_SHARES_MAX] = {0};
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     unsigned n = 0;
 
     if (cluster_read_conf(config, &conf) != CLI_OK)
         return true;
 
-    bool is_accepted = read_all(paths, &conf, list, &n, error) == KM_OK &&
+    bool is_accepted = custodians_read(paths, &conf, list, &n, error) == KM_OK &&
                        (!asks_servers || ask_servers(config, list, n, quorum, error));
 
     custodians_fini(list);
-    km_client_conf_fini(&conf);
     return is_accepted;
 }
 
@@ -182,7 +167,7 @@ static bool open_share(ProtobufCBinaryData sealed, EVP_PKEY *key, unsigned *ret_
 {
     const uint8_t *der = sealed.data;
     CMS_ContentInfo *cms = der ? d2i_CMS_ContentInfo(NULL, &der, (long)sealed.len) : NULL;
-    BIO *out = BIO_new(BIO_s_secmem());
+    KM_CLEANUP(km_bio_freep) BIO *out = BIO_new(BIO_s_secmem());
     char text[KM_SHARE_TEXT_SIZE] = "";
 
     bool is_open = cms && out && CMS_decrypt(cms, key, NULL, NULL, out, 0) == 1 &&
@@ -190,7 +175,6 @@ static bool open_share(ProtobufCBinaryData sealed, EVP_PKEY *key, unsigned *ret_
                    km_share_parse(text, KM_SHARE_LEN, ret_number, ret);
 
     km_wipe(text, sizeof(text));
-    BIO_free(out);
     CMS_ContentInfo_free(cms);
     return is_open;
 }
@@ -221,27 +205,21 @@ static bool print_share(const Kmw__BackupShare *entry, unsigned len, EVP_PKEY *k
 
 static enum cli_exit print_own_share(const struct km_backup *backup, const char *key_path)
 {
-    bool is_printed = false;
-
-    BIO *file = BIO_new_file(key_path, "re");
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(key_path, "re");
+    KM_CLEANUP(km_pkey_freep)
     EVP_PKEY *key = file ? PEM_read_bio_PrivateKey(file, NULL, NULL, NULL) : NULL;
 
-    BIO_free(file);
     if (!key)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot read a private key from %s: %s", key_path,
                               km_openssl_reason());
 
-    for (size_t i = 0; i < backup->header->n_shares && !is_printed; i++)
-        is_printed = print_share(backup->header->shares[i], km_backup_key_len(backup), key);
+    for (size_t i = 0; i < backup->header->n_shares; i++)
+        if (print_share(backup->header->shares[i], km_backup_key_len(backup), key))
+            return CLI_OK;
 
-    EVP_PKEY_free(key);
-    if (!is_printed)
-        return KM_LOG_FAILURE(
-            CLI_FAILED,
-            "%s has no share for %s; use the key that you had when the backup was taken",
-            backup->path, key_path);
-
-    return CLI_OK;
+    return KM_LOG_FAILURE(
+        CLI_FAILED, "%s has no share for %s; use the key that you had when the backup was taken",
+        backup->path, key_path);
 }
 
 enum cli_exit cli_backup_share(void)
@@ -263,16 +241,14 @@ enum cli_exit cli_backup_share(void)
         "`keymoot backup verify`.",
         "monday.kmb --key-file alice.key --ca ca.crt",
     };
-    struct km_backup backup = {0};
+    KM_CLEANUP(km_backup_fini) struct km_backup backup = {0};
     struct km_identity signer;
 
     cli_parse(&usage);
 
-    enum cli_exit code = CLI_FAILED;
-    if (km_backup_read(from, &backup) == KM_OK &&
-        (!ca || km_backup_check_signer(&backup, ca, &signer) == KM_OK))
-        code = print_own_share(&backup, key);
-
-    km_backup_fini(&backup);
-    return code;
+    if (km_backup_read(from, &backup) != KM_OK)
+        return CLI_FAILED;
+    if (ca && km_backup_check_signer(&backup, ca, &signer) != KM_OK)
+        return CLI_FAILED;
+    return print_own_share(&backup, key);
 }

@@ -19,9 +19,10 @@ struct custodian {
 
 /* Reads a comma-separated list of certificate files, or of glob(7) patterns, into the zeroed array
  * `ret`. They must belong to different custodians of the cluster of `conf`. The caller calls
- * custodians_fini, also after a failure. Errors, which it logs: KM_ERR_CONF. */
+ * custodians_fini, also after a failure. Errors: KM_ERR_CONF. */
 enum km_err custodians_read(const char *paths, const struct km_client_conf *conf,
-                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n) KM_CHECKED;
+                            struct custodian ret[KM_SHARES_MAX], unsigned *ret_n,
+                            struct km_error *error) KM_CHECKED;
 
 /* Frees what custodians_read has put into `list`. */
 void custodians_fini(struct custodian list[KM_SHARES_MAX]);

@@ -140,7 +140,7 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
     uint64_t age_s = cluster_backup_age_s(status);
     uint64_t age_max_s = n_keys > 0 ? BACKUP_AGE_WITH_NEW_KEYS_MAX_S : BACKUP_AGE_MAX_S;
     struct km_error remedy = {0};
-    bool is_needed = true;
+    bool is_needed;
     json_t *message;
 
     /* Give the servers' remedy, because another backup of the same kind would not help. */

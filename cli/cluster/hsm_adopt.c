@@ -6,6 +6,7 @@
 #include "cli/cluster/hsm_objects.h"
 #include "cli/core/daemon.h"
 
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <openssl/pem.h>
@@ -91,7 +92,6 @@ static enum cli_exit adopt_one(struct km_client *client, struct adoption *adopti
     request.dry_run = cli_options.confirm.dry_run;
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
-
     if (code == CLI_OK) {
         report(table, &adoption->body, reply->hsm_adopt);
     } else {
@@ -118,15 +118,13 @@ static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct ad
             result = code;
     }
 
-    if (adoption->body.object) {
+    if (adoption->body.object)
         cli_table_print(table);
-    } else {
-        km_log(KM_LOG_ERROR,
-               "this server's HSM has no matching private key, secret key or certificate; "
-               "--all --dry-run lists the objects that keymoot did not create, and "
-               "`keymoot hsm orphans` those from before a restore");
-        result = CLI_FAILED;
-    }
+    else
+        result = KM_LOG_FAILURE(
+            CLI_FAILED, "this server's HSM has no matching private key, secret key or certificate; "
+                        "--all --dry-run lists the objects that keymoot did not create, and "
+                        "`keymoot hsm orphans` those from before a restore");
 
     cli_table_free(table);
     return result;
@@ -135,18 +133,17 @@ static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct ad
 /* The caller frees `ret->data` with OPENSSL_free. */
 static bool read_public_key(const char *path, ProtobufCBinaryData *ret)
 {
-    BIO *file = BIO_new_file(path, "r");
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "r");
     long len = 0;
-    bool is_read = file && PEM_bytes_read_bio(&ret->data, &len, NULL, PEM_STRING_PUBLIC, file, NULL,
-                                              NULL) == 1;
 
-    BIO_free(file);
+    if (!file ||
+        PEM_bytes_read_bio(&ret->data, &len, NULL, PEM_STRING_PUBLIC, file, NULL, NULL) != 1)
+        return KM_LOG_FAILURE(
+            false, "cannot read a PEM public key from %s; convert it with `openssl pkey -pubout`",
+            path);
+
     ret->len = (size_t)len;
-    if (!is_read)
-        km_log(KM_LOG_ERROR,
-               "cannot read a PEM public key from %s; convert it with `openssl pkey -pubout`",
-               path);
-    return is_read;
+    return true;
 }
 
 static bool parse_selection(struct adoption *adoption)
@@ -189,7 +186,7 @@ enum cli_exit cli_hsm_adopt(void)
         "which servers hold each key.",
         "www --token web",
     };
-    struct hsm_objects objects;
+    KM_CLEANUP(hsm_objects_close) struct hsm_objects objects = {0};
 
     cli_parse(&usage);
     if (!parse_selection(&adoption))
@@ -200,11 +197,10 @@ enum cli_exit cli_hsm_adopt(void)
     if (cli_options.confirm.dry_run)
         km_result_set("dry_run=%d", true);
 
-    cli_exit_on_failure(hsm_objects_open(config, 0, &objects));
+    cli_exit_on_failure(hsm_objects_open(config, 0 /* min_age_s */, &objects));
     adoption.token = cluster_require_token(objects.client, token);
     enum cli_exit code = adopt_selected(&objects, &adoption);
 
-    hsm_objects_close(&objects);
     OPENSSL_free(adoption.body.public_key.data);
     return code;
 }

@@ -7,6 +7,7 @@
 #include "cli/core/daemon.h"
 #include "common/util/conf.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 
@@ -81,24 +82,17 @@ enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hs
     Kmw__Request request = km_request_of(&list.base);
 
     list.min_age_s = min_age_s;
+    KM_TRY(open_client(config, &ret->client));
 
-    *ret = (struct hsm_objects){0};
-    enum cli_exit code = open_client(config, &ret->client);
-    while (code == CLI_OK) {
+    do {
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-        code = cluster_call(ret->client, &request, &reply);
+        KM_TRY(cluster_call(ret->client, &request, &reply));
+        list.after = reply->hsm_list->next;
+        take_page(reply->hsm_list, ret);
+    } while (list.after != 0);
 
-        if (code == CLI_OK) {
-            list.after = reply->hsm_list->next;
-            take_page(reply->hsm_list, ret);
-        }
-
-        if (list.after == 0)
-            break;
-    }
-
-    return code;
+    return CLI_OK;
 }
 
 void hsm_objects_close(struct hsm_objects *objects)

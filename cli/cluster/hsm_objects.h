@@ -18,7 +18,7 @@ struct hsm_objects {
 };
 
 /* Connects to the server that the file `config` configures, and lists its HSM. `min_age_s` is as in
- * kmw.HsmList. Returns CLI_OK or the exit code. The caller closes `ret` in either case. */
+ * kmw.HsmList. Returns CLI_OK or the exit code. Close the zeroed `ret` in either case. */
 enum cli_exit hsm_objects_open(const char *config, unsigned min_age_s, struct hsm_objects *ret);
 
 /* Frees the client and the list. */

@@ -6,6 +6,7 @@
 #include "cli/cluster/hsm_objects.h"
 #include "cli/core/daemon.h"
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #define MIN_AGE_S 3600 /* far longer than a key generation may take */
 
@@ -122,22 +123,18 @@ enum cli_exit cli_hsm_orphans(void)
         "orphans. The server must be running.",
         "--server-config /etc/keymoot/server.conf",
     };
-    struct hsm_objects objects;
-    enum cli_exit code = CLI_OK;
+    KM_CLEANUP(hsm_objects_close) struct hsm_objects objects = {0};
 
     cli_parse(&usage);
-
-    cli_exit_on_failure(hsm_objects_open(config, min_age_s, &objects));
+    KM_TRY(hsm_objects_open(config, min_age_s, &objects));
 
     size_t n_orphans = print_objects(&objects);
     printf("Orphans: %zu%s\n", n_orphans,
            n_orphans > 0 && !removes ? "; add --destroy to destroy them" : "");
     km_result_set("orphans=%zu destroyed=%u", n_orphans, 0u);
-    if (n_orphans > 0 && removes) {
-        cluster_confirm_or_exit("Destroy these orphans in the HSM?");
-        code = remove_orphans(&objects, min_age_s);
-    }
+    if (n_orphans == 0 || !removes)
+        return CLI_OK;
 
-    hsm_objects_close(&objects);
-    return code;
+    cluster_confirm_or_exit("Destroy these orphans in the HSM?");
+    return remove_orphans(&objects, min_age_s);
 }

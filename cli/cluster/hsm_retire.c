@@ -8,7 +8,6 @@
 #include "common/util/log.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
 
 #define TIMEOUT_S 30 /* a server waits for peers that are down before it replies */
@@ -89,14 +88,12 @@ static enum cli_exit report_nothing_to_retire(const Kmw__HsmSurveyReply *survey,
                 "start that server and see keymoot hsm status there, or remove it if it is lost",
                 current, survey->hsms[i]->server);
 
-        if (!has_set(survey->hsms[i], current + 1))
-            continue;
-
-        km_log(KM_LOG_ERROR,
-               "key set %u is still the current one: not all HSMs have the same key set %u; "
-               "see keymoot hsm status on server %s",
-               current, current + 1, survey->hsms[i]->server);
-        return CLI_FAILED;
+        if (has_set(survey->hsms[i], current + 1))
+            return KM_LOG_FAILURE(
+                CLI_FAILED,
+                "key set %u is still the current one: not all HSMs have the same key set %u; "
+                "see keymoot hsm status on server %s",
+                current, current + 1, survey->hsms[i]->server);
     }
 
     printf("Nothing to retire: key set %u is the only one.\n", current);
@@ -124,15 +121,14 @@ static enum cli_exit destroy_everywhere(const Kmw__HsmSurveyReply *survey, Kmw__
             continue;
 
         request->timeout_ms = cli_options.timeout_s * 1000;
-        if (cluster_try_call_server(server, request, NULL, &error) == CLI_OK) {
+        if (cluster_try_call_server(server, request, NULL, &error) == CLI_OK)
             printf("server %s: the retired key sets are destroyed\n", server->name);
-        } else {
-            km_log(KM_LOG_ERROR,
-                   "server %s may still have retired key sets: %s; repeat this command when that "
-                   "server runs, or remove it if it is lost",
-                   server->name, error.reason);
-            code = CLI_FAILED;
-        }
+        else
+            code = KM_LOG_FAILURE(
+                CLI_FAILED,
+                "server %s may still have retired key sets: %s; repeat this command when that "
+                "server runs, or remove it if it is lost",
+                server->name, error.reason);
     }
 
     return code;
@@ -175,8 +171,7 @@ enum cli_exit cli_hsm_retire(void)
     return run("This is the last step of `keymoot hsm rotate`. Every key must have been rewrapped "
                "under the new key set, every HSM and a confirmed spare must have that set, and a "
                "backup must have been taken since. Repeat the command if it is interrupted. It "
-               "requires an operator "
-               "certificate.",
+               "requires an operator certificate.",
                retire);
 }
 
@@ -186,7 +181,6 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
 {
     const Kmw__HsmKeySets *listed = survey->listed;
     Kmw__HsmReset body = KMW__HSM_RESET__INIT;
-    Kmw__Request request = km_request_of(&body.base);
 
     for (size_t i = 0; i < listed->n_sets; i++) {
         if (listed->sets[i]->records > 0)
@@ -205,8 +199,8 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
         "No HSM is changed. The cluster then takes the key sets of the first HSM that has any.\n");
 
     cluster_confirm_or_exit("Forget these key sets?");
-
-    return cluster_call(cluster_connect(), &request, NULL);
+    cluster_call_or_exit(&body.base);
+    return CLI_OK;
 }
 
 enum cli_exit cli_hsm_reset(void)

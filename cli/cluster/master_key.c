@@ -15,18 +15,15 @@
 #include "server/backend/master_key_file.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <string.h>
-#include <time.h>
+#include <unistd.h>
 
 #define SERVERS_MAX 32
 #define CHECK_TEXT_SIZE KM_HEX_SIZE(16)
-#define POLL_MS 250
+#define POLL_US 250000
 #define PRINT_MS 2000
 #define STALL_S 60
 #define STEP_MS 45000 /* a server first checks that a restart would work */
-
-static const struct timespec poll_pause = {.tv_nsec = POLL_MS * 1000000};
 
 struct member {
     const Kmw__Server *server;
@@ -57,13 +54,7 @@ static struct check_text format_check(ProtobufCBinaryData check)
 
 static bool is_same_key(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
-    return a.len > 0 && a.len == b.len && memcmp(a.data, b.data, a.len) == 0;
-}
-
-static bool has_key(const struct member *member, ProtobufCBinaryData check)
-{
-    return is_same_key(member->keys->file->check, check) ||
-           is_same_key(member->keys->next_file->check, check);
+    return a.len > 0 && km_bytes_equal(a, b);
 }
 
 /* --- requests --- */
@@ -77,12 +68,10 @@ static enum cli_exit call_server(const Kmw__Server *server, Kmw__Request *reques
 
     /* The command's usual client would give up earlier than the request allows. */
     if (!server) {
-        struct km_client *client = NULL;
+        KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
 
         cli_exit_on_failure(cluster_open(cli_options.config, request->timeout_ms / 1000, &client));
-        enum cli_exit code = cluster_try_call(client, request, ret, error);
-        km_client_free(client);
-        return code;
+        return cluster_try_call(client, request, ret, error);
     }
 
     if (server->is_up && request->timeout_ms == 0)
@@ -138,6 +127,15 @@ static enum cli_exit run_step(const Kmw__Server *server, Kmw__MasterKeyChange__S
     return send_change(server, &body, NULL);
 }
 
+/* Stops at the first member that fails. */
+static enum cli_exit run_step_on_all(const struct survey *survey, Kmw__MasterKeyChange__Step step,
+                                     ProtobufCBinaryData check)
+{
+    for (size_t i = 0; i < survey->n_members; i++)
+        KM_TRY(run_step(survey->members[i].server, step, check));
+    return CLI_OK;
+}
+
 /* Asks all members, or exits. The result lives as long as the process. */
 static const struct survey *require_survey(bool needs_lease)
 {
@@ -181,7 +179,7 @@ static const char *advice(const struct member *member, ProtobufCBinaryData curre
     return "the cluster's key is in neither file; do not restart; put it back, or rotate";
 }
 
-static struct cli_table *member_table(const struct survey *survey, bool is_json)
+static struct cli_table *member_table(const struct survey *survey)
 {
     static const struct cli_column columns[] = {
         {"SERVER", "name"},
@@ -190,7 +188,7 @@ static struct cli_table *member_table(const struct survey *survey, bool is_json)
         {"NOTE", "note"},
         {0},
     };
-    struct cli_table *table = cli_table_new("servers", columns, is_json);
+    struct cli_table *table = cli_table_new("servers", columns, cli_options.is_json);
 
     for (size_t i = 0; i < survey->n_members; i++) {
         const struct member *member = &survey->members[i];
@@ -213,15 +211,15 @@ static void print_old_keys(const Kmw__MasterKeyStatusReply *state)
                  format_check(state->old_keys[i]->check).text);
 }
 
-static void print_status(const struct survey *survey, bool is_json)
+static void print_status(const struct survey *survey)
 {
     const Kmw__MasterKeyStatusReply *state = survey->state;
-    struct cli_table *table = member_table(survey, is_json);
+    struct cli_table *table = member_table(survey);
 
     if (!state->lease_valid)
         km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
 
-    if (is_json) {
+    if (cli_options.is_json) {
         km_result_set("master_key=%s resealing=%d records_left=%" PRIu64 " old_keys=%zu",
                       format_check(state->check).text, state->is_resealing, state->records_left,
                       state->n_old_keys);
@@ -249,7 +247,7 @@ enum cli_exit cli_master_key_status(void)
 
     cli_parse(&usage);
 
-    print_status(require_survey(false /* needs_lease */), cli_options.is_json);
+    print_status(require_survey(false /* needs_lease */));
     return CLI_OK;
 }
 
@@ -308,10 +306,11 @@ static bool is_ready(const struct member *member, ProtobufCBinaryData target)
 
     if (!answers(member))
         return false;
-    if (has_key(member, target))
-        return true;
 
     const Kmw__MasterKeyFile *file = member->keys->next_file;
+    if (is_same_key(member->keys->file->check, target) || is_same_key(file->check, target))
+        return true;
+
     if (file->error[0] != '\0')
         km_log(KM_LOG_ERROR, "server %s: %s", name, file->error);
     else if (file->check.len == 0 || target.len == 0)
@@ -326,38 +325,33 @@ static bool is_ready(const struct member *member, ProtobufCBinaryData target)
 
 static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinaryData target)
 {
-    enum cli_exit code = CLI_OK;
+    bool are_ready = true;
 
     for (size_t i = 0; i < survey->n_members; i++)
-        if (!is_ready(&survey->members[i], target))
-            code = CLI_REFUSED;
+        are_ready &= is_ready(&survey->members[i], target);
+    if (!are_ready)
+        return CLI_REFUSED;
 
-    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
-        code = run_step(survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE, target);
-    return code;
+    return run_step_on_all(survey, KMW__MASTER_KEY_CHANGE__STEP__PREPARE, target);
 }
 
-/* Has one member draw a key, and all store it. It travels between them through the log. */
+/* Has one member generate a key, and all store it. The key reaches them through the log. */
 static enum cli_exit generate_key(const struct survey *survey,
                                   uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    enum cli_exit code = CLI_OK;
+    bool have_answered = true;
 
     for (size_t i = 0; i < survey->n_members; i++)
-        if (!answers(&survey->members[i]))
-            code = CLI_REFUSED;
+        have_answered &= answers(&survey->members[i]);
+    if (!have_answered)
+        return CLI_REFUSED;
 
     body.step = KMW__MASTER_KEY_CHANGE__STEP__GENERATE;
     body.check = survey->state->check;
-
-    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
-        code = run_step(survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__OFFER, body.check);
-    if (code == CLI_OK)
-        code = send_change(survey->members[0].server, &body, &reply);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(run_step_on_all(survey, KMW__MASTER_KEY_CHANGE__STEP__OFFER, body.check));
+    KM_TRY(send_change(survey->members[0].server, &body, &reply));
 
     if (reply->result_case != KMW__REPLY__RESULT_MASTER_KEY_STATUS ||
         reply->master_key_status->check.len != KM_MASTER_CHECK_LEN ||
@@ -367,10 +361,8 @@ static enum cli_exit generate_key(const struct survey *survey,
                               survey->members[0].server->name);
 
     memcpy(ret_check, reply->master_key_status->check.data, KM_MASTER_CHECK_LEN);
-    for (size_t i = 0; i < survey->n_members && code == CLI_OK; i++)
-        code = run_step(survey->members[i].server, KMW__MASTER_KEY_CHANGE__STEP__PREPARE,
-                        reply->master_key_status->check);
-    return code;
+    return run_step_on_all(survey, KMW__MASTER_KEY_CHANGE__STEP__PREPARE,
+                           reply->master_key_status->check);
 }
 
 /* A server moves a key that it has generated to master_key soon after the switch. */
@@ -388,7 +380,7 @@ static enum cli_exit wait_for_files(const struct survey *survey, ProtobufCBinary
         if (is_moved)
             i++;
         else if (km_now_ms() < deadline_ms)
-            nanosleep(&poll_pause, NULL);
+            usleep(POLL_US);
         else
             return KM_LOG_FAILURE(CLI_UNREACHABLE,
                                   "server %s has not moved the new key to its master_key; see its "
@@ -424,13 +416,13 @@ static enum cli_exit wait_for_resealing(unsigned stall_s)
             }
         }
 
-        nanosleep(&poll_pause, NULL);
+        usleep(POLL_US);
     }
 
-    km_log(KM_LOG_ERROR,
-           "resealing made no progress for %u s; see the servers' logs, then repeat this command",
-           stall_s);
-    return CLI_UNREACHABLE;
+    return KM_LOG_FAILURE(
+        CLI_UNREACHABLE,
+        "resealing made no progress for %u s; see the servers' logs, then repeat this command",
+        stall_s);
 }
 
 static enum cli_exit rotate(const struct survey *survey, bool generates, unsigned stall_s)
@@ -462,9 +454,7 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
            format_check(target).text);
     km_result_set("master_key=%s changed=%d", format_check(target).text, !is_repeated);
 
-    code = wait_for_resealing(stall_s);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(wait_for_resealing(stall_s));
 
     puts("All records are sealed under the new key.");
     if (generates)

@@ -7,13 +7,12 @@
 #include "cli/core/daemon.h"
 
 #include "common/util/log.h"
-#include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 
 #include <libgen.h>
-#include <stdio.h>
 #include <string.h>
 
 static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const char *path)
@@ -33,8 +32,8 @@ static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const ch
     return CLI_OK;
 }
 
-/* The backup timer's key is useless elsewhere once it is encrypted. It therefore stays plain until
- * admin/ has been copied to another machine, which shows in that the CA's key is gone. */
+/* The operator's key is useless on other machines once it is encrypted. It therefore stays plain
+ * while the CA's key is here, which means that admin/ has not been copied elsewhere yet. */
 static enum cli_exit protect_operator_key(const struct km_server_conf *conf)
 {
     char copy[PATH_MAX];
@@ -112,17 +111,13 @@ enum cli_exit cli_master_key_protect(void)
         "encrypts it anew. Repeat the command if it is interrupted.",
         "--server-config /etc/keymoot/server.conf",
     };
-    struct km_server_conf conf;
+    KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
 
     cli_parse(&usage);
     if (km_server_conf_read(config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s; --server-config takes a server.conf", error.reason);
 
-    enum cli_exit code = cli_disable_core_dumps();
-    if (code == CLI_OK)
-        code = protect(&conf, protection);
-
-    km_server_conf_fini(&conf);
-    return code;
+    KM_TRY(cli_disable_core_dumps());
+    return protect(&conf, protection);
 }

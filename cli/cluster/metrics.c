@@ -5,8 +5,6 @@
  */
 #include "cli/client/cluster.h"
 
-#include "common/util/log.h"
-
 #include <stdlib.h>
 #include <string.h>
 
@@ -44,14 +42,13 @@ static void add_sample(const struct metrics_listing *listing, const char *server
         return;
     }
 
-    char *text = json_dumps(labels, JSON_COMPACT);
+    KM_CLEANUP(km_freep) char *text = json_dumps(labels, JSON_COMPACT);
 
     cli_check_allocation(text != NULL);
     cli_table_cell(listing->table, "%s", server);
     cli_table_cell(listing->table, "%s", sample->name);
     cli_table_cell(listing->table, "%.15g", sample->value);
     cli_table_cell(listing->table, "%s", sample->n_labels > 0 ? text : "");
-    free(text);
     json_decref(labels);
 }
 

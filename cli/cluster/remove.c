@@ -15,14 +15,15 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
+#include <unistd.h>
+
+#define POLL_US 100000
 
 #define POLLS_PER_RESEND 10
 
 /* The removal that was last printed, and its warnings. */
 static struct removal {
     uint64_t id;
-    const char *name;
     bool has_other_voters;
     bool loses_majority;
     bool loses_hsms;
@@ -83,10 +84,8 @@ static void print_removal(const Kmw__ClusterStatusReply *status, const Kmw__Serv
         }
     }
 
-    shown = (struct removal){.id = server->id,
-                             .name = server->name,
-                             .has_other_voters = n_voters > 0,
-                             .loses_majority = 2 * n_up <= n_voters};
+    shown = (struct removal){
+        .id = server->id, .has_other_voters = n_voters > 0, .loses_majority = 2 * n_up <= n_voters};
 
     printf("%s: server %s (%" PRIu64 "), %s at %s\n",
            cluster_find(status, server->id) ? "To remove" : "Already removed", server->name,
@@ -122,18 +121,6 @@ static enum cli_exit recheck_removal(struct km_error *error)
     return CLI_REFUSED;
 }
 
-static void confirm_removal(void)
-{
-    fflush(stdout);
-    km_log(KM_LOG_WARN,
-           "server %s keeps its master key, which opens later copies of the data too; "
-           "if you distrust that server, rotate the key and retire the old one "
-           "as docs/reference/master-key.md describes",
-           shown.name);
-    cluster_confirm_or_exit("Remove this server?");
-    approval_wait.recheck = recheck_removal;
-}
-
 static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, const void *arg)
 {
     const Kmw__Server *server = arg;
@@ -156,25 +143,23 @@ static enum cli_exit wait_for_revocation(Kmw__Request *request, const char *name
                                          unsigned timeout_s, Kmw__Reply **ret)
 {
     KM_WAITING_FOR("the revocation of server %s", name);
-    const struct timespec pause = {.tv_nsec = 100 * 1000 * 1000};
     const int64_t end_ms = km_boot_ms() + (int64_t)timeout_s * 1000;
     const uint64_t id = request->cluster_remove->id;
 
     for (unsigned polls = 1; km_boot_ms() < end_ms; polls++) {
-        Kmw__Reply *reply = cluster_fetch_status_except(name);
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = cluster_fetch_status_except(name);
         if (!reply)
             KM_TRY(cluster_fetch_status(cluster_connect(), &reply));
 
         const Kmw__Server *server = cluster_find_any(reply->cluster_status, id);
         if (reply->cluster_status->lease_valid && (!server || server->is_revoked)) {
-            *ret = reply;
+            *ret = KM_TAKE(reply);
             return CLI_OK;
         }
 
         if (polls % POLLS_PER_RESEND == 0 && cluster_find(reply->cluster_status, id))
             resend(reply->cluster_status, request);
-        kmw__reply__free_unpacked(reply, NULL);
-        nanosleep(&pause, NULL);
+        usleep(POLL_US);
     }
 
     return CLI_UNREACHABLE;
@@ -183,9 +168,9 @@ static enum cli_exit wait_for_revocation(Kmw__Request *request, const char *name
 static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, const char *name,
                                     ProtobufCBinaryData tls_keys)
 {
-    /* This step may have to wait for the lease of another server that is down. */
-    struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
 
+    /* Allow the whole timeout, because the lease of a server that is down may have to expire. */
     KM_TRY(cluster_open(cli_options.config, timeout_s, &client));
 
     ProtobufCBinaryData *notice = &request->cluster_remove->notice;
@@ -196,14 +181,15 @@ static enum cli_exit publish_notice(unsigned timeout_s, Kmw__Request *request, c
     if (!err)
         err = km_revocation_accept(tls, *notice);
 
+    enum cli_exit code = CLI_FAILED;
     if (err)
         km_log(KM_LOG_ERROR, "cannot sign the revocation with the operator's key: %s",
                km_err_text(err));
-    enum cli_exit code = err ? CLI_FAILED : cluster_call(client, request, NULL);
+    else
+        code = cluster_call(client, request, NULL);
 
     free(notice->data);
     km_tls_unref(tls);
-    km_client_free(client);
     return code;
 }
 
@@ -250,7 +236,15 @@ enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector
         return KM_LOG_FAILURE(CLI_REFUSED, "server %s is the only voter; promote another one first",
                               server->name);
 
-    confirm_removal();
+    fflush(stdout);
+    km_log(KM_LOG_WARN,
+           "server %s keeps its master key, which opens later copies of the data too; "
+           "if you distrust that server, rotate the key and retire the old one "
+           "as docs/reference/master-key.md describes",
+           server->name);
+    cluster_confirm_or_exit("Remove this server?");
+
+    approval_wait.recheck = recheck_removal;
     KM_TRY(remove_server(server, timeout_s));
 
     bool lacked_notice = server->tls_keys.len > 0 && !server->has_notice;

@@ -8,11 +8,9 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/hex.h"
-#include "common/util/try.h"
 #include "common/wire/timers.h"
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -276,16 +274,13 @@ static void print_round_trips(const struct cluster_report *report)
 static void add_warning(json_t *warnings, const char *topic, const char *message,
                         const char *remedy)
 {
-    json_t *warning =
+    json_auto_t *warning =
         json_pack("{s:s, s:s, s:s}", "topic", topic, "message", message, "remedy", remedy);
-    bool is_known = false;
 
     for (size_t i = 0; i < json_array_size(warnings); i++)
-        is_known |= json_equal(json_array_get(warnings, i), warning);
-
-    if (!is_known)
-        json_array_append(warnings, warning);
-    json_decref(warning);
+        if (json_equal(json_array_get(warnings, i), warning))
+            return;
+    json_array_append(warnings, warning);
 }
 
 static void add_warnings_of(json_t *warnings, const Kmw__ClusterStatusReply *status)
@@ -310,9 +305,8 @@ static void print_warnings(const json_t *warnings)
     for (size_t i = 0; i < json_array_size(warnings); i++) {
         const json_t *warning = json_array_get(warnings, i);
 
-        km_print(stdout, "\nwarning: %s\nremedy: %s\n",
-                 json_string_value(json_object_get(warning, "message")),
-                 json_string_value(json_object_get(warning, "remedy")));
+        km_print(stdout, "\nwarning: %s\nremedy: %s\n", cli_json_text(warning, "message"),
+                 cli_json_text(warning, "remedy"));
     }
 }
 
@@ -530,7 +524,7 @@ static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
         add_row(table, &report, i);
     }
 
-    json_t *warnings = cluster_warnings(&report);
+    json_auto_t *warnings = cluster_warnings(&report);
     struct km_error conflict = {0};
 
     if (cluster_find_other_history(status, &conflict))
@@ -543,7 +537,6 @@ static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
         print_warnings(warnings);
     }
 
-    json_decref(warnings);
     for (size_t i = 0; i < status->n_servers; i++)
         kmw__reply__free_unpacked(report.replies[i], NULL);
     free(report.replies);
@@ -561,12 +554,9 @@ enum cli_exit cli_cluster_status(void)
         "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
         "--context prod-operator",
     };
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
-    KM_TRY(cluster_fetch_status(cluster_connect(), &reply));
-    print_report(reply->cluster_status, cli_options.is_json);
-
+    print_report(cluster_require_status(), cli_options.is_json);
     return CLI_OK;
 }
 

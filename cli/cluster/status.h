@@ -7,8 +7,7 @@
 
 #include "cli/client/cluster.h"
 
-/* The status of the cluster, and what each of its servers reports about itself. Both are borrowed.
- */
+/* The cluster's status, and what each server reports about itself. Both are borrowed. */
 struct cluster_report {
     const Kmw__ClusterStatusReply *status;
     Kmw__Reply **replies; /* in the order of status->servers; NULL if the server did not answer */

@@ -88,19 +88,6 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
     return status->leader == transfer->id ? CLUSTER_DONE : CLUSTER_NOT_BEGUN;
 }
 
-static enum cli_exit transfer_to(const Kmw__Server *server, unsigned timeout_s)
-{
-    Kmw__ClusterTransfer transfer = KMW__CLUSTER_TRANSFER__INIT;
-    Kmw__Request request = km_request_of(&transfer.base);
-
-    transfer.id = server->id;
-    km_result_set("server=%s id=%" PRIu64 " zone=%s", server->name, server->id, server->zone);
-
-    KM_TRY(cluster_reconfigure(&request, timeout_s, progress_of, &transfer));
-    printf("server %s in zone %s is the leader\n", server->name, server->zone);
-    return CLI_OK;
-}
-
 static void warn_about_preferred_zone(const Kmw__ClusterSettings *settings,
                                       const Kmw__Server *leader)
 {
@@ -114,6 +101,8 @@ static void warn_about_preferred_zone(const Kmw__ClusterSettings *settings,
 
 enum cli_exit cli_cluster_transfer(void)
 {
+    Kmw__ClusterTransfer transfer = KMW__CLUSTER_TRANSFER__INIT;
+    Kmw__Request request = km_request_of(&transfer.base);
     struct target target = {0};
     unsigned timeout_s = CLUSTER_RECONFIGURE_S;
     const struct km_option options[] = {
@@ -139,7 +128,12 @@ enum cli_exit cli_cluster_transfer(void)
 
     if (!server)
         return CLI_REFUSED;
-    KM_TRY(transfer_to(server, timeout_s));
+
+    transfer.id = server->id;
+    km_result_set("server=%s id=%" PRIu64 " zone=%s", server->name, server->id, server->zone);
+    KM_TRY(cluster_reconfigure(&request, timeout_s, progress_of, &transfer));
+
+    printf("server %s in zone %s is the leader\n", server->name, server->zone);
     km_result_set("changed=%d", server->id != status->leader);
     warn_about_preferred_zone(status->settings, server);
     return CLI_OK;
