@@ -40,18 +40,6 @@ static void offer_name(const char *name)
 
 /* --- values --- */
 
-/* Returns the reply to `body`, or exits. */
-static Kmw__Reply *fetch(ProtobufCMessage *body)
-{
-    Kmw__Request request = km_request_of(body);
-    Kmw__Reply *reply = NULL;
-
-    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
-    if (code != CLI_OK)
-        cli_exit(code);
-    return reply;
-}
-
 static void offer_contexts(void)
 {
     context_each(offer_name);
@@ -60,7 +48,7 @@ static void offer_contexts(void)
 static void offer_tokens(void)
 {
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++)
         offer_name(reply->token_list->tokens[i]->label);
@@ -70,7 +58,7 @@ static void offer_tokens(void)
 static void offer_labels(struct key_template *template)
 {
     Kmw__TokenList all = KMW__TOKEN_LIST__INIT;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *tokens = fetch(&all.base);
+    const Kmw__Reply *tokens = cluster_call_or_exit(&all.base);
 
     for (size_t i = 0; i < tokens->token_list->n_tokens; i++) {
         const Kmw__TokenInfo *token = tokens->token_list->tokens[i];
@@ -118,7 +106,7 @@ static void offer_secrets(void)
 static void offer_servers(void)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
 
     for (size_t i = 0; i < reply->server_list->n_servers; i++)
         offer_name(reply->server_list->servers[i]->name);
@@ -127,7 +115,7 @@ static void offer_servers(void)
 static void offer_zones(void)
 {
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
 
     for (size_t i = 0; i < reply->server_list->n_servers; i++)
         offer_name(reply->server_list->servers[i]->zone);
@@ -141,7 +129,7 @@ static void offer_identities(void)
     if (cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
         return;
 
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
     for (size_t i = 0; i < reply->identity_list->n_entries; i++)
         offer_name(reply->identity_list->entries[i]->who);
 }
@@ -149,7 +137,7 @@ static void offer_identities(void)
 static void offer_open_approvals(void)
 {
     Kmw__ApprovalList body = KMW__APPROVAL_LIST__INIT;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch(&body.base);
+    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
     char id[WORD_SIZE];
 
     for (size_t i = 0; i < reply->approvals->n_approvals; i++) {

@@ -11,10 +11,10 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <fcntl.h>
-#include <openssl/pem.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
@@ -29,7 +29,7 @@
 
 /* --- the expired certificate --- */
 
-/* Copies a memory BIO to the string `ret`, and frees it. Returns false if it does not fit. */
+/* Copies a memory BIO to the string `ret`, and frees the BIO. Returns false if it does not fit. */
 static bool take_text(BIO *bio, char *ret, size_t size)
 {
     ProtobufCBinaryData text = identity_bio_bytes(bio);
@@ -43,29 +43,24 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
 {
     char uri[KM_IDENTITY_MAX];
     struct km_identity id;
-    struct km_issuer ca = {0};
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
+    KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     snprintf(uri, sizeof(uri), "spiffe://%s/server/%s", fault->status->cluster,
              fault->targets[0]->name);
     if (km_identity_parse(uri, &id) != KM_OK)
         return km_fail(error, KM_ERR_CRYPTO, "invalid identity %s", uri);
 
-    enum km_err err = pki_ca_read(fault->options->ca_dir, &ca, error);
-    if (!err)
-        err = km_issuer_generate_key(&key, error);
-    if (!err)
-        err = km_issuer_certify(&ca, &id, key, 0 /* days */, &cert, error);
-    if (!err && (!take_text(identity_certificate_pem(cert), fault->expired_cert,
-                            sizeof(fault->expired_cert)) ||
-                 !take_text(identity_key_pem(key), fault->expired_key, sizeof(fault->expired_key))))
-        err = km_fail(error, KM_ERR_CRYPTO, "cannot encode the expired certificate");
+    KM_TRY(pki_ca_read(fault->options->ca_dir, &ca, error));
+    KM_TRY(km_issuer_generate_key(&key, error));
+    KM_TRY(km_issuer_certify(&ca, &id, key, 0 /* days */, &cert, error));
 
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    km_issuer_fini(&ca);
-    return err;
+    if (!take_text(identity_certificate_pem(cert), fault->expired_cert,
+                   sizeof(fault->expired_cert)) ||
+        !take_text(identity_key_pem(key), fault->expired_key, sizeof(fault->expired_key)))
+        return km_fail(error, KM_ERR_CRYPTO, "cannot encode the expired certificate");
+    return KM_OK;
 }
 
 /* --- building a command --- */
@@ -267,12 +262,10 @@ static void kill_command(pid_t pid)
 
     kill(pid, SIGSTOP);
     snprintf(path, sizeof(path), "/proc/%d/task/%d/children", (int)pid, (int)pid);
-    FILE *children = fopen(path, "re");
+    KM_CLEANUP(km_fclosep) FILE *children = fopen(path, "re");
     while (children && fscanf(children, "%15s", word) == 1)
         kill_command((pid_t)strtol(word, NULL, 10));
 
-    if (children)
-        fclose(children);
     kill(pid, SIGKILL);
 }
 
@@ -317,15 +310,11 @@ static bool replace_broken_output(void)
     if (poll(&output, 1, 0 /* timeout */) != 1)
         return false;
 
+    KM_CLEANUP(km_closep)
     int fd = isatty(STDERR_FILENO) ? -1 : open("/dev/tty", O_WRONLY | O_CLOEXEC);
     if (fd < 0)
         fd = open("/dev/null", O_WRONLY | O_CLOEXEC);
-    if (fd < 0)
-        return false;
-
-    bool is_replaced = dup2(fd, STDERR_FILENO) >= 0;
-    close(fd);
-    return is_replaced;
+    return fd >= 0 && dup2(fd, STDERR_FILENO) >= 0;
 }
 
 /* A SIGTERM to the process group ends the command too. It cannot ignore that signal, because a
@@ -347,7 +336,7 @@ static int run_undo(const char *line, unsigned timeout_s)
 static bool run_on_target(const struct drill_fault *fault, size_t i, const char *function)
 {
     const char *name = fault->targets[i]->name;
-    char *line = NULL;
+    KM_CLEANUP(km_freep) char *line = NULL;
     size_t len = 0;
     FILE *out = open_memstream(&line, &len);
 
@@ -359,17 +348,17 @@ static bool run_on_target(const struct drill_fault *fault, size_t i, const char 
     int status = strcmp(function, fault->drill->undo) == 0
                      ? run_undo(line, fault->options->timeout_s)
                      : run_shell(line, fault->options->timeout_s);
+    if (status == 0)
+        return true;
+
     if (status == TIMED_OUT)
         km_log(KM_LOG_ERROR,
                "drill: command for server %s did not end within %u s (--timeout):", name,
                fault->options->timeout_s);
-    else if (status != 0)
+    else
         km_log(KM_LOG_ERROR, "drill: command for server %s failed with status %d:", name, status);
-    if (status != 0)
-        fputs(line + strlen(IGNORE_INTERRUPTS), stderr);
-
-    free(line);
-    return status == 0;
+    fputs(line + strlen(IGNORE_INTERRUPTS), stderr);
+    return false;
 }
 
 /* Returns true at the end of a line or of the input. On a terminal, it waits only briefly. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot drill run and drill restore. The former prints what it would do, and injects no fault
+ * keymoot drill run and drill restore. `drill run` prints what it would do, and injects no fault
  * without a confirmation. Main thread.
  */
 #include "cli/drill/drill.h"
@@ -62,8 +62,8 @@ static enum cli_exit refresh_status(struct session *session)
     kmw__reply__free_unpacked(session->status, NULL);
     session->status = NULL;
 
-    enum cli_exit code = cluster_fetch_status(cluster_connect(), &session->status);
-    return code == CLI_OK ? drill_check_status(session->status->cluster_status) : code;
+    KM_TRY(cluster_fetch_status(cluster_connect(), &session->status));
+    return drill_check_status(session->status->cluster_status);
 }
 
 /* Two clusters can share a name and a CA, so this compares the histories in their replies. */
@@ -71,23 +71,20 @@ static enum cli_exit session_open(struct session *session)
 {
     const char *load_config = session->options.load.conf;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    struct km_client *application = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *application = NULL;
 
     /* Resolve the default now, because the load will set KEYMOOT_CONF for the module. */
     cli_options.config = cluster_find_config(cli_options.config);
-    enum cli_exit code = refresh_status(session);
-    if (code == CLI_OK)
-        code = cluster_open(load_config, 0, &application);
-    if (code == CLI_OK)
-        code = cluster_list_tokens(application, &reply);
-    km_client_free(application);
+    KM_TRY(refresh_status(session));
+    KM_TRY(cluster_open(load_config, 0 /* timeout_s */, &application));
+    KM_TRY(cluster_list_tokens(application, &reply));
 
-    if (code == CLI_OK && reply->history != session->status->history)
+    if (reply->history != session->status->history)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s and the load's %s are for different clusters; name the right "
                               "operator with --context or --config",
                               cli_options.config, load_config);
-    return code;
+    return CLI_OK;
 }
 
 static void session_fini(struct session *session)
@@ -125,7 +122,7 @@ static struct drill_report new_report(size_t n, bool is_all)
 static void free_report(struct drill_report *report)
 {
     for (size_t i = 0; i < report->n; i++)
-        drill_result_fini(&report->results[i]);
+        json_decref(report->results[i].details);
     free(report->results);
 }
 
@@ -165,13 +162,10 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
     if (drill_check_restart(&fault, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_REFUSED, "drill: %s", error.reason);
 
-    struct drill_report report = new_report(1, false /* is_all */);
+    KM_CLEANUP(free_report) struct drill_report report = new_report(1, false /* is_all */);
     drill_result_init(report.results, drill->name, drill->description);
     drill_run_fault(&fault, report.results);
-
-    code = publish(&report, options);
-    free_report(&report);
-    return code;
+    return publish(&report, options);
 }
 
 enum cli_exit cli_drill_restore(void)
@@ -180,14 +174,11 @@ enum cli_exit cli_drill_restore(void)
 
     drill_parse_restore(&options);
 
-    struct drill_report report = new_report(1, false /* is_all */);
+    KM_CLEANUP(free_report) struct drill_report report = new_report(1, false /* is_all */);
     drill_result_init(report.results, RESTORE, RESTORE_DESCRIPTION);
     catch_signals();
     drill_run_restore(&options, report.results);
-
-    enum cli_exit code = publish(&report, &options);
-    free_report(&report);
-    return code;
+    return publish(&report, &options);
 }
 
 /* --- all drills --- */
@@ -216,9 +207,8 @@ static enum km_err prepare_safe_fault(const struct session *session, const struc
                                       const char *target, struct drill_fault *ret,
                                       struct km_error *error)
 {
-    enum km_err err = prepare_fault(session, drill, target, ret, error);
-
-    return err ? err : drill_check_hsms(ret, error);
+    KM_TRY(prepare_fault(session, drill, target, ret, error));
+    return drill_check_hsms(ret, error);
 }
 
 /* Returns the position of the server that drill `i` tries first. Each drill starts at a different
@@ -378,11 +368,8 @@ static enum cli_exit run_all(struct session *session)
 
 enum cli_exit cli_drill_run(void)
 {
-    struct session session = {0};
-
+    KM_CLEANUP(session_fini) struct session session = {0};
     const struct drill *drill = drill_parse_run(&session.options);
-    enum cli_exit code = drill ? run_one(&session, drill) : run_all(&session);
 
-    session_fini(&session);
-    return code;
+    return drill ? run_one(&session, drill) : run_all(&session);
 }

@@ -45,7 +45,7 @@ struct run {
     struct drill_result *result;
     struct drill_load *load;
     struct watcher watcher;
-    bool may_persist; /* the fault */
+    bool may_persist; /* the fault may still be in effect */
 };
 
 /* --- watching the cluster --- */
@@ -160,14 +160,14 @@ static bool prepare(struct run *run, struct km_error *error)
 
     run->result->start_ns = load_now_ns();
     sleep_ms(BEFORE_MS);
-    for (int s = 0; s < BEFORE_MAX_S && drill_load_calls(run->load, DRILL_USE) < CALLS_MIN; s++)
+    for (int s = 0; s < BEFORE_MAX_S && drill_load_signatures(run->load) < CALLS_MIN; s++)
         sleep_ms(1000);
 
     if (drill_interrupts)
         km_error_set(error, "interrupted");
-    else if (drill_load_calls(run->load, DRILL_USE) < CALLS_MIN)
+    else if (drill_load_signatures(run->load) < CALLS_MIN)
         km_error_set(error, "only %lu signatures in %d s, too few to measure",
-                     drill_load_calls(run->load, DRILL_USE), BEFORE_MAX_S);
+                     drill_load_signatures(run->load), BEFORE_MAX_S);
     else if (!start_watcher(run))
         km_error_set(error, "cannot watch the cluster");
     else

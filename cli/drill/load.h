@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Helpers for a load generator that uses any PKCS#11 module: load the module, find a token and
- * objects, and record the timing of each call. Used by `keymoot drill` and the fault tests in
- * tests/system/cluster.
+ * Helpers for a load generator that uses any PKCS#11 module: load the module, find a token, and
+ * record the timing of each call. `keymoot drill` and tests/system/cluster use them.
  */
 #ifndef KM_CLI_DRILL_LOAD_H
 #define KM_CLI_DRILL_LOAD_H

@@ -6,6 +6,7 @@
 #include "cli/drill/report.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -115,9 +116,9 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind,
     size_t n = 0;
 
     /* The end times and durations of the successful calls. */
-    struct load_call *calls = collect(load, kind, &n_calls);
-    uint64_t *ends = cli_calloc(n_calls + 1, sizeof(*ends));
-    uint64_t *durations = cli_calloc(n_calls + 1, sizeof(*durations));
+    KM_CLEANUP(km_freep) struct load_call *calls = collect(load, kind, &n_calls);
+    KM_CLEANUP(km_freep) uint64_t *ends = cli_calloc(n_calls + 1, sizeof(*ends));
+    KM_CLEANUP(km_freep) uint64_t *durations = cli_calloc(n_calls + 1, sizeof(*durations));
 
     for (const struct load_call *call = calls; call < calls + n_calls; call++) {
         stats->longest_ms = MAX(stats->longest_ms, drill_ms(call->start_ns, call->end_ns));
@@ -136,10 +137,6 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind,
     stats->p50_ms = (double)durations[n / 2] / NS_PER_MS;
     find_gap(result, ends, n, stats);
     fill_bars(result, calls, stats);
-
-    free(calls);
-    free(ends);
-    free(durations);
 }
 
 /* --- objectives and facts --- */

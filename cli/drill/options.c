@@ -38,17 +38,8 @@ static void add_rows(struct table *table, const struct km_option *rows)
     }
 }
 
-static void add_report_options(struct table *table, struct drill_options *opt)
-{
-    const struct km_option rows[] = {
-        {"html", KM_OPT_PATH, &opt->html, "FILE", .help = "also write an HTML report"},
-        {0},
-    };
-
-    add_rows(table, rows);
-}
-
-static void add_restore_options(struct table *table, struct drill_options *opt)
+/* Adds the options of the restore rehearsal and of the report, which both commands take. */
+static void add_shared_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
         {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
@@ -63,19 +54,7 @@ static void add_restore_options(struct table *table, struct drill_options *opt)
         {"max-age", KM_OPT_DURATION, &opt->max_age_ms, "DURATION",
          .help = "objective: greatest age of the backup, such as 26h (default: no limit)", .min = 1,
          .max = 45u * 24 * 3600 * 1000},
-        {0},
-    };
-
-    add_rows(table, rows);
-}
-
-static void add_target_options(struct table *table, struct drill_options *opt)
-{
-    const struct km_option rows[] = {
-        {NULL, KM_OPT_TEXT, &opt->fault, "FAULT", .help = fault_names, .is_required = true},
-        {"server", KM_OPT_TEXT, &opt->server, "SERVER",
-         .help = "the target; not for kill-leader, partition-zone, lose-quorum and all"},
-        {"zone", KM_OPT_TEXT, &opt->zone, "ZONE", .help = "the target of partition-zone"},
+        {"html", KM_OPT_PATH, &opt->html, "FILE", .help = "also write an HTML report"},
         {0},
     };
 
@@ -85,6 +64,10 @@ static void add_target_options(struct table *table, struct drill_options *opt)
 static void add_fault_options(struct table *table, struct drill_options *opt)
 {
     const struct km_option rows[] = {
+        {NULL, KM_OPT_TEXT, &opt->fault, "FAULT", .help = fault_names, .is_required = true},
+        {"server", KM_OPT_TEXT, &opt->server, "SERVER",
+         .help = "the target; not for kill-leader, partition-zone, lose-quorum and all"},
+        {"zone", KM_OPT_TEXT, &opt->zone, "ZONE", .help = "the target of partition-zone"},
         {"client-context", KM_OPT_TEXT, &opt->client_context, "NAME",
          .help = "context for the application load, instead of the next three options"},
         {"client-config", KM_OPT_TEXT, &opt->load.conf, "FILE",
@@ -147,7 +130,6 @@ static void add_fault_options(struct table *table, struct drill_options *opt)
 
 static void parse(struct table *table, struct cli_usage usage, struct drill_options *opt)
 {
-    add_report_options(table, opt);
     usage.options = table->rows;
     cli_parse(&usage);
 
@@ -173,13 +155,10 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
  * needs no login, so a dry run reports the missing PIN too. */
 static void require_workload(const char *config)
 {
-    struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
 
     cli_exit_on_failure(cluster_open(config, 0 /* timeout_s */, &client));
-
-    bool is_workload = cluster_is_workload(client);
-    km_client_free(client);
-    if (!is_workload)
+    if (!cluster_is_workload(client))
         cli_exit(KM_LOG_FAILURE(CLI_USAGE, DRILL_NEEDS_PIN));
 }
 
@@ -252,9 +231,8 @@ const struct drill *drill_parse_run(struct drill_options *ret)
     };
     struct table table = {0};
 
-    add_target_options(&table, ret);
     add_fault_options(&table, ret);
-    add_restore_options(&table, ret);
+    add_shared_options(&table, ret);
     parse(&table, usage, ret);
 
     const struct drill *drill = drill_find(ret->fault);
@@ -294,6 +272,6 @@ void drill_parse_restore(struct drill_options *ret)
     struct table table = {0};
 
     add_rows(&table, rows);
-    add_restore_options(&table, ret);
+    add_shared_options(&table, ret);
     parse(&table, usage, ret);
 }

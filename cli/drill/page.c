@@ -9,6 +9,7 @@
 
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <libgen.h>
@@ -376,15 +377,11 @@ bool drill_may_write_page(const char *path)
     if (!exists || !S_ISREG(st.st_mode) || st.st_size == 0)
         return true;
 
-    FILE *in = fopen(path, "r");
-    bool is_page = in && fgets(start, sizeof(start), in) && strcmp(start, DOCTYPE) == 0;
-    if (in)
-        fclose(in);
-
-    if (!is_page)
-        km_log(KM_LOG_ERROR, "%s exists and is not an earlier report; give --html another name",
-               path);
-    return is_page;
+    KM_CLEANUP(km_fclosep) FILE *in = fopen(path, "r");
+    if (!in || !fgets(start, sizeof(start), in) || strcmp(start, DOCTYPE) != 0)
+        return KM_LOG_FAILURE(
+            false, "%s exists and is not an earlier report; give --html another name", path);
+    return true;
 }
 
 bool drill_write_page(const struct drill_report *report, const char *path)

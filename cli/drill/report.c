@@ -25,11 +25,6 @@ void drill_result_init(struct drill_result *ret, const char *drill, const char *
     cli_check_allocation(ret->details != NULL);
 }
 
-void drill_result_fini(struct drill_result *result)
-{
-    json_decref(result->details);
-}
-
 void drill_add_objective(struct drill_result *result, const char *id, const char *name, bool is_met,
                          const char *limit, const char *format, ...)
 {

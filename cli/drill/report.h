@@ -106,11 +106,8 @@ struct drill_report {
 
 /* --- results --- */
 
-/* Initializes `ret`, and borrows the strings. Free it with drill_result_fini. */
+/* Initializes `ret`, and borrows the strings. The caller releases ret->details. */
 void drill_result_init(struct drill_result *ret, const char *drill, const char *description);
-
-/* Frees the members of `result`. */
-void drill_result_fini(struct drill_result *result);
 
 /* Adds an objective, with the measured value from `format`. Borrows `id` and `name`. */
 void drill_add_objective(struct drill_result *result, const char *id, const char *name, bool is_met,

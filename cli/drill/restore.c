@@ -188,14 +188,18 @@ static bool compare_token(struct comparison *comparison, struct km_client *clien
 static bool compare_tokens(struct comparison *comparison, struct km_client *client)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    bool is_complete = cluster_list_tokens(client, &reply) == CLI_OK;
 
-    for (size_t i = 0; is_complete && i < reply->token_list->n_tokens; i++)
-        if (reply->token_list->tokens[i]->objects > 0)
-            is_complete = !drill_interrupts &&
-                          compare_token(comparison, client, reply->token_list->tokens[i]);
+    if (cluster_list_tokens(client, &reply) != CLI_OK)
+        return false;
 
-    return is_complete;
+    for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
+        const Kmw__TokenInfo *token = reply->token_list->tokens[i];
+
+        if (token->objects > 0 && (drill_interrupts || !compare_token(comparison, client, token)))
+            return false;
+    }
+
+    return true;
 }
 
 /* The cluster's own count includes what the policy hides from the caller, but it refers to the
@@ -215,29 +219,26 @@ static uint64_t count_by_status(const Kmw__ClusterStatusReply *status,
 /* Returns the number of newer keys, or -1 if that is not known. */
 static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct drill_result *result)
 {
-    struct comparison comparison = {result, .n_ids = strlen(rehearsal->ids_hex) / 2 / ID_LEN};
-    struct km_client *client = NULL;
+    const size_t n_ids = strlen(rehearsal->ids_hex) / 2 / ID_LEN;
+    KM_CLEANUP(km_freep) uint8_t *ids = cli_calloc(n_ids + 1, ID_LEN);
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    json_int_t n = -1;
+    struct comparison comparison = {result, ids, .n_ids = n_ids};
 
-    comparison.ids = cli_calloc(comparison.n_ids + 1, ID_LEN);
+    if (!km_hex_decode(rehearsal->ids_hex, ids, n_ids * ID_LEN) ||
+        cluster_open(cli_options.config, cli_options.timeout_s, &client) != CLI_OK ||
+        cluster_fetch_status(client, &reply) != CLI_OK)
+        return -1;
+    if (strcmp(reply->cluster_status->cluster, rehearsal->cluster) != 0)
+        return KM_LOG_FAILURE(-1,
+                              "drill: this is a backup of cluster %s, not of %s; add --offline, or "
+                              "the --context of its cluster",
+                              rehearsal->cluster, reply->cluster_status->cluster);
 
-    bool is_ready = km_hex_decode(rehearsal->ids_hex, comparison.ids, comparison.n_ids * ID_LEN) &&
-                    cluster_open(cli_options.config, cli_options.timeout_s, &client) == CLI_OK &&
-                    cluster_fetch_status(client, &reply) == CLI_OK;
-    if (is_ready && strcmp(reply->cluster_status->cluster, rehearsal->cluster) != 0)
-        is_ready = KM_LOG_FAILURE(false,
-                                  "drill: this is a backup of cluster %s, not of %s; add "
-                                  "--offline, or the --context of its cluster",
-                                  rehearsal->cluster, reply->cluster_status->cluster);
-
-    qsort(comparison.ids, comparison.n_ids, ID_LEN, by_id);
-    if (is_ready && compare_tokens(&comparison, client))
-        n = (json_int_t)MAX(comparison.n_newer, count_by_status(reply->cluster_status, rehearsal));
-
-    km_client_free(client);
-    free(comparison.ids);
-    return n;
+    qsort(ids, n_ids, ID_LEN, by_id);
+    if (!compare_tokens(&comparison, client))
+        return -1;
+    return (json_int_t)MAX(comparison.n_newer, count_by_status(reply->cluster_status, rehearsal));
 }
 
 /* --- the report --- */
@@ -310,7 +311,7 @@ static void report_restore(const struct rehearsal *rehearsal, struct drill_resul
 void drill_run_restore(const struct drill_options *options, struct drill_result *ret)
 {
     struct rehearsal rehearsal = {0};
-    struct km_client_conf conf = {0};
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     const char *ca = options->ca;
 
     if (!ca && !options->fingerprint && !options->server_config &&
@@ -331,5 +332,4 @@ void drill_run_restore(const struct drill_options *options, struct drill_result 
     }
 
     json_decref(rehearsal.json);
-    km_client_conf_fini(&conf);
 }

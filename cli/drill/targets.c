@@ -13,7 +13,6 @@
 #include <string.h>
 #include <sys/param.h>
 #include <sys/socket.h>
-#include <unistd.h>
 
 static bool is_voter(const Kmw__Server *server)
 {
@@ -113,12 +112,9 @@ static bool is_this_machine(const char *host)
         return false;
 
     for (const struct addrinfo *at = list; at && !is_local; at = at->ai_next) {
-        int fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        KM_CLEANUP(km_closep) int fd = socket(at->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
 
-        if (fd < 0)
-            continue;
-        is_local = bind(fd, at->ai_addr, at->ai_addrlen) == 0;
-        close(fd);
+        is_local = fd >= 0 && bind(fd, at->ai_addr, at->ai_addrlen) == 0;
     }
 
     freeaddrinfo(list);

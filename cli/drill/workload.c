@@ -12,7 +12,6 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -30,6 +29,7 @@ struct worker {
     CK_SESSION_HANDLE session;
     struct load_log log;
 };
+
 struct drill_load {
     CK_FUNCTION_LIST *p11;
     CK_SLOT_ID slot;
@@ -37,7 +37,7 @@ struct drill_load {
     CK_OBJECT_HANDLE object;
     CK_MECHANISM_TYPE mechanism;
     atomic_bool stop;
-    atomic_ulong calls[DRILL_KINDS];
+    atomic_ulong n_signatures;
     uint64_t acked; /* last acknowledged value; the writing thread owns it until it ends */
     unsigned long lost;
     unsigned n;
@@ -47,8 +47,8 @@ struct drill_load {
 static void record_call(struct worker *w, enum drill_kind kind, uint64_t start_ns, CK_RV rv)
 {
     load_record(&w->log, (struct load_call){.start_ns = start_ns, .kind = kind, .rv = rv});
-    if (rv == CKR_OK)
-        atomic_fetch_add(&w->load->calls[kind], 1);
+    if (rv == CKR_OK && kind == DRILL_USE)
+        atomic_fetch_add(&w->load->n_signatures, 1);
 }
 
 static CK_RV sign(struct drill_load *load, CK_SESSION_HANDLE session)
@@ -57,9 +57,9 @@ static CK_RV sign(struct drill_load *load, CK_SESSION_HANDLE session)
     CK_BYTE signature[1024];
     CK_ULONG len = sizeof(signature);
     CK_MECHANISM mechanism = {load->mechanism, NULL, 0};
-    CK_RV rv = load->p11->C_SignInit(session, &mechanism, load->key);
 
-    return rv == CKR_OK ? load->p11->C_Sign(session, digest, sizeof(digest), signature, &len) : rv;
+    KM_TRY(load->p11->C_SignInit(session, &mechanism, load->key));
+    return load->p11->C_Sign(session, digest, sizeof(digest), signature, &len);
 }
 
 static void *run_signer(void *arg)
@@ -94,12 +94,11 @@ static void *run_writer(void *arg)
 
 static enum cli_exit failed(const char *what, CK_RV rv)
 {
-    km_log(KM_LOG_ERROR, "drill: %s: CKR 0x%lx", what, rv);
-    return CLI_FAILED;
+    return KM_LOG_FAILURE(CLI_FAILED, "drill: %s: CKR 0x%lx", what, rv);
 }
 
 /* A login without a PIN would count as a wrong guess, so this only reads the session's state. */
-static enum cli_exit require_waiver(struct drill_load *load, CK_SESSION_HANDLE session)
+static enum cli_exit require_logged_in(struct drill_load *load, CK_SESSION_HANDLE session)
 {
     CK_SESSION_INFO info;
 
@@ -119,7 +118,7 @@ static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
     struct km_error error = {0};
 
     if (!pin_file)
-        return require_waiver(load, session);
+        return require_logged_in(load, session);
 
     if (!pin.data && pin_read("user PIN", pin_file, &pin, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "drill: %s", error.reason);
@@ -152,9 +151,9 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
         }
     }
 
-    km_log(KM_LOG_ERROR, "drill: the token has no ECDSA or RSA key with which the policy lets the "
-                         "load sign; see `keymoot key create --help`");
-    return CLI_FAILED;
+    return KM_LOG_FAILURE(CLI_FAILED,
+                          "drill: the token has no ECDSA or RSA key with which the policy "
+                          "lets the load sign; see `keymoot key create --help`");
 }
 
 /* An existing object with the label may be another drill's or an application's, so it stays. */
@@ -187,9 +186,7 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
 {
     struct km_error error = {0};
 
-    if (options->conf)
-        setenv("KEYMOOT_CONF", options->conf, true /* overwrite */);
-
+    setenv("KEYMOOT_CONF", options->conf, true /* overwrite */);
     if (load_module(options->module, &load->p11, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "drill: --module: %s", error.reason);
 
@@ -234,9 +231,9 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
     return CLI_OK;
 }
 
-unsigned long drill_load_calls(const struct drill_load *load, enum drill_kind kind)
+unsigned long drill_load_signatures(const struct drill_load *load)
 {
-    return atomic_load(&load->calls[kind]);
+    return atomic_load(&load->n_signatures);
 }
 
 void drill_load_stop(struct drill_load *load)

@@ -30,8 +30,8 @@ struct drill_load_options {
  * the process must then start no other load. */
 enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret);
 
-/* Returns the number of successful calls so far. */
-unsigned long drill_load_calls(const struct drill_load *load, enum drill_kind kind);
+/* Returns the number of successful signatures so far. */
+unsigned long drill_load_signatures(const struct drill_load *load);
 
 /* Stops the threads, counts lost changes and destroys the data object. */
 void drill_load_stop(struct drill_load *load);
