@@ -156,11 +156,12 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
 
 /* --- a repeated command --- */
 
-static bool has_requested_token(const struct invite_options *opt, const Kmw__InvitationFile *file)
+static bool has_requested_options(const struct invite_options *opt, const Kmw__InvitationFile *file)
 {
     struct km_secret pin = KM_SECRET_EMPTY;
 
-    if (strcmp(file->token, opt->token ? opt->token : "") != 0)
+    if (file->valid_s != opt->valid_ms / 1000 || file->days != opt->days ||
+        strcmp(file->token, opt->token ? opt->token : "") != 0)
         return false;
     if (!opt->pin_file)
         return (file->pin.len > 0) == opt->creates_token;
@@ -205,8 +206,10 @@ static bool accept_existing(const struct invite_options *opt, const char *name)
         return false;
 
     snprintf(usual, sizeof(usual), "%s.invitation", name);
-    if (invitation_peek(path, &file, &holder) && strcmp(holder.who, opt->who) == 0 &&
-        has_requested_token(opt, file))
+
+    /* Ignore a file that another user could have given other servers and another CA. */
+    if (cli_is_own_file(path) && invitation_peek(path, &file, &holder) &&
+        strcmp(holder.who, opt->who) == 0 && has_requested_options(opt, file))
         state = fetch_state(&holder);
 
     km_invitation_free(file);
@@ -230,6 +233,8 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
     X509 *cert = NULL;
 
     enum cli_exit code = invitation_draft_open(&draft, name, opt->out, opt->is_forced);
+    draft.file.valid_s = opt->valid_ms / 1000;
+    draft.file.days = opt->days;
     if (code == CLI_OK && opt->creates_token)
         name_pin_file(opt, draft.file.cluster);
     if (code == CLI_OK && opt->token)

@@ -111,6 +111,15 @@ class Scripts(ApprovalTest):
         self.check_that_a_planted_key_is_not_accepted()
         self.check_that_a_writer_cannot_test_a_guess()
 
+    def test_a_repeated_invitation_compares_its_options(self):
+        invite = "identity invite client/web --days 7 --valid 2h"
+        self.assert_converges(OFFICER, invite)
+        for other in invite.replace("7", "8"), invite.replace("2h", "3h"):
+            self.error("conflict", OFFICER, other)
+
+        Path("web.invitation").chmod(0o666)
+        self.error("conflict", OFFICER, invite)
+
     def check_that_a_writer_cannot_test_a_guess(self):
         self.assertTrue(self.result("client/other", f"secret put db {LOGIN}", "one")["changed"])
         self.assertTrue(self.result("client/third", f"secret put db {LOGIN}", "one")["changed"])
