@@ -5,7 +5,6 @@
 #include "cli/client/cluster.h"
 #include "cli/core/pin.h"
 
-#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -52,9 +51,16 @@ static enum cli_exit send_request(struct km_client *client, const struct options
     return CLI_OK;
 }
 
-static bool would_generate(const struct options *opt, const char *pin_file)
+/* `pin_file` may be NULL. */
+static enum cli_exit check_pin_file(const char *label, const char *pin_file)
 {
-    return opt->generates && pin_file && !km_file_exists(pin_file);
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
+    struct km_error error = {0};
+
+    if (pin_file && pin_read("PIN", pin_file, &pin, &error) != KM_OK)
+        return cli_fail_in(CLI_CONFLICT, &error, "token '%s' exists already, and keeps its PINs",
+                           label);
+    return CLI_OK;
 }
 
 /* The servers do not compare the PINs, because an officer could then guess them. */
@@ -66,11 +72,8 @@ static enum cli_exit accept_existing(const struct options *opt, const Kmw__Token
                               "another token has this label, and no officer created it for %s; "
                               "choose a different one, or see `keymoot token list`",
                               opt->owner);
-    if (would_generate(opt, opt->so_pin_file) || would_generate(opt, opt->user_pin_file))
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "token '%s' exists already, so a generated PIN would not be its PIN; "
-                              "name the files that have its PINs, or choose another label",
-                              opt->label);
+    KM_TRY(check_pin_file(opt->label, opt->so_pin_file));
+    KM_TRY(check_pin_file(opt->label, opt->user_pin_file));
 
     km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
                   token->slot, false);

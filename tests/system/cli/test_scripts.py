@@ -120,6 +120,12 @@ class Scripts(ApprovalTest):
         Path("web.invitation").chmod(0o666)
         self.error("conflict", OFFICER, invite)
 
+    def test_a_repeated_token_needs_its_pin_files(self):
+        create = "token create web --owner client/web --pin-file"
+        self.assert_converges(OFFICER, f"{create} pin")
+        for other in "missing", "pin --so-pin-file missing":
+            self.error("conflict", OFFICER, f"{create} {other}")
+
     def check_that_a_writer_cannot_test_a_guess(self):
         self.assertTrue(self.result("client/other", f"secret put db {LOGIN}", "one")["changed"])
         self.assertTrue(self.result("client/third", f"secret put db {LOGIN}", "one")["changed"])
