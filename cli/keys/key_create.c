@@ -30,7 +30,9 @@ static const Kmw__KeyInfo *find_equivalent(const struct key_list *list, const ch
     if (!found || strcmp(found->algorithm, algorithm) != 0 || strcmp(found->origin, "generated"))
         return NULL;
 
-    /* Whoever has the PIN could have replaced the public key. */
+    /* Whoever has the PIN could have destroyed or replaced the public key. */
+    if (found->class_ == CKO_PRIVATE_KEY && list->n != 2)
+        return NULL;
     for (size_t i = 0; i < list->n; i++)
         if (!km_bytes_equal(list->keys[i]->fingerprint, found->fingerprint))
             return NULL;
@@ -76,8 +78,7 @@ static enum cli_exit generate(struct new_key *key, const struct key_algorithm *a
     struct login *login = login_connect();
     enum cli_exit code = new_key_generate(login, key, algorithm, &error);
 
-    /* Only a client can read all attributes of a key. */
-    if (code == CLI_CONFLICT && login_is_client(login))
+    if (code == CLI_CONFLICT)
         return accept_existing(login, key, algorithm->name, &error);
     if (code != CLI_OK)
         return cli_fail(code, &error);

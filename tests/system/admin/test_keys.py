@@ -194,11 +194,13 @@ class Create(KeyTest):
         self.start(3)
         config = self.cluster.config("officer/officer")
         arguments = ["key", "create", "--token", "pay", "--label", "tls", "--algorithm", "rsa-2048"]
+        arguments.append("--json")
 
         with ThreadPoolExecutor(4) as pool:
-            runs = [pool.submit(self.cluster.keymoot, *arguments, config=config) for _ in range(4)]
+            runs = [pool.submit(self.cluster.run, *arguments, config=config) for _ in range(4)]
 
-        self.assertEqual(sorted(run.result().returncode for run in runs), [0] + [EXIT_CONFLICT] * 3)
+        changes = sorted(json.loads(run.result())["changed"] for run in runs)
+        self.assertEqual(changes, [False, False, False, True])
         self.assertEqual([row["class"] for row in self.rows()], ["private", "public"])
 
 

@@ -98,10 +98,15 @@ class Scripts(ApprovalTest):
         self.error("conflict", OFFICER, f"{invite} --out another")
 
         for algorithm in "aes-256", "ec-p256":
-            line = f"key create {algorithm} {LOGIN} --algorithm"
-            self.assert_converges(APP, f"{line} {algorithm}")
-            for other in "aes-128", f"{algorithm} --extractable", f"{algorithm} --id 01":
-                self.error("conflict", APP, f"{line} {other}")
+            for who, label in (APP, algorithm), (OFFICER, f"other-{algorithm}"):
+                line = f"key create {label} {LOGIN} --algorithm"
+                self.assert_converges(who, f"{line} {algorithm}")
+                self.error("conflict", who, f"{line} aes-128")
+                for option in "--extractable", "--id 01", "--usage derive":
+                    self.error("conflict", who, f"{line} {algorithm} {option}")
+
+        for who in APP, OFFICER:
+            self.error("conflict", who, f"key create aes-256 --mechanisms any {LOGIN}")
 
         self.result(OFFICER, "key suspend aes-256 --token shared")
         self.error("conflict", APP, f"key create aes-256 {LOGIN}")
@@ -140,12 +145,14 @@ class Scripts(ApprovalTest):
             self.result(APP, f"key create {label} {option} {LOGIN}")
             key = find(label, ck.CKO_SECRET_KEY)
             self.assert_ok(self.user.set(key, SENSITIVE=True, EXTRACTABLE=False))
-            self.error("conflict", APP, f"key create {label} {LOGIN}")
+            for who in APP, OFFICER:
+                self.error("conflict", who, f"key create {label} {LOGIN}")
 
         # Applications would verify signatures with the public key of another pair.
         line = f"key create pair --algorithm ec-p256 --id 02 {LOGIN}"
         self.result(APP, line)
         self.assert_ok(self.user.destroy(find("pair", ck.CKO_PUBLIC_KEY)))
+        self.error("conflict", APP, line)
         foreign, _ = self.user.generate_ec({"TOKEN": True}, TOKEN=True)
         self.assert_ok(self.user.set(foreign, LABEL=b"pair", ID=b"\x02"))
         self.error("conflict", APP, line)
