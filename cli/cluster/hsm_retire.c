@@ -27,7 +27,7 @@ static enum cli_exit run(const char *help,
     const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
     if (!reply->hsm_survey->listed)
         return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
-    km_result_merge(json_pack("{s:[]}", "key_sets"));
+    km_result_merge(json_pack("{s:[], s:b}", "key_sets", "changed", false));
     if (reply->hsm_survey->listed->n_sets > 0)
         return action(reply->hsm_survey);
 
@@ -162,6 +162,7 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
     if (needs_commit)
         cluster_call_or_exit(&body.base);
 
+    km_result_set("changed=%d", true);
     body.step = KMW__HSM_RETIRE__STEP__DESTROY;
     return destroy_everywhere(survey, &request);
 }
@@ -200,6 +201,7 @@ static enum cli_exit reset(const Kmw__HsmSurveyReply *survey)
 
     cluster_confirm_or_exit("Forget these key sets?");
     cluster_call_or_exit(&body.base);
+    km_result_set("changed=%d", true);
     return CLI_OK;
 }
 

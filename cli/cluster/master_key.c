@@ -502,8 +502,9 @@ enum cli_exit cli_master_key_rotate(void)
 
 static enum cli_exit retire(const struct survey *survey)
 {
-    km_result_set("master_key=%s retired_keys=%zu", format_check(survey->state->check).text,
-                  survey->state->n_old_keys);
+    km_result_set("master_key=%s retired_keys=%zu changed=%d",
+                  format_check(survey->state->check).text, survey->state->n_old_keys,
+                  survey->state->n_old_keys > 0);
     if (survey->state->n_old_keys > 0) {
         if (survey->state->retire_refusal[0] != '\0')
             return KM_LOG_FAILURE(CLI_REFUSED, "%s", survey->state->retire_refusal);

@@ -102,10 +102,10 @@ enum cli_exit cli_alerts_clear(void)
 
     cli_parse(&usage);
     clear.id = id;
-    km_result_set("id=%u", id);
 
-    cluster_change_or_exit(NULL /* token */, &clear.base);
-    printf("alert %u was cleared\n", id);
+    bool is_unchanged = cluster_change_or_exit(NULL /* token */, &clear.base)->is_unchanged;
+    km_result_set("id=%u changed=%d", id, !is_unchanged);
+    printf("alert %u %s\n", id, is_unchanged ? "is not open" : "was cleared");
 
     return CLI_OK;
 }

@@ -80,10 +80,24 @@ static void confirm_or_exit(const struct revoke_options *opt)
     cluster_confirm_or_exit("Revoke?");
 }
 
+/* `state` is the word for the result. */
+static enum cli_exit send_change(Kmw__IdentityRevoke *body, const char *state)
+{
+    Kmw__Request request = km_request_of(&body->base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    enum cli_exit code = cluster_call_once(cluster_connect(), &request, &reply);
+    if (code == CLI_OK)
+        km_result_set("changed=%d", !reply->is_unchanged);
+    if (code == CLI_UNREACHABLE)
+        km_log(KM_LOG_ERROR, "%s may not be %s on all servers; repeat this command", body->who,
+               state);
+    return code;
+}
+
 static enum cli_exit revoke_identity(const struct revoke_options *opt)
 {
     Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     uint8_t key[KM_TLS_KEY_LEN];
 
     /* The policy writes fingerprints with this prefix. */
@@ -105,17 +119,15 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     bool is_listed = show_keys(opt->who);
     confirm_or_exit(opt);
 
-    enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
-    if (code == CLI_OK && opt->is_for_jwts)
-        printf("the current JWTs of %s are revoked on all servers\n", opt->who);
-    else if (code == CLI_OK)
-        printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
-    if (code == CLI_OK && opt->key && is_listed)
-        identity_print_active_keys(opt->who);
-    if (code == CLI_UNREACHABLE)
-        km_log(KM_LOG_ERROR, "some servers may still serve %s; repeat this command", opt->who);
+    KM_TRY(send_change(&body, "revoked"));
 
-    return code;
+    if (opt->is_for_jwts)
+        printf("the current JWTs of %s are revoked on all servers\n", opt->who);
+    else
+        printf("%s%s is revoked on all servers\n", opt->key ? "this key of " : "", opt->who);
+    if (opt->key && is_listed)
+        identity_print_active_keys(opt->who);
+    return CLI_OK;
 }
 
 enum cli_exit cli_identity_revoke(void)
@@ -163,7 +175,6 @@ static enum cli_exit change_suspension(Kmw__IdentityRevoke__Kind kind, const cha
                                        const char *details)
 {
     Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     const char *who = NULL;
     const char *reason = "";
     const struct km_option options[] = {
@@ -181,13 +192,9 @@ static enum cli_exit change_suspension(Kmw__IdentityRevoke__Kind kind, const cha
     km_result_set("identity=%s", who);
     show_keys(who);
 
-    enum cli_exit code = cluster_call_once(cluster_connect(), &request, NULL);
-    if (code == CLI_OK)
-        printf("%s is %s on all servers\n", who, state);
-    if (code == CLI_UNREACHABLE)
-        km_log(KM_LOG_ERROR, "%s may not be %s on all servers; repeat this command", who, state);
-
-    return code;
+    KM_TRY(send_change(&body, state));
+    printf("%s is %s on all servers\n", who, state);
+    return CLI_OK;
 }
 
 enum cli_exit cli_identity_suspend(void)

@@ -265,8 +265,10 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     cluster_confirm_or_exit("Destroy it?");
 
     uint64_t erase_ms = send_request(login, opt, target);
+    struct counts before = count_versions(opt, target->show);
 
-    km_result_set("erase_at=%s", cli_format_time(erase_ms, time));
+    km_result_set("erase_at=%s changed=%d", cli_format_time(erase_ms, time),
+                  erase_ms == 0 || before.waiting < before.selected);
     if (erase_ms == 0)
         printf("Destroyed %s.\n", target->name);
     else
@@ -316,8 +318,10 @@ static void confirm_label(struct login *login, const struct target *target)
 static enum cli_exit cancel(struct login *login, const struct options *opt,
                             const struct target *target)
 {
-    km_result_set("canceled=%zu", count_versions(opt, target->show).waiting);
-    if (count_versions(opt, target->show).waiting == 0) {
+    size_t n_waiting = count_versions(opt, target->show).waiting;
+
+    km_result_set("canceled=%zu changed=%d", n_waiting, n_waiting > 0);
+    if (n_waiting == 0) {
         printf("No destruction of %s is scheduled.\n", target->name);
         return CLI_OK;
     }

@@ -424,6 +424,8 @@ static enum cli_exit retire(struct command *command)
     const Kmw__KeyInfo *version = change(command, &body.base);
 
     cli_json_print(version_json(command, version));
+    km_result_set("changed=%d",
+                  key_find_version(command->before, command->version)->state != version->state);
     printf("Version %u is deactivated.%s\n", command->version,
            version->may_process ? " It still decrypts, unwraps and verifies." : "");
     return CLI_OK;

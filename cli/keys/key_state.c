@@ -208,9 +208,11 @@ static enum cli_exit change(const Kmw__TokenInfo *token, const struct options *o
 
     const Kmw__KeyListReply *done = reply->key_list;
     key_print(done->keys, done->n_keys, cli_options.is_json);
+    km_result_set("changed=%d", !reply->is_unchanged);
     if (!cli_options.is_json && done->n_keys > 0)
-        printf("%s%zu object%s with this key changed\n", done->next.len > 0 ? "more than " : "",
-               done->n_keys, done->n_keys == 1 ? "" : "s");
+        printf("%s%zu object%s with this key %s\n", done->next.len > 0 ? "more than " : "",
+               done->n_keys, done->n_keys == 1 ? "" : "s",
+               reply->is_unchanged ? "had this state already" : "changed");
 
     /* A mistyped fingerprint must not look like a success. */
     if (done->n_keys == 0 && body.n_ids == 0)

@@ -39,8 +39,10 @@ enum cli_exit cli_token_set(void)
     km_result_set("token=%s consistency=%s changed=%d", cli_options.token, consistency,
                   token->is_strict != set.is_strict);
 
-    cluster_change_or_exit(token, &set.base);
-    printf("token %s was updated\n", cli_options.token);
+    /* Ask for no approval if nothing changes. The servers tell other roles why they may not. */
+    if (token->is_strict != set.is_strict || !cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
+        cluster_change_or_exit(token, &set.base);
+    printf("token %s has the consistency mode %s\n", cli_options.token, consistency);
 
     return CLI_OK;
 }

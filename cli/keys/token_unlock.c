@@ -22,13 +22,15 @@ static void unlock(const char *label, const char *identity)
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
     Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
     const char *whose = identity[0] != '\0' ? identity : "all identities";
+    bool is_change = has_failures(token, identity);
 
+    /* Ask for no approval if nothing changes. The servers tell other roles why they may not. */
     body.identity = (char *)identity;
-    cluster_change_or_exit(token, &body.base);
+    if (is_change || !cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
+        cluster_change_or_exit(token, &body.base);
 
-    km_result_set("token=%s identity=%s had_failures=%d", label, identity,
-                  has_failures(token, identity));
-    if (has_failures(token, identity))
+    km_result_set("token=%s identity=%s changed=%d", label, identity, is_change);
+    if (is_change)
         printf("Cleared the failed attempts of %s on token '%s'.\n", whose, label);
     else
         printf("Token '%s' had no such failed attempts; see `keymoot token list`.\n", label);

@@ -130,6 +130,8 @@ enum cli_exit cli_context_use(void)
     cli_parse(&usage);
     if (context_read(name, &context, &error) != KM_OK || context_check(&context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    km_result_set("changed=%d", strcmp(name, context_current()) != 0);
     if (context_use(name, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 

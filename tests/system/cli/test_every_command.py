@@ -160,7 +160,7 @@ class Walk:
         self.step(f"token create web --owner client/web {pins} {OFFICER}", "slot")
         self.step(f"token reset-pin web --generate --pin-file web.pin --yes {OFFICER}", "pin_file")
         self.step(f"token set web --consistency strict {OFFICER}", 'consistency="strict"')
-        self.step(f"token unlock web --all {OFFICER}", "had_failures=false")
+        self.step(f"token unlock web --all {OFFICER}", "changed=false")
         self.step(f"token list {OFFICER}", "tokens")
 
         self.step(f"context add web {CLIENT}", "contexts")

@@ -8,8 +8,10 @@ from pathlib import Path
 
 from fixture import BUILD, USER_PIN, ck, master_key
 from fixture.approval import ApprovalTest, entry
+from fixture.backup import restore, take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.environment import TIMEOUT_S
+from fixture.production_case import ProductionCase
 
 APP, OFFICER = "client/app", "officer/ana"
 LOGIN = "--token shared --pin-file pin"
@@ -24,13 +26,7 @@ rules:
 """
 
 
-class Scripts(ApprovalTest):
-    def setUp(self):
-        self.start(entry("delete-token"), entry("export", "class: cardholder", name="cards"))
-        self.cluster.apply_policy(self.policy.replace("rules:\n", RULES))
-        self.enterContext(contextlib.chdir(self.cluster.directory))
-        master_key.write_key(Path("pin"), USER_PIN.decode())
-
+class Commands:
     def result(self, who, line, stdin="", status=0):
         config = ["--config", self.cluster.config(who)] if who else []
         command = [BUILD / "keymoot", *line.split(), "--json", *config]
@@ -50,6 +46,17 @@ class Scripts(ApprovalTest):
         first, second = (self.result(who, line, stdin) for _ in range(2))
         self.assertEqual((first.pop("changed"), second.pop("changed")), (True, False), line)
         self.assertLessEqual(second.items(), first.items())
+
+    def enter_directory(self):
+        self.enterContext(contextlib.chdir(self.cluster.directory))
+        master_key.write_key(Path("pin"), USER_PIN.decode())
+
+
+class Scripts(Commands, ApprovalTest):
+    def setUp(self):
+        self.start(entry("delete-token"), entry("export", "class: cardholder", name="cards"))
+        self.cluster.apply_policy(self.policy.replace("rules:\n", RULES))
+        self.enter_directory()
 
     def test_failures_have_codes_and_fields(self):
         master_key.write_key(Path("wrong"), "mistyped")
@@ -131,6 +138,27 @@ class Scripts(ApprovalTest):
         for other in "missing", "pin --so-pin-file missing":
             self.error("conflict", OFFICER, f"{create} {other}")
 
+    def test_states_converge(self):
+        for line in "create plain", "create rotated", "create old", "rotate rotated --yes":
+            self.result(APP, f"key {line} {LOGIN}")
+        self.result(APP, f"key rotate old --yes {LOGIN}")
+        self.result(APP, f"secret put db {LOGIN}", "value")
+
+        for name in "plain", "rotated", "--secret db":
+            for change in "suspend", "suspend --process", "resume", "revoke --yes":
+                self.assert_converges(OFFICER, f"key {change} {name} --token shared")
+        self.assert_converges(APP, f"key revoke old --version 1 --deactivated --process --yes {LOGIN}")
+
+        for change in "suspend", "resume", "revoke --yes":
+            self.assert_converges(OFFICER, f"identity {change} client/other")
+        self.result(OFFICER, "identity resume client/other", status=4)
+
+        master_key.write_key(Path("wrong"), "mistyped")
+        self.error("wrong_pin", APP, "key list --token shared --pin-file wrong")
+        self.assert_converges(OFFICER, "token unlock shared --all")
+        for who, line in (OFFICER, "alerts clear 1"), ("operator/ops", "master-key retire"):
+            self.assertFalse(self.result(who, line)["changed"])
+
     def check_that_a_writer_cannot_test_a_guess(self):
         self.assertTrue(self.result("client/other", f"secret put db {LOGIN}", "one")["changed"])
         self.assertTrue(self.result("client/third", f"secret put db {LOGIN}", "one")["changed"])
@@ -201,3 +229,34 @@ class ClusterScripts(BootstrapTest):
             changes = [self.changed(self.administer(*command)) for _ in range(2)]
             self.assertEqual(changes, [True, False], line)
         self.b.wait_for_exit()
+
+
+class Production(Commands, ProductionCase):
+    def test_a_repetition_needs_no_approval_even_with_hsm_keys_and_after_a_restore(self):
+        self.deploy("pay", "pay-admin", hsm=True)
+        self.enter_directory()
+        card = "key create card-1 --algorithm rsa-3072 --token pay --pin-file pin"
+        lines = [
+            (OFFICER, "token create web --owner client/deploy --pin-file pin"),
+            (OFFICER, "token set web --consistency strict"),
+            (OFFICER, "key create tls --algorithm ec-p256 --token web"),
+            (OFFICER, "key revoke tls --token web --yes"),
+            (OFFICER, "identity revoke client/old --yes"),
+            (OFFICER, "identity suspend client/shop"),
+            (OFFICER, "identity resume client/shop"),
+            ("client/pay-admin", card),
+            (OFFICER, "identity invite client/web-1 --token web --pin-file pin"),
+        ]
+
+        for who, line in lines:
+            if any(word in line for word in (" set ", "revoke", "resume", "invite")):
+                self.approve(self.error("pending", who, line)["approval_id"])
+            self.assert_converges(who, line)
+        self.assertFalse(self.result(OFFICER, "token unlock web --all")["changed"])
+
+        backup = "backup create --out unused --quorum 1 --shares 1"
+        self.approve(self.error("pending", "operator/ops", backup)["approval_id"])
+        restore(self.cluster, take_backup(self.cluster, has_spare=False))
+        for who, line in lines:
+            if "create tls" not in line and "suspend" not in line:
+                self.assertFalse(self.result(who, line)["changed"], line)

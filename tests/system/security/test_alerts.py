@@ -105,7 +105,7 @@ class Alerts(ClusterTest):
         self.assertEqual(self.keymoot("alerts", "clear", "1", role="operator").returncode, 11)
         remedy = advised(blocked.reason, "alerts clear")
         self.assertEqual(self.keymoot(*remedy, "1").stdout, "alert 1 was cleared\n")
-        self.assertIn("alert 1 is not open", self.keymoot("alerts", "clear", "1").stderr)
+        self.assertIn("alert 1 is not open", self.keymoot("alerts", "clear", "1").stdout)
         self.assertEqual(self.keymoot("alerts", "list").stdout, "no open alerts\n")
 
         self.assertIn("ciphertext", fail_to_decrypt(self.user, self.key).reason)

@@ -109,7 +109,6 @@ static enum km_flow parse_clear(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* The store refuses an alert that was not found. */
 static enum km_flow execute_clear(struct km_call *call)
 {
     Kml__AlertClear body = KML__ALERT_CLEAR__INIT;
@@ -122,6 +121,11 @@ static enum km_flow execute_clear(struct km_call *call)
     km_store_each_alert(call->service->store, match_id, search);
     km_call_audit_text(call, "who", search->who);
     km_call_audit_text(call, "alert_rule", search->rule);
+
+    if (search->who[0] == '\0') {
+        call->out.is_unchanged = true;
+        return km_call_done(call);
+    }
 
     body.id = search->id;
     body.who = search->who;

@@ -141,10 +141,44 @@ static enum km_flow check_lockout(struct km_call *call, Kml__IdentityRevoke *bod
     return KM_FLOW_CONTINUE;
 }
 
-/* Reports a lockout before officers are asked to approve the request. */
+/* True if the identity's name is revoked, and no invitation has been made or used since. */
+static bool is_wholly_revoked(const Kml__Identity *record)
+{
+    if (!record || !record->revocation || record->invitation || record->suspension)
+        return false;
+
+    for (size_t i = 0; i < record->n_keys; i++)
+        if (!record->keys[i]->revocation)
+            return false;
+    return true;
+}
+
+static bool is_unchanged(const struct km_call *call)
+{
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    const Kml__Identity *record = call->prepared.extra;
+
+    if (in->kind == SUSPEND || in->kind == RESUME)
+        return (record && record->suspension) == (in->kind == SUSPEND);
+    if (in->key.len == 0)
+        return in->kind == REVOKE && is_wholly_revoked(record);
+
+    const Kml__IdentityKey *key = km_identity_key(record, in->key);
+    return key && key->revocation;
+}
+
+/* Sets call->prepared.extra to the identity's record, or NULL. Reports a lockout before officers
+ * are asked to approve the request. */
 static enum km_flow prepare_revoke(struct km_call *call)
 {
+    const char *who = call->in->identity_revoke->who;
     Kml__IdentityRevoke unused = KML__IDENTITY_REVOKE__INIT;
+
+    KM_STEP(km_call_sync(call));
+
+    Kml__Identity *record = call->prepared.extra =
+        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
+    KM_CHECK_MEMORY(call, !record || km_call_own_message(call, &record->base));
 
     return km_call_may(call, call->parsed.operation, NULL) ? check_lockout(call, &unused)
                                                            : KM_FLOW_CONTINUE;
@@ -156,26 +190,7 @@ static void effects_of_revoke(struct km_call *call, struct km_effects *effects)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
 
-    km_effects_add_step(effects, in->kind != SUSPEND && in->kind != JWTS);
-}
-
-/* Sets call->prepared.extra to the suspension that the request would end. */
-static enum km_flow find_suspension(struct km_call *call)
-{
-    const char *who = call->in->identity_revoke->who;
-    Kml__Identity *record =
-        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
-
-    KM_CHECK_MEMORY(call, !record || km_call_own_message(call, &record->base));
-    if (!record || !record->suspension) {
-        KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
-        return km_call_rv(
-            call, CKR_ACTION_PROHIBITED,
-            "this identity is not suspended; `keymoot identity list` shows its state");
-    }
-
-    call->prepared.extra = record->suspension;
-    return KM_FLOW_CONTINUE;
+    km_effects_add_step(effects, in->kind != SUSPEND && in->kind != JWTS && !is_unchanged(call));
 }
 
 static bool is_caller_suspended(const struct km_call *call)
@@ -190,8 +205,11 @@ static enum km_flow check_revoke(struct km_call *call)
     /* A suspended approver may put a change to the vote, but make none alone. */
     if (is_caller_suspended(call) && !km_call_needs_approval(call))
         return km_caller_deny_suspended(call);
+    if (call->in->identity_revoke->kind == RESUME && is_wholly_revoked(call->prepared.extra))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "this identity is revoked; `keymoot identity list` shows why");
     if (call->in->identity_revoke->kind == RESUME)
-        return find_suspension(call);
+        return KM_FLOW_CONTINUE;
 
     /* A typing error must not look like success. Other names may have an unseen certificate. */
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
@@ -238,10 +256,11 @@ static void describe_revoke(struct km_subject *subject)
 {
     const struct km_call *call = subject->call;
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+    const Kml__Identity *record = call->prepared.extra;
 
     km_subject_describe_arguments(subject);
-    if (in->kind == RESUME)
-        describe_suspension(subject, call->prepared.extra);
+    if (in->kind == RESUME && !is_unchanged(call))
+        describe_suspension(subject, record->suspension);
     else if (in->key.len == 0 && !is_caller_suspended(call))
         subject->advice = "meanwhile, `keymoot identity suspend` needs no votes";
 
@@ -256,6 +275,14 @@ static enum km_flow execute_revoke(struct km_call *call)
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
     const uint8_t *pinned = km_policy_pinned_key(call->policy, in->who);
     Kml__IdentityRevoke body = KML__IDENTITY_REVOKE__INIT;
+
+    /* This request needed no approval, so it must not commit anything. */
+    if (is_unchanged(call)) {
+        KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
+        KM_STEP(km_change_await_revocations(call)); /* or may have been interrupted */
+        call->out.is_unchanged = true;
+        return km_call_done(call);
+    }
 
     body.kind = (Kml__IdentityRevoke__Kind)in->kind;
     body.who = in->who;

@@ -145,6 +145,26 @@ static enum km_flow prepare_state(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static bool is_unchanged(const struct km_call *call)
+{
+    const struct km_state_plan *plan = call->prepared.extra;
+    const Kml__KeyStatus wanted = km_key_state_wanted(call);
+    Kml__KeyStatus now;
+
+    if (call->parsed.operation == KM_OPERATION_KEY_RESUME)
+        return !plan->resumes_key;
+
+    for (size_t i = 0; !plan->series && i < plan->n_keys; i++)
+        if (!km_status_is_same(plan->keys[i].status, wanted))
+            return false;
+
+    for (size_t i = 0; plan->series && i < plan->series->n_versions; i++)
+        if (km_key_state_of_version(call, plan->series->versions[i], &now) &&
+            !km_status_is_same(now, km_status_of_version(now, wanted, false /* is_resumption */)))
+            return false;
+    return true;
+}
+
 /* Adds `key` to the page unless it is there already. Takes the reference. */
 static enum km_flow add_to_page(struct km_call *call, const struct km_object *key,
                                 struct km_page *page)
@@ -240,6 +260,8 @@ static enum km_flow execute_state(struct km_call *call)
     ProtobufCBinaryData names[KM_OBJECTS_PER_COMMAND];
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = km_key_state_wanted(call);
+
+    call->out.is_unchanged = is_unchanged(call);
 
     /* This request needed no approval, so it must not undo a suspension that overtakes it. */
     if (call->parsed.operation == KM_OPERATION_KEY_RESUME && !plan->resumes_key) {
