@@ -150,6 +150,27 @@ enum cli_exit identity_list_names(json_t *names)
     return code;
 }
 
+static bool has_state(const struct listing *listing, const char *state)
+{
+    for (size_t i = 0; i < listing->n; i++)
+        if (strcmp(listing->entries[i]->state, state) == 0)
+            return true;
+    return false;
+}
+
+const char *identity_fetch_state(const char *who)
+{
+    KM_CLEANUP(listing_fini) struct listing listing = {0};
+
+    cli_exit_on_failure(fetch(who, &listing));
+
+    if (has_state(&listing, "suspended"))
+        return "suspended";
+    if (has_state(&listing, "active"))
+        return "active";
+    return has_state(&listing, "revoked") && !has_state(&listing, "workload") ? "revoked" : "";
+}
+
 enum cli_exit identity_print_active_keys(const char *who)
 {
     KM_CLEANUP(listing_fini) struct listing listing = {0};

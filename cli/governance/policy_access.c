@@ -161,15 +161,14 @@ static struct access find_access(const struct km_policy *policy, struct km_query
     return access;
 }
 
-static void add_access_row(struct cli_table *table, const struct km_policy *policy,
-                           struct km_query query, const Kmw__TokenInfo *token, const char *scope)
+static void add_access_row(struct cli_table *table, struct access access,
+                           const Kmw__TokenInfo *token, const char *scope, const char *class)
 {
-    const struct access access = find_access(policy, query);
     char actions[KM_ACTIONS_TEXT_SIZE];
 
     cli_table_cell(table, "%s", token->label);
     cli_table_cell(table, "%s", token->owner);
-    cli_table_cell(table, "%s%s", scope, query.class ? query.class : "");
+    cli_table_cell(table, "%s%s", scope, class);
     cli_table_cell(table, "%s", access.hidden_by ? access.hidden_by : "");
     cli_table_cell(table, "%s", km_actions_text(access.allowed, actions));
     cli_table_cell(table, "%s", km_actions_text(access.with_approval, actions));
@@ -177,24 +176,27 @@ static void add_access_row(struct cli_table *table, const struct km_policy *poli
 }
 
 static void add_token_rows(struct cli_table *table, const struct km_policy *policy,
-                           struct km_query query, const Kmw__TokenInfo *token)
+                           struct km_query query, const char *shut_out_by,
+                           const Kmw__TokenInfo *token)
 {
     query.token = token->label;
     query.is_owner = strcmp(token->owner, query.who) == 0;
 
-    bool is_hidden = find_certain_hiding_rule(policy, query) != NULL;
-    if (!is_hidden || query.is_owner)
-        add_access_row(table, policy, query, token, "token");
-    if (is_hidden)
+    struct access access = {.hidden_by = shut_out_by};
+    if (!shut_out_by)
+        access = find_access(policy, query);
+    if (!access.hidden_by || query.is_owner)
+        add_access_row(table, access, token, "token", "");
+    if (access.hidden_by)
         return;
 
     query.class = "";
-    add_access_row(table, policy, query, token, "no class");
+    add_access_row(table, find_access(policy, query), token, "no class", "");
 
     for (size_t i = 0; i < policy->n_classes; i++) {
         query.class = policy->classes[i].name;
         if (km_class_covers_token(&policy->classes[i], token->label))
-            add_access_row(table, policy, query, token, "class ");
+            add_access_row(table, find_access(policy, query), token, "class ", query.class);
     }
 }
 
@@ -227,7 +229,7 @@ static void add_rule_row(struct cli_table *table, const struct km_rule *rule)
 }
 
 void policy_print_access(const struct km_policy *policy, struct km_query query,
-                         const Kmw__TokenListReply *tokens)
+                         const char *shut_out_by, const Kmw__TokenListReply *tokens)
 {
     static const struct cli_column rule_columns[] = {
         {"RULE", "rule"},
@@ -256,7 +258,7 @@ void policy_print_access(const struct km_policy *policy, struct km_query query,
         if (names_caller(&policy->rules[i].selector, &query))
             add_rule_row(rules, &policy->rules[i]);
     for (size_t i = 0; i < tokens->n_tokens; i++)
-        add_token_rows(access, policy, query, tokens->tokens[i]);
+        add_token_rows(access, policy, query, shut_out_by, tokens->tokens[i]);
 
     printf("Rules that name %s:\n", query.who);
     cli_table_print(rules);

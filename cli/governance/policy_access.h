@@ -20,9 +20,10 @@ const char *policy_find_hiding_rule(const struct km_policy *policy, struct km_qu
 bool policy_depends_on_source(const struct km_policy *policy, struct km_query query);
 
 /* Prints the rules that name the caller of `query`, and what it may do at the query's time and
- * address in those of `tokens` that it owns or sees. */
+ * address in those of `tokens` that it owns or sees. `shut_out_by` is the rule that denies it
+ * everything, or NULL. */
 void policy_print_access(const struct km_policy *policy, struct km_query query,
-                         const Kmw__TokenListReply *tokens);
+                         const char *shut_out_by, const Kmw__TokenListReply *tokens);
 
 /* Logs a warning if the policy in force hides the token `label` from `who` at all times and
  * addresses. Does nothing if the command's identity cannot read the policy or the token's owner. */

@@ -9,11 +9,13 @@
 #include "cli/governance/policy_access.h"
 #include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
+#include "cli/pki/identity.h"
 
 #include "common/policy/action.h"
 #include "common/policy/check.h"
 #include "common/policy/selector.h"
 #include "common/policy/syntax.h"
+#include "common/policy/workload.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
@@ -147,6 +149,61 @@ static void warn_of_unknown_class(const struct km_policy *policy, const char *cl
         if (strcmp(policy->classes[i].name, class) == 0)
             return;
     km_log(KM_LOG_WARN, "the policy has no class %s; check the spelling", class);
+}
+
+/* --- identities that are shut out --- */
+
+static bool is_shut_out(const char *state)
+{
+    return strcmp(state, "suspended") == 0 || strcmp(state, "revoked") == 0;
+}
+
+/* A workload has the state of its issuers, unless one of them still admits it. */
+static const char *fetch_state(const struct km_policy *policy, const char *who)
+{
+    const char *state = identity_fetch_state(who);
+    char issuer[KM_WHO_MAX];
+
+    if (state[0] != '\0' || !km_has_role(who, KM_ROLE_CLIENT))
+        return state;
+
+    for (size_t i = 0; i < policy->n_issuers; i++) {
+        for (size_t k = 0; k < policy->issuers[i].n_rules; k++) {
+            if (strcmp(policy->issuers[i].rules[k].client, strchr(who, '/') + 1) != 0)
+                continue;
+
+            snprintf(issuer, sizeof(issuer), "issuer/%s", policy->issuers[i].name);
+            state = identity_fetch_state(issuer);
+            if (!is_shut_out(state))
+                return state;
+        }
+    }
+
+    return state;
+}
+
+/* Returns the denial that precedes all rules, whose `rule_id` is NULL if there is none. */
+static struct km_verdict fetch_denial(const struct km_policy *policy, const char *who)
+{
+    Kmw__AlertList body = KMW__ALERT_LIST__INIT;
+    struct km_verdict denial = {.outcome = KM_VERDICT_DENY};
+    const char *state = fetch_state(policy, who);
+
+    if (is_shut_out(state)) {
+        denial.rule_id = state;
+        denial.cause = "the identity or its issuer is shut out; see `keymoot identity list`";
+        return denial;
+    }
+
+    const Kmw__AlertListReply *list = cluster_call_or_exit(&body.base)->alert_list;
+    for (size_t i = 0; i < list->n_alerts && !denial.rule_id; i++) {
+        if (list->alerts[i]->blocks && strcmp(list->alerts[i]->who, who) == 0) {
+            denial.rule_id = list->alerts[i]->rule;
+            denial.cause = "an alert has blocked the identity; see `keymoot alerts list`";
+        }
+    }
+
+    return denial;
 }
 
 /* --- rules that come close --- */
@@ -369,14 +426,20 @@ static enum cli_exit run(const struct arguments *arguments)
     if (code != CLI_OK)
         return code;
 
+    if (!arguments->file)
+        explanation.verdict = fetch_denial(policy, arguments->query.who);
+
     if (!arguments->action) {
-        policy_print_access(policy, arguments->query, fetch_tokens());
+        policy_print_access(policy, arguments->query, explanation.verdict.rule_id, fetch_tokens());
         km_policy_free(policy);
         return CLI_OK;
     }
 
     warn_of_unknown_class(policy, arguments->query.class);
-    explain(policy, &arguments->query, &explanation);
+    if (explanation.verdict.rule_id)
+        explanation.further = json_array();
+    else
+        explain(policy, &arguments->query, &explanation);
 
     if (cli_options.is_json)
         print_json(&explanation);
@@ -414,8 +477,9 @@ enum cli_exit cli_policy_explain(void)
         options,
         "The command prints the decision, the deciding rule, any approval that is needed, further "
         "actions that such a request can count as, and why similar rules do not match. It covers "
-        "roles, rules, waiting periods and approvals, but not algorithms, limits, PINs, "
-        "suspended or blocked identities, or the attributes and states of keys. It assumes that a "
+        "roles, rules, waiting periods, approvals and, without --file, identities that are shut "
+        "out, "
+        "but not algorithms, limits, PINs, or the attributes and states of keys. It assumes that a "
         "token holds keys of each of its classes. The exit status is 0 for any decision.\n"
         "Without --action, it lists the rules that name the caller, and what they allow in each "
         "token of the cluster that the caller owns or sees.",

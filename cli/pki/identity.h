@@ -48,6 +48,10 @@ enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n);
 /* Adds each ROLE/NAME that the cluster knows to the object `names`: false if it is revoked. */
 enum cli_exit identity_list_names(json_t *names);
 
+/* Returns "suspended", "revoked" if all its known keys are, "active" if it has a key that is
+ * neither, or else "" (static). Exits on failure. */
+const char *identity_fetch_state(const char *who);
+
 /* Prints the fingerprint of each key of `who` that is neither revoked nor expired. */
 enum cli_exit identity_print_active_keys(const char *who);
 

@@ -12,6 +12,7 @@ import random
 import subprocess
 
 from fixture import BUILD, GCM_NEW_IV, SO_PIN, USER_PIN, ClusterTest, is_ok, mechanism
+from fixture import wait_until
 from fixture.audit import Auditor
 from fixture.console import Console
 
@@ -161,6 +162,30 @@ class RandomPolicies(ClusterTest):
 
         self.assertEqual(self.outcomes, {(True, False), (False, False), (False, True)})
         self.check_audit_records()
+
+    def test_identities_that_are_shut_out(self):
+        def check(who, token, rule):
+            reply = self.users[who, token].encrypt(self.keys[token, ""], GCM_NEW_IV)
+            explained = self.explain(who, "encrypt", "--token", token)
+            self.assertEqual((explained["decision"], explained["rule"]), ("deny", rule))
+            self.assertEqual(reply.rule, rule)
+            rows = self.console.get(f"access?name={who}")["data"]["access"]
+            self.assertEqual([(row["token"], row["hidden_by"]) for row in rows], [(token, rule)])
+
+        officer = self.cluster.config("officer/officer")
+        self.cluster.run("identity", "suspend", "client/app", config=officer)
+        check("client/app", "first", "suspended")
+
+        alert = "alerts: [{id: probing, when: denials, rate: 1/h, block: true}]"
+        rule = "  - {id: open, who: client/*, allow: [encrypt]}\n"
+        self.cluster.apply_policy(HEAD + rule + alert)
+        for _ in range(3):
+            self.send("client/other", "second", "", "modify")
+        wait_until(lambda: "probing" in self.cluster.run("alerts", "list"), "the alert")
+        check("client/other", "second", "probing")
+
+        self.cluster.run("identity", "revoke", "client/app", "--yes", config=officer)
+        self.assertEqual(self.explain("client/app", "sign", "--token", "first")["rule"], "revoked")
 
     def test_an_officer_creates_a_token_that_it_will_not_see(self):
         rule = "  - {id: maker, who: officer/maker, allow: [create-token]}\n"
