@@ -354,7 +354,7 @@ void doctor_check_clocks(struct doctor *doctor)
             check_clock(doctor, "server", probe->server.name, probe->clock_ahead_ms - cluster_ms);
 
     if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "this machine and the servers agree within %d s",
+        doctor_add(doctor, DOCTOR_OK, "no clock that was compared is %d s from the cluster's",
                    CLOCK_WARNING_MS / 1000);
 }
 
@@ -430,7 +430,8 @@ void doctor_check_versions(struct doctor *doctor)
     }
 
     if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "this machine and the servers have release " PACKAGE_VERSION);
+        doctor_add(doctor, DOCTOR_OK,
+                   "this machine and the servers that answer have release " PACKAGE_VERSION);
 }
 
 /* --- HSMs --- */

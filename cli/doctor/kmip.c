@@ -11,10 +11,8 @@
 #include "cli/kmip/setup.h"
 #include "agent/kmip/tls.h"
 #include "cli/pki/pki.h"
-#include "common/client/resolver.h"
-#include "common/wire/sp.h"
 
-#include <poll.h>
+#include <openssl/err.h>
 #include <unistd.h>
 
 #define DEFAULT_ADDRESS "127.0.0.1:" KMIP_PORT
@@ -51,21 +49,28 @@ static bool report_status(struct doctor *doctor, const X509 *cert, const char *o
     return true;
 }
 
-static void check_listener(struct doctor *doctor, const char *address)
+/* In TLS 1.3, the gateway proves its certificate before it can refuse a client without one. */
+static void check_listener(struct doctor *doctor, const char *address, const X509 *own)
 {
-    struct km_address_list list;
-    struct km_sp sp = KM_SP_CLOSED;
-    bool is_dialing = km_resolve(address, (int)cli_options.timeout_s, &list) &&
-                      km_sp_dial(&sp, &list.items[0].any, sizeof(list.items[0])) == KM_OK;
-    struct pollfd event = {.fd = sp.fd, .events = POLLOUT};
+    SSL_CTX *context = SSL_CTX_new(TLS_client_method());
+    BIO *connection = context ? BIO_new_ssl_connect(context) : NULL;
+    SSL *ssl = NULL;
 
-    if (!is_dialing || poll(&event, 1, (int)cli_options.timeout_s * 1000) != 1 ||
-        event.revents != POLLOUT) {
+    cli_check_allocation(connection && BIO_get_ssl(connection, &ssl) == 1);
+
+    if (BIO_set_conn_hostname(connection, address) != 1 ||
+        BIO_do_connect_retry(connection, (int)cli_options.timeout_s, -1 /* default pause */) != 1) {
         doctor_add(doctor, DOCTOR_ERROR, "no gateway listens at %s", address);
         doctor_remedy(doctor, "systemctl enable --now keymoot-kmip; journalctl -u keymoot-kmip");
+    } else if (X509_cmp(SSL_get0_peer_certificate(ssl), own) != 0) {
+        doctor_add(doctor, DOCTOR_ERROR, "the program at %s does not use " KMIP_CERTIFICATE_FILE,
+                   address);
+        doctor_remedy(doctor, "systemctl restart keymoot-kmip; journalctl -u keymoot-kmip");
     }
 
-    km_sp_close(&sp);
+    BIO_free_all(connection);
+    SSL_CTX_free(context);
+    ERR_clear_error();
 }
 
 static void check_certificates(struct doctor *doctor, const struct key_list *objects, X509 *own)
@@ -133,13 +138,14 @@ static void check_gateway(struct doctor *doctor, const char *dir)
     X509 *own = SSL_CTX_get0_certificate(tls);
     if (report_status(doctor, own, "this gateway", own))
         doctor_remedy(doctor, SETUP_REMEDY);
-    check_listener(doctor, settings.address ? settings.address : DEFAULT_ADDRESS);
+    check_listener(doctor, settings.address ? settings.address : DEFAULT_ADDRESS, own);
     check_token(doctor, dir, settings.token, own);
     SSL_CTX_free(tls);
 
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,
-                   "the gateway listens, token '%s' works, and no certificate expires soon",
+                   "the gateway completes a TLS handshake, its PIN opens token '%s', and no "
+                   "certificate expires soon",
                    settings.token);
 }
 

@@ -9,16 +9,18 @@
 
 #include "cli/cluster/custodian.h"
 #include "cli/core/process.h"
-#include "cli/pki/pki.h"
+#include "cli/pki/invitation.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/backend/secret_source.h"
 
 #include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <glob.h>
 #include <libgen.h>
 #include <openssl/err.h>
@@ -266,65 +268,13 @@ void doctor_check_permissions(struct doctor *doctor)
     }
 
     if (doctor->worst == DOCTOR_OK && has_files)
-        doctor_add(doctor, DOCTOR_OK, "certificates and keys are readable, and safe from others");
+        doctor_add(doctor, DOCTOR_OK,
+                   "certificates and keys are readable, and not open to every user");
     else if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_SKIPPED, "no certificate could be loaded");
 }
 
 /* --- certificates --- */
-
-static void look_for_ca_key(struct doctor *doctor, const char *directory, const char *name)
-{
-    char path[PATH_MAX];
-    char resolved[PATH_MAX];
-
-    snprintf(path, sizeof(path), "%s/%s", directory, name);
-    if (realpath(path, resolved)) {
-        doctor_add(doctor, DOCTOR_WARNING,
-                   "the CA's private key %s is on this machine, and can issue any identity",
-                   resolved);
-        if (strcmp(name, "ca.key") == 0)
-            doctor_remedy(doctor, "move %s to offline storage", resolved);
-        else
-            doctor_remedy(doctor,
-                          "copy %s to an administrator's machine, then shred pki/ and officer.* "
-                          "here; the backup timer needs the other files",
-                          directory);
-    } else if (errno == EACCES) {
-        doctor_add(doctor, DOCTOR_SKIPPED, "this user cannot look into %s", directory);
-    }
-}
-
-/* The keys of the CA and of people belong on a machine that is only an administrator's. */
-static bool is_only_for_administration(const struct doctor *doctor)
-{
-    return doctor->views[DOCTOR_SERVER].path[0] == '\0' &&
-           doctor->views[DOCTOR_APPLICATION].path[0] == '\0';
-}
-
-void doctor_check_ca_key(struct doctor *doctor)
-{
-    char path[PATH_MAX];
-
-    if (is_only_for_administration(doctor))
-        return;
-
-    snprintf(path, sizeof(path), "%s/admin", doctor->dir);
-    look_for_ca_key(doctor, path, "pki/ca.key");
-
-    DOCTOR_EACH_VIEW (view, doctor) {
-        bool is_known = doctor->worst == DOCTOR_WARNING;
-
-        if (!view->conf.ca || is_known)
-            continue;
-
-        snprintf(path, sizeof(path), "%s", view->conf.ca);
-        look_for_ca_key(doctor, dirname(path), "ca.key");
-    }
-
-    if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "no CA key is beside ca.crt or in %s/admin", doctor->dir);
-}
 
 /* Adds a result and returns true if a certificate is outside its validity or near its end.
  * `*first_end_s` is lowered to that end. */
@@ -466,7 +416,7 @@ void doctor_check_certificates(struct doctor *doctor)
     if (doctor->best)
         check_server_certificates(doctor, &first_end_s);
     if (doctor->worst == DOCTOR_OK && first_end_s != LLONG_MAX)
-        doctor_add(doctor, DOCTOR_OK, "valid; the first one expires at %s",
+        doctor_add(doctor, DOCTOR_OK, "none has expired; the first one expires at %s",
                    cli_format_time((uint64_t)first_end_s * 1000, end));
 
     doctor_require_answer(doctor, "the servers' certificates");
@@ -474,12 +424,121 @@ void doctor_check_certificates(struct doctor *doctor)
 
 /* --- secrets that belong elsewhere --- */
 
+/* The keys of the CA and of people belong on a machine that is only an administrator's. */
+static bool is_only_for_administration(const struct doctor *doctor)
+{
+    return doctor->views[DOCTOR_SERVER].path[0] == '\0' &&
+           doctor->views[DOCTOR_APPLICATION].path[0] == '\0';
+}
+
+/* Lists the directories in which the deployment guide leaves secrets. */
+static glob_t list_usual_files(const struct doctor *doctor)
+{
+    char pattern[2 * PATH_MAX];
+    glob_t files = {0};
+
+    snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,/run/custodians}/*",
+             doctor->dir);
+    glob(pattern, GLOB_BRACE | GLOB_TILDE, NULL, &files);
+    return files;
+}
+
+static bool is_small_file(const char *path)
+{
+    struct stat st;
+
+    return stat(path, &st) == 0 && S_ISREG(st.st_mode) && (uint64_t)st.st_size <= FILE_MAX;
+}
+
+/* Returns the unencrypted private key in `path`, or NULL. Unlike PEM_read_bio_PrivateKey, this
+ * follows no reference to a PKCS#11 token. */
+static EVP_PKEY *read_key(struct doctor *doctor, const char *path)
+{
+    KM_CLEANUP(km_bio_freep) BIO *file = is_small_file(path) ? BIO_new_file(path, "re") : NULL;
+    uint8_t *der = NULL;
+    long len = 0;
+    EVP_PKEY *key = NULL;
+
+    if (access(path, R_OK) != 0 && errno == EACCES)
+        doctor_add(doctor, DOCTOR_SKIPPED,
+                   "some files and directories: this user cannot read them");
+    if (file && PEM_bytes_read_bio(&der, &len, NULL, PEM_STRING_EVP_PKEY, file, NULL, (char[]){""}))
+        key = d2i_AutoPrivateKey(NULL, &(const uint8_t *){der}, len);
+
+    OPENSSL_clear_free(der, (size_t)len);
+    ERR_clear_error();
+    return key;
+}
+
+/* Returns the certificate for `key` in the file `path`, or NULL. The caller frees it. */
+static X509 *find_certificate(const char *path, const EVP_PKEY *key)
+{
+    STACK_OF(X509) *certs = NULL;
+    X509 *found = NULL;
+
+    if (!is_small_file(path) || pki_read_certs(path, &certs, NULL) != KM_OK)
+        return NULL;
+
+    for (int i = 0; i < sk_X509_num(certs) && !found; i++)
+        if (X509_check_private_key(sk_X509_value(certs, i), key) == 1)
+            found = sk_X509_delete(certs, i);
+
+    sk_X509_pop_free(certs, X509_free);
+    ERR_clear_error();
+    return found;
+}
+
+static void check_for_ca_key(struct doctor *doctor, const char *path, const char *ca_file)
+{
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = read_key(doctor, path);
+    KM_CLEANUP(km_x509_freep) X509 *ca = key ? find_certificate(ca_file, key) : NULL;
+    char resolved[PATH_MAX];
+
+    if (!ca || !realpath(path, resolved))
+        return;
+
+    doctor_add(doctor, DOCTOR_WARNING,
+               "the CA's private key %s is on this machine, and can issue any identity", resolved);
+    if (fnmatch("*/admin/pki/ca.key", resolved, 0) == 0)
+        doctor_remedy(doctor,
+                      "copy %s/admin to an administrator's machine, then shred pki/ and officer.* "
+                      "here; the backup timer needs the other files",
+                      doctor->dir);
+    else
+        doctor_remedy(doctor, "move %s to offline storage", resolved);
+}
+
+void doctor_check_ca_key(struct doctor *doctor)
+{
+    if (is_only_for_administration(doctor))
+        return;
+
+    DOCTOR_EACH_VIEW (view, doctor) {
+        char copy[PATH_MAX];
+        char beside_ca[PATH_MAX + 2];
+
+        if (!view->conf.ca)
+            continue;
+
+        KM_CLEANUP(globfree) glob_t files = list_usual_files(doctor);
+        snprintf(copy, sizeof(copy), "%s", view->conf.ca);
+        snprintf(beside_ca, sizeof(beside_ca), "%s/*", dirname(copy));
+        glob(beside_ca, GLOB_APPEND, NULL, &files);
+
+        for (size_t i = 0; i < files.gl_pathc; i++)
+            check_for_ca_key(doctor, files.gl_pathv[i], view->conf.ca);
+    }
+
+    if (doctor->worst == DOCTOR_OK)
+        doctor_add(doctor, DOCTOR_OK, "the CA's key is not beside ca.crt or in the usual places");
+}
+
 /* The backup timer needs an operator's key, which must be as safe as the server's own. */
 static void check_operator_key(struct doctor *doctor, const char *who, const char *path)
 {
     const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
 
-    if (!doctor_is_encrypted(server->conf.key) || doctor_is_encrypted(path))
+    if (!doctor_is_encrypted(server->conf.key))
         return;
 
     doctor_add(doctor, DOCTOR_WARNING, "a thief of this disk could act as %s with %s", who, path);
@@ -489,54 +548,25 @@ static void check_operator_key(struct doctor *doctor, const char *who, const cha
                   server->path);
 }
 
-/* The certificate beside NAME.key tells whose key it is. */
-static void report_personal_key(struct doctor *doctor, const char *path)
+/* A certificate among `files` tells whose key is in `path`. */
+static void check_for_personal_key(struct doctor *doctor, const char *path, const glob_t *files)
 {
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = read_key(doctor, path);
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
     struct km_identity owner;
-    char certificate[PATH_MAX];
-    STACK_OF(X509) *certs = NULL;
 
-    snprintf(certificate, sizeof(certificate), "%.*scrt", (int)(strlen(path) - strlen("key")),
-             path);
+    for (size_t i = 0; key && !cert && i < files->gl_pathc; i++)
+        cert = find_certificate(files->gl_pathv[i], key);
+    if (!cert || km_identity_of(cert, &owner) != KM_OK)
+        return;
 
-    bool has_owner = pki_read_certs(certificate, &certs, NULL) == KM_OK &&
-                     km_identity_of(sk_X509_value(certs, 0), &owner) == KM_OK;
-    if (has_owner && owner.role == KM_ROLE_OPERATOR)
+    if (owner.role == KM_ROLE_OPERATOR)
         check_operator_key(doctor, owner.who, path);
-    if (has_owner && (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN)) {
+    if (owner.role == KM_ROLE_OFFICER || owner.role == KM_ROLE_CUSTODIAN) {
         doctor_add(doctor, DOCTOR_WARNING, "the private key of %s is on this machine: %s",
                    owner.who, path);
         doctor_remedy(doctor, "move it to that person's machine; it may be the only copy");
     }
-
-    sk_X509_pop_free(certs, X509_free);
-}
-
-static void report_so_pin(struct doctor *doctor, const char *path)
-{
-    doctor_add(doctor, DOCTOR_WARNING, "an SO PIN, which can erase its token, is in %s", path);
-    doctor_remedy(doctor, "move it to offline storage; it may be the only copy");
-}
-
-static void report_invitation(struct doctor *doctor, const char *path)
-{
-    doctor_add(doctor, DOCTOR_WARNING, "an invitation is in %s", path);
-    doctor_remedy(doctor, "delete it once it has been used");
-}
-
-/* Looks where the deployment guide leaves such files. */
-static void look_for(struct doctor *doctor, const char *name,
-                     void (*report)(struct doctor *doctor, const char *path))
-{
-    char pattern[2 * PATH_MAX];
-    glob_t found = {0};
-
-    snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,/run/custodians}/%s",
-             doctor->dir, name);
-    glob(pattern, GLOB_BRACE | GLOB_TILDE, NULL, &found);
-    for (size_t i = 0; i < found.gl_pathc; i++)
-        report(doctor, found.gl_pathv[i]);
-    globfree(&found);
 }
 
 void doctor_check_secrets(struct doctor *doctor)
@@ -544,12 +574,33 @@ void doctor_check_secrets(struct doctor *doctor)
     if (is_only_for_administration(doctor))
         return;
 
-    look_for(doctor, "*.key", report_personal_key);
-    look_for(doctor, "*so-pin", report_so_pin);
-    look_for(doctor, "*.invitation", report_invitation);
+    KM_CLEANUP(globfree) glob_t files = list_usual_files(doctor);
+
+    for (size_t i = 0; i < files.gl_pathc; i++) {
+        const char *path = files.gl_pathv[i];
+        Kmw__InvitationFile *invitation = NULL;
+        struct km_identity holder;
+
+        check_for_personal_key(doctor, path, &files);
+
+        if (invitation_peek(path, &invitation, &holder)) {
+            doctor_add(doctor, DOCTOR_WARNING, "an invitation is in %s", path);
+            doctor_remedy(doctor, "delete it once it has been used");
+        }
+        km_invitation_free(invitation);
+
+        /* Trying a PIN could lock it, so go by the name. */
+        if (fnmatch("*so-pin", path, 0) == 0) {
+            doctor_add(doctor, DOCTOR_WARNING,
+                       "a file is named like an SO PIN, which can erase its token: %s", path);
+            doctor_remedy(doctor, "move it to offline storage; it may be the only copy");
+        }
+    }
+
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,
-                   "found no officer's or custodian's key, SO PIN or invitation");
+                   "the usual places have no officer's or custodian's key with its certificate, no "
+                   "invitation and no file named *so-pin");
 }
 
 /* --- the backup timer --- */

@@ -16,7 +16,7 @@ from fixture import BUILD, TEST_POLICY, USER_PIN, ClusterTest, wait_until
 from fixture.backup import take_backup
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
-from fixture.enrollment import connect_with, enroll, fingerprint, revoke, succeeded
+from fixture.enrollment import connect_with, enroll, fingerprint, invite, revoke, succeeded
 from fixture.enrollment import wait_until_seen
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
@@ -242,6 +242,10 @@ class Machines(DoctorTest):
         (self.pki / "ca.key").rename(server.directory / "admin/pki/ca.key")
         self.finds("warning", "ca-key", "admin/pki/ca.key")
 
+        # The content of a file decides, and not its name.
+        (server.directory / "admin/pki/ca.key").rename(server.directory / "admin/old.pem")
+        self.finds("warning", "ca-key", "admin/old.pem")
+        shutil.copy(self.pki / "app.key", self.pki / "ca.key")
         shutil.rmtree(server.directory / "admin")
         self.finds("ok", "ca-key")
 
@@ -252,16 +256,18 @@ class Machines(DoctorTest):
         self.cluster.config("custodian/dora")
         self.apply(f"mkdir {home}; cp {self.pki}/*.crt {self.pki}/ops.key {home}")
         self.apply(f"cp -r {home} {self.directory}/admin")
+        invitation = invite(self.cluster, "client/web-1")
 
-        for path, text in [
-            (self.directory / "admin/officer.key", "key of officer/officer"),
-            (home / "dora.key", "key of custodian/dora"),
-            (home / "hsm.so-pin", "an SO PIN"),
-            (self.directory / "web-1.invitation", "an invitation"),
+        for path, source, text in [
+            (self.directory / "admin/officer.key", "officer.key", "key of officer/officer"),
+            (home / "copy.pem", "dora.key", "key of custodian/dora"),
+            (home / "hsm.so-pin", "ca.crt", "an SO PIN"),
+            (self.directory / "web-1.txt", invitation, "an invitation"),
         ]:
-            path.touch()
+            shutil.copy(self.pki / source, path)
             self.finds("warning", "secrets", f"{text}.*{path}")
-            path.unlink()
+            path.write_text("")
+            path.rename(path.with_suffix(".invitation"))
         self.finds("ok", "secrets")
 
     def test_certificates_that_expire(self):

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import ssl
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -291,9 +292,10 @@ class Production(Commands, ProductionCase):
 
 
 class Machine(Commands, ClusterTest):
-    def doctor(self, days=0):
+    def doctor(self, days=0, timeout=30):
         """The results of the check, as text."""
-        process = self.later(days, "doctor", "--json", "--timeout", "30", "--dir", self.directory)
+        options = "--json", f"--timeout={timeout}", "--dir", self.directory
+        process = self.later(days, "doctor", *options)
         results = [row for row in json.loads(process.stdout)["results"] if row["check"] == "kmip"]
         return "\n".join("{status}: {message}; {remedy}".format(**row) for row in results)
 
@@ -317,7 +319,9 @@ class Machine(Commands, ClusterTest):
         self.refused("setup --host a,DNS:b", "invalid --host", status=2)
         options = f"--host {host} --host old --listen {host}:{port} --days 1"
         output = self.gateway.kmip("setup", *options.split())
-        self.assertIn("error: no gateway listens", self.doctor())
+        self.assertIn("error: no gateway listens", self.doctor(timeout=1))
+        with socket.create_server((host, port)):
+            self.assertIn("error: no gateway listens", self.doctor(timeout=1))
 
         self.gateway.command = lambda *_: [BUILD / "keymoot", *advised(output, "agent")]
         self.gateway.start().stop()
