@@ -96,6 +96,9 @@ void cli_print_commands(FILE *out, const char *group)
             fprintf(out, "  %s %-*s %s\n", group, 22 - (int)strlen(group), command->name,
                     command->summary);
 
+    if (strcmp(group, "secret") == 0)
+        fputs("\nTo disable a secret, use `keymoot key suspend` or `key revoke` with --secret.\n",
+              out);
     fputs("\nAdd --help to a command to see its options.\n", out);
 }
 

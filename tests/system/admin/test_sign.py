@@ -3,6 +3,7 @@
 
 import base64
 import hashlib
+import itertools
 import json
 import os
 import subprocess
@@ -141,8 +142,14 @@ class Signatures(Commands, KeyTest):
     @pytest.mark.minutes
     def test_slh_dsa(self):
         self.start()
-        self.create("slh-dsa", "--algorithm", "slh-dsa-shake-128f")
-        self.check_pair("slh-dsa", None, options=f"--timeout {TIMEOUT_S:.0f}")
+        for hash_name, size, speed in itertools.product(("sha2", "shake"), (128, 192, 256), "sf"):
+            name = f"slh-dsa-{hash_name}-{size}{speed}"
+            self.cli(f"key create {name} --algorithm {name} --timeout {TIMEOUT_S:.0f}")
+            public = self.file("public", self.cli(f"key public {name}"))
+            text = openssl("pkey", "-pubin", "-in", public, "-text", "-noout")
+            self.assertIn(name, str(text).lower())
+
+        self.check_pair("slh-dsa-shake-128f", None, options=f"--timeout {TIMEOUT_S:.0f}")
 
     @pytest.mark.openssl35
     def test_ml_dsa(self):

@@ -132,6 +132,10 @@ class Scripts(Commands, ApprovalTest):
         Path("web.invitation").chmod(0o666)
         self.error("conflict", OFFICER, invite)
 
+    def test_the_help_for_secrets_says_how_to_suspend_one(self):
+        output = subprocess.check_output([BUILD / "keymoot", "secret", "--help"], text=True)
+        self.assertRegex(output, "key suspend.* --secret")
+
     def test_a_repeated_token_needs_its_pin_files(self):
         create = "token create web --owner client/web --pin-file"
         self.assert_converges(OFFICER, f"{create} pin")
