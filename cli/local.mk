@@ -163,7 +163,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/governance/policy_check.c \
 	cli/governance/policy_draft.c \
 	cli/governance/policy_explain.c \
-	cli/governance/policy_fetch.h \
 	cli/governance/policy_file.h \
 	cli/governance/policy_impact.c \
 	cli/governance/policy_set_keys.c \

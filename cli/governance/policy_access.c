@@ -4,6 +4,7 @@
  */
 #include "cli/governance/policy_access.h"
 
+#include "cli/governance/policy_file.h"
 #include "common/policy/action.h"
 #include "common/policy/check.h"
 #include "common/policy/selector.h"
@@ -103,7 +104,7 @@ void policy_warn_of_hidden_token(struct km_client *client, const char *who, cons
     Kmw__Request request = km_request_of(&list.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *tokens = NULL;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    struct km_policy *policy = NULL;
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
     struct km_error error = {0};
 
     if (cluster_try_call(client, &request, &tokens, &error) != CLI_OK)
@@ -130,8 +131,6 @@ void policy_warn_of_hidden_token(struct km_client *client, const char *who, cons
                "no rule allows %s anything in token '%s', so it will not see that token; add a "
                "rule to the policy",
                who, label);
-
-    km_policy_free(policy);
 }
 
 /* --- the tables --- */

@@ -5,16 +5,13 @@
  */
 #include "cli/audit/text.h"
 #include "cli/core/diff.h"
-#include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 #include "cli/governance/policy_usage.h"
 
 #include "common/util/log.h"
-#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 
 /* The state of one command. */
 struct change {
@@ -46,51 +43,16 @@ static void parse_options(const struct cli_usage *usage, struct change *change)
 }
 
 /* No failure here may stop a change, which could be the remedy for it. */
-static void print_impact(const struct change *change, struct cli_text text)
+static void print_impact(const struct change *change, const struct km_policy *proposed)
 {
     ProtobufCBinaryData old = change->in_force->text;
-    struct km_policy *in_force = NULL;
-    struct km_policy *proposed = NULL;
+    KM_CLEANUP(policy_freep) struct km_policy *in_force = NULL;
 
-    fflush(stdout);
-    if (!change->skips_impact &&
-        policy_parse("the policy in force", old.data, old.len, &in_force) == CLI_OK &&
-        policy_parse(text.name, text.data.data, text.data.len, &proposed) == CLI_OK &&
+    if (policy_parse("the policy in force", old.data, old.len, &in_force) == CLI_OK &&
         policy_print_impact(in_force, proposed, change->since_ms) && !change->is_rollback)
         km_print(stderr,
                  "An officer can try the policy without denying anything: `keymoot policy apply "
                  "--report-only FILE`.\n");
-
-    km_policy_free(in_force);
-    km_policy_free(proposed);
-}
-
-/* Follows the differences, so that a long list of them does not hide the warnings. */
-static enum cli_exit print_warnings(struct cli_text text)
-{
-    struct km_policy *policy = NULL;
-
-    fflush(stdout);
-    enum cli_exit code = policy_parse(text.name, text.data.data, text.data.len, &policy);
-    if (code == CLI_OK)
-        policy_warn(text.name, policy);
-
-    km_policy_free(policy);
-    return code;
-}
-
-static bool is_in_force(const struct change *change, ProtobufCBinaryData text)
-{
-    return text.len > 0 && km_bytes_equal(change->in_force->text, text);
-}
-
-static enum cli_exit print_diff(const struct change *change, struct cli_text text)
-{
-    const Kmw__PolicyReply *policy = change->in_force;
-    char name[48];
-
-    snprintf(name, sizeof(name), "version %" PRIu64 " (in force)", policy->version);
-    return cli_print_diff((struct cli_text){name, policy->text}, text);
 }
 
 static void send_change(const struct change *change, ProtobufCBinaryData text)
@@ -108,20 +70,27 @@ static void send_change(const struct change *change, ProtobufCBinaryData text)
 
 static enum cli_exit apply_text(const struct change *change, struct cli_text text)
 {
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
     uint64_t version = change->in_force->version;
+    bool is_in_force = text.data.len > 0 && km_bytes_equal(change->in_force->text, text.data);
+    char old_name[48];
 
-    km_result_set("version=%" PRIu64 " changed=%d report_only=%d", version,
-                  !is_in_force(change, text.data), change->is_report_only);
-    if (is_in_force(change, text.data)) {
+    km_result_set("version=%" PRIu64 " changed=%d report_only=%d", version, !is_in_force,
+                  change->is_report_only);
+    if (is_in_force) {
         printf("This policy is already in force, as version %" PRIu64 ".\n", version);
         return CLI_OK;
     }
 
-    KM_TRY(print_diff(change, text));
-    KM_TRY(print_warnings(text));
+    snprintf(old_name, sizeof(old_name), "version %" PRIu64 " (in force)", version);
+    KM_TRY(cli_print_diff((struct cli_text){old_name, change->in_force->text}, text));
 
-    if (!change->is_report_only)
-        print_impact(change, text);
+    /* Print the warnings last, so that a long list of differences does not hide them. */
+    fflush(stdout);
+    KM_TRY(policy_parse(text.name, text.data.data, text.data.len, &policy));
+    policy_warn(text.name, policy);
+    if (!change->is_report_only && !change->skips_impact)
+        print_impact(change, policy);
 
     cli_options.confirm.yes |= change->is_report_only;
     cluster_confirm_or_exit("Apply this policy?");
@@ -141,9 +110,9 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
 enum cli_exit cli_policy_apply(void)
 {
     struct change change = {0};
-    struct cli_text text = {0};
+    const char *path = NULL;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &text.name, "FILE", .help = "policy file", .is_required = true},
+        {NULL, KM_OPT_TEXT, &path, "FILE", .help = "policy file", .is_required = true},
         {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "keep the policy in force, and audit what this one would deny"},
         COMMENT_OPTION(&change),
@@ -154,21 +123,19 @@ enum cli_exit cli_policy_apply(void)
         options,
         "The command requires an officer certificate. It shows the differences and who would "
         "lose access, asks for confirmation, and returns when no server uses the old policy any "
-        "more. If the change "
-        "needs approval, repeat the command once it has been approved.",
+        "more. If the change needs approval, repeat the command once it has been approved.",
         "policy.yaml --comment 'add the payments team'",
     };
 
     parse_options(&usage, &change);
 
-    cli_exit_on_failure(policy_file_read(text.name, &text.data.data, &text.data.len));
-    cli_exit_on_failure(policy_check_text(text.name, text.data.data, text.data.len));
+    KM_CLEANUP(km_freep) uint8_t *data = NULL;
+    size_t len = 0;
+
+    KM_TRY(policy_file_read(path, &data, &len));
+    KM_TRY(policy_check_text(path, data, len));
     change.in_force = policy_fetch(POLICY_IN_FORCE);
-
-    enum cli_exit code = apply_text(&change, text);
-
-    free(text.data.data);
-    return code;
+    return apply_text(&change, (struct cli_text){path, km_bytes(data, len)});
 }
 
 static enum cli_exit end_report_only(const struct change *change)
@@ -186,20 +153,6 @@ static enum cli_exit end_report_only(const struct change *change)
     send_change(change, (ProtobufCBinaryData){0});
     puts("Report-only mode has ended.");
     return CLI_OK;
-}
-
-static enum cli_exit roll_back(struct change change, unsigned version)
-{
-    const Kmw__PolicyReply *old = policy_fetch(version);
-    char name[32];
-    char comment[48];
-
-    snprintf(name, sizeof(name), "version %u", version);
-    snprintf(comment, sizeof(comment), "rollback to %s", name);
-    if (!change.comment)
-        change.comment = comment;
-
-    return apply_text(&change, (struct cli_text){name, old->text});
 }
 
 enum cli_exit cli_policy_rollback(void)
@@ -228,5 +181,16 @@ enum cli_exit cli_policy_rollback(void)
                                          "--report-only");
 
     change.in_force = policy_fetch(POLICY_IN_FORCE);
-    return change.is_report_only ? end_report_only(&change) : roll_back(change, version);
+    if (change.is_report_only)
+        return end_report_only(&change);
+
+    char name[32];
+    char comment[48];
+
+    snprintf(name, sizeof(name), "version %u", version);
+    snprintf(comment, sizeof(comment), "rollback to %s", name);
+    if (!change.comment)
+        change.comment = comment;
+
+    return apply_text(&change, (struct cli_text){name, policy_fetch(version)->text});
 }

@@ -8,9 +8,6 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
-#include "common/util/try.h"
-
-#include <stdlib.h>
 
 /* A km_finding_fn. `name` points to the name of the text. */
 static void print_finding(void *name, const char *message)
@@ -48,7 +45,7 @@ enum cli_exit policy_file_load(const char *path, struct km_policy **ret)
     return policy_parse(path, text, len, ret);
 }
 
-enum cli_exit policy_check(const char *name, const struct km_policy *policy)
+static enum cli_exit check(const char *name, const struct km_policy *policy)
 {
     uint64_t now_ms = km_utc_ms();
 
@@ -57,13 +54,10 @@ enum cli_exit policy_check(const char *name, const struct km_policy *policy)
 
 enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len)
 {
-    struct km_policy *policy = NULL;
-    enum cli_exit code = policy_parse(name, text, len, &policy);
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
-    if (code == CLI_OK)
-        code = policy_check(name, policy);
-    km_policy_free(policy);
-    return code;
+    KM_TRY(policy_parse(name, text, len, &policy));
+    return check(name, policy);
 }
 
 size_t policy_warn(const char *name, const struct km_policy *policy)
@@ -83,22 +77,6 @@ static const char *plural(size_t n)
     return n == 1 ? "" : "s";
 }
 
-static enum cli_exit check(const char *path, const struct km_policy *policy)
-{
-    size_t n_tests = km_policy_count_tests(policy);
-    size_t n_warnings = policy_warn(path, policy);
-
-    km_result_set("file=%s rules=%zu tests=%zu warnings=%zu", path, policy->n_rules, n_tests,
-                  n_warnings);
-    if (policy_check(path, policy) != CLI_OK)
-        return CLI_FAILED;
-
-    policy_print_custodians(policy);
-    printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, policy->n_rules,
-           plural(policy->n_rules), n_tests, plural(n_tests), n_warnings, plural(n_warnings));
-    return CLI_OK;
-}
-
 enum cli_exit cli_policy_check(void)
 {
     const char *path = NULL;
@@ -115,14 +93,20 @@ enum cli_exit cli_policy_check(void)
         "Warnings do not affect it.",
         "policy.yaml",
     };
-    struct km_policy *policy = NULL;
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
     cli_parse(&usage);
+    KM_TRY(policy_file_load(path, &policy));
 
-    enum cli_exit code = policy_file_load(path, &policy);
-    if (code == CLI_OK)
-        code = check(path, policy);
+    size_t n_tests = km_policy_count_tests(policy);
+    size_t n_warnings = policy_warn(path, policy);
 
-    km_policy_free(policy);
-    return code;
+    km_result_set("file=%s rules=%zu tests=%zu warnings=%zu", path, policy->n_rules, n_tests,
+                  n_warnings);
+    KM_TRY(check(path, policy));
+
+    policy_print_custodians(policy);
+    printf("%s is valid: %zu rule%s, %zu test%s passed, %zu warning%s\n", path, policy->n_rules,
+           plural(policy->n_rules), n_tests, plural(n_tests), n_warnings, plural(n_warnings));
+    return CLI_OK;
 }

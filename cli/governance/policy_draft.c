@@ -6,7 +6,6 @@
  */
 #include "cli/audit/text.h"
 #include "cli/core/diff.h"
-#include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 #include "cli/governance/policy_usage.h"
 
@@ -294,7 +293,7 @@ static enum cli_exit print_draft(struct draft *draft, const struct usage *usage)
 {
     const struct km_node *root = NULL;
     char first[CLI_TIME_SIZE];
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
 
     draft->out = open_memstream(&text, &len);
@@ -309,18 +308,15 @@ static enum cli_exit print_draft(struct draft *draft, const struct usage *usage)
 
     enum cli_exit code = write_policy(draft, km_node_get(root, "rules")->children);
     cli_check_allocation(fclose(draft->out) == 0);
+    KM_TRY(code);
 
-    if (code == CLI_OK) {
-        cli_print_document("policy", km_bytes(text, len));
-        code = policy_check_text("draft", (uint8_t *)text, len);
-    }
-
-    free(text);
-    if (code == CLI_OK && usage->gap)
+    cli_print_document("policy", km_bytes(text, len));
+    KM_TRY(policy_check_text("draft", (uint8_t *)text, len));
+    if (usage->gap)
         return KM_LOG_FAILURE(
             CLI_UNREACHABLE,
             "the draft may lack rules, because %s; try it in report-only mode first", usage->gap);
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_policy_draft(void)

@@ -7,7 +7,6 @@
 #include "cli/client/context.h"
 #include "cli/client/key.h"
 #include "cli/governance/policy_access.h"
-#include "cli/governance/policy_fetch.h"
 #include "cli/governance/policy_file.h"
 #include "cli/pki/identity.h"
 
@@ -19,7 +18,6 @@
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
-#include "common/util/try.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -131,8 +129,13 @@ static enum cli_exit complete_query(struct arguments *arguments)
     return CLI_OK;
 }
 
-static enum cli_exit load_from_cluster(struct explanation *explanation, struct km_policy **ret)
+/* Reads `file` or, if that is NULL, the policy in force. */
+static enum cli_exit load_policy(const char *file, struct explanation *explanation,
+                                 struct km_policy **ret)
 {
+    if (file)
+        return policy_file_load(file, ret);
+
     const Kmw__PolicyReply *policy = policy_fetch(POLICY_IN_FORCE);
 
     snprintf(explanation->source, sizeof(explanation->source), "version %" PRIu64, policy->version);
@@ -344,10 +347,8 @@ static void print_further_effects(const json_t *rows)
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
 
-        printf("  %s %s: %s (%s)\n", json_string_value(json_object_get(row, "action")),
-               json_string_value(json_object_get(row, "condition")),
-               json_string_value(json_object_get(row, "decision")),
-               json_string_value(json_object_get(row, "rule")));
+        printf("  %s %s: %s (%s)\n", cli_json_text(row, "action"), cli_json_text(row, "condition"),
+               cli_json_text(row, "decision"), cli_json_text(row, "rule"));
     }
 }
 
@@ -419,19 +420,14 @@ static void print_json(const struct explanation *explanation)
 static enum cli_exit run(const struct arguments *arguments)
 {
     struct explanation explanation = {0};
-    struct km_policy *policy = NULL;
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
-    enum cli_exit code = arguments->file ? policy_file_load(arguments->file, &policy)
-                                         : load_from_cluster(&explanation, &policy);
-    if (code != CLI_OK)
-        return code;
-
+    KM_TRY(load_policy(arguments->file, &explanation, &policy));
     if (!arguments->file)
         explanation.verdict = fetch_denial(policy, arguments->query.who);
 
     if (!arguments->action) {
         policy_print_access(policy, arguments->query, explanation.verdict.rule_id, fetch_tokens());
-        km_policy_free(policy);
         return CLI_OK;
     }
 
@@ -447,7 +443,6 @@ static enum cli_exit run(const struct arguments *arguments)
         print_text(policy, arguments->file ? arguments->file : explanation.source, &explanation);
 
     json_decref(explanation.further);
-    km_policy_free(policy);
     return CLI_OK;
 }
 
@@ -490,6 +485,6 @@ enum cli_exit cli_policy_explain(void)
     if (cli_options.is_token_given)
         query->token = cli_options.token;
 
-    enum cli_exit code = complete_query(&arguments);
-    return code == CLI_OK ? run(&arguments) : code;
+    KM_TRY(complete_query(&arguments));
+    return run(&arguments);
 }

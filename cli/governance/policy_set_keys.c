@@ -11,10 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 
-#include <jansson.h>
-#include <protobuf-c/protobuf-c.h>
 #include <sodium.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define NUMBER_MAX 1024 /* bytes of a number in a JWK */
@@ -85,15 +82,11 @@ static bool is_supported(json_t *key)
 {
     json_auto_t *trial = json_pack("{si s[] s{s{ss ss s[O] s[]}}}", "format", 1, "rules", "issuers",
                                    "trial", "url", "u", "audience", "a", "keys", key, "workloads");
-    char *text = json_dumps(trial, 0);
-    struct km_policy *policy = NULL;
+    KM_CLEANUP(km_freep) char *text = json_dumps(trial, 0);
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
     cli_check_allocation(text != NULL);
-    enum km_err err = km_policy_parse(text, strlen(text), &policy, NULL);
-
-    km_policy_free(policy);
-    free(text);
-    return err == KM_OK;
+    return km_policy_parse(text, strlen(text), &policy, NULL) == KM_OK;
 }
 
 /* Adds a key unless it is of no use (RFC 7517 5). `keys` is sorted by id, because some issuers
@@ -157,24 +150,21 @@ static enum cli_exit find_keys(const char *path, ProtobufCBinaryData text, const
     const char *const names[] = {"issuers", issuer, "keys", NULL};
     const struct km_node *node = NULL;
     struct km_error error = {0};
-    struct km_arena arena;
+    KM_CLEANUP(km_arena_fini) struct km_arena arena = {0};
 
     km_arena_init(&arena);
-    enum km_err err = km_yaml_parse((const char *)text.data, text.len, &arena, &node, &error);
+    if (km_yaml_parse((const char *)text.data, text.len, &arena, &node, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s:%s", path, error.reason);
 
     for (size_t i = 0; node && names[i]; i++)
         node = node->kind == KM_NODE_MAPPING ? km_node_get(node, names[i]) : NULL;
-    if (node)
-        *ret = node->key->position;
-    km_arena_fini(&arena);
-
-    if (err)
-        return KM_LOG_FAILURE(CLI_CONF, "%s:%s", path, error.reason);
     if (!node)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s has no issuer %s with \"keys\"; check the name, or add the "
                               "issuer with \"keys: []\"",
                               path, issuer);
+
+    *ret = node->key->position;
     return CLI_OK;
 }
 
@@ -209,13 +199,14 @@ static struct lines find_lines(const char *text, unsigned line_number)
     return lines;
 }
 
-/* The caller frees ret->data, also after a failure. */
-static bool replace_lines(const char *text, struct lines lines, const json_t *keys,
-                          ProtobufCBinaryData *ret)
+/* Returns the new text, which the caller frees. */
+static char *replace_lines(const char *text, struct lines lines, const json_t *keys)
 {
-    FILE *out = open_memstream((char **)&ret->data, &ret->len);
-    if (!out)
-        return false;
+    char *replaced = NULL;
+    size_t len = 0;
+    FILE *out = open_memstream(&replaced, &len);
+
+    cli_check_allocation(out != NULL);
 
     fprintf(out, "%.*skeys:\n", (int)(lines.start + lines.indent - text), text);
     for (size_t i = 0; i < json_array_size(keys); i++) {
@@ -225,23 +216,19 @@ static bool replace_lines(const char *text, struct lines lines, const json_t *ke
     }
 
     fputs(lines.end, out);
-
-    bool is_complete = !ferror(out);
-    return fclose(out) == 0 && is_complete;
+    cli_check_allocation(!ferror(out) && fclose(out) == 0);
+    return replaced;
 }
 
-static enum cli_exit save(const struct km_file_edit *edit, ProtobufCBinaryData old,
-                          ProtobufCBinaryData new)
+static enum cli_exit save(const struct km_file_edit *edit, const char *old, const char *new)
 {
-    bool differs = strcmp((const char *)old.data, (const char *)new.data) != 0;
-    struct km_policy *policy = NULL;
+    KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
+    bool differs = strcmp(old, new) != 0;
     struct km_error error = {0};
 
-    if (policy_parse("the new text", new.data, new.len, &policy) != CLI_OK)
+    if (policy_parse("the new text", (const uint8_t *)new, strlen(new), &policy) != CLI_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s was not changed", edit->path);
-    km_policy_free(policy);
-
-    if (differs && km_file_edit_commit(edit, new.data, new.len, &error) != KM_OK)
+    if (differs && km_file_edit_commit(edit, new, strlen(new), &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     km_result_set("file=%s changed=%d", edit->path, differs);
@@ -252,30 +239,27 @@ static enum cli_exit save(const struct km_file_edit *edit, ProtobufCBinaryData o
     return CLI_OK;
 }
 
-static enum cli_exit set_keys(const struct km_file_edit *edit, ProtobufCBinaryData old,
-                              const char *issuer, const json_t *keys)
+static enum cli_exit set_keys(const char *path, const char *issuer, const json_t *keys)
 {
+    KM_CLEANUP(km_file_edit_end) struct km_file_edit edit = {0};
+    KM_CLEANUP(km_freep) uint8_t *old = NULL;
     struct km_position position = {0};
-    ProtobufCBinaryData new = {0};
+    struct km_error error = {0};
+    size_t len = 0;
 
-    enum cli_exit code = find_keys(edit->path, old, issuer, &position);
-    if (code != CLI_OK)
-        return code;
+    if (km_file_edit_begin(&edit, path, KM_POLICY_TEXT_MAX, &old, &len, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+    KM_TRY(find_keys(path, km_bytes(old, len), issuer, &position));
 
-    struct lines lines = find_lines((const char *)old.data, position.line);
+    struct lines lines = find_lines((const char *)old, position.line);
     if (lines.indent + 1 != position.column)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s:%u: \"keys\" does not begin its line; write the issuer without "
                               "braces, with one setting on each line",
-                              edit->path, position.line);
+                              path, position.line);
 
-    if (replace_lines((const char *)old.data, lines, keys, &new))
-        code = save(edit, old, new);
-    else
-        code = KM_LOG_FAILURE(CLI_FAILED, "out of memory");
-
-    free(new.data);
-    return code;
+    KM_CLEANUP(km_freep) char *new = replace_lines((const char *)old, lines, keys);
+    return save(&edit, (const char *)old, new);
 }
 
 enum cli_exit cli_policy_set_keys(void)
@@ -297,20 +281,9 @@ enum cli_exit cli_policy_set_keys(void)
         "workloads whose JWT was signed by a removed key need a new one.",
         "policy.yaml --issuer k8s --jwks jwks.json",
     };
-    struct km_file_edit edit;
-    struct km_error error = {0};
-    ProtobufCBinaryData old = {0};
-    enum cli_exit code;
 
     cli_parse(&usage);
 
     json_auto_t *keys = require_keys(jwks);
-    if (km_file_edit_begin(&edit, path, KM_POLICY_TEXT_MAX, &old.data, &old.len, &error) == KM_OK)
-        code = set_keys(&edit, old, issuer, keys);
-    else
-        code = KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
-
-    km_file_edit_end(&edit);
-    free(old.data);
-    return code;
+    return set_keys(path, issuer, keys);
 }

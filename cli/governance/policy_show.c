@@ -3,7 +3,7 @@
  * keymoot policy show and history. Main thread.
  */
 #include "cli/core/diff.h"
-#include "cli/governance/policy_fetch.h"
+#include "cli/governance/policy_file.h"
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -48,8 +48,7 @@ enum cli_exit cli_policy_show(void)
     return CLI_OK;
 }
 
-static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, const char *state,
-                    bool is_json)
+static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, const char *state)
 {
     char hash[65];
 
@@ -61,11 +60,11 @@ static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, 
     cli_table_time(table, version->time_ms);
     cli_table_cell(table, "%s", version->author);
     km_hex_encode(version->sha256.data, version->sha256.len, hash, sizeof(hash));
-    cli_table_cell(table, "%.*s", is_json ? 64 : 12, hash);
+    cli_table_cell(table, "%.*s", cli_options.is_json ? 64 : 12, hash);
     cli_table_cell(table, "%s", version->comment);
 }
 
-static void print_history(const Kmw__PolicyReply *policy, bool is_json)
+enum cli_exit cli_policy_history(void)
 {
     static const struct cli_column columns[] = {
         {"VERSION", "version"},
@@ -76,27 +75,6 @@ static void print_history(const Kmw__PolicyReply *policy, bool is_json)
         {"COMMENT", "comment"},
         {0},
     };
-    struct cli_table *table = cli_table_new("policies", columns, is_json);
-    Kmw__PolicyVersion starter = KMW__POLICY_VERSION__INIT;
-
-    starter.comment = "starter policy";
-    add_row(table, &starter, policy->version == 0 ? "in force" : "replaced", is_json);
-
-    for (size_t i = 0; i < policy->n_history; i++) {
-        bool is_in_force = policy->history[i]->version == policy->version;
-
-        add_row(table, policy->history[i], is_in_force ? "in force" : "replaced", is_json);
-    }
-
-    if (policy->report_only)
-        add_row(table, policy->report_only, "report-only", is_json);
-
-    cli_table_print(table);
-    cli_table_free(table);
-}
-
-enum cli_exit cli_policy_history(void)
-{
     const struct cli_usage usage = {
         NULL /* options */,
         "The cluster keeps the last 64 versions. The audit log has the SHA-256 of each one.",
@@ -105,7 +83,23 @@ enum cli_exit cli_policy_history(void)
 
     cli_parse(&usage);
 
-    print_history(policy_fetch(POLICY_IN_FORCE), cli_options.is_json);
+    const Kmw__PolicyReply *policy = policy_fetch(POLICY_IN_FORCE);
+    struct cli_table *table = cli_table_new("policies", columns, cli_options.is_json);
+    Kmw__PolicyVersion starter = KMW__POLICY_VERSION__INIT;
 
+    starter.comment = "starter policy";
+    add_row(table, &starter, policy->version == 0 ? "in force" : "replaced");
+
+    for (size_t i = 0; i < policy->n_history; i++) {
+        bool is_in_force = policy->history[i]->version == policy->version;
+
+        add_row(table, policy->history[i], is_in_force ? "in force" : "replaced");
+    }
+
+    if (policy->report_only)
+        add_row(table, policy->report_only, "report-only");
+
+    cli_table_print(table);
+    cli_table_free(table);
     return CLI_OK;
 }

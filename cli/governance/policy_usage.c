@@ -53,14 +53,6 @@ json_t *usage_sorted(const json_t *tree)
     return sorted;
 }
 
-/* Only for members that the server chooses, which need no decoding. */
-static const char *text_of(const json_t *object, const char *name)
-{
-    const char *text = json_string_value(json_object_get(object, name));
-
-    return text ? text : "";
-}
-
 struct km_query usage_classify(const struct km_policy *policy, struct km_query query,
                                const json_t *object)
 {
@@ -75,7 +67,7 @@ struct km_query usage_classify(const struct km_policy *policy, struct km_query q
 
     /* An object keeps its class for as long as the policy has it. */
     for (size_t i = 0; i < policy->n_classes; i++)
-        if (strcmp(policy->classes[i].name, text_of(object, "class")) == 0)
+        if (strcmp(policy->classes[i].name, cli_json_text(object, "class")) == 0)
             class = &policy->classes[i];
 
     query.class = class ? class->name : "";
@@ -106,7 +98,7 @@ static uint64_t own_action(const json_t *record)
 #include "common/policy/operations.def"
 #undef KM_OPERATION_TYPE
     };
-    const char *name = text_of(record, "op");
+    const char *name = cli_json_text(record, "op");
     uint64_t action = 0;
 
     for (size_t i = 0; i < KM_COUNT(operations); i++)
@@ -149,7 +141,7 @@ static const json_t *object_of(const json_t *record, enum km_action action)
         role = "new";
 
     for (size_t i = 0; i < json_array_size(objects); i++)
-        if (strcmp(text_of(json_array_get(objects, i), "role"), role) == 0)
+        if (strcmp(cli_json_text(json_array_get(objects, i), "role"), role) == 0)
             return json_array_get(objects, i);
     return json_array_get(objects, 0);
 }
@@ -161,7 +153,7 @@ static void pass_actions(struct usage *usage, const json_t *record, struct km_qu
     uint64_t listed = parse_actions(record, "actions");
     uint64_t actions = recorded_actions(record, listed, own);
     bool needs_no_rule = implied && implied == listed;
-    const char *outcome = text_of(record, "outcome");
+    const char *outcome = cli_json_text(record, "outcome");
 
     /* If its server failed, a change has only the record of its proposal. */
     if (strcmp(outcome, "answer") != 0 && strcmp(outcome, "proposed") != 0)
@@ -187,14 +179,14 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     uint8_t address[KM_ADDRESS_LEN];
     enum km_role role;
 
-    if (strcmp(text_of(record, "op"), "cluster.restore") == 0)
+    if (strcmp(cli_json_text(record, "op"), "cluster.restore") == 0)
         usage->gap = "the records from before a restore may be missing";
 
     km_audit_field_who(record, who);
     if (km_audit_is_denial(record) || km_audit_field_number(record, "rv") != 0 ||
         json_is_false(json_object_get(usage->identities, who)))
         return;
-    if (!record || strcmp(text_of(record, "op"), "*") == 0)
+    if (!record || strcmp(cli_json_text(record, "op"), "*") == 0)
         usage->gap = "some requests were only counted, without their actions";
     if (!km_parse_who(who, &role) || role == KM_ROLE_SERVER)
         return;
@@ -205,7 +197,7 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     km_sanitize_text(label);
 
     /* A token that is not listed may have been the client's own. */
-    const json_t *token = json_object_get(usage->tokens, text_of(record, "token"));
+    const json_t *token = json_object_get(usage->tokens, cli_json_text(record, "token"));
     struct km_query query = {.who = who, .is_owner = role == KM_ROLE_CLIENT};
     if (token)
         query = usage_token_query(who, token);
@@ -213,7 +205,7 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
         query.token = label;
 
     query.now_ms = time_ms;
-    if (km_parse_address(text_of(record, "address"), address))
+    if (km_parse_address(cli_json_text(record, "address"), address))
         query.address = address;
     pass_actions(usage, record, query);
 }
