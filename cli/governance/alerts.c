@@ -47,26 +47,6 @@ static void add_row(struct cli_table *table, const Kmw__Alert *alert)
     cli_table_cell(table, "%s", alert->operation);
 }
 
-static void print_alerts(Kmw__AlertListReply *list, bool is_json)
-{
-    if (list->n_alerts == 0 && !is_json) {
-        puts("no open alerts");
-        return;
-    }
-
-    if (list->n_alerts > 1)
-        qsort(list->alerts, list->n_alerts, sizeof(*list->alerts), compare_ids);
-
-    struct cli_table *table = cli_table_new("alerts", columns, is_json);
-
-    cli_table_set_optional(table, "FIRST,KEY,TOKEN,SOURCE,KIND");
-    for (size_t i = 0; i < list->n_alerts; i++)
-        add_row(table, list->alerts[i]);
-
-    cli_table_print(table);
-    cli_table_free(table);
-}
-
 enum cli_exit cli_alerts(void)
 {
     const struct cli_usage usage = {
@@ -76,11 +56,27 @@ enum cli_exit cli_alerts(void)
         "runs `keymoot alerts clear ID`.",
         "--context prod-auditor",
     };
-    Kmw__AlertList list = KMW__ALERT_LIST__INIT;
+    Kmw__AlertList body = KMW__ALERT_LIST__INIT;
 
     cli_parse(&usage);
-    print_alerts(cluster_call_or_exit(&list.base)->alert_list, cli_options.is_json);
 
+    Kmw__AlertListReply *list = cluster_call_or_exit(&body.base)->alert_list;
+    if (list->n_alerts == 0 && !cli_options.is_json) {
+        puts("no open alerts");
+        return CLI_OK;
+    }
+
+    if (list->n_alerts > 1)
+        qsort(list->alerts, list->n_alerts, sizeof(*list->alerts), compare_ids);
+
+    struct cli_table *table = cli_table_new("alerts", columns, cli_options.is_json);
+
+    cli_table_set_optional(table, "FIRST,KEY,TOKEN,SOURCE,KIND");
+    for (size_t i = 0; i < list->n_alerts; i++)
+        add_row(table, list->alerts[i]);
+
+    cli_table_print(table);
+    cli_table_free(table);
     return CLI_OK;
 }
 

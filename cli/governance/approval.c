@@ -17,45 +17,45 @@
 #define ID_DIGITS_MIN 6 /* so that a mistyped id is unlikely to select another approval */
 #define ID_FORMAT "%016" PRIx64
 
-/* clang-format off */
-#define ID_OPERAND(target) \
-    {NULL, KM_OPT_TEXT, target, "ID", .is_required = true, \
-     .help = "the id from `keymoot approval list`, or at least its first 6 digits"}
-/* clang-format on */
-
 /* --- requests --- */
 
-/* Sends a request about the approval `id` (0: all), or exits. The caller frees the reply. */
-static Kmw__Reply *call(Kmw__Request__OpCase op, uint64_t id)
+/* Sends a request about the approval `id`, or exits. Returns that approval, which is valid until
+ * the next call. */
+static Kmw__ApprovalInfo *call(Kmw__Request__OpCase op, uint64_t id)
 {
+    static Kmw__Reply *reply;
     Kmw__ApprovalList list = KMW__APPROVAL_LIST__INIT;
     Kmw__ApprovalVote vote = KMW__APPROVAL_VOTE__INIT;
     Kmw__Request request = km_request_of(&list.base);
-    Kmw__Reply *reply = NULL;
 
     list.id = vote.id = id;
     request.op_case = op;
     if (op != KMW__REQUEST__OP_APPROVAL_LIST)
         request.approval_approve = &vote; /* approval_reject has the same type and place */
 
+    kmw__reply__free_unpacked(KM_TAKE(reply), NULL);
     cli_exit_on_failure(cluster_call(cluster_connect(), &request, &reply));
-    if (id != 0 && reply->approvals->n_approvals != 1) {
-        cluster_free_reply(&reply);
+    if (reply->approvals->n_approvals != 1)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY));
-    }
-    return reply;
+    return reply->approvals->approvals[0];
+}
+
+static const Kmw__ApprovalListReply *fetch_all(void)
+{
+    Kmw__ApprovalList body = KMW__APPROVAL_LIST__INIT;
+
+    return cluster_call_or_exit(&body.base)->approvals;
 }
 
 /* Extends the `n_digits` hexadecimal digits in `*id` to the one id that begins with them. */
 static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id)
 {
-    KM_CLEANUP(cluster_free_reply)
-    Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
+    const Kmw__ApprovalListReply *all = fetch_all();
     const uint64_t prefix = *id;
     size_t n = 0;
 
-    for (size_t i = 0; i < reply->approvals->n_approvals; i++) {
-        uint64_t each = reply->approvals->approvals[i]->id;
+    for (size_t i = 0; i < all->n_approvals; i++) {
+        uint64_t each = all->approvals[i]->id;
 
         if (each != 0 && each >> 4 * (ID_DIGITS - n_digits) == prefix) {
             *id = each;
@@ -70,19 +70,28 @@ static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id
     return CLI_OK;
 }
 
-static enum cli_exit run(const char *text, enum cli_exit (*action)(uint64_t id))
+/* Parses the command line of a command whose only operand is an id. */
+static enum cli_exit parse_id(const char *help, const char *example, uint64_t *ret)
 {
-    size_t n_digits = strspn(text, "0123456789abcdefABCDEF");
-    uint64_t id = strtoull(text, NULL, 16);
+    const char *text = NULL;
+    const struct km_option options[] = {
+        {NULL, KM_OPT_TEXT, &text, "ID", .is_required = true,
+         .help = "the id from `keymoot approval list`, or at least its first 6 digits"},
+        {0},
+    };
 
-    if (text[n_digits] != '\0' || n_digits < ID_DIGITS_MIN || n_digits > ID_DIGITS || id == 0)
+    cli_parse(&(struct cli_usage){options, help, example});
+
+    size_t n_digits = strspn(text, "0123456789abcdefABCDEF");
+    *ret = strtoull(text, NULL, 16);
+
+    if (text[n_digits] != '\0' || n_digits < ID_DIGITS_MIN || n_digits > ID_DIGITS || *ret == 0)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "'%s' is not an approval's id; give 6 to 16 hexadecimal digits from "
                               "`keymoot approval list`",
                               text);
 
-    enum cli_exit code = n_digits < ID_DIGITS ? complete_id(text, n_digits, &id) : CLI_OK;
-    return code == CLI_OK ? action(id) : code;
+    return n_digits < ID_DIGITS ? complete_id(text, n_digits, ret) : CLI_OK;
 }
 
 /* --- output --- */
@@ -221,32 +230,6 @@ static int compare_age(const void *a, const void *b)
     return (left->created_ms > right->created_ms) - (left->created_ms < right->created_ms);
 }
 
-static enum cli_exit list(bool shows_all)
-{
-    KM_CLEANUP(cluster_free_reply)
-    Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, 0 /* id */);
-    size_t n = 0;
-
-    const Kmw__ApprovalListReply *all = reply->approvals;
-    Kmw__ApprovalInfo **shown = cli_calloc(all->n_approvals + 1, sizeof(*shown));
-
-    for (size_t i = 0; i < all->n_approvals; i++)
-        if (shows_all || is_open(all->approvals[i]))
-            shown[n++] = all->approvals[i];
-    qsort(shown, n, sizeof(*shown), compare_age);
-
-    struct cli_table *table = table_of(shown, n, cli_options.is_json);
-    if (n > 0 || cli_options.is_json)
-        cli_table_print(table);
-    else
-        printf("no %sapproval is visible to this identity; see `keymoot status`\n",
-               shows_all ? "" : "pending ");
-
-    cli_table_free(table);
-    free(shown);
-    return CLI_OK;
-}
-
 enum cli_exit cli_approval_list(void)
 {
     bool shows_all = false;
@@ -264,52 +247,64 @@ enum cli_exit cli_approval_list(void)
     };
 
     cli_parse(&usage);
-    return list(shows_all);
-}
 
-/* --- show --- */
+    const Kmw__ApprovalListReply *list = fetch_all();
+    KM_CLEANUP(km_freep)
+    Kmw__ApprovalInfo **shown = cli_calloc(list->n_approvals + 1, sizeof(*shown));
+    size_t n = 0;
 
-static enum cli_exit show(uint64_t id)
-{
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_LIST, id);
+    for (size_t i = 0; i < list->n_approvals; i++)
+        if (shows_all || is_open(list->approvals[i]))
+            shown[n++] = list->approvals[i];
+    qsort(shown, n, sizeof(*shown), compare_age);
 
-    /* An officer must see the change before confirming a vote. */
-    print_json(reply->approvals->approvals[0]);
-    if (!cli_options.is_json || (cli_invocation.command->flags & CLI_TAKES_CONFIRM))
-        return print_text(reply->approvals->approvals[0]);
+    struct cli_table *table = table_of(shown, n, cli_options.is_json);
+    if (n > 0 || cli_options.is_json)
+        cli_table_print(table);
+    else
+        printf("no %sapproval is visible to this identity; see `keymoot status`\n",
+               shows_all ? "" : "pending ");
 
+    cli_table_free(table);
     return CLI_OK;
 }
 
+/* --- show, approve and reject --- */
+
 enum cli_exit cli_approval_show(void)
 {
-    const char *id = NULL;
-    const struct km_option options[] = {ID_OPERAND(&id), {0}};
-    const struct cli_usage usage = {
-        options,
+    const char *help =
         "The server writes the description; a policy change is shown as a diff. Labels and lines "
-        "that begin with \"the requester states\" are not verified.",
-        "5f0c2a91d3e8b746",
-    };
+        "that begin with \"the requester states\" are not verified.";
+    uint64_t id = 0;
 
-    cli_parse(&usage);
-    return run(id, show);
+    KM_TRY(parse_id(help, "5f0c2a91d3e8b746", &id));
+
+    Kmw__ApprovalInfo *approval = call(KMW__REQUEST__OP_APPROVAL_LIST, id);
+    print_json(approval);
+    return cli_options.is_json ? CLI_OK : print_text(approval);
 }
 
-/* --- approve and reject --- */
-
-static enum cli_exit approve(uint64_t id)
+enum cli_exit cli_approval_approve(void)
 {
-    KM_TRY(show(id));
+    const char *help =
+        "The command shows the change and asks for confirmation. It requires the certificate key "
+        "that the policy pins under `approvers`. The last vote does not make the change: the "
+        "requester repeats the command or call, unless it is waiting with --wait.";
+    uint64_t id = 0;
 
+    KM_TRY(parse_id(help, "5f0c2a91d3e8b746 --context prod-officer", &id));
+
+    /* An officer must see the change before confirming a vote, so print it even with --json. */
+    Kmw__ApprovalInfo *approval = call(KMW__REQUEST__OP_APPROVAL_LIST, id);
+    print_json(approval);
+    KM_TRY(print_text(approval));
     cluster_confirm_or_exit("Approve this change?");
 
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
-
-    const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
+    approval = call(KMW__REQUEST__OP_APPROVAL_APPROVE, id);
     unsigned missing = approval_votes_missing(approval);
 
-    print_json(reply->approvals->approvals[0]);
+    print_json(approval);
     printf("\napproval " ID_FORMAT " is %s", id, approval->state);
     if (missing > 0)
         printf("; it needs %u more vote%s", missing, missing == 1 ? "" : "s");
@@ -322,49 +317,23 @@ static enum cli_exit approve(uint64_t id)
     return CLI_OK;
 }
 
-enum cli_exit cli_approval_approve(void)
+enum cli_exit cli_approval_reject(void)
 {
-    const char *id = NULL;
-    const struct km_option options[] = {ID_OPERAND(&id), {0}};
-    const struct cli_usage usage = {
-        options,
-        "The command shows the change and asks for confirmation. It requires the certificate key "
-        "that the policy pins under `approvers`. The last vote does not make the change: the "
-        "requester repeats the command or call, unless it is waiting with --wait.",
-        "5f0c2a91d3e8b746 --context prod-officer",
-    };
+    const char *help =
+        "One rejection, by an approver or by the requester, ends the approval whatever votes it "
+        "has. If the requester repeats the change, it gets a new approval without votes.";
+    uint64_t id = 0;
 
-    cli_parse(&usage);
-    return run(id, approve);
-}
+    KM_TRY(parse_id(help, "5f0c2a91d3e8b746 --context prod-officer", &id));
 
-static enum cli_exit reject(uint64_t id)
-{
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = call(KMW__REQUEST__OP_APPROVAL_REJECT, id);
-
-    print_json(reply->approvals->approvals[0]);
-    if (strcmp(reply->approvals->approvals[0]->state, "used") == 0)
+    Kmw__ApprovalInfo *approval = call(KMW__REQUEST__OP_APPROVAL_REJECT, id);
+    print_json(approval);
+    if (strcmp(approval->state, "used") == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,
                               "approval " ID_FORMAT " was already used; it now allows no retries, "
                               "but the change has probably been made",
                               id);
 
     printf("approval " ID_FORMAT " is rejected\n", id);
-
     return CLI_OK;
-}
-
-enum cli_exit cli_approval_reject(void)
-{
-    const char *id = NULL;
-    const struct km_option options[] = {ID_OPERAND(&id), {0}};
-    const struct cli_usage usage = {
-        options,
-        "One rejection, by an approver or by the requester, ends the approval whatever votes it "
-        "has. If the requester repeats the change, it gets a new approval without votes.",
-        "5f0c2a91d3e8b746 --context prod-officer",
-    };
-
-    cli_parse(&usage);
-    return run(id, reject);
 }

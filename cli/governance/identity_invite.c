@@ -10,7 +10,7 @@
 #include "cli/governance/policy_access.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 
 #include <fnmatch.h>
@@ -158,7 +158,7 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
 
 static bool has_requested_options(const struct invite_options *opt, const Kmw__InvitationFile *file)
 {
-    struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
 
     if (file->valid_s != opt->valid_ms / 1000 || file->days != opt->days ||
         strcmp(file->token, opt->token ? opt->token : "") != 0)
@@ -166,11 +166,8 @@ static bool has_requested_options(const struct invite_options *opt, const Kmw__I
     if (!opt->pin_file)
         return (file->pin.len > 0) == opt->creates_token;
 
-    bool is_same = pin_read("user PIN", opt->pin_file, &pin, NULL) == KM_OK &&
-                   km_bytes_equal(file->pin, km_bytes(pin.data, pin.len));
-
-    km_secret_free(&pin);
-    return is_same;
+    return pin_read("user PIN", opt->pin_file, &pin, NULL) == KM_OK &&
+           km_bytes_equal(file->pin, km_bytes(pin.data, pin.len));
 }
 
 /* Returns "invited" if the invitation is open, "active" if it has enrolled a key, or else NULL. */
@@ -226,48 +223,41 @@ static bool accept_existing(const struct invite_options *opt, const char *name)
 
 static enum cli_exit run(struct invite_options *opt, const char *name)
 {
-    struct invitation_draft draft;
+    KM_CLEANUP(invitation_draft_close) struct invitation_draft draft = {0};
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+    KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
     char duration[KM_DURATION_TEXT_MAX];
-    struct km_secret pin = KM_SECRET_EMPTY;
-    EVP_PKEY *key = NULL;
-    X509 *cert = NULL;
 
-    enum cli_exit code = invitation_draft_open(&draft, name, opt->out, opt->is_forced);
+    KM_TRY(invitation_draft_open(&draft, name, opt->out, opt->is_forced));
     draft.file.valid_s = opt->valid_ms / 1000;
     draft.file.days = opt->days;
-    if (code == CLI_OK && opt->creates_token)
-        name_pin_file(opt, draft.file.cluster);
-    if (code == CLI_OK && opt->token)
-        code = provide_token(opt, &draft);
-    if (code == CLI_OK && opt->token)
-        code = add_token(opt, &draft.file, &pin);
-    if (code == CLI_OK)
-        code = invitation_draft_pending_key(&draft, NULL /* master_key */, &key);
-    if (code == CLI_OK)
-        code = certify_key(opt, draft.client, key, &cert);
-    if (code == CLI_OK)
-        code = invitation_draft_write(&draft, cert, key);
 
-    if (code == CLI_OK)
-        km_print(
-            draft.messages,
-            "Invited %s to cluster %s. The invitation works once, within %s; keep it secret.\n",
-            opt->who, draft.file.cluster, km_duration_text(opt->valid_ms, duration));
-    if (code == CLI_OK && opt->pin_file)
+    if (opt->creates_token)
+        name_pin_file(opt, draft.file.cluster);
+    if (opt->token) {
+        KM_TRY(provide_token(opt, &draft));
+        KM_TRY(add_token(opt, &draft.file, &pin));
+    }
+
+    KM_TRY(invitation_draft_pending_key(&draft, NULL /* master_key */, &key));
+    KM_TRY(certify_key(opt, draft.client, key, &cert));
+    KM_TRY(invitation_draft_write(&draft, cert, key));
+    km_result_set("changed=%d", true);
+
+    km_print(draft.messages,
+             "Invited %s to cluster %s. The invitation works once, within %s; keep it secret.\n",
+             opt->who, draft.file.cluster, km_duration_text(opt->valid_ms, duration));
+    if (opt->pin_file)
         km_print(draft.messages, "It includes the PIN in %s, which must be the current one.\n",
                  opt->pin_file);
-    if (code == CLI_OK && draft.messages == stdout)
+    if (draft.messages == stdout)
         km_print(stdout,
                  "Copy %s to the application's machine, and run `keymoot enroll` with it there.\n",
                  draft.out);
-    if (code == CLI_OK && opt->token)
+    if (opt->token)
         policy_warn_of_hidden_token(draft.client, opt->who, opt->token);
-
-    km_secret_free(&pin);
-    X509_free(cert);
-    EVP_PKEY_free(key);
-    invitation_draft_close(&draft);
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit cli_identity_invite(void)
@@ -328,7 +318,5 @@ enum cli_exit cli_identity_invite(void)
         return CLI_OK;
 
     km_result_set("valid_ms=%u", opt.valid_ms);
-    KM_TRY(run(&opt, identity.name));
-    km_result_set("changed=%d", true);
-    return CLI_OK;
+    return run(&opt, identity.name);
 }

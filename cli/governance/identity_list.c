@@ -111,29 +111,28 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
 
 enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
 {
-    struct listing listing = {0};
-    enum cli_exit code = fetch(only, &listing);
+    KM_CLEANUP(listing_fini) struct listing listing = {0};
 
-    if (code == CLI_OK && (listing.n > 0 || is_json)) {
-        struct cli_table *table = cli_table_new("identities", columns, is_json);
-
-        cli_table_set_optional(table, "INVITED BY,ISSUER,REASON,REVOKED BY");
-        qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
-        for (size_t i = 0; i < listing.n; i++)
-            add_row(table, listing.entries[i], is_json);
-
-        cli_table_print(table);
-        cli_table_free(table);
-    }
-
+    KM_TRY(fetch(only, &listing));
     *ret_n = listing.n;
-    listing_fini(&listing);
-    return code;
+    if (listing.n == 0 && !is_json)
+        return CLI_OK;
+
+    struct cli_table *table = cli_table_new("identities", columns, is_json);
+
+    cli_table_set_optional(table, "INVITED BY,ISSUER,REASON,REVOKED BY");
+    qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
+    for (size_t i = 0; i < listing.n; i++)
+        add_row(table, listing.entries[i], is_json);
+
+    cli_table_print(table);
+    cli_table_free(table);
+    return CLI_OK;
 }
 
 enum cli_exit identity_list_names(json_t *names)
 {
-    struct listing listing = {0};
+    KM_CLEANUP(listing_fini) struct listing listing = {0};
     enum cli_exit code = fetch(NULL /* only */, &listing);
     enum km_role role;
 
@@ -146,7 +145,6 @@ enum cli_exit identity_list_names(json_t *names)
             cli_check_allocation(json_object_set_new(names, who, json_boolean(is_valid)) == 0);
     }
 
-    listing_fini(&listing);
     return code;
 }
 

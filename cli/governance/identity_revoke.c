@@ -165,9 +165,9 @@ enum cli_exit cli_identity_revoke(void)
         return revoke_identity(&opt);
 
     KM_TRY(identity_parse(opt.who, &identity));
-
-    return identity.role == KM_ROLE_SERVER ? revoke_server(&opt, identity.name)
-                                           : revoke_identity(&opt);
+    if (identity.role == KM_ROLE_SERVER)
+        return revoke_server(&opt, identity.name);
+    return revoke_identity(&opt);
 }
 
 /* `details` is the command's help text, and `state` the word for its result. */
@@ -210,6 +210,6 @@ enum cli_exit cli_identity_resume(void)
     return change_suspension(
         KMW__IDENTITY_REVOKE__KIND__RESUME, "resumed",
         "The identity's certificates and logins work again, unless they are revoked or have "
-        "expired. "
-        "The command requires an officer certificate, and the same approval as a revocation.");
+        "expired. The command requires an officer certificate, and the same approval as a "
+        "revocation.");
 }
