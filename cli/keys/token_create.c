@@ -20,26 +20,33 @@ struct options {
     bool generates;
 };
 
-static enum cli_exit send_request(struct km_client *client, const struct options *opt,
-                                  const struct km_secret *so_pin, const struct km_secret *user_pin)
+static enum cli_exit create(const struct options *opt)
 {
+    KM_CLEANUP(km_secret_free) struct km_secret so_pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret user_pin = KM_SECRET_EMPTY;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__TokenCreate body = KMW__TOKEN_CREATE__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    if (opt->so_pin_file)
+        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin));
+    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin));
+
+    /* The application could otherwise erase the token. */
+    if (km_secret_equal(&so_pin, &user_pin))
+        return KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
 
     body.label = (char *)opt->label;
     body.owner = (char *)opt->owner;
-    body.so_pin = km_bytes(so_pin->data, so_pin->len);
-    body.user_pin = km_bytes(user_pin->data, user_pin->len);
+    body.so_pin = km_bytes(so_pin.data, so_pin.len);
+    body.user_pin = km_bytes(user_pin.data, user_pin.len);
 
-    KM_TRY(cluster_call_once(client, &request, &reply));
-
-    if (reply->token_init->token)
-        printf("Created token '%s' for %s in slot %" PRIu64 ".\n", opt->label, opt->owner,
-               reply->token_init->token->slot);
-    else
+    KM_TRY(cluster_call_once(cluster_connect(), &request, &reply));
+    if (!reply->token_init->token)
         return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
+    printf("Created token '%s' for %s in slot %" PRIu64 ".\n", opt->label, opt->owner,
+           reply->token_init->token->slot);
     km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
                   reply->token_init->token->slot, true);
     if (reply->token_init->is_owner_revoked)
@@ -80,23 +87,6 @@ static enum cli_exit accept_existing(const struct options *opt, const Kmw__Token
     km_print(stdout, "Token '%s' exists already for %s. Its PINs were neither set nor compared.\n",
              opt->label, opt->owner);
     return CLI_OK;
-}
-
-static enum cli_exit create(const struct options *opt)
-{
-    KM_CLEANUP(km_secret_free) struct km_secret so_pin = KM_SECRET_EMPTY;
-    KM_CLEANUP(km_secret_free) struct km_secret user_pin = KM_SECRET_EMPTY;
-
-    struct km_client *client = cluster_connect();
-
-    if (opt->so_pin_file)
-        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin));
-    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin));
-
-    /* The application could otherwise erase the token. */
-    if (km_secret_equal(&so_pin, &user_pin))
-        return KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
-    return send_request(client, opt, &so_pin, &user_pin);
 }
 
 enum cli_exit cli_token_create(void)

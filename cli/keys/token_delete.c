@@ -9,12 +9,13 @@
 
 #define KEYS_SHOWN_MAX 50
 
-static void show(struct km_client *client, const char *label, const Kmw__TokenInfo *token)
+static void show(const char *label, const Kmw__TokenInfo *token)
 {
     const struct key_selector secrets = {.wants_secrets = true};
-    struct key_list list = {0};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
 
-    cli_exit_on_failure(key_find_in(client, token->id, &(struct key_selector){0}, &list));
+    cli_exit_on_failure(
+        key_find_in(cluster_connect(), token->id, &(struct key_selector){0}, &list));
 
     km_print(stdout, "Token '%s' in slot %" PRIu64 " has %" PRIu64 " object%s, of which %zu %s.\n",
              label, token->slot, token->objects, token->objects == 1 ? "" : "s", list.n,
@@ -22,7 +23,7 @@ static void show(struct km_client *client, const char *label, const Kmw__TokenIn
     km_result_set("token=%s slot=%" PRIu64 " objects=%" PRIu64 " keys=%zu", label, token->slot,
                   token->objects, list.n);
 
-    cli_exit_on_failure(key_find_in(client, token->id, &secrets, &list));
+    cli_exit_on_failure(key_find_in(cluster_connect(), token->id, &secrets, &list));
 
     if (list.n > 0)
         key_print(list.keys, list.n < KEYS_SHOWN_MAX ? list.n : KEYS_SHOWN_MAX,
@@ -35,7 +36,6 @@ static void show(struct km_client *client, const char *label, const Kmw__TokenIn
         stdout,
         "Deleting the token destroys all its objects and stops the applications that use it. Data "
         "that its keys have encrypted can no longer be decrypted.\n");
-    key_list_free(&list);
 }
 
 enum cli_exit cli_token_delete(void)
@@ -57,7 +57,7 @@ enum cli_exit cli_token_delete(void)
     cli_parse(&usage);
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
-    show(cluster_connect(), cli_options.token, token);
+    show(cli_options.token, token);
     cluster_confirm_or_exit("Delete this token?");
 
     body.token = token->id;

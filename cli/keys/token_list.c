@@ -81,16 +81,6 @@ static void add_failure_rows(struct cli_table *table, const Kmw__TokenInfo *toke
     }
 }
 
-static void print_json(const Kmw__TokenListReply *list, struct cli_table *tokens,
-                       struct cli_table *failures)
-{
-    json_t *slot = list->free_slot != 0 ? json_integer((json_int_t)list->free_slot) : json_null();
-
-    cli_json_print(json_pack("{s:o, s:O, s:O}", "free_slot", slot, "tokens",
-                             cli_table_get_json(tokens), "pin_failures",
-                             cli_table_get_json(failures)));
-}
-
 static void print_text(const Kmw__TokenListReply *list, struct cli_table *tokens,
                        struct cli_table *failures)
 {
@@ -142,10 +132,16 @@ enum cli_exit cli_token_list(void)
         add_failure_rows(failures, list->tokens[i]);
     }
 
-    if (cli_options.is_json)
-        print_json(list, tokens, failures);
-    else
+    if (cli_options.is_json) {
+        json_t *slot =
+            list->free_slot != 0 ? json_integer((json_int_t)list->free_slot) : json_null();
+
+        cli_json_print(json_pack("{s:o}", "free_slot", slot));
+        cli_table_print(tokens);
+        cli_table_print(failures);
+    } else {
         print_text(list, tokens, failures);
+    }
 
     cli_table_free(tokens);
     cli_table_free(failures);

@@ -6,62 +6,22 @@
 #include "cli/core/pin.h"
 
 #include "common/pkcs11/cryptoki.h"
-#include "common/wire/message.h"
-
 #include "common/util/file.h"
-
-struct options {
-    const char *label;
-    bool is_so;
-    const char *pin_file;
-    bool generates;
-};
-
-static enum cli_exit reset(const struct options *opt, const Kmw__TokenInfo *token)
-{
-    const char *name = opt->is_so ? "SO PIN" : "user PIN";
-    Kmw__PinReset body = KMW__PIN_RESET__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    struct km_secret pin = KM_SECRET_EMPTY;
-
-    km_print(stdout,
-             "This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
-             name, opt->label);
-    km_result_set("token=%s is_so=%d pin_file=%s", opt->label, opt->is_so, opt->pin_file);
-
-    cluster_confirm_or_exit("Reset the PIN?");
-
-    /* A dry run neither asks for a PIN nor writes one. */
-    bool is_new =
-        opt->pin_file ? opt->generates && !km_file_exists(opt->pin_file) : !opt->generates;
-    enum cli_exit code = CLI_OK;
-
-    if (!is_new || !cli_options.confirm.dry_run)
-        code = pin_obtain(name, opt->pin_file, opt->generates, &pin);
-
-    body.user_type = opt->is_so ? CKU_SO : CKU_USER;
-    body.pin = km_bytes(pin.data, pin.len);
-    body.instance = token->instance;
-    request.token = token->id;
-
-    if (code == CLI_OK)
-        code = cluster_call_once(cluster_connect(), &request, NULL);
-    if (code == CLI_OK)
-        printf("Reset the %s of token '%s'.\n", name, opt->label);
-
-    km_secret_free(&pin);
-    return code;
-}
+#include "common/util/try.h"
+#include "common/wire/message.h"
 
 enum cli_exit cli_token_reset_pin(void)
 {
-    struct options opt = {0};
+    const char *label = NULL;
+    const char *pin_file = NULL;
+    bool is_so = false;
+    bool generates = false;
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .help = "token label", .is_required = true},
-        {"so", KM_OPT_FLAG, &opt.is_so, NULL, .help = "reset the SO PIN instead of the user PIN"},
-        {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
+        {NULL, KM_OPT_TEXT, &label, "LABEL", .help = "token label", .is_required = true},
+        {"so", KM_OPT_FLAG, &is_so, NULL, .help = "reset the SO PIN instead of the user PIN"},
+        {"pin-file", KM_OPT_TEXT, &pin_file, "FILE",
          .help = "file with the new PIN (default: ask on the terminal)"},
-        PIN_GENERATE_OPTION(&opt.generates),
+        PIN_GENERATE_OPTION(&generates),
         {0},
     };
     const struct cli_usage usage = {
@@ -74,5 +34,30 @@ enum cli_exit cli_token_reset_pin(void)
 
     cli_parse(&usage);
 
-    return reset(&opt, cluster_require_token(cluster_connect(), opt.label));
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
+    const char *name = is_so ? "SO PIN" : "user PIN";
+    Kmw__PinReset body = KMW__PIN_RESET__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
+
+    km_print(stdout,
+             "This logs out every application that uses the %s of token '%s'. The keys are kept.\n",
+             name, label);
+    km_result_set("token=%s is_so=%d pin_file=%s", label, is_so, pin_file);
+
+    cluster_confirm_or_exit("Reset the PIN?");
+
+    /* A dry run neither asks for a PIN nor writes one. */
+    bool is_new = pin_file ? generates && !km_file_exists(pin_file) : !generates;
+    if (!is_new || !cli_options.confirm.dry_run)
+        KM_TRY(pin_obtain(name, pin_file, generates, &pin));
+
+    body.user_type = is_so ? CKU_SO : CKU_USER;
+    body.pin = km_bytes(pin.data, pin.len);
+    body.instance = token->instance;
+    request.token = token->id;
+
+    KM_TRY(cluster_call_once(cluster_connect(), &request, NULL));
+    printf("Reset the %s of token '%s'.\n", name, label);
+    return CLI_OK;
 }

@@ -17,25 +17,6 @@ static bool has_failures(const Kmw__TokenInfo *token, const char *identity)
     return false;
 }
 
-static void unlock(const char *label, const char *identity)
-{
-    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
-    Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
-    const char *whose = identity[0] != '\0' ? identity : "all identities";
-    bool is_change = has_failures(token, identity);
-
-    /* Ask for no approval if nothing changes. The servers tell other roles why they may not. */
-    body.identity = (char *)identity;
-    if (is_change || !cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
-        cluster_change_or_exit(token, &body.base);
-
-    km_result_set("token=%s identity=%s changed=%d", label, identity, is_change);
-    if (is_change)
-        printf("Cleared the failed attempts of %s on token '%s'.\n", whose, label);
-    else
-        printf("Token '%s' had no such failed attempts; see `keymoot token list`.\n", label);
-}
-
 enum cli_exit cli_token_unlock(void)
 {
     const char *label = NULL;
@@ -61,6 +42,21 @@ enum cli_exit cli_token_unlock(void)
     if (is_for_all && identity)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
 
-    unlock(label, is_for_all ? "" : identity);
+    const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
+    Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
+
+    body.identity = (char *)(is_for_all ? "" : identity);
+    bool is_change = has_failures(token, body.identity);
+
+    /* Ask for no approval if nothing changes. The servers tell other roles why they may not. */
+    if (is_change || !cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
+        cluster_change_or_exit(token, &body.base);
+
+    km_result_set("token=%s identity=%s changed=%d", label, body.identity, is_change);
+    if (is_change)
+        printf("Cleared the failed attempts of %s on token '%s'.\n",
+               body.identity[0] != '\0' ? identity : "all identities", label);
+    else
+        printf("Token '%s' had no such failed attempts; see `keymoot token list`.\n", label);
     return CLI_OK;
 }
