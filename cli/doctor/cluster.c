@@ -31,8 +31,7 @@ static bool is_joining(const struct doctor *doctor)
 {
     char path[PATH_MAX];
 
-    snprintf(path, sizeof(path), "%s/" SETUP_PENDING_CLAIM, doctor->dir);
-    return access(path, F_OK) == 0;
+    return access(doctor_path(doctor, SETUP_PENDING_CLAIM, path), F_OK) == 0;
 }
 
 /* Without --config, a command would use an application's configuration. */
@@ -230,19 +229,17 @@ void doctor_check_warnings(struct doctor *doctor)
     if (!doctor_require_status(doctor, "other identities, erasures and the policy"))
         return;
 
-    json_t *warnings = cluster_warnings(&doctor->report);
+    json_auto_t *warnings = cluster_warnings(&doctor->report);
     for (size_t i = 0; i < json_array_size(warnings); i++) {
         const json_t *warning = json_array_get(warnings, i);
 
-        if (cluster_is_backup_topic(json_string_value(json_object_get(warning, "topic"))))
+        if (cluster_is_backup_topic(cli_json_text(warning, "topic")))
             continue;
 
-        doctor_add(doctor, DOCTOR_WARNING, "%s",
-                   json_string_value(json_object_get(warning, "message")));
-        doctor_remedy(doctor, "%s", json_string_value(json_object_get(warning, "remedy")));
+        doctor_add(doctor, DOCTOR_WARNING, "%s", cli_json_text(warning, "message"));
+        doctor_remedy(doctor, "%s", cli_json_text(warning, "remedy"));
     }
 
-    json_decref(warnings);
     DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
         if (!probe->has_starter_policy)
             continue;
@@ -521,9 +518,8 @@ static void add_health_results(struct doctor *doctor, const char *what)
     if (!doctor_require_status(doctor, what))
         return;
 
-    json_t *results = cluster_health(&doctor->report, operator_config(doctor));
+    json_auto_t *results = cluster_health(&doctor->report, operator_config(doctor));
     doctor_add_results(doctor, results);
-    json_decref(results);
 }
 
 void doctor_check_backup(struct doctor *doctor)

@@ -13,6 +13,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <stdarg.h>
 #include <stdlib.h>
@@ -62,14 +63,11 @@ static const char *const status_names[] = {
 
 __attribute__((format(printf, 1, 0))) static json_t *sanitized(const char *format, va_list args)
 {
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
 
     cli_check_allocation(vasprintf(&text, format, args) >= 0);
     km_sanitize_text(text);
-
-    json_t *value = json_string(text);
-    free(text);
-    return value;
+    return json_string(text);
 }
 
 void doctor_add(struct doctor *doctor, enum doctor_status status, const char *format, ...)
@@ -95,22 +93,17 @@ void doctor_remedy(struct doctor *doctor, const char *format, ...)
     va_end(args);
 }
 
-static const char *field(const json_t *result, const char *name)
-{
-    return json_string_value(json_object_get(result, name));
-}
-
 void doctor_add_results(struct doctor *doctor, const json_t *results)
 {
     for (size_t i = 0; i < json_array_size(results); i++) {
         json_t *result = json_array_get(results, i);
 
-        if (strcmp(field(result, "check"), doctor->check) != 0)
+        if (strcmp(cli_json_text(result, "check"), doctor->check) != 0)
             continue;
 
         cli_check_allocation(json_array_append(doctor->results, result) == 0);
         for (enum doctor_status status = doctor->worst; status <= DOCTOR_ERROR; status++)
-            if (strcmp(field(result, "status"), status_names[status]) == 0)
+            if (strcmp(cli_json_text(result, "status"), status_names[status]) == 0)
                 doctor->worst = status;
     }
 }
@@ -175,7 +168,7 @@ static size_t count(const json_t *results, enum doctor_status status)
     size_t n = 0;
 
     for (size_t i = 0; i < json_array_size(results); i++)
-        n += strcmp(field(json_array_get(results, i), "status"), status_names[status]) == 0;
+        n += strcmp(cli_json_text(json_array_get(results, i), "status"), status_names[status]) == 0;
     return n;
 }
 
@@ -185,11 +178,11 @@ static void print_text(const json_t *results)
     for (size_t i = 0; i < json_array_size(results); i++) {
         const json_t *result = json_array_get(results, i);
 
-        km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, field(result, "status"),
-                         field(result, "check"), "", field(result, "message"));
-        if (field(result, "remedy"))
+        km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, cli_json_text(result, "status"),
+                         cli_json_text(result, "check"), "", cli_json_text(result, "message"));
+        if (json_is_string(json_object_get(result, "remedy")))
             km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, "", "",
-                             "remedy: ", field(result, "remedy"));
+                             "remedy: ", cli_json_text(result, "remedy"));
     }
 
     printf("\nerrors: %zu, warnings: %zu, skipped: %zu\n", count(results, DOCTOR_ERROR),
@@ -202,7 +195,7 @@ static void print_text(const json_t *results)
  * the certificate is unusable, the role is taken to be `presumed`. */
 static void add_client(struct doctor *doctor, const char *path, enum doctor_role presumed)
 {
-    struct doctor_view *view = cli_calloc(1, sizeof(*view));
+    KM_CLEANUP(km_freep) struct doctor_view *view = cli_calloc(1, sizeof(*view));
     enum doctor_role role = presumed;
 
     doctor_view_read(view, path, false /* is_server */);
@@ -213,10 +206,9 @@ static void add_client(struct doctor *doctor, const char *path, enum doctor_role
         doctor->views[role] = *view;
     else
         doctor_view_fini(view);
-    free(view);
 }
 
-static const char *in_dir(const struct doctor *doctor, const char *name, char ret[PATH_MAX])
+const char *doctor_path(const struct doctor *doctor, const char *name, char ret[PATH_MAX])
 {
     snprintf(ret, PATH_MAX, "%s/%s", doctor->dir, name);
     return ret;
@@ -230,11 +222,11 @@ static bool find_views(struct doctor *doctor)
     const char *config = cli_options.config ? cli_options.config : getenv("KEYMOOT_CONF");
     char path[PATH_MAX];
 
-    if (km_file_exists(in_dir(doctor, "server.conf", path)))
+    if (km_file_exists(doctor_path(doctor, "server.conf", path)))
         doctor_view_read(&doctor->views[DOCTOR_SERVER], path, true /* is_server */);
     if (config && config[0] != '\0')
         add_client(doctor, config, DOCTOR_ADMIN);
-    if (km_file_exists(in_dir(doctor, "client.conf", path)))
+    if (km_file_exists(doctor_path(doctor, "client.conf", path)))
         add_client(doctor, path, DOCTOR_APPLICATION);
 
     /* Hardware that fails to decrypt the server's key would also fail for the operator's. */
@@ -242,7 +234,7 @@ static bool find_views(struct doctor *doctor)
     size_t first = !server->tls && doctor_is_encrypted(server->conf.key) ? 1 : 0;
 
     for (size_t i = first; i < KM_COUNT(admins); i++)
-        if (access(in_dir(doctor, admins[i], path), R_OK) == 0)
+        if (access(doctor_path(doctor, admins[i], path), R_OK) == 0)
             add_client(doctor, path, DOCTOR_ADMIN);
 
     DOCTOR_EACH_VIEW (view, doctor)
@@ -251,17 +243,16 @@ static bool find_views(struct doctor *doctor)
     return false;
 }
 
-static enum cli_exit examine(struct doctor *doctor, const char *user, unsigned timeout_s,
-                             bool is_json)
+static enum cli_exit examine(struct doctor *doctor, const char *user)
 {
     const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
 
     if (server->path[0] != '\0')
         doctor->server_check = doctor_run_server_check(server->path, user);
-    doctor_probe_all(doctor, timeout_s * 1000);
+    doctor_probe_all(doctor, cli_options.timeout_s * 1000);
 
     enum doctor_status worst = run_checks(doctor);
-    if (is_json)
+    if (cli_options.is_json)
         cli_json_print(
             json_pack("{s:s, s:O}", "status", status_names[worst], "results", doctor->results));
     else
@@ -276,7 +267,6 @@ enum cli_exit cli_doctor(void)
 {
     static struct doctor doctor = {.dir = CLI_CONF_DIR};
     const char *user = NULL;
-    unsigned timeout_s = DEFAULT_TIMEOUT_S;
     const struct km_option options[] = {
         {"config", KM_OPT_TEXT, &cli_options.config, "FILE",
          .help = "an administrator's or application's configuration (default: $KEYMOOT_CONF)"},
@@ -284,7 +274,7 @@ enum cli_exit cli_doctor(void)
          .help = "where server.conf, client.conf and admin/ are (default: " CLI_CONF_DIR ")"},
         {"user", KM_OPT_TEXT, &user, "USER",
          .help = "the user that the server runs as (default: as for `keymootd --check`)"},
-        {"timeout", KM_OPT_NUMBER, &timeout_s, "SECONDS",
+        {"timeout", KM_OPT_NUMBER, &cli_options.timeout_s, "SECONDS",
          .help = "time to wait for a server (default: 3)", .min = 1, .max = 600},
         {0},
     };
@@ -298,8 +288,8 @@ enum cli_exit cli_doctor(void)
         "--context prod-operator",
     };
 
+    cli_options.timeout_s = DEFAULT_TIMEOUT_S;
     cli_parse(&usage);
-    cli_options.timeout_s = timeout_s;
 
     /* The libraries' warnings would repeat the results. */
     km_log_set_level(KM_LOG_ERROR);
@@ -321,7 +311,7 @@ enum cli_exit cli_doctor(void)
             doctor.dir);
 
     doctor.results = json_array();
-    enum cli_exit code = examine(&doctor, user, timeout_s, cli_options.is_json);
+    enum cli_exit code = examine(&doctor, user);
 
     for (size_t i = 0; i < DOCTOR_ROLES; i++)
         doctor_view_fini(&doctor.views[i]);

@@ -8,8 +8,6 @@
 
 #include "cli/cluster/status.h"
 
-#include <sys/types.h>
-
 #define DOCTOR_PROBES_MAX (2 * KM_SERVERS_MAX) /* the configured servers and the other members */
 
 /* In order of severity. */
@@ -90,9 +88,12 @@ struct doctor {
     for (const struct doctor_probe *probe = (view)->probes; \
          probe < (view)->probes + (view)->n_probes; probe++)
 
-/* --- results (doctor.c) --- */
+/* --- doctor.c --- */
 
-/* Adds a result of the running check, unless it has the same one already. The text is sanitized. */
+/* Writes the path of `name` in doctor->dir, and returns `ret`. */
+const char *doctor_path(const struct doctor *doctor, const char *name, char ret[PATH_MAX]);
+
+/* Adds a result of the running check, with sanitized text. Duplicates are removed later. */
 void doctor_add(struct doctor *doctor, enum doctor_status status, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 

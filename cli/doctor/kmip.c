@@ -11,6 +11,8 @@
 #include "cli/kmip/setup.h"
 #include "agent/kmip/tls.h"
 #include "cli/pki/pki.h"
+#include "common/util/openssl_cleanup.h"
+#include "common/wire/handshake.h"
 
 #include <openssl/err.h>
 #include <unistd.h>
@@ -52,7 +54,7 @@ static bool report_status(struct doctor *doctor, const X509 *cert, const char *o
 /* In TLS 1.3, the gateway proves its certificate before it can refuse a client without one. */
 static void check_listener(struct doctor *doctor, const char *address, const X509 *own)
 {
-    SSL_CTX *context = SSL_CTX_new(TLS_client_method());
+    SSL_CTX *context = km_handshake_context_new(TLS_client_method());
     BIO *connection = context ? BIO_new_ssl_connect(context) : NULL;
     SSL *ssl = NULL;
 
@@ -78,6 +80,7 @@ static void check_certificates(struct doctor *doctor, const struct key_list *obj
     bool has_ca = false;
 
     for (size_t i = 0; i < objects->n; i++) {
+        KM_CLEANUP(km_x509_freep)
         X509 *cert = objects->keys[i]->erase_ms == 0 ? certificate_decode(objects->keys[i]) : NULL;
         struct kmip_client client;
 
@@ -87,7 +90,6 @@ static void check_certificates(struct doctor *doctor, const struct key_list *obj
         has_ca |= certificate_has_signed(cert, own);
         if (kmip_client_of(cert, &client) && report_status(doctor, cert, client.name, own))
             doctor_remedy(doctor, KMIP_RENEWAL_REMEDY, client.name);
-        X509_free(cert);
     }
 
     if (!has_ca) {
@@ -101,7 +103,7 @@ static void check_token(struct doctor *doctor, const char *dir, const char *toke
     static char config[PATH_MAX];
     const struct key_selector selector = {.wants_certificates = true, .is_by_key = true};
     struct km_error error = {.reason = "its configuration or its PIN file is unusable"};
-    struct key_list objects = {0};
+    KM_CLEANUP(key_list_free) struct key_list objects = {0};
     struct login *login = NULL;
     char pin_file[PATH_MAX];
 
@@ -117,7 +119,6 @@ static void check_token(struct doctor *doctor, const char *dir, const char *toke
         doctor_remedy(doctor, "check %s, %s and the policy", config, pin_file);
     }
 
-    key_list_free(&objects);
     login_close(login);
 }
 

@@ -104,24 +104,13 @@ void doctor_add_server_results(struct doctor *doctor)
     }
 }
 
-/* True if keymootd got past the file and the user, so that it ran its checks. */
-static bool has_checked_server(const struct doctor *doctor)
-{
-    return json_is_boolean(json_object_get(doctor->server_check, "running"));
-}
-
 static bool has_server_errors(const struct doctor *doctor)
 {
     json_t *results = json_object_get(doctor->server_check, "results");
 
-    for (size_t i = 0; i < json_array_size(results); i++) {
-        const char *status =
-            json_string_value(json_object_get(json_array_get(results, i), "status"));
-
-        if (status && strcmp(status, "error") == 0)
+    for (size_t i = 0; i < json_array_size(results); i++)
+        if (strcmp(cli_json_text(json_array_get(results, i), "status"), "error") == 0)
             return true;
-    }
-
     return false;
 }
 
@@ -129,6 +118,7 @@ void doctor_check_server(struct doctor *doctor)
 {
     const struct doctor_view *view = &doctor->views[DOCTOR_SERVER];
     const json_t *check = doctor->server_check;
+    const json_t *is_running = json_object_get(check, "running"); /* absent if it ran no checks */
 
     if (view->path[0] == '\0') {
         doctor_add(doctor, DOCTOR_SKIPPED, "this machine is no server: %s has no server.conf",
@@ -136,9 +126,9 @@ void doctor_check_server(struct doctor *doctor)
     } else if (!check) {
         doctor_add(doctor, DOCTOR_ERROR, "`keymootd --check` gave no result for %s", view->path);
         doctor_remedy(doctor, "install the package keymoot-server, or set KEYMOOTD");
-    } else if (!has_checked_server(doctor)) {
+    } else if (!json_is_boolean(is_running)) {
         doctor_add(doctor, DOCTOR_SKIPPED, "the server's files: see the problem above");
-    } else if (json_is_false(json_object_get(check, "running"))) {
+    } else if (json_is_false(is_running)) {
         doctor_add(doctor, DOCTOR_ERROR, "the server is not running");
         doctor_remedy(doctor,
                       "systemctl start keymootd; if that does not help, journalctl -u keymootd");
@@ -147,7 +137,7 @@ void doctor_check_server(struct doctor *doctor)
             doctor, DOCTOR_OK,
             "the server is running, and passes `keymootd --check` as user %s (which does not "
             "try an HSM's PIN)",
-            json_string_value(json_object_get(check, "user")));
+            cli_json_text(check, "user"));
     }
 }
 
@@ -160,7 +150,7 @@ static bool is_server_view(const struct doctor *doctor, const struct doctor_view
 
 void doctor_check_configuration(struct doctor *doctor)
 {
-    bool is_server_conf_valid = doctor->worst == DOCTOR_OK;
+    bool is_server_conf_valid = doctor->worst == DOCTOR_OK; /* as keymootd has found */
 
     DOCTOR_EACH_VIEW (view, doctor) {
         bool is_server = is_server_view(doctor, view);
@@ -302,7 +292,7 @@ static bool is_expiring(struct doctor *doctor, const char *what, long long start
 /* An expired CA is no error in itself: the file may have its successor too. */
 static void check_ca_file(struct doctor *doctor, const char *path, long long *first_end_s)
 {
-    BIO *file = BIO_new_file(path, "r");
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "r");
     struct km_error what = {0};
     X509 *ca;
 
@@ -316,7 +306,6 @@ static void check_ca_file(struct doctor *doctor, const char *path, long long *fi
         X509_free(ca);
     }
 
-    BIO_free(file);
     ERR_clear_error();
 }
 
@@ -615,11 +604,9 @@ struct backup_settings {
 
 static size_t count_matches(const char *pattern)
 {
-    glob_t found = {0};
-    size_t n = glob(pattern, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
+    KM_CLEANUP(globfree) glob_t found = {0};
 
-    globfree(&found);
-    return n;
+    return glob(pattern, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
 }
 
 /* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
@@ -663,11 +650,11 @@ void doctor_check_backup_timer(struct doctor *doctor)
     struct backup_settings settings = {0};
     struct km_error error = {0};
     char conf[PATH_MAX];
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
-    snprintf(conf, sizeof(conf), "%s/backup.conf", doctor->dir);
-    if (km_file_read(conf, FILE_MAX, &text, &len, NULL) != KM_OK)
+    if (km_file_read(doctor_path(doctor, "backup.conf", conf), FILE_MAX, &text, &len, NULL) !=
+        KM_OK)
         return;
 
     for (char *rest = (char *)text, *line; (line = strsep(&rest, "\n"));)
@@ -681,8 +668,6 @@ void doctor_check_backup_timer(struct doctor *doctor)
         doctor_remedy(doctor, "follow docs/guides/replace-a-custodian.md, or for a new CA, "
                               "docs/guides/replace-the-ca.md");
     }
-
-    free(text);
 
     if (settings.n_custodians <= settings.quorum) {
         doctor_add(doctor, DOCTOR_WARNING,

@@ -14,7 +14,7 @@
 #include "common/util/clock.h"
 #include "common/util/conf.h"
 #include "common/util/sanitize.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/wire/sp.h"
 #include "common/wire/x509.h"
 
@@ -28,6 +28,8 @@ struct task {
     bool wants_status;
     pthread_t thread;
 };
+
+KM_DEFINE_CLEANUP(client_freep, struct km_client, km_client_free)
 
 /* --- configuration files --- */
 
@@ -117,10 +119,8 @@ void doctor_view_read(struct doctor_view *view, const char *path, bool is_server
     snprintf(view->path, sizeof(view->path), "%s", path);
 
     enum km_err err = is_server ? read_server_conf(view) : read_client_conf(view);
-    if (!err)
-        err = km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
-                         false /* is_server */, &view->tls, &view->error);
-    if (err)
+    if (err || km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca,
+                          false /* is_server */, &view->tls, &view->error) != KM_OK)
         view->n_probes = 0;
 }
 
@@ -154,6 +154,7 @@ static enum km_err open_client(const struct task *task, struct km_client **ret,
                                struct km_error *error)
 {
     const struct km_client_conf *from = &task->view->conf;
+    KM_CLEANUP(km_client_conf_fini)
     struct km_client_conf conf = {
         .cluster = copy(from->cluster),
         .certificate = copy(from->certificate),
@@ -168,9 +169,7 @@ static enum km_err open_client(const struct task *task, struct km_client **ret,
         .n_servers = 1,
     };
 
-    enum km_err err = km_client_new(&conf, NULL /* previous */, ret, error);
-    km_client_conf_fini(&conf);
-    return err;
+    return km_client_new(&conf, NULL /* previous */, ret, error);
 }
 
 /* The server has read its clock between the two local times, so a slow reply is no offset. */
@@ -208,82 +207,64 @@ static void fetch_tokens(struct km_client *client, const struct task *task)
 {
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_identity server;
     struct km_error error = {0};
 
     request.timeout_ms = task->timeout_ms;
-    if (km_client_probe(client, &request, &reply, &server, &error) != KM_OK)
-        return;
-
-    if (reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST)
-        task->probe->tokens_reply = reply;
-    else
-        kmw__reply__free_unpacked(reply, NULL);
+    if (km_client_probe(client, &request, &reply, &server, &error) == KM_OK &&
+        reply->result_case == KMW__REPLY__RESULT_TOKEN_LIST)
+        task->probe->tokens_reply = KM_TAKE(reply);
 }
 
-static void fetch_policy(struct km_client *client, struct doctor_probe *probe)
+/* Returns the reply to the operation `body`, or NULL. `error` may be NULL. */
+static Kmw__Reply *fetch(struct km_client *client, ProtobufCMessage *body, struct km_error *error)
 {
-    Kmw__PolicyGet body = KMW__POLICY_GET__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    struct km_error error = {0};
+    Kmw__Request request = km_request_of(body);
+    Kmw__Reply *reply = NULL;
 
-    if (cluster_try_call(client, &request, &reply, &error) == CLI_OK)
+    return cluster_try_call(client, &request, &reply, error) == CLI_OK ? reply : NULL;
+}
+
+static void fetch_as_administrator(struct km_client *client, struct doctor_probe *probe)
+{
+    Kmw__ClusterStatus status = KMW__CLUSTER_STATUS__INIT;
+    Kmw__Metrics metrics = KMW__METRICS__INIT;
+    Kmw__PolicyGet get = KMW__POLICY_GET__INIT;
+    KM_CLEANUP(cluster_free_reply)
+    Kmw__Reply *reply = fetch(client, &status.base, &probe->status_error);
+
+    if (!reply || reply->cluster_status->n_servers > KM_SERVERS_MAX)
+        return;
+
+    /* Ask only the leader for the policy, because any other server might wait for one. */
+    if (reply->cluster_status->leader == reply->cluster_status->answered_by) {
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *policy = fetch(client, &get.base, NULL);
+
         probe->has_starter_policy =
-            km_bytes_equal(reply->policy->text, km_text_bytes(km_starter_policy));
-}
+            policy && km_bytes_equal(policy->policy->text, km_text_bytes(km_starter_policy));
+    }
 
-static void fetch_status(struct km_client *client, struct doctor_probe *probe)
-{
-    Kmw__ClusterStatus body = KMW__CLUSTER_STATUS__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
-
-    if (cluster_try_call(client, &request, &reply, &probe->status_error) != CLI_OK)
-        return;
-
-    if (reply->cluster_status->n_servers <= KM_SERVERS_MAX)
-        probe->status_reply = reply;
-    else
-        kmw__reply__free_unpacked(reply, NULL);
-}
-
-static void fetch_metrics(struct km_client *client, struct doctor_probe *probe)
-{
-    Kmw__Metrics body = KMW__METRICS__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
-    struct km_error ignored = {0};
-
-    if (cluster_try_call(client, &request, &reply, &ignored) == CLI_OK)
-        probe->metrics_reply = reply;
-    else
-        kmw__reply__free_unpacked(reply, NULL);
+    probe->status_reply = KM_TAKE(reply);
+    probe->metrics_reply = fetch(client, &metrics.base, NULL);
 }
 
 static void *probe_client_port(void *arg)
 {
     const struct task *task = arg;
     struct doctor_probe *probe = task->probe;
-    struct km_client *client = NULL;
+    KM_CLEANUP(client_freep) struct km_client *client = NULL;
 
     probe->err = open_client(task, &client, &probe->error);
     if (!probe->err)
         probe->err = fetch_list(client, task);
-    if (!probe->err && task->wants_status)
-        fetch_status(client, probe);
-    if (probe->status_reply)
-        fetch_metrics(client, probe);
-    if (!probe->err && probe->list->is_serving && !cluster_has_role(client, KM_ROLE_SERVER))
+    if (probe->err)
+        return NULL;
+
+    if (task->wants_status)
+        fetch_as_administrator(client, probe);
+    if (probe->list->is_serving && !cluster_has_role(client, KM_ROLE_SERVER))
         fetch_tokens(client, task);
-
-    /* Any other server would wait for a leader. */
-    const Kmw__Reply *reply = probe->status_reply;
-    if (reply && reply->cluster_status->leader == reply->cluster_status->answered_by)
-        fetch_policy(client, probe);
-
-    km_client_free(client);
     return NULL;
 }
 
@@ -302,6 +283,7 @@ static void *probe_peer_port(void *arg)
 static void note_expiry(struct doctor_view *view, const char *token, const Kmw__Object *object)
 {
     const Kmw__Attr *value = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
+    KM_CLEANUP(km_x509_freep)
     X509 *certificate = value ? km_x509_decode(value->value, KM_X509_STORED) : NULL;
 
     if (!certificate)
@@ -320,7 +302,6 @@ static void note_expiry(struct doctor_view *view, const char *token, const Kmw__
     km_sanitize_text(message.reason);
     if (km_expiry_is_near(validity, now_s))
         json_array_append_new(view->expiries, json_string(message.reason));
-    X509_free(certificate);
 }
 
 /* Returns false if the server has not answered in time. A token that is closed to this application
@@ -340,9 +321,8 @@ static bool search_token(struct doctor_view *view, struct km_client *client,
 
     while (km_now_ms() < deadline_ms) {
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-        struct km_error error = {0};
+        enum cli_exit code = cluster_try_call(client, &request, &reply, NULL);
 
-        enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
         if (code != CLI_OK || reply->result_case != KMW__REPLY__RESULT_OBJECTS)
             return cli_is_refusal(code);
 
@@ -365,7 +345,7 @@ static void find_expiries(struct doctor_view *view, unsigned timeout_ms)
 {
     struct task task = {.view = view, .timeout_ms = timeout_ms};
     int64_t deadline_ms = km_now_ms() + timeout_ms;
-    struct km_client *client = NULL;
+    KM_CLEANUP(client_freep) struct km_client *client = NULL;
     struct km_error error = {0};
 
     for (size_t i = 0; i < view->n_probes && !task.probe; i++)
@@ -381,8 +361,6 @@ static void find_expiries(struct doctor_view *view, unsigned timeout_ms)
     for (size_t i = 0; i < list->n_tokens && !view->lacks_expiries; i++)
         if (list->tokens[i]->flags & CKF_TOKEN_INITIALIZED)
             view->lacks_expiries = !search_token(view, client, list->tokens[i], deadline_ms);
-
-    km_client_free(client);
 }
 
 /* --- all servers --- */

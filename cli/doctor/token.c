@@ -10,6 +10,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/waiver.h"
 #include "common/util/file.h"
+#include "common/util/try.h"
 
 #include <string.h>
 
@@ -84,28 +85,23 @@ static void check_tokens(struct doctor *doctor, const struct doctor_view *view,
     }
 }
 
-static bool is_same_file(const char *a, const char *b)
-{
-    return km_file_stamp(a) == km_file_stamp(b);
-}
-
 static void check_with_defaults(struct doctor *doctor, const struct doctor_view *view,
                                 const Kmw__TokenListReply *list)
 {
-    struct context current = {0};
+    uint64_t config = km_file_stamp(view->path);
+    KM_CLEANUP(context_fini) struct context current = {0};
     struct context chosen = {0};
 
     /* A token and its PIN belong to one configuration, and may be meant for another cluster. */
-    if (cli_options.token && is_same_file(cluster_find_config(cli_options.config), view->path)) {
+    if (cli_options.token && km_file_stamp(cluster_find_config(cli_options.config)) == config) {
         chosen.token = cli_options.token;
         chosen.pin_file = login_pin_file(cli_options.pin_file);
     } else if (context_read(context_current(), &current, NULL) == KM_OK &&
-               context_check(&current, NULL) == KM_OK && is_same_file(current.config, view->path)) {
+               context_check(&current, NULL) == KM_OK && km_file_stamp(current.config) == config) {
         chosen = current;
     }
 
     check_tokens(doctor, view, list, &chosen);
-    context_fini(&current);
 }
 
 void doctor_check_token(struct doctor *doctor)

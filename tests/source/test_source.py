@@ -68,6 +68,7 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "cli/audit/signature.c",
         "cli/client/certificate.c",
         "cli/cluster/custodian.c",
+        "cli/doctor/local.c",
         "cli/keys/key_bundle.c",
         "cli/keys/key_bundle_parts.c",
         "cli/keys/key_export.c",
