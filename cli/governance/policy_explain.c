@@ -36,19 +36,11 @@ struct arguments {
     uint8_t address[KM_ADDRESS_LEN];
 };
 
-/* A rule that does not decide, although one might expect it to. */
-struct near_rule {
-    const struct km_rule *rule;
-    char causes[CAUSES_SIZE];
-};
-
 struct explanation {
-    char source[48]; /* of the cluster's policy */
     struct km_verdict verdict;
     const char *hidden_by; /* the rule for which the servers do not find the token or key */
     bool depends_on_source;
-    struct near_rule near[NEAR_RULES_MAX];
-    size_t n_near;
+    json_t *near;    /* the rules that do not decide, although one might expect them to */
     json_t *further; /* the effects of some such requests that change the decision */
 };
 
@@ -129,19 +121,6 @@ static enum cli_exit complete_query(struct arguments *arguments)
     return CLI_OK;
 }
 
-/* Reads `file` or, if that is NULL, the policy in force. */
-static enum cli_exit load_policy(const char *file, struct explanation *explanation,
-                                 struct km_policy **ret)
-{
-    if (file)
-        return policy_file_load(file, ret);
-
-    const Kmw__PolicyReply *policy = policy_fetch(POLICY_IN_FORCE);
-
-    snprintf(explanation->source, sizeof(explanation->source), "version %" PRIu64, policy->version);
-    return policy_parse(explanation->source, policy->text.data, policy->text.len, ret);
-}
-
 /* Keys keep a class that the policy no longer has, so this is not an error. */
 static void warn_of_unknown_class(const struct km_policy *policy, const char *class)
 {
@@ -211,6 +190,11 @@ static struct km_verdict fetch_denial(const struct km_policy *policy, const char
 
 /* --- rules that come close --- */
 
+static void append(json_t *rows, json_t *row)
+{
+    cli_check_allocation(json_array_append_new(rows, row) == 0);
+}
+
 static const char *cause_of(enum km_condition condition, const struct km_query *query)
 {
     static const char *const causes[KM_N_CONDITIONS] = {
@@ -232,23 +216,21 @@ static const char *cause_of(enum km_condition condition, const struct km_query *
     return causes[condition];
 }
 
-/* Fills `near`, and returns the number of conditions that do not hold. */
+/* Returns the number of conditions that do not hold, and describes them. */
 static unsigned compare_rule(const struct km_rule *rule, const struct km_query *query,
-                             struct near_rule *near)
+                             char ret[CAUSES_SIZE])
 {
     unsigned n = 0;
 
-    *near = (struct near_rule){.rule = rule};
+    snprintf(ret, CAUSES_SIZE, "it matches, but is overridden");
     for (enum km_condition each = 0; each < KM_N_CONDITIONS; each++) {
-        size_t len = strlen(near->causes);
+        size_t len = n > 0 ? strlen(ret) : 0;
 
         if (!km_condition_holds(each, &rule->selector, query))
-            snprintf(near->causes + len, CAUSES_SIZE - len, "%s%s", n++ > 0 ? "; " : "",
+            snprintf(ret + len, CAUSES_SIZE - len, "%s%s", n++ > 0 ? "; " : "",
                      cause_of(each, query));
     }
 
-    if (n == 0)
-        snprintf(near->causes, CAUSES_SIZE, "it matches, but is overridden");
     return n;
 }
 
@@ -258,8 +240,10 @@ static void add_near_rules(const struct km_policy *policy, const struct km_query
                            bool names_caller, struct explanation *explanation)
 {
     bool is_denied = explanation->verdict.outcome == KM_VERDICT_DENY;
+    char causes[CAUSES_SIZE];
 
-    for (size_t i = 0; i < policy->n_rules && explanation->n_near < NEAR_RULES_MAX; i++) {
+    for (size_t i = 0; i < policy->n_rules && json_array_size(explanation->near) < NEAR_RULES_MAX;
+         i++) {
         const struct km_rule *rule = &policy->rules[i];
 
         if (rule->forbids == is_denied ||
@@ -269,31 +253,27 @@ static void add_near_rules(const struct km_policy *policy, const struct km_query
             continue;
 
         bool names_action = km_condition_holds(KM_CONDITION_ACTION, &rule->selector, query);
-        unsigned n_unmet = compare_rule(rule, query, &explanation->near[explanation->n_near]);
+        unsigned n_unmet = compare_rule(rule, query, causes);
         if ((names_caller && names_action) || (is_denied && n_unmet == 1))
-            explanation->n_near++;
+            append(explanation->near, json_pack("{s:s, s:i, s:s}", "rule", rule->id, "line",
+                                                (int)rule->position.line, "cause", causes));
     }
 }
 
-/* Returns a new array of the further effects that would make the decision stricter. */
-static json_t *list_further_effects(const struct km_policy *policy, const struct km_query *query,
-                                    enum km_verdict_kind outcome)
+/* Adds the further effects that would make the decision stricter. */
+static void add_further_effects(const struct km_policy *policy, const struct km_query *query,
+                                struct explanation *explanation)
 {
-    json_t *rows = json_array();
-
     for (const struct km_further_effect *each = km_further_effects; each->actions; each++) {
         struct km_verdict verdict = km_policy_evaluate_with(policy, query, each);
-        if (verdict.outcome == outcome)
-            continue;
 
-        json_t *row =
-            json_pack("{s:s, s:s, s:s, s:s}", "action", km_action_name(each->action), "condition",
-                      each->condition, "decision", km_verdict_names[verdict.outcome], "rule",
-                      verdict.approval ? verdict.approval->id : verdict.rule_id);
-        cli_check_allocation(json_array_append_new(rows, row) == 0);
+        if (verdict.outcome != explanation->verdict.outcome)
+            append(explanation->further,
+                   json_pack("{s:s, s:s, s:s, s:s}", "action", km_action_name(each->action),
+                             "condition", each->condition, "decision",
+                             km_verdict_names[verdict.outcome], "rule",
+                             verdict.approval ? verdict.approval->id : verdict.rule_id));
     }
-
-    return rows;
 }
 
 /* The servers look for the token and the key before they ask the rules about the action. */
@@ -313,13 +293,13 @@ static void explain(const struct km_policy *policy, const struct km_query *query
     explanation->verdict = km_policy_evaluate(policy, query);
     explanation->hidden_by = find_hiding_rule(policy, *query);
     explanation->depends_on_source = policy_depends_on_source(policy, *query);
-    explanation->further = list_further_effects(policy, query, explanation->verdict.outcome);
+    add_further_effects(policy, query, explanation);
     if (strcmp(explanation->verdict.rule_id, KM_RULE_ROLE) == 0 ||
         strcmp(explanation->verdict.rule_id, KM_RULE_DESTRUCTION) == 0)
         return;
 
     add_near_rules(policy, query, true /* names_caller */, explanation);
-    if (explanation->n_near == 0)
+    if (json_array_size(explanation->near) == 0)
         add_near_rules(policy, query, false /* names_caller */, explanation);
 }
 
@@ -383,48 +363,51 @@ static void print_text(const struct km_policy *policy, const char *source,
         policy_print_custodians(policy);
     print_further_effects(explanation->further);
 
-    if (explanation->n_near > 0)
+    if (json_array_size(explanation->near) > 0)
         printf("\nRules that could %s this request:\n",
                verdict->outcome == KM_VERDICT_DENY ? "allow" : "forbid");
-    for (const struct near_rule *near = explanation->near;
-         near < explanation->near + explanation->n_near; near++)
-        printf("  %s (line %u): %s\n", near->rule->id, near->rule->position.line, near->causes);
+    for (size_t i = 0; i < json_array_size(explanation->near); i++) {
+        const json_t *row = json_array_get(explanation->near, i);
+
+        printf("  %s (line %d): %s\n", cli_json_text(row, "rule"),
+               (int)json_integer_value(json_object_get(row, "line")), cli_json_text(row, "cause"));
+    }
 }
 
 static void print_json(const struct explanation *explanation)
 {
     const struct km_verdict *verdict = &explanation->verdict;
-    json_t *near_rules = json_array();
-
-    for (const struct near_rule *near = explanation->near;
-         near < explanation->near + explanation->n_near; near++) {
-        json_t *row = json_pack("{s:s, s:i, s:s}", "rule", near->rule->id, "line",
-                                (int)near->rule->position.line, "cause", near->causes);
-
-        cli_check_allocation(json_array_append_new(near_rules, row) == 0);
-    }
 
     /* clang-format off */
-    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:o, s:O}",
+    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:O, s:O}",
         "decision", km_verdict_names[verdict->outcome],
         "depends_on_source", explanation->depends_on_source,
         "rule", verdict->rule_id,
         "cause", verdict->cause,
         "hidden_by", explanation->hidden_by,
         "approval", verdict->approval ? verdict->approval->id : NULL,
-        "near_rules", near_rules,
+        "near_rules", explanation->near,
         "further_actions", explanation->further));
     /* clang-format on */
 }
 
 static enum cli_exit run(const struct arguments *arguments)
 {
-    struct explanation explanation = {0};
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
+    json_auto_t *near = json_array();
+    json_auto_t *further = json_array();
+    struct explanation explanation = {.near = near, .further = further};
+    char version[48] = "";
 
-    KM_TRY(load_policy(arguments->file, &explanation, &policy));
-    if (!arguments->file)
+    if (arguments->file) {
+        KM_TRY(policy_file_load(arguments->file, &policy));
+    } else {
+        const Kmw__PolicyReply *in_force = policy_fetch(POLICY_IN_FORCE);
+
+        snprintf(version, sizeof(version), "version %" PRIu64, in_force->version);
+        KM_TRY(policy_parse(version, in_force->text.data, in_force->text.len, &policy));
         explanation.verdict = fetch_denial(policy, arguments->query.who);
+    }
 
     if (!arguments->action) {
         policy_print_access(policy, arguments->query, explanation.verdict.rule_id, fetch_tokens());
@@ -432,17 +415,13 @@ static enum cli_exit run(const struct arguments *arguments)
     }
 
     warn_of_unknown_class(policy, arguments->query.class);
-    if (explanation.verdict.rule_id)
-        explanation.further = json_array();
-    else
+    if (!explanation.verdict.rule_id)
         explain(policy, &arguments->query, &explanation);
 
     if (cli_options.is_json)
         print_json(&explanation);
     else
-        print_text(policy, arguments->file ? arguments->file : explanation.source, &explanation);
-
-    json_decref(explanation.further);
+        print_text(policy, arguments->file ? arguments->file : version, &explanation);
     return CLI_OK;
 }
 
