@@ -346,11 +346,10 @@ class Sidecar(ClientTest):
         self.assertIn("suspended", self.exec().stderr)
         self.cluster.run("identity", "resume", "client/web", config=officer)
 
-        issuer = json.loads(self.cluster.run("policy", "show", "--json"))["policy"]
-        issuer = "issuer/" + re.search(r"issuers:\W+([\w-]+)", issuer)[1]
+        (issuer,) = yaml.safe_load(self.cluster.run("policy", "show"))["issuers"]
         explain = "policy", "explain", "client/web", "--action", "sign", "--token", "shared"
         for change in "suspend", "resume":
-            self.cluster.run("identity", change, issuer, config=officer)
+            self.cluster.run("identity", change, f"issuer/{issuer}", config=officer)
             self.assertEqual("suspended" in self.cluster.run(*explain), change == "suspend")
         self.wait_until_pod_works()
 
