@@ -46,12 +46,9 @@ enum cli_exit cli_token_unlock(void)
     Kmw__TokenUnlock body = KMW__TOKEN_UNLOCK__INIT;
 
     body.identity = (char *)(is_for_all ? "" : identity);
+    cluster_change_or_exit(token, &body.base);
+
     bool is_change = has_failures(token, body.identity);
-
-    /* Ask for no approval if nothing changes. The servers tell other roles why they may not. */
-    if (is_change || !cluster_has_role(cluster_connect(), KM_ROLE_OFFICER))
-        cluster_change_or_exit(token, &body.base);
-
     km_result_set("token=%s identity=%s changed=%d", label, body.identity, is_change);
     if (is_change)
         printf("Cleared the failed attempts of %s on token '%s'.\n",

@@ -151,7 +151,8 @@ class Scripts(Commands, ApprovalTest):
         for name in "plain", "rotated", "--secret db":
             for change in "suspend", "suspend --process", "resume", "revoke --yes":
                 self.assert_converges(OFFICER, f"key {change} {name} --token shared")
-        self.assert_converges(APP, f"key revoke old --version 1 --deactivated --process --yes {LOGIN}")
+        retire = "key revoke old --version 1 --deactivated --process --yes"
+        self.assert_converges(APP, f"{retire} {LOGIN}")
 
         for change in "suspend", "resume", "revoke --yes":
             self.assert_converges(OFFICER, f"identity {change} client/other")
@@ -256,7 +257,6 @@ class Production(Commands, ProductionCase):
             if any(word in line for word in (" set ", "revoke", "resume", "invite")):
                 self.approve(self.error("pending", who, line)["approval_id"])
             self.assert_converges(who, line)
-        self.assertFalse(self.result(OFFICER, "token unlock web --all")["changed"])
 
         backup = "backup create --out unused --quorum 1 --shares 1"
         self.approve(self.error("pending", "operator/ops", backup)["approval_id"])
