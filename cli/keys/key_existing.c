@@ -40,6 +40,10 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
     struct key_template template;
     struct km_error error = {0};
 
+    /* Whoever has the PIN could have renamed a key that the label's class does not protect. */
+    if (stored->has_other_class)
+        return KM_LOG_FAILURE(CLI_CONFLICT, DIFFERENCE_FORMAT, "policy class");
+
     new_key_template(key, stored->class_, &template);
     if (key->mechanisms_len == 0)
         key_template_add(&template, CKA_ALLOWED_MECHANISMS, "", 0);

@@ -164,6 +164,9 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
     KM_STEP(
         copy_bytes(call, object->fingerprint.data, object->fingerprint.len, &info->fingerprint));
     KM_STEP(copy_attr(call, metadata, CKA_LABEL, LABEL_MAX, &info->label));
+    info->has_other_class = km_class_of(call->policy, &call->resolved.token, metadata) !=
+                            km_policy_classify(call->policy, call->resolved.token.label,
+                                               info->label.data, info->label.len);
     return copy_attr(call, metadata, CKA_ID, CKA_ID_MAX, &info->cka_id);
 }
 
@@ -355,6 +358,7 @@ enum km_flow km_describe_key(struct km_call *call, const struct km_object *objec
     if (handle) {
         (*ret)->label = handle->label;
         (*ret)->cka_id = handle->cka_id;
+        (*ret)->has_other_class = handle->has_other_class;
     }
 
     return KM_FLOW_CONTINUE;

@@ -136,6 +136,18 @@ class Scripts(Commands, ApprovalTest):
         output = subprocess.check_output([BUILD / "keymoot", "secret", "--help"], text=True)
         self.assertRegex(output, "key suspend.* --secret")
 
+    def test_a_key_that_was_renamed_into_a_class_is_not_accepted(self):
+        self.result(APP, f"key create plain {LOGIN}")
+        self.result(APP, f"key rotate plain --yes {LOGIN}")
+        (key,) = self.user.find(LABEL=b"plain").objects.objects
+        self.assert_ok(self.user.set(key, LABEL=b"card-1"))
+        self.result(APP, f"key create card-2 {LOGIN}")
+        self.result(APP, f"key rotate card-2 --yes {LOGIN}")
+
+        for who in APP, OFFICER:
+            self.assertFalse(self.result(who, f"key create card-2 {LOGIN}")["changed"])
+            self.error("conflict", who, f"key create card-1 {LOGIN}")
+
     def test_a_repeated_token_needs_its_pin_files(self):
         create = "token create web --owner client/web --pin-file"
         self.assert_converges(OFFICER, f"{create} pin")
