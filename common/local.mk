@@ -58,6 +58,19 @@ common_libkmtools_la_SOURCES = \
 	common/crypto/invitation.h \
 	common/crypto/issuer.c \
 	common/crypto/issuer.h \
+	common/net/admission.c \
+	common/net/admission.h \
+	common/net/http.c \
+	common/net/http.h \
+	common/net/http_key.c \
+	common/net/http_tls.c \
+	common/net/http_tls.h \
+	common/net/local_http.c \
+	common/net/local_http.h \
+	common/net/remote_address.c \
+	common/net/remote_address.h \
+	common/net/samples.c \
+	common/net/samples.h \
 	common/policy/action.c \
 	common/policy/action.h \
 	common/policy/actions.def \

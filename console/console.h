@@ -8,9 +8,9 @@
 #define KM_CONSOLE_CONSOLE_H
 
 #include "cli/core/cli.h"
+#include "common/net/local_http.h"
 #include "common/util/identity.h"
 #include "console/options.h"
-#include "server/net/local_http.h"
 
 struct console {
     struct console_options options;

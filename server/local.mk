@@ -463,17 +463,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/config/offline.h \
 	server/config/service_user.c \
 	server/config/service_user.h \
-	server/net/admission.c \
-	server/net/admission.h \
-	server/net/http.c \
-	server/net/http.h \
-	server/net/http_key.c \
-	server/net/http_tls.c \
-	server/net/http_tls.h \
-	server/net/local_http.c \
-	server/net/local_http.h \
-	server/net/remote_address.c \
-	server/net/remote_address.h \
 	server/object/builtin_seal_format.h \
 	server/object/hsm_seal_format.h \
 	server/object/keyset_list.c \
@@ -586,8 +575,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/util/named_counters.h \
 	server/util/rate_counters.c \
 	server/util/rate_counters.h \
-	server/util/samples.c \
-	server/util/samples.h \
 	server/util/thread.c \
 	server/util/thread.h \
 	server/util/thread_pool.c \

@@ -5,9 +5,9 @@
 #ifndef KM_SERVER_METRICS_H
 #define KM_SERVER_METRICS_H
 
+#include "common/net/http.h"
 #include "server/config/conf.h"
 #include "server/net/client_listener.h"
-#include "server/net/http.h"
 #include "server/service/service.h"
 
 #include <stdatomic.h>

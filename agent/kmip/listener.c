@@ -16,11 +16,11 @@
 #include "agent/kmip/metrics.h"
 #include "agent/kmip/tls.h"
 #include "cli/core/cli.h"
+#include "common/net/admission.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
-#include "server/net/admission.h"
 
 #include <errno.h>
 #include <netinet/tcp.h>

@@ -6,7 +6,7 @@
 #include "agent/kmip/metrics.h"
 
 #include "cli/core/cli.h"
-#include "server/util/samples.h"
+#include "common/net/samples.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -6,7 +6,7 @@
 #define KM_AGENT_KMIP_METRICS_H
 
 #include "agent/kmip/message.h"
-#include "server/net/http.h"
+#include "common/net/http.h"
 
 #include <pthread.h>
 #include <stdatomic.h>

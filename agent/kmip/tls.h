@@ -5,8 +5,8 @@
 #ifndef KM_AGENT_KMIP_TLS_H
 #define KM_AGENT_KMIP_TLS_H
 
+#include "common/net/remote_address.h"
 #include "common/util/error.h"
-#include "server/net/remote_address.h"
 
 #include <openssl/ssl.h>
 

@@ -8,8 +8,8 @@
 #define KM_AGENT_VAULT_AGENT_H
 
 #include "agent/vault/request.h"
+#include "common/net/local_http.h"
 #include "libclient/login.h"
-#include "server/net/local_http.h"
 
 #include "common/util/secret.h"
 

@@ -13,12 +13,12 @@
 #include "server/net/client_listener.h"
 
 #include "common/client/client.h"
+#include "common/net/admission.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
-#include "server/net/admission.h"
 #include "server/net/listener.h"
 #include "server/util/fair_share.h"
 

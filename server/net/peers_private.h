@@ -8,8 +8,8 @@
 
 #include "server/net/peers.h"
 
+#include "common/net/admission.h"
 #include "common/util/log_limiter.h"
-#include "server/net/admission.h"
 #include "server/net/hello.h"
 #include "server/net/listener.h"
 

@@ -4,7 +4,7 @@
  */
 #include "tests/unit/unit.h"
 
-#include "server/net/admission.h"
+#include "common/net/admission.h"
 
 #include <arpa/inet.h>
 #include <string.h>

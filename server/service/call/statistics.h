@@ -5,8 +5,8 @@
 #ifndef KM_SERVICE_CALL_STATISTICS_H
 #define KM_SERVICE_CALL_STATISTICS_H
 
+#include "common/net/samples.h"
 #include "server/service/state/state.h"
-#include "server/util/samples.h"
 
 struct km_call;
 struct km_statistics;

@@ -6,11 +6,11 @@
 #ifndef KM_SERVICE_STATE_STATE_H
 #define KM_SERVICE_STATE_STATE_H
 
+#include "common/net/samples.h"
 #include "server/backend/backend.h"
 #include "server/raft/replica.h"
 #include "server/service/state/peer_hsm_check.h"
 #include "server/service/state/policy_cache.h"
-#include "server/util/samples.h"
 
 struct km_service;
 struct km_audit;

@@ -4,9 +4,9 @@
  * UNAUTHENTICATED_MAX connections may be open without having sent the bearer token, and a new one
  * displaces the oldest.
  */
-#include "server/net/local_http.h"
+#include "common/net/local_http.h"
 
-#include "server/net/http.h"
+#include "common/net/http.h"
 
 #include <netdb.h>
 #include <openssl/crypto.h>

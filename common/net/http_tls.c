@@ -3,7 +3,7 @@
  * Converts certificates and keys between OpenSSL and GnuTLS. GnuTLS reads none of the server's
  * files and trusts no CA, so both are handled as on the other ports. Any thread.
  */
-#include "server/net/http_tls.h"
+#include "common/net/http_tls.h"
 
 #include "common/util/log_limiter.h"
 #include "common/wire/handshake.h"

@@ -2,7 +2,7 @@
  *
  * Classifies and formats remote addresses. No state; any thread.
  */
-#include "server/net/remote_address.h"
+#include "common/net/remote_address.h"
 
 #include <arpa/inet.h>
 #include <stdio.h>

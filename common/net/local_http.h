@@ -3,12 +3,12 @@
  * The HTTP server of the agent and the console. It listens on loopback, has a thread for each
  * connection, and authenticates requests by a bearer token.
  */
-#ifndef KM_SERVER_NET_LOCAL_HTTP_H
-#define KM_SERVER_NET_LOCAL_HTTP_H
+#ifndef KM_NET_LOCAL_HTTP_H
+#define KM_NET_LOCAL_HTTP_H
 
+#include "common/net/admission.h"
 #include "common/util/error.h"
 #include "common/util/secret.h"
-#include "server/net/admission.h"
 
 #include <microhttpd.h>
 

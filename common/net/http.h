@@ -6,8 +6,8 @@
 #ifndef KM_NET_HTTP_H
 #define KM_NET_HTTP_H
 
+#include "common/net/admission.h"
 #include "common/wire/channel.h"
-#include "server/net/admission.h"
 
 #include <stdbool.h>
 #include <stddef.h>

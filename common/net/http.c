@@ -3,18 +3,18 @@
  * Serves a fixed list of pages with libmicrohttpd, which runs one thread. nng's HTTP server is not
  * used because it has no connection limit and no timeouts.
  */
-#include "server/net/http.h"
+#include "common/net/http.h"
 
+#include "common/net/http_tls.h"
 #include "common/util/broker.h"
 #include "common/util/log_limiter.h"
 #include "common/wire/sp.h"
-#include "server/net/http_tls.h"
-#include "server/util/thread.h"
 
 #include <errno.h>
 #include <microhttpd.h>
 #include <netdb.h>
 #include <netinet/in.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -340,9 +340,11 @@ static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
         {MHD_OPTION_HTTPS_CERT_CALLBACK2, 0, (void *)(uintptr_t)on_handshake},
         {MHD_OPTION_END, 0, NULL},
     };
-    sigset_t old;
+    sigset_t all, old;
 
-    km_thread_block_signals(&old);
+    /* The library's thread inherits this mask, so that it receives no signals. */
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &old);
     /* clang-format off */
     struct MHD_Daemon *daemon = MHD_start_daemon(
         MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_ITC | (http->is_local ? 0 : MHD_USE_TLS),
@@ -355,7 +357,7 @@ static struct MHD_Daemon *start_daemon(struct km_http *http, int fd)
         MHD_OPTION_ARRAY, http->is_local ? none : tls_options,
         MHD_OPTION_END);
     /* clang-format on */
-    km_thread_restore_signals(&old);
+    pthread_sigmask(SIG_SETMASK, &old, NULL);
 
     return daemon;
 }

@@ -4,7 +4,7 @@
  * that key, so nothing else accepts it. It needs no file, and lasts as long as the TLS key. No
  * state; any thread.
  */
-#include "server/net/http_tls.h"
+#include "common/net/http_tls.h"
 
 #include "common/util/log.h"
 #include "common/util/secret.h"

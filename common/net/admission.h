@@ -8,7 +8,7 @@
 #ifndef KM_NET_ADMISSION_H
 #define KM_NET_ADMISSION_H
 
-#include "server/net/remote_address.h"
+#include "common/net/remote_address.h"
 
 #include <pthread.h>
 #include <stdbool.h>

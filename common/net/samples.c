@@ -2,7 +2,7 @@
  *
  * A failed allocation only sets a flag, so that the code that reports metrics needs no checks.
  */
-#include "server/util/samples.h"
+#include "common/net/samples.h"
 
 #include <string.h>
 

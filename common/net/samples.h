@@ -3,8 +3,8 @@
  * Collects the samples of one scrape as a kmw.MetricsReply, and writes such a reply in Prometheus's
  * text format. One thread at a time.
  */
-#ifndef KM_UTIL_SAMPLES_H
-#define KM_UTIL_SAMPLES_H
+#ifndef KM_NET_SAMPLES_H
+#define KM_NET_SAMPLES_H
 
 #include "common/util/arena.h"
 #include "common/wire/wire.pb-c.h"

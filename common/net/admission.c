@@ -6,7 +6,7 @@
  *
  * Every entry that counts is in the watched list. One lock protects everything; any thread.
  */
-#include "server/net/admission.h"
+#include "common/net/admission.h"
 
 #include "common/util/hash_table.h"
 
