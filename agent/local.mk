@@ -36,8 +36,6 @@ keymoot_agent_SOURCES = \
 	agent/kms/kms.c \
 	agent/kms/kms.h \
 	agent/main.c \
-	agent/sandbox.c \
-	agent/sandbox.h \
 	agent/vault/agent.h \
 	agent/vault/answer.c \
 	agent/vault/http.c \

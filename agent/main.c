@@ -7,7 +7,7 @@
 #include "agent/kmip/listener.h"
 #include "agent/kms/grpc_server.h"
 #include "agent/kms/kms.h"
-#include "agent/sandbox.h"
+#include "agent/options.h"
 #include "agent/vault/agent.h"
 
 #include "cli/client/login.h"
@@ -16,18 +16,104 @@
 #include "cli/pki/workload.h"
 #include "cli/start/start.h"
 #include "common/util/clock.h"
+#include "common/util/conf.h"
 #include "common/util/log.h"
+#include "common/util/sandbox.h"
 #include "common/util/try.h"
 
+#include <errno.h>
+#include <libgen.h>
 #include <malloc.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <string.h>
 #include <systemd/sd-daemon.h>
+#include <unistd.h>
 
 #define BEARER_TOKEN_MIN 16
 #define CHECK_INTERVAL_S 1
 #define CHECKS_PER_PROBE 5 /* of an available cluster, for the metrics */
 #define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
+#define DIRECTORIES_MAX 64 /* also ends a loop of links */
+
+/* --- the sandbox --- */
+
+/* A Landlock rule belongs to an inode. Certificates, PINs and JWTs are replaced by renaming while
+ * the agent runs, so the rules are for their directories. */
+struct directories {
+    const char *paths[DIRECTORIES_MAX + 1]; /* ends with NULL */
+    size_t n;
+};
+
+static void directories_fini(struct directories *list)
+{
+    while (list->n > 0)
+        free((char *)list->paths[--list->n]);
+}
+
+/* Adds the directory of `file`, and that of each link's target on the way to its content. Ignores
+ * NULL, and the sources of pin.h that are not files. */
+static void add_directory_of(struct directories *list, const char *file)
+{
+    char path[PATH_MAX];
+    char target[PATH_MAX] = "";
+
+    if (!file || km_conf_variable(file) || pin_descriptor(file) >= 0 || list->n == DIRECTORIES_MAX)
+        return;
+
+    snprintf(path, sizeof(path), "%s", file);
+    const char *directory = strdup(dirname(path));
+    cli_check_allocation(directory != NULL);
+    list->paths[list->n++] = directory;
+
+    if (readlink(file, target, sizeof(target) - 1) < 0)
+        return;
+    if (target[0] == '/')
+        add_directory_of(list, target);
+    else if (snprintf(path, sizeof(path), "%s/%s", directory, target) < PATH_MAX)
+        add_directory_of(list, path);
+}
+
+static void warn_without(const char *part)
+{
+    km_log(KM_LOG_WARN,
+           "the agent runs without %s (%s), so an intruder in it could do all that its user can; "
+           "enable %s in the kernel or the container",
+           part, strerror(errno), part);
+}
+
+/* Confines the process permanently, so call it before the process has threads. It can then open no
+ * Unix stream socket, and besides system files only those in the directories of its configured
+ * files. SECURITY.md lists the limits. */
+static enum cli_exit enter_sandbox(const struct agent_options *options)
+{
+    KM_CLEANUP(directories_fini) struct directories readable = {0};
+    KM_CLEANUP(directories_fini) struct directories writable = {0};
+    struct km_client_conf conf;
+
+    KM_TRY(cluster_read_conf(cli_options.config, &conf));
+
+    /* A renewal writes the list of servers, the certificate, and a workload's missing key. */
+    add_directory_of(&writable, cluster_find_config(cli_options.config));
+    add_directory_of(&writable, conf.certificate);
+    add_directory_of(conf.jwt ? &writable : &readable, conf.key);
+
+    add_directory_of(&readable, conf.ca);
+    add_directory_of(&readable, conf.jwt);
+    add_directory_of(&readable, login_pin_file(cli_options.pin_file));
+    add_directory_of(&readable, options->kmip.certificate_file);
+    add_directory_of(&readable, "/etc/resolv.conf");
+    add_directory_of(&readable, "/etc/hosts");
+    km_client_conf_fini(&conf);
+
+    if (!km_sandbox_restrict_calls(KM_SANDBOX_AGENT))
+        warn_without("seccomp");
+    if (!km_sandbox_allow_only(readable.paths, writable.paths))
+        warn_without("Landlock");
+    return CLI_OK;
+}
+
+/* --- serving --- */
 
 static void wipe_and_free(void *memory)
 {
@@ -140,7 +226,7 @@ static enum cli_exit serve(struct agent *agent, struct agent_options *options)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; choose another --kms-socket",
                               options->kms_socket, error.reason);
 
-    KM_TRY(agent_sandbox_enter(options));
+    KM_TRY(enter_sandbox(options));
 
     if (kms_server && !grpc_server_start(kms_server))
         return KM_LOG_FAILURE(CLI_FAILED, "cannot start a thread");

@@ -4,6 +4,7 @@
  */
 #include "agent/options.h"
 
+#include "cli/core/cli.h"
 #include "common/util/log.h"
 
 #define DEFAULT_ADDRESS "127.0.0.1:8200"

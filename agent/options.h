@@ -6,7 +6,7 @@
 #define KM_AGENT_OPTIONS_H
 
 #include "agent/kmip/listener.h"
-#include "cli/core/cli.h"
+#include "libclient/status.h"
 
 struct agent_options {
     const char *address; /* NULL: Vault's API is off */

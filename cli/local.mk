@@ -114,11 +114,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/output.c \
 	cli/core/pin.c \
 	cli/core/pin.h \
-	cli/core/process.c \
-	cli/core/process.h \
 	cli/core/progress.c \
 	cli/core/progress.h \
-	cli/core/values.c \
 	cli/doctor/cluster.c \
 	cli/doctor/doctor.c \
 	cli/doctor/doctor.h \

@@ -103,6 +103,10 @@ common_libkmtools_la_SOURCES = \
 	common/policy/workload.h \
 	common/policy/yaml_tree.c \
 	common/policy/yaml_tree.h \
+	common/program/process.c \
+	common/program/process.h \
+	common/program/values.c \
+	common/program/values.h \
 	common/util/arena.c \
 	common/util/arena.h \
 	common/util/array.h \

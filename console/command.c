@@ -8,8 +8,7 @@
 
 #include "console/console.h"
 
-#include "cli/client/cluster.h"
-#include "cli/core/process.h"
+#include "common/program/process.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
@@ -156,7 +155,7 @@ static pid_t spawn(const struct console *console, const char *const *arguments, 
 
     /* Always name the file, because the current context can change while the console runs. */
     argv[n++] = "--config";
-    argv[n++] = cluster_find_config(cli_options.config);
+    argv[n++] = console->config;
 
     return cli_spawn(argv, (struct cli_streams){CLI_DEV_NULL, out_fd, err_fd}, error);
 }

@@ -7,14 +7,16 @@
 #ifndef KM_CONSOLE_CONSOLE_H
 #define KM_CONSOLE_CONSOLE_H
 
-#include "cli/core/cli.h"
 #include "common/net/local_http.h"
+#include "common/program/values.h"
 #include "common/util/identity.h"
 #include "console/options.h"
+#include "libclient/status.h"
 
 struct console {
     struct console_options options;
     const char *program; /* keymoot */
+    const char *config;  /* the path of client.conf */
     struct km_identity identity;
     struct km_secret bearer_token;
 

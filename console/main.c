@@ -6,8 +6,8 @@
 #include "console/console.h"
 
 #include "cli/client/cluster.h"
-#include "cli/core/daemon.h"
 #include "cli/start/start.h"
+#include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -142,6 +142,7 @@ static enum cli_exit run(void)
 
     console_parse_options(&console.options);
     console.program = cli_find_program("keymoot", path);
+    console.config = cluster_find_config(cli_options.config);
 
     enum cli_exit code = read_identity(&console);
     if (code == CLI_OK)

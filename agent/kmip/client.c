@@ -4,9 +4,9 @@
  */
 #include "agent/kmip/client.h"
 
-#include "cli/core/cli.h"
-#include "libclient/key_template.h"
+#include "common/program/values.h"
 #include "common/util/sanitize.h"
+#include "libclient/key_template.h"
 
 #include <string.h>
 

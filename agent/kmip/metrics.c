@@ -5,8 +5,8 @@
  */
 #include "agent/kmip/metrics.h"
 
-#include "cli/core/cli.h"
 #include "common/net/samples.h"
+#include "common/program/values.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,7 +7,7 @@
 
 #include "agent/kms/grpc_server.h"
 
-#include "cli/core/cli.h"
+#include "common/program/values.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 

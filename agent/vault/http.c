@@ -5,7 +5,7 @@
  */
 #include "agent/vault/agent.h"
 
-#include "cli/core/cli.h"
+#include "common/program/values.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -7,7 +7,7 @@
 
 #include "agent/vault/kv.h"
 
-#include "cli/core/cli.h"
+#include "common/program/values.h"
 #include "common/util/try.h"
 
 #include <pthread.h>

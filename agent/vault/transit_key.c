@@ -5,11 +5,11 @@
  */
 #include "agent/vault/transit.h"
 
-#include "cli/core/cli.h"
+#include "common/program/values.h"
+#include "common/util/array.h"
 #include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
-#include "common/util/array.h"
 
 #include <openssl/pem.h>
 #include <string.h>

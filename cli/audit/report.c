@@ -7,8 +7,8 @@
 
 #include "cli/audit/signature.h"
 #include "cli/audit/text.h"
-#include "cli/core/process.h"
 
+#include "common/program/process.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"

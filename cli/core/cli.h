@@ -6,13 +6,13 @@
 #ifndef KM_CLI_CORE_CLI_H
 #define KM_CLI_CORE_CLI_H
 
-#include "libclient/status.h"
 #include "common/util/confirm.h"
 #include "common/util/error.h"
 #include "common/util/options.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "common/util/wait.h"
+#include "libclient/status.h"
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -53,6 +53,7 @@ struct cli_command {
 
 #define COMMAND(group, name, run, flags, summary) enum cli_exit run(void);
 #include "cli/core/commands.def"
+#include "common/program/values.h"
 #undef COMMAND
 
 /* --- options --- */
@@ -175,15 +176,6 @@ void cli_table_list(struct cli_table *table, const char *separator, char *const 
 /* Adds an integer cell, which right-aligns its column. */
 void cli_table_number(struct cli_table *table, json_int_t number);
 
-#define CLI_TIME_SIZE 32
-
-/* Writes a UTC time, given in milliseconds since 1970, in RFC 3339 form, and returns `ret`. 0 gives
- * an empty text. */
-const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE]);
-
-/* Writes an age in one unit, rounded down, such as "5 hours", and returns `ret`. */
-const char *cli_format_age(uint64_t age_ms, char ret[CLI_TIME_SIZE]);
-
 /* Adds a cell with the text of cli_format_time. */
 void cli_table_time(struct cli_table *table, uint64_t utc_ms);
 
@@ -212,21 +204,5 @@ void cli_table_free(struct cli_table *table);
 
 /* Calls km_result_merge, so that cli_exit prints the object. NULL counts as a failed allocation. */
 void cli_json_print(json_t *value);
-
-/* Returns the string member `name` of `object` (borrowed), or "" if there is none. Any thread. */
-const char *cli_json_text(const json_t *object, const char *name);
-
-/* Returns the flag for json_dumps with the fewest digits that preserve all numbers in `value`. By
- * default, Jansson writes 19.99 as 19.989999999999998. Any thread. */
-size_t cli_json_precision(const json_t *value);
-
-/* Logs "out of memory" and exits. */
-_Noreturn void cli_out_of_memory(void);
-
-/* calloc(3) that exits if memory runs out. `n` may be 0. */
-void *cli_calloc(size_t n, size_t size);
-
-/* Exits unless `has_succeeded`. It is a macro so that the static analyzer can see that. */
-#define cli_check_allocation(has_succeeded) ((has_succeeded) ? (void)0 : cli_out_of_memory())
 
 #endif

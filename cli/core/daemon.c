@@ -1,47 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Locates keymoot's other programs, and executes keymootd. Main thread.
+ * Executes keymootd, and uses it to decrypt key files. Main thread.
  */
 #include "cli/core/daemon.h"
 
-#include "common/util/array.h"
 #include "common/util/log.h"
-#include "server/backend/storage_key.h"
 
 #include <errno.h>
 #include <libgen.h>
-#include <limits.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
-
-const char *cli_find_program(const char *name, char ret[PATH_MAX])
-{
-    static const char *const places[] = {"", "../sbin/"};
-    char self[PATH_MAX] = "";
-
-    if (readlink("/proc/self/exe", self, sizeof(self) - 1) < 0)
-        return name;
-
-    const char *directory = dirname(self);
-    for (size_t i = 0; i < KM_COUNT(places); i++)
-        if (snprintf(ret, PATH_MAX, "%s/%s%s", directory, places[i], name) < PATH_MAX &&
-            access(ret, X_OK) == 0)
-            return ret;
-
-    return name;
-}
-
-const char *cli_find_daemon(void)
-{
-    static char path[PATH_MAX];
-    const char *named = getenv("KEYMOOTD");
-
-    return named && named[0] != '\0' ? named : cli_find_program("keymootd", path);
-}
 
 void cli_exec_daemon(char **arguments)
 {

@@ -6,10 +6,9 @@
 #ifndef KM_CLI_CORE_DAEMON_H
 #define KM_CLI_CORE_DAEMON_H
 
+#include "common/program/process.h"
 #include "common/wire/tls_key.h"
 #include "server/backend/storage_key.h"
-
-#include <limits.h>
 
 /* For a variable that starts as KM_SERVICE_CONFIG, so that a command works as messages print it. */
 /* clang-format off */
@@ -17,15 +16,6 @@
     {"server-config", KM_OPT_TEXT, target, "FILE", .alias = "config", \
      .help = "this server's server.conf (default: " KM_SERVICE_CONFIG ")"}
 /* clang-format on */
-
-#define CLI_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
-
-/* Writes the path of the program `name` in this program's directory, or in sbin next to that, and
- * returns `ret`. If there is none, returns `name`, for a search in PATH. */
-const char *cli_find_program(const char *name, char ret[PATH_MAX]);
-
-/* Returns $KEYMOOTD, or else what cli_find_program finds for keymootd; static storage. */
-const char *cli_find_daemon(void);
 
 /* Executes keymootd with the NULL-terminated `arguments`. Returns only on failure, which it logs.
  */

@@ -5,8 +5,8 @@
 #define _GNU_SOURCE /* memfd_create */
 #include "cli/core/diff.h"
 
+#include "common/program/process.h"
 #include "common/util/log.h"
-#include "cli/core/process.h"
 #include "common/util/sanitize.h"
 
 #include <errno.h>

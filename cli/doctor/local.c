@@ -8,8 +8,8 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/cluster/custodian.h"
-#include "cli/core/process.h"
 #include "cli/pki/invitation.h"
+#include "common/program/process.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"

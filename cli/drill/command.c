@@ -4,9 +4,9 @@
  * operator to. Main thread.
  */
 #include "cli/drill/drill.h"
-#include "cli/core/process.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
+#include "common/program/process.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"

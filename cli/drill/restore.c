@@ -6,8 +6,8 @@
  */
 #define _GNU_SOURCE /* memfd_create, pipe2 */
 #include "cli/client/key.h"
-#include "cli/core/process.h"
 #include "cli/drill/drill.h"
+#include "common/program/process.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"

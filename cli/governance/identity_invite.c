@@ -6,8 +6,8 @@
 #include "cli/pki/invitation.h"
 
 #include "cli/core/pin.h"
-#include "cli/core/process.h"
 #include "cli/governance/policy_access.h"
+#include "common/program/process.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"

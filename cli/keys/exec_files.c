@@ -9,8 +9,8 @@
 #include "cli/keys/exec_files.h"
 
 #include "cli/core/cli.h"
-#include "cli/core/process.h"
 #include "cli/pki/workload.h"
+#include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 

@@ -9,8 +9,8 @@
 
 #include "cli/core/daemon.h"
 #include "cli/core/pin.h"
-#include "cli/core/process.h"
 #include "cli/pki/invitation.h"
+#include "common/program/process.h"
 
 #include "common/util/log.h"
 #include "common/util/sanitize.h"

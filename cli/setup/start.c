@@ -4,8 +4,8 @@
  */
 #include "config.h"
 
-#include "cli/core/process.h"
 #include "cli/setup/setup.h"
+#include "common/program/process.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"

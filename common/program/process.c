@@ -1,23 +1,52 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Starts child processes with posix_spawn(3), which is safe while other threads run.
+ * Locates keymoot's programs. Starts child processes with posix_spawn(3), which is safe while
+ * other threads run.
  */
 #include "config.h"
 
-#include "cli/core/process.h"
+#include "common/program/process.h"
 
-#include "cli/core/cli.h"
-#include "cli/core/daemon.h"
+#include "common/program/values.h"
+#include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/wait.h"
 
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <libgen.h>
 #include <signal.h>
 #include <spawn.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
+
+const char *cli_find_program(const char *name, char ret[PATH_MAX])
+{
+    static const char *const places[] = {"", "../sbin/"};
+    char self[PATH_MAX] = "";
+
+    if (readlink("/proc/self/exe", self, sizeof(self) - 1) < 0)
+        return name;
+
+    const char *directory = dirname(self);
+    for (size_t i = 0; i < KM_COUNT(places); i++)
+        if (snprintf(ret, PATH_MAX, "%s/%s%s", directory, places[i], name) < PATH_MAX &&
+            access(ret, X_OK) == 0)
+            return ret;
+
+    return name;
+}
+
+const char *cli_find_daemon(void)
+{
+    static char path[PATH_MAX];
+    const char *named = getenv("KEYMOOTD");
+
+    return named && named[0] != '\0' ? named : cli_find_program("keymootd", path);
+}
 
 static bool redirect(posix_spawn_file_actions_t *files, int stream, int fd)
 {

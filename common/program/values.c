@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Memory, times and JSON values. They are apart from output.c, so that a program without tables
- * does not need libsmartcols. Any thread.
+ * Formats times, reads JSON values, and exits if memory runs out. No state; any thread.
  */
-#include "cli/core/cli.h"
+#include "common/program/values.h"
 
 #include "common/util/log.h"
 
@@ -15,7 +14,7 @@
 
 void cli_out_of_memory(void)
 {
-    exit(KM_LOG_FAILURE(CLI_FAILED, "out of memory"));
+    exit(KM_LOG_FAILURE(EXIT_FAILURE, "out of memory"));
 }
 
 void *cli_calloc(size_t n, size_t size)

@@ -2,15 +2,23 @@
  *
  * Child processes. Any thread, but only the main thread may start keymootd.
  */
-#ifndef KM_CLI_CORE_PROCESS_H
-#define KM_CLI_CORE_PROCESS_H
+#ifndef KM_PROGRAM_PROCESS_H
+#define KM_PROGRAM_PROCESS_H
 
 #include "common/util/error.h"
 
-#include <stdbool.h>
+#include <limits.h>
 #include <sys/types.h>
 
 #define CLI_DEV_NULL (-2)
+#define CLI_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
+
+/* Writes the path of the program `name` in this program's directory, or in sbin next to that, and
+ * returns `ret`. If there is none, returns `name`, for a search in PATH. */
+const char *cli_find_program(const char *name, char ret[PATH_MAX]);
+
+/* Returns $KEYMOOTD, or else what cli_find_program finds for keymootd; static storage. */
+const char *cli_find_daemon(void);
 
 /* A child's standard streams. Each is a descriptor, CLI_DEV_NULL, or 0 to inherit the stream. */
 struct cli_streams {
