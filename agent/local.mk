@@ -3,8 +3,8 @@
 bin_PROGRAMS += keymoot-agent
 keymoot_agent_CFLAGS = $(cli_flags)
 keymoot_agent_LDFLAGS = $(cli_link_flags)
-keymoot_agent_LDADD = $(cli_libs) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS) $(NGHTTP2_LIBS) \
-	$(SYSTEMD_LIBS)
+keymoot_agent_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(MICROHTTPD_LIBS) \
+	$(GNUTLS_LIBS) $(NGHTTP2_LIBS) $(SYSTEMD_LIBS)
 
 kms_generated = agent/kms/kms.pb-c.c agent/kms/kms.pb-c.h
 nodist_keymoot_agent_SOURCES = $(kms_generated)

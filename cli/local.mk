@@ -3,7 +3,7 @@
 bin_PROGRAMS += keymoot
 keymoot_CFLAGS = $(cli_flags)
 keymoot_LDFLAGS = $(cli_link_flags)
-keymoot_LDADD = $(cli_libs) $(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
+keymoot_LDADD = $(cli_archives) $(server_libs) $(cli_libs) $(SMARTCOLS_LIBS) $(SYSTEMD_LIBS)
 keymoot_SOURCES = cli/commands.c cli/commands.h cli/complete.c cli/main.c
 EXTRA_keymoot_DEPENDENCIES = keymoot-agent$(EXEEXT) keymoot-console$(EXEEXT)
 EXTRA_DIST += conf/client.conf
@@ -14,8 +14,8 @@ cli_libkmcli_a_CFLAGS = $(cli_flags)
 cli_flags = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SMARTCOLS_CFLAGS) $(SODIUM_CFLAGS) \
 	-DKM_MODULE_FILE='"$(pkglibdir)/keymoot-pkcs11.so"' -DKM_CHART_JS='"$(CHART_JS)"'
 cli_link_flags = $(AM_LDFLAGS) -Wl,--as-needed
-cli_libs = cli/libkmcli.a libclient/libkmclient.a $(server_libs) $(CRYPTO_LIBS) \
-	$(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SODIUM_LIBS) -lpthread -ldl
+cli_archives = cli/libkmcli.a libclient/libkmclient.a
+cli_libs = $(CRYPTO_LIBS) $(PROTOBUFC_LIBS) $(JANSSON_LIBS) $(SODIUM_LIBS) -lpthread -ldl
 
 # The console's style sheet is compiled into the program, as one string, for the drills' reports.
 BUILT_SOURCES += cli/drill/style.inc

@@ -83,5 +83,6 @@ static enum cli_exit run(int n, char **words)
 int main(int argc, char **argv)
 {
     cli_exit_on_failure(cli_start());
+    km_tls_key_set_filter(cli_unseal_tls_key);
     cli_exit(run(argc - 1, argv + 1));
 }

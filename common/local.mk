@@ -27,10 +27,11 @@ common/policy/starter.c: $(srcdir)/conf/policy/starter.yaml
 	    echo ';'; \
 	} > $@.tmp && mv $@.tmp $@
 
-# Code for keymoot and keymootd only. It is a separate library to keep it out of the module.
+# Code for the programs only. It is a separate library to keep it out of the module.
 if TOOLS
 noinst_LTLIBRARIES += common/libkmtools.la
 endif
+tools_libs = common/libkmtools.la common/libkmcommon.la $(SECCOMP_LIBS)
 common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS) -ldl
 nodist_common_libkmtools_la_SOURCES = common/policy/starter.c
 common_libkmtools_la_SOURCES = \
@@ -118,6 +119,8 @@ common_libkmtools_la_SOURCES = \
 	common/util/openssl_cleanup.h \
 	common/util/options.c \
 	common/util/options.h \
+	common/util/prompt.c \
+	common/util/prompt.h \
 	common/util/result.c \
 	common/util/result.h \
 	common/util/sandbox.c \

@@ -3,7 +3,8 @@
 bin_PROGRAMS += keymoot-console
 keymoot_console_CFLAGS = $(cli_flags)
 keymoot_console_LDFLAGS = $(cli_link_flags)
-keymoot_console_LDADD = $(cli_libs) $(MICROHTTPD_LIBS) $(GNUTLS_LIBS)
+keymoot_console_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(MICROHTTPD_LIBS) \
+	$(GNUTLS_LIBS)
 
 # The console's page is compiled into the program, as rows of {"/NAME", "CONTENT"}.
 console_files = \

@@ -6,6 +6,7 @@
 #include "console/console.h"
 
 #include "cli/client/cluster.h"
+#include "cli/pki/pki.h"
 #include "cli/start/start.h"
 #include "common/program/process.h"
 #include "common/util/file.h"
@@ -24,25 +25,22 @@
 #define TOKEN_LEN 32 /* random bytes */
 #define CHART_LIBRARY_MAX ((size_t)4 * 1024 * 1024)
 
-/* Needs no server, so that the console also starts during an outage. */
+/* Needs no server, so that the console also starts during an outage. Only the commands that it runs
+ * read the private key. */
 static enum cli_exit read_identity(struct console *console)
 {
-    struct km_client_conf conf;
-    struct km_client *client = NULL;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+    STACK_OF(X509) *chain = NULL;
     struct km_error error = {0};
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));
-
-    if (km_client_new(&conf, NULL /* previous */, &client, &error) != KM_OK) {
-        km_client_conf_fini(&conf);
+    if (pki_read_certs(conf.certificate, &chain, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
-    }
 
-    struct km_tls *tls = km_client_tls(client);
-    cli_check_allocation(tls != NULL);
-    console->identity = *km_tls_self(tls);
-    km_tls_unref(tls);
-    km_client_free(client);
+    enum km_err err = km_identity_of(sk_X509_value(chain, 0), &console->identity);
+    sk_X509_pop_free(chain, X509_free);
+    if (err)
+        return KM_LOG_FAILURE(CLI_CONF, "%s: %s", conf.certificate, km_err_text(err));
 
     enum km_role role = console->identity.role;
     if (role != KM_ROLE_OPERATOR && role != KM_ROLE_OFFICER && role != KM_ROLE_AUDITOR)

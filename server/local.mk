@@ -53,7 +53,7 @@ EXTRA_DIST += $(server_protos)
 
 # Only programs link this library, so it is compiled without libtool, which is slow to start.
 noinst_LIBRARIES = server/libkmserver.a
-server_libs = server/libkmserver.a common/libkmtools.la common/libkmcommon.la $(SECCOMP_LIBS)
+server_libs = server/libkmserver.a $(tools_libs)
 nodist_server_libkmserver_a_SOURCES = $(server_generated)
 
 # The simulator compiles these a second time.

@@ -11,8 +11,8 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/prompt.h"
 #include "common/util/try.h"
-#include "server/backend/secret_source.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -198,12 +198,8 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
 {
     struct km_secret text = KM_SECRET_EMPTY;
 
-    if (!source) {
-        char prompt[256];
-
-        snprintf(prompt, sizeof(prompt), "terminal:%s", name);
-        return km_pin_read(prompt, ret, error);
-    }
+    if (!source)
+        return km_prompt_secret(name, ret, error);
 
     enum km_err err = km_secret_new(&text, len_max + sizeof("\r\n"));
     if (err)
@@ -314,21 +310,19 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
 
 static enum km_err read_terminal(const char *name, struct km_secret *ret, struct km_error *error)
 {
-    struct km_secret again = KM_SECRET_EMPTY;
-    char source[64];
+    KM_CLEANUP(km_secret_free) struct km_secret again = KM_SECRET_EMPTY;
+    char prompt[64];
 
-    snprintf(source, sizeof(source), "terminal:new %s", name);
-    enum km_err err = km_pin_read(source, ret, error);
+    snprintf(prompt, sizeof(prompt), "new %s", name);
+    enum km_err err = km_prompt_secret(prompt, ret, error);
     if (err)
         return km_fail(error, err, "%s; name a PIN file (see --help)", error->reason);
 
-    snprintf(source, sizeof(source), "terminal:new %s again", name);
-    err = km_pin_read(source, &again, error);
-    if (!err && !km_secret_equal(ret, &again))
-        err = km_fail(error, KM_ERR_ARG, "the two entries of the %s differ", name);
-
-    km_secret_free(&again);
-    return err;
+    snprintf(prompt, sizeof(prompt), "new %s again", name);
+    KM_TRY(km_prompt_secret(prompt, &again, error));
+    if (!km_secret_equal(ret, &again))
+        return km_fail(error, KM_ERR_ARG, "the two entries of the %s differ", name);
+    return KM_OK;
 }
 
 enum cli_exit pin_obtain(const char *name, const char *path, bool generates, struct km_secret *ret)

@@ -6,7 +6,6 @@
 #include "cli/start/start.h"
 
 #include "cli/client/context.h"
-#include "cli/core/daemon.h"
 #include "cli/core/pin.h"
 #include "cli/pki/workload.h"
 #include "cli/start/flags.h"
@@ -39,7 +38,6 @@ enum cli_exit cli_start(void)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize OpenSSL; check its installation");
 
     pin_init();
-    km_tls_key_set_filter(cli_unseal_tls_key);
     return CLI_OK;
 }
 

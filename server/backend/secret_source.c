@@ -8,6 +8,7 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
+#include "common/util/prompt.h"
 #include "common/util/try.h"
 #include "common/wire/tls_key.h"
 
@@ -22,7 +23,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <termios.h>
 #include <unistd.h>
 
 #define KEY_LEN 32
@@ -332,30 +332,6 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
     return km_file_sync_parent(path, error);
 }
 
-/* Reads a line from the terminal with echo turned off. */
-static enum km_err read_terminal(const char *prompt, struct km_secret *ret, struct km_error *error)
-{
-    KM_CLEANUP(km_closep) int fd = open("/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY);
-    struct termios old;
-
-    if (fd < 0 || tcgetattr(fd, &old) != 0)
-        return km_fail(error, KM_ERR_CONF, "cannot prompt for the %s: no terminal", prompt);
-    if (km_secret_new(ret, SOURCE_MAX) != KM_OK)
-        return km_fail(error, KM_ERR_NOMEM, "cannot read the %s: " KM_NO_LOCKED_MEMORY, prompt);
-
-    struct termios hidden = old;
-    hidden.c_lflag &= ~(tcflag_t)ECHO;
-    tcsetattr(fd, TCSAFLUSH, &hidden); /* first, because it discards what has been typed */
-    dprintf(fd, "%s: ", prompt);
-    ssize_t n = read(fd, ret->data, ret->len);
-    tcsetattr(fd, TCSAFLUSH, &old);
-    dprintf(fd, "\n");
-
-    km_secret_shrink(ret, n > 0 ? (size_t)n : 0);
-    remove_final_newline(ret);
-    return KM_OK;
-}
-
 enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_error *error)
 {
     char path[PATH_MAX];
@@ -366,7 +342,7 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_err
         KM_TRY(credential_path(source + 11, path, error));
         KM_TRY(read_private(path, S_IRWXO, ret, error));
     } else if (strncmp(source, "terminal:", 9) == 0) {
-        KM_TRY(read_terminal(source + 9, ret, error));
+        KM_TRY(km_prompt_secret(source + 9, ret, error));
     } else {
         return km_fail(error, KM_ERR_CONF, "PIN source: expected file:/path or credential:NAME");
     }

@@ -1,0 +1,15 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Asks for a PIN or another secret on the terminal.
+ */
+#ifndef KM_COMMON_UTIL_PROMPT_H
+#define KM_COMMON_UTIL_PROMPT_H
+
+#include "common/util/secret.h"
+
+/* Reads a line that is not empty, with echo turned off. `name`, such as "user PIN", is the prompt.
+ * The caller frees `ret`. Errors: KM_ERR_CONF, KM_ERR_NOMEM. */
+enum km_err km_prompt_secret(const char *name, struct km_secret *ret,
+                             struct km_error *error) KM_CHECKED;
+
+#endif
