@@ -9,7 +9,6 @@
 #include "console/console.h"
 
 #include "common/program/process.h"
-#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
 
@@ -87,16 +86,10 @@ static bool output_read(struct output *output)
     return output->len < LINE_LEN_MAX;
 }
 
-/* A console_line_fn. Removes the program's name and the level that km_log adds. */
+/* A console_line_fn. */
 static bool keep_message(void *error, const char *line, size_t len)
 {
-    static const char *const prefixes[] = {"keymoot: ", "error: ", "warn: "};
-
     (void)len;
-    for (size_t i = 0; i < KM_COUNT(prefixes); i++)
-        if (strncmp(line, prefixes[i], strlen(prefixes[i])) == 0)
-            line += strlen(prefixes[i]);
-
     km_error_set(error, "%s", line);
     return true;
 }

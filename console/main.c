@@ -111,6 +111,9 @@ static enum cli_exit serve(struct console *console)
     if (console->stop_fd < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot create an eventfd: %s", strerror(errno));
 
+    /* The page puts the messages of the commands into sentences of its own. */
+    setenv("KEYMOOT_BARE_MESSAGES", "1", true /* overwrite */);
+
     console_sources_open(console);
 
     enum km_err err = console_http_open(console, console->options.address, &error);

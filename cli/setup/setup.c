@@ -217,9 +217,7 @@ static enum cli_exit check_settings(struct setup *setup)
     if (km_server_conf_read(file.path, &conf, &error) == KM_OK)
         return CLI_OK;
 
-    const char *space = strchr(error.reason, ' '); /* after the file's name */
-    return KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf:%s",
-                          space ? space : "");
+    return KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf: %s", error.reason);
 }
 
 static bool differs(const char *option, const char *setting)

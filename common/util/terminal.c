@@ -10,7 +10,6 @@
 #include "common/util/log_style.h"
 #include "common/util/result.h"
 
-#include <fnmatch.h>
 #include <limits.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -21,6 +20,8 @@
 #define PROGRAMS " keymoot keymootd chmod chown timedatectl pkcs11-tool journalctl systemctl "
 #define PREFIX "keymoot: "
 #define INDENT 2 /* of a continued message, and of what is too long for a deeper indentation */
+
+static bool omits_prefix; /* the program's name and the level, before a message in the log */
 
 /* True if the first word of `text` is in `list`, which has a space before and after each word. */
 static bool begins_with_any(const char *text, const char *list)
@@ -139,7 +140,6 @@ int km_print_hanging(FILE *out, int indent, const char *format, ...)
 
 static char *style_log_line(enum km_log_level level, const char *line, const char *message)
 {
-    const char *remedy = "";
     char text[4096];
     char *styled = NULL;
     size_t len = 0;
@@ -147,16 +147,11 @@ static char *style_log_line(enum km_log_level level, const char *line, const cha
     if (level == KM_LOG_ERROR)
         km_result_set_error(message, NULL /* request */);
 
-    /* Callers add remedies until the message is logged, so only this place knows that it has none.
-     */
-    if (fnmatch("*: No such file or directory", line, 0) == 0)
-        remedy = "; check the path";
-
     FILE *out = open_memstream(&styled, &len);
     if (!out)
         return NULL;
 
-    snprintf(text, sizeof(text), "%s%s\n", line, remedy);
+    snprintf(text, sizeof(text), "%s\n", omits_prefix ? message : line);
     wrap(out, stderr, INDENT, text);
     fclose(out);
     return styled;
@@ -164,5 +159,6 @@ static char *style_log_line(enum km_log_level level, const char *line, const cha
 
 void km_terminal_open(void)
 {
+    omits_prefix = getenv("KEYMOOT_BARE_MESSAGES") != NULL;
     km_log_style = style_log_line;
 }

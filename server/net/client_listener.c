@@ -315,7 +315,7 @@ static void send_certificate_ended(struct connection *conn, const struct km_pipe
     reply.failure = KMW__REPLY__FAILURE__DENIED;
     reply.rule = (char *)KM_RULE_NOT_ENROLLED;
     reply.reason = (char *)"this certificate has ended or is revoked; exchange a new JWT";
-    reply.remedy = (char *)km_remedy_of(reply.reason);
+    reply.remedy = (char *)"exchange a new JWT";
     send_refusing_reply(conn, header, &reply);
 }
 

@@ -88,11 +88,29 @@ def test_no_code_searches_a_message():
     """Add a field to struct km_error or to Reply instead."""
     search = r"\b(str(case)?str|strr?chr|strc?spn|strpbrk|strn(case)?cmp|memmem|sscanf|fnmatch)"
     arguments = r"""([^;{()"']|"[^"\n]*"|'.')*"""
-    message = r"(\breason|[.>]remedy|[.>]problem)\b"
+    message = r"(\breason|\bmessage|\bremedy|[.>]problem)\b"
+    assert product_files_with(rf"{search}\({arguments}{message}") == {"common/util/error.c"}
 
-    assert product_files_with(rf"{search}\({arguments}{message}") == {
-        "common/util/error.c",  # divides a reason into its cause and its remedy
-        "cli/setup/setup.c",  # leaves out the name of a file in memory
+    # Nor does any code look for the words of a log's prefix or of strerror.
+    assert not product_files_with(r'"(error|warn): "|"[^"\n]*No such file')
+
+    in_page = r"\b(message|remedy)\??\.(includes|indexOf|match|replace|split|(starts|ends)With)"
+    for script in SOURCE.glob("console/page/*.js"):
+        assert not re.search(rf"{in_page}|\.(test|exec)\([\w.]*message", script.read_text())
+
+
+def test_no_further_code_divides_a_message_at_its_semicolon():
+    """These still find the remedy of a message from their own program that way. Do not add any."""
+    assert product_files_with(r"\bkm_(remedy_of|cause_len)\(") <= {
+        "common/util/error.c",
+        "common/util/result.c",
+        "server/backend/master_key_file.c",
+        "server/backend/process/monitor.c",
+        "server/disk/sql.c",
+        "server/preflight/check.c",
+        "server/preflight/preflight.c",
+        "server/service/call/result.c",
+        "server/tools/hsm_check.c",
     }
 
 
