@@ -8,7 +8,10 @@ tests/system/security/test_agent_input.py has hostile requests.
 import base64
 import os
 import select
+import shutil
 import subprocess
+
+import pytest
 
 from fixture import BUILD, USER_PIN, ClusterTest, wait_until
 from fixture.agent import Agent, encode, write_private
@@ -405,6 +408,33 @@ class Startup(AgentTest):
 
         agent.config = self.cluster.config("officer/officer")
         self.assertIn("client's certificate", self.refusal())
+
+    @pytest.mark.root
+    @pytest.mark.landlock
+    def test_it_renews_in_its_sandbox_as_an_unprivileged_user(self):
+        agent = self.set_up(policy=POLICY)
+        directory = enroll(self.cluster, "client/machine")
+        certificate = directory / "client.crt"
+        old = certificate.read_text()
+        agent.config = directory / "client.conf"
+
+        for process in agent, *self.cluster.servers:
+            Clock(process).set_offset(20 * DAY)
+        self.cluster.restart()
+
+        # The build directory may be closed to other users.
+        program = shutil.copy(BUILD / "keymoot-agent", agent.directory)
+        preloaded = agent.environment["LD_PRELOAD"]
+        agent.environment["LD_PRELOAD"] = shutil.copy(preloaded, agent.directory)
+        agent.program = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", program]
+        subprocess.run(["chown", "-R", "nobody:nogroup", directory, agent.directory], check=True)
+        self.cluster.directory.chmod(0o755)
+
+        agent.start()
+        wait_until(lambda: "Renewed client/machine" in agent.log(), "the agent has renewed it")
+        self.assertNotIn("runs without", agent.log())
+        self.assertNotEqual(certificate.read_text(), old)
+        self.assertEqual(certificate.owner(), "nobody")
 
     def test_it_renews_a_certificate_that_is_due(self):
         agent = self.set_up(policy=POLICY)
