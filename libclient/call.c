@@ -123,8 +123,7 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
         return failures[i].code;
     }
 
-    km_error_set(error, "cannot send the request: %s", km_err_text(err));
-    return CLI_FAILED;
+    return CALL_FAILURE(CLI_FAILED, error, "cannot send the request: %s", km_err_text(err));
 }
 
 /* Returns what the command adds to the server's remedy, or NULL. */
@@ -194,12 +193,9 @@ static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *
     if (request->dry_run && request->op_case != KMW__REQUEST__OP_HSM_ADOPT) /* it has no result */
         return CLI_OK;
 
-    for (size_t i = 0; i < KM_COUNT(results); i++) {
-        if (results[i].op == request->op_case && results[i].result != reply->result_case) {
-            km_error_set(error, CLUSTER_MALFORMED_REPLY);
-            return CLI_FAILED;
-        }
-    }
+    for (size_t i = 0; i < KM_COUNT(results); i++)
+        if (results[i].op == request->op_case && results[i].result != reply->result_case)
+            return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
     return CLI_OK;
 }
@@ -209,7 +205,7 @@ enum cli_exit call_send(struct km_client *client, Kmw__Request *request,
                         struct km_error *error)
 {
     struct km_error causes = {0};
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (error)
         error->request = (struct km_failed_request){0};
@@ -224,9 +220,7 @@ enum cli_exit call_send(struct km_client *client, Kmw__Request *request,
 
     *ret_approval = reply ? reply->approval_id : 0;
     if (code == CLI_OK && ret)
-        *ret = reply;
-    else
-        kmw__reply__free_unpacked(reply, NULL);
+        *ret = KM_TAKE(reply);
     return code;
 }
 
@@ -256,7 +250,7 @@ enum cli_exit call_list_tokens(call_fn call, struct km_client *client, const cha
 enum cli_exit call_find_token(call_fn call, struct km_client *client, const char *label,
                               Kmw__Reply **ret_reply, Kmw__TokenInfo **ret, struct km_error *error)
 {
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     size_t n = 0;
 
     KM_TRY(call_list_tokens(call, client, label, &reply, error));
@@ -269,18 +263,14 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
         }
     }
 
-    if (n == 1) {
-        *ret_reply = reply;
-        return CLI_OK;
-    }
-
-    kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
-        km_error_set(error,
-                     "there is no token '%s', or the policy hides it from this identity; see "
-                     "`keymoot token list`",
-                     label);
-    else
-        km_error_set(error, "more than one token has the label '%s'", label);
-    return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;
+        return CALL_FAILURE(CLI_NOT_FOUND, error,
+                            "there is no token '%s', or the policy hides it from this identity; "
+                            "see `keymoot token list`",
+                            label);
+    if (n > 1)
+        return CALL_FAILURE(CLI_REFUSED, error, "more than one token has the label '%s'", label);
+
+    *ret_reply = KM_TAKE(reply);
+    return CLI_OK;
 }

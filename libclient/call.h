@@ -14,6 +14,9 @@
 
 #define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
 
+/* Sets the reason in `error` as km_error_set does, and evaluates to the status `code`. */
+#define CALL_FAILURE(code, error, ...) (km_error_set(error, __VA_ARGS__), (code))
+
 /* Frees `*reply`, which may be NULL. */
 void cluster_free_reply(Kmw__Reply **reply);
 

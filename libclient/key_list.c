@@ -4,10 +4,10 @@
  */
 #include "libclient/key_list.h"
 
-#include "libclient/key_template.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
 #include "common/util/hex.h"
+#include "libclient/key_template.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -13,14 +13,6 @@
 
 #define GCM_IV_LEN 12
 
-/* Frees `reply`. */
-static enum cli_exit reject_reply(Kmw__Reply *reply, struct km_error *error)
-{
-    kmw__reply__free_unpacked(reply, NULL);
-    km_error_set(error, CLUSTER_MALFORMED_REPLY);
-    return CLI_FAILED;
-}
-
 Kmw__Key key_reference(ProtobufCBinaryData id, uint32_t version)
 {
     Kmw__Key key = KMW__KEY__INIT;
@@ -35,7 +27,7 @@ static enum cli_exit show(struct login *login, Kmw__Key key, uint64_t min_index,
 {
     Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.key = &key;
     request.min_index = min_index;
@@ -43,9 +35,9 @@ static enum cli_exit show(struct login *login, Kmw__Key key, uint64_t min_index,
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
     if (!reply->key_show->key || reply->key_show->n_versions == 0)
-        return reject_reply(reply, error);
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
-    *ret = reply;
+    *ret = KM_TAKE(reply);
     return CLI_OK;
 }
 
@@ -97,15 +89,15 @@ enum cli_exit key_request_get(struct login *login, Kmw__Key key, Kmw__Reply **re
 {
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.key = &key;
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
     if (reply->objects->n_objects != 1)
-        return reject_reply(reply, error);
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
-    *ret = reply;
+    *ret = KM_TAKE(reply);
     return CLI_OK;
 }
 
@@ -154,7 +146,7 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
                                struct km_error *error)
 {
     ProtobufCBinaryData data = km_bytes(data_key->data, data_key->len);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     KM_TRY(key_request_gcm(login, wrapping, NULL /* iv */, data, &reply, error));
 
@@ -162,13 +154,11 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
     size_t iv_len = result.len - sizeof(ret->ciphertext);
     if ((iv_len != GCM_IV_LEN && iv_len != sizeof(ret->iv)) ||
         reply->use->key_version != wrapping->key.version)
-        return reject_reply(reply, error);
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
     *ret = (struct wrapped_key){.iv_len = (uint8_t)iv_len};
     memcpy(ret->iv, result.data, iv_len);
     memcpy(ret->ciphertext, result.data + iv_len, sizeof(ret->ciphertext));
-
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }
 
@@ -178,7 +168,7 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
 {
     ProtobufCBinaryData iv = km_bytes(wrapped->iv, wrapped->iv_len);
     ProtobufCBinaryData data = km_bytes(wrapped->ciphertext, sizeof(wrapped->ciphertext));
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     /* The tag does not cover the padding. */
     if ((iv.len != GCM_IV_LEN && iv.len != sizeof(wrapped->iv)) ||
@@ -196,8 +186,7 @@ enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapp
         memcpy(data_key->data, result.data, result.len);
     km_wipe(result.data, result.len);
     if (!is_valid)
-        return reject_reply(reply, error);
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
-    kmw__reply__free_unpacked(reply, NULL);
     return CLI_OK;
 }

@@ -5,7 +5,6 @@
  */
 #include "libclient/login.h"
 
-#include "libclient/key_template.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/pkcs11/waiver.h"
@@ -13,6 +12,7 @@
 #include "common/util/secret.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "libclient/key_template.h"
 
 #include <pthread.h>
 #include <stdatomic.h>
@@ -149,10 +149,8 @@ static enum cli_exit send_pin(struct login *login, struct access *access, struct
     }
 
     const ProtobufCBinaryData ticket = reply->login->ticket;
-    if (ticket.len == 0 || ticket.len > sizeof(access->ticket)) {
-        km_error_set(error, CLUSTER_MALFORMED_REPLY);
-        return CLI_FAILED;
-    }
+    if (ticket.len == 0 || ticket.len > sizeof(access->ticket))
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
     access->ticket_len = ticket.len;
     memcpy(access->ticket, ticket.data, ticket.len);
@@ -169,13 +167,11 @@ static enum cli_exit get_ticket(struct login *login, const Kmw__TokenInfo *token
         return CLI_OK;
     }
 
-    if (!login->has_pin) {
-        km_error_set(error,
-                     "the policy does not waive the PIN of token '%s' for this workload; ask an "
-                     "officer to add the token to its without_pin, or use --pin-file",
-                     login->label);
-        return CLI_DENIED;
-    }
+    if (!login->has_pin)
+        return CALL_FAILURE(CLI_DENIED, error,
+                            "the policy does not waive the PIN of token '%s' for this workload; "
+                            "ask an officer to add the token to its without_pin, or use --pin-file",
+                            login->label);
 
     return send_pin(login, access, error);
 }
@@ -189,10 +185,9 @@ static enum cli_exit log_in(struct login *login, struct access *ret, struct km_e
         login->hooks.on_unreadable_pin(error);
 
     /* Repeating a wrong PIN would fill the audit log. */
-    if (login->is_pin_refused) {
-        km_error_set(error, "token '%s' has refused the PIN; correct the PIN file", login->label);
-        return CLI_WRONG_PIN;
-    }
+    if (login->is_pin_refused)
+        return CALL_FAILURE(CLI_WRONG_PIN, error,
+                            "token '%s' has refused the PIN; correct the PIN file", login->label);
 
     KM_TRY(call_find_token(login->hooks.send, login->client, login->label, &list, &token, error));
 
@@ -356,7 +351,7 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
     struct key_template template;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     key_template_init(&template);
     key_template_add_ulong(&template, CKA_CLASS, class);
@@ -367,16 +362,15 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
-    size_t n = reply->result_case == KMW__REPLY__RESULT_OBJECTS ? reply->objects->n_objects : 0;
+    size_t n = reply->objects->n_objects;
     if (n == 1) {
-        *ret_reply = reply;
         *ret = reply->objects->objects[0];
+        *ret_reply = KM_TAKE(reply);
         return CLI_OK;
     }
 
     const char *kind = class == CKO_DATA ? "secret" : "key";
 
-    kmw__reply__free_unpacked(reply, NULL);
     if (n == 0)
         km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
                    "token '%s' has no %s '%s', or the policy hides it from this identity; see "

@@ -5,11 +5,11 @@
  */
 #include "libclient/secret.h"
 
+#include "common/util/random_id.h"
 #include "common/util/try.h"
+#include "common/wire/message.h"
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
-#include "common/util/random_id.h"
-#include "common/wire/message.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -100,7 +100,7 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
 {
     Kmw__SecretPut body = KMW__SECRET_PUT__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     body.name = (char *)name;
     body.value = km_bytes(update->data, update->len);
@@ -113,13 +113,11 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
 
     KM_TRY(send_request(login, &request, true /* is_change */, &reply, error));
 
-    if (!object_of(reply)) {
-        kmw__reply__free_unpacked(reply, NULL);
+    if (!object_of(reply))
         return km_fail(error, KM_ERR_NOT_FOUND, "the version was stored, but is already destroyed");
-    }
 
-    *ret_reply = reply;
     *ret = object_of(reply);
+    *ret_reply = KM_TAKE(reply);
     return KM_OK;
 }
 
@@ -218,9 +216,8 @@ static enum km_err list_flagged(struct login *login, const char *prefix, bool is
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *previous = NULL; /* holds body.after */
-    struct secret_list list = {0};
-    enum km_err err;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *page = NULL; /* holds body.after */
+    KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
 
     key_template_init(&template);
     key_template_add_ulong(&template, CKA_CLASS, CKO_DATA);
@@ -231,27 +228,17 @@ static enum km_err list_flagged(struct login *login, const char *prefix, bool is
     body.template_ = &template.message;
 
     do {
-        Kmw__Reply *reply = NULL;
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *previous = KM_TAKE(page);
 
-        err = send_request(login, &request, false /* is_change */, &reply, error);
-        if (!err)
-            err = add_page(&list, reply, prefix, error);
-        if (!err)
-            body.after = reply->key_list->next;
-
-        kmw__reply__free_unpacked(previous, NULL);
-        previous = reply;
-    } while (!err && body.after.len > 0);
-
-    kmw__reply__free_unpacked(previous, NULL);
-    if (err) {
-        secret_list_fini(&list);
-        return err;
-    }
+        KM_TRY(send_request(login, &request, false /* is_change */, &page, error));
+        KM_TRY(add_page(&list, page, prefix, error));
+        body.after = page->key_list->next;
+    } while (body.after.len > 0);
 
     if (!is_one_secret)
         keep_one_entry_per_name(&list);
     *ret = list;
+    list = (struct secret_list){0};
     return KM_OK;
 }
 

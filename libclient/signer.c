@@ -6,15 +6,16 @@
  */
 #include "libclient/signer.h"
 
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "common/crypto/ecdsa.h"
 #include "common/crypto/issuer.h"
 #include "common/crypto/rsa.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/openssl_cleanup.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
+#include "libclient/key_request.h"
 
 #include <strings.h>
 
@@ -182,22 +183,20 @@ bool signer_set_padding(const struct signer *signer, EVP_PKEY_CTX *ctx)
 static bool verify_hash(const struct signer *signer, ProtobufCBinaryData hash,
                         ProtobufCBinaryData signature)
 {
-    EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(signer->public_key, NULL);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new(signer->public_key, NULL);
     size_t order_len = ((size_t)EVP_PKEY_get_bits(signer->public_key) + 7) / 8;
-    bool is_valid = ctx && EVP_PKEY_verify_init(ctx) == 1 && signer_set_padding(signer, ctx);
 
-    if (is_valid && signer->mech->scheme == KM_MS_PSS && signer->accepts_any_salt)
-        is_valid = EVP_PKEY_CTX_set_rsa_pss_saltlen(ctx, RSA_PSS_SALTLEN_AUTO) == 1;
+    if (!ctx || EVP_PKEY_verify_init(ctx) != 1 || !signer_set_padding(signer, ctx))
+        return false;
+    if (signer->mech->scheme == KM_MS_PSS && signer->accepts_any_salt &&
+        EVP_PKEY_CTX_set_rsa_pss_saltlen(ctx, RSA_PSS_SALTLEN_AUTO) != 1)
+        return false;
 
-    if (is_valid && signer->mech->scheme == KM_MS_ECDSA && signer->is_for_jwt)
-        is_valid = signature.len == 2 * order_len &&
-                   km_ecdsa_verify(ctx, order_len, hash.data, hash.len, signature.data,
-                                   signature.len) == CKR_OK;
-    else if (is_valid)
-        is_valid = EVP_PKEY_verify(ctx, signature.data, signature.len, hash.data, hash.len) == 1;
-
-    EVP_PKEY_CTX_free(ctx);
-    return is_valid;
+    if (signer->mech->scheme == KM_MS_ECDSA && signer->is_for_jwt)
+        return signature.len == 2 * order_len &&
+               km_ecdsa_verify(ctx, order_len, hash.data, hash.len, signature.data,
+                               signature.len) == CKR_OK;
+    return EVP_PKEY_verify(ctx, signature.data, signature.len, hash.data, hash.len) == 1;
 }
 
 static bool verify_locally(const struct signer *signer, ProtobufCBinaryData input,
@@ -206,13 +205,9 @@ static bool verify_locally(const struct signer *signer, ProtobufCBinaryData inpu
     if (signer_get_hash(signer))
         return verify_hash(signer, input, signature);
 
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
-    bool is_valid =
-        ctx && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, signer->public_key) == 1 &&
-        EVP_DigestVerify(ctx, signature.data, signature.len, input.data, input.len) == 1;
-
-    EVP_MD_CTX_free(ctx);
-    return is_valid;
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    return ctx && EVP_DigestVerifyInit(ctx, NULL, NULL, NULL, signer->public_key) == 1 &&
+           EVP_DigestVerify(ctx, signature.data, signature.len, input.data, input.len) == 1;
 }
 
 /* --- in the cluster --- */
@@ -312,11 +307,10 @@ enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData i
     if (!signer->public_key || verify_locally(signer, input, *ret))
         return CLI_OK;
 
-    km_error_set(error,
-                 "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); check the "
-                 "server's back end",
-                 km_openssl_reason());
-    return CLI_FAILED;
+    return CALL_FAILURE(CLI_FAILED, error,
+                        "the signature does not match the key's CKA_PUBLIC_KEY_INFO (%s); "
+                        "check the server's back end",
+                        km_openssl_reason());
 }
 
 enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
