@@ -130,10 +130,8 @@ static enum cli_exit poll_approval(struct waiter *waiter, struct km_error *error
         return CLI_PROCEED;
     if (code != CLI_OK)
         return code;
-    if (reply->approvals->n_approvals != 1) {
-        km_error_set(error, CLUSTER_MALFORMED_REPLY);
-        return CLI_FAILED;
-    }
+    if (reply->approvals->n_approvals != 1)
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
     const Kmw__ApprovalInfo *approval = reply->approvals->approvals[0];
     if (strcmp(approval->state, "approved") == 0)

@@ -5,8 +5,6 @@
  */
 #include "cli/client/certificate.h"
 
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "cli/client/key.h"
 #include "cli/core/pin.h"
 #include "common/crypto/cert.h"
@@ -14,8 +12,11 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/x509.h"
+#include "libclient/key_request.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -61,15 +62,16 @@ void certificate_chain_free(STACK_OF(X509) * chain)
     sk_X509_pop_free(chain, X509_free);
 }
 
+KM_DEFINE_CLEANUP(free_list, STACK_OF(X509), certificate_chain_free)
+
 const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NAME_SIZE])
 {
-    BIO *text = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
 
     cli_check_allocation(text != NULL);
     memset(ret, 0, CERTIFICATE_NAME_SIZE);
     X509_NAME_print_ex(text, name, 0 /* indent */, XN_FLAG_RFC2253 & ~ASN1_STRFLGS_ESC_MSB);
     BIO_read(text, ret, CERTIFICATE_NAME_SIZE - 1);
-    BIO_free(text);
 
     km_sanitize_text(ret);
     return ret;
@@ -78,7 +80,7 @@ const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NA
 char *certificate_alt_names_text(const X509 *certificate)
 {
     int position = X509_get_ext_by_NID(certificate, NID_subject_alt_name, -1 /* from the start */);
-    BIO *names = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *names = BIO_new(BIO_s_mem());
 
     cli_check_allocation(names != NULL);
     if (position >= 0)
@@ -86,7 +88,6 @@ char *certificate_alt_names_text(const X509 *certificate)
 
     char *text = cli_calloc(BIO_ctrl_pending(names) + 1, 1);
     BIO_read(names, text, BIO_pending(names));
-    BIO_free(names);
 
     km_sanitize_text(text);
     return text;
@@ -168,7 +169,7 @@ static bool decode_der(const uint8_t *der, long len, STACK_OF(X509) * list)
 /* Returns false if a block is damaged. */
 static bool decode_pem(const uint8_t *text, long text_len, STACK_OF(X509) * list)
 {
-    BIO *bio = BIO_new_mem_buf(text, (int)text_len);
+    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new_mem_buf(text, (int)text_len);
     bool is_intact = true;
     char *type;
     char *header;
@@ -188,30 +189,28 @@ static bool decode_pem(const uint8_t *text, long text_len, STACK_OF(X509) * list
         OPENSSL_clear_free(der, (size_t)len);
     }
 
-    BIO_free(bio);
     return is_intact && ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE;
 }
 
 static enum cli_exit decode_file(const char *name, const uint8_t *data, long len,
                                  STACK_OF(X509) * *ret)
 {
-    STACK_OF(X509) *list = new_list();
+    KM_CLEANUP(free_list) STACK_OF(X509) *list = new_list();
     bool is_intact = decode_der(data, len, list);
 
     if (sk_X509_num(list) == 0)
         is_intact = decode_pem(data, len, list);
     ERR_clear_error();
 
-    if (is_intact && sk_X509_num(list) > 0) {
-        *ret = list;
-        return CLI_OK;
-    }
-
-    certificate_chain_free(list);
     if (!is_intact)
         return KM_LOG_FAILURE(CLI_FAILED, "%s is damaged or incomplete; get another copy", name);
-    return KM_LOG_FAILURE(
-        CLI_FAILED, "%s is not a certificate in PEM, DER or PKCS #7 form; check the path", name);
+    if (sk_X509_num(list) == 0)
+        return KM_LOG_FAILURE(CLI_FAILED,
+                              "%s is not a certificate in PEM, DER or PKCS #7 form; check the path",
+                              name);
+
+    *ret = KM_TAKE(list);
+    return CLI_OK;
 }
 
 enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
@@ -222,6 +221,7 @@ enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
     bool is_stdin = strcmp(path, "-") == 0;
     const char *name = is_stdin ? "standard input" : path;
     uint8_t *data = cli_calloc(CLI_PEM_FILE_MAX + 1, 1);
+    KM_CLEANUP(km_closep)
     int fd = is_stdin ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
     ssize_t len = fd >= 0 ? km_file_read_all(fd, data, CLI_PEM_FILE_MAX + 1) : -1;
     enum cli_exit code = CLI_FAILED;
@@ -233,8 +233,6 @@ enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
     else
         code = decode_file(name, data, len, ret);
 
-    if (fd >= 0)
-        close(fd);
     OPENSSL_cleanse(data, CLI_PEM_FILE_MAX + 1); /* the file may contain the key too */
     free(data);
     return code;
@@ -257,7 +255,7 @@ enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret)
 
 enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain)
 {
-    BIO *pem = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
     char *text = NULL;
 
     cli_check_allocation(pem != NULL);
@@ -265,16 +263,14 @@ enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * c
         cli_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
 
     size_t len = (size_t)BIO_get_mem_data(pem, &text);
-    enum cli_exit code = key_write_pem(path, km_bytes(text, len), PEM_STRING_X509);
-
-    BIO_free(pem);
-    return code;
+    return key_write_pem(path, km_bytes(text, len), PEM_STRING_X509);
 }
 
 /* --- chains --- */
 
-/* A fingerprint is the beginning of the public key's SHA-256 hash. */
-bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version)
+/* True if `certificate` has the public key of `version`, whose fingerprint is the beginning of that
+ * key's SHA-256 hash. */
+static bool is_for(const X509 *certificate, const Kmw__KeyInfo *version)
 {
     uint8_t hash[SHA256_DIGEST_LENGTH];
     size_t len = version->fingerprint.len;
@@ -288,7 +284,7 @@ bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version)
 X509 *certificate_find(const STACK_OF(X509) * list, const Kmw__KeyInfo *version)
 {
     for (int i = 0; i < sk_X509_num(list); i++)
-        if (certificate_is_for(sk_X509_value(list, i), version))
+        if (is_for(sk_X509_value(list, i), version))
             return sk_X509_value(list, i);
 
     return NULL;
@@ -351,7 +347,7 @@ static void extend_chain(STACK_OF(X509) * chain, const STACK_OF(X509) * candidat
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
                                       const char *source)
 {
-    STACK_OF(X509) *chain = new_list();
+    KM_CLEANUP(free_list) STACK_OF(X509) *chain = new_list();
     char name[CERTIFICATE_NAME_SIZE];
     X509 *certificate;
 
@@ -359,14 +355,12 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
         if (X509_check_private_key(sk_X509_value(certificates, i), key) == 1)
             add_once(chain, sk_X509_value(certificates, i));
 
-    int n_matches = sk_X509_num(chain);
-    if (n_matches != 1) {
-        certificate_chain_free(chain);
-        return KM_LOG_FAILURE(CLI_FAILED, "%s %s", source,
-                              n_matches == 0
-                                  ? "is for another key; use the certificate of this key"
-                                  : "has several certificates for this key; remove all but one");
-    }
+    if (sk_X509_num(chain) == 0)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s is for another key; use the certificate of this key",
+                              source);
+    if (sk_X509_num(chain) > 1)
+        return KM_LOG_FAILURE(
+            CLI_FAILED, "%s has several certificates for this key; remove all but one", source);
 
     extend_chain(chain, certificates);
     while ((certificate = sk_X509_shift(certificates))) {
@@ -379,7 +373,6 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
     }
 
     cli_check_allocation(X509_add_certs(certificates, chain, X509_ADD_FLAG_UP_REF) == 1);
-    certificate_chain_free(chain);
     return CLI_OK;
 }
 
@@ -478,7 +471,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
     const struct key_selector selector = {.wants_certificates = true, .series = version->series};
 
     *ret = (struct stored){.certificates = new_list(), .own = -1};
-    enum cli_exit code = key_find_with_login(login, &selector, &ret->objects);
+    KM_TRY(key_find_with_login(login, &selector, &ret->objects));
 
     move_to_front(&ret->objects, version->label);
     for (size_t i = 0; i < ret->objects.n; i++) {
@@ -493,7 +486,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
 
         cli_check_allocation(sk_X509_push(ret->certificates, certificate) > 0);
         ret->objects.keys[position] = object;
-        if (!certificate_is_for(certificate, version))
+        if (!is_for(certificate, version))
             continue;
 
         const X509 *own = sk_X509_value(ret->certificates, ret->own);
@@ -503,49 +496,44 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
             ret->own = position;
     }
 
-    return code;
+    return CLI_OK;
 }
 
 enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *version,
                                       enum certificate_purpose purpose, STACK_OF(X509) * *ret)
 {
-    struct stored stored;
+    KM_CLEANUP(free_stored) struct stored stored = {0};
 
-    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
+    KM_TRY(find_stored(login, version, ONE_VERSION, &stored));
     if (stored.has_several && purpose == CERTIFICATE_TO_RENEW)
-        code = KM_LOG_FAILURE(CLI_REFUSED,
+        return KM_LOG_FAILURE(CLI_REFUSED,
                               "version %u has several certificates to take the names from; give "
                               "--subject or --san",
                               version->key_version);
-    else if (stored.has_several)
+    if (stored.has_several)
         km_log(KM_LOG_WARN,
                "version %u has several certificates; see `keymoot certificate list`, and keep the "
                "right one with `keymoot certificate import`",
                version->key_version);
 
-    if (code == CLI_OK) {
-        *ret = new_list();
-        if (stored.own >= 0)
-            add_once(*ret, sk_X509_value(stored.certificates, stored.own));
-        extend_chain(*ret, stored.certificates);
-    }
-
-    free_stored(&stored);
-    return code;
+    *ret = new_list();
+    if (stored.own >= 0)
+        add_once(*ret, sk_X509_value(stored.certificates, stored.own));
+    extend_chain(*ret, stored.certificates);
+    return CLI_OK;
 }
 
 enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo *version,
                                          const STACK_OF(X509) * others, STACK_OF(X509) * chain)
 {
-    struct stored stored;
-    enum cli_exit code = find_stored(login, version, ALL_VERSIONS, &stored);
+    KM_CLEANUP(free_stored) struct stored stored = {0};
 
+    KM_TRY(find_stored(login, version, ALL_VERSIONS, &stored));
     for (int i = 0; i < sk_X509_num(others); i++)
         add_once(stored.certificates, sk_X509_value(others, i));
 
     extend_chain(chain, stored.certificates);
-    free_stored(&stored);
-    return code;
+    return CLI_OK;
 }
 
 /* --- storing --- */
@@ -641,15 +629,14 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
  * all of them keep the same one. */
 static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *version)
 {
-    struct stored stored;
-    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
+    KM_CLEANUP(free_stored) struct stored stored = {0};
 
-    for (int i = 0; i < sk_X509_num(stored.certificates) && code == CLI_OK; i++)
+    KM_TRY(find_stored(login, version, ONE_VERSION, &stored));
+    for (int i = 0; i < sk_X509_num(stored.certificates); i++)
         if (position_in(stored.certificates, sk_X509_value(stored.certificates, i)) < i)
-            code = destroy_object(login, stored.objects.keys[i]);
+            KM_TRY(destroy_object(login, stored.objects.keys[i]));
 
-    free_stored(&stored);
-    return code;
+    return CLI_OK;
 }
 
 /* The order of the steps gives applications a complete chain at all times. */
@@ -657,44 +644,40 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
                                       const STACK_OF(X509) * chain, bool *ret_is_changed)
 {
     const X509 *own = sk_X509_value(chain, 0);
-    struct stored stored;
+    KM_CLEANUP(free_stored) struct stored stored = {0};
     bool is_changed = false;
 
     assert(own);
-    enum cli_exit code = find_stored(login, version, ONE_VERSION, &stored);
-    int same = position_in(stored.certificates, own);
+    KM_TRY(find_stored(login, version, ONE_VERSION, &stored));
 
+    int same = position_in(stored.certificates, own);
     if (same >= 0 && is_labeled_like_own(&stored, same))
         stored.own = same;
 
     const Kmw__KeyInfo *old = stored.own >= 0 ? stored.objects.keys[stored.own] : NULL;
 
-    for (int i = 1; i < sk_X509_num(chain) && code == CLI_OK; i++) {
+    for (int i = 1; i < sk_X509_num(chain); i++) {
         if (position_in(stored.certificates, sk_X509_value(chain, i)) < 0) {
-            code = store_issuer(login, version, sk_X509_value(chain, i));
+            KM_TRY(store_issuer(login, version, sk_X509_value(chain, i)));
             is_changed = true;
         }
     }
 
-    if (code == CLI_OK &&
-        (!old || same != stored.own || !km_bytes_equal(old->cka_id, version->cka_id))) {
-        code = store_own(login, version, own, old);
+    if (!old || same != stored.own || !km_bytes_equal(old->cka_id, version->cka_id)) {
+        KM_TRY(store_own(login, version, own, old));
         is_changed = true;
     }
 
-    for (int i = 0; i < sk_X509_num(stored.certificates) && code == CLI_OK; i++) {
+    for (int i = 0; i < sk_X509_num(stored.certificates); i++) {
         bool is_issuer = position_in(chain, sk_X509_value(stored.certificates, i)) > 0;
 
         if (i != stored.own && !is_issuer) {
-            code = destroy_object(login, stored.objects.keys[i]);
+            KM_TRY(destroy_object(login, stored.objects.keys[i]));
             is_changed = true;
         }
     }
 
-    if (code == CLI_OK)
-        code = remove_duplicates(login, version);
     if (ret_is_changed)
         *ret_is_changed = is_changed;
-    free_stored(&stored);
-    return code;
+    return remove_duplicates(login, version);
 }

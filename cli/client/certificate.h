@@ -73,10 +73,7 @@ uint64_t certificate_chain_end_ms(const STACK_OF(X509) * chain);
 void certificate_chain_free(STACK_OF(X509) * chain);
 KM_DEFINE_CLEANUP(certificate_chain_freep, STACK_OF(X509), certificate_chain_free)
 
-/* True if `certificate` has the public key of `version`. */
-bool certificate_is_for(const X509 *certificate, const Kmw__KeyInfo *version);
-
-/* Returns the first such certificate in `list` (borrowed), or NULL. */
+/* Returns the first certificate in `list` with the public key of `version` (borrowed), or NULL. */
 X509 *certificate_find(const STACK_OF(X509) * list, const Kmw__KeyInfo *version);
 
 /* True if `certificate` names `issuer` and has its signature. */

@@ -37,6 +37,8 @@ static struct km_client *command_client;
 static Kmw__Reply **kept_replies;
 static size_t n_kept_replies;
 
+static bool is_dry_run_due; /* the next change is sent as a dry run */
+
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
 
@@ -73,7 +75,6 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
                           error.reason, advice);
 }
 
-/* Takes `conf`, also on failure. */
 static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
                                struct km_client **ret)
 {
@@ -89,15 +90,13 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
         km_error_set(&error, "%s; run `keymoot renew --config %s`", error.reason,
                      cluster_find_config(config));
 
-    km_log(KM_LOG_ERROR, "%s: %s", cluster_find_config(config), error.reason);
-    km_client_conf_fini(conf);
-    return CLI_CONF;
+    return KM_LOG_FAILURE(CLI_CONF, "%s: %s", cluster_find_config(config), error.reason);
 }
 
 enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret)
 {
     KM_WAITING_FOR(ANY_REPLY);
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     KM_TRY(cluster_read_conf(config, &conf));
 
@@ -137,8 +136,6 @@ static enum cli_exit send_request(struct km_client *client, Kmw__Request *reques
         approval_remedy = "keep the same arguments, and add --wait to wait for the votes";
     return call_send(client, request, approval_remedy, ret, ret_approval, error);
 }
-
-static bool is_dry_run_due;
 
 void cluster_confirm_or_exit(const char *question)
 {
@@ -296,7 +293,7 @@ static void keep_only(struct km_client_conf *conf, const struct km_client_server
 struct km_client *cluster_open_server(const char *config, const struct km_client_server *server,
                                       unsigned timeout_ms, bool is_pinned)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     struct km_client *client = NULL;
 
     if (cluster_read_conf(config, &conf) != CLI_OK)
@@ -326,15 +323,13 @@ static Kmw__Reply *fetch_single_status(const struct km_client_server *server)
 /* Replaces `*best` with the status from `server` if that ranks higher. */
 static void improve_status(const struct km_client_server *server, Kmw__Reply **best)
 {
-    Kmw__Reply *reply = fetch_single_status(server);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch_single_status(server);
+
     if (reply &&
         (!*best || cluster_status_outranks(reply->cluster_status, (*best)->cluster_status))) {
-        Kmw__Reply *worse = *best;
-        *best = reply;
-        reply = worse;
+        cluster_free_reply(best);
+        *best = KM_TAKE(reply);
     }
-
-    kmw__reply__free_unpacked(reply, NULL);
 }
 
 const char *cluster_host_of(const char *address, char ret[CLUSTER_HOST_SIZE])
@@ -372,10 +367,9 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
     struct km_client *client =
         cluster_open_server(cli_options.config, &entry, timeout_ms, false /* is_pinned */);
 
-    if (!client) {
-        km_error_set(error, "cannot create a client for server %s", server->name);
-        return CLI_FAILED;
-    }
+    if (!client)
+        return CALL_FAILURE(CLI_FAILED, error, "cannot create a client for server %s",
+                            server->name);
 
     enum cli_exit code = cluster_try_call(client, request, ret, error);
 
@@ -386,7 +380,7 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
 enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret)
 {
     struct km_error error = {0};
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     Kmw__Reply *best = NULL;
 
     enum cli_exit code = cluster_try_status(client, &best, &error);
@@ -403,8 +397,6 @@ enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret)
             if (is_leader || rank(best->cluster_status) == RANK_NO_LEASE)
                 improve_status(&conf.servers[i], &best);
         }
-
-        km_client_conf_fini(&conf);
     }
 
     *ret = best;
@@ -427,31 +419,30 @@ static bool serves_other_history(const Kmw__ClusterStatusReply *status, Protobuf
 
 bool cluster_find_other_history(const Kmw__ClusterStatusReply *status, struct km_error *ret)
 {
-    struct km_client_conf conf;
-    bool is_found = false;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     if (cluster_read_conf(cli_options.config, &conf) != CLI_OK)
         return false;
 
     /* Skip the members, because their links compare histories, and the status shows a mismatch. */
-    for (size_t i = 0; i < conf.n_servers && !is_found; i++) {
+    for (size_t i = 0; i < conf.n_servers; i++) {
         if (cluster_is_member(status, conf.servers[i].name))
             continue;
 
         KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = fetch_single_status(&conf.servers[i]);
-        is_found = reply && serves_other_history(reply->cluster_status, status->history);
-        if (is_found)
+        if (reply && serves_other_history(reply->cluster_status, status->history)) {
             km_error_set(ret, "there are two clusters named %s: server %s has another history",
                          conf.cluster, conf.servers[i].name);
+            return true;
+        }
     }
 
-    km_client_conf_fini(&conf);
-    return is_found;
+    return false;
 }
 
 Kmw__Reply *cluster_fetch_status_except(const char *name)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     Kmw__Reply *best = NULL;
 
     if (cluster_read_conf(cli_options.config, &conf) != CLI_OK)
@@ -461,7 +452,6 @@ Kmw__Reply *cluster_fetch_status_except(const char *name)
         if (strcmp(conf.servers[i].name, name) != 0)
             improve_status(&conf.servers[i], &best);
 
-    km_client_conf_fini(&conf);
     return best;
 }
 
@@ -541,10 +531,9 @@ bool cluster_is_hsm_working(const Kmw__HsmStatus *hsm)
 
 const Kmw__Server *cluster_find(const Kmw__ClusterStatusReply *status, uint64_t id)
 {
-    for (size_t i = 0; i < status->n_servers; i++) {
+    for (size_t i = 0; i < status->n_servers; i++)
         if (status->servers[i]->id == id)
             return status->servers[i];
-    }
 
     return NULL;
 }
@@ -621,8 +610,6 @@ static const Kmw__Server *find_last_selected(const struct cluster_selector *sele
 const Kmw__Server *cluster_require_server(const struct cluster_selector *selector,
                                           const Kmw__ClusterStatusReply **ret_status)
 {
-    char id[16];
-
     if (!selector->name == (selector->id == 0))
         cli_exit(KM_LOG_FAILURE(
             CLI_USAGE, "give either a server's name or --id; see `keymoot cluster status`"));
@@ -637,10 +624,12 @@ const Kmw__Server *cluster_require_server(const struct cluster_selector *selecto
     if (server)
         return server;
 
-    snprintf(id, sizeof(id), "%u", selector->id);
-    cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
-                            "the cluster has no server %s%s; see `keymoot cluster status`",
-                            selector->name ? "named " : "", selector->name ? selector->name : id));
+    if (selector->name)
+        cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
+                                "the cluster has no server named %s; see `keymoot cluster status`",
+                                selector->name));
+    cli_exit(KM_LOG_FAILURE(
+        CLI_NOT_FOUND, "the cluster has no server %u; see `keymoot cluster status`", selector->id));
 }
 
 unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)
@@ -648,7 +637,6 @@ unsigned cluster_common_level(const Kmw__ClusterStatusReply *status)
     unsigned level = status->n_servers > 0 ? status->servers[0]->feature_level : 0;
 
     for (size_t i = 1; i < status->n_servers; i++)
-        if (status->servers[i]->feature_level < level)
-            level = status->servers[i]->feature_level;
+        level = MIN(level, status->servers[i]->feature_level);
     return level;
 }

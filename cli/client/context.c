@@ -146,35 +146,26 @@ void context_fini(struct context *context)
 
 enum km_err context_check(const struct context *context, struct km_error *error)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     char ca[CA_SIZE];
 
-    enum km_err err = km_client_conf_read(context->config, &conf, error);
-    if (err)
-        return err;
+    KM_TRY(km_client_conf_read(context->config, &conf, error));
 
     /* Two clusters can have one name, so tie a token and its PIN to the CA as well. */
     if (strcmp(conf.cluster, context->cluster) != 0 ||
         (context->token && !find_ca(conf.ca, context->ca, ca)))
-        err = km_fail(error, KM_ERR_CONF, "%s now has another cluster or CA", context->config);
-
-    km_client_conf_fini(&conf);
-    return err;
+        return km_fail(error, KM_ERR_CONF, "%s now has another cluster or CA", context->config);
+    return KM_OK;
 }
 
 bool context_is_other_cluster(const struct context *context, const char *config)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     char ca[CA_SIZE];
 
     if (km_client_conf_read(config, &conf, NULL) != KM_OK)
         return false;
-
-    bool is_other =
-        strcmp(conf.cluster, context->cluster) != 0 || !find_ca(conf.ca, context->ca, ca);
-
-    km_client_conf_fini(&conf);
-    return is_other;
+    return strcmp(conf.cluster, context->cluster) != 0 || !find_ca(conf.ca, context->ca, ca);
 }
 
 static void print_setting(FILE *out, const char *key, const char *value)
@@ -190,22 +181,20 @@ static void print_setting(FILE *out, const char *key, const char *value)
 
 enum km_err context_write(const char *name, const struct context *context, struct km_error *error)
 {
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     char config[PATH_MAX];
     char pin_file[PATH_MAX];
     char ca[CA_SIZE] = "";
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
 
     if (!km_path_absolute(context->config, config) ||
         (context->pin_file && !km_path_absolute(context->pin_file, pin_file)))
         return km_fail(error, KM_ERR_IO, "cannot make a path absolute: %s", strerror(errno));
 
-    enum km_err err = km_client_conf_read(config, &conf, error);
-    if (err)
-        return err;
+    KM_TRY(km_client_conf_read(config, &conf, error));
     if (!find_ca(conf.ca, NULL, ca))
-        err = km_fail(error, KM_ERR_CONF, "cannot read a CA from %s; correct %s", conf.ca, config);
+        return km_fail(error, KM_ERR_CONF, "cannot read a CA from %s; correct %s", conf.ca, config);
 
     FILE *out = open_memstream(&text, &len);
     cli_check_allocation(out != NULL);
@@ -216,20 +205,14 @@ enum km_err context_write(const char *name, const struct context *context, struc
     print_setting(out, "ca", ca);
     cli_check_allocation(fclose(out) == 0);
 
-    if (!err)
-        err = write_file(name, SUFFIX, text, error);
-
-    free(text);
-    km_client_conf_fini(&conf);
-    return err;
+    return write_file(name, SUFFIX, text, error);
 }
 
 enum km_err context_remove(const char *name, struct km_error *error)
 {
     char path[PATH_MAX];
-    bool is_current = strcmp(name, context_current()) == 0;
 
-    if (is_current)
+    if (strcmp(name, context_current()) == 0)
         KM_TRY(context_use("", error));
     KM_TRY(find_existing(name, path, error));
     if (unlink(path) != 0)
@@ -283,44 +266,48 @@ static bool is_other_file(const char *path, const char *config)
 
 bool context_is_default(const char *config)
 {
-    struct context current = {0};
+    KM_CLEANUP(context_fini) struct context current = {0};
 
     if (is_other_file(cluster_find_config(NULL), config))
         return false;
     if (context_read(context_current(), &current, NULL) != KM_OK)
         return true;
+    return !is_other_file(current.config, config);
+}
 
-    bool is_same = !is_other_file(current.config, config);
-    context_fini(&current);
-    return is_same;
+/* Never redirects a context, not even if its file is missing: that may be on removable media. Keeps
+ * its token and PIN file, unless there are new ones or the cluster is new. */
+static enum km_err add_or_update(const char *name, const struct context *context,
+                                 struct km_error *error)
+{
+    KM_CLEANUP(context_fini) struct context old = {0};
+
+    if (!context_exists(name))
+        return context_write(name, context, error);
+
+    KM_TRY(context_read(name, &old, error));
+    if (km_file_stamp(old.config) != km_file_stamp(context->config))
+        return km_fail(error, KM_ERR_EXISTS, "it stands for %s", old.config);
+
+    bool adds_token = context->token &&
+                      (context->pin_file || !old.token || strcmp(old.token, context->token) != 0);
+    if (adds_token || context_check(&old, NULL) != KM_OK)
+        return context_write(name, context, error);
+    return KM_OK;
 }
 
 void context_set_up(const char *cluster, const char *name, const struct context *context)
 {
     struct km_error error = {0};
-    struct context old = {0};
     char full[KM_NAME_MAX + 1];
-    enum km_err err = KM_OK;
 
     const char *chosen = getenv("KEYMOOT_CONTEXT_DIR");
     if (chosen && chosen[0] == '\0') /* the user has turned contexts off */
         return;
 
     snprintf(full, sizeof(full), "%.31s-%.32s", cluster, name);
-    bool exists = context_exists(full);
-    if (exists)
-        err = context_read(full, &old, &error);
 
-    bool adds_token = context->token &&
-                      (context->pin_file || !old.token || strcmp(old.token, context->token) != 0);
-
-    /* Never redirect a context, not even if its file is missing: that may be on removable media.
-     * Keep its token and PIN file, unless there are new ones or the cluster is new. */
-    if (!err && exists && km_file_stamp(old.config) != km_file_stamp(context->config))
-        err = km_fail(&error, KM_ERR_EXISTS, "it stands for %s", old.config);
-    else if (!err && (!exists || adds_token || context_check(&old, NULL) != KM_OK))
-        err = context_write(full, context, &error);
-
+    enum km_err err = add_or_update(full, context, &error);
     if (!err && context_current()[0] == '\0' && context_is_default(context->config))
         err = context_use(full, &error);
 
@@ -332,5 +319,4 @@ void context_set_up(const char *cluster, const char *name, const struct context 
         fprintf(stderr, "The current context is %s.\n", full);
     else
         fprintf(stderr, "To act as %s, add --context %s.\n", name, full);
-    context_fini(&old);
 }

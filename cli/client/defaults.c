@@ -99,12 +99,10 @@ static bool knows_other_cluster;
 
 static void note_other_cluster(const char *name)
 {
-    struct context other = {0};
+    KM_CLEANUP(context_fini) struct context other = {0};
 
-    if (context_read(name, &other, NULL) == KM_OK) {
+    if (context_read(name, &other, NULL) == KM_OK)
         knows_other_cluster |= context_is_other_cluster(&other, cli_options.config);
-        context_fini(&other);
-    }
 }
 
 /* Names the current context before a confirmation, and whenever another cluster could be meant. */

@@ -5,7 +5,7 @@
  */
 #include "cli/client/key.h"
 
-#include "libclient/key_request.h"
+#include "cli/core/diff.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
@@ -14,7 +14,7 @@
 #include "common/util/secret.h"
 #include "common/wire/message.h"
 #include "common/wire/timers.h"
-#include "cli/core/diff.h"
+#include "libclient/key_request.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -231,10 +231,9 @@ void new_key_print(const struct new_key *key, const char *verb, const char *algo
 
 static const char *type_name(uint64_t type)
 {
-    for (size_t i = 0; i < KM_COUNT(types); i++) {
+    for (size_t i = 0; i < KM_COUNT(types); i++)
         if (types[i].type == type)
             return types[i].name;
-    }
 
     return "other";
 }
@@ -347,6 +346,8 @@ void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
         puts("no keys");
     cli_table_free(table);
 }
+
+/* --- PEM files --- */
 
 static bool starts_with(const char *text, const char *prefix)
 {

@@ -38,7 +38,7 @@ struct document {
 /* Call close_document afterwards, also after a failure. */
 static enum km_err open_document(const char *path, struct document *ret, struct km_error *error)
 {
-    uint8_t *old = NULL;
+    KM_CLEANUP(km_freep) uint8_t *old = NULL;
     size_t len = 0;
 
     *ret = (struct document){0};
@@ -46,7 +46,6 @@ static enum km_err open_document(const char *path, struct document *ret, struct 
 
     bool has_newline = len > 0 && old[len - 1] == '\n';
     cli_check_allocation(asprintf(&ret->text, "%s%s", old, has_newline ? "" : "\n") >= 0);
-    free(old);
     return KM_OK;
 }
 
@@ -211,7 +210,7 @@ static void ask(struct survey *survey, struct km_client *client, struct candidat
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
     struct km_error error = {0};
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     if (km_client_probe(client, &request, &reply, &candidate->identity, &error) != KM_OK)
         return;
@@ -220,11 +219,8 @@ static void ask(struct survey *survey, struct km_client *client, struct candidat
         km_error_set(&survey->failure, "%s", reply->reason);
 
     /* A server that closes the connection at once hides its key, which may be revoked. */
-    if (reply->result_case != KMW__REPLY__RESULT_SERVER_LIST ||
-        candidate->identity.name[0] == '\0') {
-        kmw__reply__free_unpacked(reply, NULL);
+    if (reply->result_case != KMW__REPLY__RESULT_SERVER_LIST || candidate->identity.name[0] == '\0')
         return;
-    }
 
     const Kmw__ServerListReply *list = reply->server_list;
     struct km_tls *tls = km_client_tls(client);
@@ -234,13 +230,13 @@ static void ask(struct survey *survey, struct km_client *client, struct candidat
         read_notice(survey, tls, list->notices[i]);
 
     km_tls_unref(tls);
-    candidate->reply = reply;
+    candidate->reply = KM_TAKE(reply);
 }
 
 static void probe(struct survey *survey, struct candidate *candidate)
 {
     KM_WAITING_FOR("server %s", candidate->server.name);
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     struct km_client *client = NULL;
 
     if (km_client_conf_read(survey->path, &conf, NULL) != KM_OK)
@@ -253,7 +249,6 @@ static void probe(struct survey *survey, struct candidate *candidate)
         ask(survey, client, candidate);
 
     km_client_free(client);
-    km_client_conf_fini(&conf);
 }
 
 static bool is_worth_asking(const struct survey *survey, const struct km_client_server *server)
@@ -392,12 +387,11 @@ enum cli_exit server_list_update(const char *config, bool is_new)
 {
     struct survey survey = {.path = cluster_find_config(config)};
     struct km_error error = {0};
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
     struct document document;
+    enum cli_exit code = CLI_OK;
 
-    enum cli_exit code = cluster_read_conf(config, &conf);
-    if (code != CLI_OK)
-        return code;
+    KM_TRY(cluster_read_conf(config, &conf));
 
     survey.revoked = json_object();
     km_error_set(&survey.failure, "none answers; run `keymoot doctor`");
@@ -425,6 +419,5 @@ enum cli_exit server_list_update(const char *config, bool is_new)
     for (size_t i = 0; i < survey.n; i++)
         kmw__reply__free_unpacked(survey.candidates[i].reply, NULL);
     json_decref(survey.revoked);
-    km_client_conf_fini(&conf);
     return code;
 }

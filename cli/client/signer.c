@@ -5,6 +5,7 @@
 #include "cli/client/signer.h"
 
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 
 #include <openssl/core_names.h>
@@ -68,7 +69,7 @@ static enum cli_exit identify(const struct signer *signer, X509_ALGOR *ret)
         OSSL_PARAM_octet_string(OSSL_SIGNATURE_PARAM_ALGORITHM_ID, der, sizeof(der)),
         OSSL_PARAM_END,
     };
-    EVP_MD_CTX *md_ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md_ctx = EVP_MD_CTX_new();
     EVP_PKEY_CTX *ctx = NULL; /* belongs to md_ctx */
     X509_ALGOR *algorithm = NULL;
 
@@ -77,7 +78,6 @@ static enum cli_exit identify(const struct signer *signer, X509_ALGOR *ret)
         signer_set_padding(signer, ctx) && EVP_PKEY_CTX_get_params(ctx, params) == 1)
         algorithm = d2i_X509_ALGOR(NULL, &cursor, (long)params[0].return_size);
 
-    EVP_MD_CTX_free(md_ctx);
     if (!algorithm)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "OpenSSL has no X.509 identifier for %s; choose another --hash",

@@ -8,6 +8,7 @@
 #include "common/program/process.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <stdlib.h>
@@ -29,8 +30,7 @@ static void print_text(FILE *out, ProtobufCBinaryData text)
     if (text.len == 0)
         return;
 
-    uint8_t *copy = malloc(text.len);
-    cli_check_allocation(copy != NULL);
+    KM_CLEANUP(km_freep) uint8_t *copy = cli_calloc(text.len, 1);
     memcpy(copy, text.data, text.len);
 
     km_sanitize_bytes(copy, text.len);
@@ -39,7 +39,6 @@ static void print_text(FILE *out, ProtobufCBinaryData text)
             copy[i] = text.data[i];
 
     fwrite(copy, 1, text.len, out);
-    free(copy);
 }
 
 void cli_print_document(const char *name, ProtobufCBinaryData text)
@@ -89,7 +88,7 @@ static void print_line(const char *line)
 static enum cli_exit run_diff(const char *const *arguments, FILE *output)
 {
     struct km_error error = {0};
-    char *line = NULL;
+    KM_CLEANUP(km_freep) char *line = NULL;
     size_t size = 0;
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = fileno(output)}, &error);
@@ -101,7 +100,6 @@ static enum cli_exit run_diff(const char *const *arguments, FILE *output)
 
     while (is_readable && getline(&line, &size, output) > 0)
         print_line(line);
-    free(line);
 
     if ((status != 0 && status != 1) || !feof(output) || fflush(stdout) != 0 || ferror(stdout))
         return KM_LOG_FAILURE(
@@ -115,24 +113,14 @@ enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new)
 {
     char old_path[32];
     char new_path[32];
-    FILE *old_file = open_text(old.data, old_path, sizeof(old_path));
-    FILE *new_file = open_text(new.data, new_path, sizeof(new_path));
-    FILE *output = open_text((ProtobufCBinaryData){0}, NULL, 0);
+    KM_CLEANUP(km_fclosep) FILE *old_file = open_text(old.data, old_path, sizeof(old_path));
+    KM_CLEANUP(km_fclosep) FILE *new_file = open_text(new.data, new_path, sizeof(new_path));
+    KM_CLEANUP(km_fclosep) FILE *output = open_text((ProtobufCBinaryData){0}, NULL, 0);
 
     const char *const arguments[] = {"diff",   "-u",     "--label", old.name, "--label",
                                      new.name, old_path, new_path,  NULL};
-    enum cli_exit code;
 
-    if (old_file && new_file && output)
-        code = run_diff(arguments, output);
-    else
-        code = KM_LOG_FAILURE(CLI_FAILED, "cannot create a memory file: %s", strerror(errno));
-
-    if (old_file)
-        fclose(old_file);
-    if (new_file)
-        fclose(new_file);
-    if (output)
-        fclose(output);
-    return code;
+    if (!old_file || !new_file || !output)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot create a memory file: %s", strerror(errno));
+    return run_diff(arguments, output);
 }

@@ -253,14 +253,13 @@ static bool narrow(const struct cli_table *table, size_t limit)
 static bool cut_labels(const struct cli_table *table, size_t excess)
 {
     const size_t i = find_column(table, "LABEL", strlen("LABEL"));
-    struct libscols_line *line = NULL;
 
     if (i == COLUMNS_MAX || table->widths[i] < excess + LABEL_WIDTH_MIN)
         return false;
 
     struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
     cli_check_allocation(lines != NULL);
-    while (scols_table_next_line(table->text, lines, &line) == 0) {
+    for (struct libscols_line *line; scols_table_next_line(table->text, lines, &line) == 0;) {
         const char *label = scols_cell_get_data(scols_line_get_cell(line, i));
         char text[LABEL_SIZE + sizeof("...")];
 

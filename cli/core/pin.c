@@ -153,9 +153,8 @@ static enum km_err read_path(const char *name, const char *path, struct km_secre
     if (!reserve(path, FOR_CREDENTIAL))
         return km_fail(error, KM_ERR_CONF, SHARED_INPUT, path);
 
-    enum km_err err = KM_OK;
     int inherited = pin_descriptor(path);
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
+    KM_CLEANUP(km_closep) int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
 
     /* A socket or another user's pipe cannot be opened again. */
     if (fd < 0 && inherited >= 0)
@@ -173,12 +172,10 @@ static enum km_err read_path(const char *name, const char *path, struct km_secre
     /* A terminal would show what is typed, so it counts as empty. */
     ssize_t len = isatty(fd) ? 0 : km_file_read_all(fd, text->data, text->len);
     if (len < 0)
-        err = km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
-    else
-        km_secret_shrink(text, (size_t)len);
+        return km_fail(error, KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
 
-    close(fd);
-    return err;
+    km_secret_shrink(text, (size_t)len);
+    return KM_OK;
 }
 
 static void remove_final(struct km_secret *text, uint8_t byte)
@@ -196,33 +193,30 @@ enum km_err pin_read(const char *name, const char *source, struct km_secret *ret
 enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
                            struct km_secret *ret, struct km_error *error)
 {
-    struct km_secret text = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
     if (!source)
         return km_prompt_secret(name, ret, error);
 
-    enum km_err err = km_secret_new(&text, len_max + sizeof("\r\n"));
-    if (err)
-        return km_fail(error, err, CLI_NO_LOCKED_MEMORY);
+    if (km_secret_new(&text, len_max + sizeof("\r\n")) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
 
     const char *variable = km_conf_variable(source);
     if (variable)
         read_variable(variable, &text);
     else
-        err = read_path(name, source, &text, error);
+        KM_TRY(read_path(name, source, &text, error));
     pin_hide(source);
 
     /* A shell's $(...) leaves the CR of a CRLF. */
     remove_final(&text, '\n');
     remove_final(&text, '\r');
-    if (!err && (text.len == 0 || text.len > len_max))
-        err = km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s",
-                      pin_source_name(source), text.len == 0 ? "empty" : "too long", name);
-    if (!err)
-        *ret = km_secret_take(&text);
+    if (text.len == 0 || text.len > len_max)
+        return km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s",
+                       pin_source_name(source), text.len == 0 ? "empty" : "too long", name);
 
-    km_secret_free(&text);
-    return err;
+    *ret = km_secret_take(&text);
+    return KM_OK;
 }
 
 /* --- new PINs --- */
@@ -295,7 +289,6 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
                            pin_source_name(path), name);
 
         KM_TRY(generate(path, error));
-
         printf("Wrote a random %s to %s.\n", name, path);
     } else if (generates) {
         if (!cli_is_own_file(path) && !is_provided_by_root(path))
