@@ -89,7 +89,7 @@ static enum cli_exit enter_sandbox(const struct agent_options *options)
 {
     KM_CLEANUP(directories_fini) struct directories readable = {0};
     KM_CLEANUP(directories_fini) struct directories writable = {0};
-    struct km_client_conf conf;
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));
 
@@ -104,7 +104,6 @@ static enum cli_exit enter_sandbox(const struct agent_options *options)
     add_directory_of(&readable, options->kmip.certificate_file);
     add_directory_of(&readable, "/etc/resolv.conf");
     add_directory_of(&readable, "/etc/hosts");
-    km_client_conf_fini(&conf);
 
     if (!km_sandbox_restrict_calls(KM_SANDBOX_AGENT))
         warn_without("seccomp");
@@ -202,10 +201,7 @@ static void report_ready(const struct agent *agent, const struct agent_options *
     sd_notify(0, "READY=1");
 }
 
-static void close_kms_server(struct grpc_server **server)
-{
-    grpc_server_close(*server);
-}
+KM_DEFINE_CLEANUP(close_kms_server, struct grpc_server, grpc_server_close)
 
 static enum cli_exit serve(struct agent *agent, struct agent_options *options)
 {
@@ -250,10 +246,16 @@ static enum cli_exit serve(struct agent *agent, struct agent_options *options)
     return code;
 }
 
+static void agent_fini(struct agent *agent)
+{
+    km_secret_free(&agent->bearer_token);
+    login_close(agent->login);
+}
+
 static enum cli_exit run(void)
 {
     struct agent_options options = {0};
-    struct agent agent = {0};
+    KM_CLEANUP(agent_fini) struct agent agent = {0};
 
     KM_TRY(agent_parse_options(&options));
     agent.decrypts_vault_format = options.decrypts_vault_format;
@@ -263,17 +265,13 @@ static enum cli_exit run(void)
     setvbuf(stdout, NULL, _IOLBF, 0);
 
     agent.mount = cli_options.token;
-    enum cli_exit code = login_open(cli_options.token, cli_options.pin_file, &agent.login);
-    if (code == CLI_OK && !login_is_client(agent.login))
-        code = KM_LOG_FAILURE(CLI_DENIED, "the agent needs a client's certificate; check --config");
-    if (code == CLI_OK && options.bearer_file)
-        code = read_bearer_token(&options, &agent.bearer_token);
-    if (code == CLI_OK)
-        code = serve(&agent, &options);
+    KM_TRY(login_open(cli_options.token, cli_options.pin_file, &agent.login));
+    if (!login_is_client(agent.login))
+        return KM_LOG_FAILURE(CLI_DENIED, "the agent needs a client's certificate; check --config");
+    if (options.bearer_file)
+        KM_TRY(read_bearer_token(&options, &agent.bearer_token));
 
-    km_secret_free(&agent.bearer_token);
-    login_close(agent.login);
-    return code;
+    return serve(&agent, &options);
 }
 
 int main(int argc, char **argv)

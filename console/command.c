@@ -11,6 +11,7 @@
 #include "common/program/process.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
+#include "libclient/call.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -94,9 +95,9 @@ static bool keep_message(void *error, const char *line, size_t len)
     return true;
 }
 
-/* Returns false, with the reason in `error`, if the command must be ended. */
-static bool read_to_end(const struct console *console, struct output *out, struct output *err,
-                        unsigned limit_s, struct km_error *error)
+/* Fails if the command must be ended. */
+static enum cli_exit read_to_end(const struct console *console, struct output *out,
+                                 struct output *err, unsigned limit_s, struct km_error *error)
 {
     int64_t deadline_ms = km_now_ms() + (int64_t)limit_s * 1000;
 
@@ -106,26 +107,20 @@ static bool read_to_end(const struct console *console, struct output *out, struc
                                {.fd = console->stop_fd, .events = POLLIN}};
         int64_t left_ms = deadline_ms - km_now_ms();
 
-        if (left_ms <= 0) {
-            km_error_set(error, "it did not finish within %u s", limit_s);
-            return false;
-        }
+        if (left_ms <= 0)
+            return CALL_FAILURE(CLI_FAILED, error, "it did not finish within %u s", limit_s);
 
         if (poll(fds, 3, (int)left_ms) <= 0)
             continue;
 
-        if (fds[2].revents) {
-            km_error_set(error, "the console is stopping");
-            return false;
-        }
+        if (fds[2].revents)
+            return CALL_FAILURE(CLI_FAILED, error, "the console is stopping");
 
-        if ((fds[0].revents && !output_read(out)) || (fds[1].revents && !output_read(err))) {
-            km_error_set(error, "the result is too large or malformed");
-            return false;
-        }
+        if ((fds[0].revents && !output_read(out)) || (fds[1].revents && !output_read(err)))
+            return CALL_FAILURE(CLI_FAILED, error, "the result is too large or malformed");
     }
 
-    return true;
+    return CLI_OK;
 }
 
 /* --- the process --- */
@@ -153,38 +148,40 @@ static pid_t spawn(const struct console *console, const char *const *arguments, 
     return cli_spawn(argv, (struct cli_streams){CLI_DEV_NULL, out_fd, err_fd}, error);
 }
 
+/* Passes on the command's lines, and returns its exit status or CLI_FAILED. */
+static enum cli_exit run(const struct console *console, const char *const *arguments,
+                         unsigned limit_s, struct output *out, struct output *err,
+                         struct km_error *error)
+{
+    if (!output_open(out) || !output_open(err))
+        return CALL_FAILURE(CLI_FAILED, error, "cannot create a pipe: %s", strerror(errno));
+
+    pid_t pid = spawn(console, arguments, out->child_fd, err->child_fd, error);
+    if (pid < 0)
+        return CLI_FAILED;
+
+    close_fd(&out->child_fd);
+    close_fd(&err->child_fd);
+    if (read_to_end(console, out, err, limit_s, error) != CLI_OK) {
+        kill(pid, SIGKILL);
+        cli_wait(pid);
+        return CLI_FAILED;
+    }
+
+    int status = cli_wait(pid);
+    if (status < 0)
+        return CALL_FAILURE(CLI_FAILED, error, "the command was ended by signal %d", -status);
+    return (enum cli_exit)status;
+}
+
 struct console_outcome console_run(const struct console *console, const char *const *arguments,
                                    unsigned limit_s, console_line_fn *on_line, void *arg)
 {
-    struct console_outcome outcome = {.code = CLI_FAILED};
+    struct console_outcome outcome = {0};
     struct output out = {.fd = -1, .child_fd = -1, .on_line = on_line, .arg = arg};
     struct output err = {.fd = -1, .child_fd = -1, .on_line = keep_message, .arg = &outcome.error};
-    pid_t pid = -1;
 
-    if (output_open(&out) && output_open(&err))
-        pid = spawn(console, arguments, out.child_fd, err.child_fd, &outcome.error);
-    else
-        km_error_set(&outcome.error, "cannot create a pipe: %s", strerror(errno));
-    if (pid < 0)
-        goto out;
-
-    close_fd(&out.child_fd);
-    close_fd(&err.child_fd);
-
-    bool has_finished = read_to_end(console, &out, &err, limit_s, &outcome.error);
-    if (!has_finished)
-        kill(pid, SIGKILL);
-
-    int status = cli_wait(pid);
-    if (!has_finished)
-        goto out;
-
-    if (status >= 0)
-        outcome.code = (enum cli_exit)status;
-    else
-        km_error_set(&outcome.error, "the command was ended by signal %d", -status);
-
-out:
+    outcome.code = run(console, arguments, limit_s, &out, &err, &outcome.error);
     km_sanitize_text(outcome.error.reason);
     output_close(&out);
     output_close(&err);

@@ -131,9 +131,10 @@ static enum cli_exit serve(struct console *console)
 
     console_sources_close(console);
     close(console->stop_fd);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
-                                error.reason)
-               : CLI_OK;
+    if (err)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
+                              error.reason);
+    return CLI_OK;
 }
 
 static enum cli_exit run(void)
@@ -145,9 +146,9 @@ static enum cli_exit run(void)
     console.program = cli_find_program("keymoot", path);
     console.config = cluster_find_config(cli_options.config);
 
-    enum cli_exit code = read_identity(&console);
-    if (code == CLI_OK)
-        code = generate_token(&console.bearer_token);
+    KM_TRY(read_identity(&console));
+
+    enum cli_exit code = generate_token(&console.bearer_token);
     if (code == CLI_OK) {
         read_chart_library(&console);
         code = serve(&console);

@@ -324,9 +324,8 @@ json_t *console_sources_page(struct console *console, const char *name,
 
 void console_sources_open(struct console *console)
 {
-    struct console_sources *sources = malloc(sizeof(*sources));
+    struct console_sources *sources = cli_calloc(1, sizeof(*sources));
 
-    cli_check_allocation(sources != NULL);
     *sources = (struct console_sources){.lock = PTHREAD_MUTEX_INITIALIZER,
                                         .has_finished = PTHREAD_COND_INITIALIZER,
                                         .samples = json_array()};

@@ -5,7 +5,7 @@
  */
 #include "agent/core/cipher.h"
 
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 #include "libclient/key_request.h"
 
 #include <openssl/evp.h>
@@ -56,30 +56,27 @@ static bool convert(bool encrypts, const struct km_secret *data_key, ProtobufCBi
                     ProtobufCBinaryData in, uint8_t *out)
 {
     static const uint8_t iv[IV_LEN]; /* a data key encrypts only one text */
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n;
 
-    bool is_ok =
-        ctx &&
-        EVP_CipherInit_ex2(ctx, EVP_aes_256_gcm(), data_key->data, iv, encrypts, NULL) == 1 &&
-        EVP_CipherUpdate(ctx, NULL, &n, aad.data, (int)aad.len) == 1 &&
-        EVP_CipherUpdate(ctx, out, &n, in.data, (int)in.len) == 1;
-    if (is_ok && !encrypts)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, in.data + in.len) == 1;
-    if (is_ok)
-        is_ok = EVP_CipherFinal_ex(ctx, out + in.len, &n) == 1;
-    if (is_ok && encrypts)
-        is_ok = EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, out + in.len) == 1;
+    if (!ctx ||
+        EVP_CipherInit_ex2(ctx, EVP_aes_256_gcm(), data_key->data, iv, encrypts, NULL) != 1 ||
+        EVP_CipherUpdate(ctx, NULL, &n, aad.data, (int)aad.len) != 1 ||
+        EVP_CipherUpdate(ctx, out, &n, in.data, (int)in.len) != 1)
+        return false;
 
-    EVP_CIPHER_CTX_free(ctx);
-    return is_ok;
+    if (encrypts)
+        return EVP_CipherFinal_ex(ctx, out + in.len, &n) == 1 &&
+               EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, out + in.len) == 1;
+    return EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, in.data + in.len) == 1 &&
+           EVP_CipherFinal_ex(ctx, out + in.len, &n) == 1;
 }
 
 enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
                           ProtobufCBinaryData *ret, struct km_error *error)
 {
     struct wrapping_key wrapping = wrapping_key_of(cipher);
-    struct km_secret data_key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
 
     KM_TRY(allocate(plaintext.len + OVERHEAD, &output, error));
@@ -87,17 +84,12 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
 
     struct wrapped_key *wrapped = (struct wrapped_key *)output.data;
 
-    enum km_err err = KM_OK;
     if (RAND_priv_bytes(data_key.data, DATA_KEY_LEN) != 1 ||
         !convert(true /* encrypts */, &data_key, cipher->associated_data, plaintext,
                  output.data + sizeof(*wrapped)))
-        err = km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
-    else if (key_request_wrap(cipher->login, &wrapping, &data_key, wrapped, error) != CLI_OK)
-        err = login_classify(error);
-
-    km_secret_free(&data_key);
-    if (err)
-        return err;
+        return km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
+    if (key_request_wrap(cipher->login, &wrapping, &data_key, wrapped, error) != CLI_OK)
+        return login_classify(error);
 
     cipher->version = wrapping.key.version;
     *ret = output;
@@ -110,7 +102,7 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
 {
     const struct wrapped_key *wrapped = (const struct wrapped_key *)ciphertext.data;
     struct wrapping_key wrapping = wrapping_key_of(cipher);
-    struct km_secret data_key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
 
     if (ciphertext.len < OVERHEAD)
@@ -119,17 +111,12 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     KM_TRY(allocate(ciphertext.len - OVERHEAD, &output, error));
     KM_TRY(new_data_key(&data_key, error));
 
-    enum km_err err = KM_OK;
     if (key_request_unwrap(cipher->login, &wrapping, wrapped, &data_key, error) != CLI_OK)
-        err = login_classify(error);
-    else if (!convert(false /* encrypts */, &data_key, cipher->associated_data,
-                      km_bytes(wrapped + 1, output.len), output.data))
-        err = km_fail(error, KM_ERR_ARG,
-                      "the ciphertext was modified, or was made with other associated data");
-
-    km_secret_free(&data_key);
-    if (err)
-        return err;
+        return login_classify(error);
+    if (!convert(false /* encrypts */, &data_key, cipher->associated_data,
+                 km_bytes(wrapped + 1, output.len), output.data))
+        return km_fail(error, KM_ERR_ARG,
+                       "the ciphertext was modified, or was made with other associated data");
 
     *ret = output;
     output.data = NULL;

@@ -7,12 +7,12 @@
 #include "agent/kms/kms.h"
 
 #include "agent/core/cipher.h"
-#include "common/util/try.h"
-#include "libclient/key_request.h"
 #include "agent/kms/kms.pb-c.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
+#include "libclient/key_request.h"
 
 #include <byteswap.h>
 #include <inttypes.h>

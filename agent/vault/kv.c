@@ -266,24 +266,21 @@ static void omit_destroyed(struct secret_list *list)
 static enum km_err handle_list(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
-    struct secret_list list = {0};
+    KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
     size_t len = strlen(request->name);
     bool needs_slash = len > 0 && request->name[len - 1] != '/';
-    char *directory = NULL;
+    KM_CLEANUP(km_freep) char *directory = NULL;
 
     if (asprintf(&directory, "%s%s", request->name, needs_slash ? "/" : "") < 0)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    enum km_err err = secret_list(agent->login, directory, &list, error);
+    KM_TRY(secret_list(agent->login, directory, &list, error));
     omit_destroyed(&list);
-    if (!err && list.n == 0)
-        err = km_fail(error, KM_ERR_NOT_FOUND, "there are no secrets in this directory");
-    if (!err)
-        *ret = json_pack("{s:o}", "keys", children_of(&list, strlen(directory)));
+    if (list.n == 0)
+        return km_fail(error, KM_ERR_NOT_FOUND, "there are no secrets in this directory");
 
-    secret_list_fini(&list);
-    free(directory);
-    return err;
+    *ret = json_pack("{s:o}", "keys", children_of(&list, strlen(directory)));
+    return KM_OK;
 }
 
 /* --- routes --- */

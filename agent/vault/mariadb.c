@@ -46,7 +46,7 @@ enum km_err agent_mariadb_check_key(const char *name, json_t *fields, struct km_
 static enum km_err read_once(struct agent *agent, const char *name, uint32_t version, json_t **ret,
                              struct km_error *error)
 {
-    json_t *body = NULL;
+    json_auto_t *body = NULL;
 
     if (agent->is_cluster_unavailable)
         return km_fail(error, KM_ERR_CLOSED, "the token is unavailable");
@@ -54,14 +54,12 @@ static enum km_err read_once(struct agent *agent, const char *name, uint32_t ver
     enum km_err err = kv_read(agent->login, name, version, &body, error);
     if (err == KM_ERR_NET)
         agent->is_cluster_unavailable = true;
-    if (!err)
-        err = agent_mariadb_check_key(name, json_object_get(body, "data"), error);
-
     if (err)
-        json_decref(body);
-    else
-        *ret = body;
-    return err;
+        return err;
+
+    KM_TRY(agent_mariadb_check_key(name, json_object_get(body, "data"), error));
+    *ret = KM_TAKE(body);
+    return KM_OK;
 }
 
 /* A version that is missing or malformed stays so. An outage or a refusal can end. */
