@@ -198,17 +198,11 @@ void km_admission_remove(struct km_admission *admission, struct km_admission_ent
     pthread_mutex_unlock(&admission->lock);
 }
 
-void km_admission_mark_active(struct km_admission *admission, struct km_admission_entry *entry)
+void km_admission_set_active(struct km_admission *admission, struct km_admission_entry *entry,
+                             bool is_active)
 {
     pthread_mutex_lock(&admission->lock);
-    entry->is_active = true;
-    pthread_mutex_unlock(&admission->lock);
-}
-
-void km_admission_mark_idle(struct km_admission *admission, struct km_admission_entry *entry)
-{
-    pthread_mutex_lock(&admission->lock);
-    entry->is_active = false;
+    entry->is_active = is_active;
     pthread_mutex_unlock(&admission->lock);
 }
 

@@ -18,7 +18,7 @@ struct km_admission_source;
 /* One connection. The caller owns the memory, and zeroes it before it sets the first group. */
 struct km_admission_entry {
     struct km_remote_source source;
-    int64_t opened_ms;   /* needed only with km_admission_mark_active */
+    int64_t opened_ms;   /* needed only with km_admission_set_active */
     int64_t deadline_ms; /* needed only with km_admission_close_expired */
     bool is_preferred;   /* it is evicted only if all other candidates are preferred too */
 
@@ -70,19 +70,17 @@ void km_admission_init(struct km_admission *admission, unsigned total_max, unsig
 void km_admission_fini(struct km_admission *admission);
 
 /* Adds a connection, which counts towards the limits. At a limit, another one is evicted. Returns
- * false, without adding `entry`, if km_admission_mark_active protects all candidates, or if memory
+ * false, without adding `entry`, if km_admission_set_active protects all candidates, or if memory
  * is short. */
 bool km_admission_add(struct km_admission *admission, struct km_admission_entry *entry);
 
 /* Removes an entry. Later calls for it have no effect, unless it is added again. */
 void km_admission_remove(struct km_admission *admission, struct km_admission_entry *entry);
 
-/* Records that the connection has begun a valid handshake. During its first second it is then
- * evicted only in favor of a source that has fewer connections. */
-void km_admission_mark_active(struct km_admission *admission, struct km_admission_entry *entry);
-
-/* Undoes km_admission_mark_active, so that the connection is among the first to be evicted. */
-void km_admission_mark_idle(struct km_admission *admission, struct km_admission_entry *entry);
+/* A connection is active once it has begun a valid handshake. During its first second it is then
+ * evicted only in favor of a source that has fewer connections. Idle ones are evicted first. */
+void km_admission_set_active(struct km_admission *admission, struct km_admission_entry *entry,
+                             bool is_active);
 
 /* Stops counting the connection as unauthenticated, and cancels its deadline. */
 void km_admission_exempt(struct km_admission *admission, struct km_admission_entry *entry);

@@ -8,6 +8,7 @@
 #include "common/net/http_tls.h"
 #include "common/util/broker.h"
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "common/wire/sp.h"
 
 #include <errno.h>
@@ -272,34 +273,23 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 int km_tcp_listen(const char *address, struct km_error *error)
 {
     const int on = 1;
-    char host[256];
-    const char *port;
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
-                                   .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
-    struct addrinfo *found = NULL;
-    int gai = EAI_NONAME;
+    struct sockaddr_storage at;
 
-    if (km_address_split(address, host, sizeof(host), &port))
-        gai = km_getaddrinfo(host, port, &hints, 0 /* timeout_ms */, &found);
-    if (gai != 0) {
-        km_error_set(error, "%s: %s", address, gai_strerror(gai));
+    if (km_listener_resolve(address, &at, error) != KM_OK)
+        return -1;
+
+    int fd = socket(at.ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
+        bind(fd, (struct sockaddr *)&at, sizeof(at)) != 0 || listen(fd, SOMAXCONN) != 0) {
+        km_error_set(error, "%s: %s", address, strerror(errno));
+        km_closep(&fd);
         return -1;
     }
 
-    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
-        bind(fd, found->ai_addr, found->ai_addrlen) != 0 || listen(fd, SOMAXCONN) != 0) {
-        km_error_set(error, "%s: %s", address, strerror(errno));
-        if (fd >= 0)
-            close(fd);
-        fd = -1;
-    }
-
-    freeaddrinfo(found);
     return fd;
 }
 
-static bool is_loopback(int fd)
+bool km_socket_is_loopback(int fd)
 {
     union {
         struct sockaddr any;
@@ -314,21 +304,6 @@ static bool is_loopback(int fd)
     if (at.any.sa_family == AF_INET6)
         return IN6_IS_ADDR_LOOPBACK(&at.v6.sin6_addr);
     return ntohl(at.v4.sin_addr.s_addr) >> IN_CLASSA_NSHIFT == IN_LOOPBACKNET;
-}
-
-int km_http_listen(const char *address, struct km_error *error)
-{
-    int fd = km_tcp_listen(address, error);
-
-    if (fd >= 0 && !is_loopback(fd)) {
-        km_error_set(error,
-                     "%s: the address for HTTP must be a loopback address, such as 127.0.0.1",
-                     address);
-        close(fd);
-        return -1;
-    }
-
-    return fd;
 }
 
 /* The library takes `fd`, and may close it even if it fails. */
@@ -376,7 +351,7 @@ enum km_err km_http_open(const char *address, struct km_tls *tls, const char *da
         return km_fail(error, KM_ERR_NOMEM, "%s: %s", address, km_err_text(KM_ERR_NOMEM));
     }
 
-    http->is_local = !tls || is_loopback(fd);
+    http->is_local = !tls || km_socket_is_loopback(fd);
     http->pages = pages;
     http->arg = arg;
     http->tls = tls ? km_tls_ref(tls) : NULL;

@@ -34,8 +34,8 @@ struct km_http_page {
 /* Returns a non-blocking socket that listens on `address` (host:port), or -1 with `error`. */
 int km_tcp_listen(const char *address, struct km_error *error);
 
-/* As km_tcp_listen, but refuses an address that is not a loopback address. */
-int km_http_listen(const char *address, struct km_error *error);
+/* True if the socket is bound to a loopback address. */
+bool km_socket_is_loopback(int fd);
 
 struct MHD_Connection;
 

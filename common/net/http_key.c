@@ -7,6 +7,7 @@
 #include "common/net/http_tls.h"
 
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 
 #include <openssl/core_names.h>
@@ -55,27 +56,22 @@ static EVP_PKEY *derive_key(const EVP_PKEY *tls_key)
 /* Returns NULL unless `path` has a certificate that `key` has signed. */
 static X509 *read_certificate(const char *path, EVP_PKEY *key)
 {
-    BIO *file = BIO_new_file(path, "re");
+    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(path, "re");
+    KM_CLEANUP(km_x509_freep)
     X509 *cert = file ? PEM_read_bio_X509(file, NULL, NULL, (char *)"") : NULL;
+    bool is_signed = cert && X509_verify(cert, key) == 1;
 
-    if (cert && X509_verify(cert, key) != 1) {
-        X509_free(cert);
-        cert = NULL;
-    }
-
-    BIO_free(file);
     ERR_clear_error();
-    return cert;
+    return is_signed ? KM_TAKE(cert) : NULL;
 }
 
 /* km_pem_write_cert would change the file's mode, which the sandbox forbids. */
 static enum km_err write_certificate(const char *path, X509 *cert, struct km_error *error)
 {
     char text[2048];
-    BIO *pem = BIO_new(BIO_s_mem());
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
     int len = pem && PEM_write_bio_X509(pem, cert) ? BIO_read(pem, text, sizeof(text)) : 0;
 
-    BIO_free(pem);
     if (len <= 0)
         return km_fail(error, KM_ERR_CRYPTO, "cannot encode %s: %s", path, km_openssl_reason());
 
@@ -110,7 +106,6 @@ enum km_err km_http_tls_load(const struct km_tls *tls, const char *path, struct 
     km_log(KM_LOG_INFO, "writing a new %s; add it to Prometheus's ca_file", path);
     snprintf(ret->cluster, sizeof(ret->cluster), "%s", self->cluster);
 
-    enum km_err err =
-        km_issuer_sign(ret, self->name, extensions, ret->key, VALID_DAYS, &ret->cert, error);
-    return err ? err : write_certificate(path, ret->cert, error);
+    KM_TRY(km_issuer_sign(ret, self->name, extensions, ret->key, VALID_DAYS, &ret->cert, error));
+    return write_certificate(path, ret->cert, error);
 }

@@ -12,6 +12,7 @@
 #include <openssl/crypto.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 #define CONNECTIONS_MAX 768u /* below the usual limit of 1024 descriptors */
 #define UNAUTHENTICATED_MAX 256u
@@ -86,9 +87,16 @@ static void find_authority(struct local_http *http, int fd)
 
 enum km_err local_http_open(struct local_http *http, const char *address, struct km_error *error)
 {
-    int fd = km_http_listen(address, error);
+    int fd = km_tcp_listen(address, error);
     if (fd < 0)
         return KM_ERR_NET;
+
+    if (!km_socket_is_loopback(fd)) {
+        close(fd);
+        return km_fail(error, KM_ERR_NET,
+                       "%s: the address for HTTP must be a loopback address, such as 127.0.0.1",
+                       address);
+    }
 
     find_authority(http, fd);
     km_admission_init(&http->admission, UNAUTHENTICATED_MAX, UNAUTHENTICATED_MAX, km_http_evict);

@@ -1,10 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Classifies and formats remote addresses. No state; any thread.
+ * Classifies, formats and resolves socket addresses. No state; any thread.
  */
 #include "common/net/remote_address.h"
 
+#include "common/util/broker.h"
+#include "common/wire/sp.h"
+
 #include <arpa/inet.h>
+#include <netdb.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -56,4 +60,25 @@ void km_remote_address_format(const struct sockaddr *address, char ret[KM_REMOTE
     } else {
         snprintf(ret, KM_REMOTE_ADDRESS_MAX, "unknown address");
     }
+}
+
+enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
+                                struct km_error *error)
+{
+    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                                   .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
+    struct addrinfo *found;
+    char host[256];
+    const char *port;
+    int rv = EAI_NONAME;
+
+    if (km_address_split(address, host, sizeof(host), &port))
+        rv = km_getaddrinfo(host, port, &hints, 0 /* timeout_ms */, &found);
+    if (rv != 0)
+        return km_fail(error, KM_ERR_NET, "%s: %s", address, gai_strerror(rv));
+
+    memset(ret, 0, sizeof(*ret));
+    memcpy(ret, found->ai_addr, found->ai_addrlen);
+    freeaddrinfo(found);
+    return KM_OK;
 }

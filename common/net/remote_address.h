@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The remote address of a connection, for logging and for limits per source.
+ * The remote address of a connection, for logging and for limits per source, and a listener's own.
  */
 #ifndef KM_NET_REMOTE_ADDRESS_H
 #define KM_NET_REMOTE_ADDRESS_H
+
+#include "common/util/error.h"
 
 #include <netinet/in.h>
 #include <stdint.h>
@@ -24,5 +26,9 @@ struct in6_addr km_remote_host_of(const struct sockaddr *address);
 
 /* Writes "host:port", "[host]:port" or "unknown address". */
 void km_remote_address_format(const struct sockaddr *address, char ret[KM_REMOTE_ADDRESS_MAX]);
+
+/* Looks up the socket address that a listener for `address` binds. Errors: KM_ERR_NET. */
+enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
+                                struct km_error *error) KM_CHECKED;
 
 #endif

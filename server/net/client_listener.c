@@ -59,8 +59,8 @@ static const char buffers_full[] =
     "this identity's share of the message buffers is full; exchange fewer large messages at once";
 
 struct km_client_listener {
-    atomic_int refs; /* the owner's, and one for each connection */
-    struct km_client_listener_conf conf;
+    atomic_int refs;                     /* the owner's, and one for each connection */
+    struct km_client_listener_conf conf; /* without its address */
     struct km_listener *port;
     km_client_handler on_request;
     void *arg;
@@ -145,7 +145,6 @@ static void unref_listener(struct km_client_listener *listener)
     km_fair_share_free(listener->buffers);
     km_tls_unref(listener->tls);
     pthread_mutex_destroy(&listener->tls_lock);
-    free((char *)listener->conf.address);
     free(listener);
 }
 
@@ -166,15 +165,13 @@ static uint8_t *new_buffer(struct connection *conn, size_t size)
 
 static void drop_buffer(struct connection *conn, uint8_t **buffer, size_t used, size_t size)
 {
-    struct km_client_listener *listener = conn->owner;
-
     if (!*buffer)
         return;
 
     km_wipe(*buffer, used);
     free(*buffer);
     *buffer = NULL;
-    km_fair_share_release(listener->buffers, &conn->identity, size);
+    km_fair_share_release(conn->owner->buffers, &conn->identity, size);
 }
 
 static void drop_request(struct connection *conn)
@@ -274,10 +271,8 @@ static void send_short_reply(struct connection *conn, const struct km_pipe_heade
 
 static void count_refusal(struct connection *conn, const char *reason)
 {
-    struct km_client_listener *listener = conn->owner;
-
-    atomic_fetch_add(&listener->refused_limit, 1);
-    km_log_limited(&listener->limiter, KM_LOG_WARN, "refused %s %s: %s", conn->address,
+    atomic_fetch_add(&conn->owner->refused_limit, 1);
+    km_log_limited(&conn->owner->limiter, KM_LOG_WARN, "refused %s %s: %s", conn->address,
                    conn->identity.uri, reason);
 }
 
@@ -341,7 +336,7 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
 
     /* Not before its first reply, or pods that start together would keep evicting each other. */
     if (conn->identity.is_anonymous)
-        km_admission_mark_idle(&conn->owner->admission, &conn->entry);
+        km_admission_set_active(&conn->owner->admission, &conn->entry, false /* is_active */);
 
     if (len <= KM_PART_MAX)
         send_short_reply(conn, &request->header, data, len);
@@ -359,12 +354,9 @@ void km_client_listener_reply(struct km_client_request *request, const uint8_t *
 
 static void count_malformed(struct connection *conn, const char *reason)
 {
-    struct km_client_listener *listener = conn->owner;
-    const struct km_identity *peer = conn->is_authenticated ? &conn->identity : NULL;
-
-    atomic_fetch_add(&listener->malformed, 1);
-    km_log_limited(&listener->limiter, KM_LOG_WARN, "closed %s %s: %s", conn->address,
-                   peer ? peer->uri : "(unknown)", reason);
+    atomic_fetch_add(&conn->owner->malformed, 1);
+    km_log_limited(&conn->owner->limiter, KM_LOG_WARN, "closed %s %s: %s", conn->address,
+                   conn->is_authenticated ? conn->identity.uri : "(unknown)", reason);
 }
 
 static void refuse_malformed(struct connection *conn, const char *reason)
@@ -395,7 +387,7 @@ static void refuse_handshake(struct connection *conn, const struct km_pipe_heade
 
     /* It keeps counting, or one address could use up the descriptors with failed handshakes. */
     conn->is_closing = true;
-    km_admission_mark_idle(&listener->admission, &conn->entry);
+    km_admission_set_active(&listener->admission, &conn->entry, false /* is_active */);
     km_admission_set_deadline(&listener->admission, &conn->entry, km_now_ms() + REFUSAL_MS);
     km_pipe_send(conn->pipe, header, frame, len);
 }
@@ -483,7 +475,7 @@ static bool begin_handshake(struct connection *conn)
     km_admission_remove(&listener->waiting, &conn->waiting_entry);
 
     /* In a storm of connections, the work on a handshake is lost unless it is finished soon. */
-    km_admission_mark_active(&listener->admission, &conn->entry);
+    km_admission_set_active(&listener->admission, &conn->entry, true /* is_active */);
     km_pipe_prioritize(conn->pipe, true);
     return new_channel(listener, &conn->channel) == KM_OK;
 }
@@ -496,10 +488,40 @@ static uint64_t thread_time_us(void)
     return (uint64_t)now.tv_sec * 1000000 + (uint64_t)now.tv_nsec / 1000;
 }
 
+static void finish_handshake(struct connection *conn)
+{
+    struct km_client_listener *listener = conn->owner;
+
+    atomic_fetch_add(&listener->handshakes_completed, 1);
+    conn->is_authenticated = true;
+    conn->identity = *km_channel_peer(conn->channel);
+
+    /* Unlike a TLS alert, the refusal of a request tells an honest workload to renew. */
+    if (conn->is_unproven) {
+        conn->identity = km_identity_anonymous(conn->identity.cluster);
+        conn->identity.is_workload = true;
+    }
+
+    memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
+
+    bool was_revoked = is_revoked(conn);
+    conn->gets_no_share = was_revoked || conn->identity.is_anonymous;
+
+    /* Callers without a valid certificate stay within the threads for handshakes. */
+    if (!conn->gets_no_share)
+        km_pipe_set_group(conn->pipe, conn->identity.uri);
+
+    if (was_revoked) {
+        km_admission_set_active(&listener->admission, &conn->entry, false /* is_active */);
+    } else if (!conn->gets_no_share && !admit(conn)) {
+        count_refusal(conn, connections_full);
+        km_admission_set_active(&listener->admission, &conn->entry, false /* is_active */);
+    }
+}
+
 static void on_handshake(struct connection *conn, const struct km_pipe_header *header,
                          const uint8_t *body, size_t body_len)
 {
-    struct km_client_listener *listener = conn->owner;
     const uint8_t *frame = NULL;
     size_t len = 0;
     bool is_done = false;
@@ -523,34 +545,8 @@ static void on_handshake(struct connection *conn, const struct km_pipe_header *h
         return;
     }
 
-    if (is_done) {
-        atomic_fetch_add(&listener->handshakes_completed, 1);
-        conn->is_authenticated = true;
-        conn->identity = *km_channel_peer(conn->channel);
-
-        /* Unlike a TLS alert, the refusal of a request tells an honest workload to renew. */
-        if (conn->is_unproven) {
-            conn->identity = km_identity_anonymous(conn->identity.cluster);
-            conn->identity.is_workload = true;
-        }
-
-        memcpy(conn->identity.address, &conn->host, KM_ADDRESS_LEN);
-
-        bool was_revoked = is_revoked(conn);
-        conn->gets_no_share = was_revoked || conn->identity.is_anonymous;
-
-        /* Callers without a valid certificate stay within the threads for handshakes. */
-        if (!conn->gets_no_share)
-            km_pipe_set_group(conn->pipe, conn->identity.uri);
-
-        if (was_revoked) {
-            km_admission_mark_idle(&listener->admission, &conn->entry);
-        } else if (!conn->gets_no_share && !admit(conn)) {
-            count_refusal(conn, connections_full);
-            km_admission_mark_idle(&listener->admission, &conn->entry);
-        }
-    }
-
+    if (is_done)
+        finish_handshake(conn);
     km_pipe_send(conn->pipe, header, frame, len);
 }
 
@@ -851,14 +847,12 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
                                     struct km_client_listener **ret, struct km_error *error)
 {
     struct km_client_listener *listener = calloc(1, sizeof(*listener));
-    if (!listener) {
-        km_error_set(error, "out of memory");
-        return KM_ERR_NOMEM;
-    }
+    if (!listener)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     atomic_init(&listener->refs, 1);
     listener->conf = *conf;
-    listener->conf.address = strdup(conf->address);
+    listener->conf.address = NULL;
     listener->on_request = on_request;
     listener->arg = arg;
     listener->tls = km_tls_ref(tls);
@@ -877,7 +871,7 @@ enum km_err km_client_listener_open(const struct km_client_listener_conf *conf, 
     };
     enum km_err err = KM_ERR_NOMEM;
 
-    if (!listener->conf.address || !listener->connections || !listener->buffers)
+    if (!listener->connections || !listener->buffers)
         km_error_set(error, "out of memory");
     else
         err = km_listener_open(&port_conf, &events, listener, &listener->port, error);

@@ -11,6 +11,7 @@
  */
 #include "server/net/dialer.h"
 
+#include "common/util/try.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
 
@@ -372,18 +373,15 @@ static int allocate_nng_objects(struct km_dialer *dialer, const struct sockaddr 
 {
     char url[KM_NNG_URL_MAX];
 
-    int rv = km_nng_url(address, url) ? km_nng_init() : NNG_EADDRINVAL;
-    if (rv == 0)
-        rv = nng_aio_alloc(&dialer->dial_aio, on_dialed, dialer);
-    if (rv == 0)
-        rv = nng_aio_alloc(&dialer->write_aio, on_written, dialer);
-    if (rv == 0)
-        rv = nng_aio_alloc(&dialer->read_aio, on_read, dialer);
-    if (rv == 0)
-        rv = nng_stream_dialer_alloc(&dialer->stream_dialer, url);
-    if (rv == 0)
-        rv = nng_stream_dialer_set_bool(dialer->stream_dialer, NNG_OPT_TCP_NODELAY, true);
-    return rv;
+    if (!km_nng_url(address, url))
+        return NNG_EADDRINVAL;
+
+    KM_TRY(km_nng_init());
+    KM_TRY(nng_aio_alloc(&dialer->dial_aio, on_dialed, dialer));
+    KM_TRY(nng_aio_alloc(&dialer->write_aio, on_written, dialer));
+    KM_TRY(nng_aio_alloc(&dialer->read_aio, on_read, dialer));
+    KM_TRY(nng_stream_dialer_alloc(&dialer->stream_dialer, url));
+    return nng_stream_dialer_set_bool(dialer->stream_dialer, NNG_OPT_TCP_NODELAY, true);
 }
 
 enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size_t body_max,
@@ -394,8 +392,7 @@ enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size
 
     if (!dialer || uv_async_init(loop, &dialer->wakeup, on_wakeup) != 0) {
         free(dialer);
-        km_error_set(error, "cannot connect: out of memory");
-        return KM_ERR_NOMEM;
+        return km_fail(error, KM_ERR_NOMEM, "cannot connect: out of memory");
     }
 
     (void)uv_timer_init(loop, &dialer->retry_timer);
@@ -405,9 +402,8 @@ enum km_err km_dialer_open(uv_loop_t *loop, const struct sockaddr *address, size
 
     int rv = allocate_nng_objects(dialer, address);
     if (rv != 0) {
-        km_error_set(error, "cannot connect: %s", nng_strerror(rv));
         km_dialer_close(dialer); /* without events, since they are not set yet */
-        return KM_ERR_NET;
+        return km_fail(error, KM_ERR_NET, "cannot connect: %s", nng_strerror(rv));
     }
 
     dialer->events = events;

@@ -7,6 +7,7 @@
 
 #include "common/util/bytes.h"
 #include "common/util/file.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 #include "common/wire/statement.h"
 
@@ -27,10 +28,8 @@ static enum km_err create_key(const char *path, struct km_error *error)
 {
     uint8_t seed[SEED_LEN];
 
-    if (RAND_priv_bytes(seed, sizeof(seed)) != 1) {
-        km_error_set(error, "cannot create %s: the random generator failed", path);
-        return KM_ERR_CRYPTO;
-    }
+    if (RAND_priv_bytes(seed, sizeof(seed)) != 1)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot create %s: the random generator failed", path);
 
     enum km_err err = km_file_write(path, 0600, seed, sizeof(seed), KM_FILE_CREATE, error);
     km_wipe(seed, sizeof(seed));
@@ -44,19 +43,16 @@ enum km_err km_member_key_open(const char *directory, EVP_PKEY **ret, struct km_
     size_t len = 0;
 
     snprintf(path, sizeof(path), "%s/" KM_MEMBER_KEY_FILE, directory);
-    enum km_err err = km_file_exists(path) ? KM_OK : create_key(path, error);
-    if (!err)
-        err = km_file_read(path, SEED_LEN, &seed, &len, error);
-    if (err)
-        return err;
+    if (!km_file_exists(path))
+        KM_TRY(create_key(path, error));
+    KM_TRY(km_file_read(path, SEED_LEN, &seed, &len, error));
 
     EVP_PKEY *key = EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, seed, len);
     km_wipe(seed, len);
     free(seed);
-    if (!key) {
-        km_error_set(error, "%s is damaged; rebuild this server under a new id", path);
-        return KM_ERR_CORRUPT;
-    }
+    if (!key)
+        return km_fail(error, KM_ERR_CORRUPT, "%s is damaged; rebuild this server under a new id",
+                       path);
 
     *ret = key;
     return KM_OK;
@@ -96,15 +92,14 @@ bool km_hello_encode(const struct km_hello *hello, EVP_PKEY *member_key,
     if (memcmp(ret, body, BODY_LEN) == 0)
         return true;
 
-    EVP_MD_CTX *md = EVP_MD_CTX_new();
-    bool is_signed = md && encode_signed(body, channel, data) &&
-                     EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) == 1 &&
-                     EVP_DigestSign(md, ret + BODY_LEN, &signature_len, data, sizeof(data)) == 1;
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
+    if (!md || !encode_signed(body, channel, data) ||
+        EVP_DigestSignInit(md, NULL, NULL, NULL, member_key) != 1 ||
+        EVP_DigestSign(md, ret + BODY_LEN, &signature_len, data, sizeof(data)) != 1)
+        return false;
 
-    EVP_MD_CTX_free(md);
-    if (is_signed)
-        memcpy(ret, body, BODY_LEN);
-    return is_signed;
+    memcpy(ret, body, BODY_LEN);
+    return true;
 }
 
 static bool verify(const uint8_t hello[KM_HELLO_LEN], const uint8_t member_key[KM_MEMBER_KEY_LEN],

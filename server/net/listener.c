@@ -24,6 +24,7 @@
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
 #include "common/util/random_id.h"
+#include "common/util/try.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
 #include "server/util/thread.h"
@@ -744,66 +745,33 @@ static void *run_acceptor(void *arg)
 
 /* --- opening and closing */
 
-enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
-                                struct km_error *error)
+/* Returns 0 or an nng error number. */
+static int listen_at(struct km_listener *listener, const char *url)
 {
-    const struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
-                                   .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
-    struct addrinfo *found;
-    char host[256];
-    const char *port;
-    int rv = EAI_NONAME;
-
-    if (km_address_split(address, host, sizeof(host), &port))
-        rv = km_getaddrinfo(host, port, &hints, 0 /* timeout_ms */, &found);
-    if (rv != 0)
-        return km_fail(error, KM_ERR_NET, "%s: %s", address, gai_strerror(rv));
-
-    memset(ret, 0, sizeof(*ret));
-    memcpy(ret, found->ai_addr, found->ai_addrlen);
-    freeaddrinfo(found);
-    return KM_OK;
+    KM_TRY(km_nng_init());
+    KM_TRY(nng_aio_alloc(&listener->accept_aio, on_accepted, listener));
+    KM_TRY(nng_stream_listener_alloc(&listener->stream_listener, url));
+    KM_TRY(nng_stream_listener_set_bool(listener->stream_listener, NNG_OPT_TCP_NODELAY, true));
+    KM_TRY(nng_stream_listener_set_bool(listener->stream_listener, NNG_OPT_TCP_KEEPALIVE, true));
+    return nng_stream_listener_listen(listener->stream_listener);
 }
 
-static bool resolve(const char *address, char ret_url[KM_NNG_URL_MAX], struct km_error *error)
+static enum km_err start_listening(struct km_listener *listener, const char *address,
+                                   struct km_error *error)
 {
     struct sockaddr_storage found;
-
-    if (km_listener_resolve(address, &found, error) != KM_OK)
-        return false;
-    if (km_nng_url((struct sockaddr *)&found, ret_url))
-        return true;
-
-    km_error_set(error, "%s: %s", address, gai_strerror(EAI_FAMILY));
-    return false;
-}
-
-static bool start_listening(struct km_listener *listener, const char *address,
-                            struct km_error *error)
-{
     char url[KM_NNG_URL_MAX];
 
-    if (!resolve(address, url, error))
-        return false;
+    KM_TRY(km_listener_resolve(address, &found, error));
+    if (!km_nng_url((struct sockaddr *)&found, url))
+        return km_fail(error, KM_ERR_NET, "%s: %s", address, gai_strerror(EAI_FAMILY));
 
-    int rv = km_nng_init();
-    if (rv == 0)
-        rv = nng_aio_alloc(&listener->accept_aio, on_accepted, listener);
-    if (rv == 0)
-        rv = nng_stream_listener_alloc(&listener->stream_listener, url);
-    if (rv == 0)
-        rv = nng_stream_listener_set_bool(listener->stream_listener, NNG_OPT_TCP_NODELAY, true);
-    if (rv == 0)
-        rv = nng_stream_listener_set_bool(listener->stream_listener, NNG_OPT_TCP_KEEPALIVE, true);
-    if (rv == 0)
-        rv = nng_stream_listener_listen(listener->stream_listener);
-    if (rv != 0) {
-        km_error_set(error, "%s: cannot listen: %s", address, nng_strerror(rv));
-        return false;
-    }
+    int rv = listen_at(listener, url);
+    if (rv != 0)
+        return km_fail(error, KM_ERR_NET, "%s: cannot listen: %s", address, nng_strerror(rv));
 
     listener->n_untuned = km_nng_tune_listener(listener->stream_listener);
-    return true;
+    return KM_OK;
 }
 
 static bool start_threads(struct km_listener *listener, const struct km_listener_conf *conf,
@@ -834,10 +802,8 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
 {
     struct km_listener *listener = calloc(1, sizeof(*listener));
 
-    if (!listener) {
-        km_error_set(error, "out of memory");
-        return KM_ERR_NOMEM;
-    }
+    if (!listener)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     listener->conf = *conf;
     listener->conf.address = NULL;
@@ -850,7 +816,8 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
     pthread_cond_init(&listener->acceptor_wakeup, NULL);
     pthread_cond_init(&listener->pipe_ready, NULL);
 
-    if (!start_listening(listener, conf->address, error) || !start_threads(listener, conf, error)) {
+    if (start_listening(listener, conf->address, error) != KM_OK ||
+        !start_threads(listener, conf, error)) {
         km_listener_close(listener);
         return KM_ERR_NET;
     }

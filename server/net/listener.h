@@ -13,12 +13,10 @@
 #ifndef KM_NET_LISTENER_H
 #define KM_NET_LISTENER_H
 
-#include "common/util/error.h"
+#include "common/net/remote_address.h"
 
 #include <stdbool.h>
 #include <stddef.h>
-#include <stdint.h>
-#include <sys/socket.h>
 
 /* Bytes of request ids: the client's, and those of up to seven nng devices in between. */
 #define KM_PIPE_HEADER_MAX 32
@@ -65,12 +63,6 @@ struct km_pipe_events {
     /* Runs on the acceptor thread every KM_LISTENER_TICK_MS. */
     void (*on_tick)(void *arg);
 };
-
-struct sockaddr_storage;
-
-/* Looks up the socket address that a listener for `address` binds. Errors: KM_ERR_NET. */
-enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
-                                struct km_error *error) KM_CHECKED;
 
 /* Starts listening. `conf` and `events` are copied. Errors, with `error`: KM_ERR_NET,
  * KM_ERR_NOMEM. */

@@ -207,12 +207,7 @@ static void report_refusal(struct peers *peers, const struct inbound *conn,
         return;
     }
 
-    uint64_t id = 0;
-    for (size_t i = 0; i < peers->n_members; i++)
-        if (peers->members[i].id == conn->hello.id &&
-            strcmp(peers->members[i].name, conn->name) == 0)
-            id = conn->hello.id;
-
+    uint64_t id = km_peers_find_member(peers, conn->hello.id, conn->name) ? conn->hello.id : 0;
     if (id != 0 || verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY)
         (void)!km_peers_post(peers, EVENT_MISMATCH, id, (const uint8_t *)reason,
                              strlen(reason) + 1);

@@ -23,6 +23,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <utlist.h>
 
 #define PING_TICKS 4 /* between two pings: one second */
 
@@ -46,6 +47,7 @@
 #define AGE_MAX_MS ((KM_CHANNEL_AGE_MAX_S - 300) * 1000LL)
 
 struct queued_message {
+    struct queued_message *prev;
     struct queued_message *next;
     size_t len;  /* including the length prefix */
     size_t sent; /* bytes */
@@ -110,7 +112,6 @@ struct outbound {
     int64_t waiting_since_ms;
 
     struct queued_message *head;
-    struct queued_message **tail;
     size_t queued; /* bytes */
 };
 
@@ -144,40 +145,30 @@ static void report_error(struct outbound *peer, const char *reason)
     km_peers_notify_error(peer->owner, peer->id, reason);
 }
 
-/* The reason includes the address, because `keymoot cluster status` shows it without context. */
-static void report_no_connection(struct outbound *peer)
-{
-    struct km_error error;
-
-    km_error_set(&error, "cannot connect; check that keymootd is running at %s",
-                 peer->route->address);
-    report_error(peer, error.reason);
-}
-
 /* --- the send queue */
+
+static void drop_first(struct outbound *peer)
+{
+    struct queued_message *message = peer->head;
+
+    DL_DELETE(peer->head, message);
+    peer->queued -= message->len;
+    free(message);
+}
 
 static void drop_queue(struct outbound *peer)
 {
-    while (peer->head) {
-        struct queued_message *message = peer->head;
-
-        peer->head = message->next;
-        free(message);
-    }
-
-    peer->tail = &peer->head;
-    peer->queued = 0;
+    while (peer->head)
+        drop_first(peer);
 }
 
 /* Queues a message with its length prefix. Errors: KM_ERR_NOMEM, KM_ERR_FULL. */
 static enum km_err enqueue(struct outbound *peer, const uint8_t *data, size_t len)
 {
-    struct queued_message *message;
-
     if (peer->queued && peer->queued + len > KM_LINK_QUEUE_MAX)
         return KM_ERR_FULL;
 
-    message = malloc(sizeof(*message) + LENGTH_PREFIX_LEN + len);
+    struct queued_message *message = malloc(sizeof(*message) + LENGTH_PREFIX_LEN + len);
     if (!message)
         return KM_ERR_NOMEM;
 
@@ -185,8 +176,7 @@ static enum km_err enqueue(struct outbound *peer, const uint8_t *data, size_t le
     struct km_writer w = {message->data, 0};
     km_put_uint(&w, len, LENGTH_PREFIX_LEN);
     km_put(&w, data, len);
-    *peer->tail = message;
-    peer->tail = &message->next;
+    DL_APPEND(peer->head, message);
     peer->queued += message->len;
     return KM_OK;
 }
@@ -203,14 +193,8 @@ static size_t dequeue(struct outbound *peer, uint8_t *ret, size_t max)
         memcpy(ret + len, message->data + message->sent, n);
         len += n;
         message->sent += n;
-        if (message->sent < message->len)
-            break;
-
-        peer->head = message->next;
-        if (!peer->head)
-            peer->tail = &peer->head;
-        peer->queued -= message->len;
-        free(message);
+        if (message->sent == message->len)
+            drop_first(peer);
     }
 
     return len;
@@ -264,9 +248,10 @@ static void disconnect(struct outbound *peer)
 /* --- sending. These functions return false if the connection must be closed. */
 
 /* Sends a ping or the next frame of the queue, unless a frame is being sent. */
-static bool send_next(struct outbound *peer)
+static bool send_next(void *arg)
 {
     static uint8_t plain[KM_PART_MAX];
+    struct outbound *peer = arg;
     const uint8_t *frame;
     size_t frame_len;
     size_t len = 0;
@@ -461,14 +446,9 @@ static bool on_connected(void *arg)
            start_step(peer, NULL, 0);
 }
 
-static bool on_sent(void *arg)
-{
-    return send_next(arg);
-}
-
 static void connect_to(struct outbound *peer, const struct sockaddr *address)
 {
-    static const struct km_dialer_events events = {on_connected, on_reply, on_sent,
+    static const struct km_dialer_events events = {on_connected, on_reply, send_next,
                                                    on_disconnected};
     struct km_error error = {0};
 
@@ -565,7 +545,6 @@ static struct outbound *peer_new(struct peers *peers, const struct km_link_membe
 
     peer->owner = peers;
     peer->id = member->id;
-    peer->tail = &peer->head;
     snprintf(peer->name, sizeof(peer->name), "%s", member->name);
     (void)uv_timer_init(peers->loop, &peer->retry_timer);
     peer->retry_timer.data = peer;
@@ -614,10 +593,8 @@ void km_outbound_set_members(struct peers *peers, const struct km_link_member *m
             continue;
 
         struct outbound *peer = peer_new(peers, &members[i]);
-        if (peer) {
-            peer->next = peers->outbound;
-            peers->outbound = peer;
-        }
+        if (peer)
+            LL_PREPEND(peers->outbound, peer);
     }
 }
 
@@ -648,11 +625,15 @@ static void tick(struct outbound *peer, int64_t now)
 {
     if (peer->state == CONNECTING) {
         int64_t elapsed_ms = now - peer->attempt_started_ms;
+        struct km_error error;
 
+        /* `keymoot cluster status` shows the reason without context, so it has the address. */
+        km_error_set(&error, "cannot connect; check that keymootd is running at %s",
+                     peer->route->address);
         if (elapsed_ms > CONNECT_MS)
             disconnect(peer);
         if (elapsed_ms > REPORT_MS && peer->dialer)
-            report_no_connection(peer);
+            report_error(peer, error.reason);
         return;
     }
 

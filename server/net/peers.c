@@ -15,6 +15,7 @@
 #include "server/net/peers_private.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/revocation.h"
 
 #include <assert.h>
@@ -22,6 +23,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <utlist.h>
 
 #define TICK_MS 250
 #define QUEUED_BYTES_MAX (512u * 1024 * 1024) /* of events that wait for the loop */
@@ -37,8 +39,7 @@ bool km_peers_post(struct peers *peers, int kind, uint64_t id, const uint8_t *da
 
     *e = (struct peer_event){.id = id, .kind = kind, .len = len};
     memcpy(e->data, data, len);
-    *peers->events_tail = e;
-    peers->events_tail = &e->next;
+    DL_APPEND(peers->pending, e);
     peers->queued_bytes += len;
 
     /* Under the lock, so that the handle cannot be closed meanwhile. */
@@ -65,7 +66,7 @@ void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reas
         peers->events->on_mismatch(peers->arg, id, reason, is_excluded);
 }
 
-static const struct member *find_member(const struct peers *peers, uint64_t id, const char *name)
+const struct member *km_peers_find_member(const struct peers *peers, uint64_t id, const char *name)
 {
     for (size_t i = 0; i < peers->n_members; i++)
         if (peers->members[i].id == id && strcmp(peers->members[i].name, name) == 0)
@@ -75,7 +76,7 @@ static const struct member *find_member(const struct peers *peers, uint64_t id, 
 
 bool km_peers_check_superseded(struct peers *peers, const char *name, const struct km_hello *hello)
 {
-    const struct member *member = find_member(peers, hello->id, name);
+    const struct member *member = km_peers_find_member(peers, hello->id, name);
 
     if (!km_hello_supersedes(&hello->history, &peers->hello.history))
         return false;
@@ -94,7 +95,7 @@ enum km_hello_verdict km_peers_check_hello(const struct peers *peers, const char
                                            const struct km_hello *hello)
 {
     enum km_hello_verdict verdict = km_hello_compare(&peers->hello.history, &hello->history);
-    const struct member *member = find_member(peers, hello->id, name);
+    const struct member *member = km_peers_find_member(peers, hello->id, name);
 
     if (km_is_revoked(name, hello->keys.tls_key))
         return KM_HELLO_REVOKED;
@@ -117,9 +118,7 @@ static void on_async(uv_async_t *async)
     struct peers *peers = async->data;
 
     pthread_mutex_lock(&peers->lock);
-    struct peer_event *e = peers->events_head;
-    peers->events_head = NULL;
-    peers->events_tail = &peers->events_head;
+    struct peer_event *e = KM_TAKE(peers->pending);
     peers->queued_bytes = 0;
     pthread_mutex_unlock(&peers->lock);
 
@@ -225,10 +224,8 @@ static const struct km_link_ops ops = {link_listen,      link_set_members, link_
 
 static void fini(struct peers *peers)
 {
-    while (peers->events_head) {
-        struct peer_event *e = peers->events_head;
-
-        peers->events_head = e->next;
+    for (struct peer_event *e = peers->pending, *next; e; e = next) {
+        next = e->next;
         free(e);
     }
 
@@ -248,15 +245,12 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     struct km_error cause = {0};
     struct peers *peers = calloc(1, sizeof(*peers));
 
-    if (!peers) {
-        km_error_set(error, "peers: out of memory");
-        return KM_ERR_NOMEM;
-    }
+    if (!peers)
+        return km_fail(error, KM_ERR_NOMEM, "peers: out of memory");
 
     peers->link.ops = &ops;
     peers->loop = loop;
     peers->self = self_id;
-    peers->events_tail = &peers->events_head;
     peers->server_tls = km_tls_ref(server_tls);
     peers->client_tls = km_tls_ref(client_tls);
     pthread_mutex_init(&peers->lock, NULL);
@@ -269,18 +263,16 @@ enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_ke
     memcpy(keys->tls_key, km_tls_self(client_tls)->tls_key, KM_TLS_KEY_LEN);
     if (EVP_PKEY_get_raw_public_key(member_key, keys->member_key, &key_len) != 1 ||
         !EVP_PKEY_up_ref(member_key)) {
-        km_error_set(error, "peers: cannot use the member key");
         fini(peers);
-        return KM_ERR_CRYPTO;
+        return km_fail(error, KM_ERR_CRYPTO, "peers: cannot use the member key");
     }
 
     peers->member_key = member_key;
 
     enum km_err err = km_inbound_open(peers, address, &cause);
     if (err != KM_OK) {
-        km_error_set(error, "peer address %s", cause.reason);
         fini(peers);
-        return err;
+        return km_fail(error, err, "peer address %s", cause.reason);
     }
 
     /* The listener cannot have used the handle yet, because there are no members. */

@@ -24,6 +24,7 @@ enum {
 
 /* An event that the listener's I/O thread passes to the event loop. */
 struct peer_event {
+    struct peer_event *prev;
     struct peer_event *next;
     uint64_t id;
     enum { EVENT_MESSAGE, EVENT_ERROR, EVENT_MISMATCH } kind; /* the last two carry a string */
@@ -66,8 +67,7 @@ struct peers {
     bool is_closing;
     struct km_hello hello; /* this server's; written on the event loop thread */
     struct km_tls *server_tls;
-    struct peer_event *events_head;
-    struct peer_event **events_tail;
+    struct peer_event *pending; /* oldest first */
     size_t queued_bytes;
     struct inbound *inbound; /* those whose hello was accepted, newest first */
     struct member *members;  /* NULL until the first call of set_members */
@@ -84,6 +84,9 @@ void km_peers_notify_state(struct peers *peers, uint64_t id, bool is_up);
 void km_peers_notify_error(struct peers *peers, uint64_t id, const char *reason);
 void km_peers_notify_mismatch(struct peers *peers, uint64_t id, const char *reason,
                               bool is_excluded);
+
+/* Returns the member with this id and name, or NULL. Locking is as for km_peers_check_hello. */
+const struct member *km_peers_find_member(const struct peers *peers, uint64_t id, const char *name);
 
 /* Decides whether to accept a verified hello from the server with the certificate name `name`.
  * Requires peers->lock, except on the event loop thread. */

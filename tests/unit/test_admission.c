@@ -43,12 +43,12 @@ static void the_oldest_idle_connection_is_evicted_at_a_limit(void **state)
     assert_int_equal(victim, 0);
 
     /* The limit per source is reached, and only entry 2 is idle. */
-    km_admission_mark_active(&admission, &entries[1]);
+    km_admission_set_active(&admission, &entries[1], true);
     assert_true(add(3, 1, 2));
     assert_int_equal(victim, 2);
 
     /* No connection of this source is idle, so the new one is refused. */
-    km_admission_mark_active(&admission, &entries[3]);
+    km_admission_set_active(&admission, &entries[3], true);
     assert_false(add(4, 1, 3));
     assert_int_equal(victim, 0);
 
@@ -91,7 +91,7 @@ static void new_handshakes_of_one_source_do_not_lock_out_another(void **state)
     km_admission_init(&admission, 3, 3, close_entry);
     for (unsigned i = 1; i <= 3; i++) {
         assert_true(add(i, 1, 0));
-        km_admission_mark_active(&admission, &entries[i]);
+        km_admission_set_active(&admission, &entries[i], true);
     }
 
     assert_false(add(4, 1, 0));
