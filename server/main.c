@@ -4,7 +4,6 @@
  * thread, and turns signals into a clean shutdown or a reload. A failure at startup is reported
  * as one line with a remedy.
  */
-#include "common/util/try.h"
 #include "server/backend/pkcs11/child/child.h"
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
@@ -17,13 +16,14 @@
 #include "server/server.h"
 #include "server/tools/ceremony.h"
 #include "server/tools/dev.h"
+#include "server/tools/storage_key.h"
 
 #include "common/pkcs11/mech.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/options.h"
-#include "server/tools/storage_key.h"
 #include "common/util/result.h"
+#include "common/util/try.h"
 #include "common/wire/tls_key.h"
 
 #include <config.h>
@@ -300,22 +300,27 @@ static int run(struct daemon *daemon)
     return daemon->exit_code;
 }
 
-static int init(const struct km_server_conf *conf, bool is_join)
+static enum km_err create_data_dir(const struct km_server_conf *conf, bool is_join,
+                                   bool *ret_is_repeat, struct km_error *error)
 {
-    struct km_error error = {0};
-    bool is_repeat = false;
-    enum km_err err = KM_OK;
     char log[PATH_MAX];
 
     /* An existing log is never replaced, and km_data_dir_init has the better message for it. */
     snprintf(log, sizeof(log), "%s/raft", conf->data_dir);
     if (!is_join && !km_file_exists(log))
-        err = km_known_servers_check_new(conf->path, conf->cluster, conf->name, conf->members,
-                                         conf->n_members, &error);
-    if (!err)
-        err = km_service_user_enter(conf, true /* creates_dirs */, &error);
-    if (!err)
-        err = km_data_dir_init(conf, is_join, &is_repeat, &error);
+        KM_TRY(km_known_servers_check_new(conf->path, conf->cluster, conf->name, conf->members,
+                                          conf->n_members, error));
+
+    KM_TRY(km_service_user_enter(conf, true /* creates_dirs */, error));
+    return km_data_dir_init(conf, is_join, ret_is_repeat, error);
+}
+
+static int init(const struct km_server_conf *conf, bool is_join)
+{
+    struct km_error error = {0};
+    bool is_repeat = false;
+
+    enum km_err err = create_data_dir(conf, is_join, &is_repeat, &error);
     if (err) {
         fprintf(stderr, "keymootd: %s\n", error.reason);
         return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;

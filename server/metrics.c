@@ -3,14 +3,16 @@
  * The metrics that describe a server's state; server/service/call/statistics.c has those of
  * requests. Names follow the Prometheus conventions. Reads only state that any thread may read.
  */
+#include "config.h"
+
 #include "server/metrics.h"
 
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/sha256.h"
-#include "config.h"
-
+#include "common/util/try.h"
+#include "common/wire/message.h"
 #include "server/audit/audit.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -23,7 +25,6 @@
 #include "server/store/store_identity.h"
 #include "server/store/store_policy.h"
 #include "server/store/store_table.h"
-#include "common/wire/message.h"
 
 #include <inttypes.h>
 #include <raft.h>
@@ -170,10 +171,6 @@ static void collect_tokens(const struct km_metrics *metrics, struct km_samples *
     km_samples_gauge(out, "objects", "Keys and other objects in all tokens", (double)n_objects);
     km_samples_gauge(out, "pin_lockouts", "Pairs of a PIN and an identity for which it is locked",
                      (double)n_lockouts);
-}
-
-static void collect_key_certificates(const struct km_metrics *metrics, struct km_samples *out)
-{
     km_samples_gauge(out, "key_certificate_expiry_timestamp_seconds",
                      "When the first certificate of a current key expires, as a Unix time, or 0",
                      (double)km_service_key_certificates(metrics->service).first_end_s);
@@ -467,7 +464,6 @@ void km_metrics_collect(void *metrics, struct km_samples *samples)
     collect_cluster(metrics, samples);
     collect_hsm(metrics, samples);
     collect_tokens(metrics, samples);
-    collect_key_certificates(metrics, samples);
     collect_backup(metrics, samples);
     collect_client_certificates(metrics, samples);
     collect_policy(metrics, samples);
@@ -502,23 +498,19 @@ static enum km_http_status write_metrics_for(const struct km_metrics *metrics,
 {
     Kmw__Metrics body = KMW__METRICS__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    enum km_http_status status = KM_HTTP_OK;
 
+    KM_CLEANUP(km_message_freep)
     Kmw__Reply *reply = km_service_call_as(metrics->service, identity, &request);
     if (!reply)
         return KM_HTTP_UNAVAILABLE;
 
     if (reply->result_case == KMW__REPLY__RESULT_METRICS) {
         km_samples_print(reply->metrics, out);
-    } else {
-        bool is_refused = reply->verdict == KMW__REPLY__VERDICT__ANSWER;
-
-        fprintf(out, "%s\n", reply->reason);
-        status = is_refused ? KM_HTTP_FORBIDDEN : KM_HTTP_UNAVAILABLE;
+        return KM_HTTP_OK;
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
-    return status;
+    fprintf(out, "%s\n", reply->reason);
+    return reply->verdict == KMW__REPLY__VERDICT__ANSWER ? KM_HTTP_FORBIDDEN : KM_HTTP_UNAVAILABLE;
 }
 
 static enum km_http_status write_metrics(void *arg, const struct km_http_caller *caller, FILE *out)

@@ -97,15 +97,11 @@ static void close_remaining(void *arg)
     if (server->backend)
         server->backend->ops->close(server->backend);
 
-    if (server->ports_fd >= 0)
-        close(server->ports_fd);
-
+    km_closep(&server->ports_fd);
     km_store_free(server->store);
     km_platform_uv_free(server->platform);
-    if (server->client_tls)
-        km_tls_unref(server->client_tls);
-    if (server->server_tls)
-        km_tls_unref(server->server_tls);
+    km_tls_unref(server->client_tls);
+    km_tls_unref(server->server_tls);
     uv_close((uv_handle_t *)&server->fatal, on_all_closed);
 }
 
@@ -121,21 +117,12 @@ static void close_link(void *arg)
         close_remaining(server);
 }
 
-static void close_disk(struct km_server *server)
-{
-    if (server->disk)
-        server->disk->ops->close(server->disk, close_link, server);
-    else
-        close_link(server);
-}
-
 static void close_service(uv_work_t *work)
 {
     struct km_server *server = work->data;
 
     km_http_close(server->http);
-    if (server->listener)
-        km_client_listener_close(server->listener);
+    km_client_listener_close(server->listener);
 
     km_service_interrupt(server->service);
     km_jobs_stop(server->jobs);
@@ -152,8 +139,10 @@ static void on_service_closed(uv_work_t *work, int status)
     server->service = NULL;
     if (server->replica)
         km_replica_stop(server->replica, close_link, server);
+    else if (server->disk)
+        server->disk->ops->close(server->disk, close_link, server);
     else
-        close_disk(server);
+        close_link(server);
 }
 
 void km_server_stop(struct km_server *server)
@@ -255,69 +244,57 @@ static enum km_err start_backend(struct km_server *server, struct km_backend *bu
 
     err = km_router_open(builtin, &router, &server->backend);
     if (err)
-        km_error_set(error, "the back ends cannot start: %s", km_err_text(err));
-    return err;
+        return km_fail(error, err, "the back ends cannot start: %s", km_err_text(err));
+    return KM_OK;
 }
 
 /* The certificates and the key process come only from the checks that `keymootd --check` runs. */
 static enum km_err start_from_preflight(struct km_server *server, struct km_error *error)
 {
-    struct km_preflight preflight = {.conf = server->conf};
+    KM_CLEANUP(km_preflight_fini) struct km_preflight preflight = {.conf = server->conf};
 
-    enum km_err err = km_preflight_for_start(&preflight, error);
-    if (!err) {
-        server->server_tls = km_tls_ref(preflight.tls);
-        err = km_tls_new_client_side(server->server_tls, &server->client_tls, error);
-    }
-    if (!err) {
-        err = start_backend(server, preflight.builtin, error);
-        preflight.builtin = NULL;
-    }
-
-    km_preflight_fini(&preflight);
-    return err;
+    KM_TRY(km_preflight_for_start(&preflight, error));
+    server->server_tls = km_tls_ref(preflight.tls);
+    KM_TRY(km_tls_new_client_side(server->server_tls, &server->client_tls, error));
+    return start_backend(server, KM_TAKE(preflight.builtin), error);
 }
 
 /* Opens the Raft log and the audit log. The data directory is locked meanwhile, so that no
- * recovery command can replace the Raft log. */
-static enum km_err open_logs(struct km_server *server, struct km_error *error)
+ * recovery command can replace the Raft log. The reason for a failure is in dir->error. */
+static enum km_err open_logs(struct km_server *server, struct km_data_dir *dir)
 {
     const struct km_server_conf *conf = server->conf;
     char audit[DIR_MAX + 16];
-    struct km_data_dir dir;
 
     data_path(conf, "audit", audit);
     km_disk_full_enable_waiting();
 
-    enum km_err err = km_data_dir_open(conf, &dir);
-    if (!err)
-        err = km_data_dir_check_complete(&dir);
-    if (!err)
-        err = km_disk_sqlite_open(dir.log, conf->watermark_dir, conf->cluster, conf->id, conf->name,
-                                  server->loop, &server->disk, &dir.error);
-    if (!err)
-        err = km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit,
-                            &dir.error);
-    if (!err)
-        err = km_data_dir_activate(&dir, server->audit);
-
-    if (err)
-        km_error_set(error, "%s", dir.error.reason);
-    km_data_dir_close(&dir);
-    return err;
+    KM_TRY(km_data_dir_open(conf, dir));
+    KM_TRY(km_data_dir_check_complete(dir));
+    KM_TRY(km_disk_sqlite_open(dir->log, conf->watermark_dir, conf->cluster, conf->id, conf->name,
+                               server->loop, &server->disk, &dir->error));
+    KM_TRY(km_audit_open(audit, conf->id, (enum km_audit_class)conf->audit, &server->audit,
+                         &dir->error));
+    return km_data_dir_activate(dir, server->audit);
 }
 
 static enum km_err start_state(struct km_server *server, struct km_error *error)
 {
-    KM_TRY(open_logs(server, error));
+    struct km_data_dir dir;
+
+    enum km_err err = open_logs(server, &dir);
+    if (err)
+        km_error_set(error, "%s", dir.error.reason);
+    km_data_dir_close(&dir);
+    if (err)
+        return err;
 
     server->ports_fd = km_ports_announce(server->conf);
     server->store = km_store_new();
-    enum km_err err =
-        server->store ? km_platform_uv_new(server->loop, &server->platform) : KM_ERR_NOMEM;
+    err = server->store ? km_platform_uv_new(server->loop, &server->platform) : KM_ERR_NOMEM;
     if (err)
-        km_error_set(error, "%s", km_err_text(err));
-    return err;
+        return km_fail(error, err, "%s", km_err_text(err));
+    return KM_OK;
 }
 
 static enum km_err start_link(struct km_server *server, struct km_error *error)
@@ -352,10 +329,8 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
     snprintf(self.peer_address, sizeof(self.peer_address), "%s", conf->peer_address);
 
     enum km_err err = km_member_pack(&self, packed);
-    if (err) {
-        km_error_set(error, "the server's name, zone or addresses are too long");
-        return err;
-    }
+    if (err)
+        return km_fail(error, err, "the server's name, zone or addresses are too long");
 
     KM_TRY(start_link(server, error));
 
@@ -391,19 +366,6 @@ static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores
     return 2 * cores;
 }
 
-static void init_metrics(struct km_server *server)
-{
-    server->metrics = (struct km_metrics){
-        .conf = server->conf,
-        .store = server->store,
-        .service = server->service,
-        .replica = server->replica,
-        .backend = server->backend,
-        .audit = server->audit,
-        .start_ms = km_utc_ms(),
-    };
-}
-
 static enum km_err start_service(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
@@ -435,12 +397,19 @@ static enum km_err start_service(struct km_server *server, struct km_error *erro
     enum km_err err = km_service_new(&service, server->store, server->replica, server->backend,
                                      server->audit, &server->service);
 
-    if (err) {
-        km_error_set(error, "the service cannot start: %s", km_err_text(err));
-        return err;
-    }
+    if (err)
+        return km_fail(error, err, "the service cannot start: %s", km_err_text(err));
 
-    init_metrics(server);
+    server->metrics = (struct km_metrics){
+        .conf = server->conf,
+        .store = server->store,
+        .service = server->service,
+        .replica = server->replica,
+        .backend = server->backend,
+        .audit = server->audit,
+        .start_ms = km_utc_ms(),
+    };
+
     km_service_set_certificates(server->service, server->server_tls);
     err = km_client_listener_open(&listener, server->server_tls, km_service_on_request,
                                   server->service, &server->listener, error);
@@ -470,15 +439,6 @@ static enum km_err start_jobs(struct km_server *server, struct km_error *error)
     return KM_OK;
 }
 
-static enum km_err start_http(struct km_server *server, struct km_error *error)
-{
-    if (!server->conf->http_address)
-        return KM_OK;
-
-    return km_http_open(server->conf->http_address, server->server_tls, server->conf->data_dir,
-                        km_metrics_pages, &server->metrics, &server->http, error);
-}
-
 static void on_start_aborted(void *arg, bool is_failed)
 {
     (void)is_failed;
@@ -493,7 +453,11 @@ static enum km_err start_parts(struct km_server *server, bool is_first_start,
     KM_TRY(start_replica(server, is_first_start, error));
     KM_TRY(start_service(server, error));
     KM_TRY(start_jobs(server, error));
-    return start_http(server, error);
+    if (!server->conf->http_address)
+        return KM_OK;
+
+    return km_http_open(server->conf->http_address, server->server_tls, server->conf->data_dir,
+                        km_metrics_pages, &server->metrics, &server->http, error);
 }
 
 enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, bool is_first_start,
@@ -505,8 +469,7 @@ enum km_err km_server_start(const struct km_server_conf *conf, uv_loop_t *loop, 
 
     if (!server || uv_async_init(loop, &server->fatal, on_fatal_async)) {
         free(server);
-        km_error_set(error, "%s", km_err_text(KM_ERR_NOMEM));
-        return KM_ERR_NOMEM;
+        return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
     }
 
     server->conf = conf;

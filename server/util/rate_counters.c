@@ -89,26 +89,32 @@ static int64_t interval_ns(const struct km_rate *rate)
     return (int64_t)(rate->period_ms * NS_PER_MS / rate->count);
 }
 
-static struct bucket *find_bucket(struct km_rate_counters *counters, const struct key *key)
+static struct bucket *find_bucket(struct km_rate_counters *counters, const struct km_rate *rate)
 {
     struct bucket *bucket;
+    struct key key;
 
-    HASH_FIND(hh, counters->buckets, key, sizeof(*key), bucket);
+    make_key(rate, &key);
+    HASH_FIND(hh, counters->buckets, &key, sizeof(key), bucket);
     return bucket;
 }
 
-static struct bucket *add_bucket(struct km_rate_counters *counters, const struct key *key,
-                                 int64_t now_ns)
+static struct bucket *find_or_add_bucket(struct km_rate_counters *counters,
+                                         const struct km_rate *rate, int64_t now_ns)
 {
+    struct bucket *bucket = find_bucket(counters, rate);
+    if (bucket)
+        return bucket;
+
     if (HASH_COUNT(counters->buckets) >= counters->sweep_at)
         remove_empty(counters, now_ns);
 
-    struct bucket *bucket = calloc(1, sizeof(*bucket));
+    bucket = calloc(1, sizeof(*bucket));
     if (!bucket)
         return NULL;
 
-    memcpy(&bucket->key, key, sizeof(*key));
-    HASH_ADD(hh, counters->buckets, key, sizeof(*key), bucket);
+    make_key(rate, &bucket->key);
+    HASH_ADD(hh, counters->buckets, key, sizeof(bucket->key), bucket);
     if (KM_HASH_WAS_ADDED(bucket))
         return bucket;
 
@@ -131,15 +137,9 @@ enum km_err km_rate_count(struct km_rate_counters *counters, const struct km_rat
                           int64_t now_ms)
 {
     int64_t now_ns = now_ms * NS_PER_MS;
-    struct key key;
-
-    make_key(rate, &key);
 
     pthread_mutex_lock(&counters->lock);
-    struct bucket *bucket = find_bucket(counters, &key);
-    if (!bucket)
-        bucket = add_bucket(counters, &key, now_ns);
-
+    struct bucket *bucket = find_or_add_bucket(counters, rate, now_ns);
     enum km_err err = bucket ? fill(bucket, rate, now_ns) : KM_ERR_NOMEM;
     pthread_mutex_unlock(&counters->lock);
     return err;
@@ -150,14 +150,9 @@ void km_rate_add(struct km_rate_counters *counters, const struct km_rate *rate, 
 {
     int64_t now_ns = now_ms * NS_PER_MS;
     int64_t latest_ns = now_ns + 2 * (int64_t)rate->count * interval_ns(rate);
-    struct key key;
-
-    make_key(rate, &key);
 
     pthread_mutex_lock(&counters->lock);
-    struct bucket *bucket = find_bucket(counters, &key);
-    if (!bucket)
-        bucket = add_bucket(counters, &key, now_ns);
+    struct bucket *bucket = find_or_add_bucket(counters, rate, now_ns);
     if (bucket)
         bucket->empty_ns =
             MIN(MAX(bucket->empty_ns, now_ns) + (int64_t)n * interval_ns(rate), latest_ns);
@@ -168,12 +163,9 @@ uint64_t km_rate_level(struct km_rate_counters *counters, const struct km_rate *
                        int64_t now_ms)
 {
     int64_t left_ns = 0;
-    struct key key;
-
-    make_key(rate, &key);
 
     pthread_mutex_lock(&counters->lock);
-    const struct bucket *bucket = find_bucket(counters, &key);
+    const struct bucket *bucket = find_bucket(counters, rate);
     if (bucket)
         left_ns = MAX(bucket->empty_ns - now_ms * NS_PER_MS, 0);
     pthread_mutex_unlock(&counters->lock);
@@ -182,12 +174,8 @@ uint64_t km_rate_level(struct km_rate_counters *counters, const struct km_rate *
 
 void km_rate_uncount(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n)
 {
-    struct key key;
-
-    make_key(rate, &key);
-
     pthread_mutex_lock(&counters->lock);
-    struct bucket *bucket = find_bucket(counters, &key);
+    struct bucket *bucket = find_bucket(counters, rate);
     if (bucket)
         bucket->empty_ns -= (int64_t)n * interval_ns(rate);
     pthread_mutex_unlock(&counters->lock);
