@@ -7,10 +7,10 @@
 #ifndef KM_LIBCLIENT_CALL_H
 #define KM_LIBCLIENT_CALL_H
 
-#include "libclient/status.h"
 #include "common/client/client.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "libclient/status.h"
 
 #define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
 

@@ -7,9 +7,9 @@
 #ifndef KM_LIBCLIENT_KEY_REQUEST_H
 #define KM_LIBCLIENT_KEY_REQUEST_H
 
+#include "common/util/secret.h"
 #include "libclient/login.h"
 #include "libclient/wrapped_key.h"
-#include "common/util/secret.h"
 
 /* Returns a reference to a version (0: none is selected) of the key that the object or series `id`
  * belongs to. It borrows `id`. */

@@ -5,8 +5,8 @@
 #ifndef KM_LIBCLIENT_KEY_TEMPLATE_H
 #define KM_LIBCLIENT_KEY_TEMPLATE_H
 
-#include "libclient/key_list.h"
 #include "common/pkcs11/attr.h"
+#include "libclient/key_list.h"
 
 #define KEY_TEMPLATE_MAX 40   /* attributes */
 #define KEY_MECHANISMS_MAX 64 /* names in --mechanisms */

@@ -7,8 +7,8 @@
 #ifndef KM_LIBCLIENT_LOGIN_H
 #define KM_LIBCLIENT_LOGIN_H
 
-#include "libclient/call.h"
 #include "common/util/secret.h"
+#include "libclient/call.h"
 
 struct login;
 

@@ -6,8 +6,8 @@
 #ifndef KM_LIBCLIENT_SIGNER_H
 #define KM_LIBCLIENT_SIGNER_H
 
-#include "libclient/login.h"
 #include "common/pkcs11/mech.h"
+#include "libclient/login.h"
 
 #include <openssl/x509.h>
 

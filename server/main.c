@@ -18,7 +18,6 @@
 #include "server/tools/dev.h"
 #include "server/tools/storage_key.h"
 
-#include "common/pkcs11/mech.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/options.h"

@@ -33,10 +33,8 @@
 #include "server/service/state/warnings.h"
 #include "server/util/thread.h"
 
-#include <fcntl.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 

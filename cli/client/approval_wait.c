@@ -6,12 +6,10 @@
  */
 #include "cli/client/approval_wait.h"
 
-#include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 

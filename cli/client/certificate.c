@@ -313,8 +313,7 @@ bool certificate_is_issuer_in(const STACK_OF(X509) * list, const X509 *certifica
     return false;
 }
 
-/* Returns the candidate that continues `chain`, or NULL. Of several, it takes the last to expire.
- */
+/* Returns the candidate that continues `chain` and expires last, or NULL. */
 static X509 *next_issuer(const STACK_OF(X509) * chain, const STACK_OF(X509) * candidates)
 {
     X509 *last = sk_X509_value(chain, sk_X509_num(chain) - 1);

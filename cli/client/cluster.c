@@ -12,7 +12,6 @@
 #include "common/util/try.h"
 
 #include <assert.h>
-#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -246,8 +245,7 @@ static void remember_round_trips(const Kmw__ClusterStatusReply *status)
 }
 
 /* Returns the timeout for one request to one server, which may be in another region. It allows for
- * connecting and for lost packets, but a server that is down does not delay the command for long.
- */
+ * connecting and for lost packets, but is short enough if the server is down. */
 static unsigned single_server_timeout_ms(void)
 {
     return 1000 + 12 * longest_round_trip_ms;

@@ -47,8 +47,7 @@ void context_each(void (*visit)(const char *name));
  * standard error. It becomes current unless that would redirect the caller's commands. */
 void context_set_up(const char *cluster, const char *name, const struct context *context);
 
-/* True if `config` can be read, and lacks the cluster's name or the CA that `context` has recorded.
- */
+/* True if `config` can be read, and lacks the cluster's name or the CA that `context` has. */
 bool context_is_other_cluster(const struct context *context, const char *config);
 
 /* False if a command without --context and --config would use another file than `config`. */

@@ -19,7 +19,6 @@
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 static const struct cli_column columns[] = {
     {"TOKEN", "token"},

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keeps a client's list of servers current. Any server may have been stolen, so its word counts for
- * nothing: a line is added only for a server that answers with its own certificate, a key is
+ * Keeps a client's list of servers current. Any server may have been stolen, so none is simply
+ * trusted: a line is added only for a server that answers with its own certificate, a key is
  * revoked only on an operator's signed notice, and the address of a server that answers is never
  * changed. Main thread.
  */
@@ -345,6 +345,8 @@ static void complete_zone(const struct candidate *candidate, struct document *do
     set_server(document, server.name, &server);
 }
 
+/* Removes the servers that have left, adds the new ones, and completes unknown zones. Then records
+ * the history and the revoked keys. */
 static void apply_survey(const struct survey *survey, struct document *document)
 {
     char line[KM_HEX_SIZE(KM_TLS_KEY_LEN) + KM_NAME_MAX + 8];

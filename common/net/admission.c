@@ -108,7 +108,7 @@ static bool start_counting(struct km_admission *admission, struct km_admission_e
     return true;
 }
 
-/* Whether `other` is a better one to evict in favor of `entry` than `victim`, which may be NULL. */
+/* True if `other` should make room for `entry`, rather than `victim`, which may be NULL. */
 static bool is_better_victim(const struct km_admission_entry *other,
                              const struct km_admission_entry *victim,
                              const struct km_admission_entry *entry)
@@ -147,8 +147,7 @@ static bool make_room(struct km_admission *admission, struct km_admission_entry 
         if (is_better_victim(other, victim, entry))
             victim = other;
 
-    /* The oldest connections may all be from before a flood, so consider the new one's source too.
-     */
+    /* The oldest connections may all predate a flood, so consider the new one's source too. */
     other = entry->counted_in->entries;
     for (unsigned n = 0; other && n < CANDIDATES_MAX; n++, other = other->next_in_source)
         if (is_better_victim(other, victim, entry))

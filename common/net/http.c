@@ -6,14 +6,11 @@
 #include "common/net/http.h"
 
 #include "common/net/http_tls.h"
-#include "common/util/broker.h"
 #include "common/util/log_limiter.h"
 #include "common/util/try.h"
-#include "common/wire/sp.h"
 
 #include <errno.h>
 #include <microhttpd.h>
-#include <netdb.h>
 #include <netinet/in.h>
 #include <signal.h>
 #include <stdlib.h>

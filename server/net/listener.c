@@ -19,8 +19,6 @@
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/listener.h"
 
-#include "common/net/remote_address.h"
-#include "common/util/broker.h"
 #include "common/util/clock.h"
 #include "common/util/hash_table.h"
 #include "common/util/random_id.h"

@@ -18,9 +18,11 @@
 enum km_err km_peers_open(uv_loop_t *loop, uint64_t self_id, EVP_PKEY *member_key,
                           const char *address, struct km_tls *server_tls, struct km_tls *client_tls,
                           struct km_link **ret, struct km_error *error) KM_CHECKED;
+
 /* Makes new connections use renewed certificates, and reconnects if the key has changed or a CA
  * was removed. Loop thread. */
 void km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km_tls *client_tls);
+
 /* Closes all connections and frees the link, then calls `cb`. Event loop thread. */
 void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg);
 
