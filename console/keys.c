@@ -26,9 +26,10 @@ enum field {
     FIELD_STATE,
     FIELD_ALGORITHM,
     FIELD_ROTATION,
-    FIELD_REASON,
+    FIELD_RETIRES,
     N_COUNTED,
     FIELD_LABEL = N_COUNTED,
+    FIELD_REASON,
     FIELD_OBJECT,
     FIELD_VERSION,
     FIELD_NEXT_ROTATION,
@@ -50,6 +51,7 @@ static const char *const field_names[N_FIELDS] = {
     [FIELD_REASON] = "reason",     [FIELD_LAST_USE] = "last_use",
     [FIELD_SUBJECT] = "subject",   [FIELD_EXPIRES] = "expires",
     [FIELD_STATUS] = "status",     [FIELD_SERIES] = "series",
+    [FIELD_RETIRES] = "retires",
 };
 
 /* The values of FIELD_ROTATION: due within so many days. */

@@ -34,6 +34,7 @@ static const struct cli_column violation_columns[] = {
     {"POLICY CLASS", "policy_class"},
     {"ROTATION DUE", "next_rotation"},
     {"REASON", "reason"},
+    {NULL, "retires"},
     {NULL, "object"},
     {0},
 };
@@ -84,6 +85,7 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
     cli_table_cell(table, "%s", key->key_class);
     cli_table_time(table, key->next_rotation_ms);
     cli_table_list(table, "; ", key->violations, key->n_violations);
+    cli_table_time(table, key->retires_ms);
     key_hex_cell(table, &key->id);
 }
 

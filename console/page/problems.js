@@ -150,8 +150,8 @@ function* checkMetrics({ metrics, status, tokens }) {
 // The number of keys whose only violation is that their algorithm retires in more than a year.
 function countDistantRetirements({ counts }) {
   const limit = Date.now() + 365 * 24 * 3600 * 1000;
-  return Object.entries(counts.reason)
-    .filter(([reason]) => Date.parse(/^\S+ retires on (\S+)$/.exec(reason)?.[1]) > limit)
+  return Object.entries(counts.retires)
+    .filter(([time]) => Date.parse(time) > limit)
     .reduce((sum, [, n]) => sum + n, 0);
 }
 

@@ -159,7 +159,7 @@ static void count_violations(struct round *round, const struct km_object *object
     struct km_key_rotation *job = round->job;
 
     job->counts.n_overdue += is_overdue(round, class, object, metadata);
-    if (km_algorithm_is_retiring(round->policy, class, metadata, job->pass_ms))
+    if (km_algorithm_retires_ms(round->policy, class, metadata, job->pass_ms) != 0)
         job->counts.n_retiring++;
     else if (!km_algorithm_complies(round->policy, class, metadata, job->pass_ms, NULL))
         job->counts.n_disallowed++;

@@ -229,16 +229,16 @@ void km_algorithm_limit_mechanism(const struct km_policy *policy, const struct k
 
 /* --- compliance --- */
 
-bool km_algorithm_is_retiring(const struct km_policy *policy, const struct km_key_class *class,
-                              const Kml__Metadata *key, uint64_t now_ms)
+uint64_t km_algorithm_retires_ms(const struct km_policy *policy, const struct km_key_class *class,
+                                 const Kml__Metadata *key, uint64_t now_ms)
 {
     const struct km_algorithm *algorithm = algorithm_of(key);
 
     if (!algorithm || !class_allows(class, algorithm))
-        return false;
+        return 0;
 
     const struct km_retiring_algorithm *retiring = find_retiring(policy, algorithm);
-    return retiring && now_ms < retiring->until_ms;
+    return retiring && now_ms < retiring->until_ms ? retiring->until_ms : 0;
 }
 
 bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_class *class,

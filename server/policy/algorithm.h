@@ -18,9 +18,9 @@ const char *km_algorithm_name_of(const Kml__Metadata *key);
 bool km_algorithm_complies(const struct km_policy *policy, const struct km_key_class *class,
                            const Kml__Metadata *key, uint64_t now_ms, struct km_error *error);
 
-/* True if the key's algorithm is allowed at `now_ms`, but retires later. */
-bool km_algorithm_is_retiring(const struct km_policy *policy, const struct km_key_class *class,
-                              const Kml__Metadata *key, uint64_t now_ms);
+/* If the key's algorithm is allowed at `now_ms` but retires later, returns when. Otherwise 0. */
+uint64_t km_algorithm_retires_ms(const struct km_policy *policy, const struct km_key_class *class,
+                                 const Kml__Metadata *key, uint64_t now_ms);
 
 /* Removes from `info` what the policy rules out for `mech` at `now_ms`: SHA-1 signatures, and RSA
  * keys of less than 2048 bits. */

@@ -94,9 +94,10 @@ def test_no_code_searches_a_message():
     # Nor does any code look for the words of a log's prefix or of strerror.
     assert not product_files_with(r'"(error|warn): "|"[^"\n]*No such file')
 
-    in_page = r"\b(message|remedy)\??\.(includes|indexOf|match|replace|split|(starts|ends)With)"
+    text = r"\b(message|reason|remedy)\b"
+    in_page = rf"{text}\??\.(includes|indexOf|match|replace|split|startsWith|endsWith)"
     for script in SOURCE.glob("console/page/*.js"):
-        assert not re.search(rf"{in_page}|\.(test|exec)\([\w.]*message", script.read_text())
+        assert not re.search(rf"{in_page}|\.(test|exec)\([\w.]*{text}", script.read_text())
 
 
 def test_no_further_code_divides_a_message_at_its_semicolon():

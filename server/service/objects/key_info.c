@@ -133,6 +133,7 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     info->violations = km_call_alloc(call, VIOLATIONS_MAX, sizeof(*info->violations));
     KM_CHECK_MEMORY(call, info->violations);
 
+    info->retires_ms = km_algorithm_retires_ms(call->policy, class, metadata, now_ms);
     if (!km_algorithm_complies(call->policy, class, metadata, now_ms, &violation))
         KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
 
@@ -144,6 +145,7 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     if (now_ms < info->next_rotation_ms)
         return KM_FLOW_CONTINUE;
 
+    info->retires_ms = 0;
     KM_STEP(km_explain_rotation(call, object, &cause));
     km_error_set(&violation, "rotation is overdue%s%s", cause.reason[0] != '\0' ? ": " : "",
                  cause.reason);
