@@ -15,6 +15,7 @@
 #include "common/wire/handshake.h"
 
 #include <openssl/err.h>
+#include <signal.h>
 #include <unistd.h>
 
 #define DEFAULT_ADDRESS "127.0.0.1:" KMIP_PORT
@@ -59,6 +60,9 @@ static void check_listener(struct doctor *doctor, const char *address, const X50
     SSL *ssl = NULL;
 
     cli_check_allocation(connection && BIO_get_ssl(connection, &ssl) == 1);
+
+    /* OpenSSL may write an alert to a closed connection, which must not end the report. */
+    signal(SIGPIPE, SIG_IGN);
 
     if (BIO_set_conn_hostname(connection, address) != 1 ||
         BIO_do_connect_retry(connection, (int)cli_options.timeout_s, -1 /* default pause */) != 1) {

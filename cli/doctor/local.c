@@ -519,7 +519,8 @@ void doctor_check_ca_key(struct doctor *doctor)
     }
 
     if (doctor->worst == DOCTOR_OK)
-        doctor_add(doctor, DOCTOR_OK, "the CA's key is not beside ca.crt or in the usual places");
+        doctor_add(doctor, DOCTOR_OK,
+                   "no unencrypted key of the CA is beside ca.crt or in the usual places");
 }
 
 /* The backup timer needs an operator's key, which must be as safe as the server's own. */
@@ -588,8 +589,8 @@ void doctor_check_secrets(struct doctor *doctor)
 
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,
-                   "the usual places have no officer's or custodian's key with its certificate, no "
-                   "invitation and no file named *so-pin");
+                   "the usual places have no unencrypted key of an officer or custodian with its "
+                   "certificate, no invitation and no file named *so-pin");
 }
 
 /* --- the backup timer --- */
