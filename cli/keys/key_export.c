@@ -18,6 +18,7 @@
 #include "server/store/store.h"
 
 #include <openssl/decoder.h>
+#include <sys/param.h>
 
 /* --- trust --- */
 
@@ -59,6 +60,16 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
     return cluster_call(cluster_connect(), &request, ret);
 }
 
+static void recipient_template(const struct new_key *key, const Kml__Metadata *recipient,
+                               struct key_template *ret)
+{
+    /* Exports name the recipient by its label, so keep clients from moving it to another key. */
+    key_template_of(key, recipient, ret);
+    key_template_add_bool(ret, CKA_TRUSTED, true);
+    key_template_add_bool(ret, CKA_MODIFIABLE, false);
+    key_template_add_bool(ret, CKA_COPYABLE, false);
+}
+
 static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pin_file,
                                      const struct new_key *key, const Kml__Metadata *recipient)
 {
@@ -69,16 +80,38 @@ static enum cli_exit store_recipient(const Kmw__TokenInfo *token, const char *pi
 
     KM_TRY(log_in_as_so(token, pin_file, &login));
 
-    /* Exports name the recipient by its label, so keep clients from moving it to another key. */
-    key_template_of(key, recipient, &template);
-    key_template_add_bool(&template, CKA_TRUSTED, true);
-    key_template_add_bool(&template, CKA_MODIFIABLE, false);
-    key_template_add_bool(&template, CKA_COPYABLE, false);
-
+    recipient_template(key, recipient, &template);
     body.template_ = &template.message;
     request.token = token->id;
     request.ticket = login->login->ticket;
     return cluster_call_once(cluster_connect(), &request, NULL);
+}
+
+/* Succeeds if the only key with the label is the recipient. Only the SO can have trusted it. */
+static enum cli_exit check_existing(const Kmw__TokenInfo *token, const struct key_list *existing,
+                                    struct new_key *key, const Kml__Metadata *recipient)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const Kmw__KeyInfo *stored = existing->keys[0];
+    Kmw__KeyList body = KMW__KEY_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+
+    key->id_len = MIN(stored->cka_id.len, sizeof(key->id));
+    if (key->id_len > 0)
+        memcpy(key->id, stored->cka_id.data, key->id_len);
+    recipient_template(key, recipient, &template);
+
+    body.template_ = &template.message;
+    request.token = token->id;
+    KM_TRY(cluster_call(cluster_connect(), &request, &reply));
+
+    if (existing->n > 1 || reply->key_list->n_keys != 1 || stored->erase_ms != 0 ||
+        stored->state != KMW__KEY_STATE__KEY_ACTIVE)
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "the token already has a key '%s'; choose another label",
+                              key->options->label);
+    return CLI_OK;
 }
 
 static void print_recipient(const char *label, const Kml__Metadata *recipient)
@@ -128,11 +161,13 @@ enum cli_exit cli_key_trust(void)
     const struct key_selector selector = {.label = opt.label};
 
     KM_TRY(key_find_in(cluster_connect(), token->id, &selector, &list));
-    if (list.n > 0)
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "the token already has a key '%s'; choose another label", opt.label);
     KM_TRY(read_recipient(file, &recipient));
-    KM_TRY(store_recipient(token, pin_file, &key, recipient));
+    if (list.n > 0)
+        KM_TRY(check_existing(token, &list, &key, recipient));
+    else
+        KM_TRY(store_recipient(token, pin_file, &key, recipient));
+
+    km_result_set("changed=%d", list.n == 0);
     print_recipient(opt.label, recipient);
     return CLI_OK;
 }

@@ -79,7 +79,8 @@ static enum cli_exit accept_existing(const struct options *opt, const Kmw__Token
                               "another token has this label, and no officer created it for %s; "
                               "choose a different one, or see `keymoot token list`",
                               opt->owner);
-    KM_TRY(check_pin_file(opt->label, opt->so_pin_file));
+
+    /* The file with the SO PIN may be in offline storage by now, so check only the other. */
     KM_TRY(check_pin_file(opt->label, opt->user_pin_file));
 
     km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,

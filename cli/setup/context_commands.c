@@ -6,6 +6,7 @@
 
 #include "cli/core/pin.h"
 #include "common/util/array.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 
@@ -75,6 +76,30 @@ enum cli_exit cli_context_list(void)
     return print_list(true /* is_about_current */);
 }
 
+/* Either path may be NULL. */
+static bool is_same_path(const char *stored, const char *given)
+{
+    char absolute[PATH_MAX];
+
+    if (!stored || !given)
+        return stored == given;
+    return km_path_absolute(given, absolute) && strcmp(stored, absolute) == 0;
+}
+
+/* True if the context `name` has the `wanted` settings, and still leads to its cluster. */
+static bool is_stored(const char *name, const struct context *wanted)
+{
+    KM_CLEANUP(context_fini) struct context stored = {0};
+    struct km_error error = {0};
+
+    if (context_read(name, &stored, &error) != KM_OK || context_check(&stored, &error) != KM_OK)
+        return false;
+
+    return is_same_path(stored.config, wanted->config) &&
+           is_same_path(stored.pin_file, wanted->pin_file) &&
+           strcmp(stored.token ? stored.token : "", wanted->token ? wanted->token : "") == 0;
+}
+
 enum cli_exit cli_context_add(void)
 {
     struct km_error error = {0};
@@ -106,9 +131,11 @@ enum cli_exit cli_context_add(void)
     if (context.token && strpbrk(context.token, "\r\n"))
         return KM_LOG_FAILURE(CLI_USAGE, "--token has a line break; see `keymoot token list`");
 
-    if (!is_forced && context_exists(name))
-        return KM_LOG_FAILURE(CLI_FAILED, "context %s exists; add --force to replace it", name);
+    bool is_present = is_stored(name, &context);
+    if (!is_present && !is_forced && context_exists(name))
+        return KM_LOG_FAILURE(CLI_CONFLICT, "context %s exists; add --force to replace it", name);
 
+    km_result_set("changed=%d", !is_present);
     if (context_write(name, &context, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
     return print_list(false /* is_about_current */);

@@ -122,7 +122,7 @@ class Contexts(BootstrapTest):
         label = "a'\"#$\\"
         add = f"context add odd --config web/client.conf --token {label}"
         self.succeed(add)
-        self.refuse("--force", add)
+        self.refuse("--force", f"{add}x")
         self.assertEqual(self.caller("--context odd")[1], label)
         self.refuse("no context 'none'", "context use none")
         self.refuse("invalid context", "context remove ../odd")

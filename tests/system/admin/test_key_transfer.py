@@ -458,11 +458,15 @@ class Approvals(ApprovalTest, TransferTest):
         self.create("fixed")
         self.assertEqual(self.trust("kms", pem, pin=USER_PIN).returncode, EXIT_WRONG_PIN)
         self.ok(*self.importing("kms", pem, "--usage", "wrap"))
+        self.assertEqual(self.trust("kms", pem).returncode, EXIT_CONFLICT)
         self.assertEqual(advised(self.key(*export).stderr, "key trust"), ["key", "trust"])
         self.ok("destroy", "kms", "--yes")
 
         fingerprint = hashlib.sha256(public_of(pem)).hexdigest()[:32]
         self.assertIn(fingerprint, self.trust("kms", pem).stdout)
+        self.assertIs(json.loads(self.trust("kms", pem, "--json").stdout)["changed"], False)
+        for other in [generate("RSA")], [pem, "--mechanisms", "rsa-pkcs-oaep"]:
+            self.assertEqual(self.trust("kms", *other).returncode, EXIT_CONFLICT)
         self.assert_fails(EXIT_DENIED, "unextractable", "export", "fixed", *options)
         relabeling = self.user.set(self.find("kms", "PUBLIC_KEY"), LABEL=b"other")
         self.assert_refused(relabeling, "ACTION_PROHIBITED")

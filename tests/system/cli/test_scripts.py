@@ -3,8 +3,10 @@
 
 import contextlib
 import json
+import os
 import subprocess
 from pathlib import Path
+from unittest import mock
 
 from fixture import BUILD, USER_PIN, ck, master_key
 from fixture.approval import ApprovalTest, entry
@@ -148,11 +150,18 @@ class Scripts(Commands, ApprovalTest):
             self.assertFalse(self.result(who, f"key create card-2 {LOGIN}")["changed"])
             self.error("conflict", who, f"key create card-1 {LOGIN}")
 
-    def test_a_repeated_token_needs_its_pin_files(self):
+    def test_a_repeated_token_needs_its_user_pin_file(self):
         create = "token create web --owner client/web --pin-file"
         self.assert_converges(OFFICER, f"{create} pin")
-        for other in "missing", "pin --so-pin-file missing":
-            self.error("conflict", OFFICER, f"{create} {other}")
+        self.error("conflict", OFFICER, f"{create} missing")
+        self.assertFalse(self.result(OFFICER, f"{create} pin --so-pin-file offline")["changed"])
+
+    def test_a_context_converges(self):
+        add = f"context add app --config {self.cluster.config(APP)} --token"
+        with mock.patch.dict(os.environ, KEYMOOT_CONTEXT_DIR=str(Path("contexts").absolute())):
+            self.assert_converges(None, f"{add} shared --pin-file pin")
+            for other in "shared", "other --pin-file pin":
+                self.error("conflict", None, f"{add} {other}")
 
     def test_states_converge(self):
         for line in "create plain", "create rotated", "create old", "rotate rotated --yes":
