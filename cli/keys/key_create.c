@@ -27,7 +27,7 @@ static const Kmw__KeyInfo *find_equivalent(const struct key_list *list, const ch
         found = list->keys[i];
     }
 
-    if (!found || strcmp(found->algorithm, algorithm) != 0 || strcmp(found->origin, "generated"))
+    if (!found || strcmp(found->algorithm, algorithm) != 0)
         return NULL;
 
     /* Whoever has the PIN could have destroyed or replaced the public key. */
@@ -40,6 +40,39 @@ static const Kmw__KeyInfo *find_equivalent(const struct key_list *list, const ch
     bool is_usable = found->state == KMW__KEY_STATE__KEY_ACTIVE ||
                      found->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
     return is_usable && found->erase_ms == 0 && found->cka_id.len <= KEY_ID_MAX ? found : NULL;
+}
+
+/* True if someone could know the value of `version` in a way that `options` do not allow. */
+static bool may_be_known(const Kmw__KeyInfo *version, const struct new_key_options *options)
+{
+    if (strcmp(version->origin, "generated") != 0)
+        return true;
+    if (options->is_readable)
+        return false;
+    return !version->is_always_sensitive ||
+           (!options->is_extractable && !version->is_never_extractable);
+}
+
+/* Whoever has the PIN could have imported or read a key, and then protected or rotated it. Older
+ * versions still verify and decrypt, so check them too. */
+static enum cli_exit check_versions(struct login *login, const struct new_key_options *options,
+                                    const Kmw__KeyInfo *stored)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    KM_TRY(key_fetch_versions(login, stored->id, &reply));
+
+    for (size_t i = 0; i < reply->key_show->n_versions; i++) {
+        const Kmw__KeyInfo *version = reply->key_show->versions[i];
+
+        if (version->state != KMW__KEY_STATE__KEY_DESTROYED && may_be_known(version, options))
+            return KM_LOG_FAILURE(CLI_CONFLICT,
+                                  "the token already has a key '%s', whose version %u was not "
+                                  "generated there or could be read; choose another label",
+                                  options->label, version->key_version);
+    }
+
+    return CLI_OK;
 }
 
 /* Succeeds if the key that caused `conflict` is the requested one. Without --id, any id will do. */
@@ -62,6 +95,7 @@ static enum cli_exit accept_existing(struct login *login, struct new_key *key,
     }
 
     KM_TRY(key_check_existing(login, key, stored));
+    KM_TRY(check_versions(login, key->options, stored));
     km_result_set("changed=%d", false);
     new_key_print(key, "Kept the existing", algorithm);
     return CLI_OK;

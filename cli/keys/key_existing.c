@@ -48,13 +48,6 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
     if (key->mechanisms_len == 0)
         key_template_add(&template, CKA_ALLOWED_MECHANISMS, "", 0);
 
-    /* Whoever has the PIN could have read a key's value, and protected the key afterwards. */
-    if (strcmp(stored->origin, "generated") == 0 && !key->options->is_readable) {
-        key_template_add_bool(&template, CKA_ALWAYS_SENSITIVE, true);
-        if (!key->options->is_extractable)
-            key_template_add_bool(&template, CKA_NEVER_EXTRACTABLE, true);
-    }
-
     if (!login_is_client(login))
         return check_by_search(login, &template, stored);
 

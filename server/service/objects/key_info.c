@@ -275,6 +275,8 @@ static void put_exposure(const Kml__Metadata *metadata, Kmw__KeyInfo *info)
     if (metadata->lineage && (size_t)metadata->lineage->origin < KM_COUNT(origins))
         info->origin = (char *)origins[metadata->lineage->origin];
     info->is_extractable = km_metadata_bool(metadata, CKA_EXTRACTABLE, false);
+    info->is_always_sensitive = km_metadata_bool(metadata, CKA_ALWAYS_SENSITIVE, false);
+    info->is_never_extractable = km_metadata_bool(metadata, CKA_NEVER_EXTRACTABLE, false);
     info->is_trusted = km_metadata_bool(metadata, CKA_TRUSTED, false);
 }
 
