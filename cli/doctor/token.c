@@ -93,12 +93,19 @@ static void check_with_defaults(struct doctor *doctor, const struct doctor_view 
     struct context chosen = {0};
 
     /* A token and its PIN belong to one configuration, and may be meant for another cluster. */
-    if (cli_options.token && km_file_stamp(cluster_find_config(cli_options.config)) == config) {
+    bool is_commands_config = km_file_stamp(cluster_find_config(cli_options.config)) == config;
+    if (cli_options.token && is_commands_config) {
         chosen.token = cli_options.token;
         chosen.pin_file = login_pin_file(cli_options.pin_file);
     } else if (context_read(context_current(), &current, NULL) == KM_OK &&
                context_check(&current, NULL) == KM_OK && km_file_stamp(current.config) == config) {
         chosen = current;
+    }
+
+    /* If no token is named, commands take the only one. */
+    if (!chosen.token && is_commands_config && list->n_tokens == 1) {
+        chosen.token = list->tokens[0]->label;
+        chosen.pin_file = login_pin_file(cli_options.pin_file);
     }
 
     check_tokens(doctor, view, list, &chosen);

@@ -121,16 +121,20 @@ static enum cli_exit complete_query(struct arguments *arguments)
     return CLI_OK;
 }
 
+/* Returns NULL if the policy has no such class. `name` may be NULL. */
+static const struct km_key_class *find_class(const struct km_policy *policy, const char *name)
+{
+    for (size_t i = 0; name && i < policy->n_classes; i++)
+        if (strcmp(policy->classes[i].name, name) == 0)
+            return &policy->classes[i];
+    return NULL;
+}
+
 /* Keys keep a class that the policy no longer has, so this is not an error. */
 static void warn_of_unknown_class(const struct km_policy *policy, const char *class)
 {
-    if (!class || class[0] == '\0')
-        return;
-
-    for (size_t i = 0; i < policy->n_classes; i++)
-        if (strcmp(policy->classes[i].name, class) == 0)
-            return;
-    km_log(KM_LOG_WARN, "the policy has no class %s; check the spelling", class);
+    if (class && class[0] != '\0' && !find_class(policy, class))
+        km_log(KM_LOG_WARN, "the policy has no class %s; check the spelling", class);
 }
 
 /* --- identities that are shut out --- */
@@ -290,7 +294,13 @@ static const char *find_hiding_rule(const struct km_policy *policy, struct km_qu
 static void explain(const struct km_policy *policy, const struct km_query *query,
                     struct explanation *explanation)
 {
+    const struct km_key_class *class = find_class(policy, query->class);
+
     explanation->verdict = km_policy_evaluate(policy, query);
+    if (explanation->verdict.outcome != KM_VERDICT_DENY && query->action == KM_ACTION_IMPORT &&
+        class && class->require.is_generated)
+        explanation->verdict.cause = "but for no key, because the class requires generated keys";
+
     explanation->hidden_by = find_hiding_rule(policy, *query);
     explanation->depends_on_source = policy_depends_on_source(policy, *query);
     add_further_effects(policy, query, explanation);

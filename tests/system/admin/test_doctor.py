@@ -170,6 +170,12 @@ class Machines(DoctorTest):
         keymoot = f"KEYMOOT_CONTEXT_DIR={contexts} keymoot"
         options = f"--config {self.directory}/client.conf --token shared --pin-file {pin}"
 
+        # Without a token's name, commands take the only token.
+        pin.write_bytes(b"wrong PIN")
+        self.environment["KEYMOOT_PIN_FILE"] = str(pin)
+        self.finds("error", "token", "cannot log in", "--config", self.directory / "client.conf")
+        del self.environment["KEYMOOT_PIN_FILE"]
+
         pin.write_bytes(USER_PIN)
         self.apply(f"{keymoot} context add app {options}; {keymoot} context use app")
         self.finds("ok", "token", "login to token 'shared' works")

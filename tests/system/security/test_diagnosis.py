@@ -196,6 +196,12 @@ class RandomPolicies(ClusterTest):
         explained = self.explain("officer/maker", "create-token", "--token", "new")
         self.assertEqual(explained["decision"], "allow")
 
+    def test_a_class_that_requires_generated_keys_is_named_for_an_import(self):
+        head = HEAD.replace("card-*}", "card-*, require: {generated: true}}")
+        self.cluster.apply_policy(head + "  - {id: all, who: client/app, allow: [import]}")
+        explained = self.explain("client/app", "import", "--token", "first", "--class", "card")
+        self.assertIn("no key", explained["cause"])
+
     def test_an_invitation_warns_if_its_token_is_hidden(self):
         self.cluster.apply_policy(HEAD + "  - {id: own, who: anyone, allow: all, owner_only: true}")
 
