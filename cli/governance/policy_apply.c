@@ -9,6 +9,7 @@
 #include "cli/governance/policy_usage.h"
 
 #include "common/util/log.h"
+#include "common/util/sha256.h"
 #include "common/wire/message.h"
 
 #include <inttypes.h>
@@ -68,6 +69,15 @@ static void send_change(const struct change *change, ProtobufCBinaryData text)
     cluster_change_or_exit(NULL /* token */, &apply.base);
 }
 
+static bool is_in_report_only_mode(const Kmw__PolicyReply *in_force, ProtobufCBinaryData text)
+{
+    uint8_t hash[KM_SHA256_LEN];
+
+    km_sha256(text.data, text.len, hash);
+    return in_force->report_only &&
+           km_bytes_equal(in_force->report_only->sha256, km_bytes(hash, sizeof(hash)));
+}
+
 static enum cli_exit apply_text(const struct change *change, struct cli_text text)
 {
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
@@ -79,6 +89,12 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
                   change->is_report_only);
     if (is_in_force) {
         printf("This policy is already in force, as version %" PRIu64 ".\n", version);
+        return CLI_OK;
+    }
+
+    if (change->is_report_only && is_in_report_only_mode(change->in_force, text.data)) {
+        km_result_set("changed=%d", false);
+        printf("This policy is already in report-only mode.\n");
         return CLI_OK;
     }
 

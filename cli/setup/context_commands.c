@@ -172,7 +172,9 @@ enum cli_exit cli_context_remove(void)
     const struct km_option options[] = {NAME_OPTION(&name), {0}};
 
     cli_parse(&(struct cli_usage){options, "The files that it names are kept.", "prod-officer"});
-    if (context_remove(name, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+
+    enum km_err err = context_remove(name, &error);
+    if (err)
+        return cli_fail(err == KM_ERR_NOT_FOUND ? CLI_NOT_FOUND : CLI_CONF, &error);
     return print_list(false /* is_about_current */);
 }

@@ -14,6 +14,7 @@
 #include "cli/client/server_list.h"
 #include "cli/setup/enroll_jwt.h"
 #include "cli/setup/setup.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
@@ -23,6 +24,7 @@
 #include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define DIR_MAX (PATH_MAX - 64)
@@ -116,7 +118,7 @@ static enum cli_exit choose_pin_file(struct enrollment *job)
 {
     snprintf(job->pin_file, PATH_MAX, "%.*s/%.32s.pin", DIR_MAX, job->dir, job->invitation->token);
     if (km_file_exists(job->pin_file) && !setup_file_equals(job->pin_file, job->invitation->pin))
-        return KM_LOG_FAILURE(CLI_FAILED,
+        return KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s differs from the invitation's PIN; move the file away, and "
                               "repeat this command",
                               job->pin_file);
@@ -125,7 +127,7 @@ static enum cli_exit choose_pin_file(struct enrollment *job)
 
 static enum cli_exit refuse_to_replace(const char *path)
 {
-    return KM_LOG_FAILURE(CLI_FAILED,
+    return KM_LOG_FAILURE(CLI_CONFLICT,
                           "%s exists already and was left as it is; choose another --dir, or add "
                           "--force to replace this machine's identity",
                           path);
@@ -199,11 +201,11 @@ static enum cli_exit request_certificate(struct enrollment *job)
     KM_TRY(cluster_open(files.config.path, cli_options.timeout_s, &client));
 
     enum cli_exit code = cluster_try_call(client, &request, &reply, &error);
-    if (cli_is_refusal(code) && job->is_retry)
+    if (error.rv == CKR_KEY_CHANGED) /* another invitation has enrolled the installed key */
         return refuse_to_replace(job->paths[KEY]);
 
     /* Keep the pending key after any other failure, because the cluster may have enrolled it. */
-    if (cli_is_refusal(code))
+    if (cli_is_refusal(code) && !job->is_retry)
         unlink(job->pending);
     if (code != CLI_OK)
         return cli_fail(code, &error);
@@ -305,12 +307,21 @@ static bool keep_certificate(struct enrollment *job)
 
     KM_CLEANUP(km_x509_freep) X509 *cert = pki_parse_cert(file.data, file.len);
     if (!cert || X509_check_private_key(cert, job->key) != 1 ||
+        X509_issuer_name_cmp(cert, job->cert) != 0 ||
         X509_cmp_current_time(X509_get0_notAfter(cert)) <= 0)
         return false;
 
     X509_free(job->cert);
     job->cert = KM_TAKE(cert);
     return true;
+}
+
+/* True if the key or the PIN is installed already, for the right user. */
+static bool has_private_file(const struct enrollment *job, const char *path)
+{
+    struct stat st;
+
+    return stat(path, &st) == 0 && (!job->user || st.st_uid == job->uid);
 }
 
 static enum km_err write_files(struct enrollment *job, struct km_error *error)
@@ -322,24 +333,28 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
     /* Keep what a finished run wrote, because it may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
     bool keeps_certificate = was_finished && keep_certificate(job);
-    bool has_pin = job->pin_file[0] == '\0' || km_file_exists(job->pin_file);
+    bool keeps_ca = was_finished && km_file_exists(job->paths[CA]);
+    bool keeps_servers = was_finished && km_file_exists(job->paths[CONFIG]);
+    bool has_key = has_private_file(job, job->paths[KEY]);
+    bool has_pin = job->pin_file[0] == '\0' || has_private_file(job, job->pin_file);
 
     KM_TRY(install_private(job, job->paths[KEY], identity_bio_bytes(key), error));
     if (job->pin_file[0] != '\0')
         KM_TRY(install_private(job, job->pin_file, job->invitation->pin, error));
     if (!keeps_certificate)
         KM_TRY(install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), error));
-    if (!was_finished && !setup_file_equals(job->paths[CA], job->invitation->ca))
+    if (!keeps_ca && !setup_file_equals(job->paths[CA], job->invitation->ca))
         KM_TRY(install(job->paths[CA], 0644, job->invitation->ca, error));
 
-    job->keeps_conf = was_finished || conf_fits(job);
+    job->keeps_conf = keeps_servers || conf_fits(job);
     if (!job->keeps_conf)
         KM_TRY(install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), error));
-    else if (!was_finished)
+    else if (!keeps_servers)
         replace_servers(job);
 
     unlink(job->pending);
-    km_result_set("changed=%d", !keeps_certificate || !has_pin);
+    km_result_set("changed=%d",
+                  !(keeps_certificate && keeps_ca && keeps_servers && has_key && has_pin));
     return KM_OK;
 }
 

@@ -221,7 +221,7 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
         code = workload_renew(job.config, true /* is_forced */, &job.identity);
     } else {
         code = KM_LOG_FAILURE(
-            CLI_FAILED,
+            CLI_CONFLICT,
             "%s has another client.conf or ca.crt; choose another --dir, or add --force", dir);
     }
 

@@ -106,7 +106,7 @@ class Commands(ClientTest):
         succeeded(self.enroll())
 
         other = self.issuer.write(self.cluster.directory / "other")
-        self.assert_fails(self.enroll(jwt=other), 1, "add --force")
+        self.assert_fails(self.enroll(jwt=other), 10, "add --force")
         succeeded(self.enroll("--force", jwt=other))
 
         self.certificate.write_text(self.ca.with_name("app.crt").read_text())

@@ -150,6 +150,45 @@ class Scripts(Commands, ApprovalTest):
             self.assertFalse(self.result(who, f"key create card-2 {LOGIN}")["changed"])
             self.error("conflict", who, f"key create card-1 {LOGIN}")
 
+    def test_a_key_with_a_known_older_version_is_not_accepted(self):
+        master_key.write_key(Path("known"), "k" * 32)
+        self.result(APP, f"key import known --label imported --algorithm aes-256 {LOGIN}")
+        self.result(APP, f"key create read --readable {LOGIN}")
+        (key,) = self.user.find(LABEL=b"read").objects.objects
+        self.assert_ok(self.user.set(key, SENSITIVE=True, EXTRACTABLE=False))
+
+        for label in "imported", "read":
+            self.result(APP, f"key rotate {label} --yes {LOGIN}")
+            self.result(APP, f"key promote {label} {LOGIN}")
+            for who in APP, OFFICER:
+                self.error("conflict", who, f"key create {label} {LOGIN}")
+
+    def test_a_repeated_enroll_repairs_its_files_and_reports_a_refusal(self):
+        self.result(OFFICER, "identity invite client/web")
+        enroll = "enroll web.invitation --dir web"
+        self.result(None, enroll)
+
+        self_signed = "openssl req -x509 -key web/client.key -subj /CN=x -out web/client.crt"
+        for damage in "rm web/ca.crt", "rm web/client.conf", self_signed:
+            subprocess.run(damage.split(), check=True)
+            self.assert_converges(None, enroll)
+            self.result(None, "status --config web/client.conf")
+
+        self.result(OFFICER, "identity invite client/second")
+        self.error("conflict", None, "enroll second.invitation --dir web")
+        self.result(OFFICER, "identity suspend client/web")
+        self.assertNotIn("--force", self.result(None, enroll, status=11)["error"]["message"])
+
+    def test_a_revoked_key_with_versions_cannot_be_resumed(self):
+        for line in "create key", "rotate key --yes":
+            self.result(APP, f"key {line} {LOGIN}")
+        self.result(OFFICER, "key revoke key --token shared --yes")
+        self.result(OFFICER, "key resume key --token shared", status=4)
+
+    def test_a_policy_in_report_only_mode_converges(self):
+        Path("new.yaml").write_text(self.policy)
+        self.assert_converges(OFFICER, "policy apply new.yaml --report-only")
+
     def test_a_repeated_token_needs_its_user_pin_file(self):
         create = "token create web --owner client/web --pin-file"
         self.assert_converges(OFFICER, f"{create} pin")
@@ -162,6 +201,7 @@ class Scripts(Commands, ApprovalTest):
             self.assert_converges(None, f"{add} shared --pin-file pin")
             for other in "shared", "other --pin-file pin":
                 self.error("conflict", None, f"{add} {other}")
+            self.error("not_found", None, "context remove none")
 
     def test_states_converge(self):
         for line in "create plain", "create rotated", "create old", "rotate rotated --yes":

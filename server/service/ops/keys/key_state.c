@@ -254,6 +254,19 @@ static enum km_flow disable_unrotated(struct km_call *call, Kml__KeyState body)
     return KM_FLOW_CONTINUE;
 }
 
+/* True if the request names a key with versions, and all of them are revoked and unusable. */
+static bool has_only_revoked_versions(const struct km_call *call)
+{
+    const struct km_state_plan *plan = call->prepared.extra;
+    Kml__KeyStatus now;
+
+    for (size_t i = 0; plan->series && i < plan->series->n_versions; i++)
+        if (km_key_state_of_version(call, plan->series->versions[i], &now) &&
+            (now.state <= KML__KEY_STATUS__STATE__SUSPENDED || now.may_process))
+            return false;
+    return plan->series != NULL;
+}
+
 static enum km_flow execute_state(struct km_call *call)
 {
     const struct km_state_plan *plan = call->prepared.extra;
@@ -272,6 +285,10 @@ static enum km_flow execute_state(struct km_call *call)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "a KMIP client has revoked the key, which is permanent; have the "
                               "client create a new key");
+        if (has_only_revoked_versions(call))
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "all versions of the key are revoked, which is permanent; rotate it, "
+                              "or create a new key");
 
         KM_STEP(km_change_await_revocations(call)); /* an earlier one may have been interrupted */
         return reply_state(call, NULL);
