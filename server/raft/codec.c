@@ -14,7 +14,8 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#define ENTRY_HEADER_LEN (8 + 1 + 4)
+#define ENTRY_HEADER_LEN (8 + 1 + 4) /* term, type, length */
+#define INDEX_MAX (UINT64_MAX / 2)   /* so that adding to an index cannot overflow */
 
 unsigned km_codec_split(const struct raft_append_entries *args, unsigned first)
 {
@@ -212,17 +213,19 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
     args->leader_commit = km_get_uint(r, 8);
     args->n_entries = (unsigned)km_get_bounded(r, 4, KM_CODEC_ENTRIES_MAX);
     args->entries = NULL;
-    if (r->is_bad || args->prev_log_index > UINT64_MAX / 2 ||
+
+    /* Term 0 belongs to index 0, the position before the first entry, and to no other. */
+    if (r->is_bad || args->prev_log_index > INDEX_MAX ||
         (args->prev_log_index == 0) != (args->prev_log_term == 0))
         return KM_ERR_PROTO;
 
+    /* All headers come first. The lengths in them must add up to the rest of the message. */
     struct km_reader headers = *r;
     if (!km_get(r, (size_t)args->n_entries * ENTRY_HEADER_LEN))
         return KM_ERR_PROTO;
 
     for (struct km_reader h = headers; total <= r->len && h.data < r->data;) {
-        (void)km_get_uint(&h, 8);
-        (void)km_get_uint(&h, 1);
+        (void)km_get(&h, 8 + 1); /* term and type */
         total += km_get_bounded(&h, 4, KM_CODEC_ENTRY_MAX);
         if (h.is_bad)
             return KM_ERR_PROTO;
@@ -279,7 +282,7 @@ static bool get_snapshot(struct km_reader *r, struct raft_install_snapshot *args
     args->conf_index = km_get_uint(r, 8);
 
     uint64_t n = km_get_bounded(r, 4, KM_CODEC_SERVERS_MAX);
-    if (r->is_bad || args->last_index == 0 || args->last_index > UINT64_MAX / 2 ||
+    if (r->is_bad || args->last_index == 0 || args->last_index > INDEX_MAX ||
         args->last_term == 0 || args->conf_index > args->last_index || n == 0)
         return false;
 

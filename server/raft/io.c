@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Implements the setup, clock and storage methods of struct raft_io. The other methods are in
- * io_message.c and io_snapshot.c.
+ * Implements the setup, clock and storage methods of struct raft_io, and libraft's heap. The other
+ * methods are in io_message.c and io_snapshot.c. docs/internals/workarounds.md describes libraft's
+ * bugs by letter.
  *
  * Invariants: no method fails after raft_start, because the disk terminates the process when a
  * write fails, and no disk callback runs inside a method. Runs on the event loop.
@@ -24,7 +25,7 @@ struct io_append {
 struct io_put {
     struct km_io *io;
     struct raft_io_snapshot_put *req;
-    bool is_local;
+    bool is_local; /* taken here; a snapshot from the leader has no trailing entries */
     raft_index last;
     raft_term last_term;
 };
@@ -149,6 +150,7 @@ static int io_load(struct raft_io *raft_io, raft_term *term, raft_id *voted_for,
 {
     struct km_io *io = km_io_self(raft_io);
 
+    /* libraft would let a sole voter lead without starting a new term (bug M). */
     if (starts_as_sole_voter(io) && !KM_MUTANT(KM_MUTANT_BUG_M)) {
         io->state.term++;
         io->state.voted_for = 0;
@@ -234,8 +236,9 @@ static int io_append(struct raft_io *raft_io, struct raft_io_append *req,
     struct km_io *io = km_io_self(raft_io);
     struct io_append *append = km_io_check_alloc(malloc(sizeof(*append)));
 
+    /* A barrier holds uninitialized heap memory (bug K), which must not reach the disk. */
     for (unsigned i = 0; i < n; i++)
-        if (entries[i].type == RAFT_BARRIER && entries[i].buf.len > 0) /* bug K */
+        if (entries[i].type == RAFT_BARRIER && entries[i].buf.len > 0)
             memset(entries[i].buf.base, 0, entries[i].buf.len);
     req->cb = cb;
     *append = (struct io_append){io, req, io->next_index + n - 1, entries[n - 1].term};
@@ -429,9 +432,8 @@ enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error
     raft_index last = state->start_index + state->n_entries - 1;
     raft_term term = 0;
 
-    if (state->start_index == 0 || (!snapshot && state->start_index != 1) ||
-        (snapshot && state->start_index > snapshot->index + 1) ||
-        (snapshot && last < snapshot->index))
+    raft_index covered = snapshot ? snapshot->index : 0;
+    if (state->start_index == 0 || state->start_index > covered + 1 || last < covered)
         return km_fail(error, KM_ERR_CORRUPT, "the Raft log does not continue the snapshot");
     if (state->term == 0 && (state->voted_for != 0 || snapshot || state->n_entries != 0))
         return km_fail(error, KM_ERR_CORRUPT, "the Raft state has entries or a vote, but no term");
@@ -441,13 +443,14 @@ enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error
 
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
-        bool is_first = !snapshot && i == 0;
+        bool has_valid_term = entry->term != 0 && entry->term >= term && entry->term <= state->term;
+        bool has_valid_type = entry->type >= RAFT_COMMAND && entry->type <= RAFT_CHANGE;
+        bool needs_configuration = entry->type == RAFT_CHANGE || (!snapshot && i == 0);
+        bool has_configuration =
+            entry->type == RAFT_CHANGE &&
+            km_codec_check_configuration(entry->buf.base, entry->buf.len) == KM_OK;
 
-        if (entry->term < term || entry->term == 0 || entry->term > state->term ||
-            entry->type < RAFT_COMMAND || entry->type > RAFT_CHANGE ||
-            (is_first && entry->type != RAFT_CHANGE) ||
-            (entry->type == RAFT_CHANGE &&
-             km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK))
+        if (!has_valid_term || !has_valid_type || (needs_configuration && !has_configuration))
             return km_fail(error, KM_ERR_CORRUPT, "entry %llu is damaged", state->start_index + i);
 
         term = entry->term;

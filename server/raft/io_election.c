@@ -84,7 +84,8 @@ void km_io_set_timers(struct km_io *io, unsigned election_ms, unsigned heartbeat
 {
     struct raft *raft = km_io_core(io);
 
-    raft_set_heartbeat_timeout(raft, 1); /* bug F */
+    /* libraft triples both timers if it sees one particular pair (bug F in workarounds.md). */
+    raft_set_heartbeat_timeout(raft, 1);
     raft_set_election_timeout(raft, election_ms);
     raft_set_heartbeat_timeout(raft, heartbeat_ms);
     km_io_stagger_elections(io);

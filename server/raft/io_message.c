@@ -56,7 +56,8 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
 
     switch (m.type) {
     case RAFT_APPEND_ENTRIES:
-        /* bug X. The commit does not need this server, and libraft sends the entries again. */
+        /* A voter that has the uncommitted entry that demotes it would not campaign (bug X). The
+         * commit does not need that server, and libraft sends the entries again. */
         if (is_being_demoted(km_io_core(io), m.server_id) && !KM_MUTANT(KM_MUTANT_BUG_X))
             break;
 
@@ -81,14 +82,14 @@ int km_io_send(struct raft_io *raft_io, struct raft_io_send *req,
             return 0;
         break;
     case RAFT_REQUEST_VOTE:
-        /* bug H */
+        /* libraft keeps this flag after the term of the TimeoutNow (bug H), so clear it. */
         if (m.request_vote.term != io->disrupt_term)
             m.request_vote.disrupt_leader = false;
 
         km_io_send_part(io, &m, 0, 0, 0);
         break;
     case RAFT_REQUEST_VOTE_RESULT:
-        /* bug T */
+        /* A refusal must tell a stale candidate the current term (bug T). */
         if (!m.request_vote_result.vote_granted && m.request_vote_result.term < io->term &&
             !KM_MUTANT(KM_MUTANT_BUG_T))
             m.request_vote_result.term = io->term;
@@ -244,7 +245,7 @@ enum km_err km_io_receive(struct km_io *io, uint64_t id, const char *address, co
         km_io_deliver_vote_request(io, &m);
         return KM_OK;
     case RAFT_REQUEST_VOTE_RESULT:
-        /* bug I */
+        /* In any other state, libraft could raise its term because of a late result (bug I). */
         if (raft_state(km_io_core(io)) != RAFT_CANDIDATE)
             return KM_OK;
         break;

@@ -57,11 +57,11 @@ static void on_get(void *arg, struct raft_snapshot *snapshot)
 static void start_get(struct km_io *io)
 {
     uint64_t now_us = io->platform->boottime_us(io->platform);
+    bool is_busy = io->is_getting || io->sender.stage != KM_SENDING_NONE;
+    bool is_too_soon = io->last_get_us != 0 && now_us < io->last_get_us + GET_PAUSE_US &&
+                       !KM_MUTANT(KM_MUTANT_BUG_E);
 
-    if (io->n_gets == 0 || io->is_getting || io->is_closing ||
-        io->sender.stage != KM_SENDING_NONE ||
-        (io->last_get_us != 0 && now_us < io->last_get_us + GET_PAUSE_US &&
-         !KM_MUTANT(KM_MUTANT_BUG_E)))
+    if (io->n_gets == 0 || io->is_closing || is_busy || is_too_soon)
         return;
 
     io->is_getting = true;
@@ -126,13 +126,13 @@ bool km_io_send_snapshot(struct km_io *io, struct raft_io_send *req, struct raft
         !KM_MUTANT(KM_MUTANT_WAIT_FOR_LOST_RECEIVER))
         return false;
 
-    /* bug A */
+    /* If the snapshot is newer than libraft expected, it sends the older term (bug A). */
     if (message->install_snapshot.last_index == io->got_index && !KM_MUTANT(KM_MUTANT_BUG_A))
         message->install_snapshot.last_term = io->got_term;
 
-    enum km_err err =
-        km_snapshot_sender_start(&io->sender, message, io->platform->random(io->platform) | 1,
-                                 io->platform->boottime_us(io->platform));
+    uint64_t number = io->platform->random(io->platform) | 1; /* never 0 */
+    enum km_err err = km_snapshot_sender_start(&io->sender, message, number,
+                                               io->platform->boottime_us(io->platform));
     if (err != KM_OK) {
         km_log(KM_LOG_WARN, "raft: cannot send a snapshot to server %llu: %s", message->server_id,
                km_err_text(err));

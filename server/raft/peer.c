@@ -11,8 +11,9 @@
 #include <assert.h>
 #include <stdlib.h>
 
-#define MAGIC 0x4b             /* 'K' */
-#define ERR_LAST KM_ERR_CLOSED /* the last code that peers send */
+#define MAGIC 0x4b                             /* 'K' */
+#define CONTROL_HEADER_LEN (8 + 4 + 4 + 8 + 4) /* id, err, code, index, len */
+#define ERR_LAST KM_ERR_CLOSED                 /* the last code that peers send */
 
 void km_peer_header_encode(const struct km_peer_header *header, uint8_t *ret)
 {
@@ -119,7 +120,7 @@ bool km_peer_order_accept(struct km_peer_order *order, const struct km_peer_head
 
 uint8_t *km_peer_control_encode(const struct km_peer_control *control, size_t *ret_len)
 {
-    size_t len = KM_PEER_HEADER_LEN + 8 + 4 + 4 + 8 + 4 + control->len;
+    size_t len = KM_PEER_HEADER_LEN + CONTROL_HEADER_LEN + control->len;
     struct km_writer w = {malloc(len), KM_PEER_HEADER_LEN};
 
     if (!w.data)

@@ -25,12 +25,11 @@
 enum km_peer_kind {
     KM_PEER_RAFT = 1,
 
-    /* Asks for the leader's commit index. code: 1 for a strict read. Reply: index. */
+    /* Asks for the leader's commit index. code: KM_PEER_STRICT or 0. Reply: index. */
     KM_PEER_READ,
     KM_PEER_READ_REPLY,
 
-    /* Forwards a command. bytes: a packed kml.Command; code: 1 to delay the reply until the
-     * leases granted before the command have ended, as is always done for a revocation.
+    /* Forwards a command. bytes: a packed kml.Command; code: KM_PEER_AWAIT_LEASES or 0.
      * Reply: index, and a packed kml.Result in bytes. */
     KM_PEER_PROPOSE,
     KM_PEER_PROPOSE_REPLY,
@@ -69,6 +68,9 @@ enum km_peer_kind {
 
     KM_PEER_LAST = KM_PEER_ENDORSE_REPLY,
 };
+
+#define KM_PEER_STRICT 1       /* the read must not rely on the leader's lease */
+#define KM_PEER_AWAIT_LEASES 1 /* reply once older leases have ended, as for a revocation */
 
 /* Timestamps are microseconds of CLOCK_BOOTTIME. stamp_us is by the sender's clock; echoed
  * timestamps are by the receiver's. */

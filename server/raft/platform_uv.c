@@ -30,7 +30,6 @@ static uint64_t boottime_us(struct km_platform *base)
 
     (void)base;
     assert(rv == 0);
-    (void)rv;
     return (uint64_t)now.tv_sec * 1000000 + (uint64_t)now.tv_nsec / 1000;
 }
 
@@ -49,7 +48,6 @@ static uint64_t random_u64(struct km_platform *base)
      * (getrandom(2)). */
     ssize_t n = getrandom(&number, sizeof(number), 0);
     assert(n == (ssize_t)sizeof(number));
-    (void)n;
     return number;
 }
 
@@ -80,7 +78,6 @@ static void set_timer(struct km_platform *base, unsigned interval_ms, void (*cb)
     uv_update_time(uv_handle_get_loop((uv_handle_t *)&platform->timer));
     int rv = uv_timer_start(&platform->timer, on_timer, interval_ms, interval_ms);
     assert(rv == 0);
-    (void)rv;
 }
 
 static void set_wake(struct km_platform *base, void (*cb)(void *arg), void *arg)
@@ -111,7 +108,6 @@ enum km_err km_platform_uv_new(uv_loop_t *loop, struct km_platform **ret)
 
     int rv = uv_timer_init(loop, &platform->timer); /* documented to always succeed */
     assert(rv == 0);
-    (void)rv;
     platform->n_open = 2;
     *ret = &platform->base;
     return KM_OK;

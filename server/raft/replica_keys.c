@@ -2,10 +2,14 @@
  *
  * Keeps the link, the store's server records and the Raft configuration in agreement.
  *
- * Every server passes the history, the bindings and the revocations to its link. The leader records
- * the keys that members have proved, and revokes those of servers that have left the committed
- * configuration. It works from the state alone, so the next leader completes whatever was
- * interrupted. Event loop thread.
+ * Every server passes the history id, the members' keys and the revocations to its link. The leader
+ * records the keys that members have proved, and revokes those of servers that have left the
+ * committed configuration. It works from the state alone, so the next leader completes whatever was
+ * interrupted.
+ *
+ * A starting server must verify its peers before they can tell it which entries to apply. Until its
+ * store has caught up, it therefore uses a preview: the same records, read directly from the
+ * snapshot and the log on its disk. Event loop thread.
  */
 #include "server/raft/replica_private.h"
 
@@ -19,6 +23,7 @@
 #include <string.h>
 
 #define RETRY_US 1000000
+#define ORIGIN_NEVER_RESTORED 0xff /* every byte of such a log's origin */
 
 static bool get_keys(struct km_replica *replica, uint64_t id, struct km_link_keys *ret)
 {
@@ -43,20 +48,41 @@ void km_member_keys_get_tls(struct km_replica *replica, uint64_t id, uint8_t ret
 {
     const Kml__ServerRecord *record = km_server_record(replica->keys.cluster, id);
     struct km_link_keys keys = {0};
+    bool is_recorded = record && record->member_key.len == KM_MEMBER_KEY_LEN &&
+                       record->tls_keys.len >= KM_TLS_KEY_LEN;
 
-    if (!get_keys(replica, id, &keys) && km_member_keys_get(replica, id) &&
-        record->tls_keys.len >= KM_TLS_KEY_LEN)
+    /* Prefer the key that the link knows. The record lists the most recent key first. */
+    bool is_connected = get_keys(replica, id, &keys);
+    if (!is_connected && is_recorded)
         memcpy(keys.tls_key, record->tls_keys.data, KM_TLS_KEY_LEN);
     memcpy(ret, keys.tls_key, KM_TLS_KEY_LEN);
 }
 
 /* --- every server --- */
 
+/* Publishes the history id and origin, which peers compare with their own (PROTOCOL.md). */
+static void publish_history(struct km_replica *replica, const Kml__ClusterState *cluster)
+{
+    struct km_link_history history = {0}; /* zeros: not known yet, so any peer matches */
+    bool has_log = replica->keys.preview_index > 0 || cluster->history.len > 0;
+
+    if (cluster->history.len == KM_HISTORY_LEN)
+        memcpy(history.id, cluster->history.data, KM_HISTORY_LEN);
+
+    if (cluster->origin.len == KM_HISTORY_LEN)
+        memcpy(history.origin, cluster->origin.data, KM_HISTORY_LEN);
+    else if (has_log)
+        memset(history.origin, ORIGIN_NEVER_RESTORED, KM_HISTORY_LEN);
+
+    struct km_reader id = {history.id, KM_HISTORY_LEN, false};
+    atomic_store(&replica->keys.history_tag, km_get_uint(&id, sizeof(uint64_t)));
+    if (replica->link->ops->set_history)
+        replica->link->ops->set_history(replica->link, &history);
+}
+
 /* Makes `cluster` the current record and takes ownership of it. */
 static void install(struct km_replica *replica, Kml__ClusterState *cluster)
 {
-    struct km_link_history history = {0};
-
     pthread_mutex_lock(&replica->lock);
     kml__cluster_state__free_unpacked(replica->keys.cluster, NULL);
     replica->keys.cluster = cluster;
@@ -70,19 +96,7 @@ static void install(struct km_replica *replica, Kml__ClusterState *cluster)
             km_replica_fatal(replica, "out of memory for revoked keys");
     }
 
-    if (cluster->history.len == KM_HISTORY_LEN)
-        memcpy(history.id, cluster->history.data, KM_HISTORY_LEN);
-    if (cluster->origin.len == KM_HISTORY_LEN)
-        memcpy(history.origin, cluster->origin.data, KM_HISTORY_LEN);
-    else if (replica->keys.preview_index > 0 || cluster->history.len > 0)
-        /* All ones: the log exists and was never restored. Zeros would mean an empty, joining
-         * server. */
-        memset(history.origin, 0xff, KM_HISTORY_LEN);
-
-    struct km_reader id = {history.id, KM_HISTORY_LEN, false};
-    atomic_store(&replica->keys.history_tag, km_get_uint(&id, 8));
-    if (replica->link->ops->set_history)
-        replica->link->ops->set_history(replica->link, &history);
+    publish_history(replica, cluster);
 }
 
 void km_member_keys_init(struct km_replica *replica, const struct km_disk_state *state)
@@ -115,6 +129,17 @@ void km_member_keys_init(struct km_replica *replica, const struct km_disk_state 
     free(commands);
 }
 
+/* Returns true once the store can replace the preview. */
+static bool has_store_caught_up(struct km_replica *replica)
+{
+    if (raft_last_applied(replica->raft) >= replica->keys.preview_index)
+        return true;
+
+    /* A later leader may have discarded the end of the previewed log. A first lease, or this
+     * server's barrier as leader, proves that all of it that was committed has been applied. */
+    return km_lease_was_granted(&replica->lease) || km_replica_is_ready(replica);
+}
+
 void km_member_keys_refresh(struct km_replica *replica)
 {
     uint64_t version = km_store_cluster_version(replica->store);
@@ -122,9 +147,7 @@ void km_member_keys_refresh(struct km_replica *replica)
 
     if (!replica->keys.is_preview && version == replica->keys.version)
         return;
-    if (replica->keys.is_preview &&
-        raft_last_applied(replica->raft) < replica->keys.preview_index &&
-        !km_lease_was_granted(&replica->lease) && !km_replica_is_ready(replica))
+    if (replica->keys.is_preview && !has_store_caught_up(replica))
         return;
 
     replica->keys.is_preview = false;

@@ -21,6 +21,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#define SNAPSHOT_ENTRIES 8192 /* the default threshold, and number of trailing entries */
 #define HANDOVER_MAX_MS 10000 /* half of KM_SERVER_STOP_MAX_S */
 #define HEARD_US 1000000      /* a peer that was heard this recently counts as reachable */
 
@@ -121,9 +122,10 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     pthread_mutex_init(&replica->lock, NULL);
     replica->conf = *conf;
-    replica->conf.snapshot_threshold =
-        conf->snapshot_threshold != 0 ? conf->snapshot_threshold : 8192;
-    replica->conf.snapshot_trailing = conf->snapshot_trailing != 0 ? conf->snapshot_trailing : 8192;
+    if (conf->snapshot_threshold == 0)
+        replica->conf.snapshot_threshold = SNAPSHOT_ENTRIES;
+    if (conf->snapshot_trailing == 0)
+        replica->conf.snapshot_trailing = SNAPSHOT_ENTRIES;
     replica->raft = km_raft_new();
     replica->self_address = strdup(conf->self_address);
     replica->configured_peers = calloc(conf->n_peers + 1, sizeof(*replica->configured_peers));

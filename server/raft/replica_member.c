@@ -218,13 +218,51 @@ static bool has_same_address(const struct km_member_change *change,
     return strcmp(km_server_address(cluster, server->id, server->address), change->address) == 0;
 }
 
+/* Returns the reason to refuse the change, or KM_OK. `server` is NULL if it is not a member. */
+static enum km_err check_change(const struct km_member_change *change,
+                                const struct raft_server *server)
+{
+    const struct km_replica *replica = change->replica;
+
+    if (!is_addition(change->operation))
+        return server ? KM_OK : KM_ERR_NOT_FOUND;
+
+    /* An interrupted addition of the same server resumes, but a finished one is not repeated. */
+    if (server) {
+        bool was_voter = server->role == RAFT_VOTER && change->term == 0;
+        return was_voter || !has_same_address(change, server) ? KM_ERR_EXISTS : KM_OK;
+    }
+
+    if (km_server_record(replica->keys.cluster, change->id))
+        return KM_ERR_EXISTS; /* the id belongs to a removed server */
+    if (is_name_taken(replica, change->address))
+        return KM_ERR_EXISTS;
+    if (km_raft_configuration(replica->raft)->n >= KM_REPLICA_MEMBERS_MAX)
+        return KM_ERR_BUSY;
+    return KM_OK;
+}
+
+/* Passes the next step of the change to libraft, and returns libraft's status. */
+static int submit_step(struct km_member_change *change, const struct raft_server *server)
+{
+    struct raft *raft = change->replica->raft;
+
+    change->change.data = change;
+    change->term = raft_current_term(raft);
+    if (change->operation == KM_MEMBER_REMOVE)
+        return raft_remove(raft, &change->change, change->id, on_changed);
+    if (!server)
+        return raft_add(raft, &change->change, change->id, change->address, on_changed);
+
+    int role = server->role == RAFT_SPARE ? RAFT_STANDBY : role_after(change->operation);
+    return raft_assign(raft, &change->change, change->id, role, on_changed);
+}
+
 static void run_next_step(struct km_member_change *change, uint64_t now_us)
 {
     struct km_replica *replica = change->replica;
     struct raft *raft = replica->raft;
     const struct raft_server *server = km_raft_find_server(km_raft_configuration(raft), change->id);
-    bool has_started = change->term != 0;
-    int rv;
 
     if (replica->is_changing || km_raft_uncommitted_configuration_index(raft) != 0) {
         change->retry_us = now_us + RETRY_US;
@@ -253,42 +291,16 @@ static void run_next_step(struct km_member_change *change, uint64_t now_us)
         return;
     }
 
-    change->change.data = change;
-    change->term = raft_current_term(raft);
-    if (change->operation == KM_MEMBER_REMOVE) {
-        if (!server) {
-            finish(change, KM_ERR_NOT_FOUND);
-            return;
-        }
-
-        rv = raft_remove(raft, &change->change, change->id, on_changed);
-    } else if (!server && !is_addition(change->operation)) {
-        finish(change, KM_ERR_NOT_FOUND);
+    enum km_err err = check_change(change, server);
+    bool is_done = server && change->operation != KM_MEMBER_REMOVE &&
+                   (server->role == role_after(change->operation) ||
+                    (is_addition(change->operation) && server->role == RAFT_VOTER));
+    if (err || is_done) {
+        finish(change, err);
         return;
-    } else if (!server && km_server_record(replica->keys.cluster, change->id)) {
-        finish(change, KM_ERR_EXISTS); /* the id belongs to a removed server */
-        return;
-    } else if (!server) {
-        if (is_name_taken(replica, change->address) ||
-            km_raft_configuration(raft)->n >= KM_REPLICA_MEMBERS_MAX) {
-            finish(change, is_name_taken(replica, change->address) ? KM_ERR_EXISTS : KM_ERR_BUSY);
-            return;
-        }
-
-        rv = raft_add(raft, &change->change, change->id, change->address, on_changed);
-    } else if (is_addition(change->operation) &&
-               (server->role == RAFT_VOTER || !has_same_address(change, server))) {
-        finish(change, has_started && has_same_address(change, server) ? KM_OK : KM_ERR_EXISTS);
-        return;
-    } else if (server->role == role_after(change->operation)) {
-        finish(change, KM_OK);
-        return;
-    } else {
-        rv = raft_assign(raft, &change->change, change->id,
-                         server->role == RAFT_SPARE ? RAFT_STANDBY : role_after(change->operation),
-                         on_changed);
     }
 
+    int rv = submit_step(change, server);
     if (rv == 0) {
         change->stage = KM_STAGE_CHANGING;
         replica->is_changing = true;

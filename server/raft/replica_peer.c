@@ -1,17 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Maintains the list of peers, and sends and receives their messages. A message is accepted only
- * if its protocol version matches this server's, and it is newer than all earlier messages from
- * that peer. Runs on the event loop.
+ * Maintains the list of peers, sends and receives their messages, and handles the link's reports of
+ * lost or refused connections. A message is accepted only if its protocol version matches this
+ * server's, and it is newer than all earlier messages from that peer. Also packs a member's name,
+ * zone and addresses into the one string that libraft keeps for it. Event loop thread.
  */
 #include "server/raft/replica_private.h"
 
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/identity.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
-#include "common/util/try.h"
 #include "server/disk/disk_full.h"
 #include "server/raft/codec.h"
 
@@ -21,7 +22,7 @@
 
 #define REJECTION_LOG_INTERVAL_US 60000000 /* per peer */
 
-/* --- members --- */
+/* --- address strings: name;zone;address;peer_address[;first key] --- */
 
 static bool has_valid_syntax(const struct km_member *member)
 {
@@ -45,20 +46,20 @@ enum km_err km_member_pack(const struct km_member *member, char *ret)
 
 enum km_err km_member_unpack(const char *packed, struct km_member *ret)
 {
-    struct km_member member;
+    struct km_member member = {0};
     char *parts[] = {member.name, member.zone, member.address, member.peer_address};
     const size_t sizes[] = {sizeof(member.name), sizeof(member.zone), sizeof(member.address),
                             sizeof(member.peer_address)};
 
-    memset(&member, 0, sizeof(member));
-    for (size_t i = 0; i < 4; i++) {
+    for (size_t i = 0; i < KM_COUNT(parts); i++) {
+        bool is_last = i + 1 == KM_COUNT(parts);
         size_t len = strcspn(packed, ";");
 
-        if (len == 0 || len >= sizes[i] || (i < 3 && packed[len] != ';'))
+        if (len == 0 || len >= sizes[i] || (!is_last && packed[len] != ';'))
             return KM_ERR_ARG;
 
         memcpy(parts[i], packed, len);
-        packed += i < 3 ? len + 1 : len;
+        packed += is_last ? len : len + 1;
     }
 
     member.has_first_key = *packed == ';';
@@ -71,6 +72,8 @@ enum km_err km_member_unpack(const char *packed, struct km_member *ret)
     *ret = member;
     return KM_OK;
 }
+
+/* --- the list of peers --- */
 
 struct km_replica_peer *km_replica_peer(struct km_replica *replica, uint64_t id)
 {
@@ -164,26 +167,29 @@ static void update_peers(struct km_replica *replica, uint64_t now_us)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
     bool is_member = km_raft_find_server(configuration, replica->conf.id);
+    const struct raft_configuration *committed = km_raft_committed_configuration(replica->raft);
+    bool keeps_committed = !KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS);
     size_t kept = 0;
 
     /* Include the last committed configuration: a change that never commits must not disconnect
      * its members. */
-    if (!KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS))
-        add_peers(replica, km_raft_committed_configuration(replica->raft));
+    if (keeps_committed)
+        add_peers(replica, committed);
 
     add_peers(replica, &replica->learned);
     add_peers(replica, configuration);
 
     /* Keep removed servers while they are being notified. A server that is not a member yet
      * keeps all peers that it knows. */
-    for (size_t i = 0; i < replica->n_peers; i++)
-        if (km_raft_find_server(configuration, replica->peers[i].id) ||
-            km_raft_find_server(&replica->learned, replica->peers[i].id) ||
-            replica->peers[i].removal_notice_until_us > now_us || !is_member ||
-            (km_raft_find_server(km_raft_committed_configuration(replica->raft),
-                                 replica->peers[i].id) &&
-             !KM_MUTANT(KM_MUTANT_DROP_COMMITTED_MEMBERS)))
-            replica->peers[kept++] = replica->peers[i];
+    for (size_t i = 0; i < replica->n_peers; i++) {
+        const struct km_replica_peer *peer = &replica->peers[i];
+        bool is_listed = km_raft_find_server(configuration, peer->id) ||
+                         km_raft_find_server(&replica->learned, peer->id) ||
+                         (keeps_committed && km_raft_find_server(committed, peer->id));
+
+        if (is_listed || peer->removal_notice_until_us > now_us || !is_member)
+            replica->peers[kept++] = *peer;
+    }
 
     replica->n_peers = kept;
 }
@@ -432,14 +438,9 @@ static void on_members(struct km_replica *replica, uint64_t from,
     km_replica_link_members(replica);
 }
 
-static void on_chunk_reply(struct km_replica *replica, uint64_t from,
-                           const struct km_peer_control *control)
-{
-    km_io_on_chunk_reply(replica->io, from, control);
-}
-
+/* Handles a control message. `data` includes its header. */
 static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
-                       enum km_peer_kind kind, const uint8_t *body, size_t len)
+                       enum km_peer_kind kind, const uint8_t *data, size_t len)
 {
     static void (*const handlers[])(struct km_replica *, uint64_t,
                                     const struct km_peer_control *) = {
@@ -451,7 +452,6 @@ static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
         [KM_PEER_CHANGE_REPLY] = km_changes_on_reply,
         [KM_PEER_CONFIRM] = km_reads_on_confirm,
         [KM_PEER_CONFIRM_REPLY] = km_reads_on_confirm_reply,
-        [KM_PEER_CHUNK_REPLY] = on_chunk_reply,
         [KM_PEER_WATERMARK] = km_watermarks_on_announcement,
         [KM_PEER_WATERMARK_REPLY] = km_watermarks_on_reply,
         [KM_PEER_ENDORSE] = km_endorsements_on_request,
@@ -459,38 +459,81 @@ static void on_control(struct km_replica *replica, struct km_replica_peer *peer,
     };
     struct km_peer_control control;
 
-    if (km_peer_control_decode(body, len, &control) != KM_OK)
+    if (km_peer_control_decode(data + KM_PEER_HEADER_LEN, len - KM_PEER_HEADER_LEN, &control) !=
+        KM_OK)
         log_rejection(replica, peer, "malformed control message");
     else if (kind == KM_PEER_REMOVAL_NOTICE)
         on_removal_notice(replica, &control);
     else if (kind == KM_PEER_MEMBERS)
         on_members(replica, peer->id, &control);
+    else if (kind == KM_PEER_CHUNK_REPLY)
+        km_io_on_chunk_reply(replica->io, peer->id, &control);
     else
         handlers[kind](replica, peer->id, &control);
 }
 
-/* Stops for good. A restart would forget what is committed, and the leader would then overwrite
- * what may be the only copy of a change. */
-static void stop_at_conflict(struct km_replica *replica)
+/* Handles a Raft message or a snapshot chunk. `data` includes its header. */
+static void on_raft_message(struct km_replica *replica, struct km_replica_peer *peer,
+                            const struct km_peer_header *header, const uint8_t *data, size_t len)
 {
-    replica->is_superseded = true;
-    km_replica_fatal(replica, "the leader's log lacks an entry that this server has committed; "
-                              "keep this data directory, which may have newer keys "
-                              "(docs/reference/backup.md)");
+    const uint8_t *body = data + KM_PEER_HEADER_LEN;
+    size_t body_len = len - KM_PEER_HEADER_LEN;
+    struct km_peer_control chunk;
+    enum km_err err;
+
+    replica->incoming.id = peer->id;
+    replica->incoming.stamp_us = header->stamp_us;
+    if (header->kind == KM_PEER_RAFT)
+        err =
+            km_io_receive(replica->io, peer->id, peer->address, body, body_len, on_leader_message);
+    else if ((err = km_peer_control_decode(body, body_len, &chunk)) == KM_OK)
+        err = km_io_receive_chunk(replica->io, peer->id, peer->address, &chunk, on_leader_message);
+    record_leader_stamp(replica);
+    replica->incoming.is_set = false;
+
+    if (err == KM_ERR_CORRUPT) {
+        /* Stop for good. A restart would forget what is committed, and the leader would then
+         * overwrite what may be the only copy of a change. */
+        replica->is_superseded = true;
+        km_replica_fatal(replica, "the leader's log lacks an entry that this server has committed; "
+                                  "keep this data directory, which may have newer keys "
+                                  "(docs/reference/backup.md)");
+    } else if (err != KM_OK) {
+        log_rejection(replica, peer, km_err_text(err));
+    }
 }
 
-/* Passes on a Raft message or a snapshot chunk. */
-static enum km_err pass_to_raft(struct km_replica *replica, struct km_replica_peer *peer,
-                                enum km_peer_kind kind, const uint8_t *body, size_t len)
+/* Decodes the header and records what it says about the peer. False: drop the message. */
+static bool accept_header(struct km_replica *replica, struct km_replica_peer *peer,
+                          const uint8_t *data, size_t len, uint64_t now_us,
+                          struct km_peer_header *ret)
 {
-    struct km_peer_control chunk;
+    enum km_err err = km_peer_header_decode(data, len, ret);
+    if (err == KM_ERR_VERSION) {
+        log_rejection(replica, peer,
+                      "it uses another version of the peer protocol; run the same keymoot release "
+                      "on all servers");
+        return false;
+    }
+    if (err != KM_OK) {
+        log_rejection(replica, peer, km_err_text(err));
+        return false;
+    }
 
-    if (kind == KM_PEER_RAFT)
-        return km_io_receive(replica->io, peer->id, peer->address, body, len, on_leader_message);
+    uint64_t incarnation = km_peer_order_incarnation(&peer->order);
+    uint64_t silence_us = 1000 * (uint64_t)replica->election_ms / 2; /* half of the boot wait */
+    if (!km_peer_order_accept(&peer->order, ret, now_us, silence_us))
+        return false;
+    if (ret->incarnation != incarnation) {
+        km_lease_on_member_restart(&replica->lease, peer->id);
+        km_io_on_peer_restart(replica->io, peer->id);
+    }
 
-    KM_TRY(km_peer_control_decode(body, len, &chunk));
-
-    return km_io_receive_chunk(replica->io, peer->id, peer->address, &chunk, on_leader_message);
+    peer->heard_us = now_us;
+    peer->clock_offset_ms = ret->utc_ms - now_us / 1000;
+    peer->applied = ret->applied;
+    peer->feature_level = ret->feature_level;
+    return true;
 }
 
 static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
@@ -504,39 +547,15 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         return;
     if (peer->removal_notice_until_us != 0 || km_member_keys_is_removed(replica, id))
         return;
-
-    enum km_err err = km_peer_header_decode(data, len, &header);
-    if (err == KM_ERR_VERSION) {
-        log_rejection(replica, peer,
-                      "it uses another version of the peer protocol; run the same keymoot release "
-                      "on all servers");
+    if (!accept_header(replica, peer, data, len, now_us, &header))
         return;
-    }
-    if (err != KM_OK) {
-        log_rejection(replica, peer, km_err_text(err));
-        return;
-    }
-
-    uint64_t incarnation = km_peer_order_incarnation(&peer->order);
-    if (!km_peer_order_accept(&peer->order, &header, now_us, 500 * (uint64_t)replica->election_ms))
-        return;
-    if (header.incarnation != incarnation) {
-        km_lease_on_member_restart(&replica->lease, id);
-        km_io_on_peer_restart(replica->io, id);
-    }
-
-    peer->heard_us = now_us;
-    peer->clock_offset_ms = header.utc_ms - now_us / 1000;
-    peer->applied = header.applied;
-    peer->feature_level = header.feature_level;
 
     /* Before libraft has started, and while the disk is full, accept only watermarks and
      * configurations. Other messages might require a write. */
     if (!replica->is_started || km_disk_is_full()) {
         if (header.kind == KM_PEER_WATERMARK || header.kind == KM_PEER_WATERMARK_REPLY ||
             (header.kind == KM_PEER_MEMBERS && !KM_MUTANT(KM_MUTANT_LATE_GOSSIP)))
-            on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
-                       len - KM_PEER_HEADER_LEN);
+            on_control(replica, peer, header.kind, data, len);
         return;
     }
 
@@ -544,19 +563,9 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
         !km_watermarks_detach(replica, id, header.incarnation, data, &len))
         return;
 
-    if (header.kind == KM_PEER_RAFT || header.kind == KM_PEER_CHUNK) {
-        replica->incoming.id = id;
-        replica->incoming.stamp_us = header.stamp_us;
-        err = pass_to_raft(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
-                           len - KM_PEER_HEADER_LEN);
-        record_leader_stamp(replica);
-        replica->incoming.is_set = false;
-        if (err == KM_ERR_CORRUPT)
-            stop_at_conflict(replica);
-        else if (err != KM_OK)
-            log_rejection(replica, peer, km_err_text(err));
-    }
-
+    bool is_for_raft = header.kind == KM_PEER_RAFT || header.kind == KM_PEER_CHUNK;
+    if (is_for_raft)
+        on_raft_message(replica, peer, &header, data, len);
     if (header.configuration < km_raft_committed_configuration_index(replica->raft))
         send_members(replica, peer, now_us);
 
@@ -576,16 +585,17 @@ static void on_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
     if (header.grant_incarnation == replica->incarnation && km_replica_leader(replica) == id)
         km_lease_on_grant(&replica->lease, header.term, header.grant_commit, header.grant_start_us,
                           raft_last_applied(replica->raft), km_replica_now_us(replica));
+    if (is_for_raft)
+        return;
 
     /* Look the peer up again: km_replica_advance may have changed the list. */
-    if (header.kind != KM_PEER_RAFT && header.kind != KM_PEER_CHUNK) {
-        peer = km_replica_peer_get_or_add(replica, id);
-        if (peer)
-            on_control(replica, peer, header.kind, data + KM_PEER_HEADER_LEN,
-                       len - KM_PEER_HEADER_LEN);
-        km_replica_advance(replica);
-    }
+    peer = km_replica_peer_get_or_add(replica, id);
+    if (peer)
+        on_control(replica, peer, header.kind, data, len);
+    km_replica_advance(replica);
 }
+
+/* --- the state of connections --- */
 
 static void on_state(void *arg, uint64_t id, bool is_up)
 {
@@ -648,7 +658,7 @@ static void on_mismatch(void *arg, uint64_t id, const char *reason, bool is_excl
     struct km_replica_peer *peer = km_replica_peer(replica, id);
     char message[KM_LINK_REASON_MAX + 100];
 
-    if (id == 0) {
+    if (id == 0) { /* a server of another history that is no member */
         replica->keys.other_history_until_ms = km_boot_ms() + OTHER_HISTORY_MS;
         return;
     }

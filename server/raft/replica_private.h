@@ -127,7 +127,7 @@ struct km_member_change {
     uint64_t request_id;
     uint64_t forward_id;
     uint64_t leader;
-    uint64_t term;
+    uint64_t term; /* in which it was last submitted or forwarded; 0 if it has not started */
 };
 TAILQ_HEAD(km_member_changes, km_member_change);
 

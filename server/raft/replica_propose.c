@@ -69,7 +69,7 @@ void km_proposals_add(struct km_replica *replica, struct km_proposal *proposal)
         finish(proposal, KM_ERR_BUSY);
 }
 
-/* Besides revocations, this includes what a read under the lease must not miss: a change of the
+/* True for revocations, and for other changes that a read under the lease must not miss: of the
  * version that a label names, and of the list of tokens. */
 static bool does_revoke(const Kml__Command *command)
 {
@@ -264,20 +264,23 @@ static void propose(struct km_proposal *proposal)
     proposal->apply.data = proposal;
     proposal->term = raft_current_term(replica->raft);
     proposal->state = KM_PROPOSAL_IN_RAFT;
+
+    /* Only commands must leave the reserve of disk space free. Barriers and membership changes may
+     * use it (bug S in workarounds.md). */
     raft_set_capacity_threshold(replica->raft, KM_REPLICA_RESERVE_KIB);
     int rv = raft_apply(replica->raft, &proposal->apply, &buf, 1, on_applied);
     if (!KM_MUTANT(KM_MUTANT_BUG_S))
-        /* Barriers and membership changes may use the reserve (bug S in workarounds.md). */
         raft_set_capacity_threshold(replica->raft, 0);
-    if (rv == 0)
-        return;
-    if (rv == RAFT_NOTLEADER || rv == RAFT_NOSPACE)
-        /* After any other error, libraft may have freed it. */
+
+    if (rv == RAFT_NOTLEADER) {
         raft_free(buf.base);
-    if (rv == RAFT_NOTLEADER)
         proposal->state = KM_PROPOSAL_WAITING;
-    else
-        finish(proposal, rv == RAFT_NOSPACE ? KM_ERR_FULL : KM_ERR_UNDECIDED);
+    } else if (rv == RAFT_NOSPACE) {
+        raft_free(buf.base);
+        finish(proposal, KM_ERR_FULL);
+    } else if (rv != 0) {
+        finish(proposal, KM_ERR_UNDECIDED); /* libraft may have freed the buffer */
+    }
 }
 
 static void ignore_result(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)
@@ -340,7 +343,7 @@ static void forward(struct km_proposal *proposal, uint64_t leader)
     }
 
     struct km_peer_control control = {.id = ++replica->next_id,
-                                      .code = proposal->waits_for_leases,
+                                      .code = proposal->waits_for_leases ? KM_PEER_AWAIT_LEASES : 0,
                                       .bytes = buf.base,
                                       .len = buf.len};
     proposal->forward_id = control.id;
@@ -413,7 +416,7 @@ static enum km_err accept_request(struct km_replica *replica, uint64_t from,
 
     proposal->requester = from;
     proposal->request_id = control->id;
-    proposal->waits_for_leases = control->code == 1;
+    proposal->waits_for_leases = control->code == KM_PEER_AWAIT_LEASES;
     km_proposals_add(replica, proposal);
     return KM_OK;
 }
@@ -439,6 +442,14 @@ static bool is_wait_over(const struct km_proposal *proposal, uint64_t now_us)
     return km_replica_lease_wait_is_over(proposal->replica, &proposal->wait);
 }
 
+/* A member's command is not forwarded a second time, and ends with that membership. */
+static bool is_orphaned(const struct km_proposal *proposal)
+{
+    return proposal->requester != 0 &&
+           (raft_state(proposal->replica->raft) != RAFT_LEADER ||
+            !km_replica_is_member(proposal->replica, proposal->requester));
+}
+
 static void run(struct km_proposal *proposal, uint64_t now_us)
 {
     struct km_replica *replica = proposal->replica;
@@ -447,15 +458,14 @@ static void run(struct km_proposal *proposal, uint64_t now_us)
 
     switch (proposal->state) {
     case KM_PROPOSAL_WAITING:
-        if (is_late ||
-            (proposal->requester != 0 && (raft_state(replica->raft) != RAFT_LEADER ||
-                                          !km_replica_is_member(replica, proposal->requester))))
+        if (is_late || is_orphaned(proposal))
             finish(proposal, KM_ERR_NOT_LEADER);
-        else if (now_us >= proposal->retry_us && raft_state(replica->raft) == RAFT_LEADER &&
-                 km_replica_is_ready(replica) && replica->phase == KM_RUNNING &&
-                 !km_changes_is_draining(replica))
+        else if (now_us < proposal->retry_us)
+            break;
+        else if (raft_state(replica->raft) == RAFT_LEADER && km_replica_is_ready(replica) &&
+                 replica->phase == KM_RUNNING && !km_changes_is_draining(replica))
             propose(proposal);
-        else if (now_us >= proposal->retry_us && leader != 0 && leader != replica->conf.id)
+        else if (leader != 0 && leader != replica->conf.id)
             forward(proposal, leader);
         break;
     case KM_PROPOSAL_IN_RAFT:

@@ -27,17 +27,6 @@ static void finish(struct km_replica *replica, struct km_pending_reads *list,
     free(read);
 }
 
-static void move_all(struct km_pending_reads *from, struct km_pending_reads *to, uint64_t index)
-{
-    struct km_pending_read *read;
-
-    while ((read = TAILQ_FIRST(from))) {
-        TAILQ_REMOVE(from, read, link);
-        read->index = index;
-        TAILQ_INSERT_TAIL(to, read, link);
-    }
-}
-
 void km_reads_add(struct km_replica *replica, struct km_pending_read *read)
 {
     read->deadline_us = km_replica_now_us(replica) + KM_REPLICA_WAIT_MS * 1000;
@@ -74,7 +63,7 @@ void km_reads_on_request(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control)
 {
     struct km_replica_peer *peer = km_replica_peer_get_or_add(replica, from);
-    uint64_t since_us = control->code == 1 ? km_replica_now_us(replica) : 0;
+    uint64_t since_us = control->code == KM_PEER_STRICT ? km_replica_now_us(replica) : 0;
 
     if (!peer || raft_state(replica->raft) != RAFT_LEADER) {
         send_reply(replica, from, control->id, KM_ERR_NOT_LEADER);
@@ -139,10 +128,9 @@ static void run_round(struct km_replica *replica, uint64_t now_us)
             replica->peers[i].confirmed_us = 0;
     }
 
-    if (!km_replica_is_ready(replica) ||
-        (replica->round_us > replica->confirmed_us &&
-         now_us < replica->round_us + 1000 * (uint64_t)replica->heartbeat_ms) ||
-        !needs_round(replica))
+    bool is_in_round = replica->round_us > replica->confirmed_us &&
+                       now_us < replica->round_us + 1000 * (uint64_t)replica->heartbeat_ms;
+    if (!km_replica_is_ready(replica) || is_in_round || !needs_round(replica))
         return;
 
     replica->round_us = control.id = now_us;
@@ -183,15 +171,21 @@ void km_reads_on_confirm_reply(struct km_replica *replica, uint64_t from,
 void km_reads_on_reply(struct km_replica *replica, uint64_t from,
                        const struct km_peer_control *control)
 {
+    struct km_pending_read *read;
+
     if (replica->read_request_id == 0 || control->id != replica->read_request_id ||
         from != replica->read_leader)
         return;
 
     replica->read_request_id = 0;
-    if (control->err == KM_OK && control->index != 0)
-        move_all(&replica->requested, &replica->indexed, control->index);
-    else
-        move_all(&replica->requested, &replica->reads, 0);
+    if (control->err != KM_OK || control->index == 0) {
+        TAILQ_CONCAT(&replica->reads, &replica->requested, link); /* ask again */
+        return;
+    }
+
+    TAILQ_FOREACH (read, &replica->requested, link)
+        read->index = control->index;
+    TAILQ_CONCAT(&replica->indexed, &replica->requested, link);
 }
 
 static void finish_applied(struct km_replica *replica)
@@ -246,14 +240,9 @@ static bool has_strict(const struct km_pending_reads *reads)
     return false;
 }
 
-void km_reads_run(struct km_replica *replica)
+/* Replies to the followers' requests that could not be served when they arrived. */
+static void answer_waiting_peers(struct km_replica *replica)
 {
-    uint64_t leader = km_replica_leader(replica);
-    uint64_t now_us = km_replica_now_us(replica);
-
-    if (raft_state(replica->raft) == RAFT_LEADER)
-        run_round(replica, now_us);
-
     for (size_t i = 0; i < replica->n_peers; i++) {
         struct km_replica_peer *peer = &replica->peers[i];
 
@@ -267,30 +256,50 @@ void km_reads_run(struct km_replica *replica)
             continue;
         peer->read_request_id = 0;
     }
+}
 
+/* Gives up the request in flight if it timed out or the leader changed. Its reads wait again. */
+static void drop_lost_request(struct km_replica *replica, uint64_t leader, uint64_t now_us)
+{
+    if (replica->read_request_id != 0 &&
+        (leader != replica->read_leader || now_us >= replica->read_deadline_us)) {
+        replica->read_request_id = 0;
+        TAILQ_CONCAT(&replica->reads, &replica->requested, link);
+    }
+}
+
+/* Follower: sends one request for all waiting reads, unless one is in flight. */
+static void ask_leader(struct km_replica *replica, uint64_t leader, uint64_t now_us)
+{
+    if (TAILQ_EMPTY(&replica->reads) || replica->read_request_id != 0)
+        return;
+
+    struct km_peer_control control = {.id = ++replica->next_id,
+                                      .code = has_strict(&replica->reads) ? KM_PEER_STRICT : 0};
+
+    replica->read_request_id = control.id;
+    replica->read_leader = leader;
+    replica->read_deadline_us = now_us + 1000 * (uint64_t)replica->election_ms;
+    TAILQ_CONCAT(&replica->requested, &replica->reads, link);
+    km_replica_send_control(replica, leader, KM_PEER_READ, &control);
+}
+
+void km_reads_run(struct km_replica *replica)
+{
+    uint64_t leader = km_replica_leader(replica);
+    uint64_t now_us = km_replica_now_us(replica);
+
+    if (raft_state(replica->raft) == RAFT_LEADER)
+        run_round(replica, now_us);
+    answer_waiting_peers(replica);
     if (replica->n_reads == 0)
         return;
 
-    if (replica->read_request_id != 0 &&
-        (leader != replica->read_leader || now_us >= replica->read_deadline_us)) {
-        /* The request was lost or the leader changed, so ask again. */
-        replica->read_request_id = 0;
-        move_all(&replica->requested, &replica->reads, 0);
-    }
-
+    drop_lost_request(replica, leader, now_us);
     if (raft_state(replica->raft) == RAFT_LEADER)
         resolve_local_reads(replica);
-    if (!TAILQ_EMPTY(&replica->reads) && replica->read_request_id == 0 && leader != 0 &&
-        leader != replica->conf.id) {
-        struct km_peer_control control = {.id = ++replica->next_id,
-                                          .code = has_strict(&replica->reads)};
-
-        replica->read_request_id = control.id;
-        replica->read_leader = leader;
-        replica->read_deadline_us = now_us + 1000 * (uint64_t)replica->election_ms;
-        move_all(&replica->reads, &replica->requested, 0);
-        km_replica_send_control(replica, leader, KM_PEER_READ, &control);
-    }
+    if (leader != 0 && leader != replica->conf.id)
+        ask_leader(replica, leader, now_us);
 
     finish_applied(replica);
     finish_expired(replica, &replica->reads, now_us, KM_ERR_NOT_LEADER);

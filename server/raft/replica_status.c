@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reports which members this server can reach, for operators and for error messages. The event
- * loop publishes the status under the replica's lock, and any thread may read it.
+ * Reports the replica's status: the members and which of them this server can reach, whether it has
+ * a quorum, why it has no lease, and whether a certificate is a member's. The event loop publishes
+ * the status under the replica's lock, and any thread may read it.
  */
 #include "server/raft/replica_private.h"
 

@@ -47,7 +47,7 @@ static void send_watermark(struct km_replica *replica, uint64_t id, enum km_peer
                            uint64_t incarnation, uint32_t stamp_us, enum km_err err,
                            const struct km_peer_watermark *watermark)
 {
-    uint8_t bytes[16];
+    uint8_t bytes[2 * sizeof(uint64_t)]; /* term and vote */
     struct km_writer w = {bytes, 0};
     struct km_peer_control control = {.id = incarnation,
                                       .err = err,

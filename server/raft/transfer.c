@@ -20,6 +20,8 @@
 
 /* Silence before the transfer is aborted. It allows for a slow link and for the installation. */
 #define TIMEOUT_US 30000000
+
+/* The largest snapshot and configuration, with room for their fixed-size fields. */
 #define MESSAGE_MAX \
     ((size_t)KM_CODEC_SNAPSHOT_MAX + KM_CODEC_SERVERS_MAX * (KM_CODEC_ADDRESS_MAX + 16) + 256)
 
