@@ -245,7 +245,7 @@ static enum km_err check_watermark(const struct km_disk_state *state,
     uint64_t last = first + state->n_entries - 1;
     uint64_t index = watermark->state.last;
     uint64_t term = watermark->state.last_term;
-    uint64_t found = term;
+    uint64_t found = term; /* a compacted entry has no term to compare, so it passes */
 
     if (index > last)
         return km_fail(

@@ -26,6 +26,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 #include <time.h>
 
 #define GROUP_BYTES_MAX (8u * 1024 * 1024) /* maximum bytes of entries per transaction */
@@ -33,21 +34,19 @@
 enum op { APPEND, TRUNCATE, PUT, GET };
 
 struct request {
-    struct request *next;
+    STAILQ_ENTRY(request) link;
     enum op op;
     raft_index index;
     const struct raft_entry *entries;
-    unsigned n; /* the number of entries for APPEND; `trailing` for PUT */
+    unsigned n;        /* of `entries` */
+    unsigned trailing; /* entries to keep before `snapshot` */
     const struct raft_snapshot *snapshot;
     struct raft_snapshot *read_snapshot;
     km_disk_cb cb;
     km_disk_snapshot_cb snapshot_cb;
     void *arg;
 };
-
-struct list {
-    struct request *head, **tail;
-};
+STAILQ_HEAD(list, request);
 
 /* A request that blocks the event loop until it is done. There is at most one. */
 struct call {
@@ -91,37 +90,12 @@ struct sqlite_disk {
     struct request *put; /* the snapshot that is being written */
 };
 
-static void list_init(struct list *list)
-{
-    list->head = NULL;
-    list->tail = &list->head;
-}
-
-static void list_push(struct list *list, struct request *request)
-{
-    request->next = NULL;
-    *list->tail = request;
-    list->tail = &request->next;
-}
-
 static struct request *list_pop(struct list *list)
 {
-    struct request *request = list->head;
+    struct request *request = STAILQ_FIRST(list);
 
-    list->head = request->next;
-    if (!list->head)
-        list->tail = &list->head;
+    STAILQ_REMOVE_HEAD(list, link);
     return request;
-}
-
-static void list_move(struct list *from, struct list *to)
-{
-    if (!from->head)
-        return;
-
-    *to->tail = from->head;
-    to->tail = from->tail;
-    list_init(from);
 }
 
 /* --- storage thread --- */
@@ -156,11 +130,11 @@ static void run_call(struct sqlite_disk *disk, struct call *call)
 /* Returns true if the first queued request can start. The caller holds the lock. */
 static bool queue_is_ready(const struct sqlite_disk *disk)
 {
-    const struct request *head = disk->queue.head;
+    const struct request *head = STAILQ_FIRST(&disk->queue);
 
     if (!head)
         return false;
-    if (disk->put && disk->put->n == 0 /* installing */)
+    if (disk->put && disk->put->trailing == 0 /* from the leader */)
         return false;
 
     return head->op != PUT || !disk->put;
@@ -173,13 +147,13 @@ static void take_group(struct sqlite_disk *disk, struct list *group)
     size_t bytes = 0;
 
     while (queue_is_ready(disk) && bytes < GROUP_BYTES_MAX) {
-        struct request *head = disk->queue.head;
-        if (head->op == PUT && group->head)
+        struct request *head = STAILQ_FIRST(&disk->queue);
+        if (head->op == PUT && !STAILQ_EMPTY(group))
             return;
 
         list_pop(&disk->queue);
         if (head->op == GET) {
-            list_push(&disk->gets, head);
+            STAILQ_INSERT_TAIL(&disk->gets, head, link);
             continue;
         }
 
@@ -188,7 +162,7 @@ static void take_group(struct sqlite_disk *disk, struct list *group)
             return;
         }
 
-        list_push(group, head);
+        STAILQ_INSERT_TAIL(group, head, link);
         for (unsigned i = 0; head->op == APPEND && i < head->n; i++)
             bytes += head->entries[i].buf.len;
     }
@@ -197,23 +171,24 @@ static void take_group(struct sqlite_disk *disk, struct list *group)
 static void write_group(struct sqlite_disk *disk, struct list *group)
 {
     struct km_disk_writer *writer = &disk->writer;
+    const struct request *request;
 
     km_disk_writer_begin(writer);
-    for (const struct request *request = group->head; request; request = request->next)
+    for (request = STAILQ_FIRST(group); request; request = STAILQ_NEXT(request, link))
         if (request->op == APPEND)
             km_disk_writer_append(writer, request->index, request->entries, request->n);
         else
             km_disk_writer_truncate(writer, request->index);
-    km_disk_writer_commit(writer, false);
+    km_disk_writer_commit(writer, false /* sync the watermark */);
 }
 
 static void complete(struct sqlite_disk *disk, struct list *requests)
 {
-    if (!requests->head)
+    if (STAILQ_EMPTY(requests))
         return;
 
     pthread_mutex_lock(&disk->lock);
-    list_move(requests, &disk->done);
+    STAILQ_CONCAT(&disk->done, requests);
     pthread_mutex_unlock(&disk->lock);
     uv_async_send(&disk->async);
 }
@@ -223,17 +198,17 @@ static void advance_put(struct sqlite_disk *disk, struct list *finished)
     if (!disk->put)
         return;
     if (!disk->writer.put.snapshot)
-        km_disk_writer_put_start(&disk->writer, disk->put->snapshot, disk->put->n);
+        km_disk_writer_put_start(&disk->writer, disk->put->snapshot, disk->put->trailing);
     if (!km_disk_writer_put_step(&disk->writer))
         return;
 
-    list_push(finished, disk->put);
+    STAILQ_INSERT_TAIL(finished, disk->put, link);
     disk->put = NULL;
 }
 
 static void advance_get(struct sqlite_disk *disk, struct list *finished)
 {
-    if (!disk->gets.head)
+    if (STAILQ_EMPTY(&disk->gets))
         return;
     if (!disk->writer.get.snapshot)
         km_disk_writer_get_start(&disk->writer);
@@ -244,7 +219,7 @@ static void advance_get(struct sqlite_disk *disk, struct list *finished)
 
     struct request *request = list_pop(&disk->gets);
     request->read_snapshot = snapshot;
-    list_push(finished, request);
+    STAILQ_INSERT_TAIL(finished, request, link);
 }
 
 /* Waits for work, but at most one second, so that the watermark is synced regularly. The caller
@@ -263,10 +238,11 @@ static void *storage_main(void *arg)
     struct km_disk_writer *writer = &disk->writer;
 
     for (;;) {
-        struct list group;
-        list_init(&group);
+        struct list group = STAILQ_HEAD_INITIALIZER(group);
+        struct list finished = STAILQ_HEAD_INITIALIZER(finished);
+
         pthread_mutex_lock(&disk->lock);
-        bool is_busy = disk->put || disk->gets.head || writer->is_collecting;
+        bool is_busy = disk->put || !STAILQ_EMPTY(&disk->gets) || writer->is_collecting;
         if (!is_busy)
             wait_for_work(disk);
 
@@ -275,8 +251,8 @@ static void *storage_main(void *arg)
         struct km_peer_watermark *peer_watermarks = disk->peer_watermarks;
         size_t n_peer_watermarks = disk->n_peer_watermarks;
         disk->peer_watermarks = NULL;
-        bool is_last = disk->is_quitting && !disk->queue.head && !group.head && !call &&
-                       !disk->put && !disk->gets.head;
+        bool is_last = disk->is_quitting && STAILQ_EMPTY(&disk->queue) && STAILQ_EMPTY(&group) &&
+                       !call && !disk->put && STAILQ_EMPTY(&disk->gets);
         pthread_mutex_unlock(&disk->lock);
 
         /* Peer watermarks do not wake this thread, so they wait for up to a second. */
@@ -289,13 +265,14 @@ static void *storage_main(void *arg)
 
         if (call)
             run_call(disk, call);
-        if (group.head)
+        if (!STAILQ_EMPTY(&group))
             write_group(disk, &group);
 
         complete(disk, &group);
-        advance_put(disk, &group);
-        advance_get(disk, &group);
-        complete(disk, &group);
+        advance_put(disk, &finished);
+        advance_get(disk, &finished);
+        complete(disk, &finished);
+
         if (writer->is_collecting)
             km_disk_writer_collect(writer);
         if (!writer->is_collecting && atomic_exchange(&disk->wants_scrub, false))
@@ -333,16 +310,15 @@ static void on_closed(uv_handle_t *handle)
 static void on_async(uv_async_t *async)
 {
     struct sqlite_disk *disk = async->data;
-    struct list done;
+    struct list done = STAILQ_HEAD_INITIALIZER(done);
 
-    list_init(&done);
     pthread_mutex_lock(&disk->lock);
-    list_move(&disk->done, &done);
+    STAILQ_CONCAT(&done, &disk->done);
 
     bool is_finished = disk->is_finished;
     pthread_mutex_unlock(&disk->lock);
 
-    while (done.head) {
+    while (!STAILQ_EMPTY(&done)) {
         struct request *request = list_pop(&done);
         if (request->op == GET)
             request->snapshot_cb(request->arg, request->read_snapshot);
@@ -408,7 +384,6 @@ static void set_vote_in(struct sqlite_disk *disk, raft_term term, raft_id vote)
     assert(disk->is_loaded && !disk->is_closing);
     enum km_err err = call_and_wait(disk, &call);
     assert(err == KM_OK);
-    (void)err;
     disk->term = term;
     disk->vote = vote;
 }
@@ -444,8 +419,8 @@ static void submit(struct km_disk *base, const struct request *filled)
     *request = *filled;
     pthread_mutex_lock(&disk->lock);
 
-    bool was_empty = !disk->queue.head;
-    list_push(&disk->queue, request);
+    bool was_empty = STAILQ_EMPTY(&disk->queue);
+    STAILQ_INSERT_TAIL(&disk->queue, request, link);
     if (was_empty)
         pthread_cond_signal(&disk->work);
     pthread_mutex_unlock(&disk->lock);
@@ -467,8 +442,8 @@ static void truncate_from(struct km_disk *base, raft_index index)
 static void snapshot_put(struct km_disk *base, unsigned trailing,
                          const struct raft_snapshot *snapshot, km_disk_cb cb, void *arg)
 {
-    submit(base,
-           &(struct request){.op = PUT, .n = trailing, .snapshot = snapshot, .cb = cb, .arg = arg});
+    submit(base, &(struct request){
+                     .op = PUT, .trailing = trailing, .snapshot = snapshot, .cb = cb, .arg = arg});
 }
 
 static void snapshot_get(struct km_disk *base, km_disk_snapshot_cb cb, void *arg)
@@ -555,9 +530,9 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
     pthread_mutex_init(&disk->lock, NULL);
     km_cond_init_monotonic(&disk->work);
     pthread_cond_init(&disk->call_done, NULL);
-    list_init(&disk->queue);
-    list_init(&disk->done);
-    list_init(&disk->gets);
+    STAILQ_INIT(&disk->queue);
+    STAILQ_INIT(&disk->done);
+    STAILQ_INIT(&disk->gets);
     disk->base.ops = &ops;
     disk->async.data = disk;
     atomic_store(&disk->capacity, km_disk_writer_capacity(&disk->writer));

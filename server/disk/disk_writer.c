@@ -160,8 +160,9 @@ static void write_watermark(struct km_disk_writer *writer, bool is_synced)
                                        .last_term = writer->last_term};
 
     memcpy(state.instance, writer->meta.instance, sizeof(state.instance));
-    if (memcmp(&state, &writer->watermark.state, sizeof(state)) == 0 &&
-        !(is_synced && writer->watermark.is_dirty) && !writer->watermark.is_damaged)
+    bool is_changed = memcmp(&state, &writer->watermark.state, sizeof(state)) != 0;
+    bool needs_sync = is_synced && writer->watermark.is_dirty;
+    if (!is_changed && !needs_sync && !writer->watermark.is_damaged)
         return;
 
     /* The next write goes to the damaged slot and repairs it. */
@@ -202,7 +203,7 @@ enum km_err km_disk_writer_load(struct km_disk_writer *writer, struct km_disk_st
     check_database(writer, km_sql_begin(&writer->sql));
     check_database(writer, km_sql_delete_unfinished(&writer->sql, writer->meta.snapshot));
     check_database(writer, km_sql_commit(&writer->sql));
-    write_watermark(writer, true);
+    write_watermark(writer, true /* is_synced */);
     if (km_peer_watermarks_read(writer->dir_fd, state.peer_watermarks, &state.n_peer_watermarks,
                                 &writer->peer_watermarks_sequence) != KM_OK)
         km_log(KM_LOG_WARN,
@@ -230,10 +231,10 @@ enum km_err km_disk_writer_bootstrap(struct km_disk_writer *writer,
 
     check_database(writer, km_sql_accept(&writer->sql));
     km_disk_writer_begin(writer);
-    km_disk_writer_set_vote(writer, 1, 0);
+    km_disk_writer_set_vote(writer, entry.term, 0 /* no vote */);
     writer->last = 0;
     km_disk_writer_append(writer, 1, &entry, 1);
-    km_disk_writer_commit(writer, true);
+    km_disk_writer_commit(writer, true /* is_vote */);
     raft_free(entry.buf.base);
     return KM_OK;
 }
@@ -401,7 +402,7 @@ bool km_disk_writer_put_step(struct km_disk_writer *writer)
         put->snapshot = NULL;
     }
 
-    km_disk_writer_commit(writer, false);
+    km_disk_writer_commit(writer, false /* is_vote */);
     return is_done;
 }
 
@@ -489,5 +490,5 @@ unsigned short km_disk_writer_capacity(const struct km_disk_writer *writer)
     uint64_t reserved = writer->snapshot_len / 1024;
 
     kib = kib > reserved ? kib - reserved : 0;
-    return kib < UINT16_MAX ? (unsigned short)kib : UINT16_MAX;
+    return (unsigned short)MIN(kib, UINT16_MAX);
 }

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #define SLOT_LEN 4096
+#define FORMAT_VERSION 1
 
 /* magic, version, number of records, sequence number, CRC of the records, padding */
 #define HEADER_LEN 32
@@ -35,8 +36,8 @@ static bool read_slot(const uint8_t *slot, struct km_peer_watermark *ret, size_t
     uint64_t sequence = km_get_uint(&r, 8);
     uint64_t crc = km_get_uint(&r, 4);
 
-    (void)km_get_uint(&r, 4);
-    if (r.is_bad || memcmp(found, magic, sizeof(magic)) != 0 || version != 1 ||
+    (void)km_get_uint(&r, 4); /* padding */
+    if (r.is_bad || memcmp(found, magic, sizeof(magic)) != 0 || version != FORMAT_VERSION ||
         crc != km_crc32c((uint32_t)sequence, r.data, n * RECORD_LEN))
         return false;
 
@@ -107,7 +108,7 @@ enum km_err km_peer_watermarks_write(int dir_fd, uint64_t sequence,
     }
 
     km_put(&header, magic, sizeof(magic));
-    km_put_uint(&header, 1, 4);
+    km_put_uint(&header, FORMAT_VERSION, 4);
     km_put_uint(&header, n, 4);
     km_put_uint(&header, sequence, 8);
     km_put_uint(&header, km_crc32c((uint32_t)sequence, slot + HEADER_LEN, body.len), 4);

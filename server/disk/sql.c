@@ -17,6 +17,7 @@
 
 #define CHECKPOINT_PAGES 1000     /* of 4 KiB */
 #define APPLICATION_ID 0x4b4d5246 /* "KMRF" */
+#define FORMAT_PLAUSIBLE_MAX 999  /* a higher format number is taken for damage */
 #define CHUNK_ID(snapshot, n) ((snapshot) * KM_SQL_CHUNKS_MAX + (n))
 
 static const char schema[] =
@@ -41,7 +42,7 @@ static const char *const statement_text[KM_SQL_STATEMENTS] = {
  * KM_ERR_IO. */
 static enum km_err failed(struct km_sql *sql)
 {
-    int rc = sqlite3_errcode(sql->db) & 0xff;
+    int rc = sqlite3_errcode(sql->db) & 0xff; /* the primary part of an extended code */
     int os = sqlite3_system_errno(sql->db);
 
     km_error_set(&sql->error, "%s%s%s", sqlite3_errmsg(sql->db), os ? ": " : "",
@@ -58,7 +59,6 @@ static void bind_u64(sqlite3_stmt *stmt, int column, uint64_t value)
 {
     int rc = sqlite3_bind_int64(stmt, column, (int64_t)value);
     assert(rc == SQLITE_OK);
-    (void)rc;
 }
 
 static void bind_blob(sqlite3_stmt *stmt, int column, const void *data, size_t len)
@@ -67,7 +67,6 @@ static void bind_blob(sqlite3_stmt *stmt, int column, const void *data, size_t l
      * SQLite's limit. */
     int rc = sqlite3_bind_blob64(stmt, column, len > 0 ? data : "", len, SQLITE_STATIC);
     assert(rc == SQLITE_OK);
-    (void)rc;
 }
 
 static enum km_err run(struct km_sql *sql, enum km_sql_statement which)
@@ -208,7 +207,7 @@ static enum km_err connect_to(struct km_sql *sql, const char *dir, int flags)
              "PRAGMA trusted_schema=OFF; PRAGMA temp_store=MEMORY; PRAGMA secure_delete=ON;"));
     KM_TRY(expect(sql, "PRAGMA journal_mode=WAL", "wal"));
     KM_TRY(execute(sql, "PRAGMA synchronous=FULL; PRAGMA journal_size_limit=67108864;"));
-    KM_TRY(expect(sql, "PRAGMA synchronous", "2"));
+    KM_TRY(expect(sql, "PRAGMA synchronous", "2" /* FULL */));
 
     /* SQLite itself would report this only at the first write. */
     if (sqlite3_db_readonly(sql->db, "main") == 1)
@@ -335,7 +334,7 @@ static enum km_err verify(struct km_sql *sql, const uint8_t instance[KM_DISK_INS
     memcpy(meta.instance, instance, sizeof(meta.instance));
     bool is_intact = columns_are(stmt, "ibiiiii") && column_u64(stmt, 6) == meta_crc(sql, &meta);
 
-    if (format > KM_SQL_FORMAT && format < 1000)
+    if (format > KM_SQL_FORMAT && format <= FORMAT_PLAUSIBLE_MAX)
         return km_fail(&sql->error, KM_ERR_VERSION,
                        "format %llu was written by a newer keymoot; install that release",
                        (unsigned long long)format);

@@ -138,10 +138,10 @@ static void open_copy(const char *copy_dir, int flags, struct km_watermark *wate
         return;
 
     watermark->copy_fd = openat(dir_fd, KM_WATERMARK_FILE, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
-    if (watermark->copy_fd < 0 || !read_slots(watermark->copy_fd, &slots) ||
-        slots.n_readable == 0 || slots.sequence <= watermark->sequence ||
-        memcmp(slots.state.instance, watermark->state.instance,
-               sizeof(watermark->state.instance)) != 0)
+    if (watermark->copy_fd < 0 || !read_slots(watermark->copy_fd, &slots) || slots.n_readable == 0)
+        return;
+    if (slots.sequence <= watermark->sequence ||
+        memcmp(slots.state.instance, watermark->state.instance, KM_DISK_INSTANCE_LEN) != 0)
         return;
 
     watermark->sequence = slots.sequence;
