@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * The job that takes this server's queued alerts, logs and audits the new ones, and commits them.
  * However many events there are, a server adds at most one entry per second to the replicated log.
  * An alert is logged before it is proposed, so that it leaves a trace without a quorum too. Reports
  * stay queued until they are committed. Runs on a job thread.

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The holders follow from the membership alone, so they stay the same across restarts and outages.
- * A copy only grows at its end, so a new holder must receive all old records before any new one.
- * With two holders, one of them usually stays current meanwhile. Each round asks a holder where
- * each copy ends, unless the cluster is idle.
+ * Copies this server's audit log, and its copies of former members' logs, to two other members: the
+ * holders. They follow from the membership alone, so they stay the same across restarts and
+ * outages. A copy only grows at its end, so a new holder must receive all old records before any
+ * new one. With two holders, one of them usually stays current meanwhile. Each round asks a holder
+ * where each copy ends, unless the cluster is idle.
  */
 #include "config.h"
 

@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * The job that erases keys and secrets at the end of their waiting period. The leader finds those
+ * that are due, audits them, and proposes their erasure.
+ *
  * The store decides whether an object is due, and an object can be erased only once, so it does not
  * matter how many leaders try. Each server then removes native keys from its HSM, as after any
  * destruction (housekeeping.c). Runs on a job thread.
@@ -16,6 +19,7 @@
 #include <string.h>
 
 #define PERIOD_MS 1000
+#define PAUSE_MS 10 /* after a full round, when more keys may be due */
 #define PROPOSAL_TIMEOUT_MS 5000
 #define KEYS_PER_ROUND 64
 #define OBJECTS_PER_KEY (KM_OBJECTS_PER_VERSION * KM_VERSIONS_MAX)
@@ -167,5 +171,5 @@ unsigned km_job_finish_destructions(void *arg)
         if (!erase_key(env, ids[i]))
             return PERIOD_MS;
 
-    return n == KEYS_PER_ROUND ? PERIOD_MS / 100 : PERIOD_MS;
+    return n == KEYS_PER_ROUND ? PAUSE_MS : PERIOD_MS;
 }

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Short periodic jobs. A command that fails is not retried at once; the next round proposes it
- * again if it is still needed.
+ * Short periodic jobs, such as wiping destroyed keys, probing the back end and advancing the
+ * cluster's time; jobs_private.h describes each. A command that fails is not retried at once; the
+ * next round proposes it again if it is still needed.
  */
 #include "server/jobs/jobs_private.h"
 
@@ -83,7 +84,7 @@ static void tick_if_idle(struct km_housekeeping *state)
     }
 
     if (now_ms >= state->last_index_ms + IDLE_TICK_MS && km_replica_is_leader(env->replica))
-        propose_tick(env, 0);
+        propose_tick(env, 0 /* expire nothing */);
 }
 
 /* The store keeps the session half of a key pair to answer a retry. A client destroys a session key
@@ -114,7 +115,7 @@ unsigned km_job_advance_time(void *arg)
 
     /* Each tick does a bounded part of the work, and other commands are applied in between. */
     if (km_replica_is_leader(env->replica) && km_store_has_deferred_work(env->store) &&
-        propose_tick(env, 0))
+        propose_tick(env, 0 /* expire nothing */))
         return 0;
 
     return is_recounting ? 1 /* ms */ : PERIOD_MS;

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The job sends ordinary requests through the pipeline, as the identity "system". Each names the
- * newest version that the job saw, so the store adds one version however many leaders try.
+ * The leader's job that rotates keys and generated secrets on the schedule of their class. It sends
+ * ordinary requests through the pipeline, as the identity "system". Each names the newest version
+ * that the job saw, so the store adds one version however many leaders try.
  *
  * The job keeps no state about single keys. It visits all objects at an interval that depends on
  * the shortest schedule, and rotates those that would be overdue at the next visit. A key that
@@ -76,7 +77,7 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
 
     KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, object->id);
     if (!series)
-        return 1;
+        return 1; /* it was never rotated */
 
     const Kml__SeriesVersion *last = km_series_last(series);
     if (!last || km_rotation_due_ms(class, last->created_ms, round->horizon_ms) > round->horizon_ms)
@@ -181,9 +182,10 @@ static void visit_object(struct round *round, const struct km_object *object)
 {
     struct km_store *store = round->job->env->store;
     const struct km_key_state key = km_store_key_state(store, object);
+    bool is_revoked = key.effective.state > KML__KEY_STATUS__STATE__SUSPENDED;
+    bool is_being_destroyed = key.erase_ms != 0;
 
-    if (object->seal_len == 0 || key.effective.state > KML__KEY_STATUS__STATE__SUSPENDED ||
-        key.erase_ms != 0)
+    if (object->seal_len == 0 || is_revoked || is_being_destroyed)
         return;
 
     struct km_version version = km_store_version_of(store, object->id);

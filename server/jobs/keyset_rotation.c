@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The first key set enters the log as soon as one server has it. A later one enters only when
- * every member's HSM has identical keys, and is the current set from then on. Rewrapping needs
- * the unwrapping keys that `keymoot hsm rotate` left in the HSM where it ran, so usually one
- * server does all of it. Runs on a job thread.
+ * The job that adds the HSMs' key sets to the log, rewraps the records under the current set, and
+ * reports HSMs whose sets differ. The first key set enters the log as soon as one server has it. A
+ * later one enters only when every member's HSM has identical keys, and is the current set from
+ * then on. Rewrapping needs the unwrapping keys that `keymoot hsm rotate` left in the HSM where it
+ * ran, so usually one server does all of it. Runs on a job thread.
  */
 #include "server/jobs/jobs_private.h"
 
@@ -52,7 +53,7 @@ static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Objec
                       PEER_CHECK_MS, &check);
     free(packed.data);
     *error = check.error;
-    return check.able + 1 >= env->min_hsms || check.unable == 0;
+    return check.able + 1 /* this HSM */ >= env->min_hsms || check.unable == 0;
 }
 
 struct round {

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A voter in the preferred zone asks a leader outside it for the leadership. The voter decides,
- * because only it knows whether it is healthy. It must have been so for a while, and for twice as
- * long after each request, so that a server that cannot keep the leadership does not cause one
- * election after another. Runs on a job thread.
+ * The job that moves leadership to the preferred zone. A voter in the preferred zone asks a leader
+ * outside it for the leadership. The voter decides, because only it knows whether it is healthy. It
+ * must have been so for a while, and for twice as long after each request, so that a server that
+ * cannot keep the leadership does not cause one election after another. Runs on a job thread.
  */
 #include "server/jobs/jobs_private.h"
 

@@ -30,6 +30,8 @@
 #define PROPOSAL_MS 2000
 #define CHECK_TEXT_SIZE KM_HEX_SIZE(KM_MASTER_CHECK_LEN)
 
+enum { CURRENT_FILE, NEXT_FILE }; /* master_key and next_master_key in server.conf */
+
 static bool propose(const struct km_job_env *env, Kml__Command *command)
 {
     KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
@@ -107,7 +109,7 @@ static void log_missing_file(const struct km_job_env *env, struct km_master_key_
     rotation->was_only_in_memory = is_only_in_memory;
 }
 
-/* The key process would seal the current key under any key in that file. */
+/* Warns of a former key in next_master_key: the key process would seal the current key under it. */
 static void log_replaced_key(const struct km_job_env *env, struct km_master_key_rotation *rotation,
                              const Kml__MasterKeyState *state)
 {
@@ -115,8 +117,8 @@ static void log_replaced_key(const struct km_job_env *env, struct km_master_key_
 
     km_master_keys_files(km_service_master_keys(env->service), files);
 
-    ProtobufCBinaryData next = km_bytes(files[1].check, KM_MASTER_CHECK_LEN);
-    bool is_replaced = files[1].has_key && km_master_key_find_old(state, next);
+    ProtobufCBinaryData next = km_bytes(files[NEXT_FILE].check, KM_MASTER_CHECK_LEN);
+    bool is_replaced = files[NEXT_FILE].has_key && km_master_key_find_old(state, next);
     if (is_replaced && !rotation->had_replaced_key)
         km_log(KM_LOG_WARN, "next_master_key holds a replaced master key, with which an intruder "
                             "could obtain the current one; move that file off this server");
@@ -128,7 +130,7 @@ static bool has_unreadable_file(const struct km_job_env *env)
     struct km_key_file files[KM_KEY_FILES];
 
     km_master_keys_files(km_service_master_keys(env->service), files);
-    return files[0].error.reason[0] != '\0' || files[1].error.reason[0] != '\0';
+    return files[CURRENT_FILE].error.reason[0] != '\0' || files[NEXT_FILE].error.reason[0] != '\0';
 }
 
 /* --- resealing --- */

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * When a job is due, the timer thread submits a task to a thread pool. That task runs all due jobs
- * in turn, so an idle server needs one thread for them. If a job is still waiting a moment later,
- * another one is slow, and the timer thread submits the task again.
+ * Runs the periodic jobs. When a job is due, the timer thread submits a task to a thread pool. That
+ * task runs all due jobs in turn, so an idle server needs one thread for them. If a job is still
+ * waiting a moment later, another one is slow, and the timer thread submits the task again.
  *
  * The lock is never held during a round, and a wake-up that arrives during one is not lost.
  */

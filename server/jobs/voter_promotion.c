@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The leader first demotes a voter that has been down for the configured time, because such a voter
+ * The job that keeps the configured number of voters by replacing failed ones with standbys. The
+ * leader first demotes a voter that has been down for the configured time, because such a voter
  * only raises the quorum. It then promotes a standby. It does neither unless a standby is ready.
  * Each step follows from the current membership alone, so a new leader continues where the old one
  * stopped. Runs on a job thread.
@@ -144,7 +145,7 @@ static enum km_err end_used_approval(const struct km_job_env *env, uint64_t serv
     return km_service_propose(env->service, &command, ASSIGN_TIMEOUT_MS, NULL);
 }
 
-static void assign_role(const struct km_job_env *env, uint64_t id, int role, uint32_t n_wanted)
+static enum km_err assign_role(const struct km_job_env *env, uint64_t id, int role)
 {
     const struct km_audit_arg args[] = {
         {.name = "id", .number = id},
@@ -152,14 +153,15 @@ static void assign_role(const struct km_job_env *env, uint64_t id, int role, uin
     };
     const struct km_audit_event event = {.operation = "cluster.assign", .args = args, .n_args = 2};
 
-    enum km_err err =
-        km_replica_await_quorum(env->replica, id, role == RAFT_VOTER, ASSIGN_TIMEOUT_MS);
-    if (!err)
-        err = km_service_audit_proposal(env->service, event);
-    if (!err)
-        err = end_used_approval(env, id);
-    if (!err)
-        err = km_replica_assign(env->replica, id, role, ASSIGN_TIMEOUT_MS);
+    KM_TRY(km_replica_await_quorum(env->replica, id, role == RAFT_VOTER, ASSIGN_TIMEOUT_MS));
+    KM_TRY(km_service_audit_proposal(env->service, event));
+    KM_TRY(end_used_approval(env, id));
+    return km_replica_assign(env->replica, id, role, ASSIGN_TIMEOUT_MS);
+}
+
+static void assign_and_log(const struct km_job_env *env, uint64_t id, int role, uint32_t n_wanted)
+{
+    enum km_err err = assign_role(env, id, role);
 
     km_log(KM_LOG_WARN, "to keep %u voters, server %" PRIu64 " becomes a %s: %s", n_wanted, id,
            role == RAFT_VOTER ? "voter" : "standby, because it has been down for too long",
@@ -187,9 +189,9 @@ unsigned km_job_promote_voters(void *arg)
         return PERIOD_MS;
 
     if (failed)
-        assign_role(env, failed->id, RAFT_STANDBY, n_wanted);
+        assign_and_log(env, failed->id, RAFT_STANDBY, n_wanted);
     else if (count_voters(&cluster) < n_wanted)
-        assign_role(env, candidate->id, RAFT_VOTER, n_wanted);
+        assign_and_log(env, candidate->id, RAFT_VOTER, n_wanted);
 
     return PERIOD_MS;
 }

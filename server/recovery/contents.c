@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Summarizes a snapshot or a backup and checks its master key, for backup, restore and recover.
- * Any thread.
+ * Loads and summarizes the state in a snapshot or a backup, prints a backup's header and what its
+ * restore would need, and finds out whether a master key is the backup's. For backup, restore and
+ * recover. Any thread.
  */
 #include "server/recovery/contents.h"
 

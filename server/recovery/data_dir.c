@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creates a server's Raft log atomically. Main thread. A new log is built in a staging
- * directory, which is renamed to `raft` last. A server opens only `raft`, so it never sees a
- * partial log.
+ * Creates a server's Raft log atomically for `cluster init`, `restore` and `recover`, reads a log
+ * offline, and checks at startup that none of these commands was interrupted. Main thread. A new
+ * log is built in a staging directory, which is renamed to `raft` last. A server opens only `raft`,
+ * so it never sees a partial log.
  *
  * Nothing else has to change at the same moment. The durability watermark outside the data
  * directory names the old log's random instance id and does not apply to the new log. The audit
- * record is kept in the file `origin` inside the new log until the server's first start. That
- * file also lets a repeated command recognize its own result.
+ * record is kept in the file `origin` inside the new log until the server's first start. That file
+ * also lets a repeated command recognize its own result.
  */
 #include "server/recovery/data_dir.h"
 
@@ -132,6 +133,8 @@ static bool has_same_origin(struct km_data_dir *dir, const struct km_new_log *lo
 
     if (!expected || read_origin(dir, &found) != KM_OK)
         return false;
+
+    /* Skip the first line, the summary, which is not known when a command checks for its result. */
     return strcmp(found + strcspn(found, "\n"), expected + strcspn(expected, "\n")) == 0;
 }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tests that the keys of a backup work. A built-in key is decrypted and loaded. An HSM key gets
- * the same check as a newly created one, which creates only session objects in the HSM. Main
- * thread.
+ * Tests that the keys of a backup work. A built-in key is decrypted and loaded. An HSM key gets the
+ * same check as a newly created one, which creates only session objects in the HSM. Also lists the
+ * destructions and promotions that a restore or recovery leaves unfinished. Main thread.
  */
 #include "server/recovery/key_check.h"
 
@@ -47,6 +47,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
     char resolved[PATH_MAX];
     size_t n = 0;
 
+    /* Add `secret_path` to the NULL-terminated list of files that the sandbox hides. */
     for (; settings.hidden[n]; n++)
         hidden[n] = settings.hidden[n];
     hidden[n] = secret_path ? realpath(secret_path, resolved) : NULL;

@@ -18,6 +18,7 @@
 #include "common/util/sanitize.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
+#include "server/raft/io.h"
 #include "server/store/store_policy.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
@@ -32,7 +33,7 @@ struct recovery {
     const struct km_offline_options *options;
     struct km_data_dir dir;
     struct km_disk_state disk;
-    struct raft_configuration members; /* storage for old_members */
+    struct raft_configuration members; /* the latest in the old log */
     struct km_store *store;
     size_t n_skipped;
     uint64_t first_skipped;
@@ -124,6 +125,7 @@ static enum km_err replay(struct recovery *recovery)
     if (err)
         return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
 
+    km_io_configuration(disk, &recovery->members);
     if (disk->snapshot)
         err = km_store_restore(recovery->store, disk->snapshot->bufs[0].base,
                                disk->snapshot->bufs[0].len);
@@ -146,27 +148,11 @@ static enum km_err replay(struct recovery *recovery)
     return KM_OK;
 }
 
-/* Returns the latest configuration in the old log, or an empty one. */
-static const struct raft_configuration *old_members(struct recovery *recovery)
-{
-    const struct km_disk_state *disk = &recovery->disk;
-
-    raft_configuration_close(&recovery->members);
-    raft_configuration_init(&recovery->members);
-
-    for (size_t i = disk->n_entries; i-- > 0;)
-        if (disk->entries[i].type == RAFT_CHANGE &&
-            raft_configuration_decode(&disk->entries[i].buf, &recovery->members) == 0)
-            return &recovery->members;
-
-    return disk->snapshot ? &disk->snapshot->configuration : &recovery->members;
-}
-
 /* A running server may have changes that this one lacks, and the recovery would stop it. */
 static enum km_err check_others_are_stopped(struct recovery *recovery, const struct km_member *self)
 {
     const struct km_server_conf *conf = recovery->conf;
-    const struct raft_configuration *members = old_members(recovery);
+    const struct raft_configuration *members = &recovery->members;
     KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(recovery->store);
     struct km_known_servers known = {0};
     struct km_error error = {0};
@@ -195,19 +181,6 @@ static enum km_err check_others_are_stopped(struct recovery *recovery, const str
     return KM_OK;
 }
 
-static void print_lost_members(struct recovery *recovery)
-{
-    const struct raft_configuration *members = old_members(recovery);
-    struct km_member member;
-
-    for (unsigned i = 0; i < members->n; i++) {
-        const struct raft_server *server = &members->servers[i];
-
-        if (server->id != recovery->conf->id && km_member_unpack(server->address, &member) == KM_OK)
-            printf("  - the membership of server %llu (%s)\n", server->id, member.name);
-    }
-}
-
 static void print_losses(struct recovery *recovery)
 {
     const struct km_disk_state *disk = &recovery->disk;
@@ -224,7 +197,14 @@ static void print_losses(struct recovery *recovery)
 
     if (recovery->n_skipped > 0)
         printf("  - log entries that cannot be applied: %zu\n", recovery->n_skipped);
-    print_lost_members(recovery);
+    for (unsigned i = 0; i < recovery->members.n; i++) {
+        const struct raft_server *server = &recovery->members.servers[i];
+        struct km_member member;
+
+        if (server->id != recovery->conf->id && km_member_unpack(server->address, &member) == KM_OK)
+            printf("  - the membership of server %llu (%s)\n", server->id, member.name);
+    }
+
     if (recovery->options->reset_policy)
         printf("  - the policy in force, which the starter policy replaces\n");
     printf("  - all logins\n"

@@ -2,7 +2,8 @@
  *
  * keymoot restore, backup verify and drill restore. All take the same steps, and restore writes
  * only after the last of them. Everything that can be checked from the signed header is checked
- * before the custodians are asked for their shares. Main thread.
+ * before the custodians are asked for their shares. The last section is restore --master-key-only,
+ * which uses some of these steps to write the key file and leaves the data alone. Main thread.
  */
 #include "server/recovery/recovery.h"
 
@@ -168,6 +169,8 @@ static enum km_err read_inputs(struct job *job)
 
     bool will_write = job->is_restore && job->backup.header->has_master_key;
     job->has_key_file = path && km_file_exists(path);
+
+    /* --master-key names the file to read, or a new one to which the backup's key is written. */
     if (path && (job->has_key_file || !will_write))
         err = km_contents_read_master_key(job->backup.header, path, &job->named_key, NULL);
     else if (path)
@@ -232,6 +235,7 @@ static const char *wrong_key_remedy(const struct job *job)
     return "give the one that was in use when the backup was taken with --master-key";
 }
 
+/* Sets job->master_key from --master-key or server.conf, unless the backup will supply it. */
 static enum km_err find_master_key(struct job *job)
 {
     const char *path = job->options->master_key;
