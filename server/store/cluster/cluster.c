@@ -60,13 +60,16 @@ bool km_apply_auto_promote(struct km_state *state, const Kml__AutoPromote *body,
 {
     Kml__ClusterState cluster = *state->cluster;
     Kml__AutoPromote auto_promote = *body;
+    bool is_off = body->voters == 0 && body->after_s == 0;
+    bool is_on =
+        body->voters > 0 && body->voters <= KM_AUTO_PROMOTE_VOTERS_MAX && body->after_s > 0;
 
-    if (body->voters > KM_AUTO_PROMOTE_VOTERS_MAX || (body->voters == 0) != (body->after_s == 0))
+    if (!is_off && !is_on)
         return km_refuse(
             ret, CKR_ARGUMENTS_BAD,
             "automatic promotion needs 1 to 9 voters and a nonzero delay, or 0 for both");
 
-    cluster.auto_promote = body->voters > 0 ? &auto_promote : NULL;
+    cluster.auto_promote = is_on ? &auto_promote : NULL;
     km_cluster_put(state, &cluster);
     return true;
 }

@@ -70,7 +70,7 @@ bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryD
     KM_CLEANUP(km_message_freep)
     Kmh__Seal *seal = km_hsm_seal_decode(data->data, data->len, &km_xallocator);
 
-    if (!seal)
+    if (!seal) /* not an HSM key, so it needs no set */
         return true;
 
     list_sets(state, &list);

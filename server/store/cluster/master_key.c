@@ -101,10 +101,11 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
     Kml__MasterKeyReport *reports[REPORTS_MAX] = {&report};
     size_t n_reports = 1;
     size_t n_equal = 1;
+    bool is_initial_vote = body->quorum > 0; /* a new cluster is choosing its key */
 
     if (body->check.len != KM_MASTER_CHECK_LEN)
         return km_refuse(ret, CKR_ARGUMENTS_BAD, "the master key check value must have 16 bytes");
-    if (body->quorum > 0 && keys.check.len > 0) /* a majority has already chosen the key */
+    if (is_initial_vote && keys.check.len > 0) /* a majority has already chosen the key */
         return true;
     if (km_master_key_find_old(&keys, body->check))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the master key changed during the request");
@@ -126,7 +127,7 @@ bool km_apply_master_key_report(struct km_state *state, const Kml__MasterKeyRepo
     keys.reports = reports;
     keys.n_reports = n_reports;
 
-    if (body->quorum > 0 && n_equal >= body->quorum) {
+    if (is_initial_vote && n_equal >= body->quorum) {
         keys.check = body->check;
         keys.n_reports = 0;
     }
@@ -203,8 +204,8 @@ bool km_apply_master_key_update(struct km_state *state, const Kml__MasterKeyUpda
         return false;
 
     bool may_have_outdated = is_switch || before->is_resealing;
-    if (may_have_outdated && (!after.is_resealing || drops_a_key(before, &after)) &&
-        count_outdated(state, after.check) > 0)
+    bool needs_all_resealed = !after.is_resealing || drops_a_key(before, &after);
+    if (may_have_outdated && needs_all_resealed && count_outdated(state, after.check) > 0)
         return km_refuse(
             ret, CKR_ACTION_PROHIBITED,
             "objects are still sealed under an old master key; see `keymoot master-key status`");

@@ -38,6 +38,7 @@ void km_history_end(struct km_state *state, bool is_recovery)
     Kml__ServerRecord *records = km_xcalloc((cluster.n_servers + 1) * sizeof(*records));
     uint8_t digest[KM_DIGEST_LEN];
 
+    /* The origin is the old history id after a recovery, and otherwise the state's digest. */
     km_state_digest(state, digest);
     if (is_recovery && cluster.history.len == KM_HISTORY_LEN)
         memcpy(digest, cluster.history.data, KM_HISTORY_LEN);

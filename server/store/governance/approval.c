@@ -121,6 +121,7 @@ static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *valu
     const Kml__Approval *approval = value;
     const Kml__Approval *wanted = survey->wanted;
     const Kml__Credential requester = requester_of(approval);
+    size_t role_len = strcspn(wanted->requester, "/") + 1; /* a requester is ROLE/NAME */
     bool is_finished = approval->is_used || !is_open(survey->state, approval) ||
                        km_identity_standing(survey->state, &requester) == KM_STANDING_REVOKED;
 
@@ -129,7 +130,7 @@ static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *valu
 
     if (has_same_requester(approval, wanted))
         count(&survey->identity, approval, is_finished);
-    if (strncmp(approval->requester, wanted->requester, strcspn(wanted->requester, "/") + 1) == 0)
+    if (strncmp(approval->requester, wanted->requester, role_len) == 0)
         count(&survey->role, approval, is_finished);
     return true;
 }

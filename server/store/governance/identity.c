@@ -41,7 +41,7 @@ Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryDa
     return NULL;
 }
 
-/* Revoking a name revokes each of its known keys, so a key that is not was enrolled later. */
+/* Revoking a name revokes each of its known keys, so an unrevoked key was enrolled later. */
 static bool is_revoked(const struct km_state *state, const char *who, ProtobufCBinaryData key)
 {
     const Kml__Identity *record = find_identity(state, who);

@@ -67,7 +67,7 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
 
     if (!state->command->actor || !km_text_fits(body->name, KM_NAME_MAX))
         return refuse_malformed(ret);
-    if (body->valid_s == 0)
+    if (body->valid_s == 0) /* this encodes a withdrawal; see kml.ServerInvite */
         return withdraw(state, body->name, ret);
     if (body->key.len != KM_TLS_KEY_LEN || body->nonce.len != KM_ID_LEN ||
         !km_text_fits(body->address, ADDRESS_MAX))

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the states of keys, and applies the command that suspends, resumes and revokes them. All
- * checks precede the first change, so a command is atomic. See state/state.h for the locking rules.
+ * Reads the states of keys, and applies the command that suspends, resumes and revokes them. States
+ * are ordered from the least to the most restrictive, and those above SUSPENDED are revocations,
+ * which are permanent. All checks precede the first change, so a command is atomic. See
+ * state/state.h for the locking rules.
  */
 #include "server/store/keys/keys.h"
 #include "server/store/store_series.h"
@@ -79,8 +81,8 @@ Kml__KeyStatus km_status_of_version(Kml__KeyStatus now, Kml__KeyStatus wanted, b
 
 bool km_status_is_same(Kml__KeyStatus a, Kml__KeyStatus b)
 {
-    return a.state == b.state && !a.may_process == !b.may_process &&
-           !a.is_processing_suspended == !b.is_processing_suspended;
+    return a.state == b.state && (bool)a.may_process == (bool)b.may_process &&
+           (bool)a.is_processing_suspended == (bool)b.is_processing_suspended;
 }
 
 static bool check_transition(const struct km_state *state, const struct km_token_state *token,
@@ -160,22 +162,19 @@ static void update_state_entry(struct km_state *state, struct km_token_state *to
 {
     const Kml__KeyStatus old = km_state_entry_get(state, token, name);
 
-    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED && is_stricter(&old, &status)) {
+    if (old.state > SUSPENDED && is_stricter(&old, &status)) {
         /* Treat the right to process as for existing versions: a suspension withholds it until the
          * key is resumed, and a revocation withdraws it. */
         bool had_right = old.may_process || old.is_processing_suspended;
-        bool may_process = status.state == KML__KEY_STATUS__STATE__ACTIVE || status.may_process;
-        bool is_suspension = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
+        bool may_process = status.state == ACTIVE || status.may_process;
+        bool is_suspension = status.state == SUSPENDED;
 
         status = old;
         status.may_process = had_right && may_process;
         status.is_processing_suspended = had_right && !may_process && is_suspension;
-        km_state_entry_put(state, token, name, &status);
-        return;
-    }
-
-    if (old.state > KML__KEY_STATUS__STATE__SUSPENDED)
+    } else if (old.state > SUSPENDED) {
         status.since_ms = MAX(status.since_ms, old.since_ms);
+    }
 
     km_state_entry_put(state, token, name, &status);
 }
@@ -198,7 +197,7 @@ static void change_whole_key(struct km_state *state, struct km_token_state *toke
 
     Kml__Series *series = km_xmessage_dup(&old->base);
 
-    series->is_suspended = status.state == KML__KEY_STATUS__STATE__SUSPENDED;
+    series->is_suspended = status.state == SUSPENDED;
     km_series_put(state, series);
 }
 

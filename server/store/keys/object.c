@@ -83,13 +83,6 @@ static bool prepare_object(const struct km_state *state, const Kml__Object *obje
     return creation->tokens[creation->n - 1] != NULL;
 }
 
-static void object_changed(struct km_state *state, struct km_token_state *token, const uint8_t *id,
-                           struct km_outcome *ret)
-{
-    km_token_note_change(state, token);
-    km_outcome_add_id(ret, id);
-}
-
 static bool is_active(const struct km_state *state, const ProtobufCBinaryData *id)
 {
     const struct km_record *record = km_record_find(state, id->data, id->len);
@@ -227,6 +220,24 @@ static bool prepare_creation(const struct km_state *state, const Kml__ObjectCrea
     return km_quota_allows_objects(state, creation->records, creation->n, NULL, ret);
 }
 
+/* `restoration` is NULL unless the object comes from a backup. */
+static void add_object(struct km_state *state, struct km_token_state *token,
+                       struct km_record *record, const Kml__Restoration *restoration,
+                       struct km_outcome *ret)
+{
+    if (restoration) {
+        const Kml__KeyStatus status = restored_status(state, token, record, restoration);
+
+        km_state_entry_put(state, token, record->object.state_name, &status);
+    }
+
+    km_record_add(state, token, record);
+    km_token_note_change(state, token);
+    km_outcome_add_id(ret, record->object.id);
+    if (restoration)
+        km_series_restore(state, restoration);
+}
+
 bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *body,
                             struct km_outcome *ret)
 {
@@ -258,20 +269,9 @@ bool km_apply_object_create(struct km_state *state, const Kml__ObjectCreate *bod
         return is_valid;
     }
 
-    for (size_t i = 0; i < creation.n; i++) {
-        if (creation.is_restore) {
-            const Kml__KeyStatus status = restored_status(
-                state, creation.tokens[i], creation.records[i], body->restorations[i]);
-
-            km_state_entry_put(state, creation.tokens[i], creation.records[i]->object.state_name,
-                               &status);
-        }
-
-        km_record_add(state, creation.tokens[i], creation.records[i]);
-        object_changed(state, creation.tokens[i], creation.records[i]->object.id, ret);
-        if (creation.is_restore)
-            km_series_restore(state, body->restorations[i]);
-    }
+    for (size_t i = 0; i < creation.n; i++)
+        add_object(state, creation.tokens[i], creation.records[i],
+                   creation.is_restore ? body->restorations[i] : NULL, ret);
 
     /* The objects return with their former ids, so a used approval could match them again. */
     if (creation.is_restore || body->is_adoption)
@@ -349,7 +349,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
     const ProtobufCBinaryData id = km_bytes(record->object.id, KM_ID_LEN);
 
-    /* The servers still reseal an object that waits to be erased. */
+    /* An object that waits to be erased is still resealed by servers, which have no origin. */
     if (!old)
         km_refuse(ret, CKR_OBJECT_HANDLE_INVALID, "no such object");
     else if (state->command->origin && km_destruction_is_scheduled(state, &id, 1))
@@ -372,6 +372,7 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     km_record_set_created(record, old->created_index);
     km_record_drop(state, token, old);
     km_record_add(state, token, record);
-    object_changed(state, token, record->object.id, ret);
+    km_token_note_change(state, token);
+    km_outcome_add_id(ret, record->object.id);
     return true;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Adds, promotes and restores the versions of a series. Event loop thread, under the store's write
- * lock.
+ * Adds, promotes and restores the versions of a series, and activates those that have waited for a
+ * backup. Event loop thread, under the store's write lock.
  *
  * Databases know a key only by its name and number, so a secret that reuses a name continues the
  * numbers of the deleted one. Names with the same short hash share an entry, which bounds the
@@ -107,15 +107,6 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
     return is_in_token(records[n - 1], records[0]->object.token);
 }
 
-/* True if the key or its current version is suspended. `first` is as in kml.NewVersion. */
-static bool is_key_suspended(const struct km_state *state, const Kml__Series *series,
-                             const Kml__SeriesVersion *first)
-{
-    const Kml__SeriesVersion *current = series ? km_series_version(series, series->current) : first;
-
-    return (current && is_version_suspended(state, current)) || (series && series->is_suspended);
-}
-
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret)
 {
@@ -124,7 +115,9 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
 
     const uint8_t *token = records[0]->object.token;
     const Kml__Series *series = km_series_find(state, version->series.data, version->series.len);
-    uint32_t newest = series ? series->newest : version->first != NULL;
+    uint32_t newest = version->first ? 1 : 0; /* of a key that was never rotated, or a new secret */
+    if (series)
+        newest = series->newest;
 
     /* A secret continues the numbers of an erased one, which are recorded when that is freed. */
     if (!version->first &&
@@ -135,12 +128,15 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     if (version->has_expectation && version->expect_newest != newest)
         return km_refuse(ret, version->may_retry ? CKR_FUNCTION_REJECTED : CKR_ACTION_PROHIBITED,
                          "the newest version is %u, not %u", newest, version->expect_newest);
-    if (!version->replaces_current && is_key_suspended(state, series, version->first))
-        return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the key is suspended; an officer must resume or revoke it first");
 
     const Kml__SeriesVersion *current =
         series ? km_series_version(series, series->current) : version->first;
+    bool is_suspended =
+        (series && series->is_suspended) || (current && is_version_suspended(state, current));
+
+    if (is_suspended && !version->replaces_current)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the key is suspended; an officer must resume or revoke it first");
     if (current && km_destruction_is_scheduled(state, current->ids, current->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the current version is scheduled for destruction; `keymoot %s --cancel` "
@@ -165,6 +161,7 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     return true;
 }
 
+/* Returns the number for a new version: the next one, or after a restore one beyond a gap. */
 static uint32_t next_number(const struct km_state *state, const Kml__Series *series)
 {
     ProtobufCBinaryData history = state->cluster->history;
@@ -180,7 +177,7 @@ static uint32_t next_number(const struct km_state *state, const Kml__Series *ser
     /* One history can restore a single key many times, so vary that gap with the log index. A
      * secret may have had higher numbers than its backup knows. */
     const Kml__Series *used = km_series_used_numbers(state, series);
-    uint64_t choice = history.data[0] * 256u + history.data[1];
+    uint64_t choice = history.data[0] * 256u + history.data[1]; /* 16 random bits */
     uint32_t newest = series->newest;
 
     if (is_restored_alone)

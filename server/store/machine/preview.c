@@ -45,7 +45,7 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
     struct km_state *state = store->state;
     preview_snapshot(state, snapshot);
 
-    bool is_committed = state->cluster->history.len > 0;
+    bool is_history_committed = state->cluster->history.len > 0;
 
     for (size_t i = 0; i < n; i++) {
         Kml__Command *command =
@@ -61,7 +61,7 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
         if (command->body_case == KML__COMMAND__BODY_HISTORY_BEGIN)
             km_apply_history_begin(state, command->history_begin, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_BIND)
-            is_committed |= km_apply_server_bind(state, command->server_bind, &outcome);
+            is_history_committed |= km_apply_server_bind(state, command->server_bind, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_MOVE)
             km_apply_server_move(state, command->server_move, &outcome);
         else if (command->body_case == KML__COMMAND__BODY_SERVER_REVOKE)
@@ -74,7 +74,7 @@ Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
     }
 
     Kml__ClusterState *cluster = km_store_cluster(store);
-    if (!is_committed)
+    if (!is_history_committed)
         cluster->history.len = 0;
 
     km_store_free(store);

@@ -297,8 +297,8 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return KM_ERR_VERSION;
 
         bool is_list = field >= KM_SNAPSHOT_ENTRIES && field <= KM_SNAPSHOT_CLIENTS;
-        if ((r->last_field == 0) != (field == KM_SNAPSHOT_VERSION_FIELD) || field < r->last_field ||
-            (field == r->last_field && !is_list))
+        bool is_in_order = field > r->last_field || (field == r->last_field && is_list);
+        if (!is_in_order || (r->last_field == 0 && field != KM_SNAPSHOT_VERSION_FIELD))
             return KM_ERR_CORRUPT;
 
         r->last_field = field;
@@ -367,6 +367,7 @@ enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
 
     enum km_err err = read_state(&r, parts, n);
 
+    /* Free the records unless the state has taken them. */
     for (size_t i = r.state->n_objects; i < r.n_objects; i++)
         km_object_unref(&r.objects[i].record->object);
 

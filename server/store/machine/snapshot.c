@@ -70,7 +70,7 @@ static void put_bytes(struct writer *w, unsigned field, const void *data, size_t
 static size_t field_size(size_t len)
 {
     uint8_t scratch[10];
-    return 1 + km_varint_write(scratch, len) + len;
+    return 1 /* tag */ + km_varint_write(scratch, len) + len;
 }
 
 /* Writes the fields of a message, without a tag. */
@@ -155,6 +155,7 @@ void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
     free(parts);
 }
 
+/* The parts are: the fields before the objects, one for each object, and the fields after them. */
 enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret, size_t *ret_n)
 {
     struct writer before = {0};

@@ -228,7 +228,7 @@ struct search {
     const Kml__Attr *wanted[KM_ATTRS_MAX]; /* sorted by type, each type once */
     size_t n_wanted;
     bool with_private;
-    enum { ALL, BY_CLASS, BY_LABEL, BY_CKA_ID, BY_ID } index;
+    enum { ALL, BY_CLASS, BY_LABEL, BY_CKA_ID, BY_ID } index; /* from least to most selective */
     uint64_t class;
     uint8_t unique[KM_ID_LEN];
     struct km_record at; /* id and hash of the last candidate; only these are set */
@@ -431,7 +431,7 @@ bool km_record_name_is_used(const struct km_state *state, const struct km_token_
             return true;
     }
 
-    return true;
+    return true; /* too many candidates to check */
 }
 
 /* Takes references to the next candidates. The event loop waits for this lock, so attributes are

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads and checks the metadata of objects, which stays packed. It is checked on entry to be
- * canonical (unpacking and packing it yields the same bytes), so it can be scanned without being
- * unpacked. Any thread.
+ * Reads and checks the metadata of objects, and derives fingerprints, quota charges and state names
+ * from it. The metadata stays packed. It is checked on entry to be canonical (unpacking and packing
+ * it yields the same bytes), so it can be scanned without being unpacked. Any thread.
  */
 #include "common/pkcs11/attr.h"
 #include "common/util/sha256.h"
@@ -198,7 +198,8 @@ struct km_fingerprint km_state_name_fingerprint(struct km_state_name name)
 
 /* --- checks --- */
 
-/* Consumes `tag` and a varint, if that has its shortest encoding and is not 0. */
+/* Consumes `tag` and a varint, if that has its shortest encoding and is not 0: its last byte must
+ * not be 0, and a tenth byte can hold only one bit. */
 static inline bool take_field(struct km_packed *c, uint8_t tag, uint64_t *ret)
 {
     if (c->at == c->end || *c->at != tag)
@@ -220,7 +221,7 @@ static bool take_canonical_attr(struct km_packed *metadata, struct km_stored_att
     uint64_t len = 0;
 
     if (c.end - c.at >= 2 && c.at[0] == tag && c.at[1] == 0)
-        c.at += 2;
+        c.at += 2; /* an empty attribute, whose length 0 take_field would refuse */
     else if (!take_field(&c, tag, &len) || len > (uint64_t)(c.end - c.at))
         return false;
 

@@ -133,7 +133,6 @@ struct km_record *km_record_charged_to(const struct km_record *old, ProtobufCBin
     enum km_err err = km_record_parse(record, &instance, NULL);
 
     assert(!err); /* `old` has the same metadata */
-    (void)err;
     return record;
 }
 
