@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Derives the issuing key for each use, which is cheap, and signs and verifies with it. No state;
- * any thread.
+ * Issues and verifies the certificates of invitations, enrolled clients and workloads; enrollment.h
+ * describes the design. The issuing key is derived anew for each use. No state; any thread.
  */
 #include "server/auth/enrollment.h"
 
@@ -23,6 +23,7 @@ static const uint8_t p256_prefix[] = {
     0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00, 0x04,
 };
 #define P256_COORDINATES_LEN 64
+#define MAC_LEN 32
 
 /* The extension with the encrypted JWT. The OID is a random UUID below the arc that Microsoft
  * offers for those. Some parsers refuse the single large number of the arc 2.25. */
@@ -32,7 +33,7 @@ static const uint8_t p256_prefix[] = {
 static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity *identity)
 {
     uint32_t generation = identity->is_workload ? identity->workload.generation : KM_MAC_FIRST;
-    uint8_t seed[32];
+    uint8_t seed[MAC_LEN];
     EVP_PKEY *key = NULL;
 
     if (backend->ops->mac(backend, "enrollment", generation, NULL, 0, seed) == KM_BE_OK)
@@ -47,7 +48,7 @@ static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity
 #define STAMP_LEN 12
 
 /* Computes the MAC of a certificate's nonce, key and end under the current master key. */
-static enum km_err compute_stamp(struct km_backend *backend, X509 *cert, uint8_t ret[32])
+static enum km_err compute_stamp(struct km_backend *backend, X509 *cert, uint8_t ret[MAC_LEN])
 {
     const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
     uint8_t data[NONCE_LEN + KM_TLS_KEY_LEN + sizeof(uint64_t)];
@@ -72,7 +73,7 @@ static enum km_err compute_stamp(struct km_backend *backend, X509 *cert, uint8_t
 static bool add_stamp(struct km_backend *backend, X509 *cert, EVP_PKEY *key)
 {
     ASN1_INTEGER *serial = X509_get_serialNumber(cert);
-    uint8_t bytes[NONCE_LEN + 32];
+    uint8_t bytes[NONCE_LEN + MAC_LEN];
 
     memcpy(bytes, ASN1_STRING_get0_data(serial), NONCE_LEN);
     return compute_stamp(backend, cert, bytes + NONCE_LEN) == KM_OK &&
@@ -83,7 +84,7 @@ static bool add_stamp(struct km_backend *backend, X509 *cert, EVP_PKEY *key)
 enum km_err km_enrollment_check_stamp(struct km_backend *backend, X509 *cert)
 {
     const uint8_t *serial = ASN1_STRING_get0_data(X509_get0_serialNumber(cert));
-    uint8_t stamp[32];
+    uint8_t stamp[MAC_LEN];
 
     KM_TRY(compute_stamp(backend, cert, stamp));
     if (CRYPTO_memcmp(stamp, serial + NONCE_LEN, STAMP_LEN) != 0)
@@ -168,7 +169,7 @@ static bool crypt_jwt(struct km_backend *backend, const X509 *cert, uint32_t gen
     static const uint8_t iv[16];
     const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
     KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *cipher = EVP_CIPHER_CTX_new();
-    uint8_t key[32];
+    uint8_t key[MAC_LEN];
 
     assert(len <= KM_JWT_MAX);
     bool is_done = cipher &&

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Computes PIN verifiers, and issues and verifies login tickets. Both have a fixed layout and
- * are authenticated by the back end's HMAC. MACs are compared in constant time. No state; any
- * thread.
+ * Computes PIN verifiers, and issues and verifies login tickets; login.h describes the design. The
+ * back end's HMAC authenticates both, and is compared in constant time. No state; any thread.
  */
 #include "server/auth/login.h"
 
@@ -19,13 +18,15 @@
 #define TICKET_VERSION 5
 #define MAC_LEN 32 /* also of both halves of an Ed25519 key pair */
 #define SIGNATURE_LEN 64
-#define SALT_LEN (32 - KM_PIN_DIGEST_LEN) /* a verifier is the salt, then the digest */
+#define SALT_LEN (KM_PIN_VERIFIER_LEN - KM_PIN_DIGEST_LEN)
+
+/* The MAC key "pin" has several uses. The first byte of the input keeps them apart. */
+enum { DOMAIN_DIGEST = 'D', DOMAIN_PROOF = 'V', DOMAIN_ATTEMPT = 'W' };
 
 #define IDENTITY_MAX (sizeof(((struct km_ticket *)0)->identity) - 1)
 #define BINDING_LEN (KM_ID_LEN + 3 * 8)
 
-/* Version, token, six numbers and history id; then the public key and the length of the identity.
- */
+/* Version, token, six numbers and history id; then the public key and the identity's length. */
 #define TICKET_KEY_AT (1 + KM_ID_LEN + 6 * 8 + KM_HISTORY_LEN)
 #define TICKET_HEADER_LEN (TICKET_KEY_AT + MAC_LEN + 1)
 #define TICKET_TRAILER_LEN (SIGNATURE_LEN + MAC_LEN)
@@ -62,7 +63,7 @@ static enum km_err toggle_mask(struct km_backend *backend, uint32_t generation,
 static enum km_err compute_digest(struct km_backend *backend, uint32_t generation,
                                   const uint8_t public_key[MAC_LEN], uint8_t ret[KM_PIN_DIGEST_LEN])
 {
-    uint8_t data[1 + MAC_LEN] = {'D'};
+    uint8_t data[1 + MAC_LEN] = {DOMAIN_DIGEST};
     uint8_t full[MAC_LEN];
 
     memcpy(data + 1, public_key, MAC_LEN);
@@ -78,7 +79,7 @@ static enum km_err compute_proof(struct km_backend *backend, uint32_t generation
                                  const struct km_pin_binding *binding, const uint8_t salt[SALT_LEN],
                                  const uint8_t *pin, size_t pin_len, struct km_pin_proof *ret)
 {
-    uint8_t data[1 + BINDING_LEN + SALT_LEN + KM_PIN_LEN_MAX] = {'V'};
+    uint8_t data[1 + BINDING_LEN + SALT_LEN + KM_PIN_LEN_MAX] = {DOMAIN_PROOF};
     struct km_writer writer = {data, 1};
 
     if (pin_len > KM_PIN_LEN_MAX)
@@ -102,7 +103,8 @@ static enum km_err compute_proof(struct km_backend *backend, uint32_t generation
 
 /* Sets proof->is_right. `verifier` has no mask. */
 static enum km_err compare_proof(struct km_backend *backend, uint32_t generation,
-                                 const uint8_t verifier[32], struct km_pin_proof *proof)
+                                 const uint8_t verifier[KM_PIN_VERIFIER_LEN],
+                                 struct km_pin_proof *proof)
 {
     uint8_t digest[KM_PIN_DIGEST_LEN];
 
@@ -113,7 +115,7 @@ static enum km_err compare_proof(struct km_backend *backend, uint32_t generation
 
 enum km_err km_pin_verifier(struct km_backend *backend, uint32_t mac_generation,
                             const struct km_pin_binding *binding, const uint8_t *pin,
-                            size_t pin_len, uint8_t ret[32])
+                            size_t pin_len, uint8_t ret[KM_PIN_VERIFIER_LEN])
 {
     struct km_pin_proof proof;
 
@@ -141,7 +143,8 @@ const struct km_stored_verifier *km_pin_verifier_of(const struct km_token *token
 }
 
 enum km_err km_pin_remask(struct km_backend *backend, const struct km_token *token,
-                          uint64_t user_type, uint32_t mac_generation, uint8_t ret[32])
+                          uint64_t user_type, uint32_t mac_generation,
+                          uint8_t ret[KM_PIN_VERIFIER_LEN])
 {
     const struct km_stored_verifier *stored = km_pin_verifier_of(token, user_type);
     const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
@@ -163,7 +166,7 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
 {
     const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
     uint32_t made_in = km_pin_verifier_of(token, user_type)->made_in;
-    uint8_t verifier[32];
+    uint8_t verifier[KM_PIN_VERIFIER_LEN];
 
     KM_TRY(km_pin_remask(backend, token, user_type, made_in, verifier));
     KM_TRY(compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret));
@@ -173,7 +176,7 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
 enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,
                               const struct km_pin_proof *proof, uint8_t ret[KM_ATTEMPT_LEN])
 {
-    uint8_t data[1 + MAC_LEN + IDENTITY_MAX] = {'W'};
+    uint8_t data[1 + MAC_LEN + IDENTITY_MAX] = {DOMAIN_ATTEMPT};
     uint8_t full[MAC_LEN];
     size_t identity_len = strnlen(identity, IDENTITY_MAX);
 
@@ -261,7 +264,7 @@ enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket 
     uint32_t generation = (uint32_t)ticket->mac_generation;
     uint32_t made_in = km_pin_verifier_of(token, ticket->user_type)->made_in;
     uint8_t expected[MAC_LEN];
-    uint8_t verifier[32];
+    uint8_t verifier[KM_PIN_VERIFIER_LEN];
     struct km_pin_proof proof;
 
     KM_TRY(mac(backend, "ticket", generation, data, len - MAC_LEN, expected));

@@ -36,6 +36,7 @@
 #define KM_TICKET_MAX 512 /* maximum size of an encoded ticket, in bytes */
 #define KM_ATTEMPT_LEN 16
 #define KM_PIN_DIGEST_LEN 16
+#define KM_PIN_VERIFIER_LEN 32 /* a salt, then the digest */
 
 /* The values that a PIN verifier is bound to. */
 struct km_pin_binding {
@@ -59,7 +60,7 @@ struct km_pin_binding km_pin_binding_of(const struct km_token *token, uint64_t u
  * those of km_pin_prove, and KM_ERR_CRYPTO. */
 enum km_err km_pin_verifier(struct km_backend *backend, uint32_t mac_generation,
                             const struct km_pin_binding *binding, const uint8_t *pin,
-                            size_t pin_len, uint8_t ret[32]) KM_CHECKED;
+                            size_t pin_len, uint8_t ret[KM_PIN_VERIFIER_LEN]) KM_CHECKED;
 
 /* Returns the verifier of the PIN of `user_type`, borrowed from `token`. */
 const struct km_stored_verifier *km_pin_verifier_of(const struct km_token *token,
@@ -68,7 +69,8 @@ const struct km_stored_verifier *km_pin_verifier_of(const struct km_token *token
 /* Computes that verifier with the mask of `mac_generation` in place of its present one. The
  * generation in which it was made has no mask. Errors: KM_ERR_CLOSED. */
 enum km_err km_pin_remask(struct km_backend *backend, const struct km_token *token,
-                          uint64_t user_type, uint32_t mac_generation, uint8_t ret[32]) KM_CHECKED;
+                          uint64_t user_type, uint32_t mac_generation,
+                          uint8_t ret[KM_PIN_VERIFIER_LEN]) KM_CHECKED;
 
 /* Computes the proof of `pin`, which may be wrong, and compares it with that verifier in constant
  * time. Errors: KM_ERR_TOO_LARGE (longer than KM_PIN_LEN_MAX), KM_ERR_CLOSED (the back end is

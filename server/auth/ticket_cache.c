@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A set-associative cache. It stores the SHA-256 of each ticket, so its memory yields no ticket.
- * Any thread.
+ * Remembers verified login tickets, in a set-associative cache. It stores the SHA-256 of each
+ * ticket, so its memory yields no ticket. Any thread.
  */
 #include "server/auth/ticket_cache.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A direct-mapped cache: the hash of the packed metadata selects one slot, and a new entry replaces
+ * Caches unpacked metadata. The hash of the packed form selects one slot, and a new entry replaces
  * the slot's previous one. A hit compares all bytes, so a modified object never yields its old
  * metadata. Any thread; each slot has a mutex.
  */

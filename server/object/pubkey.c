@@ -104,15 +104,15 @@ static CK_RV put_param_set(Kml__Metadata *metadata, const struct km_param_set *p
                            struct km_error *error)
 {
     CK_ATTRIBUTE_TYPE type = km_param_set_attr(param_set->key_type);
+    bool is_curve = param_set->ckp == 0;
     const Kml__Attr *existing = km_metadata_find(metadata, type);
 
     if (existing && existing->value.len > 0 && km_metadata_param_set(metadata) != param_set)
         return refuse_mismatch(error, type);
-    if (existing &&
-        (param_set->ckp != 0 || km_param_set_is_named(existing->value.data, existing->value.len)))
+    if (existing && (!is_curve || km_param_set_is_named(existing->value.data, existing->value.len)))
         return CKR_OK; /* keep the application's name for the curve */
 
-    if (param_set->ckp == 0)
+    if (is_curve)
         return put_bytes(metadata, type, param_set->oid, param_set->oid_len);
     return km_metadata_put_ulong(metadata, type, param_set->ckp) ? CKR_HOST_MEMORY : CKR_OK;
 }
@@ -130,7 +130,8 @@ static CK_RV describe_by_param_set(const EVP_PKEY *pkey, Kml__Metadata *metadata
         param_set->public_len > PUBLIC_LEN_MAX)
         return CKR_CURVE_NOT_SUPPORTED;
 
-    size_t prefix = param_set->ckp == 0 ? km_point_der_header(value, param_set->public_len) : 0;
+    bool is_curve = param_set->ckp == 0;
+    size_t prefix = is_curve ? km_point_der_header(value, param_set->public_len) : 0;
     if (!get_public_value(pkey, param_set, value + prefix))
         return CKR_FUNCTION_FAILED;
 
@@ -153,8 +154,10 @@ CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct k
 {
     uint8_t *spki = NULL;
 
-    KM_TRY(EVP_PKEY_is_a(pkey, "RSA") ? describe_rsa(pkey, metadata, error)
-                                      : describe_by_param_set(pkey, metadata, error));
+    if (EVP_PKEY_is_a(pkey, "RSA"))
+        KM_TRY(describe_rsa(pkey, metadata, error));
+    else
+        KM_TRY(describe_by_param_set(pkey, metadata, error));
 
     int len = i2d_PUBKEY(pkey, &spki);
     if (len <= 0)

@@ -12,31 +12,27 @@
 
 #include <stdlib.h>
 
-#define STRONGEST 256
+#define STRONGEST 256 /* bits of security */
+
+enum purpose { CIPHER, SIGNATURE, WRAPPING, DERIVATION, KEM };
 
 static const struct {
     CK_ATTRIBUTE_TYPE type;
     uint32_t bit;
-    unsigned purpose; /* in strict mode, a key has only one */
+    enum purpose purpose; /* in strict mode, a key has only one */
 } usages[] = {
-    {CKA_ENCRYPT, KM_USAGE_ENCRYPT, 0},
-    {CKA_DECRYPT, KM_USAGE_DECRYPT, 0},
-    {CKA_SIGN, KM_USAGE_SIGN, 1},
-    {CKA_SIGN_RECOVER, KM_USAGE_SIGN, 1},
-    {CKA_VERIFY, KM_USAGE_VERIFY, 1},
-    {CKA_VERIFY_RECOVER, KM_USAGE_VERIFY, 1},
-    {CKA_WRAP, KM_USAGE_WRAP, 2},
-    {CKA_UNWRAP, KM_USAGE_UNWRAP, 2},
-    {CKA_DERIVE, KM_USAGE_DERIVE, 3},
-    {CKA_ENCAPSULATE, KM_USAGE_ENCAPSULATE, 4},
-    {CKA_DECAPSULATE, KM_USAGE_DECAPSULATE, 4},
+    {CKA_ENCRYPT, KM_USAGE_ENCRYPT, CIPHER},      {CKA_DECRYPT, KM_USAGE_DECRYPT, CIPHER},
+    {CKA_SIGN, KM_USAGE_SIGN, SIGNATURE},         {CKA_SIGN_RECOVER, KM_USAGE_SIGN, SIGNATURE},
+    {CKA_VERIFY, KM_USAGE_VERIFY, SIGNATURE},     {CKA_VERIFY_RECOVER, KM_USAGE_VERIFY, SIGNATURE},
+    {CKA_WRAP, KM_USAGE_WRAP, WRAPPING},          {CKA_UNWRAP, KM_USAGE_UNWRAP, WRAPPING},
+    {CKA_DERIVE, KM_USAGE_DERIVE, DERIVATION},    {CKA_ENCAPSULATE, KM_USAGE_ENCAPSULATE, KEM},
+    {CKA_DECAPSULATE, KM_USAGE_DECAPSULATE, KEM},
 };
-#define N_USAGES KM_COUNT(usages)
 
 /* Returns the km_key_usage bit that an attribute such as CKA_SIGN grants, or 0. */
 static uint32_t usage_of_attr(CK_ATTRIBUTE_TYPE type)
 {
-    for (size_t i = 0; i < N_USAGES; i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (usages[i].type == type)
             return usages[i].bit;
     return 0;
@@ -46,7 +42,7 @@ uint32_t km_lineage_usages(const Kml__Metadata *metadata)
 {
     uint32_t bits = 0;
 
-    for (size_t i = 0; i < N_USAGES; i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (km_metadata_bool(metadata, usages[i].type, false))
             bits |= usages[i].bit;
     return bits;
@@ -56,7 +52,7 @@ uint32_t km_lineage_denied_usages(const Kml__Metadata *metadata)
 {
     uint32_t possible = 0;
 
-    for (size_t i = 0; i < N_USAGES; i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (km_metadata_find(metadata, usages[i].type))
             possible |= usages[i].bit;
     return possible & ~km_lineage_usages(metadata);
@@ -244,10 +240,10 @@ bool km_lineage_has_one_purpose(const Kml__Metadata *metadata)
 {
     unsigned purposes = 0;
 
-    for (size_t i = 0; i < N_USAGES; i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (km_metadata_bool(metadata, usages[i].type, false))
             purposes |= 1u << usages[i].purpose;
-    return (purposes & (purposes - 1)) == 0;
+    return __builtin_popcount(purposes) <= 1;
 }
 
 bool km_lineage_has_fixed_dates(const Kml__Metadata *metadata)

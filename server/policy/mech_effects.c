@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A request exposes primitives, such as the AES block function under its key. It amounts to every
- * action that those primitives compute with one of the key's allowed mechanisms, provided that the
- * key has ever had that purpose: a key that never signed has no signatures worth forging. No state;
- * any thread.
+ * Finds the further actions that a use of a key can compute. A request exposes primitives, such as
+ * the AES block function under its key. It amounts to every action that those primitives compute
+ * with one of the key's allowed mechanisms, provided that the key has ever had that purpose: a key
+ * that never signed has no signatures worth forging. No state; any thread.
  */
 #include "server/policy/mech_effects.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * In versioned mode a search by label finds the new version at once. An application that does not
- * record versions then uses the wrong key for old data, which must fail instead of returning wrong
- * results. No state; any thread.
+ * Decides whether versioned rotation is safe for a key. In versioned mode a search by label finds
+ * the new version at once. An application that does not record versions then uses the wrong key for
+ * old data, which must fail instead of returning wrong results. No state; any thread.
  */
 #include "server/policy/rotation.h"
 

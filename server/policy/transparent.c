@@ -22,7 +22,6 @@ static const CK_MECHANISM_TYPE mechanisms[] = {
     CKM_AES_KEY_WRAP_PAD,
     CKM_AES_KEY_WRAP_KWP,
 };
-#define N_MECHANISMS KM_COUNT(mechanisms)
 
 /* --- the keys that qualify --- */
 
@@ -40,7 +39,7 @@ static const char *origin_refusal(const Kml__Metadata *key)
 
 static bool detects_wrong_key(CK_MECHANISM_TYPE type)
 {
-    for (size_t i = 0; i < N_MECHANISMS; i++)
+    for (size_t i = 0; i < KM_COUNT(mechanisms); i++)
         if (mechanisms[i] == type)
             return true;
     return false;
@@ -67,12 +66,12 @@ const char *km_transparent_refusal(const Kml__Metadata *key)
 static enum km_err limit_mechanisms(Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *given = km_metadata_value(draft, CKA_ALLOWED_MECHANISMS);
-    uint8_t allowed[N_MECHANISMS * MECHANISM_LEN];
+    uint8_t allowed[KM_COUNT(mechanisms) * MECHANISM_LEN];
 
     if (given && given->len > 0)
         return KM_OK;
 
-    for (size_t i = 0; i < N_MECHANISMS; i++)
+    for (size_t i = 0; i < KM_COUNT(mechanisms); i++)
         km_attr_put_u64(allowed + i * MECHANISM_LEN, mechanisms[i]);
     return km_metadata_put(draft, CKA_ALLOWED_MECHANISMS, allowed, sizeof(allowed));
 }

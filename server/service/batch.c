@@ -17,8 +17,6 @@
 #include "server/service/pipeline.h"
 #include "server/service/service_private.h"
 
-#include <string.h>
-
 _Static_assert(KM_BATCH_MAX <= KM_BACKEND_BATCH_MAX, "a batch must fit in one message");
 
 struct km_batch {
@@ -117,7 +115,7 @@ static enum km_flow execute_batch(struct km_call *call)
         bool is_ready = start_member(member, &in->messages[i]);
         if (is_ready && !member->sync.is_confirming && km_use_is_quick(member))
             quick[n_quick++] = member;
-        else if (is_ready && call->request)
+        else if (is_ready && call->request) /* it came from the network */
             pending[n_pending++] = member;
         else if (is_ready && member->sync.is_confirming) /* a caller in this process has no pools */
             finish_member(member);

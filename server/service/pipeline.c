@@ -41,7 +41,6 @@
 #include "server/service/state/health.h"
 #include "server/service/state/usage.h"
 
-#include <inttypes.h>
 #include <string.h>
 
 #define CONFLICT_ATTEMPTS_MAX 5 /* see KM_ROW_RERUNS */

@@ -26,7 +26,7 @@
 struct record {
     struct km_audit_event event;
     struct km_audit_object objects[OBJECTS_MAX];
-    struct km_audit_arg args[KM_CALL_ARGS_MAX + 2]; /* the call's, implied and more_objects */
+    struct km_audit_arg args[KM_CALL_ARGS_MAX + 2]; /* + implied, and more_objects or claimed */
     char actions[KM_ACTIONS_TEXT_SIZE];
     char implied[KM_ACTIONS_TEXT_SIZE];
 };

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The life cycle of a call, its deadline, and its access to the policy. Runs on the call's
- * thread.
+ * The life cycle of a call, its deadline, and its access to the policy. Runs on its thread.
  */
 #include "server/service/call/call.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Refuses revoked certificates, and limits invitations and anonymous callers to obtaining one. A
- * revocation returns once each server has applied it or lost its lease, so the pipeline checks the
- * lease and then the caller, both before it executes a request and before it replies. Any thread.
+ * Checks callers' certificates, and issues enrolled ones. A revocation returns once each server has
+ * applied it or lost its lease, so the pipeline checks the lease and then the caller, both before
+ * it executes a request and before it replies. Any thread.
  */
 #include "server/service/call/caller.h"
 
@@ -198,8 +198,7 @@ enum km_flow km_call_certify(struct km_call *call, const struct km_identity *sub
 
 /* --- for the client listener --- */
 
-/* A former server has the issuing key, so the signature of an enrolled certificate is not enough.
- */
+/* A former server has the issuing key, so the certificate's signature is not enough. */
 static enum km_err check_enrolled(struct km_service *service, X509 *cert,
                                   const struct km_identity *claimed, bool is_current)
 {
@@ -246,32 +245,40 @@ static enum km_err check_jwt(struct km_service *service, const X509 *cert,
     return err;
 }
 
-/* After a master key rotation, a new process has the issuing key only once it has read the log. */
+static enum km_err check_certificate(struct km_service *service, X509 *cert, uint32_t generation,
+                                     bool is_current)
+{
+    struct km_identity claimed;
+
+    /* A restore can take the cluster back to before a workload's generation. */
+    if (km_identity_of(cert, &claimed) != KM_OK || claimed.workload.generation > generation)
+        return KM_ERR_IDENTITY;
+
+    KM_TRY(km_enrollment_verify(service->backend, cert, &claimed));
+    if (claimed.is_workload)
+        return check_jwt(service, cert, &claimed);
+    return check_enrolled(service, cert, &claimed, is_current);
+}
+
 enum km_err km_service_check_issuer(void *arg, X509 *cert)
 {
     struct km_service *service = arg;
-    struct km_identity claimed;
 
     if (!cert)
         return check_anonymous(service);
 
     bool has_lease = km_replica_has_lease(service->replica);
     uint32_t generation = km_store_mac_generation(service->store);
-    bool has_master_key = km_master_keys_update(service->master_keys, NULL);
-    enum km_err err = KM_ERR_IDENTITY;
-
-    /* A restore can take the cluster back to before a workload's generation. */
-    if (km_identity_of(cert, &claimed) == KM_OK && claimed.workload.generation <= generation)
-        err = km_enrollment_verify(service->backend, cert, &claimed);
-    if (!err && claimed.is_workload)
-        err = check_jwt(service, cert, &claimed);
-    if (!err && !claimed.is_workload)
-        err = check_enrolled(service, cert, &claimed, has_lease && has_master_key);
+    bool is_current = km_master_keys_update(service->master_keys, NULL) && has_lease;
+    enum km_err err = check_certificate(service, cert, generation, is_current);
 
     /* A workload without proof is an anonymous caller. */
     if (err == KM_ERR_DENIED && check_anonymous(service) != KM_OK)
         err = KM_ERR_IDENTITY;
-    return !err || (has_lease && has_master_key) ? err : KM_ERR_CLOSED;
+
+    /* After a master key rotation, a new process has the issuing key only once it has read the log.
+     * Until then, no refusal is final. */
+    return err && !is_current ? KM_ERR_CLOSED : err;
 }
 
 bool km_service_is_revoked(void *arg, const struct km_identity *identity)

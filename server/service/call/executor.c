@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A request is charged to its identity from submission until it has run. The pools are separate
- * so that one kind of work cannot starve another. A stalled HSM occupies only the HSM pool. Slow
- * key generation, imports and unwraps have a small pool: on the many blocking threads they would
- * take the processor from Raft and the network threads, and would occupy every HSM session.
+ * Runs requests on thread pools, and charges each to its identity until it has run. The pools are
+ * separate so that one kind of work cannot starve another: a stalled HSM occupies only its own.
+ * Slow key generation, imports and unwraps have a small pool; on the many blocking threads they
+ * would starve Raft and the network threads, and would occupy every HSM session.
  */
 #include "server/service/call/executor.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * Counts answered requests, and turns the counts into metrics (docs/reference/monitoring.md).
  * Labels with a fixed set of values are atomic counters. Tokens, identities and rules are in tables
- * of limited size (server/util/named_counters.h). docs/reference/monitoring.md describes the
- * metrics.
+ * of limited size (server/util/named_counters.h). Any thread.
  */
 #include "server/service/call/statistics.h"
 
@@ -53,7 +53,7 @@ struct km_statistics {
     atomic_ullong decryptions[N_OUTCOMES];
     atomic_ullong requested_rotations;
     atomic_ullong scheduled_rotations;
-    atomic_llong overdue_rotations;
+    atomic_llong overdue_rotations; /* -1: this server has no result of a compliance check */
     atomic_llong disallowed_keys;
     atomic_llong retiring_keys;
     struct km_named_counters *tokens;

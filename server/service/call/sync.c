@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Consistency checks that compare this server's store with the rest of the cluster. Runs on the
- * call's thread.
+ * Checks that this server's store is recent enough for a call. Runs on the call's thread.
  */
 #include "server/service/call/sync.h"
 

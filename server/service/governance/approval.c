@@ -30,6 +30,7 @@ enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 
     snprintf(text, ID_SIZE, "%016" PRIx64, id);
 
+    /* A request for a new approval has just added an id. Replace that one. */
     if (call->audit.n_args > 0 &&
         strcmp(call->audit.args[call->audit.n_args - 1].name, "approval") == 0)
         call->audit.n_args--;

@@ -45,6 +45,7 @@ unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rul
     if (approval->excluded[0] == '\0')
         return rule->need;
 
+    /* The excluded officer cannot vote. Demand no more than the others can cast, down to two. */
     unsigned n_voters = km_quorum_voters(call, rule, approval);
     return MIN(rule->need, MAX(n_voters, 2));
 }

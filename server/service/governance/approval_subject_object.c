@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Shows objects to approvers. Runs on the call's thread.
+ * Describes objects to approvers, and adds them to the digest. Runs on the call's thread.
  */
 #include "server/service/governance/approval_subject.h"
 
@@ -52,8 +52,7 @@ void km_subject_bind_object(struct km_subject *subject, const struct km_resolved
     km_subject_bind(subject, numbers, sizeof(numbers));
 }
 
-/* A session object is named by its fingerprint alone, because a public
- * one gets a new id in each request. */
+/* A session object's id is left out, because a public key gets a new one in each request. */
 void km_subject_say_object(struct km_subject *subject, const char *role,
                            const Kml__Metadata *object, struct km_fingerprint fingerprint)
 {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A call is counted before it is executed, so that concurrent calls cannot exceed a limit together.
- * Runs on the call's thread.
+ * Applies the policy's `rate_limits` and three built-in limits. A call is counted before it is
+ * executed, so that concurrent calls cannot exceed a limit together. Runs on the call's thread.
  */
 #include "server/service/governance/rate_limit.h"
 
@@ -15,7 +15,6 @@
 #include "server/service/state/state_private.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 
 #define DAY_MS (UINT64_C(24) * 3600 * 1000)
 
@@ -131,8 +130,9 @@ static enum km_flow limit_unauthorized(struct km_call *call)
         .is_by_policy = true,
     };
 
-    if (!is_audited_without_query(call) || call->resolved.has_token ||
-        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK ||
+    if (!is_audited_without_query(call) || call->resolved.has_token)
+        return KM_FLOW_CONTINUE;
+    if (km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK ||
         is_allowed_anything(call))
         return KM_FLOW_CONTINUE;
 
@@ -147,9 +147,11 @@ static enum km_flow limit_emergencies(struct km_call *call)
     struct km_error error = {0};
 
     if (!call->parsed.is_audited || call->identity->role != KM_ROLE_OPERATOR ||
-        (call->row->flags & KM_ROW_NO_LEASE) ||
-        km_audit_admits(call->service->audit, KM_AUDIT_ADMINISTRATION, &error) ||
-        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
+        (call->row->flags & KM_ROW_NO_LEASE))
+        return KM_FLOW_CONTINUE;
+
+    bool has_space = km_audit_admits(call->service->audit, KM_AUDIT_ADMINISTRATION, &error);
+    if (has_space || km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
     return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
@@ -169,9 +171,9 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
 
     /* An officer must still be able to vote, to revoke an identity and to raise the quota. An
      * application must still be able to start. */
-    if ((km_call_audit_priority(call) == KM_AUDIT_EMERGENCY ||
-         (call->row->flags & KM_ROW_URGENT)) &&
-        km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
+    bool is_urgent =
+        km_call_audit_priority(call) == KM_AUDIT_EMERGENCY || (call->row->flags & KM_ROW_URGENT);
+    if (is_urgent && km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
     return refuse(call, "audit-share",

@@ -8,8 +8,8 @@
 
 #include "common/wire/message.h"
 #include "server/service/call/audit.h"
-#include "server/service/call/call.h"
 #include "server/service/call/caller.h"
+#include "server/service/call/call.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/progress.h"
 #include "server/service/call/result.h"
@@ -20,19 +20,19 @@
 #include "server/service/state/state_private.h"
 #include "server/util/fair_share.h"
 
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 /* The most that one command counts towards KM_UNCOMMITTED_BYTES. An identity can have one such
  * command in progress, and two identities that do still leave room for small ones. */
 #define CHARGE_MAX (KM_UNCOMMITTED_BYTES / 8 * 3)
+#define HASH_LEN 32
 #define UNCHARGED_MAX 4096    /* bytes; see km_change_propose */
 #define RETRY_ROTATIONS_MAX 2 /* of the master key, between a change and its retry */
 
 /* The hash is keyed because a request may contain a PIN. If the reply has a new ticket, the
  * hash covers the old one: a replay with a later ticket is a different request. */
-static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint8_t ret[32])
+static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint8_t ret[HASH_LEN])
 {
     struct km_backend *backend = call->service->backend;
     const ProtobufCMessage *op = (const void *)call->in->token_init; /* any member of the union */
@@ -45,6 +45,7 @@ static enum km_flow hash_request(struct km_call *call, uint32_t generation, uint
 
     KM_CHECK_MEMORY(call, data);
 
+    /* The input: a byte for this use of the MAC key, op_case, token, operation and ticket. */
     data[0] = 'C';
     for (size_t i = 0; i < sizeof(op_case); i++)
         data[1 + i] = (uint8_t)(op_case >> (8 * i));
@@ -88,7 +89,8 @@ enum km_flow km_change_await_revocations(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_err find_result(struct km_call *call, const uint8_t hash[32], Kml__Result **ret)
+static enum km_err find_result(struct km_call *call, const uint8_t hash[HASH_LEN],
+                               Kml__Result **ret)
 {
     const Kmw__Change *change = call->in->change;
 
@@ -121,7 +123,7 @@ enum km_flow km_change_replay(struct km_call *call)
     uint32_t newest = km_store_mac_generation(call->service->store);
     for (uint32_t age = 0; err == KM_ERR_DENIED && age <= newest && age <= RETRY_ROTATIONS_MAX;
          age++) {
-        uint8_t hash[32];
+        uint8_t hash[HASH_LEN];
 
         KM_STEP(hash_request(call, newest - age, hash));
         err = find_result(call, hash, &result);

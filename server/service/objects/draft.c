@@ -25,7 +25,6 @@
 
 #include <assert.h>
 #include <stdlib.h>
-#include <string.h>
 
 static const Kmw__Template *or_empty(const Kmw__Template *template)
 {
@@ -140,8 +139,7 @@ static Kml__Metadata__Scope scope_of(const struct km_call *call, const Kml__Meta
     return KML__METADATA__SCOPE__DERIVED;
 }
 
-/* A new object has the class of a key that it is made from, or else the one that its label matches.
- */
+/* A new object has the class of a key that it is made from, or else that of its label. */
 static enum km_err classify_new(const struct km_call *call, Kml__Metadata *draft)
 {
     draft->scope = scope_of(call, draft);
@@ -517,6 +515,21 @@ static bool needs_unused_label(const struct km_call *call)
            call->prepared.drafts[call->prepared.n_drafts - 1]->is_private;
 }
 
+static enum km_flow describe_dry_run(struct km_call *call, const Kml__ObjectCreate *body)
+{
+    /* Only the client sees several dry runs together, so tell it which names must be unused. */
+    KM_STEP(km_reply_objects(call, 0));
+    call->out.objects->needs_unused_label = body->needs_unused_label;
+    call->out.objects->needs_unused_id = body->needs_unused_label || body->needs_unused_id;
+
+    /* Tell an import whether it could read the value back, because a try would raise an alert. */
+    const struct km_policy_object object = {.metadata = call->prepared.drafts[0]};
+    call->out.objects->is_unreadable = object.metadata->class_ == CKO_DATA &&
+                                       km_metadata_has_sealed_value(object.metadata) &&
+                                       !km_call_may(call, KM_OPERATION_OBJECT_EXPORT, &object);
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *stored[KM_DRAFTS_MAX];
@@ -552,20 +565,9 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
 
     enum km_flow flow = km_change_commit(call, &body.base);
     bool has_passed = call->out.result_case == KMW__REPLY__RESULT_DONE;
-    if (call->parsed.operation != KM_OPERATION_OBJECT_CREATE || !km_call_is_dry_run(call) ||
-        !has_passed)
-        return flow;
-
-    /* Only the client sees several dry runs together, so tell it which names must be unused. */
-    KM_STEP(km_reply_objects(call, 0));
-    call->out.objects->needs_unused_label = body.needs_unused_label;
-    call->out.objects->needs_unused_id = body.needs_unused_label || body.needs_unused_id;
-
-    /* Tell an import whether it could read the value back, because a try would raise an alert. */
-    const struct km_policy_object object = {.metadata = call->prepared.drafts[0]};
-    call->out.objects->is_unreadable = object.metadata->class_ == CKO_DATA &&
-                                       km_metadata_has_sealed_value(object.metadata) &&
-                                       !km_call_may(call, KM_OPERATION_OBJECT_EXPORT, &object);
+    if (call->parsed.operation == KM_OPERATION_OBJECT_CREATE && km_call_is_dry_run(call) &&
+        has_passed)
+        KM_STEP(describe_dry_run(call, &body));
     return flow;
 }
 

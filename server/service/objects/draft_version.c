@@ -22,9 +22,10 @@ static enum km_flow find_public_key(struct km_call *call, const struct km_rotati
 
     const Kml__SeriesVersion *version =
         km_series_version(rotation->series, rotation->model.policy_object.version.number);
-    const struct km_object *object =
-        version && version->n_ids > 1 ? km_store_object(call->service->store, version->ids[0].data)
-                                      : NULL;
+    const struct km_object *object = NULL;
+
+    if (version && version->n_ids > 1) /* a pair, whose public key comes first */
+        object = km_store_object(call->service->store, version->ids[0].data);
 
     return km_resolve_stored(call, object, ret);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The policy relies on a generated IV not being the caller's choice. It is generated here, so that
- * no back end can overlook the request. It has at least 96 random bits (SP 800-38D 8.2.2). Runs on
- * the call's thread.
+ * Generates a requested IV, and puts it in front of the result. The policy relies on the caller not
+ * choosing it, so this is not left to the back ends. It has at least 96 random bits (SP 800-38D
+ * 8.2.2). Runs on the call's thread.
  */
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"

@@ -30,36 +30,40 @@ static bool should_check_again(struct km_call *call)
            km_peer_check_load(call->service->peer_checker, 0).n_busy > 0;
 }
 
+static enum km_flow check_on_other_hsms(struct km_call *call, const Kml__Object *record)
+{
+    unsigned min_hsms = call->service->conf.min_hsms;
+    unsigned n_needed = min_hsms - 1; /* this server's HSM is the first */
+    struct km_key_check check;
+    ProtobufCBinaryData packed;
+
+    /* Ask again only if some HSM has failed without refusing the key. */
+    KM_STEP(km_call_encode(call, &record->base, &packed));
+    do
+        km_peer_check_key(call->service->peer_checker, &packed, n_needed,
+                          km_call_left_ms(call) / 4 * 3, &check);
+    while (check.able < n_needed && check.unable > check.refusing && should_check_again(call));
+
+    if (check.able >= n_needed || check.unable == 0)
+        return KM_FLOW_CONTINUE;
+
+    km_error_set(&check.error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
+                 check.able + 1, min_hsms, check.error.reason);
+    if (check.refusing == check.unable)
+        return km_call_rv(call, CKR_FUNCTION_FAILED, check.error.reason);
+    return km_call_busy(call, check.error.reason);
+}
+
 /* A key that no other HSM can use would be lost with this one. If no other server has an HSM,
  * the check passes, and the HSM status shows that. */
 enum km_flow km_hsm_check_new(struct km_call *call, const Kml__ObjectCreate *body)
 {
-    struct km_service *service = call->service;
+    if (!call->service->peer_checker || call->service->conf.min_hsms <= 1)
+        return KM_FLOW_CONTINUE;
 
-    for (size_t i = 0; i < body->n_objects && service->peer_checker && service->conf.min_hsms > 1;
-         i++) {
-        struct km_key_check check;
-        ProtobufCBinaryData packed;
-        if (!km_seal_is_hsm(&body->objects[i]->seal))
-            continue;
-
-        KM_STEP(km_call_encode(call, &body->objects[i]->base, &packed));
-        do
-            km_peer_check_key(service->peer_checker, &packed, service->conf.min_hsms - 1,
-                              km_call_left_ms(call) / 4 * 3, &check);
-        while (check.able + 1 < service->conf.min_hsms && check.unable > check.refusing &&
-               should_check_again(call));
-
-        if (check.able + 1 < service->conf.min_hsms && check.unable > 0) {
-            km_error_set(&check.error,
-                         "the new key works on %u of the %u HSMs required (min_hsms): %s",
-                         check.able + 1, service->conf.min_hsms, check.error.reason);
-            if (check.refusing == check.unable)
-                return km_call_rv(call, CKR_FUNCTION_FAILED, check.error.reason);
-            return km_call_busy(call, check.error.reason);
-        }
-    }
-
+    for (size_t i = 0; i < body->n_objects; i++)
+        if (km_seal_is_hsm(&body->objects[i]->seal))
+            KM_STEP(check_on_other_hsms(call, body->objects[i]));
     return KM_FLOW_CONTINUE;
 }
 

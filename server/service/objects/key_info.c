@@ -9,8 +9,8 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
 #include "common/wire/message.h"
-#include "server/backend/hsm.h"
 #include "server/object/metadata.h"
+#include "server/backend/hsm_record.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
@@ -137,7 +137,7 @@ static enum km_flow put_compliance(struct km_call *call, const struct km_object 
     if (!km_algorithm_complies(call->policy, class, metadata, now_ms, &violation))
         KM_STEP(copy_text(call, violation.reason, &info->violations[info->n_violations++]));
 
-    if (km_rotation_due_ms(class, info->created_ms, now_ms) == 0)
+    if (km_rotation_due_ms(class, info->created_ms, now_ms) == 0) /* the class has no schedule */
         return KM_FLOW_CONTINUE;
 
     info->next_rotation_ms = km_rotation_due_ms(

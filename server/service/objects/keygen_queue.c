@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A kind of key counts as slow unless its last generation was quick. The call at the head of the
- * queue first announces its generation in this server's status and then reads the other servers'
- * status, so if two servers start together, at least one sees the other. This affects only
- * availability, never the safety of a key. Runs on threads that may block.
+ * Lets slow key generations into the HSM one at a time. A kind of key is slow unless its last
+ * generation was quick. The first call in the queue announces itself in this server's status, and
+ * then reads that of the others, so if two servers start together, at least one sees the other.
+ * This affects only availability, never the safety of a key. Runs on threads that may block.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/service/objects/keygen_queue.h"
@@ -146,7 +146,7 @@ static enum turn await_turn(struct km_keygen_queue *queue, struct km_call *call)
 /* Enough HSMs must stay free to serve other applications and to check the new keys. */
 static bool await_other_servers(struct km_keygen_queue *queue, struct km_call *call)
 {
-    unsigned n_needed = MAX(call->service->conf.min_hsms, 2) - 1;
+    unsigned n_needed = MAX(call->service->conf.min_hsms, 2) - 1; /* other HSMs; at least one */
 
     do {
         queue->is_announced = true;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Decides which omissions are denials. Nearly every list leaves out the tokens or keys of other
- * applications; recording that would bury the real denials. Runs on the call's thread.
+ * Decides when hiding a token or object from a list counts as a denial. Most lists hide those of
+ * other applications; recording that would bury the real denials. Runs on the call's thread.
  */
 #include "server/service/objects/omission.h"
 
@@ -24,6 +24,8 @@ bool km_omission_check(const struct km_call *call, struct km_omission *omission,
     else if (decision.has_allow_rule)
         interest = KM_INTEREST_RULE;
 
+    /* Remember the omission of most interest to the caller; among equals, the caller's own token.
+     */
     bool is_owner = !request->key && strcmp(request->token->owner, call->identity->uri) == 0;
     bool is_preferred = interest == omission->interest && is_owner && !omission->is_owner;
     if (omission->rule && interest <= omission->interest && !is_preferred)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The pipeline's stage "recheck", which a change also passes before it is proposed.
+ * Checks that the lease, caller, login, policy and keys that authorized a call are still valid.
+ * This is the pipeline's stage "recheck", which a change also passes before it is proposed.
  */
 #include "server/service/objects/recheck.h"
 

@@ -56,7 +56,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
 {
     const Kml__Metadata *metadata = object->metadata;
     size_t n_secrets = secrets ? secrets->n_attrs : 0;
-    size_t n_attrs = metadata->n_attrs + n_secrets + 1;
+    size_t n_attrs = metadata->n_attrs + n_secrets + 1 /* CKA_KEYMOOT_BACKEND */;
 
     Kmw__Object *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__Attr **list = km_call_alloc_messages(call, &kmw__attr__descriptor, n_attrs);
@@ -144,18 +144,17 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
         KM_STEP(km_resolve_record(call, record, &session_half));
     }
 
-    KM_STEP(km_reply_objects(call, result->n_ids + 1));
+    KM_STEP(km_reply_objects(call, result->n_ids + 1 /* the session half */));
 
     /* The public key comes first. */
     if (has_session_half && session_half.policy_object.metadata->class_ == CKO_PUBLIC_KEY)
         KM_STEP(reply_if_visible(call, &session_half));
 
     for (size_t i = 0; i < result->n_ids; i++) {
-        const ProtobufCBinaryData *id = &result->ids[i];
         struct km_resolved_object object = {0};
 
-        if (id->len == KM_ID_LEN)
-            KM_STEP(km_resolve_id(call, id->data, &object));
+        if (result->ids[i].len == KM_ID_LEN)
+            KM_STEP(km_resolve_id(call, result->ids[i].data, &object));
         if (object.stored)
             KM_STEP(reply_if_visible(call, &object));
     }

@@ -406,11 +406,14 @@ enum km_flow km_resolve_public_half(struct km_call *call, const struct km_resolv
 
         other = copy;
 
-        /* Any client can import the public key again, with other attributes. */
+        /* Any client can import the public key again, so take the oldest with the same name. */
         const Kml__Metadata *public_key = copy.policy_object.metadata;
-        if (km_metadata_same_value(private_key, public_key, CKA_LABEL) &&
-            (is_label_unique || km_metadata_same_value(private_key, public_key, CKA_ID)) &&
-            (!ret->stored || public_key->created_ms < ret->policy_object.metadata->created_ms))
+        bool has_same_name =
+            km_metadata_same_value(private_key, public_key, CKA_LABEL) &&
+            (is_label_unique || km_metadata_same_value(private_key, public_key, CKA_ID));
+        bool is_oldest =
+            !ret->stored || public_key->created_ms < ret->policy_object.metadata->created_ms;
+        if (has_same_name && is_oldest)
             *ret = copy;
     }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A key keeps the mode of its first rotation, because applications depend on it. Runs on the call's
- * thread.
+ * Decides whether and in which mode a key can be rotated. A key keeps the mode of its first
+ * rotation, because applications depend on it. Runs on the call's thread.
  */
 #include "server/service/objects/rotation_plan.h"
 

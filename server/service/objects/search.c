@@ -210,7 +210,7 @@ static enum km_flow scan(struct km_call *call, const struct query *query, const 
 static enum km_flow scan_namespace(struct km_call *call, const struct query *query,
                                    const uint8_t *after, struct km_page *page)
 {
-    Kml__Metadata named = KML__METADATA__INIT;
+    Kml__Metadata named = KML__METADATA__INIT; /* stands for a key with the wanted label */
     struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
                                         .key = &(struct km_policy_object){.metadata = &named}};
     bool is_valid = km_is_name(query->key_namespace);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finds secrets by name. Runs on the call's thread.
+ * Finds secrets by name: their id is a hash of token and name. Runs on the call's thread.
  */
 #include "server/service/objects/secret_lookup.h"
 

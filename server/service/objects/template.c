@@ -168,7 +168,7 @@ static CK_RV add_defaults(struct builder *builder, const Kmw__Template *template
         if (builder->phase == KM_PHASE_CREATE && (row->flags & KM_AF_REQUIRED) != 0)
             return km_attr_refuse(builder->error, CKR_TEMPLATE_INCOMPLETE, row->type,
                                   KM_ATTR_IS_MISSING);
-        if (row->init < 0)
+        if (row->init < 0) /* no default */
             continue;
 
         size_t len = km_attr_default(row, template, builder->phase == KM_PHASE_UNWRAP, value);
@@ -185,8 +185,8 @@ CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
     const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE);
     const Kml__Attr *end = km_metadata_find(metadata, CKA_END_DATE);
 
-    if (start && end && start->value.len == 8 && end->value.len == 8 &&
-        memcmp(start->value.data, end->value.data, 8) > 0)
+    if (start && end && start->value.len == sizeof(CK_DATE) && end->value.len == sizeof(CK_DATE) &&
+        memcmp(start->value.data, end->value.data, sizeof(CK_DATE)) > 0)
         return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_END_DATE,
                               "is before CKA_START_DATE");
     if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
@@ -469,7 +469,7 @@ CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t
 
         km_wipe(attr->value.data, attr->value.len);
         km_metadata_remove(metadata, attr->type);
-        i--;
+        i--; /* the next attribute has moved here */
     }
 
     *ret = secrets;

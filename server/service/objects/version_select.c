@@ -7,7 +7,6 @@
  */
 #include "server/service/objects/version_select.h"
 
-#include "server/policy/rotation.h"
 #include "server/policy/transparent.h"
 #include "server/service/call/audit.h"
 #include "server/service/call/memory.h"
@@ -29,8 +28,7 @@ static void audit_version(struct km_call *call)
 
 /* --- selecting --- */
 
-/* Resolves a version of the call's key, which must be the handle.
- * ret->stored is NULL if it does not exist. */
+/* Resolves a version of the call's key, which must be the handle. ret->stored may be NULL. */
 static enum km_flow resolve_number(struct km_call *call, uint32_t number,
                                    struct km_resolved_object *ret)
 {

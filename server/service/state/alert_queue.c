@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A hash table of reports under one lock, and a list that orders them. A report stays in the queue
- * until this server has applied it, so a block has no gap between queue and store. Any thread.
+ * Holds detected alerts, as one report for each identity and rule. A report stays until this server
+ * has applied it from the log, so a block has no gap between queue and store. Any thread.
  */
 #include "server/service/state/alert_queue.h"
 

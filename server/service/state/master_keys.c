@@ -81,7 +81,7 @@ void km_master_keys_read_files(struct km_master_keys *keys, struct km_key_file *
     pthread_mutex_lock(&keys->lock);
     memcpy(keys->files, files, sizeof(files));
     keys->has_read_files = is_read;
-    if (keys->fault)
+    if (keys->fault) /* load the state again, because the files may now have the key */
         keys->version = NO_VERSION;
     pthread_mutex_unlock(&keys->lock);
     pthread_mutex_unlock(&keys->read_lock);
@@ -101,7 +101,8 @@ void km_master_keys_promote(struct km_master_keys *keys, ProtobufCBinaryData cur
     struct km_error error = {0};
 
     km_master_keys_files(keys, files);
-    if (!ops->step || !files[1].has_key || !km_master_check_is(current, files[1].check))
+    if (!ops->step || !files[KM_NEXT_MASTER_KEY_FILE].has_key ||
+        !km_master_check_is(current, files[KM_NEXT_MASTER_KEY_FILE].check))
         return;
 
     enum km_err err = ops->step(KM_KEY_STEP_PROMOTE, current, NULL, &error);
@@ -114,7 +115,8 @@ bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER
     static const uint8_t unknown[KM_MASTER_CHECK_LEN];
 
     pthread_mutex_lock(&keys->lock);
-    memcpy(ret, keys->files[0].has_key ? keys->files[0].check : keys->check, KM_MASTER_CHECK_LEN);
+    const struct km_key_file *file = &keys->files[KM_MASTER_KEY_FILE];
+    memcpy(ret, file->has_key ? file->check : keys->check, KM_MASTER_CHECK_LEN);
     pthread_mutex_unlock(&keys->lock);
     return memcmp(ret, unknown, sizeof(unknown)) != 0;
 }
@@ -134,7 +136,7 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
         return false;
 
     pthread_mutex_lock(&keys->lock);
-    bool lacks_file = keys->has_read_files && keys->sources[0][0] != '\0' &&
+    bool lacks_file = keys->has_read_files && keys->sources[KM_MASTER_KEY_FILE][0] != '\0' &&
                       !km_key_files_hold(keys->files, keys->check);
     pthread_mutex_unlock(&keys->lock);
     return lacks_file;

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Keeps one client (common/client/client.h) for each other server, authenticated with this
- * server's certificate. A client is created on first use and lives as long as the service, even
- * if its server leaves the cluster. Any thread that may block.
+ * Asks the other servers about their HSMs. It has one client for each, which uses this server's
+ * certificate, is created on first use, and lives as long as the service. The functions block.
  */
 #include "server/service/state/peer_hsm_check.h"
 
@@ -20,9 +19,10 @@
 #include <sys/param.h>
 #include <time.h>
 
-#define REQUEST_MS KM_PEER_REQUEST_MS /* timeout of one request to a nearby server */
-#define PAUSE_MS 50                   /* between two rounds */
+#define PAUSE_MS 50     /* between two rounds */
 #define BACKOFF_MS 5000 /* for this long, a server that did not answer is asked last */
+#define ROUND_TRIP_STEP_US 150000
+#define TIMEOUT_STEPS_MAX 4
 
 static const ProtobufCBinaryData no_object; /* asks only for the status */
 
@@ -117,7 +117,8 @@ struct km_client *km_server_client_new(const struct km_server_credentials *conf,
  * timeout needs a new client, so it grows in steps. */
 static unsigned timeout_for(const struct km_member *member)
 {
-    return REQUEST_MS * (1 + MIN(member->round_trip_us / 150000, 4));
+    return KM_PEER_REQUEST_MS *
+           (1 + MIN(member->round_trip_us / ROUND_TRIP_STEP_US, TIMEOUT_STEPS_MAX));
 }
 
 static struct km_client *member_client_new(const struct km_peer_checker *checker,
@@ -229,7 +230,8 @@ static void add_load(struct peer *peer, int64_t waited_ms, struct km_peer_hsm_lo
     bool is_busy = strcmp(status->state, "busy") == 0;
 
     load->n_busy += is_busy;
-    if (is_busy || status->is_generating || status->generation_wait_ms > waited_ms + REQUEST_MS)
+    if (is_busy || status->is_generating ||
+        status->generation_wait_ms > waited_ms + KM_PEER_REQUEST_MS)
         load->n_generating++;
     else if (strcmp(status->state, "up") == 0)
         load->n_free++;
@@ -292,9 +294,9 @@ void km_peer_check_key(struct km_peer_checker *checker, const ProtobufCBinaryDat
     struct km_member members[KM_REPLICA_MEMBERS_MAX];
 
     km_replica_status(checker->replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    size_t n = status.n_members;
     for (bool was_refused = false;;) {
-        check_round(checker, members, n, object, enough, km_now_ms() < end - wait_ms / 2, ret);
+        bool is_early = km_now_ms() < end - wait_ms / 2;
+        check_round(checker, members, status.n_members, object, enough, is_early, ret);
         if (ret->able >= enough || ret->unable == 0 || km_now_ms() >= end)
             break;
 
@@ -328,8 +330,7 @@ static bool survey_member(struct km_peer_checker *checker, const struct km_membe
                           struct km_peer_hsm *ret)
 {
     struct peer *peer = peer_of(checker, member);
-    KM_CLEANUP(km_message_freep)
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     *ret = (struct km_peer_hsm){.state = "unreachable"};
     snprintf(ret->server, sizeof(ret->server), "%s", member->name);

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Parses the stored policy once for each change. The first thread that finds the cache out of date
- * parses it while the others wait, so no request is decided by a policy that the store has
- * replaced.
+ * parses it while the others wait, so no request is decided by a replaced policy.
  */
 #include "server/service/state/policy_cache.h"
 
@@ -55,8 +54,7 @@ static struct entry *load(struct km_store *store, struct km_error *error)
     entry->stamp = read_stamp(store);
 
     KM_CLEANUP(km_message_freep) Kml__Policy *current = km_store_current_policy(store);
-    KM_CLEANUP(km_message_freep)
-    Kml__Policy *report_only = km_store_report_only_policy(store);
+    KM_CLEANUP(km_message_freep) Kml__Policy *report_only = km_store_report_only_policy(store);
     entry->policies.version = current ? current->version : 0;
 
     enum km_err err = parse(current, &entry->policies.enforced, &cause);

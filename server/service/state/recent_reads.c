@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A ring of the hashes of recent reads.
+ * Remembers which reads of the audit log were recently recorded, as a ring of hashes. Any thread.
  */
 #include "server/service/state/recent_reads.h"
 

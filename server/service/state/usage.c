@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Two bounded queues without duplicates: used objects and newly seen certificates. Any thread may
- * append to a queue. Only its committing thread removes items, so that thread can read them without
- * the lock. However often a key is used, it is written to the log about once per hour.
+ * Queues used objects and newly seen certificates, without duplicates, and writes them to the log.
+ * Any thread may append. Only a queue's committing thread removes items, so it can read them
+ * without the lock. However often a key is used, it is written about once per hour.
  */
 #include "server/service/state/usage.h"
 

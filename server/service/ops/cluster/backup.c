@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sends a snapshot to `keymoot backup create` in pieces. The first request takes a copy of the
- * state, which the server keeps for that operator until the last piece is fetched. The copy shares
- * the objects' memory with the store. Keys in it are sealed as in the log; the command encrypts the
- * whole.
+ * Sends a snapshot to `keymoot backup create` in pieces, and records finished backups. The first
+ * request, which has index 0, takes a copy of the state. The server keeps that for the operator
+ * until the last piece is fetched. It shares the objects' memory with the store. Keys in it are
+ * sealed as in the log; the command encrypts the whole.
  *
  * If the policy pins the request's custodians, the server also encrypts the copy for them. The
  * operator then cannot read it, so it needs no approval. Runs on a thread that may block.
@@ -300,7 +300,7 @@ static enum km_flow read_piece(struct km_call *call, Kmw__BackupReply *out)
     const Kmw__Backup *in = call->in->backup;
     struct copy *copy = find_copy(call->identity->uri);
 
-    if (in->index == 0) {
+    if (in->index == 0) { /* the first request */
         discard(copy);
         KM_STEP(take_copy(call, copy, out));
     } else if (strcmp(copy->identity, call->identity->uri) != 0 || in->index != copy->index) {
@@ -426,7 +426,8 @@ static enum km_flow record_backup(struct km_call *call)
     body.key_sets = in->key_sets;
     body.n_key_sets = in->n_key_sets;
     body.has_master_key = in->has_master_key;
-    body.is_key_file_plain = files[0].has_key && !files[0].is_encrypted &&
+    body.is_key_file_plain = files[KM_MASTER_KEY_FILE].has_key &&
+                             !files[KM_MASTER_KEY_FILE].is_encrypted &&
                              !km_master_keys_is_only_in_memory(call->service->master_keys);
     return km_change_require(call, &body.base);
 }
@@ -492,7 +493,10 @@ static enum km_flow execute_backup_done(struct km_call *call)
 {
     const Kmw__BackupDone *in = call->in->backup_done;
 
-    KM_STEP(in->spare_key_set[0] != '\0' ? record_spare(call) : record_backup(call));
+    if (in->spare_key_set[0] != '\0')
+        KM_STEP(record_spare(call));
+    else
+        KM_STEP(record_backup(call));
     call->outcome.is_committed = true;
 
     /* The leader's answer can arrive before this server has applied the command. */

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reports the status of this server's HSM, and checks for another server whether it can use a
- * key. The status alone is answered on the network thread; checking a key runs on the compute
- * pool.
+ * Reports the status of this server's HSM, on the network thread. Also checks for another server
+ * whether the HSM can use a key, on the compute pool.
  */
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
@@ -81,7 +80,7 @@ static enum km_flow execute_check(struct km_call *call)
 
     if (!hsm)
         return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, "this server has no HSM");
-    if (packed->len == 0)
+    if (packed->len == 0) /* the request asks only for the status */
         return reply_status(call);
     if (!km_router_has_hsm(call->service->backend))
         return km_call_rv(call, CKR_DEVICE_ERROR, "its HSM is unavailable");

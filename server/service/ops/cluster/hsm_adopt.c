@@ -137,7 +137,7 @@ static enum km_flow draft_objects(struct km_call *call, ProtobufCBinaryData *ret
     KM_STEP(km_call_require_hsm(call));
     KM_STEP(km_call_sync(call));
 
-    Kmw__HsmObject__Kind kind = km_hsm_object_kind(call->service, in->object, 0);
+    Kmw__HsmObject__Kind kind = km_hsm_object_kind(call->service, in->object, 0 /* min_age_s */);
     KM_STEP(check_kind(call, kind));
 
     KM_STEP(km_call_local_hsm_result(
@@ -244,7 +244,7 @@ static enum km_flow find_holders(struct km_call *call, const Kml__Object *record
     KM_CHECK_MEMORY(call, members && out->holders && out->unknown);
 
     enum km_backend_result own = km_hsm_check_key(km_router_hsm(service->backend), record, &error);
-    if (!out->was_present || own != KM_BE_RETRY_OTHER)
+    if (!out->was_present || own != KM_BE_RETRY_OTHER) /* an earlier adoption may be elsewhere */
         KM_STEP(km_call_local_hsm_result(call, own, &error));
 
     KM_STEP(km_call_encode(call, &record->base, &packed));

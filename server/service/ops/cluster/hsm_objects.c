@@ -13,8 +13,6 @@
 #include "server/service/ops/cluster/hsm_objects.h"
 #include "server/service/ops/operations.h"
 
-#include <stdlib.h>
-
 #define AUDITED_NAME_SIZE 129
 
 Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__HsmObject *object,
@@ -36,7 +34,10 @@ Kmw__HsmObject__Kind km_hsm_object_kind(struct km_service *service, const Kmw__H
 
     if (mark.history == 0 || mark.history != now.history)
         return KMW__HSM_OBJECT__KIND__OTHER_HISTORY;
-    if (mark.index > now.index || (min_age_s > 0 && mark.time_s + min_age_s > now.time_s))
+
+    bool is_ahead_of_store = mark.index > now.index;
+    bool is_too_young = min_age_s > 0 && mark.time_s + min_age_s > now.time_s;
+    if (is_ahead_of_store || is_too_young)
         return KMW__HSM_OBJECT__KIND__RECENT;
 
     return KMW__HSM_OBJECT__KIND__ORPHAN;
@@ -129,7 +130,7 @@ static enum km_flow prove_orphan(struct km_call *call, const Kml__CreationMark *
     fence.index = mark->index;
     KM_STEP(km_change_require(call, &fence.base));
 
-    return require_orphan(call);
+    return require_orphan(call); /* the record may have been committed before the fence */
 }
 
 static enum km_flow execute_remove(struct km_call *call)

@@ -26,6 +26,11 @@
 
 /* --- invitation --- */
 
+static bool is_withdrawal(const Kmw__ClusterInvite *in)
+{
+    return in->valid_s == 0;
+}
+
 static enum km_flow parse_invite(struct km_call *call)
 {
     const Kmw__ClusterInvite *in = call->in->cluster_invite;
@@ -36,7 +41,7 @@ static enum km_flow parse_invite(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation is valid for at most 7 days");
 
     km_call_audit_number(call, "valid_s", in->valid_s);
-    if (in->valid_s == 0) {
+    if (is_withdrawal(in)) {
         km_call_audit_text(call, "name", in->server->name);
         return KM_FLOW_CONTINUE;
     }
@@ -64,7 +69,7 @@ static enum km_flow certify(struct km_call *call, struct km_identity *ret_identi
 /* Withdrawing an invitation changes no member. */
 static void effects_of_invite(struct km_call *call, struct km_effects *effects)
 {
-    km_effects_add_step(effects, call->in->cluster_invite->valid_s > 0);
+    km_effects_add_step(effects, !is_withdrawal(call->in->cluster_invite));
 }
 
 /* The digest leaves out the invitation's own key, which can add only the server described here.
@@ -94,7 +99,7 @@ static enum km_flow execute_invite(struct km_call *call)
     uint8_t nonce[KM_ID_LEN];
 
     body.name = in->server->name;
-    if (in->valid_s == 0)
+    if (is_withdrawal(in))
         return km_change_commit(call, &body.base);
 
     KM_STEP(km_call_read_member(call, in->server, &member, packed));
@@ -118,7 +123,7 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
 {
     struct km_identity holder;
 
-    if (result->n_ids == 0)
+    if (result->n_ids == 0) /* a withdrawal has no nonce */
         return km_call_done(call);
 
     Kmw__ClusterInviteReply *out = km_call_alloc(call, 1, sizeof(*out));

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests about the cluster's HSM key sets. Retirement is committed to the log before any HSM
- * destroys a key, and the state machine decides whether it is allowed. Runs on a thread that may
- * block.
+ * Surveys, retires and resets the HSM key sets. The state machine decides on a retirement, which is
+ * committed before any HSM destroys a key. Runs on a thread that may block.
  */
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
@@ -10,7 +9,6 @@
 #include "server/service/ops/operations.h"
 #include "server/service/state/keyset_status.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 static Kmw__HsmKeySets *encode_list(struct km_call *call, const struct km_keyset_list *list)

@@ -63,8 +63,8 @@ static void add_files(struct status *status, struct km_service *service)
             message->check = km_bytes(file->check, sizeof(file->check));
     }
 
-    status->reply.file = &status->file_messages[0];
-    status->reply.next_file = &status->file_messages[1];
+    status->reply.file = &status->file_messages[KM_MASTER_KEY_FILE];
+    status->reply.next_file = &status->file_messages[KM_NEXT_MASTER_KEY_FILE];
 }
 
 static void add_old_keys(struct status *status, const Kml__MasterKeyState *state)
@@ -74,7 +74,7 @@ static void add_old_keys(struct status *status, const Kml__MasterKeyState *state
     for (size_t i = 0; i < state->n_old_keys && n < KM_OLD_MASTER_KEYS_MAX; i++) {
         Kmw__OldMasterKey *message = &status->old_keys[n];
 
-        if (state->old_keys[i]->sealed.len == 0)
+        if (state->old_keys[i]->sealed.len == 0) /* retired */
             continue;
 
         kmw__old_master_key__init(message);
@@ -245,10 +245,11 @@ static enum km_flow report_key(struct km_call *call, ProtobufCBinaryData check,
     return km_call_done(call);
 }
 
-/* `current` is the cluster's check value. The call owns the result, unless `ret` is NULL. */
-static enum km_flow ask_monitor(struct km_call *call, ProtobufCBinaryData current,
-                                enum km_key_step step, ProtobufCBinaryData data,
-                                ProtobufCBinaryData *ret)
+/* Runs `step` on the key files. `current` is the cluster's check value. The call owns `*ret`, and
+ * `ret` may be NULL. */
+static enum km_flow run_key_step(struct km_call *call, ProtobufCBinaryData current,
+                                 enum km_key_step step, ProtobufCBinaryData data,
+                                 ProtobufCBinaryData *ret)
 {
     const struct km_master_key_ops *ops = km_router_builtin(call->service->backend)->master_key_ops;
     struct km_key_file files[KM_KEY_FILES];
@@ -258,7 +259,8 @@ static enum km_flow ask_monitor(struct km_call *call, ProtobufCBinaryData curren
     /* An interrupted command may be repeated before the job has finished the last rotation. */
     km_master_keys_promote(call->service->master_keys, current);
     km_master_keys_read_files(call->service->master_keys, files);
-    if (!ops->step || !files[0].has_key || !km_master_check_is(current, files[0].check))
+    if (!ops->step || !files[KM_MASTER_KEY_FILE].has_key ||
+        !km_master_check_is(current, files[KM_MASTER_KEY_FILE].check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the cluster's key is not in this server's master_key; see `keymoot "
                           "master-key status`");
@@ -278,7 +280,7 @@ static enum km_flow offer_public_key(struct km_call *call, ProtobufCBinaryData c
 {
     ProtobufCBinaryData public_key = {0, NULL};
 
-    KM_STEP(ask_monitor(call, current, KM_KEY_STEP_OFFER, km_bytes(NULL, 0), &public_key));
+    KM_STEP(run_key_step(call, current, KM_KEY_STEP_OFFER, km_bytes(NULL, 0), &public_key));
     return report_key(call, current, public_key);
 }
 
@@ -302,8 +304,8 @@ static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state
         memcpy(public_keys[i], offer->public_key.data, KM_ENVELOPE_KEY_LEN);
     }
 
-    KM_STEP(ask_monitor(call, state.check, KM_KEY_STEP_GENERATE,
-                        km_bytes(public_keys, n * KM_ENVELOPE_KEY_LEN), &state.envelopes));
+    KM_STEP(run_key_step(call, state.check, KM_KEY_STEP_GENERATE,
+                         km_bytes(public_keys, n * KM_ENVELOPE_KEY_LEN), &state.envelopes));
 
     kmw__master_key_status_reply__init(out);
     out->check = km_bytes(state.envelopes.data, KM_MASTER_CHECK_LEN); /* the first field */
@@ -318,8 +320,8 @@ static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState 
     const struct km_service_conf *conf = &call->service->conf;
     const struct km_key_envelope *envelopes = (const void *)state->envelopes.data;
     ProtobufCBinaryData offered = km_master_key_report_of(state, conf->server_id)->public_key;
-    bool is_written =
-        conf->master_keys[0] && km_master_key_has_copy(conf->master_keys[0], check.data);
+    const char *source = conf->master_keys[KM_MASTER_KEY_FILE];
+    bool is_written = source && km_master_key_has_copy(source, check.data);
 
     for (size_t i = 0; i < state->envelopes.len / sizeof(*envelopes); i++) {
         if (!km_master_check_is(check, envelopes[i].check) ||
@@ -327,8 +329,8 @@ static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState 
             continue;
 
         if (!is_written)
-            KM_STEP(ask_monitor(call, state->check, KM_KEY_STEP_ACCEPT,
-                                km_bytes(&envelopes[i], sizeof(*envelopes)), NULL));
+            KM_STEP(run_key_step(call, state->check, KM_KEY_STEP_ACCEPT,
+                                 km_bytes(&envelopes[i], sizeof(*envelopes)), NULL));
         return report_key(call, check, offered);
     }
 
@@ -410,9 +412,9 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         return km_call_rv(
             call, CKR_ACTION_PROHIBITED,
             "this key was the master key before; make a new one with `keymoot pki master-key`");
-    return call->parsed.operation == KM_OPERATION_MASTER_KEY_PREPARE
-               ? prepare_key(call, state, check)
-               : switch_key(call, state, check);
+    if (step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE)
+        return prepare_key(call, state, check);
+    return switch_key(call, state, check);
 }
 
 static enum km_flow execute_change(struct km_call *call)

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Adds, moves and removes servers, changes their roles and transfers leadership. These handlers
- * validate and audit a request; the replica or the state machine carries it out. Runs on a thread
- * that may block.
+ * validate and audit a request; the replica or the state machine carries it out. They may block.
  */
 #include "server/service/ops/cluster/membership.h"
 

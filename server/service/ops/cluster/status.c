@@ -22,6 +22,7 @@
 
 #define RELAYS_PER_S 30 /* for each identity */
 #define ENDORSEMENT_MARGIN_MS 50
+#define STATE_DIGEST_LEN 32
 
 const char *km_member_role_text(int role)
 {
@@ -174,7 +175,7 @@ static enum km_flow execute_status(struct km_call *call)
     Kmw__ClusterStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
     struct km_members *members = km_call_members(call);
     Kmw__Server **list = km_call_alloc_messages(call, &kmw__server__descriptor, KM_SERVERS_MAX);
-    uint8_t *digest = km_call_alloc(call, 32, 1);
+    uint8_t *digest = km_call_alloc(call, STATE_DIGEST_LEN, 1);
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
     KM_CHECK_MEMORY(call, out && members && list && digest && problem);
@@ -192,7 +193,7 @@ static enum km_flow execute_status(struct km_call *call)
     out->feature_level = km_store_feature_level(service->store);
     out->auto_promote_voters = km_store_auto_promote(service->store, &out->auto_promote_after_s);
     out->settings = km_call_settings(call);
-    out->digest = km_bytes(digest, 32);
+    out->digest = km_bytes(digest, STATE_DIGEST_LEN);
     out->hsm = km_hsm_report(call);
     out->audit = audit_status_of(call);
     if (!km_service_is_healthy(service, problem))
@@ -202,7 +203,7 @@ static enum km_flow execute_status(struct km_call *call)
 
     struct km_key_file key_files[KM_KEY_FILES];
     km_master_keys_files(service->master_keys, key_files);
-    out->is_master_key_encrypted = key_files[0].is_encrypted;
+    out->is_master_key_encrypted = key_files[KM_MASTER_KEY_FILE].is_encrypted;
 
     const struct km_backup_status backups = km_store_backup_status(service->store);
     out->backup_index = backups.index;
@@ -275,7 +276,8 @@ static enum km_flow put_endorsements(struct km_call *call, const struct km_membe
         return KM_FLOW_NEEDS_BLOCKING;
 
     /* Members limit their time for endorsements, so one identity must not use it up. */
-    const struct km_rate rate = {call->identity->who, "relayed checks", RELAYS_PER_S, 1000};
+    const struct km_rate rate = {call->identity->who, "relayed checks", RELAYS_PER_S,
+                                 1000 /* ms */};
     if (km_rate_count(call->service->rate_counters, &rate, km_now_ms()) != KM_OK)
         return KM_FLOW_CONTINUE;
 

@@ -11,7 +11,11 @@
 #include "server/store/store_identity.h"
 #include "server/store/store_policy.h"
 
+#include <sys/param.h>
 #include <string.h>
+
+#define ALL 0 /* in place of an id: all approvals, without their details */
+#define APPROVALS_MAX (3 * KM_APPROVALS_PER_ROLE) /* of clients, operators and officers */
 
 /* --- the caller --- */
 
@@ -39,7 +43,7 @@ static bool is_approver_of(const struct km_call *call, const Kml__Approval *appr
 /* Copies of the approvals that the caller may see, in the call's memory. */
 struct selection {
     struct km_call *call;
-    uint64_t id; /* 0: all, without their details */
+    uint64_t id; /* or ALL */
     Kml__Approval **approvals;
     size_t n;
     size_t max;
@@ -54,14 +58,14 @@ static bool select_approval(void *arg, ProtobufCBinaryData key, const void *valu
     Kml__Approval approval = *(const Kml__Approval *)value;
 
     (void)key;
-    if (selection->id != 0 && approval.id != selection->id)
+    if (selection->id != ALL && approval.id != selection->id)
         return true;
     if (!selection->sees_all && !is_requester(call, &approval))
         return true;
 
-    if (selection->id == 0) {
+    if (selection->id == ALL) {
         approval.new_policy.len = 0;
-        approval.n_description = approval.n_description > 0 ? 1 : 0;
+        approval.n_description = MIN(approval.n_description, 1);
     }
 
     size_t len = kml__approval__get_packed_size(&approval);
@@ -80,8 +84,7 @@ static bool select_approval(void *arg, ProtobufCBinaryData key, const void *valu
 
 static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct selection *ret)
 {
-    /* Clients, operators and officers can be requesters. */
-    *ret = (struct selection){.call = call, .id = id, .max = id ? 1 : 3 * KM_APPROVALS_PER_ROLE};
+    *ret = (struct selection){.call = call, .id = id, .max = id == ALL ? APPROVALS_MAX : 1};
 
     ret->sees_all = km_call_may(call, KM_OPERATION_APPROVAL_SEE, NULL);
     ret->approvals = km_call_alloc(call, ret->max, sizeof(*ret->approvals));
@@ -90,7 +93,7 @@ static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct s
 
     if (!ret->approvals || ret->has_failed)
         return km_call_no_memory(call);
-    if (id != 0 && ret->n == 0)
+    if (id != ALL && ret->n == 0)
         return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
                               "there is no such approval for this identity; see `keymoot approval "
                               "list`");
@@ -106,16 +109,17 @@ static Kmw__ApprovalQuorum *quorum_of(struct km_call *call, const struct km_appr
 {
     const struct km_policy *policy = call->policy;
     Kmw__ApprovalQuorum *quorum = km_call_alloc(call, 1, sizeof(*quorum));
-    char **names = km_call_alloc(call, 2 * policy->n_approvers + 1, sizeof(*names));
+    char **approved_by = km_call_alloc(call, policy->n_approvers, sizeof(*approved_by));
+    char **may_approve = km_call_alloc(call, policy->n_approvers, sizeof(*may_approve));
 
-    if (!quorum || !names)
+    if (!quorum || !approved_by || !may_approve)
         return NULL;
 
     kmw__approval_quorum__init(quorum);
     quorum->rule = (char *)rule->id;
     quorum->need = km_quorum_need(call, rule, approval);
-    quorum->approved_by = names;
-    quorum->may_approve = names + policy->n_approvers;
+    quorum->approved_by = approved_by;
+    quorum->may_approve = may_approve;
 
     for (size_t i = 0; i < policy->n_approvers; i++) {
         const struct km_pinned_key *approver = &policy->approvers[i];
@@ -217,7 +221,7 @@ static enum km_flow reply_approvals(struct km_call *call, uint64_t id)
     KM_CHECK_MEMORY(call, out && infos);
 
     for (size_t i = 0; i < selection.n; i++) {
-        infos[i] = info_of(call, selection.approvals[i], id != 0);
+        infos[i] = info_of(call, selection.approvals[i], id != ALL /* has_details */);
         KM_CHECK_MEMORY(call, infos[i]);
     }
 

@@ -16,7 +16,6 @@
 #include "server/service/state/recent_reads.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -149,7 +148,7 @@ static const Kmw__AuditPosition *find_position(Kmw__AuditPosition *const *list, 
 static enum km_err collect_heads(struct km_service *service, const struct km_members *members,
                                  const Kmw__AuditHeadsReply *out, struct km_audit_anchors *heads)
 {
-    KM_TRY(add_head(heads, out->own, 0));
+    KM_TRY(add_head(heads, out->own, 0 /* first */));
 
     for (size_t i = 0; i < out->n_copies; i++) {
         const Kmw__AuditPosition *copy = out->copies[i];
@@ -164,8 +163,7 @@ static enum km_err collect_heads(struct km_service *service, const struct km_mem
         if (committed)
             KM_TRY(add_head(heads, committed, first));
 
-        /* An export must have each newly signed head, and a copy that is behind may end anywhere.
-         */
+        /* An export must have each newly signed head, and a lagging copy may end anywhere. */
         if (!committed || copy->sequence > committed->sequence)
             KM_TRY(add_head(heads, copy, first));
     }
@@ -175,7 +173,7 @@ static enum km_err collect_heads(struct km_service *service, const struct km_mem
 
         if (server != out->own->server && find_member(members, server) &&
             !find_position(out->copies, out->n_copies, server))
-            KM_TRY(add_head(heads, out->committed[i], 0));
+            KM_TRY(add_head(heads, out->committed[i], 0 /* first */));
     }
 
     return KM_OK;

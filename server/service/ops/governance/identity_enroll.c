@@ -12,7 +12,6 @@
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 
-#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -24,11 +23,6 @@ struct issued {
     Kmw__CertificateReply reply;
     char fingerprint[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
 };
-
-static ProtobufCBinaryData key_of(struct issued *issued)
-{
-    return km_bytes(issued->identity.tls_key, KM_TLS_KEY_LEN);
-}
 
 static enum km_flow issue(struct km_call *call, const struct km_identity *subject,
                           ProtobufCBinaryData public_key, unsigned days, struct issued **ret)
@@ -88,7 +82,7 @@ static enum km_flow execute_invite(struct km_call *call)
     KM_STEP(issue_invitation(call, &issued));
 
     body.who = in->who;
-    body.key = key_of(issued);
+    body.key = km_bytes(issued->identity.tls_key, KM_TLS_KEY_LEN);
     body.valid_s = in->valid_s;
     body.days = in->days;
     body.may_replace = in->may_replace;
@@ -161,7 +155,7 @@ static enum km_flow execute_enroll(struct km_call *call)
 
     KM_STEP(issue(call, call->identity, in->public_key, days, &issued));
 
-    body.key = key_of(issued);
+    body.key = km_bytes(issued->identity.tls_key, KM_TLS_KEY_LEN);
     body.serial = issued->identity.serial;
     body.not_before_s = (uint64_t)issued->identity.not_before;
     body.not_after_s = (uint64_t)issued->identity.not_after;

@@ -157,9 +157,12 @@ static bool is_unchanged(const struct km_call *call)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
     const Kml__Identity *record = call->prepared.extra;
+    bool is_suspended = record && record->suspension;
 
-    if (in->kind == SUSPEND || in->kind == RESUME)
-        return (record && record->suspension) == (in->kind == SUSPEND);
+    if (in->kind == SUSPEND)
+        return is_suspended;
+    if (in->kind == RESUME)
+        return !is_suspended;
     if (in->key.len == 0)
         return in->kind == REVOKE && is_wholly_revoked(record);
 
@@ -202,17 +205,18 @@ static bool is_caller_suspended(const struct km_call *call)
 
 static enum km_flow check_revoke(struct km_call *call)
 {
+    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
+
     /* A suspended approver may put a change to the vote, but make none alone. */
     if (is_caller_suspended(call) && !km_call_needs_approval(call))
         return km_caller_deny_suspended(call);
-    if (call->in->identity_revoke->kind == RESUME && is_wholly_revoked(call->prepared.extra))
+    if (in->kind == RESUME && is_wholly_revoked(call->prepared.extra))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "this identity is revoked; `keymoot identity list` shows why");
-    if (call->in->identity_revoke->kind == RESUME)
+    if (in->kind == RESUME)
         return KM_FLOW_CONTINUE;
 
     /* A typing error must not look like success. Other names may have an unseen certificate. */
-    const Kmw__IdentityRevoke *in = call->in->identity_revoke;
     if ((in->kind == JWTS || km_is_issuer(in->who)) &&
         !km_policy_has_workloads(call->policy, in->who))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,

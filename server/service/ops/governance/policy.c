@@ -22,7 +22,8 @@
 /* --- reading --- */
 
 /* Takes `stored`, which the result borrows from. */
-static enum km_flow describe(struct km_call *call, Kml__Policy *stored, Kmw__PolicyVersion **ret)
+static enum km_flow describe_version(struct km_call *call, Kml__Policy *stored,
+                                     Kmw__PolicyVersion **ret)
 {
     Kmw__PolicyVersion *out = km_call_alloc(call, 1, sizeof(*out));
     uint8_t *hash = km_call_alloc(call, KM_SHA256_LEN, 1);
@@ -49,7 +50,7 @@ static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
     out->history = km_call_alloc(call, KM_POLICY_HISTORY, sizeof(*out->history));
     KM_CHECK_MEMORY(call, out->history);
 
-    if (wanted == 0)
+    if (wanted == 0) /* the built-in policy, which is not stored */
         out->text = km_text_bytes(km_starter_policy);
 
     for (uint64_t version = oldest; version <= out->version; version++) {
@@ -57,7 +58,7 @@ static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
         if (!stored)
             continue;
 
-        KM_STEP(describe(call, stored, &out->history[out->n_history++]));
+        KM_STEP(describe_version(call, stored, &out->history[out->n_history++]));
         if (version == wanted)
             out->text = stored->text;
     }
@@ -78,7 +79,7 @@ static enum km_flow execute_get(struct km_call *call)
 
     Kml__Policy *report_only = km_store_report_only_policy(call->service->store);
     if (report_only)
-        KM_STEP(describe(call, report_only, &out->report_only));
+        KM_STEP(describe_version(call, report_only, &out->report_only));
 
     if (in->is_report_only && !report_only)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,

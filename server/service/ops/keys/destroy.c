@@ -123,7 +123,8 @@ static bool has_other_versions(const struct km_call *call, const Kml__Series *se
     return false;
 }
 
-/* Refuses to destroy one version if applications would lose the others with it. */
+/* Refuses to destroy one version if applications would lose the others with it. If there are no
+ * others, sets plan->is_whole_key instead. */
 static enum km_flow check_single_version(struct km_call *call, const Kml__Series *series,
                                          struct plan *plan)
 {
@@ -165,6 +166,7 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
                                    struct plan *plan)
 {
     const struct km_resolved_object *named = plan->named;
+    bool is_pkcs11 = call->parsed.operation == KM_OPERATION_OBJECT_DESTROY;
     bool is_transparent = series && series->mode == KML__SERIES__MODE__TRANSPARENT;
     bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
     size_t n_versions = series ? series->n_versions : 1;
@@ -173,17 +175,17 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
                                   sizeof(*plan->objects));
     KM_CHECK_MEMORY(call, plan->objects);
 
-    /* Applications see each version of the other keys as an object of its own. A disabled current
-     * version is what keeps clients from promoting another one, so they must not remove it. */
-    bool is_disabled = series && named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
+    /* C_DestroyObject takes only the named object, unless the key is transparent or a secret. The
+     * other exception is a disabled current version, which keeps clients from promoting another. */
+    bool is_disabled_current = series && named->policy_object.version.number == series->current &&
+                               named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
 
-    if (call->parsed.operation == KM_OPERATION_OBJECT_DESTROY && !is_transparent && !is_secret &&
-        !(is_disabled && named->policy_object.version.number == series->current))
+    if (is_pkcs11 && !is_transparent && !is_secret && !is_disabled_current)
         return select_object(call, named->stored->id);
     if (!series)
         return select_unrotated_key(call, named);
 
-    if (call->parsed.operation == KM_OPERATION_OBJECT_DESTROY)
+    if (is_pkcs11)
         plan->is_whole_key = km_transparent_is_handle(&named->policy_object);
     else
         plan->is_whole_key = call->in->key_destroy->key->version == 0;
@@ -206,8 +208,6 @@ struct certificates {
     size_t bytes;
 };
 
-/* Applications expect C_DestroyObject to leave the certificate, and a copy of the key may need it.
- * But if the key has versions, it would appear beside that of the current one. */
 static bool takes_certificates(const struct km_call *call, const struct km_resolved_object *key)
 {
     const struct plan *plan = call->prepared.extra;
@@ -215,8 +215,11 @@ static bool takes_certificates(const struct km_call *call, const struct km_resol
     if (is_cancellation(call) || !km_version_is_current(&key->policy_object.version))
         return true;
 
-    return (call->parsed.operation != KM_OPERATION_OBJECT_DESTROY || plan->newest > 1) &&
-           !has_private_copy(call, key->stored);
+    /* Applications expect C_DestroyObject to leave the certificate. But if the key has versions,
+     * that would appear beside the certificate of the current one. */
+    if (call->parsed.operation == KM_OPERATION_OBJECT_DESTROY && plan->newest <= 1)
+        return false;
+    return !has_private_copy(call, key->stored); /* a copy still needs the certificate */
 }
 
 static void note_certificate(void *arg, const struct km_object *certificate,

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Lists the keys of a token, and shows one key or secret with its versions. A client gets what it
- * could also find with its login. The other roles need the action `inspect`. Runs on a thread
- * that may block.
+ * could find with its login; other roles need the action `inspect`. Runs on a blocking thread.
  */
 #include "common/util/array.h"
 #include "server/object/metadata.h"
@@ -24,8 +23,6 @@ static const struct {
     {CKA_ENCAPSULATE, "encapsulate"},
     {CKA_DECAPSULATE, "decapsulate"},
 };
-
-#define N_USAGES KM_COUNT(usages)
 
 /* --- list --- */
 
@@ -58,7 +55,7 @@ static enum km_flow execute_list(struct km_call *call)
     if (!in->template_ || in->template_->n_attrs == 0)
         KM_STEP(km_call_require_current(call));
 
-    KM_STEP(km_search(call, in->template_, &in->after, 0, &page));
+    KM_STEP(km_search(call, in->template_, &in->after, KM_FIND_PAGE_MAX, &page));
     if (!has_usable_key(&page))
         KM_STEP(km_call_require_current(call));
 
@@ -94,10 +91,10 @@ static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
 {
     const ProtobufCBinaryData *mechanisms = km_metadata_value(key, CKA_ALLOWED_MECHANISMS);
 
-    out->usages = km_call_alloc(call, N_USAGES, sizeof(*out->usages));
+    out->usages = km_call_alloc(call, KM_COUNT(usages), sizeof(*out->usages));
     KM_CHECK_MEMORY(call, out->usages);
 
-    for (size_t i = 0; i < N_USAGES; i++)
+    for (size_t i = 0; i < KM_COUNT(usages); i++)
         if (km_metadata_bool(key, usages[i].type, false))
             out->usages[out->n_usages++] = or_empty(usages[i].name);
 
@@ -132,9 +129,11 @@ static enum km_flow put_version(struct km_call *call, const Kml__Series *series,
         call->service->store, call->resolved.keys[KM_KEY_MAIN]->stored->id, version->number);
     Kmw__KeyInfo *info = NULL;
 
-    KM_STEP(object ? km_describe_object(call, object, &info)
-                   : describe_destroyed(call, series, version, &info));
-    if (!info)
+    if (object)
+        KM_STEP(km_describe_object(call, object, &info));
+    else
+        KM_STEP(describe_destroyed(call, series, version, &info));
+    if (!info) /* the caller may not see it */
         return KM_FLOW_CONTINUE;
 
     info->created_ms = version->created_ms;

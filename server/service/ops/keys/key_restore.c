@@ -73,8 +73,12 @@ static enum km_flow check_age(struct km_call *call, const struct item *item, uin
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
     const Kml__MasterKeyState *keys = km_cluster_master_key(cluster);
     size_t age = keys->mac_generation - generation;
-    bool is_covered = age == 0 || seal->len == 0;
+    bool is_covered = false;
 
+    if (age == 0 || seal->len == 0)
+        return KM_FLOW_CONTINUE;
+
+    /* old_keys has the newest first, so start at the backup's master key. */
     for (size_t i = age - 1; !is_covered && i < keys->n_old_keys; i++)
         is_covered = check ? km_master_check_is(keys->old_keys[i]->check, check)
                            : item->metadata->created_ms < keys->old_keys[i]->replaced_ms;
@@ -168,8 +172,7 @@ static bool is_issuer(const struct item *item)
 /* A version that joins an existing key gets that key's label, which may have changed. */
 static enum km_flow choose_label(struct km_call *call, struct item *item)
 {
-    char *text = call->in->key_restore->new_label;
-    const ProtobufCBinaryData wanted = km_text_bytes(text);
+    const ProtobufCBinaryData wanted = km_text_bytes(call->in->key_restore->new_label);
     const uint8_t *id = item->source->place->series.data;
     struct km_resolved_object relative = {0};
     const Kml__Series *series;
@@ -203,8 +206,7 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
     return set_label(call, item, wanted);
 }
 
-/* True if applications that find `holder` by `type`, a label or a CKA_ID, could get `item` instead.
- */
+/* True if applications that find `holder` by the attribute `type` could get `item` instead. */
 static bool is_rival(const struct km_call *call, const struct item *item, CK_ATTRIBUTE_TYPE type,
                      const struct km_object *stored, const Kml__Metadata *holder)
 {
@@ -215,7 +217,7 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     bool is_same_key =
         item->fingerprint.len > 0 &&
         memcmp(stored->fingerprint.data, item->fingerprint.data, KM_FINGERPRINT_LEN) == 0;
-    bool has_new_label = metadata->backup_ms == 0;
+    bool has_new_label = metadata->backup_ms == 0; /* see draft() */
 
     /* Objects may share their names again if they did in the backup; but see is_taken. */
     if (is_from_same_backup && !has_new_label)
@@ -245,7 +247,7 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     return !key || km_store_version_of(store, key->id).mode == KML__SERIES__MODE__NONE;
 }
 
-/* True if the token has a rival of `item` for the attribute `type`. */
+/* True if the token has a rival of `item` for CKA_LABEL or CKA_ID. May set item->is_label_free. */
 static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE_TYPE type)
 {
     Kml__Attr *name = (Kml__Attr *)km_metadata_find(item->metadata, type);
@@ -323,14 +325,15 @@ static enum km_flow draft(struct km_call *call, struct item *item)
  * key with a label of its own stays outside, because joining would rename it. */
 static void join_pair(struct item *public_key, const struct item *private_key)
 {
-    if (public_key->is_missing &&
-        km_metadata_same_value(public_key->metadata, private_key->metadata, CKA_LABEL) &&
+    bool is_pair =
         public_key->metadata->class_ == CKO_PUBLIC_KEY &&
         private_key->metadata->class_ == CKO_PRIVATE_KEY &&
-        public_key->source->place->mode == KML__SERIES__MODE__NONE &&
-        private_key->source->place->mode == KML__SERIES__MODE__NONE &&
-        memcmp(public_key->fingerprint.data, private_key->fingerprint.data, KM_FINGERPRINT_LEN) ==
-            0)
+        !memcmp(public_key->fingerprint.data, private_key->fingerprint.data, KM_FINGERPRINT_LEN);
+    bool was_rotated = public_key->source->place->mode != KML__SERIES__MODE__NONE ||
+                       private_key->source->place->mode != KML__SERIES__MODE__NONE;
+
+    if (public_key->is_missing && is_pair && !was_rotated &&
+        km_metadata_same_value(public_key->metadata, private_key->metadata, CKA_LABEL))
         public_key->source->place->series = private_key->metadata->id;
 }
 

@@ -197,9 +197,8 @@ static enum km_flow add_keys_to_page(struct km_call *call, const ProtobufCBinary
                                      struct km_page *page)
 {
     for (size_t i = 0; i < n && !page->has_more; i++) {
-        const ProtobufCBinaryData *id = &ids[i];
         const struct km_object *key =
-            id->len == KM_ID_LEN ? km_store_object(call->service->store, id->data) : NULL;
+            ids[i].len == KM_ID_LEN ? km_store_object(call->service->store, ids[i].data) : NULL;
         if (!key) /* destroyed since */
             continue;
 

@@ -95,9 +95,12 @@ void km_effects_of_key_state(struct km_call *call, struct km_effects *effects)
 struct bound_key {
     uint64_t kind; /* these two are its km_state_name */
     uint8_t id[KM_ID_LEN];
-    uint64_t lifted[3]; /* the restriction that a resumption lifts */
+    uint64_t state; /* these three are the restriction that a resumption lifts */
+    uint64_t may_process;
+    uint64_t since_ms;
 };
 
+/* Each object takes two lines. The other four are for the text around the list. */
 static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_COMMAND + KM_SUBJECT_LISTED_MAX),
               "approvers see every key");
 
@@ -144,9 +147,9 @@ static void bind_keys(struct km_subject *subject, const struct km_state_plan *pl
         bound[i].kind = htobe64(key->name.kind);
         memcpy(bound[i].id, key->name.id, KM_ID_LEN);
         if (plan->resumes_key) {
-            bound[i].lifted[0] = htobe64(key->status.state);
-            bound[i].lifted[1] = htobe64(key->status.may_process != 0);
-            bound[i].lifted[2] = htobe64(key->status.since_ms);
+            bound[i].state = htobe64(key->status.state);
+            bound[i].may_process = htobe64(key->status.may_process != 0);
+            bound[i].since_ms = htobe64(key->status.since_ms);
         }
     }
 

@@ -30,7 +30,9 @@ struct put {
 /* True if a value has fewer than 128 random bits. */
 static bool is_guessable(const Kmw__SecretFormat *format)
 {
-    return format->len < (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC ? 22 : 16);
+    if (format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC)
+        return format->len < 22; /* characters of 5.95 bits each */
+    return format->len < 16;     /* bytes */
 }
 
 static enum km_flow parse_put(struct km_call *call)

@@ -107,4 +107,5 @@ static enum km_flow prepare_pair(struct km_call *call)
 KM_DEFINE_OP(km_op_key_pair_generate, km_effects_of_creation, .parse = parse_pair,
              .prepare = prepare_pair, .execute = km_generate_drafts, .reply = km_reply_result);
 
+/* A client polls with this request while a slow one, such as a key generation, is running. */
 KM_DEFINE_OP(km_op_progress, km_effects_of_operation, .execute = km_progress_poll);

@@ -125,7 +125,7 @@ static enum km_flow prepare_attempt(struct km_call *call, uint64_t user_type, ui
     uint64_t current = km_pin_binding_of(&call->resolved.token, user_type).generation;
     if (generation > current)
         return km_call_busy(call, "this server does not know the newest PIN yet");
-    if (generation != 0 && generation != current)
+    if (generation != 0 /* any */ && generation != current)
         return km_call_rv(
             call, CKR_PIN_EXPIRED,
             "the PIN was changed after the request was made; the attempt was not counted");
@@ -273,7 +273,7 @@ KM_DEFINE_OP(km_op_login, km_effects_of_operation, .parse = parse_login, .execut
 enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin)
 {
     Kml__PinChange body = KML__PIN_CHANGE__INIT;
-    uint8_t verifier[32];
+    uint8_t verifier[KM_PIN_VERIFIER_LEN];
     struct km_pin_binding pin_id = km_pin_binding_of(&call->resolved.token, user_type);
 
     body.expect_instance = pin_id.instance;

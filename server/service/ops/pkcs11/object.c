@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creating, copying, changing, reading and finding objects (PKCS#11 v3.2 5.7). Runs on a thread
- * that may block.
+ * Creates, copies, changes, reads and finds objects (PKCS#11 v3.2 5.7). The handlers may block.
  */
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
@@ -60,10 +59,8 @@ static enum km_flow make_record(struct km_call *call, Kml__Object *ret)
 /* True if the call's draft gives the attribute a new value. */
 static bool is_changed(const struct km_call *call, CK_ATTRIBUTE_TYPE type)
 {
-    const Kml__Metadata *old = km_call_key(call, KM_KEY_MAIN);
-
     return km_metadata_find(call->prepared.drafts[0], type) &&
-           !km_metadata_same_value(call->prepared.drafts[0], old, type);
+           !km_metadata_same_value(call->prepared.drafts[0], km_call_key(call, KM_KEY_MAIN), type);
 }
 
 /* Commits `record` in the place of the token object that the request names. */
@@ -211,8 +208,7 @@ static enum km_flow parse_set(struct km_call *call)
 }
 
 /* Requires the object to have version `expected`, unless that is 0. If the object changes between
- * this check and the commit, the store refuses this request's change, and the request runs again.
- */
+ * this check and the commit, the store refuses the change, and the request runs again. */
 static enum km_flow check_version(struct km_call *call, uint64_t expected)
 {
     const struct km_resolved_object *object = call->resolved.keys[KM_KEY_MAIN];

@@ -15,10 +15,10 @@
 #include "server/service/ops/pkcs11/login.h"
 
 #include <openssl/rand.h>
-#include <stdlib.h>
 #include <string.h>
 
 #define LABEL_MAX 32
+#define SERIAL_BYTES 8 /* the start of the token's id */
 
 static uint64_t pin_flags(uint32_t failed, uint64_t low, uint64_t final, uint64_t locked)
 {
@@ -135,11 +135,8 @@ static enum km_flow read_tokens(struct km_call *call, struct km_token **ret, siz
     return KM_FLOW_CONTINUE;
 }
 
-typedef bool offers_fn(struct km_backend *backend, const struct km_mech *mech,
-                       CK_MECHANISM_INFO *ret);
-
-/* Lists the mechanisms that the callback reports as supported. False: out of memory. */
-static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenListReply *out)
+/* Lists the mechanisms of the back end, or only those of the HSM. False: out of memory. */
+static bool put_mechanisms(struct km_call *call, bool of_hsm, Kmw__TokenListReply *out)
 {
     struct km_backend *backend = call->service->backend;
     size_t n = 0;
@@ -152,7 +149,9 @@ static bool put_mechanisms(struct km_call *call, offers_fn *offers, Kmw__TokenLi
         return false;
 
     for (size_t i = 0; i < n; i++) {
-        if (!offers(backend, &mechs[i], &info))
+        if (of_hsm && !km_router_hsm_mechanism_info(backend, &mechs[i], &info))
+            continue;
+        if (!of_hsm && !backend->ops->mechanism_info(backend, &mechs[i], &info))
             continue;
 
         km_algorithm_limit_mechanism(call->policy, &mechs[i], now_ms, &info);
@@ -212,13 +211,10 @@ static enum km_flow execute_list(struct km_call *call)
     KM_STEP(
         km_omission_report(call, &omission, is_empty || omission.interest == KM_INTEREST_NAMED));
 
-    struct km_backend *backend = call->service->backend;
     bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
-    if (hsm_mechanisms && !km_router_hsm(backend))
+    if (hsm_mechanisms && !km_router_hsm(call->service->backend))
         return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
-    offers_fn *offers =
-        hsm_mechanisms ? km_router_hsm_mechanism_info : backend->ops->mechanism_info;
-    KM_CHECK_MEMORY(call, put_mechanisms(call, offers, out));
+    KM_CHECK_MEMORY(call, put_mechanisms(call, hsm_mechanisms, out));
 
     /* The HSM has not been available since this server started. */
     if (out->n_mechanisms == 0)
@@ -311,7 +307,7 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
                                 const ProtobufCBinaryData *so_pin)
 {
     Kml__Pin so = KML__PIN__INIT;
-    uint8_t verifier[32];
+    uint8_t verifier[KM_PIN_VERIFIER_LEN];
 
     enum km_err err = km_pin_verifier(call->service->backend, call->sync.mac_generation, pin_id,
                                       so_pin->data, so_pin->len, verifier);
@@ -330,28 +326,30 @@ enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *ow
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     uint8_t id[KM_ID_LEN];
-    uint8_t user_verifier[32];
-    char serial[17];
+    uint8_t user_verifier[KM_PIN_VERIFIER_LEN];
+    char serial[KM_HEX_SIZE(SERIAL_BYTES)];
+    struct km_pin_binding pin_id = {.token = id, .instance = 1, .generation = 1};
 
     if (RAND_bytes(id, sizeof(id)) != 1)
         return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
 
     if (user_pin) {
+        pin_id.user_type = CKU_USER;
         enum km_err err = km_pin_verifier(call->service->backend, call->sync.mac_generation,
-                                          &(struct km_pin_binding){id, 1, CKU_USER, 1},
-                                          user_pin->data, user_pin->len, user_verifier);
+                                          &pin_id, user_pin->data, user_pin->len, user_verifier);
         if (err)
             return km_call_err(call, err, "initializing the token");
 
         body.user_verifier = km_bytes(user_verifier, sizeof(user_verifier));
     }
 
-    km_hex_encode(id, 8, serial, sizeof(serial));
+    km_hex_encode(id, SERIAL_BYTES, serial, sizeof(serial));
     body.id = km_bytes(id, sizeof(id));
     body.slot = slot;
     body.serial = serial;
     body.owner = (char *)owner;
-    return commit_init(call, &body, &(struct km_pin_binding){id, 1, CKU_SO, 1}, so_pin);
+    pin_id.user_type = CKU_SO;
+    return commit_init(call, &body, &pin_id, so_pin);
 }
 
 /* Reinitializing a token requires its SO PIN. */
@@ -362,7 +360,7 @@ static enum km_flow init_again(struct km_call *call)
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
 
     body.expect_version = token->version; /* km_pin_verify reads the token again */
-    KM_STEP(km_pin_verify(call, CKU_SO, so_pin, 0));
+    KM_STEP(km_pin_verify(call, CKU_SO, so_pin, 0 /* any generation */));
     km_call_audit_number(call, "destroyed_objects", token->objects);
 
     body.id = km_bytes(token->id, KM_ID_LEN);
