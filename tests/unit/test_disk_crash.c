@@ -138,9 +138,12 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
     int rounds = given ? atoi(given) : 24;
     uint64_t total = 0;
     uint64_t snapshots = 0;
+    uint64_t total_min = (uint64_t)rounds * 20;
+    int round;
 
+    /* A busy machine acknowledges fewer entries in a round, so it runs more rounds. */
     fixture_create(dir);
-    for (int round = 0; round < rounds; round++) {
+    for (round = 0; round < rounds || total < total_min; round++) {
         int fds[2];
         int status;
         memset(&history, 0, sizeof(history));
@@ -194,14 +197,15 @@ static void every_acknowledged_entry_survives_kill_9(void **state)
         total += history.n_acked;
 
         /* Stop before the log outgrows the history. */
-        if (fixture.last > LOG_MAX / 2)
-            round = rounds;
+        bool is_long = fixture.last > LOG_MAX / 2;
         fixture_close(&fixture);
+        if (is_long)
+            break;
     }
 
     printf("kill -9: %d rounds, %llu acknowledgements, %llu rounds with a snapshot finished\n",
-           rounds, (unsigned long long)total, (unsigned long long)snapshots);
-    assert_true(total > (uint64_t)rounds * 20);
+           round, (unsigned long long)total, (unsigned long long)snapshots);
+    assert_true(total >= total_min);
 }
 
 /* Exits after a truncation has committed but before the watermark is updated. The watermark must
