@@ -150,6 +150,9 @@ common_libkmcommon_la_SOURCES = \
 	common/client/key_routes.h \
 	common/client/pool.c \
 	common/client/pool.h \
+	common/client/pool_addresses.c \
+	common/client/pool_health.c \
+	common/client/pool_private.h \
 	common/client/process_state.c \
 	common/client/process_state.h \
 	common/client/resolver.c \

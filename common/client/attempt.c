@@ -282,7 +282,7 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
 
     km_failures_add(&call->failures, conn->server, err, "%s", connection_error_text(conn, err));
     if (err == KM_ERR_TIMEOUT || conn->sp.sys_errno == ETIMEDOUT)
-        km_pool_clear_unused(call->pool, -1 /* all servers */);
+        km_pool_clear_unused(call->pool, KM_ALL_SERVERS);
 
     /* An old connection breaks when the server restarts or a firewall forgets it. The server's
      * other connections are then broken too, but a new one may work. */
@@ -290,7 +290,7 @@ static enum km_attempt_result fail_connection(struct km_outgoing_request *call,
         km_pool_clear(call->pool, (int)conn->server);
         call->tried &= ~(1u << conn->server);
     } else {
-        km_pool_avoid(call->pool, conn->server, 0);
+        km_pool_back_off(call->pool, conn->server);
     }
 
     km_conn_free(conn);

@@ -107,7 +107,7 @@ void km_client_reload_certificates(struct km_client *client, bool may_change_ide
 void km_client_disconnect(struct km_client *client)
 {
     km_client_end_background(client);
-    km_pool_clear(client->pool, -1 /* all servers */);
+    km_pool_clear(client->pool, KM_ALL_SERVERS);
 }
 
 void km_client_free(struct km_client *client)

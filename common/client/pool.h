@@ -16,6 +16,8 @@
 
 #include <stdatomic.h>
 
+#define KM_ALL_SERVERS (-1)
+
 struct km_conn {
     struct km_conn *next;
     unsigned server;
@@ -79,9 +81,11 @@ void km_pool_note_latency(struct km_pool *pool, unsigned server, int64_t took_ms
 /* Returns the end of that time (km_now_ms). */
 int64_t km_pool_busy_until(const struct km_pool *pool, unsigned server);
 
-/* Tries `server` last for the next `ms`. If `ms` is 0, the time doubles with each consecutive
- * failure, and a longer one that is still running is kept. */
+/* Tries `server` last for the next `ms`. */
 void km_pool_avoid(struct km_pool *pool, unsigned server, unsigned ms);
+
+/* Counts a failure, and avoids `server` for at least a time that doubles with each one in a row. */
+void km_pool_back_off(struct km_pool *pool, unsigned server);
 
 /* Records that connecting to `server` failed or was slow, and avoids it. */
 void km_pool_note_unreachable(struct km_pool *pool, unsigned server);
@@ -128,11 +132,11 @@ void km_conn_free(struct km_conn *conn);
 /* Returns this process's batch queue for `kind` (hedging.h), or NULL if out of memory. */
 struct km_batch_queue *km_pool_batch_queue(struct km_pool *pool, unsigned kind);
 
-/* Closes the idle connections to `server`, or to all servers if it is -1. Connections that are
+/* Closes the idle connections to `server`, or to KM_ALL_SERVERS. Connections that are
  * in use are closed when they are returned. */
 void km_pool_clear(struct km_pool *pool, int server);
 
-/* Closes the connections to `server`, or to all servers if it is -1, that have not just been used.
+/* Closes the connections to `server`, or to KM_ALL_SERVERS, that have not just been used.
  * Call it when a connection was silent: a firewall that has forgotten one has forgotten others. */
 void km_pool_clear_unused(struct km_pool *pool, int server);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The part of a connection pool that belongs to one process and is replaced after fork().
- * Private to pool.c. Any thread.
+ * Private to the pool. Any thread.
  */
 #ifndef KM_COMMON_CLIENT_PROCESS_STATE_H
 #define KM_COMMON_CLIENT_PROCESS_STATE_H

@@ -50,8 +50,11 @@ bool km_resolve(const char *address, int timeout_s, struct km_address_list *ret)
 
     if (!km_address_split(address, host, sizeof(host), &port))
         return false;
-    if (getaddrinfo(host, port, &numeric, &found) != 0 &&
-        (timeout_s == 0 || look_up(host, port, timeout_s, &found) != 0))
+
+    int status = getaddrinfo(host, port, &numeric, &found);
+    if (status != 0 && timeout_s != KM_RESOLVE_NUMERIC)
+        status = look_up(host, port, timeout_s, &found);
+    if (status != 0)
         return false;
 
     memset(ret, 0, sizeof(*ret));

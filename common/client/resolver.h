@@ -9,6 +9,7 @@
 #include <stdbool.h>
 
 #define KM_ADDRESSES_MAX 8
+#define KM_RESOLVE_NUMERIC 0 /* as `timeout_s`: accept only a numeric address */
 
 /* Unused bytes are zero. */
 union km_address {
@@ -23,8 +24,8 @@ struct km_address_list {
 };
 
 /* Writes the addresses of "host:port" or "[IPv6]:port" to `ret`, at most half of KM_ADDRESSES_MAX
- * for each family. Each name server is asked once and has `timeout_s` to reply; with 0, only a
- * numeric address is accepted. Returns false, leaving `ret` unchanged, if none was found. */
+ * for each family. Each name server is asked once and has `timeout_s` to reply. Returns false,
+ * leaving `ret` unchanged, if none was found. */
 bool km_resolve(const char *address, int timeout_s, struct km_address_list *ret);
 
 /* Returns the position of `address` in `list`, or -1. */

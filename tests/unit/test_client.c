@@ -34,7 +34,7 @@ enum {
     /* The longest delays before a hedged request is sent (common/client/hedging.c). */
     HEDGE_USE_MS = 150,
     HEDGE_CHANGE_MS = 250,
-    BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (common/client/pool.c) */
+    BACKOFF_MAX_MS = 2000, /* the longest time that a server is avoided (pool_health.c) */
 };
 
 /* A call on its own thread, so that the test can drive the servers and the clock meanwhile. */
