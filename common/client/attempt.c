@@ -79,7 +79,7 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
     size_t at = 0;
 
     *ret_is_sent = false;
-    call->has_reconnected |= conn->idle_since_ms == 0;
+    call->has_reconnected |= conn->idle_since_ms == 0; /* it has never been in the pool */
     for (; call->len - at > KM_PART_MAX; at += KM_PART_MAX) {
         const uint8_t *part;
         size_t len;
@@ -93,7 +93,7 @@ static enum km_err send_request(struct km_outgoing_request *call, struct km_conn
 
     /* Even if sending fails, the kernel may have accepted every byte. */
     *ret_is_sent = true;
-    return send_part(conn, call->bytes + at, call->len - at, false, until);
+    return send_part(conn, call->bytes + at, call->len - at, false /* has_more */, until);
 }
 
 /* --- receiving --- */
@@ -404,6 +404,7 @@ static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_
         if (is_late)
             continue;
 
+        /* That connection is finished. The one that remains is conns[0] from now on. */
         if (i == 0) {
             conns[0] = conns[1];
             first = NULL;
@@ -412,17 +413,20 @@ static enum km_attempt_result hedge(struct km_outgoing_request *call, struct km_
     }
 
     for (int i = 0; i < 2; i++) {
-        if (conns[i] && outcome == KM_ATTEMPT_ANSWERED)
+        if (!conns[i])
+            continue;
+
+        if (outcome == KM_ATTEMPT_ANSWERED)
             km_pool_put_pending(call->pool, conns[i], conns[i] == first /* is_late */);
-        else if (conns[i] && fail_connection(call, conns[i], KM_ERR_TIMEOUT, true /* is_sent */) ==
-                                 KM_ATTEMPT_FAILED)
+        else if (fail_connection(call, conns[i], KM_ERR_TIMEOUT, true /* is_sent */) ==
+                 KM_ATTEMPT_FAILED)
             outcome = KM_ATTEMPT_FAILED;
     }
 
     return outcome;
 }
 
-/* --- slow requests --- */
+/* --- slow requests: instead of hedging, the client asks the server for their progress --- */
 
 static bool has_class(const Kmw__Template *template, CK_OBJECT_CLASS class)
 {

@@ -138,7 +138,8 @@ void km_client_take_places(struct km_client *client, struct km_outgoing_request 
 
 /* --- outages --- */
 
-/* True if a server serves again, is too busy to be asked, or refuses this client. */
+/* True if a server serves again, is too busy to be asked, or refuses this client. `late_ms` is how
+ * long ago the probe was due, which shows how long the process has been idle. */
 static bool probe(struct km_client *client, int64_t late_ms)
 {
     struct km_connector *connector = &client->background.connector;

@@ -142,7 +142,7 @@ enum km_batch_role km_batch_queue_join(struct km_batch_queue *queue, struct km_b
         begin_message(queue, entry);
     } else {
         sem_init(&entry->wakeup, 0, 0);
-        entry->role = KM_BATCH_LEADER;
+        entry->role = KM_BATCH_LEADER; /* its role if the wait times out */
         *queue->last = entry;
         queue->last = &entry->next;
         queue->n_queued++;

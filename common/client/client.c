@@ -48,6 +48,7 @@
 /* A conservative transfer rate, used to extend the timeout of long messages. */
 #define TRANSFER_BYTES_PER_MS 8192
 
+#define ERROR_LOG_INTERVAL_MS 1000
 #define STILL_DOWN "every server is still down"
 
 /* --- creation and destruction --- */
@@ -235,6 +236,21 @@ static bool has_history_ended(const struct km_client *client, struct km_outgoing
            elapsed_ms >= MIN(conf->connect_timeout_ms, conf->timeout_ms / 2);
 }
 
+/* Returns when the next round begins, for a call whose first round began at `start_ms`. */
+static int64_t pause_end(const struct km_outgoing_request *call, int64_t start_ms, int64_t pause_ms)
+{
+    int64_t until = km_now_ms() + pause_ms;
+    int64_t late_pause_ms = MIN((km_now_ms() - start_ms) / LATE_PAUSE_DIVISOR, LATE_PAUSE_MAX_MS);
+    late_pause_ms = MIN(late_pause_ms, (call->deadline - km_now_ms()) / 2);
+
+    /* Changes are few, and every election makes them wait, so they keep the short pause. */
+    if (!call->is_change || call->replied == 0)
+        until = MAX(until, km_now_ms() + late_pause_ms);
+    if (call->replied == 0)
+        until = MAX(until, km_connector_next_dial_ms(&call->connector));
+    return MIN(until, call->deadline);
+}
+
 /* Runs rounds until a server answers, the deadline passes or retrying is pointless. */
 static enum km_attempt_result run_rounds(struct km_client *client, struct km_outgoing_request *call,
                                          const Kmw__Request *request, Kmw__Reply **ret)
@@ -257,17 +273,8 @@ static enum km_attempt_result run_rounds(struct km_client *client, struct km_out
         if (is_pointless && call->foreign == 0 && !km_connector_is_pending(&call->connector))
             return outcome;
 
-        int64_t until = km_now_ms() + pause_ms;
-        int64_t late_pause_ms =
-            MIN((km_now_ms() - start_ms) / LATE_PAUSE_DIVISOR, LATE_PAUSE_MAX_MS);
-        late_pause_ms = MIN(late_pause_ms, (call->deadline - km_now_ms()) / 2);
-
-        /* Changes are few, and every election makes them wait, so they keep the short pause. */
-        if (!call->is_change || call->replied == 0)
-            until = MAX(until, km_now_ms() + late_pause_ms);
-        if (call->replied == 0)
-            until = MAX(until, km_connector_next_dial_ms(&call->connector));
-        (void)km_connector_wait(&call->connector, MIN(until, call->deadline), NULL /* watched */);
+        (void)km_connector_wait(&call->connector, pause_end(call, start_ms, pause_ms),
+                                NULL /* watched */);
     }
 }
 
@@ -288,6 +295,8 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
     call->refusal = NULL;
     return outcome;
 }
+
+/* --- reporting failures --- */
 
 static const char *name_of(const Kmw__Request *request)
 {
@@ -348,7 +357,7 @@ static void log_failure(struct km_client *client, const struct km_outgoing_reque
     char more[128];
     int64_t now = km_now_ms();
     int64_t last = atomic_load(&client->logged_ms);
-    bool is_logged = !is_expected && now - last >= 1000 &&
+    bool is_logged = !is_expected && now - last >= ERROR_LOG_INTERVAL_MS &&
                      atomic_compare_exchange_strong(&client->logged_ms, &last, now);
 
     if (call)
@@ -370,8 +379,10 @@ static void log_failure(struct km_client *client, const struct km_outgoing_reque
         km_log(level, "%s: %s", name_of(request), what);
 }
 
-/* Returns a number shared by requests of similar cost: the same operation, mechanism and back end,
- * and about the same size. */
+/* --- preparing and sending a call --- */
+
+/* Returns a hash that requests of similar cost share: those with the same operation, mechanism and
+ * back end, and a size in the same power of 4. */
 static unsigned kind_of(const Kmw__Request *request, size_t len)
 {
     unsigned kind = (unsigned)request->op_case;
@@ -486,7 +497,8 @@ Kmw__Reply *km_client_fetch_list(struct km_client *client, Kmw__ServerList body,
 enum km_err km_client_probe(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                             struct km_identity *ret_server, struct km_error *error)
 {
-    struct km_outgoing_request call = {.is_retryable = true, .is_optional = true, .excluded = ~1u};
+    struct km_outgoing_request call = {
+        .is_retryable = true, .is_optional = true, .excluded = ~1u /* all but the first server */};
 
     enum km_err err = prepare_call(client, &call, request);
     if (err)
@@ -629,6 +641,8 @@ static enum km_attempt_result send_call(struct km_client *client, struct km_outg
     return outcome;
 }
 
+/* --- histories; a restore begins a new one --- */
+
 /* Sends the request again, to the servers of any history. */
 static enum km_attempt_result send_to_any_history(struct km_client *client,
                                                   struct km_outgoing_request *call,
@@ -678,6 +692,40 @@ static void adopt_history(struct km_client_history *history, const Kmw__Reply *r
         reply->history != history->configured)
         km_log(KM_LOG_WARN, "only servers of another history answer; unless the cluster was "
                             "restored or recovered, run `keymoot doctor`");
+}
+
+/* --- the whole call --- */
+
+static void note_answer(struct km_client *client, const struct km_outgoing_request *call,
+                        const Kmw__Request *request, const Kmw__Reply *reply)
+{
+    for (size_t i = 0; i < client->conf.n_servers; i++) {
+        if (call->failures.n[i] > 0) {
+            log_attempts(KM_LOG_INFO, client, call, request, "succeeded after retrying");
+            break;
+        }
+    }
+
+    update_own_index(client, request, reply);
+
+    /* Nobody has replied if the reply came in another thread's batch. */
+    if (call->replied && !client->conf.is_pinned) {
+        km_client_update_servers(client, call, reply->members_version);
+        km_client_keep_spare(client, call);
+    }
+}
+
+static enum km_err error_of(const struct km_client *client, const struct km_outgoing_request *call,
+                            const Kmw__Request *request)
+{
+    if (call->may_have_executed)
+        return KM_ERR_UNDECIDED;
+    if (has_lost_quorum(call, request))
+        return KM_ERR_NOT_LEADER;
+    if (is_refused_by_all(client, call))
+        return KM_ERR_TLS;
+
+    return km_now_ms() >= call->deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
 }
 
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
@@ -746,21 +794,7 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
     km_wipe(call.bytes, call.len);
     free(call.bytes);
     if (outcome == KM_ATTEMPT_ANSWERED) {
-        for (size_t i = 0; i < client->conf.n_servers; i++) {
-            if (call.failures.n[i] > 0) {
-                log_attempts(KM_LOG_INFO, client, &call, request, "succeeded after retrying");
-                break;
-            }
-        }
-
-        update_own_index(client, request, reply);
-
-        /* Nobody has replied if the reply came in another thread's batch. */
-        if (call.replied && !client->conf.is_pinned) {
-            km_client_update_servers(client, &call, reply->members_version);
-            km_client_keep_spare(client, &call);
-        }
-
+        note_answer(client, &call, request, reply);
         *ret = reply;
         return KM_OK;
     }
@@ -772,13 +806,5 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
                     client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
 
     km_client_note_failure(client, &call);
-    if (call.may_have_executed)
-        return KM_ERR_UNDECIDED;
-    if (has_lost_quorum(&call, request))
-        return KM_ERR_NOT_LEADER;
-
-    if (is_refused_by_all(client, &call))
-        return KM_ERR_TLS;
-
-    return km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
+    return error_of(client, &call, request);
 }

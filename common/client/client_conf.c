@@ -105,6 +105,7 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
 
 uint64_t km_client_conf_history(const struct km_client_conf *conf)
 {
+    /* The text gives the bytes of the number in little-endian order. */
     return conf->history ? bswap_64(strtoull(conf->history, NULL, 16)) : 0;
 }
 

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tracks the cluster's members. A list of servers may come from a server that has been removed,
- * so a list can only add addresses and change the order in which servers are tried. Only a
- * signed revocation notice excludes a server. No reply from one server can stop the client from
- * querying another that works. Any thread.
+ * Tracks the cluster's members, and checks for revoked servers before a secret is sent.
+ *
+ * A list of servers may come from a server that has been removed, so a list can only add addresses
+ * and change the order in which servers are tried. Only a signed revocation notice excludes a
+ * server. No reply from one server can stop the client from querying another that works. Any
+ * thread.
  */
 #include "common/client/client_private.h"
 
@@ -53,9 +55,8 @@ static uint32_t set_of(int at)
     return at < 0 ? 0 : 1u << at;
 }
 
-/* Fetches the list of one server; see km_client_fetch_list. */
-static Kmw__Reply *ask(struct km_client *client, unsigned server,
-                       struct km_list_outcome *ret_outcome)
+static Kmw__Reply *fetch_list_from(struct km_client *client, unsigned server,
+                                   struct km_list_outcome *ret_outcome)
 {
     return km_client_fetch_list(client, plain_list, 1u << server, NULL /* patience */, ret_outcome);
 }
@@ -75,7 +76,7 @@ static int find_room(struct km_client *client)
         if ((known->in_file | known->listed) & (1u << i))
             continue;
 
-        KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(client, i, NULL);
+        KM_CLEANUP(km_message_freep) Kmw__Reply *reply = fetch_list_from(client, i, NULL);
         if (reply)
             continue;
 
@@ -179,7 +180,7 @@ static bool is_incomplete(const Kmw__Reply *reply)
 bool km_client_is_down(struct km_client *client, unsigned server)
 {
     struct km_list_outcome outcome = {0};
-    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(client, server, &outcome);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = fetch_list_from(client, server, &outcome);
 
     return reply ? is_incomplete(reply) : outcome.down != 0;
 }
@@ -256,7 +257,7 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
     if (!begin_update(known))
         return;
 
-    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = ask(client, server, NULL);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = fetch_list_from(client, server, NULL);
     if (has_list(reply)) {
         apply_notices(client, reply->server_list);
         if (!is_incomplete(reply))
@@ -270,6 +271,8 @@ void km_client_update_servers(struct km_client *client, const struct km_outgoing
 
     atomic_store(&known->updater_pid, 0);
 }
+
+/* --- asking a majority for revocations, so that a removed server cannot hide its own --- */
 
 /* The progress of km_client_check_servers. The sets have a bit for each server. */
 struct check {

@@ -337,7 +337,8 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
         connector->reached |= 1u << dial->server;
     }
 
-    if (err == KM_ERR_NET && (cause == 0 || cause == ECONNRESET || cause == EPIPE))
+    bool is_closed_by_server = cause == 0 || cause == ECONNRESET || cause == EPIPE;
+    if (err == KM_ERR_NET && is_closed_by_server)
         back_off(connector, dial);
 
     /* If another server has taken over the address, the one that was dialed is down. */

@@ -2,7 +2,8 @@
  *
  * Estimates the 99th percentile of the latency without storing samples. The estimate rises by
  * 1/16 when a reply is slower than it and falls by 1/1600 otherwise, so it settles where one
- * reply in a hundred is slower. Any thread; lock-free.
+ * reply in a hundred is slower. A request is hedged after that time, but later while the servers
+ * are slow (km_hedging_note_slow), and only as often as the credit allows. Any thread; lock-free.
  */
 #include "common/client/hedging.h"
 
@@ -12,6 +13,8 @@
 #include <sys/param.h>
 
 #define UNIT 1024u /* units of p99 per millisecond */
+#define RISE_DIVISOR 16
+#define FALL_DIVISOR (100 * RISE_DIVISOR)
 
 #define SAMPLE_MAX_MS 1000000
 #define SLOW_VALID_MS 250 /* under overload, a call follows the previous reply sooner */
@@ -38,21 +41,23 @@ void km_hedging_init(struct km_hedging *hedging)
 void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_ms)
 {
     atomic_uint *p99 = &hedging->p99[kind % KM_HEDGING_KINDS];
-    unsigned now = atomic_load_explicit(p99, memory_order_relaxed);
+    unsigned estimate = atomic_load_explicit(p99, memory_order_relaxed);
     unsigned took = (unsigned)MIN(MAX(took_ms, 0), SAMPLE_MAX_MS) * UNIT;
     int credit = atomic_load_explicit(&hedging->credit, memory_order_relaxed);
 
-    if (now == 0)
-        now = took * 2 + 2 * UNIT;
-    else if (took > now)
-        now += now / 16 + 1;
+    if (estimate == 0) /* the first reply */
+        estimate = took * 2 + 2 * UNIT;
+    else if (took > estimate)
+        estimate += estimate / RISE_DIVISOR + 1;
     else
-        now -= now / 1600;
+        estimate -= estimate / FALL_DIVISOR;
 
-    atomic_store_explicit(p99, now, memory_order_relaxed);
+    atomic_store_explicit(p99, estimate, memory_order_relaxed);
     if (credit < CREDIT_MAX)
         atomic_fetch_add_explicit(&hedging->credit, 1, memory_order_relaxed);
 
+    /* The slow latency fades with each reply. A far faster reply, or a pause in the calls, ends it.
+     */
     atomic_uint *slow = &hedging->slow_ms[kind % KM_HEDGING_KINDS];
     unsigned slow_ms = *slow;
     if (slow_ms > 0) {

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A set-associative cache without locks. Entries only change the order in which servers are asked,
- * so one that racing writers have mixed up costs a round trip and is then corrected.
+ * Remembers which servers lack a key, in a set-associative cache without locks. Entries only change
+ * the order in which servers are asked, so one that racing writers have mixed up costs a round trip
+ * and is then corrected.
  *
  * It is not a uthash table, which would need a lock and allocation. This one has a fixed size and
  * remains usable after a fork at any moment.

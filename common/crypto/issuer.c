@@ -66,7 +66,7 @@ static bool add_subject_entry(X509 *cert, int nid, const char *value)
 
 static bool set_validity(X509 *cert, const X509 *signer, int days)
 {
-    int first_day = days < 0 ? days : 0;
+    int first_day = days < 0 ? days : 0; /* negative `days` make an expired certificate */
 
     if (!X509_time_adj_ex(X509_getm_notBefore(cert), first_day, -KM_BACKDATE_S, NULL))
         return false;

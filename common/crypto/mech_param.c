@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * Checks mechanism parameters, the other fields of a CryptoRequest, and the CPU work of
+ * derivations.
+ *
  * Each kind of parameter (enum km_mech_param) is a row of `kinds`: its fields with their ranges,
  * and a function for the rules that a range cannot express. Fields are enumerated from the
  * protobuf descriptor, so a field added to wire.proto is refused until a row lists it. Any thread.

@@ -13,10 +13,12 @@
 #include <openssl/ec.h>
 #include <openssl/err.h>
 #include <openssl/evp.h>
+#include <string.h>
 
 #define RSA_BITS_MIN 1024    /* applications verify signatures of old certificates */
 #define EXPONENT_BITS_MAX 64 /* limits the CPU time of a verification */
 #define TAG_OCTETS 0x04
+#define DER_HEADER_MAX 3
 
 EVP_PKEY *km_pkey_from(OSSL_LIB_CTX *libctx, const char *type, int selection, OSSL_PARAM_BLD *bld)
 {
@@ -82,7 +84,7 @@ size_t km_point_der_header(uint8_t *ret, size_t len)
 
     ret[n++] = TAG_OCTETS;
     if (len >= 0x80)
-        ret[n++] = 0x81;
+        ret[n++] = 0x81; /* the long form, with one byte of length */
     ret[n++] = (uint8_t)len;
     return n;
 }
@@ -90,18 +92,17 @@ size_t km_point_der_header(uint8_t *ret, size_t len)
 const uint8_t *km_public_value(const struct km_param_set *param_set, const uint8_t *value,
                                size_t len)
 {
-    const uint8_t *raw = NULL;
-    size_t n = param_set->public_len;
+    uint8_t header[DER_HEADER_MAX] = {0};
+    size_t header_len = 0;
 
-    if (len == n)
-        raw = value;
-    else if (param_set->ckp == 0 && n < 0x80 && len == n + 2 && value[0] == TAG_OCTETS &&
-             value[1] == n)
-        raw = value + 2;
-    else if (param_set->ckp == 0 && n >= 0x80 && len == n + 3 && value[0] == TAG_OCTETS &&
-             value[1] == 0x81 && value[2] == n)
-        raw = value + 3;
-    if (raw && param_set->key_type == CKK_EC && raw[0] != POINT_CONVERSION_UNCOMPRESSED)
+    /* A point may also be wrapped in a DER OCTET STRING. */
+    if (len != param_set->public_len && km_key_type_is_curve(param_set->key_type))
+        header_len = km_point_der_header(header, param_set->public_len);
+    if (len != header_len + param_set->public_len || memcmp(value, header, header_len) != 0)
+        return NULL;
+
+    const uint8_t *raw = value + header_len;
+    if (param_set->key_type == CKK_EC && raw[0] != POINT_CONVERSION_UNCOMPRESSED)
         return NULL;
 
     return raw;

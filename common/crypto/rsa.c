@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Translates RSA mechanism parameters to OpenSSL settings. No state; any thread.
+ * Translates RSA mechanism parameters to OpenSSL settings, and verifies signatures. Any thread.
  */
 #include "common/crypto/rsa.h"
 
@@ -40,7 +40,8 @@ bool km_rsa_verify(EVP_PKEY_CTX *ctx, enum km_mech_scheme scheme, const uint8_t 
         signature_len > sizeof(block))
         return false;
 
-    /* OpenSSL signs empty data but does not verify it, so compare the padded block. */
+    /* OpenSSL signs empty data but does not verify it, so compare the padded block, which is
+     * 00 01 FF ... FF 00 (RFC 8017 9.2). */
     memset(block + 2, 0xff, signature_len - 3);
     bool is_valid = EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_NO_PADDING) == 1 &&
                     EVP_PKEY_verify(ctx, signature, signature_len, block, signature_len) == 1;

@@ -23,7 +23,7 @@
 #define PARAMS_MAX 6
 #define HAS_VARIANTS (OPENSSL_VERSION_NUMBER >= 0x30200000L) /* of EdDSA */
 #define HAS_PQC (OPENSSL_VERSION_NUMBER >= 0x30500000L)
-#define OID_LEN 11
+#define OID_LEN 11 /* in DER; the hashes differ only in the last byte */
 #define ENCODED_MAX (2 + KM_CONTEXT_MAX + OID_LEN + EVP_MAX_MD_SIZE)
 
 /* The bytes to sign, and OpenSSL's parameters. */
@@ -157,7 +157,7 @@ static void set_params(const struct km_param_set *param_set, const struct km_mec
 #if HAS_PQC
     s->is_deterministic = param->hedge == CKH_DETERMINISTIC_REQUIRED;
     s->encoding = mech->scheme != KM_MS_PREHASH; /* 1: OpenSSL applies FIPS 204 algorithm 2 */
-    if (param_set->ckp != 0) {
+    if (!km_key_type_is_curve(param_set->key_type)) {
         s->params[n++] =
             OSSL_PARAM_construct_int(OSSL_SIGNATURE_PARAM_DETERMINISTIC, &s->is_deterministic);
         s->params[n++] =

@@ -41,10 +41,11 @@ bool km_symmetric_open(OSSL_LIB_CTX *libctx, struct km_symmetric *ret)
 
     for (int mode = 0; mode < KM_AES_MODES; mode++) {
         for (int size = 0; size < KM_AES_SIZES; size++) {
-            if (mode == KM_AES_XTS && size == 1)
+            int bits = 128 + 64 * size;
+            if (mode == KM_AES_XTS && bits == 192) /* XTS is not defined for this size */
                 continue;
 
-            snprintf(name, sizeof(name), "AES-%d-%s", 128 + 64 * size, modes[mode]);
+            snprintf(name, sizeof(name), "AES-%d-%s", bits, modes[mode]);
             ret->aes[mode][size] = EVP_CIPHER_fetch(libctx, name, NULL);
             if (!ret->aes[mode][size])
                 return false;
@@ -73,7 +74,9 @@ const EVP_CIPHER *km_symmetric_aes(const struct km_symmetric_job *job, enum km_a
 {
     size_t len = mode == KM_AES_XTS ? job->key_len / 2 : job->key_len;
 
-    return len == 16 || len == 24 || len == 32 ? job->algorithms->aes[mode][len / 8 - 2] : NULL;
+    if (len != 16 && len != 24 && len != 32)
+        return NULL;
+    return job->algorithms->aes[mode][(8 * len - 128) / 64]; /* as in km_symmetric_open */
 }
 
 bool km_symmetric_update(struct km_symmetric_job *job, const uint8_t *in, size_t len)

@@ -33,7 +33,7 @@ CK_RV km_symmetric_ecb(struct km_symmetric_job *job)
 {
     if (job->len % KM_BLOCK != 0)
         return km_symmetric_bad_length(job);
-    return run(job, KM_AES_ECB, NULL, false);
+    return run(job, KM_AES_ECB, NULL, false /* is_padded */);
 }
 
 CK_RV km_symmetric_cbc(struct km_symmetric_job *job)
@@ -54,7 +54,7 @@ CK_RV km_symmetric_cts(struct km_symmetric_job *job)
 {
     if (job->len < KM_BLOCK)
         return km_symmetric_bad_length(job);
-    return run(job, KM_AES_CTS, job->m->iv.data, false);
+    return run(job, KM_AES_CTS, job->m->iv.data, false /* is_padded */);
 }
 
 CK_RV km_symmetric_feedback(struct km_symmetric_job *job)
@@ -66,12 +66,12 @@ CK_RV km_symmetric_feedback(struct km_symmetric_job *job)
     else if (job->mech->scheme == KM_MS_CFB8)
         mode = KM_AES_CFB8;
 
-    return run(job, mode, job->m->iv.data, false);
+    return run(job, mode, job->m->iv.data, false /* is_padded */);
 }
 
 CK_RV km_symmetric_xts(struct km_symmetric_job *job)
 {
     if (job->len < KM_BLOCK || job->len > XTS_LEN_MAX)
         return km_symmetric_bad_length(job);
-    return run(job, KM_AES_XTS, job->m->iv.data, false);
+    return run(job, KM_AES_XTS, job->m->iv.data, false /* is_padded */);
 }

@@ -63,7 +63,7 @@ CK_RV km_symmetric_ctr(struct km_symmetric_job *job)
 
     memcpy(counter, job->m->iv.data, KM_BLOCK);
     while (done < job->len) {
-        if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, counter, 1, NULL) != 1)
+        if (EVP_CipherInit_ex2(job->ctx, cipher, job->key, counter, 1 /* encrypt */, NULL) != 1)
             return CKR_FUNCTION_FAILED;
 
         size_t n = km_symmetric_ctr_until_wrap(counter, bits, job->len - done);
@@ -89,7 +89,8 @@ CK_RV km_symmetric_chacha20(struct km_symmetric_job *job)
     first = km_get_uint(&(struct km_reader){.data = iv->data, .len = iv->len}, bits / 8);
     if (blocks > 0 && blocks - 1 > (bits == 32 ? UINT32_MAX : UINT64_MAX) - first)
         return km_symmetric_bad_length(job);
-    if (EVP_CipherInit_ex2(job->ctx, job->algorithms->chacha20, job->key, iv->data, 1, NULL) != 1 ||
+    if (EVP_CipherInit_ex2(job->ctx, job->algorithms->chacha20, job->key, iv->data, 1 /* encrypt */,
+                           NULL) != 1 ||
         !km_symmetric_update(job, job->in, job->len))
         return CKR_FUNCTION_FAILED;
 

@@ -79,10 +79,9 @@ static size_t input_len_min(const struct km_symmetric_job *job)
 CK_RV km_symmetric_wrap(struct km_symmetric_job *job)
 {
     enum km_mech_scheme scheme = job->mech->scheme;
-    size_t pad;
+    bool adds_padding = job->is_encrypt && scheme != KM_MS_KW;
 
-    if (job->len < input_len_min(job) ||
-        ((!job->is_encrypt || scheme == KM_MS_KW) && job->len % SEMIBLOCK != 0))
+    if (job->len < input_len_min(job) || (!adds_padding && job->len % SEMIBLOCK != 0))
         return km_symmetric_bad_length(job);
     if (job->is_encrypt && scheme == KM_MS_KW_PKCS7)
         return wrap_pkcs7(job);
@@ -91,7 +90,7 @@ CK_RV km_symmetric_wrap(struct km_symmetric_job *job)
     if (scheme != KM_MS_KW_PKCS7)
         return CKR_OK;
 
-    pad = padding_before(job->out + job->out_len);
+    size_t pad = padding_before(job->out + job->out_len);
     job->out_len -= pad;
     return pad > 0 ? CKR_OK : CKR_ENCRYPTED_DATA_INVALID;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The switch over enum km_err has no default, so the compiler reports an error code that is missing
- * here. No state; any thread.
+ * Names the CK_RV values, and maps enum km_err to them. The switch has no default, so the compiler
+ * reports an error code that is missing here. No state; any thread.
  */
 #include "common/pkcs11/error_rv.h"
 

@@ -14,6 +14,7 @@
 
 #define TAG_OID 0x06
 #define TAG_PRINTABLE 0x13
+#define HEADER_LEN 2 /* of DER: a tag, and a length below 0x80 */
 
 static const struct km_param_set table[] = {
 #define KM_PARAM_SET(type, name, ckp, bits, secret, public, signature, seed, oid, alias, names) \
@@ -43,7 +44,7 @@ bool km_key_type_is_asymmetric(CK_KEY_TYPE key_type)
     return key_type == CKK_RSA;
 }
 
-static bool is_curve(CK_KEY_TYPE key_type)
+bool km_key_type_is_curve(CK_KEY_TYPE key_type)
 {
     return key_type == CKK_EC || key_type == CKK_EC_EDWARDS || key_type == CKK_EC_MONTGOMERY;
 }
@@ -52,20 +53,20 @@ CK_ATTRIBUTE_TYPE km_param_set_attr(CK_KEY_TYPE key_type)
 {
     if (key_type == CKK_RSA)
         return CK_UNAVAILABLE_INFORMATION;
-    return is_curve(key_type) ? CKA_EC_PARAMS : CKA_PARAMETER_SET;
+    return km_key_type_is_curve(key_type) ? CKA_EC_PARAMS : CKA_PARAMETER_SET;
 }
 
 CK_ATTRIBUTE_TYPE km_public_attr(CK_KEY_TYPE key_type)
 {
     if (key_type == CKK_RSA)
         return CKA_MODULUS;
-    return is_curve(key_type) ? CKA_EC_POINT : CKA_VALUE;
+    return km_key_type_is_curve(key_type) ? CKA_EC_POINT : CKA_VALUE;
 }
 
 bool km_param_set_is_named(const uint8_t *value, size_t len)
 {
-    return len > 2 && (value[0] == TAG_OID || value[0] == TAG_PRINTABLE) && value[1] < 0x80 &&
-           len == 2u + value[1];
+    return len > HEADER_LEN && (value[0] == TAG_OID || value[0] == TAG_PRINTABLE) &&
+           value[1] < 0x80 && len - HEADER_LEN == value[1];
 }
 
 /* True if `value` is a PrintableString that equals one of the words in `names`. */
@@ -76,7 +77,7 @@ static bool has_name(const char *names, const uint8_t *value, size_t len)
 
     for (const char *at = names; *at != '\0';) {
         size_t n = strcspn(at, " ");
-        if (n == len - 2 && memcmp(at, value + 2, n) == 0)
+        if (n == len - HEADER_LEN && memcmp(at, value + HEADER_LEN, n) == 0)
             return true;
         at += n + strspn(at + n, " ");
     }
@@ -91,7 +92,7 @@ static bool is_same(const uint8_t *oid, size_t oid_len, const uint8_t *value, si
 
 static bool is_selected_by(const struct km_param_set *row, const uint8_t *value, size_t len)
 {
-    if (row->ckp != 0)
+    if (!km_key_type_is_curve(row->key_type))
         return km_attr_get_u64(value) == row->ckp;
 
     return is_same(row->oid, row->oid_len, value, len) ||
@@ -101,7 +102,7 @@ static bool is_selected_by(const struct km_param_set *row, const uint8_t *value,
 
 const struct km_param_set *km_param_set_find(CK_KEY_TYPE key_type, const uint8_t *value, size_t len)
 {
-    if (!is_curve(key_type) && len != 8)
+    if (!km_key_type_is_curve(key_type) && len != sizeof(uint64_t))
         return NULL;
 
     for (size_t i = 0; i < N_PARAM_SETS; i++) {
@@ -146,10 +147,10 @@ CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len,
 {
     if (km_param_set_find(key_type, value, len))
         return CKR_OK;
-    if (!is_curve(key_type) && len != 8)
+    if (!km_key_type_is_curve(key_type) && len != sizeof(uint64_t))
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_PARAMETER_SET,
                               KM_ATTR_IS_MALFORMED);
-    if (!is_curve(key_type))
+    if (!km_key_type_is_curve(key_type))
         return km_attr_refuse(error, CKR_PARAMETER_SET_NOT_SUPPORTED, CKA_PARAMETER_SET,
                               "is unknown; use a CKP_* value of this CKA_KEY_TYPE");
 

@@ -42,6 +42,9 @@ struct km_attr_source {
 /* True for RSA and for the key types in the table. */
 bool km_key_type_is_asymmetric(CK_KEY_TYPE key_type);
 
+/* True for the key types whose parameter set is an elliptic curve. */
+bool km_key_type_is_curve(CK_KEY_TYPE key_type);
+
 /* Returns the attribute that selects the parameter set: CKA_EC_PARAMS or CKA_PARAMETER_SET. For
  * RSA, returns CK_UNAVAILABLE_INFORMATION. */
 CK_ATTRIBUTE_TYPE km_param_set_attr(CK_KEY_TYPE key_type);

@@ -52,7 +52,6 @@ void km_arena_init(struct km_arena *arena)
 void km_arena_fini(struct km_arena *arena)
 {
     size_t used = arena->used;
-
     struct km_arena_block *block = arena->blocks;
 
     /* Only the newest block's use is known, so older ones are wiped completely. */

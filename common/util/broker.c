@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Chooses between the C library and the broker, which never changes once there are threads.
+ * Opens files and looks up names, with the C library or through the broker, which asks a process
+ * outside the sandbox. The broker never changes once there are threads.
  */
 #include "common/util/broker.h"
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Thin wrappers around clock_gettime. Any thread.
+ * Reads the clocks, formats UTC times, and keeps the time by which certificates are checked, which
+ * may be set apart from the system clock. Any thread.
  */
 #include "common/util/clock.h"
 

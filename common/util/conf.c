@@ -60,7 +60,7 @@ enum km_err km_conf_expected(struct km_error *error, const char *what)
 static enum km_err locate(struct reader *r, unsigned line, const char *section, const char *key,
                           const char *found)
 {
-    char shown[FOUND_MAX + 4];
+    char shown[FOUND_MAX + sizeof("...")];
 
     snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found,
              strlen(found) > FOUND_MAX ? "..." : "");

@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * Reads, writes and examines files and directories.
+ *
  * A file gets its name only after its content is on disk. Where the file system allows it, a new
  * file has no name at all until then, so that a killed process leaves no stray copy of a secret.
  */
@@ -76,10 +78,13 @@ bool km_file_write_all(int fd, const void *data, size_t len)
     return true;
 }
 
+/* --- following a path, so that root is not misled by the links and directories of other users ---
+ */
+
 /* The users that control where a path leads. */
 struct trail {
     uid_t link_owner; /* of the links that are not root's; -1 if there are several */
-    bool is_planted;  /* the function is_planted is true for a component */
+    bool is_planted;  /* a component is another user's entry in a shared directory */
     struct stat file; /* zeros if the file does not exist */
 };
 
@@ -239,6 +244,8 @@ static bool copy_permissions(int fd, int from)
     return fchmod(fd, st.st_mode & ALLPERMS) == 0;
 }
 
+/* --- writing: a draft is a file that does not have its final name yet --- */
+
 /* Sets the temporary name to the path and a suffix. Returns false with errno set. */
 static bool name_draft(struct km_file_draft *draft, const char *suffix)
 {
@@ -374,6 +381,8 @@ enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_
     return write_and_commit(&draft, mode, data, len, error);
 }
 
+/* --- reading and editing --- */
+
 ssize_t km_file_read_all(int fd, void *data, size_t len)
 {
     size_t done = 0;
@@ -508,6 +517,8 @@ void km_file_erase_unlinked(int fd)
     if (out >= 0 && zeros && km_file_write_all(out, zeros, (size_t)st.st_size))
         fsync(out);
 }
+
+/* --- properties, paths and directories --- */
 
 bool km_file_exists(const char *path)
 {

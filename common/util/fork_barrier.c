@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * Makes fork() wait until no thread is changing shared state, and caches the pid across forks.
+ *
  * The fork barrier is a count of the threads inside and a flag that closes it. Entering and
  * leaving take one atomic operation each; the mutex is used only for waiting. A pthread rwlock
  * would not work, because it records its owner's thread id, which changes in the child.

@@ -4,11 +4,12 @@
  * this file takes no lock and calls no libc function that does, such as syslog or gmtime_r. A
  * line is built on the stack and written at once. The target is an immutable record behind an
  * atomic pointer. Replaced records are never freed, because another thread may still be reading
- * them. Any thread.
+ * them. Write errors are ignored, so that logging never fails. Any thread.
  */
 #include "common/util/broker.h"
 #include "common/util/log.h"
 #include "common/util/log_style.h"
+#include "common/util/file.h"
 #include "common/util/sanitize.h"
 
 #include "common/util/array.h"
@@ -116,7 +117,8 @@ void km_log_set_level(enum km_log_level level)
     atomic_store(&current_level, (int)level);
 }
 
-/* Formats the current UTC time. The date is computed here because gmtime_r takes a lock. */
+/* Formats the current UTC time. gmtime_r takes a lock, so the date is computed with Howard
+ * Hinnant's algorithm civil_from_days. An era has 400 years, and its years begin in March. */
 static int put_time(char *out, size_t len)
 {
     struct timespec now;
@@ -124,34 +126,19 @@ static int put_time(char *out, size_t len)
     clock_gettime(CLOCK_REALTIME, &now);
     long days = now.tv_sec / 86400;
     long second = now.tv_sec % 86400;
-    long z = days + 719468;
+    long z = days + 719468; /* since 0000-03-01 */
     long era = z / 146097;
     long day_of_era = z % 146097;
     long year_of_era =
         (day_of_era - day_of_era / 1460 + day_of_era / 36524 - day_of_era / 146096) / 365;
     long day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    long shifted = (5 * day_of_year + 2) / 153;
-    long month = shifted < 10 ? shifted + 3 : shifted - 9;
-    long day = day_of_year - (153 * shifted + 2) / 5 + 1;
+    long month_from_march = (5 * day_of_year + 2) / 153;
+    long month = month_from_march < 10 ? month_from_march + 3 : month_from_march - 9;
+    long day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     long year = year_of_era + era * 400 + (month <= 2);
 
     return snprintf(out, len, "%04ld-%02ld-%02ldT%02ld:%02ld:%02ld.%03ldZ ", year, month, day,
                     second / 3600, second / 60 % 60, second % 60, now.tv_nsec / 1000000);
-}
-
-/* Write errors are ignored, so that logging never fails. */
-static void write_whole(int fd, const char *line, size_t len)
-{
-    while (len > 0) {
-        ssize_t n = write(fd, line, len);
-        if (n < 0 && errno == EINTR)
-            continue;
-        if (n <= 0)
-            return;
-
-        line += n;
-        len -= (size_t)n;
-    }
 }
 
 /* If descriptor 2 is close-on-exec, it was closed and reused: neither an inherited descriptor nor
@@ -180,7 +167,7 @@ static void write_stderr(const char *line, size_t len)
     pthread_sigmask(SIG_BLOCK, &pipe_only, &before);
 
     errno = 0;
-    write_whole(STDERR_FILENO, line, len);
+    (void)km_file_write_all(STDERR_FILENO, line, len);
     if (errno == EPIPE && !sigismember(&before, SIGPIPE))
         sigtimedwait(&pipe_only, NULL, &(struct timespec){0});
 
@@ -194,7 +181,7 @@ static void write_file(const char *path, const char *line, size_t len)
     if (fd < 0)
         return;
 
-    write_whole(fd, line, len);
+    (void)km_file_write_all(fd, line, len);
     close(fd);
 }
 
@@ -248,7 +235,7 @@ void km_log(enum km_log_level level, const char *format, ...)
     if (n < 0)
         goto out;
     if (n >= end - p)
-        memcpy(end - 4, "...", 4);
+        memcpy(end - sizeof("..."), "...", sizeof("..."));
 
     km_sanitize_text(p);
 

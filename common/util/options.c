@@ -77,7 +77,7 @@ bool km_is_typo_of(const char *typed, size_t len, const char *word)
 {
     size_t word_len = strlen(word);
 
-    if (len >= 3 && strncmp(typed, word, len) == 0)
+    if (len >= 3 && strncmp(typed, word, len) == 0) /* an abbreviation */
         return true;
 
     /* Remove the common beginning and end, which leaves the mistake. */
@@ -90,7 +90,7 @@ bool km_is_typo_of(const char *typed, size_t len, const char *word)
         word_len--;
     }
 
-    if (len == 2 && word_len == 2)
+    if (len == 2 && word_len == 2) /* two letters may have been swapped */
         return typed[0] == word[1] && typed[1] == word[0];
     return len <= 1 && word_len <= 1;
 }
@@ -256,7 +256,7 @@ static enum km_err check_required(const struct parser *parser, struct km_error *
                    dashes_of(missing[n - 1]), name_of(missing[n - 1]));
 }
 
-static void convert_table(const struct km_option *options, struct option *ret)
+static void build_getopt_table(const struct km_option *options, struct option *ret)
 {
     for (const struct km_option *option = options; option->target; option++) {
         int has_arg = option->kind == KM_OPT_FLAG ? no_argument : required_argument;
@@ -275,7 +275,7 @@ enum km_err km_options_parse(const struct km_option *options, int argc, char **a
     struct option long_options[2 * KM_OPTIONS_MAX + 1] = {0};
     struct parser parser = {.options = options};
 
-    convert_table(options, long_options);
+    build_getopt_table(options, long_options);
 
     optind = 0; /* resets getopt_long, which then starts at argv[1] */
     for (int next = 1;; next = optind) {

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Uses /dev/tty, so that the standard streams stay free for data. One thread at a time.
+ * Asks the user for a secret, without echo. It uses /dev/tty, so that the standard streams stay
+ * free for data. One thread at a time.
  */
 #include "common/util/prompt.h"
 

@@ -18,5 +18,6 @@ uint64_t km_random_id(void)
     if (getrandom(&id, sizeof(id), 0) == sizeof(id) && id != 0)
         return id;
 
+    /* Without randomness, the pid, the time and a counter still make a repetition unlikely. */
     return ((uint64_t)getpid() << 40) + (uint64_t)km_now_us() + n_fallbacks++;
 }

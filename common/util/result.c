@@ -58,6 +58,7 @@ static json_t *text_value(const char *text)
     return value;
 }
 
+/* `format` is a list such as "name=%s count=%u". %d stands for a boolean. */
 static json_t *format_fields(const char *format, va_list args)
 {
     json_t *fields = json_object();

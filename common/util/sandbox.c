@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The seccomp filter is a deny list, because an allow list would break libraries that have not been
- * tested. Runs before the process has threads.
+ * Confines a process: drops capabilities, and restricts system calls with seccomp and files with
+ * Landlock. The seccomp filter is a deny list, because an allow list would break libraries that
+ * have not been tested. Runs before the process has threads.
  */
 #define _GNU_SOURCE /* F_SETOWN_EX, O_PATH */
 #include "common/util/sandbox.h"

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A thread times each wait, so the blocking code needs no callbacks. The message is a whole line
- * and is never erased, so other output can follow it at any time.
+ * Tells the user at a terminal what a slow command is waiting for. A thread times each wait, so the
+ * blocking code needs no callbacks. The message is a whole line and is never erased, so other
+ * output can follow it at any time.
  */
 #include "config.h"
 

@@ -28,6 +28,7 @@ static const uint8_t magic[] = {'K', 'M', 'T', KM_FRAME_VERSION};
 #define RECORD_HEADER_LEN 5u       /* type, version, length */
 #define RECORD_MAX (16384u + 256u) /* RFC 8446 5.2 */
 #define RECORDS_MAX 32u            /* in a frame; each can be a KeyUpdate, which derives keys */
+#define FRAME_CAP_MIN 1024u        /* the initial size of the buffer for outgoing frames */
 #define PLAIN_KEPT 4096u           /* the largest buffer that an idle channel keeps */
 #define SMALL_PART_MAX 2048u       /* parts up to this size are encrypted from the stack */
 
@@ -115,7 +116,7 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
 enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SESSION *resume,
                            struct km_channel **ret)
 {
-    assert((!expect_server) == tls->is_server);
+    assert(tls->is_server ? expect_server == NULL : expect_server != NULL);
     struct km_channel *channel = calloc(1, sizeof(*channel));
     if (!channel)
         return KM_ERR_NOMEM;
@@ -206,10 +207,10 @@ static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
     }
 
     if (io->out_cap == 0) {
-        io->out = malloc(1024);
+        io->out = malloc(FRAME_CAP_MIN);
         if (!io->out)
             return refuse(channel, KM_ERR_NOMEM, km_err_text(KM_ERR_NOMEM));
-        io->out_cap = 1024;
+        io->out_cap = FRAME_CAP_MIN;
     }
 
     io->out[0] = (uint8_t)kind;
@@ -260,30 +261,6 @@ static enum km_err take_handshake(struct km_channel *channel, const uint8_t *in,
     return KM_OK;
 }
 
-/* Runs one step of the handshake. The output is in io.out; after a failure it may be an alert. */
-static enum km_err step(struct km_channel *channel, bool *ret_done)
-{
-    int n = SSL_do_handshake(channel->ssl);
-    if (n == 1) {
-        KM_TRY(km_channel_verify_peer(channel, SSL_get0_peer_certificate(channel->ssl)));
-        if (channel->io.in_len > 0)
-            return refuse(channel, KM_ERR_PROTO, "unexpected data after the handshake");
-
-        /* The client learns whether its certificate was accepted only from the server's next
-         * frame. */
-        channel->state = channel->tls->is_server ? KM_CH_OPEN : KM_CH_CONFIRM;
-        *ret_done = channel->tls->is_server;
-        return KM_OK;
-    }
-
-    if (SSL_get_error(channel->ssl, n) != SSL_ERROR_WANT_READ)
-        return refuse_tls(channel, "TLS handshake failed");
-    if (channel->io.in_len > 0 || channel->io.out_len <= 1)
-        return refuse(channel, KM_ERR_PROTO, "incomplete TLS flight");
-
-    return KM_OK;
-}
-
 /* The client's last step: processes the server's session tickets or its alert. */
 static enum km_err confirm(struct km_channel *channel, bool *ret_done)
 {
@@ -305,6 +282,33 @@ static enum km_err confirm(struct km_channel *channel, bool *ret_done)
     return KM_OK;
 }
 
+/* Runs one step of the handshake. The output is in io.out; after a failure it may be an alert. */
+static enum km_err step(struct km_channel *channel, bool *ret_done)
+{
+    if (channel->state == KM_CH_CONFIRM)
+        return confirm(channel, ret_done);
+
+    int n = SSL_do_handshake(channel->ssl);
+    if (n == 1) {
+        KM_TRY(km_channel_verify_peer(channel, SSL_get0_peer_certificate(channel->ssl)));
+        if (channel->io.in_len > 0)
+            return refuse(channel, KM_ERR_PROTO, "unexpected data after the handshake");
+
+        /* The client learns whether its certificate was accepted only from the server's next
+         * frame. */
+        channel->state = channel->tls->is_server ? KM_CH_OPEN : KM_CH_CONFIRM;
+        *ret_done = channel->tls->is_server;
+        return KM_OK;
+    }
+
+    if (SSL_get_error(channel->ssl, n) != SSL_ERROR_WANT_READ)
+        return refuse_tls(channel, "TLS handshake failed");
+    if (channel->io.in_len > 0 || channel->io.out_len <= 1)
+        return refuse(channel, KM_ERR_PROTO, "incomplete TLS flight");
+
+    return KM_OK;
+}
+
 enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, size_t in_len,
                                  const uint8_t **ret_frame, size_t *ret_len, bool *ret_done)
 {
@@ -315,7 +319,7 @@ enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, 
     if (channel->state != KM_CH_HANDSHAKE && channel->state != KM_CH_CONFIRM)
         return KM_ERR_PROTO;
 
-    assert(is_first_of_client == (!in));
+    assert(is_first_of_client == (in == NULL));
     ERR_clear_error();
     KM_TRY(begin_frame(channel, KM_FRAME_HANDSHAKE));
     if (is_first_of_client) {
@@ -326,12 +330,13 @@ enum km_err km_channel_handshake(struct km_channel *channel, const uint8_t *in, 
     }
 
     channel->is_begun = true;
-    enum km_err err =
-        channel->state == KM_CH_CONFIRM ? confirm(channel, ret_done) : step(channel, ret_done);
+    enum km_err err = step(channel, ret_done);
     channel->io.in = NULL;
     channel->io.in_len = 0;
     if (err == KM_OK && channel->io.out_len > KM_FRAME_MAX)
         err = refuse(channel, KM_ERR_PROTO, "certificate chain too long for a frame");
+
+    /* After a failure, a frame is returned only if an alert follows its kind byte. */
     if (err != KM_OK && (channel->io.out_len <= 1 || channel->io.out_len > KM_FRAME_MAX))
         return err;
 

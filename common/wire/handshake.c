@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * TLS libraries decode a peer's certificates before they call a verification callback, and no
- * deadline can interrupt that. So the check must see the message itself. Any thread.
+ * Refuses TLS handshake messages that would be expensive to decode (x509.c). TLS libraries decode a
+ * peer's certificates before they call a verification callback, and no deadline can interrupt that.
+ * So the check must see the message itself. Any thread.
  */
 #include "common/wire/handshake.h"
 

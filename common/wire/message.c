@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
+ * Decodes protobuf messages within limits, and has helpers that pack, copy and build them.
+ *
  * protobuf-c has no decoding limits. It merges each further occurrence of a singular field by
  * copying the earlier ones, which takes quadratic time and memory, and it keeps unknown fields and
  * writes them out again. This pass over the wire format refuses such input before protobuf-c sees
@@ -162,13 +164,16 @@ static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, s
         uint64_t number = 0;
         struct reader bytes = {NULL, 0};
 
-        if (!read_varint(&in, &tag) || tag > UINT32_MAX || tag >> 3 == 0)
+        if (!read_varint(&in, &tag) || tag > UINT32_MAX)
             return malformed(error);
-        if (!read_value(&in, tag & 7, &number, &bytes))
+
+        unsigned field_id = (unsigned)tag >> 3;
+        unsigned wire_type = tag & 7;
+        if (field_id == 0 || !read_value(&in, wire_type, &number, &bytes))
             return malformed(error);
 
         const ProtobufCFieldDescriptor *field =
-            protobuf_c_message_descriptor_get_field(descriptor, (unsigned)tag >> 3);
+            protobuf_c_message_descriptor_get_field(descriptor, field_id);
         if (!field)
             return km_fail(error, KM_ERR_UNSUPPORTED, "the message has an unknown field");
 

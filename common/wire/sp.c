@@ -28,9 +28,9 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-#define BUF_MIN 4096u /* enough for a typical reply in one recv */
-#define SLACK_MS 20u
-#define ID_LAST 0x80000000u
+#define BUF_MIN 4096u       /* enough for a typical reply in one recv */
+#define SLACK_MS 20u        /* see set_receive_timeout */
+#define ID_LAST 0x80000000u /* marks the request id, which ends the header of a message */
 #define ACK_WAIT_MS 1000u
 #define KEEPALIVE_IDLE_S 30
 #define KEEPALIVE_INTERVAL_S 5
@@ -48,6 +48,7 @@ static const struct {
     {IPPROTO_TCP, TCP_KEEPCNT, 4},
 };
 
+/* 0x30 and 0x31 are the numbers of the protocols REQ and REP. */
 const uint8_t km_sp_greeting_req[KM_SP_GREETING_LEN] = {0, 'S', 'P', 0, 0, 0x30, 0, 0};
 const uint8_t km_sp_greeting_rep[KM_SP_GREETING_LEN] = {0, 'S', 'P', 0, 0, 0x31, 0, 0};
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Signs and verifies statements with OpenSSL.
+ * Signs statements with the TLS key of an endpoint, and verifies them against a CA. The signature
+ * covers a purpose, so it is valid for no other use. Also verifies plain Ed25519 signatures.
  */
 #include "common/wire/statement.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The TLS context of one endpoint. It keeps the content of its files, so it still works after
- * chroot, fork or a change of user. Nothing here is global, because the application may use OpenSSL
- * too. Any thread.
+ * The TLS context of one endpoint: loads its certificates, verifies peers, and makes a successor
+ * when the files are renewed. It keeps their content, so it still works after chroot, fork or a
+ * change of user. Nothing here is global, because the application may use OpenSSL too. Any thread.
  */
 #include "config.h"
 
@@ -52,17 +52,7 @@ static const char *last_reason(void)
     return text ? text : "unreadable";
 }
 
-/* Never prompts for a passphrase, because the terminal belongs to the application. */
-static int no_passphrase(char *buf, int size, int is_write, void *arg)
-{
-    (void)buf;
-    (void)size;
-    (void)is_write;
-    (void)arg;
-    return 0;
-}
-
-/* --- the frame BIO --- */
+/* --- the frame BIO, through which OpenSSL reads and writes the frames of channel.c --- */
 
 static int frame_write(BIO *bio, const char *data, size_t len, size_t *ret_written)
 {
@@ -284,7 +274,8 @@ static enum km_err decode_pem(const struct km_pem_file *file, STACK_OF(X509) * r
     BIO *bio = BIO_new_mem_buf(file->data, (int)file->len);
     X509 *cert = NULL;
 
-    while (bio && ret && (cert = PEM_read_bio_X509_AUX(bio, NULL, no_passphrase, NULL)))
+    /* The empty passphrase keeps OpenSSL from prompting on the application's terminal. */
+    while (bio && ret && (cert = PEM_read_bio_X509_AUX(bio, NULL, NULL, (char[]){""})))
         if (sk_X509_push(ret, cert) <= 0)
             break;
     X509_free(cert);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the private keys of TLS endpoints. The filter never changes once there are threads.
+ * Reads the private keys of TLS endpoints. A program may set a filter that decrypts the files. That
+ * filter never changes once there are threads.
  */
 #include "config.h"
 

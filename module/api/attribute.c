@@ -127,7 +127,7 @@ static bool may_reuse_fetch(const struct km_session *session, CK_OBJECT_HANDLE h
     KM_MODULE_LOCK_GUARD();
     const struct km_object_entry *object = km_object_entry_get(handle);
 
-    if (!object || object->token != session->token || object->session != 0)
+    if (!object || object->token != session->token || object->session != KM_SESSION_NONE)
         return false;
 
     const struct km_cached_object *cached = object->cached;
@@ -158,8 +158,8 @@ static CK_RV read_object(struct km_session *session, CK_OBJECT_HANDLE handle,
     return km_remote_read_attributes(session, handle, true /* exact */, ret);
 }
 
-static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBUTE *template,
-                 CK_ULONG count)
+static CK_RV get_attributes(struct km_session *session, CK_OBJECT_HANDLE handle,
+                            CK_ATTRIBUTE *template, CK_ULONG count)
 {
     KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
     bool wants_secrets = false;
@@ -177,7 +177,9 @@ static CK_RV get(struct km_session *session, CK_OBJECT_HANDLE handle, CK_ATTRIBU
     else
         rv = copy_attributes(cached, cached->object, template, count);
 
-    if (wants_secrets && wants_values && rv != CKR_BUFFER_TOO_SMALL && rv != CKR_DEVICE_ERROR)
+    /* A call that the application will repeat belongs to the same export, and to its approval. */
+    bool will_be_repeated = !wants_values || rv == CKR_BUFFER_TOO_SMALL || rv == CKR_DEVICE_ERROR;
+    if (wants_secrets && !will_be_repeated)
         km_session_end_export(session);
 
     km_cached_object_unref(session->size_queried);
@@ -199,7 +201,7 @@ CK_RV C_GetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
     if (ulCount > 0)
         memcpy(template, (const void *)pTemplate, ulCount * sizeof(template[0]));
 
-    rv = get(session, hObject, template, ulCount);
+    rv = get_attributes(session, hObject, template, ulCount);
     if (ulCount > 0)
         memcpy((void *)pTemplate, template, ulCount * sizeof(template[0]));
     return rv;
@@ -232,7 +234,7 @@ static CK_RV set_local(struct km_session *session, const struct km_cached_object
     KM_TRY(km_session_object_set(cached->object, template, km_login_user(session->token) == CKU_SO,
                                  &changed));
     *ret = cached->is_alias ? km_cached_object_new_alias(changed, cached)
-                            : km_cached_object_new(changed, 0);
+                            : km_cached_object_new(changed, 0 /* token_version */);
     return *ret ? CKR_OK : CKR_HOST_MEMORY;
 }
 

@@ -21,7 +21,7 @@ static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_
                     CK_ULONG *out_len)
 {
     uint8_t hash[EVP_MAX_MD_SIZE];
-    const uint8_t *ret;
+    const uint8_t *digest;
     size_t len = km_local_digest_len(op->mech->md);
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
@@ -30,8 +30,8 @@ static CK_RV finish(struct km_operation *op, const CK_BYTE *data, CK_ULONG data_
         return km_copy_out(NULL, len, out, out_len);
 
     KM_TRY(km_message_add(op, data, data_len));
-    KM_TRY(km_message_finish(op, hash, &ret, &len));
-    return km_copy_out(ret, len, out, out_len);
+    KM_TRY(km_message_finish(op, hash, &digest, &len));
+    return km_copy_out(digest, len, out, out_len);
 }
 
 CK_RV C_Digest(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen,

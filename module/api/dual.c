@@ -27,6 +27,8 @@ static CK_RV find_both(struct km_session *session, enum km_operation_kind cipher
     *ret_cipher = &session->operations[cipher_kind];
     *ret_op = &session->operations[kind];
     KM_REQUIRE((*ret_cipher)->is_active && (*ret_op)->is_active, CKR_OPERATION_NOT_INITIALIZED);
+
+    /* An operation of C_VerifySignatureInit accepts only its own functions. */
     KM_REQUIRE(!(*ret_op)->has_signature, CKR_OPERATION_NOT_INITIALIZED);
     return CKR_OK;
 }

@@ -33,7 +33,7 @@ CK_RV C_WaitForSlotEvent(CK_FLAGS flags, CK_SLOT_ID_PTR pSlot, CK_VOID_PTR pRese
     uint64_t start = km_process_started();
 
     for (;;) {
-        CK_RV rv = km_tokens_refresh(0);
+        CK_RV rv = km_tokens_refresh(KM_FETCH_NOW);
         KM_REQUIRE(km_process_started() == start, CKR_CRYPTOKI_NOT_INITIALIZED);
         if (take_event(pSlot))
             return CKR_OK;

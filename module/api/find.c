@@ -64,7 +64,7 @@ static CK_RV add_session_objects(struct km_session *session, bool are_aliases)
 
 static CK_RV add_aliases(struct km_session *session)
 {
-    session->find.has_aliases = true;
+    session->find.has_more_aliases = false;
     return add_session_objects(session, true /* aliases */);
 }
 
@@ -79,7 +79,7 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
     bool is_on_token = token_attr && token_attr->value.data[0] != 0;
     find->has_more_remote = !token_attr || is_on_token;
     find->page = PAGE_FIRST;
-    find->has_aliases = is_on_token;
+    find->has_more_aliases = !is_on_token;
     KM_TRY(km_fixed_objects_find(session));
     return is_on_token ? CKR_OK : add_session_objects(session, false /* aliases */);
 }
@@ -112,7 +112,7 @@ static CK_RV take_page(struct km_session *session, Kmw__Reply *reply)
         KM_TRY(km_remote_take_object(reply, i, &cached));
         memcpy(find->after, cached->object->id.data, KM_ID_LEN);
         find->has_after = true;
-        KM_TRY(km_object_entry_put(session, 0 /* a token object */, cached, &handle));
+        KM_TRY(km_object_entry_put(session, KM_SESSION_NONE, cached, &handle));
         KM_TRY(km_find_add(find, handle));
     }
 
@@ -155,7 +155,7 @@ CK_RV C_FindObjects(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE_PTR phObject,
             phObject[n++] = find->handles[find->n_returned++];
         else if (find->has_more_remote)
             rv = fetch(session);
-        else if (!find->has_aliases)
+        else if (find->has_more_aliases)
             rv = add_aliases(session);
         else
             break;

@@ -113,13 +113,12 @@ CK_RV C_GetInterface(CK_UTF8CHAR_PTR pInterfaceName, CK_VERSION *pVersion,
 CK_RV C_Initialize(CK_VOID_PTR pInitArgs)
 {
     const CK_C_INITIALIZE_ARGS *args = pInitArgs;
-    int n;
 
     if (args) {
-        n = (args->CreateMutex != NULL) + (args->DestroyMutex != NULL) + (args->LockMutex != NULL) +
-            (args->UnlockMutex != NULL);
+        int n_callbacks = (args->CreateMutex != NULL) + (args->DestroyMutex != NULL) +
+                          (args->LockMutex != NULL) + (args->UnlockMutex != NULL);
         KM_REQUIRE(!args->pReserved, CKR_ARGUMENTS_BAD);
-        KM_REQUIRE(n == 0 || n == 4, CKR_ARGUMENTS_BAD);
+        KM_REQUIRE(n_callbacks == 0 || n_callbacks == 4, CKR_ARGUMENTS_BAD); /* none or all */
     }
 
     return km_process_start();

@@ -28,7 +28,7 @@ CK_RV km_login_send(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Reques
 
     for (int i = 0; i < GENERATION_ATTEMPTS_MAX && rv == CKR_PIN_EXPIRED; i++) {
         if (i > 0)
-            KM_TRY(km_tokens_refresh(0));
+            KM_TRY(km_tokens_refresh(KM_FETCH_NOW));
         km_module_lock();
         *generation = 0;
         if (token->info)
@@ -145,7 +145,7 @@ CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR
     /* Some applications insist on a PIN. It is not sent, so a placeholder locks nobody out. Fetch
      * the list first: the application may be logging in because the waiver was withdrawn. */
     if (userType == CKU_USER && uses_waiver(session->token)) {
-        KM_TRY(km_tokens_refresh(0));
+        KM_TRY(km_tokens_refresh(KM_FETCH_NOW));
         if (uses_waiver(session->token))
             return CKR_OK;
     }

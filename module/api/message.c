@@ -109,8 +109,8 @@ static CK_RV process_single_part(struct km_session *session, struct km_operation
     return km_message_end(op, finish(session, op, &given, in, in_len, out, out_len));
 }
 
-static CK_RV begin(struct km_operation *op, void *param, CK_ULONG param_len, const CK_BYTE *aad,
-                   CK_ULONG aad_len)
+static CK_RV begin_multipart(struct km_operation *op, void *param, CK_ULONG param_len,
+                             const CK_BYTE *aad, CK_ULONG aad_len)
 {
     struct km_message_param given;
 
@@ -145,9 +145,9 @@ static CK_RV check_last_part(const struct km_operation *op, const void *param, C
     return check_len(op, op->param->data_len, op->text.len + in_len);
 }
 
-static CK_RV next(struct km_session *session, struct km_operation *op, void *param,
-                  CK_ULONG param_len, const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
-                  CK_ULONG *out_len, CK_FLAGS flags)
+static CK_RV process_part(struct km_session *session, struct km_operation *op, void *param,
+                          CK_ULONG param_len, const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
+                          CK_ULONG *out_len, CK_FLAGS flags)
 {
     struct km_message_param given;
 
@@ -191,7 +191,7 @@ CK_RV C_EncryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
                             CK_ULONG ulAssociatedDataLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return begin(op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen);
+    return begin_multipart(op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen);
 }
 
 CK_RV C_EncryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
@@ -200,8 +200,8 @@ CK_RV C_EncryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
                            CK_ULONG_PTR pulCiphertextPartLen, CK_FLAGS flags)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return next(session, op, pParameter, ulParameterLen, pPlaintextPart, ulPlaintextPartLen,
-                pCiphertextPart, pulCiphertextPartLen, flags);
+    return process_part(session, op, pParameter, ulParameterLen, pPlaintextPart, ulPlaintextPartLen,
+                        pCiphertextPart, pulCiphertextPartLen, flags);
 }
 
 CK_RV C_MessageEncryptFinal(CK_SESSION_HANDLE hSession)
@@ -235,7 +235,7 @@ CK_RV C_DecryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
                             CK_ULONG ulAssociatedDataLen)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return begin(op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen);
+    return begin_multipart(op, pParameter, ulParameterLen, pAssociatedData, ulAssociatedDataLen);
 }
 
 CK_RV C_DecryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
@@ -244,8 +244,8 @@ CK_RV C_DecryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
                            CK_ULONG_PTR pulPlaintextPartLen, CK_FLAGS flags)
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return next(session, op, pParameter, ulParameterLen, pCiphertextPart, ulCiphertextPartLen,
-                pPlaintextPart, pulPlaintextPartLen, flags);
+    return process_part(session, op, pParameter, ulParameterLen, pCiphertextPart,
+                        ulCiphertextPartLen, pPlaintextPart, pulPlaintextPartLen, flags);
 }
 
 CK_RV C_MessageDecryptFinal(CK_SESSION_HANDLE hSession)

@@ -9,7 +9,7 @@
 #include "module/core/operation_init.h"
 
 /* Checks that there is no parameter, and that a message is in progress exactly if `wants_begun`. */
-static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG param_len)
+static CK_RV check_call(const struct km_operation *op, bool wants_begun, CK_ULONG param_len)
 {
     KM_REQUIRE(op->is_in_message == wants_begun,
                wants_begun ? CKR_OPERATION_NOT_INITIALIZED : CKR_OPERATION_ACTIVE);
@@ -19,7 +19,7 @@ static CK_RV check(const struct km_operation *op, bool wants_begun, CK_ULONG par
 
 static CK_RV begin(struct km_operation *op, CK_ULONG param_len)
 {
-    KM_TRY(check(op, false /* begun */, param_len));
+    KM_TRY(check_call(op, false /* begun */, param_len));
     op->is_in_message = true;
     return CKR_OK;
 }
@@ -57,7 +57,7 @@ CK_RV C_SignMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULONG
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_SIGN);
     (void)pParameter;
-    KM_TRY(check(op, false /* begun */, ulParameterLen));
+    KM_TRY(check_call(op, false /* begun */, ulParameterLen));
     return sign(session, op, pData, ulDataLen, pSignature, pulSignatureLen);
 }
 
@@ -75,8 +75,8 @@ CK_RV C_SignMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_U
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_SIGN);
     (void)pParameter;
-    KM_TRY(check(op, true /* begun */, ulParameterLen));
-    if (!pulSignatureLen)
+    KM_TRY(check_call(op, true /* begun */, ulParameterLen));
+    if (!pulSignatureLen) /* more parts follow */
         return add_part(op, pData, ulDataLen);
 
     return sign(session, op, pData, ulDataLen, pSignature, pulSignatureLen);
@@ -113,7 +113,7 @@ CK_RV C_VerifyMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_ULO
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_VERIFY);
     (void)pParameter;
-    KM_TRY(check(op, false /* begun */, ulParameterLen));
+    KM_TRY(check_call(op, false /* begun */, ulParameterLen));
     return verify(session, op, pData, ulDataLen, pSignature, ulSignatureLen);
 }
 
@@ -131,8 +131,8 @@ CK_RV C_VerifyMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
 {
     KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_VERIFY);
     (void)pParameter;
-    KM_TRY(check(op, true /* begun */, ulParameterLen));
-    if (!pSignature)
+    KM_TRY(check_call(op, true /* begun */, ulParameterLen));
+    if (!pSignature) /* more parts follow */
         return add_part(op, pData, ulDataLen);
 
     return verify(session, op, pData, ulDataLen, pSignature, ulSignatureLen);

@@ -19,8 +19,8 @@ static CK_RV add_local_object(struct km_session *session, Kmw__Object *object,
                               const struct km_cached_object *origin, CK_OBJECT_HANDLE *ret)
 {
     KM_CLEANUP(km_cached_object_unrefp)
-    struct km_cached_object *cached =
-        origin ? km_cached_object_new_alias(object, origin) : km_cached_object_new(object, 0);
+    struct km_cached_object *cached = origin ? km_cached_object_new_alias(object, origin)
+                                             : km_cached_object_new(object, 0 /* token_version */);
 
     KM_REQUIRE(cached, CKR_HOST_MEMORY);
     KM_REQUIRE(!cached->is_private || km_login_user(session->token) == CKU_USER,
@@ -135,8 +135,9 @@ static CK_RV copy(struct km_session *session, const struct km_cached_object *sou
 
     KM_REQUIRE(!km_is_fixed_object(source), CKR_ACTION_PROHIBITED);
     KM_TRY(km_session_check_writable(session, is_on_token));
-    if (has_secret && !is_on_token &&
-        (source->is_alias || (source->is_token && km_cached_bool(source, CKA_SENSITIVE, true))))
+
+    bool is_sensitive_on_token = source->is_token && km_cached_bool(source, CKA_SENSITIVE, true);
+    if (has_secret && !is_on_token && (source->is_alias || is_sensitive_on_token))
         return copy_as_alias(session, source, template, ret);
     if (has_secret || (source->is_token && is_on_token))
         return copy_remote(session, source, template, is_on_token, ret);
@@ -162,7 +163,7 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     /* No server sees the uses of a public session key, so it must follow its original's state. */
     km_module_lock();
     struct km_object_entry *entry = km_object_entry_get(*phNewObject);
-    if (entry && entry->session != 0)
+    if (entry && entry->session != KM_SESSION_NONE)
         entry->original = km_object_entry_original(hObject);
     km_module_unlock();
     return CKR_OK;
@@ -176,7 +177,7 @@ static CK_RV destroy_remote(struct km_session *session, const struct km_cached_o
     Kmw__Request request = km_request_of(&op.base);
     KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
-    KM_TRY(km_session_check_writable(session, true));
+    KM_TRY(km_session_check_writable(session, true /* is_on_token */));
     op.id = cached->object->id;
     return km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
                           &reply);

@@ -27,7 +27,7 @@ CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PT
     KM_ENTER();
     (void)tokenPresent; /* every listed slot contains a token */
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
-    KM_TRY(km_tokens_refresh(!pSlotList ? 0 : LIST_AGE_MS));
+    KM_TRY(km_tokens_refresh(pSlotList ? LIST_AGE_MS : KM_FETCH_NOW));
     capacity = *pulCount;
     km_module_lock();
 
@@ -148,7 +148,7 @@ CK_RV C_GetMechanismInfo(CK_SLOT_ID slotID, CK_MECHANISM_TYPE type, CK_MECHANISM
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
     KM_TRY(km_tokens_get(slotID, &token));
     KM_REQUIRE(mech, CKR_MECHANISM_INVALID);
-    km_supported_mechanisms_fetch(token, false);
+    km_supported_mechanisms_fetch(token, false /* force_refresh */);
     KM_TRY(km_supported_mechanism_info(token, mech, &info));
     *pInfo = info;
     return CKR_OK;

@@ -17,7 +17,9 @@
 #include "module/core/operation_init.h"
 
 #define MAGIC "KMD1"
-#define HEADER_LEN (4 + 8 + KM_ID_LEN)
+#define MAGIC_LEN 4
+#define TOKEN_ID_AT (MAGIC_LEN + sizeof(uint64_t))
+#define HEADER_LEN (TOKEN_ID_AT + KM_ID_LEN)
 #define SUM_LEN 32
 
 static CK_RV check_saveable(const struct km_session *session)
@@ -39,7 +41,7 @@ static CK_RV save(const struct km_session *session, const struct km_operation *o
     uint8_t sum[EVP_MAX_MD_SIZE];
 
     km_attr_put_u64(type, op->mech->type);
-    KM_TRY(km_buffer_add(ret, MAGIC, 4, SIZE_MAX));
+    KM_TRY(km_buffer_add(ret, MAGIC, MAGIC_LEN, SIZE_MAX));
     KM_TRY(km_buffer_add(ret, type, sizeof(type), SIZE_MAX));
     KM_TRY(km_buffer_add(ret, session->token->id, KM_ID_LEN, SIZE_MAX));
     KM_TRY(km_buffer_add(ret, op->text.data, op->text.len, SIZE_MAX));
@@ -71,8 +73,9 @@ static CK_RV check_state(const struct km_session *session, const CK_BYTE *state,
                CKR_SAVED_STATE_INVALID);
     KM_TRY(km_local_hash("SHA256", state, len - SUM_LEN, sum));
     KM_REQUIRE(memcmp(state + len - SUM_LEN, sum, SUM_LEN) == 0, CKR_SAVED_STATE_INVALID);
-    KM_REQUIRE(memcmp(state, MAGIC, 4) == 0, CKR_SAVED_STATE_INVALID);
-    KM_REQUIRE(memcmp(state + 12, session->token->id, KM_ID_LEN) == 0, CKR_SAVED_STATE_INVALID);
+    KM_REQUIRE(memcmp(state, MAGIC, MAGIC_LEN) == 0, CKR_SAVED_STATE_INVALID);
+    KM_REQUIRE(memcmp(state + TOKEN_ID_AT, session->token->id, KM_ID_LEN) == 0,
+               CKR_SAVED_STATE_INVALID);
     return CKR_OK;
 }
 
@@ -92,7 +95,7 @@ CK_RV C_SetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
 
     for (int i = 0; i < KM_OPERATIONS; i++) /* a restored state replaces all operations */
         km_operation_end(&session->operations[i]);
-    mechanism.mechanism = km_attr_get_u64(pOperationState + 4);
+    mechanism.mechanism = km_attr_get_u64(pOperationState + MAGIC_LEN);
     rv = km_operation_begin(session, KM_OP_DIGEST, &mechanism, CK_INVALID_HANDLE);
     KM_REQUIRE(rv != CKR_MECHANISM_INVALID, CKR_SAVED_STATE_INVALID);
     KM_TRY(rv);

@@ -10,6 +10,8 @@
 #include "module/core/remote.h"
 #include "module/core/token_list.h"
 
+#define LABEL_LEN 32 /* as in CK_TOKEN_INFO */
+
 CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
                   CK_UTF8CHAR_PTR pLabel)
 {
@@ -17,7 +19,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     Kmw__Request request = km_request_of(&op.base);
     KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     struct km_token_entry *token = NULL;
-    char label[32 + 1];
+    char label[LABEL_LEN + 1];
 
     KM_ENTER();
     KM_REQUIRE(pLabel && pPin, CKR_ARGUMENTS_BAD);
@@ -28,7 +30,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     km_module_unlock();
     KM_REQUIRE(!has_sessions, CKR_SESSION_EXISTS);
 
-    km_text_trim(label, pLabel, 32);
+    km_text_trim(label, pLabel, LABEL_LEN);
     op.slot = slotID;
     op.so_pin = km_bytes(pPin, ulPinLen);
     op.label = label;

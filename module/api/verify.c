@@ -40,12 +40,18 @@ static CK_RV verify_once(struct km_session *session, struct km_operation *op, co
     return km_verify_finish(session, op, signature, signature_len);
 }
 
+/* Verification has no size query, so its last call always ends the operation. */
+static CK_RV end_with(struct km_operation *op, CK_RV rv)
+{
+    return km_operation_complete_call(op, rv, false /* stays_active */);
+}
+
 /* --- C_Verify: the signature is supplied last --- */
 
 /* As KM_OPERATION, and checks which of the two Init functions started the operation. */
-#define VERIFICATION(session, op, handle, has_it)    \
-    KM_OPERATION(session, op, handle, KM_OP_VERIFY); \
-    KM_REQUIRE(op->has_signature == (has_it), CKR_OPERATION_NOT_INITIALIZED)
+#define VERIFICATION(session, op, handle, is_signature_first) \
+    KM_OPERATION(session, op, handle, KM_OP_VERIFY);          \
+    KM_REQUIRE(op->has_signature == (is_signature_first), CKR_OPERATION_NOT_INITIALIZED)
 
 CK_RV C_VerifyInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hKey)
 {
@@ -56,22 +62,20 @@ CK_RV C_VerifyInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJE
 CK_RV C_Verify(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen,
                CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen)
 {
-    VERIFICATION(session, op, hSession, false);
-    return km_operation_complete_call(
-        op, verify_once(session, op, pData, ulDataLen, pSignature, ulSignatureLen), false);
+    VERIFICATION(session, op, hSession, false /* is_signature_first */);
+    return end_with(op, verify_once(session, op, pData, ulDataLen, pSignature, ulSignatureLen));
 }
 
 CK_RV C_VerifyUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulPartLen)
 {
-    VERIFICATION(session, op, hSession, false);
+    VERIFICATION(session, op, hSession, false /* is_signature_first */);
     return km_message_update(op, pPart, ulPartLen);
 }
 
 CK_RV C_VerifyFinal(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pSignature, CK_ULONG ulSignatureLen)
 {
-    VERIFICATION(session, op, hSession, false);
-    return km_operation_complete_call(op, km_verify_finish(session, op, pSignature, ulSignatureLen),
-                                      false);
+    VERIFICATION(session, op, hSession, false /* is_signature_first */);
+    return end_with(op, km_verify_finish(session, op, pSignature, ulSignatureLen));
 }
 
 /* --- C_VerifySignature: the signature is supplied first --- */
@@ -91,28 +95,26 @@ CK_RV C_VerifySignatureInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism
     op->has_signature = true;
     rv = km_buffer_add(&op->signature, pSignature, ulSignatureLen, KM_SIGNATURE_MAX);
     return km_operation_complete_call(op, rv == CKR_DATA_LEN_RANGE ? CKR_SIGNATURE_LEN_RANGE : rv,
-                                      true);
+                                      true /* stays_active */);
 }
 
 CK_RV C_VerifySignature(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pData, CK_ULONG ulDataLen)
 {
-    VERIFICATION(session, op, hSession, true);
-    return km_operation_complete_call(
-        op, verify_once(session, op, pData, ulDataLen, op->signature.data, op->signature.len),
-        false);
+    VERIFICATION(session, op, hSession, true /* is_signature_first */);
+    return end_with(
+        op, verify_once(session, op, pData, ulDataLen, op->signature.data, op->signature.len));
 }
 
 CK_RV C_VerifySignatureUpdate(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pPart, CK_ULONG ulPartLen)
 {
-    VERIFICATION(session, op, hSession, true);
+    VERIFICATION(session, op, hSession, true /* is_signature_first */);
     return km_message_update(op, pPart, ulPartLen);
 }
 
 CK_RV C_VerifySignatureFinal(CK_SESSION_HANDLE hSession)
 {
-    VERIFICATION(session, op, hSession, true);
-    return km_operation_complete_call(
-        op, km_verify_finish(session, op, op->signature.data, op->signature.len), false);
+    VERIFICATION(session, op, hSession, true /* is_signature_first */);
+    return end_with(op, km_verify_finish(session, op, op->signature.data, op->signature.len));
 }
 
 /* --- verification with data recovery --- */

@@ -15,7 +15,6 @@
 
 #include <string.h>
 
-#define BLOCK 16
 #define SEMIBLOCK 8
 #define AAD_MAX (1024u * 1024)
 
@@ -120,9 +119,9 @@ static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *para
         return modulus ? modulus->len : 0;
     case KM_MS_ECB:
     case KM_MS_CBC:
-        return (len + BLOCK - 1) / BLOCK * BLOCK;
+        return (len + KM_BLOCK - 1) / KM_BLOCK * KM_BLOCK;
     case KM_MS_CBC_PAD:
-        return (len / BLOCK + 1) * BLOCK;
+        return (len / KM_BLOCK + 1) * KM_BLOCK;
     case KM_MS_GCM:
     case KM_MS_CCM:
         return len + param->tag_bits / 8;
@@ -191,8 +190,8 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
 CK_RV C_WrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism, CK_OBJECT_HANDLE hWrappingKey,
                 CK_OBJECT_HANDLE hKey, CK_BYTE_PTR pWrappedKey, CK_ULONG_PTR pulWrappedKeyLen)
 {
-    return wrap(hSession, pMechanism, hWrappingKey, hKey, false, NULL, 0, pWrappedKey,
-                pulWrappedKeyLen);
+    return wrap(hSession, pMechanism, hWrappingKey, hKey, false /* is_authenticated */, NULL, 0,
+                pWrappedKey, pulWrappedKeyLen);
 }
 
 CK_RV C_WrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
@@ -200,8 +199,8 @@ CK_RV C_WrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanis
                              CK_BYTE_PTR pAssociatedData, CK_ULONG ulAssociatedDataLen,
                              CK_BYTE_PTR pWrappedKey, CK_ULONG_PTR pulWrappedKeyLen)
 {
-    return wrap(hSession, pMechanism, hWrappingKey, hKey, true, pAssociatedData,
-                ulAssociatedDataLen, pWrappedKey, pulWrappedKeyLen);
+    return wrap(hSession, pMechanism, hWrappingKey, hKey, true /* is_authenticated */,
+                pAssociatedData, ulAssociatedDataLen, pWrappedKey, pulWrappedKeyLen);
 }
 
 /* --- unwrapping --- */
@@ -246,7 +245,7 @@ CK_RV C_UnwrapKey(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
                   CK_OBJECT_HANDLE_PTR phKey)
 {
     return unwrap(hSession, pMechanism, hUnwrappingKey, pWrappedKey, ulWrappedKeyLen, pTemplate,
-                  ulAttributeCount, false, NULL, 0, phKey);
+                  ulAttributeCount, false /* is_authenticated */, NULL, 0, phKey);
 }
 
 CK_RV C_UnwrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism,
@@ -256,5 +255,6 @@ CK_RV C_UnwrapKeyAuthenticated(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechan
                                CK_ULONG ulAssociatedDataLen, CK_OBJECT_HANDLE_PTR phKey)
 {
     return unwrap(hSession, pMechanism, hUnwrappingKey, pWrappedKey, ulWrappedKeyLen, pTemplate,
-                  ulAttributeCount, true, pAssociatedData, ulAssociatedDataLen, phKey);
+                  ulAttributeCount, true /* is_authenticated */, pAssociatedData,
+                  ulAssociatedDataLen, phKey);
 }

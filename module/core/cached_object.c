@@ -53,7 +53,7 @@ struct km_cached_object *km_cached_object_new(Kmw__Object *object, uint64_t toke
 struct km_cached_object *km_cached_object_new_alias(Kmw__Object *object,
                                                     const struct km_cached_object *origin)
 {
-    struct km_cached_object *cached = km_cached_object_new(object, 0);
+    struct km_cached_object *cached = km_cached_object_new(object, 0 /* token_version */);
 
     if (!cached)
         return NULL;

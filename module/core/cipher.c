@@ -21,6 +21,7 @@
 #include <sys/param.h>
 
 #define BLOCK 16
+#define CHACHA20_BLOCK 64
 #define SEMIBLOCK 8            /* of AES key wrap */
 #define CHUNK (1024u * 1024)   /* maximum bytes per request; a multiple of every unit */
 #define ONCE_MAX (1024u << 20) /* maximum bytes per single-part call, if it can be chunked */
@@ -38,10 +39,10 @@ enum chaining {
 enum output_size {
     RSA_BLOCK, /* the size of the RSA modulus */
     SAME,
-    PADDED, /* padded to a whole block */
-    TAGGED,
-    WRAPPED,
-    WRAPPED_ZERO,
+    PADDED,        /* padded to a whole block */
+    TAGGED,        /* followed by an authentication tag */
+    WRAPPED,       /* one more semiblock */
+    WRAPPED_ZERO,  /* padded with zeros, then one more semiblock */
     WRAPPED_PKCS7, /* padded, then one more semiblock */
 };
 
@@ -198,7 +199,7 @@ void km_cipher_advance_counter(uint8_t block[BLOCK], unsigned bits, uint64_t blo
 /* Returns the number of key stream bytes per counter value. */
 static size_t stream_block(const struct km_operation *op)
 {
-    return op->mech->scheme == KM_MS_CHACHA20 ? 64 : BLOCK;
+    return op->mech->scheme == KM_MS_CHACHA20 ? CHACHA20_BLOCK : BLOCK;
 }
 
 /* Returns ChaCha20's counter, which is stored little-endian in the first bytes of the IV. */
@@ -298,7 +299,7 @@ static CK_RV process_chunk(struct km_session *session, struct km_operation *op, 
 
     KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));
     if (skip > 0) {
-        KM_TRY(km_buffer_add(&shifted, (uint8_t[64]){0}, skip, SIZE_MAX));
+        KM_TRY(km_buffer_add(&shifted, (uint8_t[CHACHA20_BLOCK]){0}, skip, SIZE_MAX));
         KM_TRY(km_buffer_add(&shifted, in, len, SIZE_MAX));
     }
 
@@ -333,11 +334,12 @@ static CK_RV process_direct(struct km_session *session, struct km_operation *op,
                             size_t len, bool is_last, uint8_t *out, size_t capacity, bool *ret_done)
 {
     enum output_size output_size = rule_of(op)->output_size;
+    bool is_size_exact =
+        output_size == SAME || output_size == TAGGED || (output_size == PADDED && !is_last);
     size_t n = 0;
 
     *ret_done = false;
-    if (len == 0 || op->skip > 0 || !are_disjoint(in, len, out, capacity) ||
-        (output_size != SAME && output_size != TAGGED && (output_size != PADDED || is_last)))
+    if (len == 0 || op->skip > 0 || !is_size_exact || !are_disjoint(in, len, out, capacity))
         return CKR_OK;
 
     KM_REQUIRE(has_key_stream(op, len), km_cipher_length_error(op));
@@ -398,7 +400,7 @@ CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const 
     CK_RV rv = km_operation_check_single_part(op);
 
     if (rv != CKR_OK)
-        return km_operation_complete_call(op, rv, false);
+        return km_operation_complete_call(op, rv, false /* stays_active */);
 
     if (!out_len || (!in && in_len > 0))
         rv = CKR_ARGUMENTS_BAD;
@@ -442,7 +444,8 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
 CK_RV km_cipher_update(struct km_session *session, struct km_operation *op, const CK_BYTE *in,
                        CK_ULONG in_len, CK_BYTE *out, CK_ULONG *out_len)
 {
-    return km_operation_complete_call(op, update(session, op, in, in_len, out, out_len), true);
+    return km_operation_complete_call(op, update(session, op, in, in_len, out, out_len),
+                                      true /* stays_active */);
 }
 
 CK_RV km_cipher_final(struct km_session *session, struct km_operation *op, CK_BYTE *out,

@@ -67,7 +67,7 @@ static CK_RV find_one(struct km_session *session, CK_OBJECT_CLASS class, CK_ULON
     if (!km_session_object_matches(object, session->find.template))
         return CKR_OK;
 
-    cached = km_cached_object_new(KM_TAKE(object), 0);
+    cached = km_cached_object_new(KM_TAKE(object), 0 /* token_version */);
     KM_REQUIRE(cached, CKR_HOST_MEMORY);
     KM_TRY(km_object_entry_put(session, KM_SESSION_FIXED, cached, &handle));
     return km_find_add(&session->find, handle);
@@ -95,7 +95,7 @@ CK_RV km_fixed_objects_find(struct km_session *session)
         return CKR_OK;
 
     mechs = km_mechs(&n);
-    km_supported_mechanisms_fetch(session->token, true);
+    km_supported_mechanisms_fetch(session->token, true /* force_refresh */);
 
     for (size_t i = 0; i < n; i++)
         if (km_supported_mechanism_info(session->token, &mechs[i], &info) == CKR_OK)

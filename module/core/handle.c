@@ -16,7 +16,8 @@
 #include <string.h>
 #include <utlist.h>
 
-#define SPARE_MAX 64 /* unused arrays of operations that are kept for reuse */
+#define SPARE_MAX 64   /* unused arrays of operations that are kept for reuse */
+#define FIND_GROWTH 64 /* the results of a search are allocated in steps of this many */
 
 static struct {
     struct km_session *by_handle;
@@ -48,7 +49,7 @@ CK_OBJECT_HANDLE km_object_entry_original(CK_OBJECT_HANDLE handle)
 
     if (!object)
         return CK_INVALID_HANDLE;
-    return object->session == 0 ? handle : object->original;
+    return object->session == KM_SESSION_NONE ? handle : object->original;
 }
 
 struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token,
@@ -65,7 +66,7 @@ struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token
 static void evict_all(void)
 {
     for (struct km_object_entry *object = objects.by_handle; object; object = object->hh.next) {
-        if (object->session == 0) {
+        if (object->session == KM_SESSION_NONE) {
             km_cached_object_unref(object->cached);
             object->cached = NULL;
         }
@@ -76,7 +77,7 @@ static void evict_all(void)
 
 static void set_cached(struct km_object_entry *object, struct km_cached_object *cached)
 {
-    bool is_token_object = object->session == 0;
+    bool is_token_object = object->session == KM_SESSION_NONE;
 
     if (is_token_object && object->cached)
         objects.n_cached--;
@@ -125,7 +126,7 @@ static struct km_object_entry *add_entry(struct km_token_entry *token, CK_SESSIO
         return NULL;
     }
 
-    if (session != 0)
+    if (session != KM_SESSION_NONE)
         DL_PREPEND(objects.with_session, object);
     return object;
 }
@@ -163,7 +164,7 @@ void km_object_entry_drop(struct km_object_entry *object)
 
     HASH_DELETE(hh, objects.by_handle, object);
     HASH_DELETE(hh_id, object->token->objects_by_id, object);
-    if (object->session != 0)
+    if (object->session != KM_SESSION_NONE)
         DL_DELETE(objects.with_session, object);
 
     set_cached(object, NULL);
@@ -213,9 +214,9 @@ void km_find_end(struct km_find *find)
 
 CK_RV km_find_add(struct km_find *find, CK_OBJECT_HANDLE handle)
 {
-    if (find->n_handles % 64 == 0) {
+    if (find->n_handles % FIND_GROWTH == 0) {
         CK_OBJECT_HANDLE *grown =
-            reallocarray(find->handles, find->n_handles + 64, sizeof(CK_OBJECT_HANDLE));
+            reallocarray(find->handles, find->n_handles + FIND_GROWTH, sizeof(CK_OBJECT_HANDLE));
         KM_REQUIRE(grown, CKR_HOST_MEMORY);
         find->handles = grown;
     }

@@ -20,7 +20,8 @@
 /* How long the module trusts a server's report of a token's version or an object's existence. */
 #define KM_CACHE_VALID_MS 1000
 
-/* The owning session of the objects that every token has (fixed_object.h). */
+/* The owning session of token objects, and of the objects that every token has (fixed_object.h). */
+#define KM_SESSION_NONE 0
 #define KM_SESSION_FIXED (~0UL)
 
 /* --- objects --- */
@@ -29,7 +30,7 @@
 struct km_object_entry {
     CK_OBJECT_HANDLE handle;
     struct km_token_entry *token;
-    CK_SESSION_HANDLE session; /* the session that owns it; 0 for a token object */
+    CK_SESSION_HANDLE session; /* its owner; KM_SESSION_NONE for a token object */
     uint8_t id[KM_ID_LEN];
     bool is_private;
 
@@ -50,8 +51,8 @@ struct km_object_entry {
 struct km_session;
 
 /* Returns the handle of the object in `cached`, issuing one if the object has none, and stores a
- * new reference to `cached`. `owner` is the handle of `session`, KM_SESSION_FIXED, or 0 for a token
- * object. Takes the module lock. Errors: CKR_HOST_MEMORY. */
+ * new reference to `cached`. `owner` is the handle of `session`, KM_SESSION_FIXED or
+ * KM_SESSION_NONE. Takes the module lock. Errors: CKR_HOST_MEMORY. */
 CK_RV km_object_entry_put(struct km_session *session, CK_SESSION_HANDLE owner,
                           struct km_cached_object *cached, CK_OBJECT_HANDLE *ret);
 
@@ -91,8 +92,8 @@ void km_login_ended(struct km_token_entry *token);
 /* The state of C_FindObjects. */
 struct km_find {
     bool is_active;
-    bool has_more_remote; /* the servers may have another page */
-    bool has_aliases;     /* the aliases, which come last, have been added or are not wanted */
+    bool has_more_remote;  /* the servers may have another page */
+    bool has_more_aliases; /* the aliases, which come last, are still to be added */
     Kmw__Template *template;
 
     CK_OBJECT_HANDLE *handles; /* the current page of results */

@@ -118,7 +118,7 @@ size_t km_local_block_len(const struct km_operation *op)
     if (op->mech->scheme == KM_MS_GMAC)
         return op->param->tag_bits / 8;
 
-    return op->mech->md ? km_local_digest_len(op->mech->md) : 16;
+    return op->mech->md ? km_local_digest_len(op->mech->md) : KM_BLOCK;
 }
 
 CK_RV km_local_check_param(const struct km_operation *op)

@@ -19,6 +19,7 @@
 #define PARAM_MAX 256          /* bytes; more than the largest parameter structure */
 #define AAD_MAX (1024u * 1024) /* bytes of associated data */
 #define POINT_MAX 512
+#define PSS_SALT_MAX 512
 #define DATA_MAX 65536 /* bytes of a label, shared data, info or salt */
 #define PARTS_MAX 64   /* data parameters of SP 800-108 */
 #define PASSWORD_MAX 4096
@@ -77,7 +78,9 @@ CK_RV km_param_check_ccm(CK_ULONG nonce_len, CK_ULONG mac_len, CK_ULONG data_len
     KM_REQUIRE(data_len <= KM_BUFFERED_MAX, CKR_MECHANISM_PARAM_INVALID);
 
     /* The data length must fit in 15 - nonce_len bytes (RFC 3610 2.1). */
-    KM_REQUIRE(data_len >> (8 * (15 - nonce_len) - 1) >> 1 == 0, CKR_MECHANISM_PARAM_INVALID);
+    CK_ULONG length_bits = 8 * (15 - nonce_len);
+    KM_REQUIRE(length_bits >= 64 || (uint64_t)data_len >> length_bits == 0,
+               CKR_MECHANISM_PARAM_INVALID);
     return CKR_OK;
 }
 
@@ -146,7 +149,7 @@ static CK_RV read_pss(const void *p, Kmw__Mechanism *param)
     KM_REQUIRE(km_mech_md(pss->hashAlg, NULL), CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(km_mech_mgf_md(pss->mgf, NULL), CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(!mech->md || mech->digest == pss->hashAlg, CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(pss->sLen <= 512, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(pss->sLen <= PSS_SALT_MAX, CKR_MECHANISM_PARAM_INVALID);
     param->hash = pss->hashAlg;
     param->mgf = pss->mgf;
     param->salt_len = pss->sLen;

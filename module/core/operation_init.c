@@ -93,7 +93,7 @@ static bool is_supported(const struct km_mech *mech, CK_FLAGS function)
 static CK_RV require_support(const struct km_mech *mech, CK_FLAGS function)
 {
     if (!is_supported(mech, function))
-        KM_TRY(km_tokens_refresh(0));
+        KM_TRY(km_tokens_refresh(KM_FETCH_NOW));
     if (is_supported(mech, function))
         return CKR_OK;
 
@@ -104,6 +104,24 @@ static CK_RV require_support(const struct km_mech *mech, CK_FLAGS function)
                           mech->name);
     return KM_REFUSAL(CKR_MECHANISM_INVALID,
                       "the servers or their policy do not offer %s for this function", mech->name);
+}
+
+/* For an operation that is computed locally: checks the key's dates and state, and loads it. */
+static CK_RV prepare_public_key(struct km_session *session, struct km_operation *op,
+                                CK_OBJECT_HANDLE handle)
+{
+    if (!is_within_validity_period(op->key, km_operation_base_kind(op)))
+        return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
+                          "today is outside the key's CKA_START_DATE and CKA_END_DATE");
+
+    km_module_lock();
+    op->token_key = op->key->is_token ? handle : km_object_entry_original(handle);
+    km_module_unlock();
+
+    KM_TRY(km_operation_check_state(session, op));
+    KM_REQUIRE(km_local_public_key(op->key->object, &op->public_key, NULL) == CKR_OK,
+               CKR_KEY_TYPE_INCONSISTENT);
+    return CKR_OK;
 }
 
 static CK_RV prepare(struct km_session *session, struct km_operation *op,
@@ -125,18 +143,8 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
     KM_TRY(check_key(row, op->mech, op->key));
     KM_TRY(prepare_param(op, mechanism));
     op->needs_pin = km_cached_bool(op->key, CKA_ALWAYS_AUTHENTICATE, false);
-    if (is_local && !is_within_validity_period(op->key, row->base_kind))
-        return KM_REFUSAL(CKR_KEY_FUNCTION_NOT_PERMITTED,
-                          "today is outside the key's CKA_START_DATE and CKA_END_DATE");
-    if (is_local) {
-        km_module_lock();
-        op->token_key = op->key->is_token ? handle : km_object_entry_original(handle);
-        km_module_unlock();
-
-        KM_TRY(km_operation_check_state(session, op));
-        KM_REQUIRE(km_local_public_key(op->key->object, &op->public_key, NULL) == CKR_OK,
-                   CKR_KEY_TYPE_INCONSISTENT);
-    }
+    if (is_local)
+        KM_TRY(prepare_public_key(session, op, handle));
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
         KM_TRY(km_mechanism_explain(op->mech, km_local_check_param(op)));
     if (is_signature && op->mech->digest != CK_UNAVAILABLE_INFORMATION)

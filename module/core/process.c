@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Initialization, finalization and recovery after fork(). The fork barrier lets a fork proceed only
- * when every thread in the module is blocked at a known point, so the child inherits consistent
- * tables. A child that was created without the fork handlers, by clone(), is detected by its pid.
+ * Initialization, which loads client.conf, finalization, and recovery after fork(). The fork
+ * barrier lets a fork proceed only when every thread in the module is blocked at a known point, so
+ * the child inherits consistent tables. A child that clone() created without the fork handlers is
+ * detected by its pid.
  *
  * A thread that waits for a lock which may be held across a request, such as a session's lock or
  * `starting`, must do so with km_fork_barrier_lock. The module starts no threads.
@@ -290,7 +291,7 @@ static CK_RV stop(void)
     is_inherited = false;
     km_module_lock();
     forget_sessions();
-    km_token_table.listed_ms = INT64_MIN;
+    km_token_table.listed_ms = KM_NOT_LISTED;
     km_module_unlock();
     if (km_remote_client())
         km_client_disconnect(km_remote_client());

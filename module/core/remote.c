@@ -334,6 +334,7 @@ static CK_RV send_change(struct km_token_entry *token, Kmw__Request *request,
     Kmw__Change change = KMW__CHANGE__INIT;
     CK_RV rv = CKR_FUNCTION_REJECTED;
 
+    /* CKR_FUNCTION_REJECTED means that the registration has expired, so renew it once. */
     for (int attempt = 0; attempt < 2 && rv == CKR_FUNCTION_REJECTED; attempt++) {
         KM_TRY(begin_change(&change));
         request->change = &change;
@@ -539,8 +540,8 @@ static CK_RV look_up(const struct km_token_entry *token, CK_OBJECT_HANDLE handle
     KM_REQUIRE(!object->is_private || km_token_entry_user(token) == CKU_USER,
                CKR_USER_NOT_LOGGED_IN);
 
-    bool is_usable =
-        object->cached && (object->session != 0 || is_current(token, object->cached, age));
+    bool is_usable = object->cached &&
+                     (object->session != KM_SESSION_NONE || is_current(token, object->cached, age));
     *ret = is_usable ? km_cached_object_ref(object->cached) : NULL;
     memcpy(ret_id, object->id, KM_ID_LEN);
     return CKR_OK;
@@ -625,8 +626,8 @@ CK_RV km_remote_add_objects(struct km_session *session, Kmw__Reply *reply, size_
         KM_CLEANUP(km_cached_object_unrefp) struct km_cached_object *cached = NULL;
 
         KM_TRY(km_remote_take_object(reply, i, &cached));
-        KM_TRY(
-            km_object_entry_put(session, cached->is_token ? 0 : session->handle, cached, ret[i]));
+        CK_SESSION_HANDLE owner = cached->is_token ? KM_SESSION_NONE : session->handle;
+        KM_TRY(km_object_entry_put(session, owner, cached, ret[i]));
     }
 
     return CKR_OK;

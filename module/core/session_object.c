@@ -108,9 +108,9 @@ static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *er
 }
 
 /* Applies `template` to `object`. Each attribute's row in attr.def must have one of `flags`. */
-static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
-                   const Kmw__Template *template, unsigned flags, bool is_so,
-                   struct km_error *error)
+static CK_RV apply_template(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
+                            const Kmw__Template *template, unsigned flags, bool is_so,
+                            struct km_error *error)
 {
     KM_TRY(check_duplicates(template, error));
     for (size_t i = 0; i < template->n_attrs; i++) {
@@ -138,8 +138,8 @@ static CK_RV apply(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
 }
 
 /* Adds the default values, and checks that the required attributes are present. */
-static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
-                  const Kmw__Template *template, struct km_error *error)
+static CK_RV add_defaults(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_type,
+                          const Kmw__Template *template, struct km_error *error)
 {
     uint8_t value[8];
     size_t n;
@@ -152,7 +152,7 @@ static CK_RV fill(Kmw__Object *object, CK_OBJECT_CLASS class, CK_KEY_TYPE key_ty
 
         REQUIRE_ATTR(!(row->flags & KM_AF_REQUIRED), CKR_TEMPLATE_INCOMPLETE, row->type,
                      KM_ATTR_IS_MISSING);
-        if (row->init >= 0)
+        if (row->init >= 0) /* the attribute has a default */
             KM_TRY(km_session_object_put(
                 object, row->type, value,
                 km_attr_default(row, template, false /* is_unwrapped */, value)));
@@ -190,7 +190,7 @@ static CK_RV normalize_public_key(Kmw__Object *object, const EVP_PKEY *key)
     const struct km_param_set *param_set = km_param_set_of_pkey(key);
     uint8_t der[KM_POINT_DER_MAX];
 
-    if (!param_set) {
+    if (!param_set) { /* RSA */
         KM_TRY(strip_leading_zeros(object, CKA_MODULUS));
         KM_TRY(strip_leading_zeros(object, CKA_PUBLIC_EXPONENT));
         return km_session_object_put_ulong(object, CKA_MODULUS_BITS,
@@ -279,8 +279,8 @@ CK_RV km_session_object_new(const Kmw__Template *template, bool is_so, Kmw__Obje
     object->version = 1;
 
     KM_TRY(check_types(class, subtype, error));
-    KM_TRY(apply(object, class, subtype, template, KM_AF_CREATE, is_so, error));
-    KM_TRY(fill(object, class, subtype, template, error));
+    KM_TRY(apply_template(object, class, subtype, template, KM_AF_CREATE, is_so, error));
+    KM_TRY(add_defaults(object, class, subtype, template, error));
     KM_TRY(check_dates(object, error));
     KM_TRY(put_new_id(object));
     if (class == CKO_PUBLIC_KEY)
@@ -304,7 +304,7 @@ static CK_RV change(const Kmw__Object *old, const Kmw__Template *template, unsig
     KM_CLEANUP(km_template_log) struct km_error error = {0}; /* a refusal is logged on return */
 
     KM_REQUIRE(object, CKR_HOST_MEMORY);
-    KM_TRY(apply(object, class, subtype, template, flags, is_so, &error));
+    KM_TRY(apply_template(object, class, subtype, template, flags, is_so, &error));
     KM_TRY(check_dates(object, &error));
     *ret = KM_TAKE(object);
     return CKR_OK;

@@ -18,7 +18,7 @@
 #define MESSAGE_FLAGS \
     (CKF_MESSAGE_ENCRYPT | CKF_MESSAGE_DECRYPT | CKF_MESSAGE_SIGN | CKF_MESSAGE_VERIFY)
 
-static struct km_mechanism_list general;
+static struct km_mechanism_list general; /* for the tokens that have no list from an HSM */
 
 static void take_list(struct km_mechanism_list *supported, Kmw__TokenListReply *list)
 {
@@ -88,7 +88,8 @@ static bool is_supported(const struct km_token_entry *token, const struct km_mec
 
     *ret = (CK_MECHANISM_INFO){
         .ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
-    if (supported->n == 0 || (mech->flags & CKF_DIGEST))
+    bool has_list = supported->n > 0;
+    if (!has_list || (mech->flags & CKF_DIGEST))
         return true;
     if (!remote)
         return false;

@@ -23,7 +23,7 @@ void km_tokens_after_fork(void)
 static bool is_list_younger_than(int64_t age_ms)
 {
     KM_MODULE_LOCK_GUARD();
-    return km_token_table.listed_ms != INT64_MIN &&
+    return km_token_table.listed_ms != KM_NOT_LISTED &&
            km_boot_ms() - km_token_table.listed_ms < age_ms;
 }
 
@@ -55,7 +55,7 @@ void km_tokens_invalidate(void)
 {
     km_fork_barrier_lock(&listing);
     km_module_lock();
-    km_token_table.listed_ms = INT64_MIN;
+    km_token_table.listed_ms = KM_NOT_LISTED;
     km_module_unlock();
     pthread_mutex_unlock(&listing);
 }
@@ -64,12 +64,12 @@ CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret)
 {
     km_module_lock();
     struct km_token_entry *token = km_token_table_find(slot);
-    bool is_listed = km_token_table.listed_ms != INT64_MIN;
+    bool is_listed = km_token_table.listed_ms != KM_NOT_LISTED;
     km_module_unlock();
 
     /* After C_Finalize the list is fetched again, even for a known slot. */
     if (!token || !is_listed) {
-        CK_RV rv = km_tokens_refresh(0);
+        CK_RV rv = km_tokens_refresh(KM_FETCH_NOW);
         if (rv != CKR_OK && !token)
             return rv;
 

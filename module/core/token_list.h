@@ -8,6 +8,8 @@
 
 #include "module/core/token_table.h"
 
+#define KM_FETCH_NOW 0 /* as `age_ms`: no list is recent enough */
+
 /* Fetches the list, in one round trip, unless it is less than `age_ms` old. Errors: as
  * km_remote_call. */
 CK_RV km_tokens_refresh(int64_t age_ms);

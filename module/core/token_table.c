@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-struct km_token_table km_token_table = {.listed_ms = INT64_MIN};
+struct km_token_table km_token_table = {.listed_ms = KM_NOT_LISTED};
 
 bool km_token_entry_uses_waiver(const struct km_token_entry *token)
 {
@@ -68,7 +68,7 @@ struct km_token_entry *km_token_table_find(CK_SLOT_ID slot)
 
 bool km_token_entry_is_absent(const struct km_token_entry *token)
 {
-    return km_token_table.listed_ms != INT64_MIN && !token->is_listed && !token->is_free;
+    return km_token_table.listed_ms != KM_NOT_LISTED && !token->is_listed && !token->is_free;
 }
 
 /* Returns the entry for `slot`, adding one if necessary; NULL if out of memory. */
@@ -122,7 +122,7 @@ void km_token_table_forget(void)
         token->has_fetched_mechanisms = false;
     }
 
-    km_token_table.listed_ms = INT64_MIN;
+    km_token_table.listed_ms = KM_NOT_LISTED;
 }
 
 void km_token_table_reset_events(void)

@@ -59,9 +59,10 @@ struct km_token_entry {
 struct km_token_table {
     struct km_token_entry **tokens; /* ordered by slot, with the free slot last */
     size_t n_tokens;
-    int64_t listed_ms; /* when the list was fetched (km_boot_ms); INT64_MIN forces a new fetch */
+    int64_t listed_ms; /* when the list was fetched (km_boot_ms), or KM_NOT_LISTED */
     bool has_baseline; /* a list has arrived since C_Initialize, so differences are events */
 };
+#define KM_NOT_LISTED INT64_MIN /* forces a new fetch */
 
 extern struct km_token_table km_token_table;
 
