@@ -154,7 +154,6 @@ common_libkmcommon_la_SOURCES = \
 	common/client/pool_health.c \
 	common/client/pool_private.h \
 	common/client/process_state.c \
-	common/client/process_state.h \
 	common/client/resolver.c \
 	common/client/resolver.h \
 	common/crypto/cert.c \

@@ -588,7 +588,6 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     unsigned server = conn->server;
     bool is_sent;
     bool is_late;
-    enum km_attempt_result outcome;
 
     call->tried |= 1u << conn->server;
     if (!call->is_retryable && !km_sp_is_idle(&conn->sp))
@@ -600,7 +599,7 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
     if (call->progress_id != 0)
         return await_slow_reply(call, conn, until, ret);
 
-    outcome = receive_reply(call, conn, late_at, until, ret, &is_late);
+    enum km_attempt_result outcome = receive_reply(call, conn, late_at, until, ret, &is_late);
     if (is_late && km_hedging_try_spend(call->hedging)) {
         outcome = hedge(call, conn, until, ret);
         if (outcome == KM_ATTEMPT_ANSWERED && call->server == server)

@@ -7,7 +7,7 @@
  * They would have waited for a core on the server anyway, and now share the cost of one message.
  *
  * Batching is only an optimization: a request that gets no answer this way is sent on its own.
- * Each process has a queue for each kind of request (process_state.h), so that ECDSA does not
+ * Each process has a queue for each kind of request (pool_private.h), so that ECDSA does not
  * wait for RSA, for example. Any thread.
  */
 #ifndef KM_COMMON_CLIENT_BATCH_H

@@ -286,13 +286,12 @@ static enum km_attempt_result send_with_retries(struct km_client *client,
     enum km_attempt_result outcome = run_rounds(client, call, request, ret);
 
     if (call->refusal && outcome != KM_ATTEMPT_ANSWERED && outcome != KM_ATTEMPT_FAILED) {
-        *ret = call->refusal;
+        *ret = KM_TAKE(call->refusal);
         outcome = KM_ATTEMPT_ANSWERED;
     } else {
-        kmw__reply__free_unpacked(call->refusal, NULL);
+        kmw__reply__free_unpacked(KM_TAKE(call->refusal), NULL);
     }
 
-    call->refusal = NULL;
     return outcome;
 }
 
@@ -715,19 +714,6 @@ static void note_answer(struct km_client *client, const struct km_outgoing_reque
     }
 }
 
-static enum km_err error_of(const struct km_client *client, const struct km_outgoing_request *call,
-                            const Kmw__Request *request)
-{
-    if (call->may_have_executed)
-        return KM_ERR_UNDECIDED;
-    if (has_lost_quorum(call, request))
-        return KM_ERR_NOT_LEADER;
-    if (is_refused_by_all(client, call))
-        return KM_ERR_TLS;
-
-    return km_now_ms() >= call->deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
-}
-
 enum km_err km_client_call(struct km_client *client, Kmw__Request *request, bool is_retryable,
                            Kmw__Reply **ret)
 {
@@ -756,7 +742,6 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
                                        .is_read = is_read(request),
                                        .is_change = is_in_log,
                                        .needs_hsm = request->needs_hsm};
-    enum km_attempt_result outcome;
     Kmw__Reply *reply = NULL;
 
     if (!client->conf.is_pinned)
@@ -778,7 +763,7 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
 
     uint32_t without_key = km_key_routes_get(&client->routes, request);
     call.without_key = without_key;
-    outcome = send_call(client, &call, request, &reply);
+    enum km_attempt_result outcome = send_call(client, &call, request, &reply);
     if (outcome == KM_ATTEMPT_FOREIGN)
         outcome = send_to_any_history(client, &call, request, &reply);
     if (outcome == KM_ATTEMPT_ANSWERED && !client->conf.is_pinned &&
@@ -806,5 +791,12 @@ enum km_err km_client_try_call(struct km_client *client, Kmw__Request *request, 
                     client->conf.is_failure_expected || has_no_hsm_to_query(&call, request));
 
     km_client_note_failure(client, &call);
-    return error_of(client, &call, request);
+    if (call.may_have_executed)
+        return KM_ERR_UNDECIDED;
+    if (has_lost_quorum(&call, request))
+        return KM_ERR_NOT_LEADER;
+    if (is_refused_by_all(client, &call))
+        return KM_ERR_TLS;
+
+    return km_now_ms() >= call.deadline ? KM_ERR_TIMEOUT : KM_ERR_NET;
 }

@@ -1,11 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tracks the cluster's members, and checks for revoked servers before a secret is sent.
- *
- * A list of servers may come from a server that has been removed, so a list can only add addresses
- * and change the order in which servers are tried. Only a signed revocation notice excludes a
- * server. No reply from one server can stop the client from querying another that works. Any
- * thread.
+ * Tracks the cluster's members, and checks for revoked servers before a secret is sent. A list of
+ * servers may come from a server that has been removed, so a list can only add addresses and change
+ * the order in which servers are tried. Only a signed revocation notice excludes a server. No reply
+ * from one server can stop the client from querying another that works. Any thread.
  */
 #include "common/client/client_private.h"
 
@@ -319,7 +317,7 @@ static void check_through(struct km_client *client, struct check *check)
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     uint8_t nonce[KM_ENDORSEMENT_NONCE_LEN];
     struct km_tls *tls = km_client_tls(client);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     body.nonce = km_bytes(nonce, sizeof(nonce));
     body.endorsements = (uint32_t)(answers_needed(client) - check->n_answers);
@@ -345,7 +343,6 @@ static void check_through(struct km_client *client, struct check *check)
         }
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     km_tls_unref(tls);
 }
 

@@ -170,8 +170,7 @@ static void stop_dial(struct km_connector *connector, struct km_dial *dial)
         /* The next probe of a distant server then has more time. */
         if (connector->is_background && dial->conns[i] && km_sp_owns_fd(&dial->conns[i]->sp))
             km_pool_note_distance(connector->pool, dial->conns[i]);
-        km_conn_free(dial->conns[i]);
-        dial->conns[i] = NULL;
+        km_conn_free(KM_TAKE(dial->conns[i]));
     }
 
     dial->is_active = false;
@@ -353,12 +352,10 @@ static void on_event(struct km_connector *connector, struct km_dial *dial, unsig
     if (err != KM_OK) {
         add_failure(connector, dial->server, conn, err);
         km_sp_set_waiting(&conn->sp, false); /* the alert must arrive */
-        km_conn_free(conn);
-        dial->conns[i] = NULL;
+        km_conn_free(KM_TAKE(dial->conns[i]));
     } else if (km_channel_peer(conn->channel)) {
         km_pool_note_connected(connector->pool, conn, &dial->addresses.items[i]);
-        dial->ready = conn;
-        dial->conns[i] = NULL;
+        dial->ready = KM_TAKE(dial->conns[i]);
         stop_dial(connector, dial);
     } else if (!was_greeted && conn->sp.state == KM_SP_OPEN) {
         connector->greeted |= 1u << dial->server;
@@ -438,12 +435,9 @@ static struct km_conn *take_ready(struct km_connector *connector, const unsigned
 {
     for (size_t k = 0; k < n; k++) {
         struct km_dial *dial = connector->dials[order[k]];
-        struct km_conn *conn = dial ? dial->ready : NULL;
 
-        if (conn) {
-            dial->ready = NULL;
-            return conn;
-        }
+        if (dial && dial->ready)
+            return KM_TAKE(dial->ready);
     }
 
     return NULL;

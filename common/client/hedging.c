@@ -56,8 +56,7 @@ void km_hedging_record(struct km_hedging *hedging, unsigned kind, int64_t took_m
     if (credit < CREDIT_MAX)
         atomic_fetch_add_explicit(&hedging->credit, 1, memory_order_relaxed);
 
-    /* The slow latency fades with each reply. A far faster reply, or a pause in the calls, ends it.
-     */
+    /* The slow latency fades with each reply. A far faster reply or a pause ends it. */
     atomic_uint *slow = &hedging->slow_ms[kind % KM_HEDGING_KINDS];
     unsigned slow_ms = *slow;
     if (slow_ms > 0) {

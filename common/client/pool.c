@@ -8,7 +8,6 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
-#include "common/util/try.h"
 #include "common/wire/revocation.h"
 
 #include <stdlib.h>
@@ -182,22 +181,18 @@ struct km_conn *km_pool_take(struct km_pool *pool, unsigned server)
 
 void km_pool_put(struct km_pool *pool, struct km_conn *conn)
 {
-    struct km_process_state *process = km_process_state_get(&pool->process);
-    if (process) {
-        unsigned i = conn->server;
-        conn->idle_since_ms = km_now_ms();
-        pthread_mutex_lock(&process->lock);
-        if (conn->generation == process->generation[i] &&
-            process->n_idle[i] < KM_IDLE_CONTEXTS_MAX) {
-            conn->next = process->idle[i];
-            process->idle[i] = conn;
-            process->n_idle[i]++;
-            conn = NULL;
-        }
+    unsigned i = conn->server;
+    conn->idle_since_ms = km_now_ms();
 
-        pthread_mutex_unlock(&process->lock);
+    struct km_process_state *process = km_pool_lock(pool);
+    if (process && conn->generation == process->generation[i] &&
+        process->n_idle[i] < KM_IDLE_CONTEXTS_MAX) {
+        conn->next = process->idle[i];
+        process->idle[i] = KM_TAKE(conn);
+        process->n_idle[i]++;
     }
 
+    km_pool_unlockp(&process);
     km_conn_free(conn);
 }
 

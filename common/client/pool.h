@@ -5,7 +5,7 @@
  * deadlines are in km_now_ms time.
  *
  * Thread-safe. In a forked child, the first call closes the inherited sockets without writing to
- * them (process_state.h). Addresses, tickets and server health are inherited.
+ * them (process_state.c). Addresses, tickets and server health are inherited.
  */
 #ifndef KM_COMMON_CLIENT_POOL_H
 #define KM_COMMON_CLIENT_POOL_H

@@ -6,7 +6,6 @@
 #include "common/client/pool_private.h"
 
 #include "common/util/clock.h"
-#include "common/util/try.h"
 
 #include <string.h>
 #include <sys/param.h>

@@ -8,7 +8,7 @@
  * pid, and a child creates its own. From the inherited one it uses the list of descriptors,
  * which is atomic, and the rest only if the lock was free at the time of the fork. Any thread.
  */
-#include "common/client/process_state.h"
+#include "common/client/pool_private.h"
 
 #include "common/util/fork_barrier.h"
 
@@ -95,12 +95,9 @@ static void inherit(struct km_process_state *process, struct km_process_state *o
     bool is_consistent = pthread_mutex_trylock(&old->lock) == 0;
     if (is_consistent) {
         pthread_mutex_lock(&process->lock);
-        for (int i = 0; i < KM_SERVERS_MAX; i++) {
-            if (!process->ticket[i]) {
-                process->ticket[i] = old->ticket[i];
-                old->ticket[i] = NULL;
-            }
-        }
+        for (int i = 0; i < KM_SERVERS_MAX; i++)
+            if (!process->ticket[i])
+                process->ticket[i] = KM_TAKE(old->ticket[i]);
 
         pthread_mutex_unlock(&process->lock);
     }

@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Checks mechanism parameters, the other fields of a CryptoRequest, and the CPU work of
- * derivations.
- *
- * Each kind of parameter (enum km_mech_param) is a row of `kinds`: its fields with their ranges,
- * and a function for the rules that a range cannot express. Fields are enumerated from the
- * protobuf descriptor, so a field added to wire.proto is refused until a row lists it. Any thread.
+ * derivations. Each kind of parameter (enum km_mech_param) is a row of `kinds`: its fields with
+ * their ranges, and a function for the rules that a range cannot express. Fields are enumerated
+ * from the protobuf descriptor, so a field added to wire.proto is refused until a row lists it. Any
+ * thread.
  */
 #include "common/crypto/mech_param.h"
 
@@ -21,7 +20,6 @@
 #define FIELDS_MAX 7   /* of one kind */
 #define PARTS_MAX 64   /* data parameters of SP 800-108 */
 #define DATA_MAX 65536 /* bytes of a label, salt or KDF input; the following are bytes too */
-#define AAD_MAX (1024u * 1024)
 #define PSS_SALT_MAX 512
 #define POINT_MAX 512
 #define PASSWORD_MAX 4096
@@ -120,7 +118,7 @@ static bool check_rsa_hashes(const struct check *check, const Kmw__Mechanism *pa
 {
     if (!km_mech_md(param->hash, NULL))
         return refuse(check, "hash must be a SHA-1, SHA-2 or SHA-3 mechanism");
-    if (!km_mech_mgf_md(param->mgf, NULL))
+    if (!km_mech_mgf_md(param->mgf))
         return refuse(check, "mgf must be one of CKG_MGF1_*");
 
     return true;
@@ -352,12 +350,14 @@ static const struct kind {
     [KM_MP_IV8]      = {check_wrap_iv, {ANY(iv)}},
     [KM_MP_IV4]      = {check_wrap_iv, {ANY(iv)}},
     [KM_MP_CTR]      = {NULL, {EXACT(iv, 16), RANGE(counter_bits, 1, 128)}},
-    [KM_MP_GCM]      = {check_gcm, {RANGE(iv, 1, KM_GCM_IV_MAX), UP_TO(aad, AAD_MAX), ANY(tag_bits),
-                                    ANY(generate_iv)}},
-    [KM_MP_CCM]      = {check_ccm, {RANGE(iv, 7, 13), UP_TO(aad, AAD_MAX), RANGE(tag_bits, 32, 128),
+    [KM_MP_GCM]      = {check_gcm, {RANGE(iv, 1, KM_GCM_IV_MAX), UP_TO(aad, KM_AAD_MAX),
+                                    ANY(tag_bits), ANY(generate_iv)}},
+    [KM_MP_CCM]      = {check_ccm, {RANGE(iv, 7, 13), UP_TO(aad, KM_AAD_MAX),
+                                    RANGE(tag_bits, 32, 128),
                                     UP_TO(data_len, KM_SYMMETRIC_LEN_MAX), ANY(generate_iv)}},
     [KM_MP_CHACHA20] = {check_chacha20, {EXACT(iv, 16), ANY(counter_bits)}},
-    [KM_MP_CHACHA20_POLY1305] = {NULL, {EXACT(iv, 12), UP_TO(aad, AAD_MAX), EXACT(tag_bits, 128)}},
+    [KM_MP_CHACHA20_POLY1305] = {NULL, {EXACT(iv, 12), UP_TO(aad, KM_AAD_MAX),
+                                        EXACT(tag_bits, 128)}},
     [KM_MP_MAC_LEN]  = {check_mac_len, {ANY(mac_len)}},
 
     [KM_MP_ECDH]     = {check_ecdh, {ANY(kdf), RANGE(public_data, 1, POINT_MAX),

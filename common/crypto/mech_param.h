@@ -13,6 +13,7 @@
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
 
+#define KM_AAD_MAX (1024u * 1024)             /* bytes of associated data */
 #define KM_DERIVED_MAX 8192                   /* bytes that one call derives, over all its keys */
 #define KM_PBKDF2_WORK_MAX 3000000u           /* iterations times output blocks */
 #define KM_SP800_WORK_MAX (16u * 1024 * 1024) /* input bytes times output blocks */

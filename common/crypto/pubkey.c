@@ -178,13 +178,12 @@ CK_RV km_pubkey_build(OSSL_LIB_CTX *libctx, CK_KEY_TYPE key_type, const struct k
 size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *from)
 {
     const struct km_param_set *param_set = km_param_set_of_object(key_type, from);
-    const ProtobufCBinaryData *modulus;
     size_t zeros = 0;
 
     if (key_type != CKK_RSA)
         return param_set ? param_set->signature_len : 0;
 
-    modulus = from->get(from->object, CKA_MODULUS);
+    const ProtobufCBinaryData *modulus = from->get(from->object, CKA_MODULUS);
     while (modulus && zeros < modulus->len && modulus->data[zeros] == 0)
         zeros++;
     return modulus ? modulus->len - zeros : 0;

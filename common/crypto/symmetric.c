@@ -94,8 +94,6 @@ bool km_symmetric_update(struct km_symmetric_job *job, const uint8_t *in, size_t
 
 CK_RV km_symmetric_run(struct km_symmetric_job *job)
 {
-    CK_RV rv;
-
     if (!schemes[job->mech->scheme])
         return CKR_MECHANISM_INVALID;
     if (job->len > KM_SYMMETRIC_LEN_MAX || job->m->aad.len > KM_SYMMETRIC_LEN_MAX)
@@ -106,7 +104,7 @@ CK_RV km_symmetric_run(struct km_symmetric_job *job)
     if (!job->ctx)
         return CKR_HOST_MEMORY;
 
-    rv = schemes[job->mech->scheme](job);
+    CK_RV rv = schemes[job->mech->scheme](job);
     EVP_CIPHER_CTX_free(job->ctx);
     job->ctx = NULL;
     km_openssl_clear_errors();

@@ -17,7 +17,6 @@
 static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, size_t limit)
 {
     uint64_t low = 0;
-    uint64_t range;
 
     if (bits >= 64) {
         /* The counter can wrap within one message only if all its bits above the low 32 are set. */
@@ -32,7 +31,7 @@ static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, siz
 
     for (unsigned i = 0; i < 8; i++)
         low = low << 8 | counter[KM_BLOCK - 8 + i];
-    range = UINT64_C(1) << bits;
+    uint64_t range = UINT64_C(1) << bits;
     low &= range - 1;
     return range - low < limit ? (size_t)(range - low) : limit;
 }
@@ -81,12 +80,11 @@ CK_RV km_symmetric_chacha20(struct km_symmetric_job *job)
     const ProtobufCBinaryData *iv = &job->m->iv;
     unsigned bits = job->m->counter_bits;
     uint64_t blocks = (job->len + CHACHA_BLOCK - 1) / CHACHA_BLOCK;
-    uint64_t first;
 
     if (job->key_len != 32)
         return CKR_KEY_SIZE_RANGE;
 
-    first = km_get_uint(&(struct km_reader){.data = iv->data, .len = iv->len}, bits / 8);
+    uint64_t first = km_get_uint(&(struct km_reader){.data = iv->data, .len = iv->len}, bits / 8);
     if (blocks > 0 && blocks - 1 > (bits == 32 ? UINT32_MAX : UINT64_MAX) - first)
         return km_symmetric_bad_length(job);
     if (EVP_CipherInit_ex2(job->ctx, job->algorithms->chacha20, job->key, iv->data, 1 /* encrypt */,

@@ -51,14 +51,13 @@ static CK_RV wrap_pkcs7(struct km_symmetric_job *job)
     size_t pad = SEMIBLOCK - job->len % SEMIBLOCK;
     size_t len = job->len + pad;
     uint8_t *padded = malloc(len);
-    CK_RV rv;
 
     if (!padded)
         return CKR_HOST_MEMORY;
 
     memcpy(padded, job->in, job->len);
     memset(padded + job->len, (int)pad, pad);
-    rv = run(job, KM_AES_KW, padded, len);
+    CK_RV rv = run(job, KM_AES_KW, padded, len);
     km_wipe(padded, len);
     free(padded);
     return rv;

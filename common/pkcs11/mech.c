@@ -61,16 +61,11 @@ const char *km_mech_md(CK_MECHANISM_TYPE digest, size_t *ret_len)
     return NULL;
 }
 
-const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf, size_t *ret_len)
+const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf)
 {
-    for (size_t i = 0; i < KM_HASHES; i++) {
-        if (mgf == 0 || km_hashes[i].mgf != mgf)
-            continue;
-        if (ret_len)
-            *ret_len = km_hashes[i].len;
-        return km_hashes[i].md;
-    }
-
+    for (size_t i = 0; i < KM_HASHES && mgf != 0; i++)
+        if (km_hashes[i].mgf == mgf)
+            return km_hashes[i].md;
     return NULL;
 }
 

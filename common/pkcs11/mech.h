@@ -175,7 +175,7 @@ size_t km_secret_len_fixed(CK_KEY_TYPE type);
  * `*ret_len` unless that is NULL. */
 const char *km_mech_md(CK_MECHANISM_TYPE digest, size_t *ret_len);
 
-/* Like km_mech_md, for the hash of a mask generation function (CKG_MGF1_*). */
-const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf, size_t *ret_len);
+/* Returns OpenSSL's name for the hash of a mask generation function (CKG_MGF1_*), or NULL. */
+const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf);
 
 #endif

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads, writes and examines files and directories.
- *
- * A file gets its name only after its content is on disk. Where the file system allows it, a new
- * file has no name at all until then, so that a killed process leaves no stray copy of a secret.
+ * Reads, writes and examines files and directories. A file gets its name only after its content is
+ * on disk. Where the file system allows it, a new file has no name at all until then, so that a
+ * killed process leaves no stray copy of a secret.
  */
 #include "config.h"
 
@@ -375,10 +374,9 @@ enum km_err km_file_write_pending(const char *pending, const char *replaced, mod
 enum km_err km_file_write(const char *path, mode_t mode, const void *data, size_t len,
                           enum km_file_policy policy, struct km_error *error)
 {
-    KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
+    const char *replaced = policy == KM_FILE_REPLACE ? path : NULL;
 
-    KM_TRY(km_file_draft_open(&draft, path, policy, error));
-    return write_and_commit(&draft, mode, data, len, error);
+    return km_file_write_pending(path, replaced, mode, data, len, policy, error);
 }
 
 /* --- reading and editing --- */

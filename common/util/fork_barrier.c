@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Makes fork() wait until no thread is changing shared state, and caches the pid across forks.
- *
- * The fork barrier is a count of the threads inside and a flag that closes it. Entering and
- * leaving take one atomic operation each; the mutex is used only for waiting. A pthread rwlock
- * would not work, because it records its owner's thread id, which changes in the child.
+ * Makes fork() wait until no thread is changing shared state, and caches the pid across forks. The
+ * fork barrier is a count of the threads inside and a flag that closes it. Entering and leaving
+ * take one atomic operation each; the mutex is used only for waiting. A pthread rwlock would not
+ * work, because it records its owner's thread id, which changes in the child.
  *
  * No thread is inside while the barrier is closed: an entering thread increments the count and
  * then reads the flag, while the forking thread sets the flag and then reads the count. Any
@@ -163,11 +162,10 @@ static _Atomic pid_t *map_pid_cache(void)
 pid_t km_cached_pid(void)
 {
     _Atomic pid_t *cache = pid_cache;
-    pid_t pid;
 
     if (!cache)
         cache = map_pid_cache();
-    pid = *cache;
+    pid_t pid = *cache;
     if (pid != 0)
         return pid;
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Random ids for clients. arc4random would need glibc 2.36, and aborts the application if it has no
- * source of randomness. Any thread.
+ * source of randomness. In that case this id comes from the pid, time and a counter. Any thread.
  */
 #include "common/util/random_id.h"
 
@@ -18,6 +18,5 @@ uint64_t km_random_id(void)
     if (getrandom(&id, sizeof(id), 0) == sizeof(id) && id != 0)
         return id;
 
-    /* Without randomness, the pid, the time and a counter still make a repetition unlikely. */
     return ((uint64_t)getpid() << 40) + (uint64_t)km_now_us() + n_fallbacks++;
 }

@@ -19,9 +19,6 @@
 
 #define PROGRAMS " keymoot keymootd chmod chown timedatectl pkcs11-tool journalctl systemctl "
 #define PREFIX "keymoot: "
-#define RED "\033[31m"
-#define GREEN "\033[32m"
-#define YELLOW "\033[33m"
 #define INDENT 2 /* of a continued message, and of what is too long for a deeper indentation */
 
 static bool omits_prefix; /* the program's name and the level, before a message in the log */
@@ -55,10 +52,10 @@ int km_terminal_width(FILE *out)
 const char *km_terminal_color_of(const char *text)
 {
     if (begins_with_any(text, " error failed refused missing no revoked compromised expired "))
-        return RED;
+        return "\033[31m"; /* red */
     if (begins_with_any(text, " warn warning pending suspended deactivated "))
-        return YELLOW;
-    return begins_with_any(text, " ok ") ? GREEN : NULL;
+        return "\033[33m"; /* yellow */
+    return begins_with_any(text, " ok ") ? "\033[32m" /* green */ : NULL;
 }
 
 /* Returns the length of the command that `text` begins with, or 0. It is in backticks, or runs from

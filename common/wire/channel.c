@@ -116,7 +116,7 @@ enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert)
 enum km_err km_channel_new(struct km_tls *tls, const char *expect_server, SSL_SESSION *resume,
                            struct km_channel **ret)
 {
-    assert(tls->is_server ? expect_server == NULL : expect_server != NULL);
+    assert(tls->is_server == (expect_server == NULL));
     struct km_channel *channel = calloc(1, sizeof(*channel));
     if (!channel)
         return KM_ERR_NOMEM;
@@ -155,8 +155,7 @@ void km_channel_wipe(struct km_channel *channel)
     km_wipe(channel->plain, channel->plain_len);
     channel->plain_len = 0;
     if (channel->plain_cap > PLAIN_KEPT) {
-        free(channel->plain);
-        channel->plain = NULL;
+        free(KM_TAKE(channel->plain));
         channel->plain_cap = 0;
     }
 }
@@ -201,8 +200,7 @@ static enum km_err begin_frame(struct km_channel *channel, enum kind kind)
     struct km_frame_io *io = &channel->io;
 
     if (io->out_cap > PLAIN_KEPT && io->out_len <= PLAIN_KEPT) {
-        free(io->out);
-        io->out = NULL;
+        free(KM_TAKE(io->out));
         io->out_cap = 0;
     }
 

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Decodes protobuf messages within limits, and has helpers that pack, copy and build them.
- *
  * protobuf-c has no decoding limits. It merges each further occurrence of a singular field by
  * copying the earlier ones, which takes quadratic time and memory, and it keeps unknown fields and
  * writes them out again. This pass over the wire format refuses such input before protobuf-c sees

@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Decodes untrusted certificates and keys at a bounded cost.
- *
- * OpenSSL computes with a key while it decodes it, so 300 bytes can cost a third of a second. This
- * file first reads an outline, in which the key is only bytes, and checks its shape. The outline
- * comes from OpenSSL's own ASN.1 parser, so both passes see the same fields. Any thread.
+ * Decodes untrusted certificates and keys at a bounded cost. OpenSSL computes with a key while it
+ * decodes it, so 300 bytes can cost a third of a second. This file first reads an outline, in which
+ * the key is only bytes, and checks its shape. The outline comes from OpenSSL's own ASN.1 parser,
+ * so both passes see the same fields. Any thread.
  */
 #include "common/wire/x509.h"
 

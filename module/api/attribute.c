@@ -194,14 +194,13 @@ CK_RV C_GetAttributeValue(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject,
 {
     KM_SESSION(session, hSession);
     CK_ATTRIBUTE template[KM_ATTRS_MAX];
-    CK_RV rv;
 
     KM_REQUIRE(pTemplate || ulCount == 0, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(ulCount <= KM_ATTRS_MAX, CKR_ARGUMENTS_BAD);
     if (ulCount > 0)
         memcpy(template, (const void *)pTemplate, ulCount * sizeof(template[0]));
 
-    rv = get_attributes(session, hObject, template, ulCount);
+    CK_RV rv = get_attributes(session, hObject, template, ulCount);
     if (ulCount > 0)
         memcpy((void *)pTemplate, template, ulCount * sizeof(template[0]));
     return rv;

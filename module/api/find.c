@@ -87,11 +87,10 @@ static CK_RV begin(struct km_session *session, const CK_ATTRIBUTE *attrs, CK_ULO
 CK_RV C_FindObjectsInit(CK_SESSION_HANDLE hSession, CK_ATTRIBUTE *pTemplate, CK_ULONG ulCount)
 {
     KM_SESSION(session, hSession);
-    CK_RV rv;
 
     KM_REQUIRE(pTemplate || ulCount == 0, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(!session->find.is_active, CKR_OPERATION_ACTIVE);
-    rv = begin(session, pTemplate, ulCount);
+    CK_RV rv = begin(session, pTemplate, ulCount);
     if (rv == CKR_OK)
         session->find.is_active = true;
     else

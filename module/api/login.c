@@ -47,12 +47,11 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
 {
     Kmw__Login op = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&op.base);
-    CK_RV rv;
 
     op.user_type = user;
     op.pin = km_bytes(pin, pin_len);
-    rv = km_login_send(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
-                       KMW__REPLY__RESULT_LOGIN, ret);
+    CK_RV rv = km_login_send(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
+                             KMW__REPLY__RESULT_LOGIN, ret);
     *ret_generation = op.generation;
     return rv;
 }

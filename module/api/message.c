@@ -83,11 +83,12 @@ static CK_RV begin_message(struct km_operation *op, const struct km_message_para
     return CKR_OK;
 }
 
-static CK_RV process_single_part(struct km_session *session, struct km_operation *op, void *param,
+static CK_RV process_single_part(CK_SESSION_HANDLE handle, enum km_operation_kind kind, void *param,
                                  CK_ULONG param_len, const CK_BYTE *aad, CK_ULONG aad_len,
                                  const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
                                  CK_ULONG *out_len)
 {
+    KM_OPERATION(session, op, handle, kind);
     struct km_message_param given;
 
     KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
@@ -145,10 +146,11 @@ static CK_RV check_last_part(const struct km_operation *op, const void *param, C
     return check_len(op, op->param->data_len, op->text.len + in_len);
 }
 
-static CK_RV process_part(struct km_session *session, struct km_operation *op, void *param,
+static CK_RV process_part(CK_SESSION_HANDLE handle, enum km_operation_kind kind, void *param,
                           CK_ULONG param_len, const CK_BYTE *in, CK_ULONG in_len, CK_BYTE *out,
                           CK_ULONG *out_len, CK_FLAGS flags)
 {
+    KM_OPERATION(session, op, handle, kind);
     struct km_message_param given;
 
     KM_REQUIRE(op->is_in_message, CKR_OPERATION_NOT_INITIALIZED);
@@ -180,10 +182,9 @@ CK_RV C_EncryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_UL
                        CK_BYTE_PTR pPlaintext, CK_ULONG ulPlaintextLen, CK_BYTE_PTR pCiphertext,
                        CK_ULONG_PTR pulCiphertextLen)
 {
-    KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData,
-                               ulAssociatedDataLen, pPlaintext, ulPlaintextLen, pCiphertext,
-                               pulCiphertextLen);
+    return process_single_part(hSession, KM_OP_MESSAGE_ENCRYPT, pParameter, ulParameterLen,
+                               pAssociatedData, ulAssociatedDataLen, pPlaintext, ulPlaintextLen,
+                               pCiphertext, pulCiphertextLen);
 }
 
 CK_RV C_EncryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
@@ -199,9 +200,8 @@ CK_RV C_EncryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
                            CK_ULONG ulPlaintextPartLen, CK_BYTE_PTR pCiphertextPart,
                            CK_ULONG_PTR pulCiphertextPartLen, CK_FLAGS flags)
 {
-    KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_ENCRYPT);
-    return process_part(session, op, pParameter, ulParameterLen, pPlaintextPart, ulPlaintextPartLen,
-                        pCiphertextPart, pulCiphertextPartLen, flags);
+    return process_part(hSession, KM_OP_MESSAGE_ENCRYPT, pParameter, ulParameterLen, pPlaintextPart,
+                        ulPlaintextPartLen, pCiphertextPart, pulCiphertextPartLen, flags);
 }
 
 CK_RV C_MessageEncryptFinal(CK_SESSION_HANDLE hSession)
@@ -224,10 +224,9 @@ CK_RV C_DecryptMessage(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter, CK_UL
                        CK_BYTE_PTR pCiphertext, CK_ULONG ulCiphertextLen, CK_BYTE_PTR pPlaintext,
                        CK_ULONG_PTR pulPlaintextLen)
 {
-    KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return process_single_part(session, op, pParameter, ulParameterLen, pAssociatedData,
-                               ulAssociatedDataLen, pCiphertext, ulCiphertextLen, pPlaintext,
-                               pulPlaintextLen);
+    return process_single_part(hSession, KM_OP_MESSAGE_DECRYPT, pParameter, ulParameterLen,
+                               pAssociatedData, ulAssociatedDataLen, pCiphertext, ulCiphertextLen,
+                               pPlaintext, pulPlaintextLen);
 }
 
 CK_RV C_DecryptMessageBegin(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
@@ -243,9 +242,9 @@ CK_RV C_DecryptMessageNext(CK_SESSION_HANDLE hSession, CK_VOID_PTR pParameter,
                            CK_ULONG ulCiphertextPartLen, CK_BYTE_PTR pPlaintextPart,
                            CK_ULONG_PTR pulPlaintextPartLen, CK_FLAGS flags)
 {
-    KM_OPERATION(session, op, hSession, KM_OP_MESSAGE_DECRYPT);
-    return process_part(session, op, pParameter, ulParameterLen, pCiphertextPart,
-                        ulCiphertextPartLen, pPlaintextPart, pulPlaintextPartLen, flags);
+    return process_part(hSession, KM_OP_MESSAGE_DECRYPT, pParameter, ulParameterLen,
+                        pCiphertextPart, ulCiphertextPartLen, pPlaintextPart, pulPlaintextPartLen,
+                        flags);
 }
 
 CK_RV C_MessageDecryptFinal(CK_SESSION_HANDLE hSession)

@@ -161,11 +161,10 @@ CK_RV C_CopyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject, CK_ATTR
     KM_TRY(copy(session, source, template, phNewObject));
 
     /* No server sees the uses of a public session key, so it must follow its original's state. */
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     struct km_object_entry *entry = km_object_entry_get(*phNewObject);
     if (entry && entry->session != KM_SESSION_NONE)
         entry->original = km_object_entry_original(hObject);
-    km_module_unlock();
     return CKR_OK;
 }
 
@@ -200,9 +199,8 @@ CK_RV C_DestroyObject(CK_SESSION_HANDLE hSession, CK_OBJECT_HANDLE hObject)
     if (rv != CKR_OK && rv != CKR_OBJECT_HANDLE_INVALID)
         return rv;
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     km_object_entry_drop(km_object_entry_get(hObject));
-    km_module_unlock();
     return rv;
 }
 

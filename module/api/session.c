@@ -62,9 +62,8 @@ CK_RV C_CloseAllSessions(CK_SLOT_ID slotID)
 
     KM_ENTER();
     KM_TRY(km_tokens_get(slotID, &token));
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     km_session_close_all(token);
-    km_module_unlock();
     return CKR_OK;
 }
 
@@ -72,13 +71,12 @@ CK_RV C_GetSessionInfo(CK_SESSION_HANDLE hSession, CK_SESSION_INFO *pInfo)
 {
     KM_SESSION(session, hSession);
     KM_REQUIRE(pInfo, CKR_ARGUMENTS_BAD);
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     *pInfo = (CK_SESSION_INFO){
         .slotID = session->token->slot,
         .state = km_session_state(session),
         .flags = session->flags,
     };
-    km_module_unlock();
     return CKR_OK;
 }
 

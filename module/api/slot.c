@@ -22,13 +22,12 @@
 CK_RV C_GetSlotList(CK_BBOOL tokenPresent, CK_SLOT_ID_PTR pSlotList, CK_ULONG_PTR pulCount)
 {
     CK_ULONG n = 0;
-    CK_ULONG capacity;
 
     KM_ENTER();
     (void)tokenPresent; /* every listed slot contains a token */
     KM_REQUIRE(pulCount, CKR_ARGUMENTS_BAD);
     KM_TRY(km_tokens_refresh(pSlotList ? LIST_AGE_MS : KM_FETCH_NOW));
-    capacity = *pulCount;
+    CK_ULONG capacity = *pulCount;
     km_module_lock();
 
     for (size_t i = 0; i < km_token_table.n_tokens; i++) {
@@ -55,9 +54,8 @@ CK_RV C_GetSlotInfo(CK_SLOT_ID slotID, CK_SLOT_INFO *pInfo)
     km_text_pad(pInfo->slotDescription, sizeof(pInfo->slotDescription), "keymoot cluster");
     km_text_pad(pInfo->manufacturerID, sizeof(pInfo->manufacturerID), "keymoot");
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     pInfo->flags = km_token_entry_is_absent(token) ? CKF_REMOVABLE_DEVICE : CKF_TOKEN_PRESENT;
-    km_module_unlock();
     return CKR_OK;
 }
 

@@ -86,7 +86,6 @@ CK_RV C_SetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
     KM_SESSION(session, hSession);
     struct km_operation *op = &session->operations[KM_OP_DIGEST];
     CK_MECHANISM mechanism = {0};
-    CK_RV rv;
 
     KM_REQUIRE(pOperationState, CKR_ARGUMENTS_BAD);
     KM_TRY(check_state(session, pOperationState, ulOperationStateLen));
@@ -96,7 +95,7 @@ CK_RV C_SetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
     for (int i = 0; i < KM_OPERATIONS; i++) /* a restored state replaces all operations */
         km_operation_end(&session->operations[i]);
     mechanism.mechanism = km_attr_get_u64(pOperationState + MAGIC_LEN);
-    rv = km_operation_begin(session, KM_OP_DIGEST, &mechanism, CK_INVALID_HANDLE);
+    CK_RV rv = km_operation_begin(session, KM_OP_DIGEST, &mechanism, CK_INVALID_HANDLE);
     KM_REQUIRE(rv != CKR_MECHANISM_INVALID, CKR_SAVED_STATE_INVALID);
     KM_TRY(rv);
     if (ulOperationStateLen == HEADER_LEN + SUM_LEN) /* no input yet, so C_Digest is allowed */

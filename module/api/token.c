@@ -10,8 +10,6 @@
 #include "module/core/remote.h"
 #include "module/core/token_list.h"
 
-#define LABEL_LEN 32 /* as in CK_TOKEN_INFO */
-
 CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
                   CK_UTF8CHAR_PTR pLabel)
 {
@@ -19,7 +17,7 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     Kmw__Request request = km_request_of(&op.base);
     KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     struct km_token_entry *token = NULL;
-    char label[LABEL_LEN + 1];
+    char label[sizeof((CK_TOKEN_INFO){0}.label) + 1];
 
     KM_ENTER();
     KM_REQUIRE(pLabel && pPin, CKR_ARGUMENTS_BAD);
@@ -30,16 +28,15 @@ CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
     km_module_unlock();
     KM_REQUIRE(!has_sessions, CKR_SESSION_EXISTS);
 
-    km_text_trim(label, pLabel, LABEL_LEN);
+    km_text_trim(label, pLabel, sizeof(label) - 1);
     op.slot = slotID;
     op.so_pin = km_bytes(pPin, ulPinLen);
     op.label = label;
     KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_REMOTE_CHANGE,
                           KMW__REPLY__RESULT_TOKEN_INIT, &reply));
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     km_object_entry_drop_all(token, false /* only_private */);
-    km_module_unlock();
     return CKR_OK;
 }
 

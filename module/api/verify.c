@@ -85,7 +85,6 @@ CK_RV C_VerifySignatureInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism
 {
     KM_SESSION(session, hSession);
     struct km_operation *op = &session->operations[KM_OP_VERIFY];
-    CK_RV rv;
 
     KM_REQUIRE(!pMechanism || pSignature || ulSignatureLen == 0, CKR_ARGUMENTS_BAD);
     KM_TRY(km_operation_begin(session, KM_OP_VERIFY, pMechanism, hKey));
@@ -93,7 +92,7 @@ CK_RV C_VerifySignatureInit(CK_SESSION_HANDLE hSession, CK_MECHANISM *pMechanism
         return CKR_OK;
 
     op->has_signature = true;
-    rv = km_buffer_add(&op->signature, pSignature, ulSignatureLen, KM_SIGNATURE_MAX);
+    CK_RV rv = km_buffer_add(&op->signature, pSignature, ulSignatureLen, KM_SIGNATURE_MAX);
     return km_operation_complete_call(op, rv == CKR_DATA_LEN_RANGE ? CKR_SIGNATURE_LEN_RANGE : rv,
                                       true /* stays_active */);
 }

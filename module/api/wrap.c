@@ -12,11 +12,11 @@
 #include "module/core/message_param.h"
 #include "module/core/new_template.h"
 #include "module/core/remote.h"
+#include "common/crypto/mech_param.h"
 
 #include <string.h>
 
 #define SEMIBLOCK 8
-#define AAD_MAX (1024u * 1024)
 
 /* The mechanism parameter of a wrap or unwrap request. */
 struct wrap_param {
@@ -27,7 +27,7 @@ struct wrap_param {
 static CK_RV set_aad(Kmw__Mechanism *param, const void *aad, CK_ULONG len)
 {
     KM_REQUIRE(aad || len == 0, CKR_ARGUMENTS_BAD);
-    KM_REQUIRE(len <= AAD_MAX, CKR_DATA_LEN_RANGE);
+    KM_REQUIRE(len <= KM_AAD_MAX, CKR_DATA_LEN_RANGE);
     if (len == 0)
         return CKR_OK;
 

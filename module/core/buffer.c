@@ -13,14 +13,13 @@
 CK_RV km_buffer_reserve(struct km_buffer *buffer, size_t len)
 {
     size_t cap = buffer->cap < 64 ? 64 : buffer->cap;
-    uint8_t *grown;
 
     if (len <= buffer->cap - buffer->len)
         return CKR_OK;
 
     while (cap < buffer->len + len)
         cap *= 2;
-    grown = malloc(cap); /* realloc could leave a copy of the plaintext behind */
+    uint8_t *grown = malloc(cap); /* realloc could leave a copy of the plaintext behind */
     if (!grown)
         return CKR_HOST_MEMORY;
     if (buffer->data) {

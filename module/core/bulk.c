@@ -62,10 +62,9 @@ void km_bulk_wipe_expired(void)
     if (now_ms < next_wipe_ms)
         return;
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     wipe_expired_at(now_ms);
     next_wipe_ms = MAX(next_wipe_ms, now_ms + WIPE_INTERVAL_MS);
-    km_module_unlock();
 }
 
 void km_bulk_after_fork(void)

@@ -219,12 +219,11 @@ static bool has_key_stream(const struct km_operation *op, size_t len)
 {
     unsigned bits = op->param->counter_bits;
     uint64_t blocks = roundup(op->skip + len, stream_block(op)) / stream_block(op);
-    uint64_t limit;
 
     if (rule_of(op)->chaining != COUNTER || len == 0)
         return true;
 
-    limit = bits >= 64 ? UINT64_MAX : UINT64_C(1) << bits;
+    uint64_t limit = bits >= 64 ? UINT64_MAX : UINT64_C(1) << bits;
     if (op->mech->scheme == KM_MS_CHACHA20) /* subtract the initial counter */
         limit -= (chacha_counter(op) - op->blocks) & (bits >= 64 ? UINT64_MAX : limit - 1);
     return op->blocks <= limit && blocks <= limit - op->blocks;
@@ -235,7 +234,6 @@ static void advance_key_stream(struct km_operation *op, size_t len)
     size_t used = op->skip + len;
     size_t block = stream_block(op);
     size_t blocks = used / block;
-    uint64_t n;
 
     op->skip = used % block;
     op->blocks += blocks;
@@ -244,7 +242,7 @@ static void advance_key_stream(struct km_operation *op, size_t len)
         return;
     }
 
-    n = chacha_counter(op) + blocks;
+    uint64_t n = chacha_counter(op) + blocks;
     for (unsigned i = 0; i < op->param->counter_bits / 8; i++, n >>= 8)
         op->param->iv.data[i] = (uint8_t)n;
 }
@@ -416,13 +414,12 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
 {
     KM_CLEANUP(km_buffer_free) struct km_buffer result = {0};
     bool is_done = false;
-    size_t usable;
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
     KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + BLOCK - in_len,
                km_cipher_length_error(op));
-    usable = ready_len(op, op->text.len + in_len);
+    size_t usable = ready_len(op, op->text.len + in_len);
     if (!out || *out_len < usable)
         return km_copy_out(NULL, usable, out, out_len);
 

@@ -79,7 +79,6 @@ CK_RV km_fixed_objects_find(struct km_session *session)
     CK_OBJECT_CLASS class = km_attr_ulong(find->template->attrs, find->template->n_attrs, CKA_CLASS,
                                           CK_UNAVAILABLE_INFORMATION);
     CK_MECHANISM_INFO info;
-    const struct km_mech *mechs;
     size_t n;
 
     /* No server has such objects, and an empty search would wait for the leader. */
@@ -94,7 +93,7 @@ CK_RV km_fixed_objects_find(struct km_session *session)
     if (class != CKO_MECHANISM)
         return CKR_OK;
 
-    mechs = km_mechs(&n);
+    const struct km_mech *mechs = km_mechs(&n);
     km_supported_mechanisms_fetch(session->token, true /* force_refresh */);
 
     for (size_t i = 0; i < n; i++)

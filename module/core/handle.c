@@ -65,12 +65,9 @@ struct km_object_entry *km_object_entry_by_id(const struct km_token_entry *token
  * many objects reads each of them once, right after finding it. */
 static void evict_all(void)
 {
-    for (struct km_object_entry *object = objects.by_handle; object; object = object->hh.next) {
-        if (object->session == KM_SESSION_NONE) {
-            km_cached_object_unref(object->cached);
-            object->cached = NULL;
-        }
-    }
+    for (struct km_object_entry *object = objects.by_handle; object; object = object->hh.next)
+        if (object->session == KM_SESSION_NONE)
+            km_cached_object_unref(KM_TAKE(object->cached));
 
     objects.n_cached = 0;
 }
@@ -83,8 +80,7 @@ static void set_cached(struct km_object_entry *object, struct km_cached_object *
         objects.n_cached--;
     if (object->cached) /* an active operation may keep a reference */
         km_local_key_wipe(&object->cached->local);
-    km_cached_object_unref(object->cached);
-    object->cached = NULL;
+    km_cached_object_unref(KM_TAKE(object->cached));
 
     if (!cached)
         return;

@@ -51,9 +51,8 @@ CK_RV km_key_creation_call(struct km_session *session, Kmw__Request *request, bo
                            CK_RV invalid, size_t n, CK_OBJECT_HANDLE *const *ret)
 {
     /* After a failure no handle may look valid (PKCS#11 v3.2 6.42.9). */
-    if (n > 1)
-        for (size_t i = 0; i < n; i++)
-            *ret[i] = CK_INVALID_HANDLE;
+    for (size_t i = 0; i < n && n > 1; i++)
+        *ret[i] = CK_INVALID_HANDLE;
 
     CK_RV rv = km_remote_create(session, request, is_on_token, n, ret);
     return rv == CKR_OBJECT_HANDLE_INVALID ? invalid : rv;

@@ -154,7 +154,7 @@ static bool set_padding(EVP_PKEY_CTX *ctx, const struct km_operation *op)
 
     if (padding.scheme == KM_MS_PSS || padding.scheme == KM_MS_OAEP) {
         padding.md = find_md(km_mech_md(param->hash, NULL));
-        padding.mgf = find_md(km_mech_mgf_md(param->mgf, NULL));
+        padding.mgf = find_md(km_mech_mgf_md(param->mgf));
         padding.salt_len = param->salt_len;
     }
 

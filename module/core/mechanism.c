@@ -10,14 +10,14 @@
 #include "common/crypto/symmetric.h"
 #include "module/core/check.h"
 #include "module/core/local.h"
+#include "common/crypto/mech_param.h"
 
 #include <assert.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define PARAM_MAX 256          /* bytes; more than the largest parameter structure */
-#define AAD_MAX (1024u * 1024) /* bytes of associated data */
+#define PARAM_MAX 256 /* bytes; more than the largest parameter structure */
 #define POINT_MAX 512
 #define PSS_SALT_MAX 512
 #define DATA_MAX 65536 /* bytes of a label, shared data, info or salt */
@@ -52,7 +52,7 @@ static CK_RV read_aead(const void *nonce, CK_ULONG nonce_len, const void *aad, C
 {
     KM_REQUIRE(nonce_len >= 1, CKR_MECHANISM_PARAM_INVALID);
     KM_TRY(read_bytes(nonce, nonce_len, KM_GCM_IV_MAX, &param->iv));
-    return read_bytes(aad, aad_len, AAD_MAX, &param->aad);
+    return read_bytes(aad, aad_len, KM_AAD_MAX, &param->aad);
 }
 
 static CK_RV read_gcm(const void *p, Kmw__Mechanism *param)
@@ -147,7 +147,7 @@ static CK_RV read_pss(const void *p, Kmw__Mechanism *param)
     const struct km_mech *mech = km_mech(param->type);
 
     KM_REQUIRE(km_mech_md(pss->hashAlg, NULL), CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(km_mech_mgf_md(pss->mgf, NULL), CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(km_mech_mgf_md(pss->mgf), CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(!mech->md || mech->digest == pss->hashAlg, CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(pss->sLen <= PSS_SALT_MAX, CKR_MECHANISM_PARAM_INVALID);
     param->hash = pss->hashAlg;
@@ -190,7 +190,7 @@ static CK_RV read_oaep(const void *p, Kmw__Mechanism *param)
     CK_RSA_PKCS_MGF_TYPE mgf = is_default ? CKG_MGF1_SHA1 : oaep->mgf;
 
     KM_REQUIRE(km_mech_md(hash, NULL), CKR_MECHANISM_PARAM_INVALID);
-    KM_REQUIRE(km_mech_mgf_md(mgf, NULL), CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(km_mech_mgf_md(mgf), CKR_MECHANISM_PARAM_INVALID);
     KM_REQUIRE(oaep->source == CKZ_DATA_SPECIFIED ||
                    (oaep->source == 0 && oaep->ulSourceDataLen == 0),
                CKR_MECHANISM_PARAM_INVALID);

@@ -18,7 +18,6 @@
 #include <string.h>
 
 #define IV_MAX KM_GCM_IV_MAX
-#define AAD_MAX (KM_BUFFERED_MAX / 64)
 #define RANDOM_BITS_MIN 64
 
 static CK_RV read_gcm(const void *p, struct km_message_param *ret)
@@ -188,7 +187,7 @@ CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_
     uint8_t iv[IV_MAX];
 
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_REQUIRE(aad_len <= AAD_MAX, CKR_MECHANISM_PARAM_INVALID);
+    KM_REQUIRE(aad_len <= KM_AAD_MAX, CKR_MECHANISM_PARAM_INVALID);
     memcpy(iv, param->iv, param->iv_len);
     if (is_encrypting && param->generator != CKG_NO_GENERATE) {
         KM_REQUIRE(param->fixed_bits <= param->iv_len * 8, CKR_MECHANISM_PARAM_INVALID);

@@ -156,7 +156,6 @@ CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind
                          const CK_MECHANISM *mechanism, CK_OBJECT_HANDLE key)
 {
     struct km_operation *op = &session->operations[kind];
-    CK_RV rv;
 
     if (!mechanism) {
         /* With nothing to cancel, a NULL mechanism is an error, as it was before v3.0. */
@@ -166,7 +165,7 @@ CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind
     }
 
     KM_REQUIRE(!op->is_active, CKR_OPERATION_ACTIVE);
-    rv = prepare(session, op, mechanism, key);
+    CK_RV rv = prepare(session, op, mechanism, key);
     if (rv == CKR_OK)
         op->is_active = true;
     else

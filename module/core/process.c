@@ -185,9 +185,8 @@ static enum km_err load_conf(const char *path, struct km_error *error)
     km_remote_set_client(client);
     conf_stamp = stamp;
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     km_token_table_forget();
-    km_module_unlock();
     return KM_OK;
 }
 

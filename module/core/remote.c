@@ -122,14 +122,12 @@ static void note_version(struct km_token_entry *token, Kmw__Reply *reply)
 
     reply->token_version += reply->history / 2;
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     if (reply->token_version >= token->version || reply->history != token->history) {
         token->history = reply->history;
         token->version = reply->token_version;
         token->version_ms = km_boot_ms();
     }
-
-    km_module_unlock();
 }
 
 /* The caller holds the module lock. */
@@ -142,10 +140,9 @@ static bool has_current_ticket(const struct km_token_entry *token, const Kmw__Re
 /* Logs out, unless the login is newer than the one that `request` was sent with. */
 static void note_login_ended(struct km_token_entry *token, const Kmw__Request *request)
 {
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     if (has_current_ticket(token, request))
         km_login_ended(token);
-    km_module_unlock();
 }
 
 /* Replaces values that a server must not pass to the application: those outside the standard,

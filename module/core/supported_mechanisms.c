@@ -49,9 +49,8 @@ void km_supported_mechanisms_fetch(struct km_token_entry *token, bool force_refr
     if (!is_wanted || km_remote_token_list(true /* of HSMs */, &reply) != CKR_OK)
         return;
 
-    km_module_lock();
+    KM_MODULE_LOCK_GUARD();
     take_list(&token->supported, reply->token_list);
-    km_module_unlock();
 }
 
 static const Kmw__MechanismInfo *find(const struct km_mechanism_list *supported,

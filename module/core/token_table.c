@@ -8,6 +8,7 @@
 #include "common/pkcs11/waiver.h"
 #include "common/util/clock.h"
 #include "common/util/secret.h"
+#include "module/core/check.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -34,9 +35,7 @@ void km_login_drop(struct km_token_entry *token)
 CK_RV km_login_set(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__LoginReply *reply)
 {
     uint8_t *ticket = malloc(reply->ticket.len + 1);
-
-    if (!ticket)
-        return CKR_HOST_MEMORY;
+    KM_REQUIRE(ticket, CKR_HOST_MEMORY);
 
     memcpy(ticket, reply->ticket.data, reply->ticket.len);
     km_login_drop(token);
@@ -75,13 +74,12 @@ bool km_token_entry_is_absent(const struct km_token_entry *token)
 static struct km_token_entry *put_slot(CK_SLOT_ID slot)
 {
     struct km_token_entry *token = km_token_table_find(slot);
-    struct km_token_entry **grown;
 
     if (token)
         return token;
 
-    grown = reallocarray(km_token_table.tokens, km_token_table.n_tokens + 1,
-                         sizeof(struct km_token_entry *));
+    struct km_token_entry **grown = reallocarray(km_token_table.tokens, km_token_table.n_tokens + 1,
+                                                 sizeof(struct km_token_entry *));
     if (!grown)
         return NULL;
 
@@ -134,20 +132,16 @@ void km_token_table_reset_events(void)
 
 CK_RV km_token_table_merge(Kmw__TokenListReply *list)
 {
-    struct km_token_entry *token;
-
     for (size_t i = 0; i < list->n_tokens; i++)
-        if (list->tokens[i]->id.len != KM_ID_LEN)
-            return CKR_DEVICE_ERROR;
+        KM_REQUIRE(list->tokens[i]->id.len == KM_ID_LEN, CKR_DEVICE_ERROR);
 
     for (size_t i = 0; i < km_token_table.n_tokens; i++)
         km_token_table.tokens[i]->is_listed = false;
 
     for (size_t i = 0; i < list->n_tokens; i++) {
         Kmw__TokenInfo *info = list->tokens[i];
-        token = put_slot(info->slot);
-        if (!token)
-            return CKR_HOST_MEMORY;
+        struct km_token_entry *token = put_slot(info->slot);
+        KM_REQUIRE(token, CKR_HOST_MEMORY);
 
         memcpy(token->id, info->id.data, KM_ID_LEN);
         token->is_free = false;
@@ -159,9 +153,8 @@ CK_RV km_token_table_merge(Kmw__TokenListReply *list)
     }
 
     if (list->free_slot != 0) {
-        token = put_slot(list->free_slot);
-        if (!token)
-            return CKR_HOST_MEMORY;
+        struct km_token_entry *token = put_slot(list->free_slot);
+        KM_REQUIRE(token, CKR_HOST_MEMORY);
 
         token->is_free = !token->info;
         token->is_listed = true;

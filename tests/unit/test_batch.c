@@ -10,7 +10,7 @@
 #include <cmocka.h>
 
 #include "common/client/client_private.h"
-#include "common/client/process_state.h"
+#include "common/client/pool_private.h"
 #include "common/util/clock.h"
 #include "tests/unit/manual_clock.h"
 #include "tests/unit/net_fixture.h"

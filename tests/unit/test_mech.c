@@ -69,7 +69,7 @@ static void the_hash_table_agrees_with_openssl(void **state)
         assert_string_equal(km_mech_md(h->digest, &len), h->md);
         assert_int_equal(len, h->len);
         if (h->mgf != 0)
-            assert_string_equal(km_mech_mgf_md(h->mgf, NULL), h->md);
+            assert_string_equal(km_mech_mgf_md(h->mgf), h->md);
         /* OpenSSL maps the OID to the same hash. */
         if (h->oid != 0) {
             uint8_t der[] = {0x06, 0x09, 0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02, h->oid};
@@ -81,9 +81,9 @@ static void the_hash_table_agrees_with_openssl(void **state)
         EVP_MD_free(md);
     }
 
-    assert_null(km_mech_mgf_md(0, NULL));
+    assert_null(km_mech_mgf_md(0));
     assert_null(km_mech_md(CKM_ECDSA, NULL));
-    assert_null(km_mech_mgf_md(77, NULL));
+    assert_null(km_mech_mgf_md(77));
 }
 
 int main(void)

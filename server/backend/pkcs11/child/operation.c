@@ -205,7 +205,7 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
 static atomic_bool *oaep_proof_of(struct km_p11 *p11, const Kmw__Mechanism *param)
 {
     int hash = km_algorithms_hash_index(param->hash);
-    int mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(param->mgf, NULL));
+    int mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(param->mgf));
 
     return &p11->is_oaep_proven[hash][mgf][param->label.len > 0];
 }
@@ -246,7 +246,7 @@ static CK_RV prove_oaep(struct km_p11 *p11, struct km_loaded_key *key, const str
         rv = km_fail_rv(error, CKR_MECHANISM_PARAM_INVALID,
                         "%s: the HSM does not support %s with %s and MGF1-%s", mech->name,
                         param->label.len > 0 ? "a label" : "decryption",
-                        km_mech_md(param->hash, NULL), km_mech_mgf_md(param->mgf, NULL));
+                        km_mech_md(param->hash, NULL), km_mech_mgf_md(param->mgf));
     return rv;
 }
 
