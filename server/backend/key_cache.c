@@ -13,6 +13,7 @@
 #include "server/object/metadata.h"
 
 #include <assert.h>
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/queue.h>
@@ -187,7 +188,7 @@ void km_key_cache_free(struct km_key_cache *cache)
     if (!cache)
         return;
 
-    km_key_cache_evict_idle(cache, 0);
+    km_key_cache_evict_all(cache);
     for (int i = 0; i < SHARDS; i++)
         pthread_mutex_destroy(&cache->shards[i].lock);
     free(cache);
@@ -269,21 +270,28 @@ void km_key_cache_evict_with_descendants(struct km_key_cache *cache, const Kml__
     }
 }
 
-void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s)
+static void evict_used_before(struct km_key_cache *cache, time_t limit_s)
 {
-    time_t limit_s = now_s() - (time_t)idle_s;
-
     for (int i = 0; i < SHARDS; i++) {
         struct shard *shard = &cache->shards[i];
 
         pthread_mutex_lock(&shard->lock);
         /* NOLINTBEGIN(clang-analyzer-unix.Malloc): it misses that TAILQ_REMOVE moves the head */
-        while (!TAILQ_EMPTY(&shard->lru) &&
-               (idle_s == 0 || TAILQ_FIRST(&shard->lru)->last_used_s < limit_s))
+        while (!TAILQ_EMPTY(&shard->lru) && TAILQ_FIRST(&shard->lru)->last_used_s < limit_s)
             evict(shard, TAILQ_FIRST(&shard->lru));
         /* NOLINTEND(clang-analyzer-unix.Malloc) */
         pthread_mutex_unlock(&shard->lock);
     }
+}
+
+void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s)
+{
+    evict_used_before(cache, now_s() - (time_t)idle_s);
+}
+
+void km_key_cache_evict_all(struct km_key_cache *cache)
+{
+    evict_used_before(cache, LONG_MAX);
 }
 
 size_t km_key_cache_count(struct km_key_cache *cache)

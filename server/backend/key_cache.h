@@ -37,8 +37,11 @@ void km_key_cache_evict(struct km_key_cache *cache, const Kml__Object *object);
  * which have no record in the store. */
 void km_key_cache_evict_with_descendants(struct km_key_cache *cache, const Kml__Object *object);
 
-/* Evicts the keys that have not been used for `idle_s` seconds, or all keys if it is 0. */
+/* Evicts the keys that have not been used for `idle_s` seconds. */
 void km_key_cache_evict_idle(struct km_key_cache *cache, unsigned idle_s);
+
+/* Evicts all keys. */
+void km_key_cache_evict_all(struct km_key_cache *cache);
 
 /* Returns the number of cached keys. */
 size_t km_key_cache_count(struct km_key_cache *cache);

@@ -106,7 +106,7 @@ static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct k
         return err;
 
     /* The cache may be holding all the locked memory. */
-    km_key_cache_evict_idle(b->cache, 0);
+    km_key_cache_evict_all(b->cache);
     return km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 }
 

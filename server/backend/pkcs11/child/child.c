@@ -23,6 +23,7 @@
 #include <string.h>
 
 #define CHANNELS_MAX 512
+#define EXIT_USAGE 2
 
 /* The channels that have no thread yet. They belong to the newest worker. */
 struct unused_channels {
@@ -138,8 +139,8 @@ static const char **copy_list(const char ***storage, char *const *items, size_t 
 /* `ret` points into `from` and into the result, which the caller frees. NULL: out of memory. */
 static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
 {
-    const char **lists =
-        calloc(from->n_environment + from->n_hidden + from->n_read_only + 3, sizeof(*lists));
+    size_t n = (from->n_environment + 1) + (from->n_hidden + 1) + (from->n_read_only + 1);
+    const char **lists = calloc(n, sizeof(*lists));
     const char **next = lists;
 
     if (!lists)
@@ -307,7 +308,7 @@ int km_hsm_child(char **argv)
     n = argv[2] ? strtoul(argv[2], &end, 10) : 0;
     if (n == 0 || n > CHANNELS_MAX || *end != '\0') {
         fprintf(stderr, "%s is for internal use by keymootd\n", KM_HSM_CHILD);
-        return 2;
+        return EXIT_USAGE;
     }
 
     signal(SIGPIPE, SIG_IGN);

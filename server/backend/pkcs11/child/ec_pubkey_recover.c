@@ -19,11 +19,13 @@
 #define DIGEST_LEN 32
 #define SIGNATURE_MAX 132
 #define POINT_MAX 133
+#define PROOFS 2
+#define CANDIDATES 2 /* public keys that fit one signature */
 
 struct proof {
     uint8_t digest[DIGEST_LEN];
     uint8_t signature[SIGNATURE_MAX];
-    EC_POINT *keys[2];
+    EC_POINT *keys[CANDIDATES];
 };
 
 /* Q = (s R - e G) / r for both points R with the x coordinate r. */
@@ -38,7 +40,7 @@ static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_
     bool is_done = r && s && e && inverse && point && BN_mod_mul(s, s, inverse, n, ctx) == 1 &&
                    BN_mod_mul(e, e, inverse, n, ctx) == 1 && BN_mod_sub(e, n, e, n, ctx) == 1;
 
-    for (int odd = 0; odd < 2 && is_done; odd++) {
+    for (int odd = 0; odd < CANDIDATES && is_done; odd++) {
         proof->keys[odd] = EC_POINT_new(group);
         is_done = proof->keys[odd] &&
                   EC_POINT_set_compressed_coordinates(group, point, r, odd, ctx) == 1 &&
@@ -99,15 +101,16 @@ CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *
 }
 
 /* Stores the one candidate that both proofs have in common. */
-static CK_RV put_common_point(const EC_GROUP *group, const struct proof proofs[2], size_t len,
+static CK_RV put_common_point(const EC_GROUP *group, const struct proof proofs[PROOFS], size_t len,
                               BN_CTX *ctx, Kml__Metadata *ret)
 {
     const EC_POINT *found = NULL;
     uint8_t point[POINT_MAX];
 
-    for (int i = 0; i < 4; i++)
-        if (EC_POINT_cmp(group, proofs[0].keys[i / 2], proofs[1].keys[i % 2], ctx) == 0)
-            found = proofs[0].keys[i / 2];
+    for (int i = 0; i < CANDIDATES; i++)
+        for (int k = 0; k < CANDIDATES; k++)
+            if (EC_POINT_cmp(group, proofs[0].keys[i], proofs[1].keys[k], ctx) == 0)
+                found = proofs[0].keys[i];
     if (!found || EC_POINT_point2oct(group, found, POINT_CONVERSION_UNCOMPRESSED, point,
                                      sizeof(point), ctx) != len)
         return CKR_FUNCTION_FAILED;
@@ -121,10 +124,10 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
 {
     EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
     BN_CTX *ctx = BN_CTX_new();
-    struct proof proofs[2] = {{.keys = {NULL}}};
+    struct proof proofs[PROOFS] = {{.keys = {NULL}}};
     CK_RV rv = group && ctx ? CKR_OK : CKR_HOST_MEMORY;
 
-    for (int i = 0; i < 2 && rv == CKR_OK; i++) {
+    for (int i = 0; i < PROOFS && rv == CKR_OK; i++) {
         rv = sign_challenge(p11, key, CKM_ECDSA, proofs[i].digest, proofs[i].signature,
                             param_set->signature_len, error);
         if (rv == CKR_OK && !recover(group, param_set->signature_len / 2, &proofs[i], ctx))
@@ -134,8 +137,9 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
     if (rv == CKR_OK)
         rv = put_common_point(group, proofs, param_set->public_len, ctx, ret);
 
-    for (int i = 0; i < 4; i++)
-        EC_POINT_free(proofs[i / 2].keys[i % 2]);
+    for (int i = 0; i < PROOFS; i++)
+        for (int k = 0; k < CANDIDATES; k++)
+            EC_POINT_free(proofs[i].keys[k]);
     BN_CTX_free(ctx);
     EC_GROUP_free(group);
     ERR_clear_error();

@@ -313,9 +313,10 @@ static CK_RV make_proof(const struct km_hsm_object *key, const Kml__Metadata *me
         return prove_rsa(key, ret);
     if (!param_set)
         return CKR_CURVE_NOT_SUPPORTED;
+    if (metadata->key_type == CKK_EC && km_object_flag(key, CKA_SIGN))
+        return prove_ecdsa(key, param_set, ret);
     if (metadata->key_type == CKK_EC)
-        return km_object_flag(key, CKA_SIGN) ? prove_ecdsa(key, param_set, ret)
-                                             : prove_ecdh(key, param_set, ret);
+        return prove_ecdh(key, param_set, ret);
 
     ret->kind = PROOF_EDDSA;
     return operate(key, CKA_SIGN, (CK_MECHANISM){CKM_EDDSA, NULL, 0}, ret->challenge, CHALLENGE_LEN,
@@ -346,6 +347,7 @@ static bool verify_eddsa(const struct proof *proof, EVP_PKEY *candidate)
                             CHALLENGE_LEN) == 1;
 }
 
+/* The x coordinate follows the first byte of an encoded point (SEC 1 v2 2.3.3). */
 static bool verify_ecdh(const struct proof *proof, EVP_PKEY *candidate)
 {
     uint8_t *point = NULL;
@@ -456,9 +458,13 @@ static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata 
 CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata,
                      const Kmh__Locator *locator, bool *ret)
 {
+    CK_RV rv;
+
     *ret = false;
-    CK_RV rv = metadata->class_ == CKO_SECRET_KEY ? match_secret(key, locator, ret)
-                                                  : match_private(key, metadata, ret);
+    if (metadata->class_ == CKO_SECRET_KEY)
+        rv = match_secret(key, locator, ret);
+    else
+        rv = match_private(key, metadata, ret);
 
     ERR_clear_error();
     if (is_refusal(rv) || km_p11_is_ambiguous_but_healthy(key->p11, rv))

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Loads a record's key into the HSM. Unwrapped keys are session objects, extractable only if
- * their record says so. The cache shares them by reference count. When the last reference is
- * released, the key is put on the `evicted` list, because destroying it may take a network round
- * trip and must not happen under the cache's locks. Runs in the child process, on any thread.
+ * Builds the templates of keys, loads a record's key into the HSM, and destroys native keys.
+ * Unwrapped keys are session objects, extractable only if their record says so. The cache shares
+ * them by reference count. When the last reference is released, the key is put on the `evicted`
+ * list, because destroying it may take a network round trip and must not happen under the cache's
+ * locks. Runs in the child process, on any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -94,16 +95,20 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
         km_attrs_bool(ret, *use, permits(metadata, disposition, *use));
 }
 
-enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool for_rewrap)
+enum km_keyset_role km_record_kek(const Kml__Metadata *metadata)
 {
     bool is_private = metadata->class_ == CKO_PRIVATE_KEY;
 
     if (km_metadata_bool(metadata, CKA_EXTRACTABLE, false))
         return is_private ? KM_KR_PRIVATE_OPEN : KM_KR_SECRET_OPEN;
-    if (for_rewrap)
-        return is_private ? KM_KR_PRIVATE_TWIN : KM_KR_SECRET_TWIN;
-
     return is_private ? KM_KR_PRIVATE : KM_KR_SECRET;
+}
+
+enum km_keyset_role km_record_rewrap_kek(const Kml__Metadata *metadata)
+{
+    if (km_metadata_bool(metadata, CKA_EXTRACTABLE, false))
+        return km_record_kek(metadata);
+    return metadata->class_ == CKO_PRIVATE_KEY ? KM_KR_PRIVATE_TWIN : KM_KR_SECRET_TWIN;
 }
 
 CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
@@ -114,13 +119,15 @@ CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const str
     CK_MECHANISM mechanism = {quirks->wrap_mechanism, NULL, 0};
     struct km_wrapped_key key = {wrapped->data, wrapped->len,
                                  km_metadata_ulong(metadata, CKA_VALUE_LEN, 0)};
+    enum km_keyset_role kek = km_record_kek(metadata);
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
 
-    km_key_template(p11->library.conf, metadata, false,
+    if (for_rewrap)
+        kek = km_record_rewrap_kek(metadata);
+    km_key_template(p11->library.conf, metadata, false /* is_token */,
                     for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &storage, &attrs);
-    return km_library_unwrap(&p11->library, session, &mechanism,
-                             set->keys[km_record_kek(metadata, for_rewrap)], key, attrs, ret);
+    return km_library_unwrap(&p11->library, session, &mechanism, set->keys[kek], key, attrs, ret);
 }
 
 /* --- deferred destruction --- */
@@ -198,7 +205,8 @@ CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__M
     else if (seal->form == KMH__SEAL__FORM__ADOPTED)
         rv = km_adopted_find(p11, session, metadata, &seal->key, ret);
     else
-        rv = km_p11_unwrap_key(p11, session, set, metadata, &seal->key, false, ret);
+        rv =
+            km_p11_unwrap_key(p11, session, set, metadata, &seal->key, false /* for_rewrap */, ret);
 
     km_library_session_release(&p11->library, session, rv);
     return rv;
@@ -256,8 +264,8 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
 }
 
 /* Creates the cache entry from the metadata, without calling the HSM. */
-static struct km_loaded_key *describe(struct km_p11 *p11, const Kml__Metadata *metadata,
-                                      const Kmh__Seal *seal, CK_OBJECT_HANDLE handle)
+static struct km_loaded_key *new_loaded_key(struct km_p11 *p11, const Kml__Metadata *metadata,
+                                            const Kmh__Seal *seal, CK_OBJECT_HANDLE handle)
 {
     struct km_loaded_key *key = km_loaded_key_new(metadata->class_, metadata->key_type);
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
@@ -305,7 +313,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
     CK_RV rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     if (km_fault_of(rv) == KM_FAULT_FULL) {
-        km_key_cache_evict_idle(p11->cache, 0);
+        km_key_cache_evict_all(p11->cache);
         km_p11_destroy_evicted(p11);
         rv = metadata ? km_p11_fetch(p11, &set, metadata, seal, &handle) : CKR_HOST_MEMORY;
     }
@@ -320,7 +328,7 @@ enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object
         return KM_BE_RETRY_OTHER;
     }
 
-    key = describe(p11, metadata, seal, handle);
+    key = new_loaded_key(p11, metadata, seal, handle);
     if (!key)
         return KM_BE_NO_MEMORY;
 

@@ -95,14 +95,14 @@ bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct 
 bool km_p11_needs_wrap_for_secret_id(const Kml__Metadata *metadata)
 {
     return metadata->secret_id.len == KM_SECRET_ID_REQUESTED &&
-           km_record_kek(metadata, false) == KM_KR_SECRET_OPEN;
+           km_record_kek(metadata) == KM_KR_SECRET_OPEN;
 }
 
 CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                   Kml__Metadata *metadata, CK_OBJECT_HANDLE key, Kml__Object *ret)
 {
     CK_MECHANISM mechanism = {p11->library.conf->quirks.wrap_mechanism, NULL, 0};
-    CK_OBJECT_HANDLE kek = set->keys[km_record_kek(metadata, false)];
+    CK_OBJECT_HANDLE kek = set->keys[km_record_kek(metadata)];
     uint8_t wrapped[WRAPPED_MAX];
     CK_ULONG len = sizeof(wrapped);
 
@@ -355,8 +355,10 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
 
     /* SoftHSMv2 2.6.1 fails sporadically under load (SoftHSMv2 issue 573). */
     for (int tries = 0; tries < 2; tries++) {
-        rv = public_metadata ? generate_pair(p11, session, mech, public_metadata, metadata, &key)
-                             : generate_secret(p11, session, mech, metadata, &key, error);
+        if (public_metadata)
+            rv = generate_pair(p11, session, mech, public_metadata, metadata, &key);
+        else
+            rv = generate_secret(p11, session, mech, metadata, &key, error);
         if (km_fault_of(rv) != KM_FAULT_AMBIGUOUS || key != KM_NO_OBJECT)
             break;
     }
@@ -367,7 +369,7 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
         rv = km_p11_seal_and_test(p11, session, &set, metadata, key, ret);
 
     km_p11_finish_creation(p11, session, key, rv);
-    return hide_wrap_error(km_p11_map_error(p11, rv, "generating a key", KM_BE_UNSUPPORTED, error),
+    return hide_wrap_error(km_p11_map_new_key_error(p11, rv, "generating a key", error),
                            CKR_MECHANISM_INVALID, error);
 }
 
@@ -410,7 +412,7 @@ bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const u
     if (!public || !private || km_metadata_put(public, CKA_EC_PARAMS, oid, oid_len))
         return false;
 
-    return generate(p11, generator, 0, public, private, &object, &error) == KM_BE_OK;
+    return generate(p11, generator, KM_KEYSET_NEWEST, public, private, &object, &error) == KM_BE_OK;
 }
 
 /* --- importing --- */
@@ -495,7 +497,7 @@ enum km_backend_result km_p11_import_secret(struct km_p11 *p11, unsigned set_num
         return KM_BE_UNSUPPORTED;
 
     CK_RV rv = import(p11, set_number, metadata, secret, ret);
-    return hide_wrap_error(km_p11_map_error(p11, rv, "importing a key", KM_BE_UNSUPPORTED, error),
+    return hide_wrap_error(km_p11_map_new_key_error(p11, rv, "importing a key", error),
                            CKR_TEMPLATE_INCONSISTENT, error);
 }
 

@@ -21,7 +21,7 @@ static CK_RV rewrap(struct km_p11 *p11, const struct km_keyset *from, const stru
 
     KM_TRY(km_library_session_take(&p11->library, &session));
 
-    CK_RV rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true, &key);
+    CK_RV rv = km_p11_unwrap_key(p11, session, from, old, &seal->key, true /* for_rewrap */, &key);
     if (rv == CKR_OK)
         rv = km_p11_seal(p11, session, to, request->metadata, key, ret);
     km_p11_finish_creation(p11, session, key, rv);
@@ -75,9 +75,10 @@ enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
         return km_p11_refuse(CKR_FUNCTION_NOT_SUPPORTED, "an HSM in native mode cannot copy keys",
                              error);
 
-    if (is_native || is_adopted ||
-        (km_record_kek(old, false) == km_record_kek(request->metadata, false) &&
-         !km_p11_needs_wrap_for_secret_id(request->metadata)))
+    /* A token object has no wrapped key, and a wrapped key stays valid under the same KEK. */
+    bool keeps_kek = km_record_kek(old) == km_record_kek(request->metadata);
+    bool needs_wrap = !keeps_kek || km_p11_needs_wrap_for_secret_id(request->metadata);
+    if (is_native || is_adopted || !needs_wrap)
         rv = retag(p11, &set, seal, request->metadata, &ret->object);
     else /* the old record is extractable, so its key can be wrapped again */
         rv = rewrap(p11, &set, &set, old, seal, request, &ret->object);
@@ -96,8 +97,8 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
     KM_TRY(open_old(p11, request, &old, &seal, &from, error));
 
     bool is_wrapped = seal->form == KMH__SEAL__FORM__RFC5649;
-    if (!km_p11_get_keyset(p11, request->number, &to) ||
-        (is_wrapped && from.keys[km_record_kek(old, true)] == KM_NO_OBJECT)) {
+    bool lacks_twin = is_wrapped && from.keys[km_record_rewrap_kek(old)] == KM_NO_OBJECT;
+    if (!km_p11_get_keyset(p11, request->number, &to) || lacks_twin) {
         km_error_set(error,
                      "records of key set %u can be rewrapped only by the HSM on which keymoot hsm "
                      "rotate ran",
@@ -105,8 +106,11 @@ enum km_backend_result km_p11_rewrap(struct km_p11 *p11, Kmh__Request *request,
         return KM_BE_RETRY_OTHER;
     }
 
-    CK_RV rv = is_wrapped ? rewrap(p11, &from, &to, old, seal, request, &ret->object)
-                          : retag(p11, &to, seal, request->metadata, &ret->object);
+    CK_RV rv;
+    if (is_wrapped)
+        rv = rewrap(p11, &from, &to, old, seal, request, &ret->object);
+    else
+        rv = retag(p11, &to, seal, request->metadata, &ret->object);
     return km_p11_map_refusal(p11, rv, "moving a key to another key set", true /* can_wait */,
                               error);
 }

@@ -15,21 +15,28 @@
 
 #define OUT_EXTRA 1024 /* bytes by which a result may exceed its input */
 
+static CK_RV compute(const CK_FUNCTION_LIST *f, CK_SESSION_HANDLE session, CK_ATTRIBUTE_TYPE use,
+                     CK_MECHANISM mechanism, CK_OBJECT_HANDLE key, ProtobufCBinaryData input,
+                     uint8_t *out, CK_ULONG *out_len)
+{
+    if (use == CKA_SIGN) {
+        KM_TRY(f->C_SignInit(session, &mechanism, key));
+        return f->C_Sign(session, input.data, input.len, out, out_len);
+    }
+
+    KM_TRY(f->C_EncryptInit(session, &mechanism, key));
+    return f->C_Encrypt(session, input.data, input.len, out, out_len);
+}
+
 CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYPE type,
                      CK_OBJECT_HANDLE key, ProtobufCBinaryData input, uint8_t *out,
                      CK_ULONG *out_len)
 {
-    const CK_FUNCTION_LIST *f = p11->library.f;
-    bool signs = use == CKA_SIGN;
+    CK_MECHANISM mechanism = {type, NULL, 0};
     CK_SESSION_HANDLE session;
 
     KM_TRY(km_operation_session_take(&p11->library, &session));
-
-    CK_RV rv =
-        (signs ? f->C_SignInit : f->C_EncryptInit)(session, &(CK_MECHANISM){type, NULL, 0}, key);
-    if (rv == CKR_OK)
-        rv = (signs ? f->C_Sign : f->C_Encrypt)(session, input.data, input.len, out, out_len);
-
+    CK_RV rv = compute(p11->library.f, session, use, mechanism, key, input, out, out_len);
     km_operation_session_release(&p11->library, session, rv);
     return rv;
 }
@@ -153,8 +160,9 @@ static CK_RV finish_gcm(enum km_hsm_gcm_iv source, const Kmw__CryptoRequest *use
     return CKR_OK;
 }
 
-static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct km_mech *mech,
-                   const Kmw__CryptoRequest *use, ProtobufCBinaryData *ret, struct km_error *error)
+static CK_RV perform(struct km_p11 *p11, struct km_loaded_key *key, const struct km_mech *mech,
+                     const Kmw__CryptoRequest *use, ProtobufCBinaryData *ret,
+                     struct km_error *error)
 {
     static const uint8_t nothing[1];
     enum km_hsm_gcm_iv iv_source = p11->library.conf->quirks.gcm_iv;
@@ -165,6 +173,7 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     const uint8_t *data;
     struct km_p11_mechanism translated;
     size_t len;
+    CK_RV rv;
 
     KM_TRY(km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
                                       &translated, error));
@@ -172,6 +181,8 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
     if (is_gcm_encryption)
         KM_TRY(begin_gcm(iv_source, use->mechanism, &translated.param.gcm, error));
     KM_TRY(make_input(p11, key, mech, use, buffer, &data, &len));
+    if (len == 0)
+        data = nothing; /* instead of NULL */
 
     CK_ULONG out_len =
         OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : len);
@@ -180,8 +191,10 @@ static CK_RV apply(struct km_p11 *p11, struct km_loaded_key *key, const struct k
         return CKR_HOST_MEMORY;
 
     KM_TRY(km_operation_session_take(&p11->library, &session));
-    CK_RV rv = (mech->scheme == KM_MS_CTR ? run_ctr : run)(
-        p11, session, key->handle, &translated, use, len > 0 ? data : nothing, len, out, &out_len);
+    if (mech->scheme == KM_MS_CTR)
+        rv = run_ctr(p11, session, key->handle, &translated, use, data, len, out, &out_len);
+    else
+        rv = run(p11, session, key->handle, &translated, use, data, len, out, &out_len);
     km_operation_session_release(&p11->library, session, rv);
     if (rv != CKR_OK)
         return rv;
@@ -234,7 +247,7 @@ static CK_RV prove_oaep(struct km_p11 *p11, struct km_loaded_key *key, const str
     test.operation = KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
     test.data = ciphertext;
     if (rv == CKR_OK)
-        rv = apply(p11, key, mech, &test, &decrypted, error);
+        rv = perform(p11, key, mech, &test, &decrypted, error);
     if (rv == CKR_OK && !km_bytes_equal(decrypted, message))
         rv = CKR_ENCRYPTED_DATA_INVALID;
 
@@ -261,7 +274,7 @@ static CK_RV use_key(struct km_p11 *p11, struct km_loaded_key *key, const struct
     if (mech->scheme == KM_MS_OAEP)
         KM_TRY(prove_oaep(p11, key, mech, use->mechanism, error));
 
-    return apply(p11, key, mech, use, ret, error);
+    return perform(p11, key, mech, use, ret, error);
 }
 
 /* A general error from a healthy HSM means that the input was invalid. */

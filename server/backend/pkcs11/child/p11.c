@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Opens the HSM in the child process, dispatches requests, maps the library's errors to back-end
- * results, and checks the HSM's health. A failed HSM is not recovered here: the process exits
- * and the supervisor starts a new one, which is the only method that works with every library.
- * Any thread.
+ * Opens the HSM in the child process, tracks its key sets and its health, maps the library's errors
+ * to back-end results, and dispatches requests. A failed HSM is not recovered here: the process
+ * exits and the supervisor starts a new one, which is the only method that works with every
+ * library. Any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -15,8 +15,6 @@
 #include "server/backend/process/guard.h"
 #include "server/object/metadata.h"
 
-#include <openssl/rand.h>
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,8 +23,7 @@
 #define CACHE_KEYS 4096
 #define SCAN_MIN_MS 1000    /* minimum interval between scans for a missing key set */
 #define SCAN_PERIOD_MS 5000 /* interval between periodic scans for new key sets */
-#define NONCE_LEN 32
-#define TPM_WAIT_MS 1000 /* wait for a busy TPM; less than the parent's timeout */
+#define TPM_WAIT_MS 1000    /* wait for a busy TPM; less than the parent's timeout */
 
 /* --- key sets --- */
 
@@ -145,7 +142,8 @@ static bool check_health(struct km_p11 *p11, struct km_error *error)
     struct km_keyset set;
     CK_TOKEN_INFO info;
 
-    if (get_set(p11, 0, &set) && km_library_read_token(&p11->library, &info) == CKR_OK) {
+    if (get_set(p11, KM_KEYSET_NEWEST, &set) &&
+        km_library_read_token(&p11->library, &info) == CKR_OK) {
         if (km_library_check_token(&info, error) != KM_OK)
             return false;
         if (is_set_intact(p11, &set))
@@ -160,6 +158,8 @@ bool km_p11_is_healthy(struct km_p11 *p11)
 {
     return check_health(p11, NULL);
 }
+
+/* --- mapping errors --- */
 
 bool km_p11_is_ambiguous_but_healthy(struct km_p11 *p11, CK_RV rv)
 {
@@ -179,7 +179,7 @@ CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv)
                : rv;
 }
 
-static enum km_backend_result report_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
+enum km_backend_result km_p11_report_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
                                              bool can_wait, struct km_error *error)
 {
     if (rv == KM_CKR_RECORD_FAILED)
@@ -201,38 +201,49 @@ enum km_backend_result km_p11_map_refusal(struct km_p11 *p11, CK_RV rv, const ch
                                           bool can_wait, struct km_error *error)
 {
     if (km_fault_may_be_refusal(rv) && km_p11_is_healthy(p11))
-        return report_refusal(p11, rv, action, can_wait, error);
+        return km_p11_report_refusal(p11, rv, action, can_wait, error);
     return km_p11_map_error(p11, rv, action, KM_BE_UNAVAILABLE, error);
 }
 
-enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
-                                        enum km_backend_result if_healthy, struct km_error *error)
+/* Sets a reason for an HSM's input error, unless its name says enough. */
+static void explain_input_error(struct km_p11 *p11, CK_RV rv, const char *action, bool is_new_key,
+                                struct km_error *error)
 {
-    bool is_new_key = if_healthy == KM_BE_UNSUPPORTED;
+    /* In other cases, the error may be due to a client's data. */
+    bool is_about_template =
+        is_new_key || rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_TEMPLATE_INCOMPLETE;
+
+    if (is_about_template && rv == km_refusal_last_rv())
+        km_refusal_explain(&p11->library, rv, action, is_new_key /* can_wait */, error);
+    else if (rv == CKR_MECHANISM_PARAM_INVALID || rv == CKR_ARGUMENTS_BAD)
+        km_error_set(error, "%s: the HSM does not accept these mechanism parameters", action);
+    else if (rv == CKR_KEY_SIZE_RANGE)
+        km_error_set(error, "%s: the HSM does not accept this key size", action);
+}
+
+/* `is_new_key`: the request generates or imports a key. Its input was checked, so the HSM objects
+ * to the template, and its timeout is long enough to find out to which attribute. */
+static enum km_backend_result map_error(struct km_p11 *p11, CK_RV rv, const char *action,
+                                        enum km_backend_result if_healthy, bool is_new_key,
+                                        struct km_error *error)
+{
+    /* A request starts without a reason. The HSM gives none, but keymoot's own checks do. */
+    bool is_explained = error->reason[0] != '\0';
     enum km_backend_result result;
 
     if (rv == KM_CKR_RECORD_FAILED || rv == CKR_KEY_FUNCTION_NOT_PERMITTED)
-        return report_refusal(p11, rv, action, is_new_key, error);
+        return km_p11_report_refusal(p11, rv, action, is_new_key /* can_wait */, error);
 
     switch (km_fault_of(rv)) {
     case KM_FAULT_NONE:
         error->rv = CKR_OK;
         return KM_BE_OK;
     case KM_FAULT_INPUT:
-        /* Any other error may be due to a client's data. */
-        if ((is_new_key || rv == CKR_ATTRIBUTE_TYPE_INVALID || rv == CKR_TEMPLATE_INCOMPLETE) &&
-            rv == km_refusal_last_rv() && error->reason[0] == '\0')
-            km_refusal_explain(&p11->library, rv, action, is_new_key, error);
+        if (!is_explained)
+            explain_input_error(p11, rv, action, is_new_key, error);
 
-        if (rv == CKR_ARGUMENTS_BAD) /* keymoot chose all other arguments */
-            rv = CKR_MECHANISM_PARAM_INVALID;
-
-        if (rv == CKR_MECHANISM_PARAM_INVALID && error->reason[0] == '\0')
-            km_error_set(error, "%s: the HSM does not accept these mechanism parameters", action);
-        if (rv == CKR_KEY_SIZE_RANGE && error->reason[0] == '\0')
-            km_error_set(error, "%s: the HSM does not accept this key size", action);
-
-        error->rv = rv;
+        /* keymoot chose all arguments but the mechanism's parameters. */
+        error->rv = rv == CKR_ARGUMENTS_BAD ? CKR_MECHANISM_PARAM_INVALID : rv;
         return KM_BE_ARG;
     case KM_FAULT_STALE_KEY:
         /* Stale again after a reload: the HSM is failing, and the application is not at fault. */
@@ -245,7 +256,7 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
         result = rv == CKR_HOST_MEMORY ? KM_BE_NO_MEMORY : KM_BE_NO_SPACE;
         break;
     case KM_FAULT_UNSUPPORTED:
-        if (error->rv == rv && error->reason[0] != '\0') /* refused by keymoot, with a reason */
+        if (is_explained && error->rv == rv) /* keymoot has refused, not the HSM */
             return KM_BE_UNSUPPORTED;
 
         result = KM_BE_UNSUPPORTED;
@@ -263,8 +274,20 @@ enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char
         km_refusal_clear();
 
     error->rv = rv;
-    km_refusal_explain(&p11->library, rv, action, is_new_key, error);
+    km_refusal_explain(&p11->library, rv, action, is_new_key /* can_wait */, error);
     return result;
+}
+
+enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
+                                        enum km_backend_result if_healthy, struct km_error *error)
+{
+    return map_error(p11, rv, action, if_healthy, false /* is_new_key */, error);
+}
+
+enum km_backend_result km_p11_map_new_key_error(struct km_p11 *p11, CK_RV rv, const char *action,
+                                                struct km_error *error)
+{
+    return map_error(p11, rv, action, KM_BE_UNSUPPORTED, true /* is_new_key */, error);
 }
 
 /* --- status and maintenance requests --- */
@@ -349,80 +372,6 @@ static enum km_backend_result retire(struct km_p11 *p11, Kmh__Request *request,
         return km_p11_map_error(p11, rv, "destroying a key set", KM_BE_DENIED, error);
 
     return rescan(p11, request, ret, error);
-}
-
-/* --- checking a record --- */
-
-/* Returns the mechanism with which the key signs a nonce, or NULL if it can only be loaded. */
-static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
-{
-    if (metadata->class_ != CKO_PRIVATE_KEY || !km_metadata_bool(metadata, CKA_SIGN, false))
-        return NULL;
-    if (metadata->key_type == CKK_RSA)
-        return km_mech(CKM_SHA256_RSA_PKCS);
-    return km_mech(metadata->key_type == CKK_EC ? CKM_ECDSA_SHA256 : CKM_EDDSA);
-}
-
-bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
-                     const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature)
-{
-    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *public = NULL;
-    Kmw__CryptoRequest use = *signed_use;
-    uint8_t *nothing = NULL;
-    size_t len = 0;
-
-    if (km_public_key_load(metadata, &public) != KM_OK)
-        return false;
-
-    use.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
-    use.signature = *signature;
-
-    if (metadata->key_type == CKK_RSA)
-        return km_rsa_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
-    if (metadata->key_type == CKK_EC)
-        return km_ec_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
-    return km_message_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
-}
-
-enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *request,
-                                        struct km_p11_reply *ret, struct km_error *error)
-{
-    static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
-    KM_CLEANUP(km_message_freep)
-    Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
-    struct km_loaded_key *key = NULL;
-    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
-    uint8_t nonce[NONCE_LEN];
-
-    error->rv = CKR_ARGUMENTS_BAD;
-    if (!metadata)
-        return KM_BE_ARG;
-
-    km_key_cache_evict(p11->cache, request->object); /* the record must be loaded afresh */
-    KM_TRY(km_p11_load(p11, request->object, &key, error));
-    km_loaded_key_release(key);
-
-    /* Loading an adopted key has already verified its content. */
-    const struct km_mech *mech = signing_mech(metadata);
-    if (!mech || km_hsm_is_adopted(request->object) || RAND_bytes(nonce, sizeof(nonce)) != 1)
-        return KM_BE_OK;
-
-    use.mechanism = &plain;
-    use.data = km_bytes(nonce, sizeof(nonce));
-    request->use = &use;
-    request->mechanism = mech->type;
-    enum km_backend_result result = km_p11_use(p11, request, ret, error);
-    request->use = NULL;
-
-    /* The input is valid, so this is a refusal, unless a native key is still being cloned. */
-    if (result == KM_BE_ARG && !km_p11_is_native(p11))
-        return report_refusal(p11, km_refusal_last_rv(), "using a key", false /* can_wait */,
-                              error);
-    if (result != KM_BE_OK || km_p11_verifies(p11, metadata, mech, &use, &ret->message.data))
-        return result;
-
-    km_error_set(error, "the key in the HSM does not match its record");
-    return KM_BE_BAD_RECORD;
 }
 
 /* --- dispatching --- */
@@ -512,18 +461,21 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
     }
 
     ret->message.result = km_guard_check(request, error);
-    if (ret->message.result == KM_BE_OK)
-        ret->message.result =
-            (p11->library.conf->quirks.is_tpm ? execute_on_tpm : execute)(p11, request, ret, error);
+    if (ret->message.result == KM_BE_OK && p11->library.conf->quirks.is_tpm)
+        ret->message.result = execute_on_tpm(p11, request, ret, error);
+    else if (ret->message.result == KM_BE_OK)
+        ret->message.result = execute(p11, request, ret, error);
+
     /* One client's cached keys must not keep the HSM full. */
     if (ret->message.result == KM_BE_NO_SPACE) {
-        km_key_cache_evict_idle(p11->cache, 0);
+        km_key_cache_evict_all(p11->cache);
         km_p11_destroy_evicted(p11);
     }
 
     /* If the key is copied to this HSM again, it has a different handle. */
     if (request->object && km_fault_of(error->rv) == KM_FAULT_STALE_KEY)
         km_key_cache_evict(p11->cache, request->object);
+
     ret->message.rv = error->rv;
     ret->message.reason = error->reason;
     ret->message.failure = error->hsm.kind;

@@ -2,17 +2,6 @@
  *
  * The internals of the HSM back end that run in the child process. Unless stated otherwise, any
  * thread may call these functions, and a CK_RV is the HSM's error or CKR_HOST_MEMORY.
- *
- *   p11.c           opening, dispatching, error mapping, health checks
- *   record.c        the format and authentication of records
- *   record_check.c  the test of a new record
- *   key.c           loading a record's key into the HSM, and the key cache
- *   key_create.c    generating and importing keys
- *   key_derive.c    deriving keys
- *   key_rewrap.c    resealing and rewrapping keys
- *   wrap.c          C_WrapKey and C_UnwrapKey
- *   operation.c     cryptographic operations
- *   mechanisms.c    translating and listing mechanisms
  */
 #ifndef KM_BACKEND_PKCS11_CHILD_P11_H
 #define KM_BACKEND_PKCS11_CHILD_P11_H
@@ -72,6 +61,8 @@ static inline void km_temporary_destroy(const struct km_hsm_object *object)
         object->p11->library.f->C_DestroyObject(object->session, object->handle);
 }
 
+/* --- opening and dispatching (p11.c) --- */
+
 /* Initializes the library and finds the token. `conf` must outlive `*ret`. Errors: KM_ERR_NOMEM,
  * KM_ERR_IO, those of km_library_open. */
 enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functions,
@@ -116,11 +107,43 @@ km_p11_op km_p11_wrap;
 km_p11_op km_p11_unwrap;
 km_p11_op km_p11_destroy;
 
+/* --- key sets and health (p11.c) --- */
+
+/* True if the token is present, neither locked nor read-only, and its newest key set works. */
+bool km_p11_is_healthy(struct km_p11 *p11);
+
+/* Copies key set `number`, or KM_KEYSET_NEWEST. A missing set triggers a scan, at most once a
+ * second. False if the HSM does not have it. */
+bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
+
+/* Calls km_keysets_find under scan_lock. Does not change p11->sets. */
+CK_RV km_p11_find_keysets(struct km_p11 *p11, const struct km_keysets *previous,
+                          struct km_keysets *ret);
+
+/* Takes scan_lock if the token is SoftHSMv2 in native mode. Call it before C_FindObjectsInit and
+ * before creating a token object: that library's search rereads the file of an object that another
+ * thread is still writing, which damages the object. Not recursive. */
+void km_p11_lock_objects(struct km_p11 *p11);
+
+/* Releases the lock if km_p11_lock_objects took it. */
+void km_p11_unlock_objects(struct km_p11 *p11);
+
+/* --- mapping errors (p11.c) --- */
+
 /* Maps `rv` to a back-end result and sets `error`. `action` describes what was attempted. An
- * ambiguous error triggers a health check, and maps to `if_healthy` if the HSM passes it. With
- * KM_BE_UNSUPPORTED, the caller states that the HSM's input was valid. */
+ * ambiguous error triggers a health check, and maps to `if_healthy` if the HSM passes it. If
+ * keymoot's own check has refused the input, the reason that it has put in `error` is kept. */
 enum km_backend_result km_p11_map_error(struct km_p11 *p11, CK_RV rv, const char *action,
                                         enum km_backend_result if_healthy, struct km_error *error);
+
+/* Like km_p11_map_error, for generating or importing a key from input that is known to be valid.
+ * An ambiguous error of a healthy HSM maps to KM_BE_UNSUPPORTED. */
+enum km_backend_result km_p11_map_new_key_error(struct km_p11 *p11, CK_RV rv, const char *action,
+                                                struct km_error *error);
+
+/* Explains the refusal `rv` in `error`, and returns KM_BE_REFUSED. `can_wait` is as below. */
+enum km_backend_result km_p11_report_refusal(struct km_p11 *p11, CK_RV rv, const char *action,
+                                             bool can_wait, struct km_error *error);
 
 /* Like km_p11_map_error, for calls without input from a client: every refusal by a healthy HSM maps
  * to KM_BE_REFUSED. `can_wait`: the request has a long timeout. */
@@ -139,24 +162,7 @@ bool km_p11_is_input_error(struct km_p11 *p11, CK_RV rv);
  * leads to a restart of the process. Other values are returned unchanged. */
 CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv);
 
-/* True if the token is present, neither locked nor read-only, and its newest key set works. */
-bool km_p11_is_healthy(struct km_p11 *p11);
-
-/* Copies key set `number` (0: the newest). A missing set triggers a scan, at most once a second.
- * False if the HSM does not have it. */
-bool km_p11_get_keyset(struct km_p11 *p11, unsigned number, struct km_keyset *ret);
-
-/* Calls km_keysets_find under scan_lock. Does not change p11->sets. */
-CK_RV km_p11_find_keysets(struct km_p11 *p11, const struct km_keysets *previous,
-                          struct km_keysets *ret);
-
-/* Takes scan_lock if the token is SoftHSMv2 in native mode. Call it before C_FindObjectsInit and
- * before creating a token object: that library's search rereads the file of an object that another
- * thread is still writing, which damages the object. Not recursive. */
-void km_p11_lock_objects(struct km_p11 *p11);
-
-/* Releases the lock if km_p11_lock_objects took it. */
-void km_p11_unlock_objects(struct km_p11 *p11);
+/* --- the format and authentication of records (record.c) --- */
 
 /* Sets the secret id of `metadata`, if it requests one, to a hash of `key`: the secret wrapped
  * under KM_KR_SECRET, or its object id in native mode. False if hashing or allocation fails. */
@@ -174,6 +180,17 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
 enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *object,
                                       Kmh__Seal **ret, struct km_keyset *ret_set,
                                       struct km_error *error);
+
+/* --- testing records (record_check.c) --- */
+
+/* Loads a new record from its bytes, bypassing the cache, and checks that it holds the same key
+ * as `predecessor` or, if that is NULL, as the object `original`. With neither, only the tag is
+ * verified. On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's. */
+CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
+                     CK_OBJECT_HANDLE original);
+#define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* consumed by km_p11_map_error */
+
+/* --- loading a record's key into the HSM (key.c) --- */
 
 /* What will happen to a key that is created in the HSM. */
 enum km_key_disposition {
@@ -203,9 +220,11 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,
                                    struct km_loaded_key **ret, struct km_error *error);
 
-/* Returns the KEK for a record with this metadata. With `for_rewrap`, returns the one that
- * unwraps the key so that it can be wrapped again. */
-enum km_keyset_role km_record_kek(const Kml__Metadata *metadata, bool for_rewrap);
+/* Returns the KEK for a record with this metadata. */
+enum km_keyset_role km_record_kek(const Kml__Metadata *metadata);
+
+/* Returns the KEK that unwraps the key of such a record so that it can be wrapped again. */
+enum km_keyset_role km_record_rewrap_kek(const Kml__Metadata *metadata);
 
 /* Unwraps the key of an authenticated record as a session object. With `for_rewrap`, it can be
  * wrapped again. */
@@ -213,40 +232,21 @@ CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const str
                         const Kml__Metadata *metadata, const ProtobufCBinaryData *wrapped,
                         bool for_rewrap, CK_OBJECT_HANDLE *ret);
 
-/* A mechanism for the HSM, with storage for its parameters. */
-struct km_p11_mechanism {
-    CK_MECHANISM mechanism;
-    union {
-        CK_RSA_PKCS_PSS_PARAMS pss;
-        CK_RSA_PKCS_OAEP_PARAMS oaep;
-        CK_AES_CTR_PARAMS ctr;
-        CK_GCM_PARAMS gcm;
-    } param;
-    uint8_t iv[KM_GCM_IV_MAX]; /* a copy, because the HSM may overwrite it */
-};
+/* Finds or unwraps the key of an opened record, with the uses that `metadata` permits. `*ret` is
+ * KM_NO_OBJECT if the token object is missing. The caller destroys an unwrapped key. */
+CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,
+                   const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret);
 
-/* Translates `mech` and `param` for the HSM. `param` must outlive `ret`. Errors:
- * CKR_MECHANISM_INVALID, CKR_MECHANISM_PARAM_INVALID. */
-CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
-                                 const Kmw__Mechanism *param, bool is_part,
-                                 struct km_p11_mechanism *ret, struct km_error *error);
+/* Refuses a new native key if the HSM has an object with its class and id. The record would refer
+ * to that object too, but with attributes that the network process chose. */
+enum km_backend_result km_p11_check_unused_id(struct km_p11 *p11, const Kml__Metadata *metadata,
+                                              struct km_error *error);
 
-/* Like km_p11_translate_mechanism, for C_WrapKey and C_UnwrapKey. */
-CK_RV km_p11_translate_wrapping(const struct km_hsm_conf *conf, const struct km_mech *mech,
-                                const Kmw__Mechanism *param, struct km_p11_mechanism *ret,
-                                struct km_error *error);
+/* Destroys the keys that were evicted from the cache. Must not be called under the cache's
+ * locks. */
+void km_p11_destroy_evicted(struct km_p11 *p11);
 
-/* Signs or encrypts, as `use` says, with a mechanism that has no parameter. */
-CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYPE type,
-                     CK_OBJECT_HANDLE key, ProtobufCBinaryData input, uint8_t *out,
-                     CK_ULONG *out_len);
-
-/* True if keymoot can use keys of this type with a mechanism that the HSM lists. */
-bool km_p11_can_use_key_type(const struct km_p11 *p11, CK_KEY_TYPE type);
-
-/* True if a secret key of `len` bytes keeps its length when the HSM wraps it. SoftHSMv2 appends
- * zeros up to a multiple of 8 bytes. May test the HSM with temporary keys. */
-bool km_p11_wraps_len(struct km_p11 *p11, size_t len);
+/* --- generating and importing keys (key_create.c) --- */
 
 /* True if the HSM can generate and wrap keys on the curve `oid`. Generates a trial key. */
 bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
@@ -312,34 +312,58 @@ CK_RV km_p11_digest_key(struct km_p11 *p11, CK_OBJECT_HANDLE key, size_t n_zeros
 CK_RV km_p11_describe_secret(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                              Kml__Metadata *metadata, struct km_error *error);
 
+/* --- deriving keys (key_derive.c) --- */
+
 /* ECDH between `base` and the point in `param`, without a KDF. The caller frees `ret`, also on
  * failure. */
 CK_RV km_p11_agree(struct km_p11 *p11, const struct km_loaded_key *base, const struct km_mech *mech,
                    const Kmw__Mechanism *param, struct km_secret *ret, struct km_error *error);
 
-/* Loads a new record from its bytes, bypassing the cache, and checks that it holds the same key
- * as `predecessor` or, if that is NULL, as the object `original`. With neither, only the tag is
- * verified. On failure, frees and empties `record`. Errors: KM_CKR_RECORD_FAILED, the HSM's. */
-CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object *predecessor,
-                     CK_OBJECT_HANDLE original);
-#define KM_CKR_RECORD_FAILED (CKR_VENDOR_DEFINED | 0x4B4D0001) /* consumed by km_p11_map_error */
+/* --- C_WrapKey and C_UnwrapKey (wrap.c) --- */
 
-/* Finds or unwraps the key of an opened record, with the uses that `metadata` permits. `*ret` is
- * KM_NO_OBJECT if the token object is missing. The caller destroys an unwrapped key. */
-CK_RV km_p11_fetch(struct km_p11 *p11, const struct km_keyset *set, const Kml__Metadata *metadata,
-                   const Kmh__Seal *seal, CK_OBJECT_HANDLE *ret);
-
-/* Refuses a new native key if the HSM has an object with its class and id. The record would refer
- * to that object too, but with attributes that the network process chose. */
-enum km_backend_result km_p11_check_unused_id(struct km_p11 *p11, const Kml__Metadata *metadata,
-                                              struct km_error *error);
-
-/* True if the public key in `metadata` verifies `signature` over the data of `signed_use`. */
-bool km_p11_verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
-                     const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature);
+/* True if a secret key of `len` bytes keeps its length when the HSM wraps it. SoftHSMv2 appends
+ * zeros up to a multiple of 8 bytes. May test the HSM with temporary keys. */
+bool km_p11_wraps_len(struct km_p11 *p11, size_t len);
 
 /* True if keymoot wraps keys in an HSM with this mechanism, provided that the HSM supports it. */
 bool km_p11_can_wrap_with(const struct km_mech *mech);
+
+/* --- cryptographic operations (operation.c) --- */
+
+/* Signs or encrypts, as `use` says, with a mechanism that has no parameter. */
+CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYPE type,
+                     CK_OBJECT_HANDLE key, ProtobufCBinaryData input, uint8_t *out,
+                     CK_ULONG *out_len);
+
+/* --- translating and listing mechanisms (mechanisms.c) --- */
+
+/* A mechanism for the HSM, with storage for its parameters. */
+struct km_p11_mechanism {
+    CK_MECHANISM mechanism;
+    union {
+        CK_RSA_PKCS_PSS_PARAMS pss;
+        CK_RSA_PKCS_OAEP_PARAMS oaep;
+        CK_AES_CTR_PARAMS ctr;
+        CK_GCM_PARAMS gcm;
+    } param;
+    uint8_t iv[KM_GCM_IV_MAX]; /* a copy, because the HSM may overwrite it */
+};
+
+/* Translates `mech` and `param` for the HSM. `param` must outlive `ret`. Errors:
+ * CKR_MECHANISM_INVALID, CKR_MECHANISM_PARAM_INVALID. */
+CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km_mech *mech,
+                                 const Kmw__Mechanism *param, bool is_part,
+                                 struct km_p11_mechanism *ret, struct km_error *error);
+
+/* Like km_p11_translate_mechanism, for C_WrapKey and C_UnwrapKey. */
+CK_RV km_p11_translate_wrapping(const struct km_hsm_conf *conf, const struct km_mech *mech,
+                                const Kmw__Mechanism *param, struct km_p11_mechanism *ret,
+                                struct km_error *error);
+
+/* True if keymoot can use keys of this type with a mechanism that the HSM lists. */
+bool km_p11_can_use_key_type(const struct km_p11 *p11, CK_KEY_TYPE type);
+
+/* --- finding the public key of a private key (ec_pubkey_recover.c) --- */
 
 /* Recovers the public point of an EC private key that may sign, and adds it to `ret` as
  * CKA_EC_POINT, without DER encoding. */
@@ -351,9 +375,5 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
  * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
 CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,
                             struct km_error *error);
-
-/* Destroys the keys that were evicted from the cache. Must not be called under the cache's
- * locks. */
-void km_p11_destroy_evicted(struct km_p11 *p11);
 
 #endif

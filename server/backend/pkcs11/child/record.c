@@ -27,6 +27,9 @@
 
 #define DOMAIN "keymoot hsm record v1"
 #define HASH_LEN 32
+#define NO_SET 0
+#define TAG_OFFSET 1
+#define BODY_OFFSET (TAG_OFFSET + KM_TAG_LEN)
 
 static bool add_hash(const struct km_p11 *p11, const void *data, size_t len, uint8_t *to)
 {
@@ -73,24 +76,24 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     seal.key = *key;
 
     size_t len = kmh__seal__get_packed_size(&seal);
-    object.seal.len = 1 + KM_TAG_LEN + len;
+    object.seal.len = BODY_OFFSET + len;
     object.seal.data = malloc(object.seal.len);
     if (!object.seal.data || km_metadata_string(&metadata->backend, "hsm") ||
         !km_record_put_secret_id(p11, metadata, key) ||
         km_message_pack(&metadata->base, &object.metadata))
         return CKR_HOST_MEMORY;
 
-    uint8_t *tag = object.seal.data + 1;
+    uint8_t *body = object.seal.data + BODY_OFFSET;
     object.seal.data[0] = KM_P11_FORMAT;
-    kmh__seal__pack(&seal, tag + KM_TAG_LEN);
-    KM_TRY(make_tag(p11, session, set, &object.metadata, tag + KM_TAG_LEN, len, tag));
+    kmh__seal__pack(&seal, body);
+    KM_TRY(make_tag(p11, session, set, &object.metadata, body, len, object.seal.data + TAG_OFFSET));
 
     *ret = object;
     kml__object__init(&object); /* the caller owns its fields now */
     return CKR_OK;
 }
 
-/* Sets an error that names the key by its id, as `keymoot` displays it. */
+/* Sets an error that names the key by its id, as `keymoot` displays it, and ends with `set`. */
 static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result,
                                      const char *reason, unsigned set, struct km_error *error)
 {
@@ -101,7 +104,7 @@ static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN)
         km_hex_encode(metadata->id.data, metadata->id.len, id, sizeof(id));
     kml__metadata__free_unpacked(metadata, NULL);
-    if (set > 0)
+    if (set != NO_SET)
         snprintf(number, sizeof(number), " %u", set);
 
     km_error_set(error, "the record of key %s %s%s", id, reason, number);
@@ -117,8 +120,8 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
     uint8_t tag[KM_TAG_LEN];
     CK_SESSION_HANDLE session;
 
-    if (!seal || seal->set == 0)
-        return refuse(object, KM_BE_BAD_RECORD, "has no HSM seal", 0, error);
+    if (!seal || seal->set == NO_SET)
+        return refuse(object, KM_BE_BAD_RECORD, "has no HSM seal", NO_SET, error);
     if (!km_p11_get_keyset(p11, seal->set, ret_set))
         return refuse(object, KM_BE_RETRY_OTHER, "cannot be opened: this HSM has no key set",
                       seal->set, error);
@@ -128,15 +131,16 @@ enum km_backend_result km_record_open(struct km_p11 *p11, const Kml__Object *obj
 
     CK_RV rv = km_library_session_take(&p11->library, &session);
     if (rv == CKR_OK) {
-        rv = make_tag(p11, session, ret_set, &object->metadata, object->seal.data + 1 + KM_TAG_LEN,
-                      object->seal.len - 1 - KM_TAG_LEN, tag);
+        rv = make_tag(p11, session, ret_set, &object->metadata, object->seal.data + BODY_OFFSET,
+                      object->seal.len - BODY_OFFSET, tag);
         km_library_session_release(&p11->library, session, rv);
     }
 
     if (rv != CKR_OK)
         return km_p11_map_error(p11, rv, "authenticating a record", KM_BE_UNAVAILABLE, error);
-    if (CRYPTO_memcmp(tag, object->seal.data + 1, KM_TAG_LEN) != 0)
-        return refuse(object, KM_BE_BAD_RECORD, "was modified: its tag does not match", 0, error);
+    if (CRYPTO_memcmp(tag, object->seal.data + TAG_OFFSET, KM_TAG_LEN) != 0)
+        return refuse(object, KM_BE_BAD_RECORD, "was modified: its tag does not match", NO_SET,
+                      error);
 
     *ret = KM_TAKE(seal);
     return KM_BE_OK;

@@ -3,7 +3,8 @@
  * Tests a new record before it leaves the child process, because the original key or the old
  * record is destroyed afterwards. A private key signs and its public key verifies. A secret key
  * must compute the same result as the original. If the HSM cannot do that with the key, it is
- * only loaded; RFC 5649 unwrapping checks its integrity. Any thread.
+ * only loaded; RFC 5649 unwrapping checks its integrity. On request, also checks that a stored
+ * record works in this HSM. Any thread.
  */
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -27,6 +28,30 @@ struct response {
     uint8_t data[KM_RSA_BITS_MAX / 8];
     CK_ULONG len;
 };
+
+/* True if the public key in `metadata` verifies `signature` over the data of `signed_use`. */
+static bool verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const struct km_mech *mech,
+                     const Kmw__CryptoRequest *signed_use, const ProtobufCBinaryData *signature)
+{
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *public = NULL;
+    Kmw__CryptoRequest use = *signed_use;
+    uint8_t *nothing = NULL;
+    size_t len = 0;
+
+    if (km_public_key_load(metadata, &public) != KM_OK)
+        return false;
+
+    use.operation = KMW__CRYPTO_REQUEST__OPERATION__VERIFY;
+    use.signature = *signature;
+
+    if (metadata->key_type == CKK_RSA)
+        return km_rsa_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+    if (metadata->key_type == CKK_EC)
+        return km_ec_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+    return km_message_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+}
+
+/* --- testing a new record --- */
 
 /* Returns 0 for a key that can only be loaded. */
 static CK_MECHANISM_TYPE test_mechanism(const Kml__Metadata *metadata)
@@ -78,17 +103,21 @@ static void permit_test(struct km_p11 *p11, const struct km_keyset *set, Kml__Me
     key->handle = handle;
 }
 
-/* Verifies the record's tag and, unless `ret` is NULL, loads its key. */
+/* Verifies the record's tag. The caller frees `*ret_seal`. */
+static CK_RV authenticate(struct km_p11 *p11, const Kml__Object *record, Kmh__Seal **ret_seal,
+                          struct km_keyset *ret_set)
+{
+    struct km_error error = {.rv = KM_CKR_RECORD_FAILED};
+
+    return km_record_open(p11, record, ret_seal, ret_set, &error) == KM_BE_OK ? CKR_OK : error.rv;
+}
+
 static CK_RV load(struct km_p11 *p11, const Kml__Object *record, struct test_key *ret)
 {
     KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
-    struct km_error error = {.rv = KM_CKR_RECORD_FAILED};
     struct km_keyset set;
 
-    if (km_record_open(p11, record, &seal, &set, &error) != KM_BE_OK)
-        return error.rv;
-    if (!ret)
-        return CKR_OK;
+    KM_TRY(authenticate(p11, record, &seal, &set));
 
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(record);
     if (!metadata)
@@ -146,7 +175,7 @@ static CK_RV test_private(struct km_p11 *p11, const Kml__Metadata *metadata, CK_
     const ProtobufCBinaryData signature = km_bytes(response.data, response.len);
     use.mechanism = &param;
     use.data = km_bytes(challenge, CHALLENGE_LEN);
-    return km_p11_verifies(p11, metadata, km_mech(test_mechanism(metadata)), &use, &signature)
+    return verifies(p11, metadata, km_mech(test_mechanism(metadata)), &use, &signature)
                ? CKR_OK
                : KM_CKR_RECORD_FAILED;
 }
@@ -180,10 +209,14 @@ CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object 
                      CK_OBJECT_HANDLE original)
 {
     bool has_new_key_bytes = predecessor || original != KM_NO_OBJECT;
+    KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
+    struct km_keyset set;
+    CK_RV rv;
 
-    CK_RV rv =
-        has_new_key_bytes ? compare(p11, record, predecessor, original) : load(p11, record, NULL);
-
+    if (has_new_key_bytes)
+        rv = compare(p11, record, predecessor, original);
+    else
+        rv = authenticate(p11, record, &seal, &set);
     if (rv == CKR_OK)
         return CKR_OK;
 
@@ -193,4 +226,57 @@ CK_RV km_record_test(struct km_p11 *p11, Kml__Object *record, const Kml__Object 
     if (rv != km_refusal_last_rv())
         km_refusal_clear();
     return km_p11_is_input_error(p11, rv) ? KM_CKR_RECORD_FAILED : rv;
+}
+
+/* --- checking a stored record --- */
+
+/* Returns the mechanism with which the key signs a nonce, or NULL if it can only be loaded. */
+static const struct km_mech *signing_mech(const Kml__Metadata *metadata)
+{
+    if (metadata->class_ != CKO_PRIVATE_KEY || !km_metadata_bool(metadata, CKA_SIGN, false))
+        return NULL;
+    if (metadata->key_type == CKK_RSA)
+        return km_mech(CKM_SHA256_RSA_PKCS);
+    return km_mech(metadata->key_type == CKK_EC ? CKM_ECDSA_SHA256 : CKM_EDDSA);
+}
+
+enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *request,
+                                        struct km_p11_reply *ret, struct km_error *error)
+{
+    static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
+    struct km_loaded_key *key = NULL;
+    Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
+    uint8_t nonce[CHALLENGE_LEN];
+
+    error->rv = CKR_ARGUMENTS_BAD;
+    if (!metadata)
+        return KM_BE_ARG;
+
+    km_key_cache_evict(p11->cache, request->object); /* the record must be loaded afresh */
+    KM_TRY(km_p11_load(p11, request->object, &key, error));
+    km_loaded_key_release(key);
+
+    /* Loading an adopted key has already verified its content. */
+    const struct km_mech *mech = signing_mech(metadata);
+    if (!mech || km_hsm_is_adopted(request->object) || RAND_bytes(nonce, sizeof(nonce)) != 1)
+        return KM_BE_OK;
+
+    use.mechanism = &plain;
+    use.data = km_bytes(nonce, sizeof(nonce));
+    request->use = &use;
+    request->mechanism = mech->type;
+    enum km_backend_result result = km_p11_use(p11, request, ret, error);
+    request->use = NULL;
+
+    /* The input is valid, so this is a refusal, unless a native key is still being cloned. */
+    if (result == KM_BE_ARG && !km_p11_is_native(p11))
+        return km_p11_report_refusal(p11, km_refusal_last_rv(), "using a key", false /* can_wait */,
+                                     error);
+    if (result != KM_BE_OK || verifies(p11, metadata, mech, &use, &ret->message.data))
+        return result;
+
+    km_error_set(error, "the key in the HSM does not match its record");
+    return KM_BE_BAD_RECORD;
 }

@@ -20,7 +20,7 @@
 
 #define WRAPPED_MAX 16384
 #define VALUE_MAX 4096 /* bytes of a readable key */
-#define TEMPORARY_KEK_LEN 32
+#define AES_256_LEN 32
 #define TEST_KEY_LEN 24
 
 static const CK_ULONG secret_class = CKO_SECRET_KEY;
@@ -86,7 +86,7 @@ static CK_RV generate_temporary(struct km_p11 *p11, CK_SESSION_HANDLE session, C
     CK_MECHANISM generate = {CKM_AES_KEY_GEN, NULL, 0};
     struct km_attrs attrs = {.n = 0};
 
-    describe_temporary(&attrs, true);
+    describe_temporary(&attrs, true /* wraps */);
     km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
     return km_library_generate(&p11->library, session, &generate, attrs, ret);
 }
@@ -126,7 +126,7 @@ static CK_RV test_padding(struct km_p11 *p11, CK_SESSION_HANDLE session)
     uint8_t shorter[TEST_KEY_LEN + KM_SEMIBLOCK];
     uint8_t longer[TEST_KEY_LEN + KM_SEMIBLOCK];
 
-    KM_TRY(generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle));
+    KM_TRY(generate_temporary(p11, session, AES_256_LEN, &kek.handle));
     KM_TRY(wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN - 1, shorter));
     KM_TRY(wrap_test_key(p11, session, kek.handle, TEST_KEY_LEN, longer));
     return memcmp(shorter, longer, sizeof(longer)) == 0 ? CKR_KEY_SIZE_RANGE : CKR_OK;
@@ -250,7 +250,7 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
                              "that must be exported in the built-in back end",
                              error);
 
-    if (request->object->seal.len > 0)
+    if (request->object->seal.len > 0) /* a public key has no seal */
         KM_TRY(km_p11_load(p11, request->object, &kek, error));
     if (request->other)
         KM_TRY(km_p11_load(p11, request->other, &key, error));
@@ -387,7 +387,7 @@ static CK_RV measure(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HA
     describe_test_key(&attrs);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, false);
 
-    KM_TRY(generate_temporary(p11, session, TEMPORARY_KEK_LEN, &kek.handle));
+    KM_TRY(generate_temporary(p11, session, AES_256_LEN, &kek.handle));
     KM_TRY(f->C_WrapKey(session, &kwp, kek.handle, key, wrapped, &len));
     *ret = len - KM_SEMIBLOCK;
 
@@ -451,7 +451,7 @@ static CK_ULONG expected_len(const struct unwrapping *u)
  * one: the whole payload, or that of AES-256 where RSA hides the length. */
 static CK_ULONG permitted_len(const struct unwrapping *u)
 {
-    CK_ULONG only = payload_len(u) > 0 ? payload_len(u) : 32;
+    CK_ULONG only = payload_len(u) > 0 ? payload_len(u) : AES_256_LEN;
 
     return expected_len(u) == only ? only : 0;
 }
@@ -471,7 +471,7 @@ static CK_RV unwrap_rsa_aes(struct km_p11 *p11, CK_SESSION_HANDLE session,
     KM_CLEANUP(km_temporary_destroy) struct km_hsm_object kek = {p11, session, KM_NO_OBJECT};
     struct km_attrs kek_attrs = {.n = 0};
 
-    describe_temporary(&kek_attrs, false);
+    describe_temporary(&kek_attrs, false /* wraps */);
     KM_TRY(km_library_unwrap(&p11->library, session, &oaep->mechanism, u->wrapping_key->handle,
                              head, kek_attrs, &kek.handle));
     return km_library_unwrap(&p11->library, session, &kwp, kek.handle, tail, *attrs, ret);
@@ -485,6 +485,7 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs attrs = {.n = 0};
     struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
+    CK_RV rv;
 
     KM_TRY(km_p11_translate_wrapping(p11->library.conf, u->mech, u->request->param, &translated,
                                      error));
@@ -493,10 +494,11 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                     disposition == KM_DISPOSITION_KEEP /* token */, disposition, &storage, &attrs);
 
     km_p11_lock_objects(p11);
-    CK_RV rv = u->mech->scheme == KM_MS_RSA_AES_WRAP
-                   ? unwrap_rsa_aes(p11, session, &translated, u, &attrs, ret)
-                   : km_library_unwrap(&p11->library, session, &translated.mechanism,
-                                       u->wrapping_key->handle, wrapped, attrs, ret);
+    if (u->mech->scheme == KM_MS_RSA_AES_WRAP)
+        rv = unwrap_rsa_aes(p11, session, &translated, u, &attrs, ret);
+    else
+        rv = km_library_unwrap(&p11->library, session, &translated.mechanism,
+                               u->wrapping_key->handle, wrapped, attrs, ret);
     km_p11_unlock_objects(p11);
 
     return km_p11_is_ambiguous_but_healthy(p11, rv) ? CKR_WRAPPED_KEY_INVALID : rv;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finds, generates and destroys key sets. Private and secret keys have separate KEKs, because a
- * KEK whose unwrap template requires a private key cannot be tricked into unwrapping one as a
- * readable secret. Extractable keys have their own KEKs, so that the unwrap templates of the
- * others can forbid extraction. No state; any thread.
+ * Finds, generates and destroys key sets, and computes MACs with them. Private and secret keys have
+ * separate KEKs, because a KEK whose unwrap template requires a private key cannot be tricked into
+ * unwrapping one as a readable secret. Extractable keys have their own KEKs, so that the unwrap
+ * templates of the others can forbid extraction. No state; any thread.
  */
 #include "server/backend/pkcs11/token/keyset.h"
 
@@ -184,6 +184,7 @@ static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, bo
     return CKR_OK;
 }
 
+/* Sorts by set and then by descending role, which is the order of destruction. */
 static int compare_keys(const void *left, const void *right)
 {
     const struct km_keyset_key *a = left;
@@ -272,7 +273,7 @@ CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previ
 
 bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret)
 {
-    if (number == 0)
+    if (number == KM_KEYSET_NEWEST)
         number = km_keyset_list_newest(&sets->list);
 
     const struct km_keyset_info *info = km_keyset_list_find(&sets->list, number);
@@ -353,6 +354,7 @@ CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *se
     return rv;
 }
 
+/* True if `key` is that of a retired set in the log, and does not merely have its label. */
 static bool is_retired(const struct km_keysets *sets, const struct km_keyset_key *key,
                        const struct km_keyset_list *listed)
 {
@@ -360,6 +362,8 @@ static bool is_retired(const struct km_keysets *sets, const struct km_keyset_key
 
     if (!set || !set->is_retired)
         return false;
+
+    /* A twin has no check value, so the other keys of its set must show that it is the log's. */
     if (key->role >= KM_KR_OF_SET)
         return !km_keyset_conflicts(set, km_keyset_list_find(&sets->list, key->number));
 

@@ -46,7 +46,9 @@ struct km_keyset {
 CK_RV km_keysets_find(struct km_library *library, const struct km_keysets *previous,
                       struct km_keysets *ret);
 
-/* Fills `ret` with a complete set; number 0 selects the newest. False if there is none. */
+#define KM_KEYSET_NEWEST 0 /* in place of a number; sets are numbered from 1 */
+
+/* Fills `ret` with the complete set `number`, or KM_KEYSET_NEWEST. False if there is none. */
 bool km_keyset_get(const struct km_keysets *sets, unsigned number, struct km_keyset *ret);
 
 /* Sets `error` to the reason why `sets` has no complete set, and the remedy. */
