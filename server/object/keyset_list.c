@@ -84,16 +84,22 @@ bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyse
     return own && !own->is_damaged && memcmp(own->checks, set->checks, sizeof(own->checks)) == 0;
 }
 
+bool km_keyset_mode_conflicts(int mode, const struct km_keyset_list *listed, struct km_error *error)
+{
+    if (listed->n == 0 || mode == listed->mode)
+        return false;
+
+    km_error_set(error,
+                 "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
+                 mode_name(listed->mode), mode_name(listed->mode));
+    return true;
+}
+
 bool km_keyset_list_conflicts(const struct km_keyset_list *held,
                               const struct km_keyset_list *listed, struct km_error *error)
 {
-    if (listed->n > 0 && held->mode != listed->mode) {
-        km_error_set(
-            error,
-            "the cluster's key sets were made in %s mode; set mode = %s in [hsm] and restart",
-            mode_name(listed->mode), mode_name(listed->mode));
+    if (km_keyset_mode_conflicts(held->mode, listed, error))
         return true;
-    }
 
     for (size_t i = 0; i < listed->n; i++) {
         const struct km_keyset_info *set = &listed->sets[i];

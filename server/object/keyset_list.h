@@ -81,6 +81,10 @@ unsigned km_keyset_list_newest(const struct km_keyset_list *list);
 /* True if `list` has an undamaged and identical copy of `set`. False if `set` is NULL. */
 bool km_keyset_list_has(const struct km_keyset_list *list, const struct km_keyset_info *set);
 
+/* True if `listed` has sets that were not made in `mode`. If true, `error` has the remedy. */
+bool km_keyset_mode_conflicts(int mode, const struct km_keyset_list *listed,
+                              struct km_error *error);
+
 /* True if `held` has a different mode from `listed`, or a damaged or different version of a set
  * that is not retired. Missing keys are not a conflict. If true, `error` has the cause and the
  * remedy. */

@@ -201,7 +201,7 @@ static bool normalize_fingerprint(const char *typed, char ret[KM_HSM_FINGERPRINT
             continue;
         if (!isdigit((unsigned char)*typed) || n + 1 >= KM_HSM_FINGERPRINT_LEN)
             return false;
-        if (n % 6 == 5)
+        if (n % (KM_HSM_GROUP_DIGITS + 1) == KM_HSM_GROUP_DIGITS)
             ret[n++] = '-';
         ret[n++] = *typed;
     }
@@ -360,8 +360,12 @@ static int rotate(struct work *w)
 
 static int discard(struct work *w)
 {
-    if (!km_ceremony_discard(&w->conf, &w->options->confirm, &w->error))
-        return w->error.reason[0] != '\0' ? failed("%s", w->error.reason) : EXIT_FAILURE;
+    bool is_declined;
+
+    if (km_ceremony_discard(&w->conf, &w->options->confirm, &is_declined, &w->error))
+        return failed("%s", w->error.reason);
+    if (is_declined) /* km_confirm has said so */
+        return EXIT_FAILURE;
 
     read_cluster(w); /* makes a running server notice the change */
     return EXIT_SUCCESS;
@@ -427,6 +431,8 @@ static int status(struct work *w)
 
     return EXIT_SUCCESS;
 }
+
+/* --- running a command --- */
 
 /* A running server has kept its storage key, so it would work with a new HSM until its restart. */
 static int test_master_key(struct work *w)
@@ -494,10 +500,14 @@ int km_ceremony_run(const struct km_offline_options *options)
     int (*run)(struct work *w) = commands[options->command];
     struct work w = {.options = options};
     struct km_error error = {0};
+    enum km_err err;
 
     assert(run && options->config);
-    if (run == check_token ? km_server_conf_read_hsm(options->config, &w.conf, &error)
-                           : km_server_conf_read(options->config, &w.conf, &error))
+    if (run == check_token) /* it needs only the [hsm] section */
+        err = km_server_conf_read_hsm(options->config, &w.conf, &error);
+    else
+        err = km_server_conf_read(options->config, &w.conf, &error);
+    if (err)
         return failed("%s; --server-config takes a server.conf", error.reason);
 
     w.credentials = (struct km_hsm_credentials){w.conf.certificate, w.conf.key, w.conf.ca};

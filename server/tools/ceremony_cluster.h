@@ -27,9 +27,9 @@ void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
                               const struct km_keyset_list *held);
 
 /* `keymoot hsm discard`: lists the keys in this HSM that conflict with the cluster's, asks for
- * confirmation, and destroys them. On failure `error` has the reason, which is empty if the
- * operator declined. */
-bool km_ceremony_discard(const struct km_server_conf *conf,
-                         const struct km_confirm_options *options, struct km_error *error);
+ * confirmation, and destroys them. A declined confirmation is no error. */
+enum km_err km_ceremony_discard(const struct km_server_conf *conf,
+                                const struct km_confirm_options *options, bool *ret_is_declined,
+                                struct km_error *error) KM_CHECKED;
 
 #endif

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot hsm discard. It decides key by key and needs evidence that a key is the wrong one.
- * Absence from the log is no evidence: after a restore, an HSM may have sets that only newer
- * backups need. The last copy of a key that the log lists is never selected.
+ * `keymoot hsm discard` destroys the keys of this HSM's key sets that conflict with the cluster's.
+ * It needs evidence that a key is the wrong one. Absence from the log is no evidence: after a
+ * restore, an HSM may have sets that only newer backups need. The last copy of a key that the log
+ * lists is never selected. One thread.
  */
 #include "server/tools/ceremony_cluster.h"
 
@@ -20,16 +21,15 @@ struct plan {
     size_t n_selected;
 };
 
-/* Counts the objects among the first `n` that have the label of `key` and the value `check`. */
-static size_t count_copies(const struct plan *plan, size_t n, const struct km_keyset_key *key,
-                           const uint8_t *check)
+/* True if one of the first `n` keys in this HSM has this set number, role and check value. */
+static bool has_key(const struct plan *plan, size_t n, unsigned number, enum km_keyset_role role,
+                    const uint8_t check[KM_KEYSET_CHECK_LEN])
 {
-    size_t count = 0;
-
-    for (const struct km_keyset_key *other = plan->sets.keys; other < plan->sets.keys + n; other++)
-        if (other->number == key->number && other->role == key->role)
-            count += other->has_check && memcmp(other->check, check, sizeof(other->check)) == 0;
-    return count;
+    for (const struct km_keyset_key *key = plan->sets.keys; key < plan->sets.keys + n; key++)
+        if (key->number == number && key->role == role && key->has_check &&
+            memcmp(key->check, check, KM_KEYSET_CHECK_LEN) == 0)
+            return true;
+    return false;
 }
 
 static bool is_on_peer(const struct plan *plan, const struct km_keyset_info *set)
@@ -40,26 +40,34 @@ static bool is_on_peer(const struct plan *plan, const struct km_keyset_info *set
     return false;
 }
 
+/* Returns why `key` is discarded, or NULL if it is kept. `listed` is its set in the log. */
 static const char *reason_if_listed(const struct plan *plan, const struct km_keyset_key *key,
                                     const struct km_keyset_info *listed)
 {
-    const struct km_keyset_key mac = {.number = key->number, .role = KM_KR_MAC};
+    const char *reason = key->has_check ? "differs from the cluster's" : "unusable";
     size_t n = plan->sets.n_keys;
 
     if (km_keyset_has_key(listed, key->role, key->check))
         return NULL;
 
-    /* A wrong wrap_mechanism or a failing HSM makes a good key look bad, so these need a
-     * replacement. */
-    bool is_doubtful =
-        !key->has_check || count_copies(plan, n, &mac, listed->checks[KM_KR_MAC]) > 0;
-    if (is_doubtful && count_copies(plan, n, key, listed->checks[key->role]) == 0 &&
-        !is_on_peer(plan, listed))
+    /* Nothing is lost if the right key is in this HSM too, or in another server's. */
+    if (has_key(plan, n, key->number, key->role, listed->checks[key->role]))
+        return reason;
+    if (is_on_peer(plan, listed))
+        return reason;
+
+    /* This may be the last copy. A failing HSM gives no check value even for the right key. */
+    if (!key->has_check)
         return NULL;
 
-    return key->has_check ? "differs from the cluster's" : "unusable";
+    /* Beside the right MAC key, a KEK may differ only because wrap_mechanism is wrong. */
+    if (has_key(plan, n, key->number, KM_KR_MAC, listed->checks[KM_KR_MAC]))
+        return NULL;
+
+    return reason;
 }
 
+/* Likewise, for a key of a set that is not in the log. */
 static const char *reason_if_unlisted(const struct plan *plan, const struct km_keyset_key *key)
 {
     const struct km_keyset_info *own = km_keyset_list_find(&plan->sets.list, key->number);
@@ -74,6 +82,7 @@ static const char *reason_if_unlisted(const struct plan *plan, const struct km_k
             return "not in the log, and differs from another server's";
     }
 
+    /* The MAC key is created last, so an interrupted ceremony leaves a set without one. */
     if (!key->has_check && !km_keyset_has_role(own, KM_KR_MAC))
         return "unusable, in a set that was never finished";
 
@@ -117,7 +126,7 @@ static void select_keys(struct plan *plan)
 
         if (key->role >= KM_KR_OF_SET)
             plan->reasons[i] = reason_if_twin(plan, key);
-        else if (count_copies(plan, i, key, key->check) > 0)
+        else if (has_key(plan, i, key->number, key->role, key->check))
             plan->reasons[i] = "second copy of the same key";
         else if (listed)
             plan->reasons[i] = reason_if_listed(plan, key, listed);
@@ -162,14 +171,12 @@ static enum km_err check_log_is_confirmed(const struct plan *plan, struct km_err
 static enum km_err make_plan(const struct km_server_conf *conf, struct plan *plan,
                              struct km_error *error)
 {
-    const struct km_keyset_list only_mode = {.mode = plan->sets.list.mode};
-
     if (!km_cluster_keysets_read(conf, true /* with_peers */, &plan->cluster))
         return km_fail(error, KM_ERR_NET,
                        "cannot read the cluster's key sets: server %s must be a member of a "
                        "running cluster. For a spare HSM, keep this token and join with a new one",
                        conf->name);
-    if (km_keyset_list_conflicts(&only_mode, &plan->cluster.listed, error))
+    if (km_keyset_mode_conflicts(plan->sets.list.mode, &plan->cluster.listed, error))
         return KM_ERR_CONF;
 
     select_keys(plan);
@@ -216,28 +223,29 @@ static enum km_err destroy_keys(const struct km_server_conf *conf, struct km_lib
     return KM_OK;
 }
 
-bool km_ceremony_discard(const struct km_server_conf *conf,
-                         const struct km_confirm_options *options, struct km_error *error)
+enum km_err km_ceremony_discard(const struct km_server_conf *conf,
+                                const struct km_confirm_options *options, bool *ret_is_declined,
+                                struct km_error *error)
 {
     KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
     struct plan plan;
 
-    if (km_ceremony_open(&conf->hsm.conf, &library, &plan.sets, error) ||
-        make_plan(conf, &plan, error))
-        return false;
+    *ret_is_declined = false;
+    KM_TRY(km_ceremony_open(&conf->hsm.conf, &library, &plan.sets, error));
+    KM_TRY(make_plan(conf, &plan, error));
 
     km_result_set("token=%s conflicting_keys=%zu", conf->hsm.token, plan.n_selected);
     if (plan.n_selected == 0) {
         printf("No key in the token %s is known to conflict with the cluster's key sets.\n",
                conf->hsm.token);
-        return true;
+        return KM_OK;
     }
 
     print_plan(conf, &plan);
     enum km_confirmation answer = km_confirm(options, "Destroy these keys?");
-    error->reason[0] = '\0';
+    *ret_is_declined = answer == KM_DECLINED;
     if (answer != KM_CONFIRMED)
-        return answer != KM_DECLINED;
+        return KM_OK;
 
-    return destroy_keys(conf, &library, &plan, error) == KM_OK;
+    return destroy_keys(conf, &library, &plan, error);
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Inputs are read before the process gives up root. The output exists only afterwards, so a child
- * process stays root, and does nothing but write that one file. One thread.
+ * Reads the input files of a ceremony, gives up root, and writes the request or grant. That output
+ * exists only later, so a child process stays root, and does nothing but write it. One thread.
  */
 #include "config.h"
 
@@ -183,7 +183,7 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
         }
     }
 
-    if (!options->attestation != !options->trust_anchor) {
+    if ((options->attestation != NULL) != (options->trust_anchor != NULL)) {
         km_error_set(error, "--attestation and --trust-anchor must be used together");
         return false;
     }
@@ -197,7 +197,8 @@ bool km_ceremony_files_open(struct km_ceremony_files *files,
         return true;
 
     name_output(files, options, conf);
-    return geteuid() != 0 || km_service_user_find(conf) == 0 || leave_root(files, conf, error);
+    bool must_leave_root = geteuid() == 0 && km_service_user_find(conf) != 0;
+    return !must_leave_root || leave_root(files, conf, error);
 }
 
 void km_ceremony_files_close(struct km_ceremony_files *files)

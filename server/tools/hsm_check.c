@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Runs the life of a scratch cluster on a token. If a step fails, the objects are removed and the
- * check starts again with the next setting that may help, so the settings that it recommends have
- * passed every step. Standard output names no token, path or host. Main thread.
+ * `keymoot hsm check` runs the ceremonies and key operations of a scratch cluster on a token. If a
+ * step fails, the objects are removed and the check starts again with the next setting that may
+ * help, so the settings that it recommends have passed every step. Standard output names no token,
+ * path or host. Main thread.
  */
 #include "config.h"
 
@@ -22,6 +23,7 @@
 #include <unistd.h>
 
 #define COLUMNS 79
+#define NAME_COLUMN 8
 #define TEXT_COLUMN 28
 
 /* The settings to try, in this order, if a failure has all that `symptom` specifies. */
@@ -97,7 +99,7 @@ void km_hsm_check_print(const char *result, const char *name, const char *text)
     km_sanitize_text(copy);
     km_result_append("results", "status=%s check=%s message=%s", result, name, copy);
 
-    int column = printf("%-8s%-*s", result, TEXT_COLUMN - 8, name);
+    int column = printf("%-*s%-*s", NAME_COLUMN, result, TEXT_COLUMN - NAME_COLUMN, name);
     for (char *word = strtok_r(copy, " ", &rest); word; word = strtok_r(NULL, " ", &rest)) {
         if (column + 1 + (int)strlen(word) > COLUMNS)
             column = printf("\n%*s", TEXT_COLUMN, "") - 1;
@@ -298,7 +300,8 @@ static bool change_setting(struct check *check, const struct km_hsm_failure *fai
         if (!apply(setting, &check->conf.quirks))
             continue;
 
-        /* Native mode needs none of the changes that were made for wrap mode. */
+        /* Rebuild the settings. The new one replaces any other value for its name, and native mode
+         * needs none of the changes that were made for wrap mode. */
         check->conf.quirks = check->given->conf.quirks;
         for (size_t j = 0; j < N_ALTERNATIVES; j++) {
             if (!strcmp(setting->name, alternatives[j].name) || !strcmp(setting->name, "mode"))

@@ -23,6 +23,11 @@
 #include <unistd.h>
 
 #define RSA_BITS 2048
+#define AES_KEY_LEN 32
+#define HMAC_KEY_LEN 64
+#define BLOCK_LEN 16
+#define GCM_IV_LEN 12
+#define INPUT_LEN 32 /* two blocks, or a SHA-256 hash */
 #define RESTART_MS 30000
 #define POLL_US 10000
 #define RETRY_US 100000
@@ -104,10 +109,12 @@ static void key_clear(struct key *key)
 static enum km_backend_result describe(const struct kind *kind, CK_OBJECT_CLASS class,
                                        Kml__Metadata **ret)
 {
-    static const CK_ULONG uses[][2] = {{CKF_SIGN, CKA_SIGN},       {CKF_SIGN, CKA_VERIFY},
-                                       {CKF_DECRYPT, CKA_ENCRYPT}, {CKF_DECRYPT, CKA_DECRYPT},
-                                       {CKF_UNWRAP, CKA_WRAP},     {CKF_UNWRAP, CKA_UNWRAP},
-                                       {CKF_DERIVE, CKA_DERIVE}};
+    static const struct {
+        CK_FLAGS function;
+        CK_ATTRIBUTE_TYPE type;
+    } uses[] = {{CKF_SIGN, CKA_SIGN},       {CKF_SIGN, CKA_VERIFY}, {CKF_DECRYPT, CKA_ENCRYPT},
+                {CKF_DECRYPT, CKA_DECRYPT}, {CKF_UNWRAP, CKA_WRAP}, {CKF_UNWRAP, CKA_UNWRAP},
+                {CKF_DERIVE, CKA_DERIVE}};
     size_t n_curves;
     const struct km_param_set *curves = km_param_sets(&n_curves);
 
@@ -119,14 +126,16 @@ static enum km_backend_result describe(const struct kind *kind, CK_OBJECT_CLASS 
     bool has_failed = km_metadata_put_bool(*ret, CKA_SENSITIVE, true) ||
                       km_metadata_put_bool(*ret, CKA_EXTRACTABLE, kind->flags & EXTRACTABLE);
     for (size_t i = 0; i < KM_COUNT(uses); i++)
-        if (km_attr_row(uses[i][1], class, kind->type))
-            has_failed |= km_metadata_put_bool(*ret, uses[i][1], uses[i][0] == kind->function);
+        if (km_attr_row(uses[i].type, class, kind->type))
+            has_failed |=
+                km_metadata_put_bool(*ret, uses[i].type, uses[i].function == kind->function);
     for (size_t i = 0; kind->curve && i < n_curves; i++)
         if (strcmp(curves[i].name, kind->curve) == 0)
             has_failed |= km_metadata_put(*ret, CKA_EC_PARAMS, curves[i].oid, curves[i].oid_len);
 
     if (class == CKO_SECRET_KEY)
-        has_failed |= km_metadata_put_ulong(*ret, CKA_VALUE_LEN, kind->type == CKK_AES ? 32 : 64);
+        has_failed |= km_metadata_put_ulong(*ret, CKA_VALUE_LEN,
+                                            kind->type == CKK_AES ? AES_KEY_LEN : HMAC_KEY_LEN);
     if (class == CKO_PUBLIC_KEY && kind->type == CKK_RSA)
         has_failed |= km_metadata_put_ulong(*ret, CKA_MODULUS_BITS, RSA_BITS) ||
                       km_metadata_put(*ret, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
@@ -178,9 +187,9 @@ static enum km_backend_result create(struct tester *t, struct key *key, const st
 
 static uint8_t message[RSA_BITS / 8] = "\x01keymoot hsm check";
 
-/* Returns the most common parameters. `iv` has 16 bytes. */
+/* Returns the most common parameters. */
 static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
-                                 const struct km_mech *mech, uint8_t *iv)
+                                 const struct km_mech *mech, uint8_t iv[BLOCK_LEN])
 {
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     const struct km_hash *hash = km_hash_by_name(km_mech_md(t->conf->quirks.oaep_hash, NULL));
@@ -197,8 +206,8 @@ static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
         if (mech->param == KM_MP_RSA_AES)
             param.bits = 256;
     } else if (mech->param == KM_MP_GCM) {
-        param.iv = km_bytes(iv, 12);
-        param.aad = km_bytes(message, 16);
+        param.iv = km_bytes(iv, GCM_IV_LEN);
+        param.aad = km_bytes(message, BLOCK_LEN);
         param.tag_bits = 128;
         param.generate_iv = true;
     } else if (mech->param == KM_MP_ECDH) {
@@ -207,11 +216,11 @@ static Kmw__Mechanism parameters(const struct tester *t, const struct key *key,
     }
 
     if (mech->param == KM_MP_IV16 || mech->param == KM_MP_CTR || mech->param == KM_MP_CBC_DATA)
-        param.iv = km_bytes(iv, 16);
+        param.iv = km_bytes(iv, BLOCK_LEN);
     if (mech->param == KM_MP_CTR)
         param.counter_bits = 32;
     if (mech->param == KM_MP_STRING || mech->param == KM_MP_CBC_DATA)
-        param.shared_data = km_bytes(message, 32);
+        param.shared_data = km_bytes(message, INPUT_LEN);
 
     return param;
 }
@@ -236,10 +245,10 @@ static enum km_backend_result perform(struct tester *t, const Kml__Object *recor
 static enum km_backend_result use_key(struct tester *t, struct key *key, const struct km_mech *mech)
 {
     const ProtobufCBinaryData plain =
-        km_bytes(message, mech->scheme == KM_MS_RAW ? sizeof(message) : 32);
+        km_bytes(message, mech->scheme == KM_MS_RAW ? sizeof(message) : INPUT_LEN);
     const Kml__Object *sender = key->public_metadata ? &key->public : &key->record;
     const Kml__Object *receiver = key->original.seal.data ? &key->original : &key->record;
-    uint8_t iv[16] = "keymoot check";
+    uint8_t iv[BLOCK_LEN] = "keymoot check";
     Kmw__Mechanism param = parameters(t, key, mech, iv);
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
 
@@ -416,7 +425,7 @@ static bool test_rotation(struct tester *t, const char *so_pin)
     t->hsm->ops->close(t->hsm);
     t->hsm = NULL;
     *t->error = (struct km_error){0};
-    if (km_hsm_rotate(t->conf, so_pin, 2, t->error) != KM_OK ||
+    if (km_hsm_rotate(t->conf, so_pin, 2 /* number */, t->error) != KM_OK ||
         km_hsm_open(t->conf, t->builtin, &t->hsm, t->error) != KM_OK)
         return fail(t, "hsm rotate");
 

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The work with a server's HSM or TPM that cannot be done inside the process that needs it. Root
- * runs "hand-over" and "test-tpm" from the systemd units, because only root can use the TPM. The
- * rest logs in to the HSM for the monitor or a command, which must neither change its user nor wait
- * for a library that hangs; this process becomes the server's user and ends on a timeout. Main
+ * `keymootd --storage-key` and `--check-restart`: helper processes that use a server's HSM or TPM.
+ * The systemd units run "hand-over" and "test-tpm" as root, because only root can use the TPM. The
+ * others log in to the HSM for the monitor or a command, which must neither change its user nor
+ * wait for a library that hangs; this process becomes the server's user and ends on a timeout. Main
  * thread.
  */
 #include "server/tools/storage_key.h"
@@ -132,6 +132,7 @@ static enum km_err enter_service_user(const struct km_server_conf *conf, struct 
     return err;
 }
 
+/* Encrypts or decrypts the storage key on standard input, and writes it to standard output. */
 static enum km_err filter(const struct km_server_conf *conf, bool decrypts, struct km_error *error)
 {
     KM_CLEANUP(km_secret_free) struct km_secret input = KM_SECRET_EMPTY;

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The ceremonies that generate key sets: init and rotate. They only add what is missing and
- * never destroy a key of a set, so repeating an interrupted ceremony completes it. They run in
- * their own single-threaded process, not in the server, because the SO and the user cannot be
- * logged in at the same time.
+ * The steps that all ceremonies share, and the two that generate key sets: init and rotate. They
+ * only add what is missing and never destroy a key of a set, so repeating an interrupted ceremony
+ * completes it. They run in their own single-threaded process, not in the server, because the SO
+ * and the user cannot be logged in at the same time.
  */
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
@@ -249,8 +249,7 @@ static enum km_err begin_rotation(const struct km_hsm_conf *conf, const char *so
     return km_transport_generate(&library, KM_TRANSPORT_ROTATION, transport, error);
 }
 
-/* Destroys the transport keys and then, unless `number` is 0, completes that set and proves that
- * those in `held` have survived. */
+/* Destroys the transport keys, completes the set, and proves that those in `held` have survived. */
 static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
                                 const struct km_keyset_list *held, struct km_error *error)
 {
@@ -259,11 +258,17 @@ static enum km_err end_rotation(const struct km_hsm_conf *conf, unsigned number,
 
     KM_TRY(km_ceremony_open(conf, &library, &sets, error));
     KM_TRY(km_ceremony_rv(km_transport_clean(&library), "destroying the transport key", error));
-    if (number == 0)
-        return KM_OK;
-
     KM_TRY(complete_set(&library, &sets, number, error));
     return km_ceremony_prove_sets(&library, held, error);
+}
+
+static void abort_rotation(const struct km_hsm_conf *conf)
+{
+    KM_CLEANUP(km_ceremony_close) struct km_library library = {0};
+    struct km_keysets sets;
+
+    if (km_ceremony_open(conf, &library, &sets, NULL) == KM_OK)
+        km_transport_clean(&library);
 }
 
 enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, unsigned number,
@@ -280,6 +285,6 @@ enum km_err km_hsm_rotate(const struct km_hsm_conf *conf, const char *so_pin, un
 
     /* The transport key must not stay in the HSM after a failure either. */
     if (transport.modulus.len > 0)
-        end_rotation(conf, 0, &held, NULL);
+        abort_rotation(conf);
     return err;
 }

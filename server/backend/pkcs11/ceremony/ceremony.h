@@ -16,7 +16,9 @@
 #include "common/util/secret.h"
 #include "server/backend/hsm_conf.h"
 
-#define KM_HSM_FINGERPRINT_LEN 48 /* eight groups of five digits, hyphens and a NUL */
+#define KM_HSM_GROUPS 8       /* of a fingerprint */
+#define KM_HSM_GROUP_DIGITS 5 /* followed by a hyphen or the NUL */
+#define KM_HSM_FINGERPRINT_LEN (KM_HSM_GROUPS * (KM_HSM_GROUP_DIGITS + 1))
 #define KM_HSM_ISSUER_SIZE 512
 
 /* The paths of this server's certificate and key and of the cluster's CA, all in PEM. */

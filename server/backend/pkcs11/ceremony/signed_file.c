@@ -115,9 +115,11 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
     uint8_t hash[KM_SHA256_LEN];
 
     km_sha256(key->data, key->len, hash);
-    for (int i = 0; i < 8; i++)
-        snprintf(ret + 6 * i, 7, i < 7 ? "%05u-" : "%05u",
-                 (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);
+
+    /* Each group is two bytes of the hash in decimal. */
+    for (int i = 0; i < KM_HSM_GROUPS; i++)
+        ret +=
+            sprintf(ret, "%s%05u", i > 0 ? "-" : "", (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);
 }
 
 bool km_signed_fingerprint_equals(const char *a, const char *b)

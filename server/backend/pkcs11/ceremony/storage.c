@@ -23,6 +23,9 @@
 #define BITS 3072
 #define TPM_BITS 2048 /* most TPMs have no other size */
 
+/* An encrypted key begins with a byte that is 1 for SHA-1, so it survives a change of oaep_hash. */
+#define HEADER_LEN 1
+
 struct job {
     struct km_library library;
     CK_SESSION_HANDLE session;
@@ -72,7 +75,6 @@ static bool encrypt_for(const CK_ATTRIBUTE *modulus, const char *hash,
            EVP_PKEY_encrypt(ctx, ret, len, input->data, input->len) == 1;
 }
 
-/* The first byte of the result is 1 for SHA-1, so that it survives a change of oaep_hash. */
 static enum km_err encrypt(struct job *job, const struct km_secret *input, struct km_secret *output,
                            struct km_error *error)
 {
@@ -80,7 +82,7 @@ static enum km_err encrypt(struct job *job, const struct km_secret *input, struc
     CK_ATTRIBUTE modulus = {CKA_MODULUS, bytes, sizeof(bytes)};
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     bool uses_sha1 = job->library.conf->quirks.oaep_hash == CKM_SHA_1;
-    size_t len = output->len - 1;
+    size_t len = output->len - HEADER_LEN;
     CK_RV rv = CKR_OK;
 
     if (job->keys.n > 0)
@@ -92,11 +94,12 @@ static enum km_err encrypt(struct job *job, const struct km_secret *input, struc
         rv = job->library.f->C_GetAttributeValue(job->session, key, &modulus, 1);
     if (rv != CKR_OK)
         return km_ceremony_rv(rv, "generating an RSA key", error);
-    if (!encrypt_for(&modulus, uses_sha1 ? "SHA1" : "SHA256", input, output->data + 1, &len))
+    if (!encrypt_for(&modulus, uses_sha1 ? "SHA1" : "SHA256", input, output->data + HEADER_LEN,
+                     &len))
         return km_fail(error, KM_ERR_CRYPTO, "the HSM returned an invalid RSA modulus");
 
     output->data[0] = uses_sha1;
-    km_secret_shrink(output, 1 + len);
+    km_secret_shrink(output, HEADER_LEN + len);
     return KM_OK;
 }
 
@@ -104,8 +107,9 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
                            struct km_error *error)
 {
     CK_FUNCTION_LIST *f = job->library.f;
+    bool uses_sha1 = input->data[0] != 0;
     CK_RSA_PKCS_OAEP_PARAMS param;
-    CK_MECHANISM mechanism = km_keyset_oaep(&param, input->data[0] ? CKM_SHA_1 : CKM_SHA256);
+    CK_MECHANISM mechanism = km_keyset_oaep(&param, uses_sha1 ? CKM_SHA_1 : CKM_SHA256);
     char rv_text[KM_FAULT_TEXT_SIZE];
     CK_RV init_rv = CKR_OK;
     CK_RV rv = CKR_OK;
@@ -120,7 +124,8 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
 
         rv = init_rv = f->C_DecryptInit(session, &mechanism, job->keys.list[i]);
         if (rv == CKR_OK)
-            rv = f->C_Decrypt(session, input->data + 1, input->len - 1, output->data, &len);
+            rv = f->C_Decrypt(session, input->data + HEADER_LEN, input->len - HEADER_LEN,
+                              output->data, &len);
         km_operation_session_release(&job->library, session, rv);
         if (rv == CKR_OK) {
             km_secret_shrink(output, len);
@@ -136,7 +141,7 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
             "of oaep_hash; restart no server; permit it in the HSM again and run `keymoot "
             "master-key protect --protection hsm`, or see \"Lost hardware\" in "
             "docs/reference/master-key.md",
-            input->data[0] ? "SHA-1" : "SHA-256");
+            uses_sha1 ? "SHA-1" : "SHA-256");
 
     /* Only a wrong key must be reported as such, because the remedy for that is drastic.
      * C_DecryptInit does not see the ciphertext, so its failure never means a wrong key. */
@@ -177,7 +182,7 @@ enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decryp
     if (err == KM_ERR_DENIED &&
         (job.library.token.flags & (CKF_USER_PIN_FINAL_TRY | CKF_USER_PIN_LOCKED)))
         return KM_ERR_IO;
-    if (err || !input)
+    if (err || !input) /* without input, only the login is tested */
         return err;
 
     CK_RV rv = km_library_session_take(&job.library, &job.session);
@@ -185,8 +190,10 @@ enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decryp
         rv = km_object_find_all(&job.library, job.session, job.name, &job.keys);
 
     err = km_ceremony_rv(rv, "looking for the RSA key", error);
-    if (!err)
-        err = (decrypts ? decrypt : encrypt)(&job, input, output, error);
+    if (!err && decrypts)
+        err = decrypt(&job, input, output, error);
+    else if (!err)
+        err = encrypt(&job, input, output, error);
 
     /* The caller would take KM_ERR_DENIED for a wrong PIN. */
     return err == KM_ERR_DENIED ? KM_ERR_IO : err;
