@@ -47,6 +47,7 @@ static EVP_MAC_CTX *new_mac_template(EVP_MAC *mac, const char *param, const char
 enum km_err km_algorithms_open(struct km_algorithms *crypto)
 {
     static const char *const cbc[KM_AES_SIZES] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
+    static const size_t key_lens[KM_AES_SIZES] = {16, 24, 32};
     EVP_MAC *cmac = EVP_MAC_fetch(NULL, "CMAC", NULL);
     EVP_MAC *mac = EVP_MAC_fetch(NULL, "HMAC", NULL);
     bool is_complete = mac != NULL;
@@ -57,13 +58,14 @@ enum km_err km_algorithms_open(struct km_algorithms *crypto)
 
     for (int size = 0; size < KM_AES_SIZES && is_complete; size++) {
         crypto->cmac[size] =
-            new_mac_template(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], 16 + 8 * (size_t)size);
+            new_mac_template(cmac, OSSL_MAC_PARAM_CIPHER, cbc[size], key_lens[size]);
         is_complete = crypto->cmac[size] != NULL;
     }
 
     for (int i = 0; i < KM_HASHES && mac; i++) {
         crypto->md[i] = EVP_MD_fetch(NULL, km_hashes[i].md, NULL);
-        crypto->hmac[i] = new_mac_template(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1);
+        crypto->hmac[i] =
+            new_mac_template(mac, OSSL_MAC_PARAM_DIGEST, km_hashes[i].md, 1 /* key_len */);
         is_complete = is_complete && crypto->md[i] && crypto->hmac[i];
     }
 

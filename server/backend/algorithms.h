@@ -28,6 +28,12 @@ enum km_err km_algorithms_open(struct km_algorithms *crypto) KM_CHECKED;
 /* Releases the algorithms. `crypto` may be zeroed or partly opened. */
 void km_algorithms_close(struct km_algorithms *crypto);
 
+/* Returns the index in `cmac` and `symmetric.aes` for an AES key of 16, 24 or 32 bytes. */
+static inline size_t km_aes_size_index(size_t key_len)
+{
+    return (key_len - 16) / 8;
+}
+
 /* Returns the index of a digest mechanism (CKM_SHA256, ...) in `md` and `hmac`, or -1. */
 int km_algorithms_hash_index(CK_MECHANISM_TYPE digest);
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Helpers that all back ends share. The cancellation check is thread-local; there is no other
- * state. Any thread.
+ * Helpers that all back ends share: the cancellation of requests, the uniform errors of unwrapping,
+ * and the cost of operations. The cancellation check is thread-local; there is no other state. Any
+ * thread.
  */
 #include "server/backend/backend.h"
 

@@ -174,7 +174,7 @@ struct km_backend_ops {
     enum km_backend_result (*probe)(struct km_backend *backend);
 };
 
-#define KM_KEY_FILES 2 /* master_key, then next_master_key */
+enum { KM_KEY_FILE_CURRENT, KM_KEY_FILE_NEXT, KM_KEY_FILES }; /* master_key, next_master_key */
 
 /* What a master key's file held when it was read. */
 struct km_key_file {

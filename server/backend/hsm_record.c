@@ -21,6 +21,8 @@
 #include <string.h>
 
 #define ID_PREFIX "keymoot:"
+#define NAME_FIELDS 2 /* of a label: the cluster and the next word */
+#define ALL_FIELDS 5  /* with a creation mark */
 
 /* --- records --- */
 
@@ -106,20 +108,23 @@ enum km_creator km_creator_of(const char *cluster, const Kmw__HsmObject *object,
     copy_text(&object->cka_label, text);
     int fields = sscanf(text, "keymoot%*1[ ]%64s %15s %16" SCNx64 " %19" SCNu64 " %19" SCNu64,
                         owner, word, &mark.history, &mark.index, &mark.time_s);
-    if (fields < 2)
+    if (fields < NAME_FIELDS)
         return KM_CREATOR_FOREIGN;
     if (isdigit((unsigned char)word[0]) || strcmp(word, "transport") == 0 ||
         strcmp(word, "storage") == 0)
         return KM_CREATOR_RESERVED;
     if (strcmp(word, "key") != 0)
         return KM_CREATOR_FOREIGN;
-    if (strcmp(owner, cluster) != 0 && object->id.len != KM_OBJECT_ID_LEN)
+
+    /* A native key has both our label and an object id. With only one of them, it is reserved. */
+    bool is_our_cluster = strcmp(owner, cluster) == 0;
+    bool has_object_id = object->id.len == KM_OBJECT_ID_LEN;
+    if (!is_our_cluster && !has_object_id)
         return KM_CREATOR_FOREIGN;
-    if (strcmp(owner, cluster) != 0 || object->id.len != KM_OBJECT_ID_LEN ||
-        object->class_ == CKO_CERTIFICATE)
+    if (!is_our_cluster || !has_object_id || object->class_ == CKO_CERTIFICATE)
         return KM_CREATOR_RESERVED;
 
-    if (ret_mark && fields == 5)
+    if (ret_mark && fields == ALL_FIELDS)
         *ret_mark = mark;
     return KM_CREATOR_NATIVE;
 }

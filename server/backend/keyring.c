@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The keyring. Each use of a key holds the read lock; km_keyring_load opens a complete new set of
- * keys and then swaps it in. No key is ever sealed under, or derived from, a key that it replaces.
- * Any thread.
+ * Holds the current and the old master keys, and seals, unseals and computes MACs with them. Each
+ * use of a key holds the read lock; km_keyring_load opens a complete new set of keys and then swaps
+ * it in. No key is ever sealed under, or derived from, a key that it replaces. Any thread.
  */
 #include "server/backend/keyring.h"
 
@@ -21,6 +21,7 @@
 #define MAC_LEN 32
 #define PURPOSES_MAX 8
 #define IDLE_MACS 8
+#define SALT "keymoot" /* for HKDF */
 
 /* Associated data of the sealed keys. Neither text is a valid kml.Metadata. */
 #define LABEL_PREFIX "keymoot "
@@ -117,7 +118,8 @@ static enum km_err add_mac_root(const struct km_algorithms *crypto, const struct
         memcpy(roots.data, keys->mac_roots.data, len);
     km_secret_free(&keys->mac_roots);
     keys->mac_roots = roots;
-    return km_seal_derive(crypto, master, "keymoot", 7, MAC_ROOT_LABEL, roots.data + len, MAC_LEN);
+    return km_seal_derive(crypto, master, SALT, strlen(SALT), MAC_ROOT_LABEL, roots.data + len,
+                          MAC_LEN);
 }
 
 static enum km_err open_mac_roots(const struct km_algorithms *crypto,
@@ -285,6 +287,7 @@ static enum km_err seal_keys(const struct km_algorithms *crypto, const struct ke
     for (size_t i = 0; i < state->n_old_keys; i++) {
         Kml__OldMasterKey *old = state->old_keys[i];
 
+        /* open_keys has loaded the key that is being replaced, and each one that has a seal. */
         if (i == 0 || old->sealed.len > 0)
             KM_TRY(seal_key(crypto, &next, OLD_KEY_LABEL,
                             &find_master(keys, old->check.data)->secret, &old->sealed));
@@ -356,7 +359,7 @@ static EVP_MAC_CTX *new_mac(const struct km_algorithms *crypto, const struct km_
     assert(len > 0 && (size_t)len < sizeof(info));
 
     EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(crypto->hmac[km_algorithms_hash_index(CKM_SHA256)]);
-    if (ctx && (km_seal_derive(crypto, root, "keymoot", 7, info, key, sizeof(key)) != KM_OK ||
+    if (ctx && (km_seal_derive(crypto, root, SALT, strlen(SALT), info, key, sizeof(key)) != KM_OK ||
                 EVP_MAC_init(ctx, key, sizeof(key), NULL) != 1)) {
         EVP_MAC_CTX_free(ctx);
         ctx = NULL;

@@ -36,7 +36,7 @@ struct files {
     char current[PATH_MAX];
     char next[PATH_MAX];
     struct km_storage_key storage; /* of `current` */
-    glob_t copies;
+    glob_t copies;                 /* of master keys, named `current`.CHECK_VALUE */
     int lock_fd;
 };
 
@@ -68,7 +68,7 @@ static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *r
     *ret = (struct files){.lock_fd = -1};
     for (size_t i = 0; i < KM_KEY_FILES; i++)
         if (strncmp(sources[i], "file:", strlen("file:")) != 0 ||
-            !km_source_path(sources[i], i == 0 ? ret->current : ret->next))
+            !km_source_path(sources[i], i == KM_KEY_FILE_CURRENT ? ret->current : ret->next))
             return km_fail(error, KM_ERR_CONF,
                            "keymoot does not write to %s; first change to a file: source "
                            "(docs/reference/master-key.md)",
@@ -136,9 +136,10 @@ static enum km_err begin_edit(struct km_file_edit *edit, const char *path, struc
     return has_memory ? KM_OK : km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
 }
 
-static enum km_err convert_file(const char *path, content_check *check,
-                                const struct km_storage_key *storage, bool *was_plain,
-                                struct km_error *error)
+/* Rewrites the file under `storage`, unless it has that key. Either way, `check` must accept it. */
+static enum km_err reseal_file(const char *path, content_check *check,
+                               const struct km_storage_key *storage, bool *was_plain,
+                               struct km_error *error)
 {
     KM_CLEANUP(km_file_edit_end) struct km_file_edit edit = {.dir_fd = -1, .fd = -1};
     KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
@@ -164,7 +165,7 @@ static enum km_err convert_file(const char *path, content_check *check,
 static enum km_err protect_file(const char *path, const struct km_storage_key *storage,
                                 bool *was_plain, struct km_error *error)
 {
-    return convert_file(path, check_master_key, storage, was_plain, error);
+    return reseal_file(path, check_master_key, storage, was_plain, error);
 }
 
 static enum km_err protect_others(const struct files *files, bool *was_plain,
@@ -222,7 +223,7 @@ enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *pa
         km_tls_key_protection(path, NULL) == KM_PROTECTION_NONE)
         return KM_OK;
 
-    return convert_file(path, check_tls_key, &files.storage, &(bool){false}, error);
+    return reseal_file(path, check_tls_key, &files.storage, &(bool){false}, error);
 }
 
 enum km_err km_master_key_test_hardware(const char *source, struct km_error *error)
@@ -288,9 +289,9 @@ static bool next_has_copy(char *const sources[KM_KEY_FILES], uint8_t ret_check[K
 {
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    return km_master_key_read(sources[1], NULL, &key, NULL) == KM_OK &&
+    return km_master_key_read(sources[KM_KEY_FILE_NEXT], NULL, &key, NULL) == KM_OK &&
            km_master_key_check(&key, ret_check) == KM_OK &&
-           km_master_key_has_copy(sources[0], ret_check);
+           km_master_key_has_copy(sources[KM_KEY_FILE_CURRENT], ret_check);
 }
 
 static enum km_err offer(struct km_secret *ret, struct km_error *error)
@@ -405,7 +406,7 @@ static enum km_err run_step(char *const sources[KM_KEY_FILES], enum km_key_step 
     KM_CLEANUP(km_secret_free) struct km_secret current = KM_SECRET_EMPTY;
 
     KM_TRY(files_open(sources, &files, error));
-    KM_TRY(km_master_key_read(sources[0], NULL, &current, error));
+    KM_TRY(km_master_key_read(sources[KM_KEY_FILE_CURRENT], NULL, &current, error));
 
     if (step == KM_KEY_STEP_OFFER)
         return offer(ret, error);
@@ -425,7 +426,8 @@ enum km_err km_master_key_step(char *const sources[KM_KEY_FILES], enum km_key_st
 {
     /* A server keeps asking while an operator's key is in the file, so that case takes no lock. */
     if (step == KM_KEY_STEP_PROMOTE &&
-        (data.len != KM_MASTER_CHECK_LEN || !km_master_key_has_copy(sources[0], data.data)))
+        (data.len != KM_MASTER_CHECK_LEN ||
+         !km_master_key_has_copy(sources[KM_KEY_FILE_CURRENT], data.data)))
         return KM_ERR_NOT_FOUND;
 
     pthread_mutex_lock(&step_lock);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Chooses the back end for each call: by the seal for an existing key, and by Metadata.backend for
- * a new one. Constant after opening; any thread.
+ * a new one. If that is the HSM and this server has none, the client is sent to another server.
+ * Constant after opening; any thread.
  */
 #include "server/backend/router.h"
 
@@ -14,7 +15,7 @@
 struct router {
     struct km_backend base;
     struct km_backend *builtin;
-    struct km_backend *hsm;
+    struct km_backend *hsm; /* or NULL */
     bool falls_back_to_builtin;
 };
 

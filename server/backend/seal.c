@@ -15,6 +15,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define SALT_OFFSET 1
 #define TAG_LEN 16
 #define KEY_LEN 32
 #define IV_LEN 12
@@ -44,14 +45,14 @@ static EVP_CIPHER_CTX *start_gcm(const struct km_algorithms *crypto,
                                  const struct km_secret *master_key, const uint8_t *header,
                                  const ProtobufCBinaryData *metadata, bool is_seal)
 {
+    const EVP_CIPHER *gcm = crypto->symmetric.aes[KM_AES_GCM][km_aes_size_index(KEY_LEN)];
     uint8_t derived[KEY_LEN + IV_LEN];
     EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n;
     bool is_ready = ctx && metadata->len > 0 && metadata->len <= INT32_MAX &&
-                    km_seal_derive(crypto, master_key, header + 1, KM_SEAL_SALT_LEN,
+                    km_seal_derive(crypto, master_key, header + SALT_OFFSET, KM_SEAL_SALT_LEN,
                                    "keymoot seal v1", derived, sizeof(derived)) == KM_OK &&
-                    EVP_CipherInit_ex2(ctx, crypto->symmetric.aes[KM_AES_GCM][2], derived,
-                                       derived + KEY_LEN, is_seal, NULL) == 1 &&
+                    EVP_CipherInit_ex2(ctx, gcm, derived, derived + KEY_LEN, is_seal, NULL) == 1 &&
                     EVP_CipherUpdate(ctx, NULL, &n, header, KM_SEAL_HEADER_LEN) == 1 &&
                     EVP_CipherUpdate(ctx, NULL, &n, metadata->data, (int)metadata->len) == 1;
 
@@ -81,7 +82,8 @@ enum km_err km_seal(const struct km_algorithms *crypto, const struct km_master_k
 
     if (!seal)
         return KM_ERR_NOMEM;
-    if (secret->len == 0 || secret->len > SECRET_MAX || RAND_bytes(seal + 1, KM_SEAL_SALT_LEN) != 1)
+    if (secret->len == 0 || secret->len > SECRET_MAX ||
+        RAND_bytes(seal + SALT_OFFSET, KM_SEAL_SALT_LEN) != 1)
         return failed(KM_ERR_CRYPTO);
 
     seal[0] = KM_SEAL_FORMAT;
@@ -89,7 +91,8 @@ enum km_err km_seal(const struct km_algorithms *crypto, const struct km_master_k
     uint8_t *text = seal + KM_SEAL_HEADER_LEN;
 
     KM_CLEANUP(km_cipher_ctx_freep)
-    EVP_CIPHER_CTX *ctx = start_gcm(crypto, &master_key->secret, seal, metadata, true);
+    EVP_CIPHER_CTX *ctx =
+        start_gcm(crypto, &master_key->secret, seal, metadata, true /* is_seal */);
     if (!ctx || EVP_CipherUpdate(ctx, text, &n, secret->data, (int)secret->len) != 1 ||
         EVP_CipherFinal_ex(ctx, text + n, &last) != 1 ||
         EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_GET_TAG, TAG_LEN, text + secret->len) != 1)
@@ -117,7 +120,8 @@ enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master
     KM_TRY(km_secret_new(&secret, len));
 
     KM_CLEANUP(km_cipher_ctx_freep)
-    EVP_CIPHER_CTX *ctx = start_gcm(crypto, &master_key->secret, seal->data, metadata, false);
+    EVP_CIPHER_CTX *ctx =
+        start_gcm(crypto, &master_key->secret, seal->data, metadata, false /* is_seal */);
     if (!ctx || EVP_CIPHER_CTX_ctrl(ctx, EVP_CTRL_AEAD_SET_TAG, TAG_LEN, text + len) != 1 ||
         EVP_CipherUpdate(ctx, secret.data, &n, text, (int)len) != 1)
         return failed(KM_ERR_CRYPTO);

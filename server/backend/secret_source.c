@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads the master key and HSM PINs into locked memory. Error messages name the source and what was
- * expected, never its content. No state; any thread.
+ * Reads the master key, HSM PINs and the TLS key into locked memory. A source is a prefix such as
+ * "file:" and a name. Error messages name the source and what was expected, never its content. No
+ * state; any thread.
  */
 #include "server/backend/secret_source.h"
 
@@ -295,16 +296,24 @@ enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, 
     return decode_passphrase(path, &text, cluster, &(struct km_known_master_key){0}, ret, error);
 }
 
+static bool has_prefix(const char *source, const char *prefix)
+{
+    return strncmp(source, prefix, strlen(prefix)) == 0;
+}
+
+/* Returns what follows the prefix of a source that has one. */
+static const char *name_of(const char *source)
+{
+    return strchr(source, ':') + 1;
+}
+
 bool km_source_path(const char *source, char *ret)
 {
-    const char *colon = strchr(source, ':');
-    struct km_error error = {0};
-
-    if (strncmp(source, "credential:", 11) == 0)
-        return credential_path(source + 11, ret, &error) == KM_OK;
-    if (strncmp(source, "file:", 5) != 0 && strncmp(source, "passphrase-file:", 16) != 0)
+    if (has_prefix(source, "credential:"))
+        return credential_path(name_of(source), ret, &(struct km_error){0}) == KM_OK;
+    if (!has_prefix(source, "file:") && !has_prefix(source, "passphrase-file:"))
         return false;
-    return snprintf(ret, PATH_MAX, "%s", colon + 1) < PATH_MAX;
+    return snprintf(ret, PATH_MAX, "%s", name_of(source)) < PATH_MAX;
 }
 
 uint64_t km_source_stamp(const char *source)
@@ -319,7 +328,7 @@ enum km_err km_source_sync(const char *source, struct km_error *error)
     char path[PATH_MAX];
 
     /* A credential is a copy in memory; the server cannot reach the original file. */
-    if (strncmp(source, "credential:", 11) == 0)
+    if (has_prefix(source, "credential:"))
         return KM_OK;
 
     if (!km_source_path(source, path))
@@ -336,13 +345,13 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_err
 {
     char path[PATH_MAX];
 
-    if (strncmp(source, "file:", 5) == 0) {
-        KM_TRY(read_private(source + 5, OTHERS, ret, error));
-    } else if (strncmp(source, "credential:", 11) == 0) {
-        KM_TRY(credential_path(source + 11, path, error));
+    if (has_prefix(source, "file:")) {
+        KM_TRY(read_private(name_of(source), OTHERS, ret, error));
+    } else if (has_prefix(source, "credential:")) {
+        KM_TRY(credential_path(name_of(source), path, error));
         KM_TRY(read_private(path, S_IRWXO, ret, error));
-    } else if (strncmp(source, "terminal:", 9) == 0) {
-        KM_TRY(km_prompt_secret(source + 9, ret, error));
+    } else if (has_prefix(source, "terminal:")) {
+        KM_TRY(km_prompt_secret(name_of(source), ret, error));
     } else {
         return km_fail(error, KM_ERR_CONF, "PIN source: expected file:/path or credential:NAME");
     }
@@ -375,12 +384,12 @@ enum km_err km_master_key_reread(const char *source, const char *cluster,
                                  struct km_known_master_key *known, struct km_secret *ret,
                                  struct km_error *error)
 {
-    if (strncmp(source, "file:", 5) == 0)
-        return read_hex(source + 5, OTHERS, ret, error);
-    if (strncmp(source, "credential:", 11) == 0)
-        return read_credential(source + 11, ret, error);
-    if (strncmp(source, "passphrase-file:", 16) == 0)
-        return read_passphrase(source + 16, cluster, known, ret, error);
+    if (has_prefix(source, "file:"))
+        return read_hex(name_of(source), OTHERS, ret, error);
+    if (has_prefix(source, "credential:"))
+        return read_credential(name_of(source), ret, error);
+    if (has_prefix(source, "passphrase-file:"))
+        return read_passphrase(name_of(source), cluster, known, ret, error);
 
     return km_fail(
         error, KM_ERR_CONF,

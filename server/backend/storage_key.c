@@ -31,6 +31,8 @@
 #include <sysexits.h>
 #include <unistd.h>
 
+#define LENGTH_LEN 2 /* bytes of the length field; storage_key.h has the layout */
+#define STANDARD_FDS 3
 #define CREDENTIAL_NAME "--name=keymoot-storage-key"
 
 /* systemd 252 needs a PCR. Unlike the default, 7, this one survives updates of the firmware, which
@@ -127,7 +129,8 @@ void km_storage_configure(const char *program, const char *config)
 /* --- running a filter --- */
 
 /* Returns 0 or an errno value. */
-static int spawn(const char *program, char **arguments, const int standard_fds[3], pid_t *ret)
+static int spawn(const char *program, char **arguments, const int standard_fds[STANDARD_FDS],
+                 pid_t *ret)
 {
     posix_spawn_file_actions_t actions;
     posix_spawnattr_t attr;
@@ -141,10 +144,10 @@ static int spawn(const char *program, char **arguments, const int standard_fds[3
     posix_spawnattr_setflags(&attr, POSIX_SPAWN_SETSIGMASK);
 
     posix_spawn_file_actions_init(&actions);
-    for (int i = 0; i < 3 && rc == 0; i++)
+    for (int i = 0; i < STANDARD_FDS && rc == 0; i++)
         rc = posix_spawn_file_actions_adddup2(&actions, standard_fds[i], i);
     if (rc == 0)
-        rc = posix_spawn_file_actions_addclosefrom_np(&actions, 3);
+        rc = posix_spawn_file_actions_addclosefrom_np(&actions, STANDARD_FDS);
     if (rc == 0)
         rc = posix_spawnp(ret, program, &actions, &attr, arguments, environ);
 
@@ -403,7 +406,7 @@ bool km_storage_key_take_over(const struct km_storage_key *key, struct km_secret
 
 static size_t header_len(const struct km_storage_key *key)
 {
-    return strlen(protections[key->protection].first_line) + 2 + key->len;
+    return strlen(protections[key->protection].first_line) + LENGTH_LEN + key->len;
 }
 
 /* A damaged length gives a key of 0 bytes. */
@@ -413,14 +416,15 @@ void km_storage_parse(const struct km_secret *content, struct km_storage_key *re
 
     for (enum km_protection i = KM_PROTECTION_HSM; i < KM_PROTECTIONS; i++) {
         size_t at = strlen(protections[i].first_line);
-        if (content->len < at + 2 || memcmp(content->data, protections[i].first_line, at) != 0)
+        if (content->len < at + LENGTH_LEN ||
+            memcmp(content->data, protections[i].first_line, at) != 0)
             continue;
 
         size_t len = (size_t)content->data[at] << 8 | content->data[at + 1];
         ret->protection = i;
-        if (len <= KM_STORAGE_ENCRYPTED_MAX && at + 2 + len < content->len)
+        if (len <= KM_STORAGE_ENCRYPTED_MAX && at + LENGTH_LEN + len < content->len)
             ret->len = len;
-        memcpy(ret->encrypted, content->data + at + 2, ret->len);
+        memcpy(ret->encrypted, content->data + at + LENGTH_LEN, ret->len);
     }
 }
 
@@ -480,7 +484,7 @@ enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *
     uint8_t *at = (uint8_t *)stpcpy((char *)file.data, protections[key->protection].first_line);
     at[0] = (uint8_t)(key->len >> 8);
     at[1] = (uint8_t)key->len;
-    memcpy(at + 2, key->encrypted, key->len);
+    memcpy(at + LENGTH_LEN, key->encrypted, key->len);
 
     enum km_err err = km_algorithms_open(&crypto);
     if (!err)

@@ -59,7 +59,8 @@ static enum km_backend_result create_from_value(struct km_backend *backend, Kml_
     return km_builtin_seal_object(backend, metadata, &encoded, ret, error);
 }
 
-/* Splits `bytes` into `n` consecutive values and creates an object from each. */
+/* Splits `bytes` into `n` consecutive values and creates an object from each. A single value may
+ * have the length 0 (see requested_len), and then takes all bytes. */
 static enum km_backend_result create_objects(struct km_backend *backend,
                                              const struct km_secret *bytes, const size_t *lens,
                                              Kml__Metadata *const *metadata, size_t n,
@@ -116,9 +117,11 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
     if (d->other)
         KM_TRY(km_builtin_load(backend, d->other, &other, error));
 
-    CK_RV rv = base ? km_derive(base, other, d->mech, d->param, lens, n, &bytes)
-                    : from_password(d, lens[0], &bytes);
-    KM_TRY(km_builtin_result(rv, error));
+    if (base)
+        KM_TRY(
+            km_builtin_result(km_derive(base, other, d->mech, d->param, lens, n, &bytes), error));
+    else
+        KM_TRY(km_builtin_result(from_password(d, lens[0], &bytes), error));
     return create_objects(backend, &bytes, lens, metadata, n, ret, error);
 }
 
@@ -164,11 +167,13 @@ static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
     Kmw__Mechanism adjusted = *param;
 
     /* The application cannot know the encoded length of a private key, so data_len is ignored. */
-    if (mech->scheme == KM_MS_CCM)
-        adjusted.data_len =
-            operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT || len < param->tag_bits / 8
-                ? len
-                : len - param->tag_bits / 8;
+    if (mech->scheme == KM_MS_CCM) {
+        size_t tag_len = param->tag_bits / 8;
+        bool has_tag = operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT && len >= tag_len;
+
+        adjusted.data_len = has_tag ? len - tag_len : len;
+    }
+
     use.operation = operation;
     use.mechanism = &adjusted;
     use.data = km_bytes(data, len);

@@ -18,6 +18,7 @@
 #include <sys/param.h>
 
 #define TAG_OCTETS 0x04
+#define DER_HEADER_LEN 2 /* a tag and a short length */
 
 struct job {
     const struct km_loaded_key *base;
@@ -61,9 +62,9 @@ bool km_ecdh_peer(const struct km_param_set *param_set, const ProtobufCBinaryDat
     if (raw)
         return uncompress(param_set, raw, param_set->public_len, ret);
 
-    bool is_der =
-        given->len > 2 && given->data[0] == TAG_OCTETS && given->data[1] == given->len - 2;
-    size_t header_len = is_der ? 2 : 0;
+    bool is_der = given->len > DER_HEADER_LEN && given->data[0] == TAG_OCTETS &&
+                  given->data[1] == given->len - DER_HEADER_LEN;
+    size_t header_len = is_der ? DER_HEADER_LEN : 0;
     return uncompress(param_set, given->data + header_len, given->len - header_len, ret);
 }
 
@@ -221,8 +222,9 @@ KM_DEFINE_CLEANUP(cipher_freep, EVP_CIPHER, EVP_CIPHER_free)
 
 static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
 {
-    static const char *const names[2][3] = {{"AES-128-ECB", "AES-192-ECB", "AES-256-ECB"},
-                                            {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"}};
+    static const char *const names[][KM_AES_SIZES] = {
+        {"AES-128-ECB", "AES-192-ECB", "AES-256-ECB"},
+        {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"}};
     const ProtobufCBinaryData *data = &job->param->shared_data;
     bool has_iv = job->param->iv.len > 0;
     KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
@@ -236,7 +238,8 @@ static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
         return CKR_DEVICE_MEMORY;
 
     KM_CLEANUP(cipher_freep)
-    EVP_CIPHER *cipher = EVP_CIPHER_fetch(NULL, names[has_iv][job->base->len / 8 - 2], NULL);
+    EVP_CIPHER *cipher =
+        EVP_CIPHER_fetch(NULL, names[has_iv][km_aes_size_index(job->base->len)], NULL);
     KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     const uint8_t *iv = has_iv ? job->param->iv.data : NULL;
     if (!ctx || !cipher || EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, iv, NULL) != 1 ||
@@ -360,7 +363,9 @@ CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *ot
             scheme = &schemes[i];
     if (!scheme)
         return CKR_MECHANISM_INVALID;
-    if (scheme->needs_private_key ? !is_agreement_key(base->pkey) : base->raw.len == 0)
+    if (scheme->needs_private_key && !is_agreement_key(base->pkey))
+        return CKR_KEY_TYPE_INCONSISTENT;
+    if (!scheme->needs_private_key && base->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;
     if (other && other->raw.len == 0)
         return CKR_KEY_TYPE_INCONSISTENT;

@@ -181,7 +181,7 @@ static EVP_MAC_CTX *new_keyed_prf(CK_ULONG type, const struct km_secret *key)
     if (!is_cmac)
         params[0] = text_param(OSSL_MAC_PARAM_DIGEST, km_kdf_hash(KM_MS_SP800_COUNTER, type)->md);
     else if (key->len == 16 || key->len == 24 || key->len == 32)
-        params[0] = text_param(OSSL_MAC_PARAM_CIPHER, ciphers[key->len / 8 - 2]);
+        params[0] = text_param(OSSL_MAC_PARAM_CIPHER, ciphers[km_aes_size_index(key->len)]);
     else
         return NULL;
 
@@ -192,7 +192,8 @@ static EVP_MAC_CTX *new_keyed_prf(CK_ULONG type, const struct km_secret *key)
     return ctx && EVP_MAC_init(ctx, key->data, key->len, params) == 1 ? KM_TAKE(ctx) : NULL;
 }
 
-static bool fill(const struct sp800 *s, struct km_secret *ret)
+/* Fills `ret` with the blocks K(1), K(2), ... (SP 800-108 4.1 to 4.3). */
+static bool compute_blocks(const struct sp800 *s, struct km_secret *ret)
 {
     bool is_double = s->mech->scheme == KM_MS_SP800_DOUBLE;
     uint8_t block[PRF_MAX];
@@ -240,7 +241,7 @@ CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
 
     if (s.keyed) {
         s.prf_len = EVP_MAC_CTX_get_mac_size(s.keyed);
-        rv = fill(&s, ret) ? CKR_OK : CKR_FUNCTION_FAILED;
+        rv = compute_blocks(&s, ret) ? CKR_OK : CKR_FUNCTION_FAILED;
     }
 
     EVP_MAC_CTX_free(s.keyed);

@@ -18,35 +18,34 @@
 
 #include <string.h>
 
+KM_DEFINE_CLEANUP(pkcs8_freep, PKCS8_PRIV_KEY_INFO, PKCS8_PRIV_KEY_INFO_free)
+
+static CK_RV copy_to_secret(const uint8_t *data, size_t len, struct km_secret *ret)
+{
+    if (km_secret_new(ret, len) != KM_OK)
+        return CKR_DEVICE_MEMORY;
+
+    memcpy(ret->data, data, len);
+    return CKR_OK;
+}
+
 CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret)
 {
-    PKCS8_PRIV_KEY_INFO *info = NULL;
     unsigned char *der = NULL;
-    int len = -1;
-    CK_RV rv = CKR_KEY_NOT_WRAPPABLE;
 
-    if (key->class == CKO_SECRET_KEY) {
-        if (km_secret_new(ret, key->raw.len) != KM_OK)
-            return CKR_DEVICE_MEMORY;
+    if (key->class == CKO_SECRET_KEY)
+        return copy_to_secret(key->raw.data, key->raw.len, ret);
+    if (key->class != CKO_PRIVATE_KEY)
+        return CKR_KEY_NOT_WRAPPABLE;
 
-        memcpy(ret->data, key->raw.data, key->raw.len);
-        return CKR_OK;
-    }
-
-    if (key->class == CKO_PRIVATE_KEY)
-        info = EVP_PKEY2PKCS8(key->pkey);
-    if (info)
-        len = i2d_PKCS8_PRIV_KEY_INFO(info, &der);
-    if (len > 0) {
-        rv = km_secret_new(ret, (size_t)len) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
-        if (rv == CKR_OK)
-            memcpy(ret->data, der, (size_t)len);
-        km_wipe(der, (size_t)len);
-    }
-
-    OPENSSL_free(der);
-    PKCS8_PRIV_KEY_INFO_free(info);
+    KM_CLEANUP(pkcs8_freep) PKCS8_PRIV_KEY_INFO *info = EVP_PKEY2PKCS8(key->pkey);
+    int len = info ? i2d_PKCS8_PRIV_KEY_INFO(info, &der) : -1;
     ERR_clear_error();
+    if (len <= 0)
+        return CKR_KEY_NOT_WRAPPABLE;
+
+    CK_RV rv = copy_to_secret(der, (size_t)len, ret);
+    OPENSSL_clear_free(der, (size_t)len);
     return rv;
 }
 
@@ -118,8 +117,6 @@ static bool is_semiblock_padding(const unsigned char *p, const unsigned char *en
         p++;
     return is_short && p == end;
 }
-
-KM_DEFINE_CLEANUP(pkcs8_freep, PKCS8_PRIV_KEY_INFO, PKCS8_PRIV_KEY_INFO_free)
 
 /* PKCS#8 encodes its own length, so padding after it can be ignored. */
 static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret *bytes,

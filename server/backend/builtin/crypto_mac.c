@@ -56,7 +56,7 @@ static CK_RV compute_any(const struct km_algorithms *crypto, const struct km_loa
         if (key->len != 16 && key->len != 24 && key->len != 32)
             return CKR_KEY_SIZE_RANGE;
 
-        return compute(crypto->cmac[key->len / 8 - 2], key, &use->data, mac, ret_len);
+        return compute(crypto->cmac[km_aes_size_index(key->len)], key, &use->data, mac, ret_len);
     case KM_MS_GMAC:
         return gmac(crypto, key, use, mac, ret_len);
     default:

@@ -19,22 +19,27 @@
 #include <string.h>
 
 #define PKCS1_OVERHEAD 11
+#define DER_HEADER_LEN 2 /* a tag and a short length */
 
 size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MAX])
 {
     static const uint8_t sha1[] = {0x30, 0x21, 0x30, 0x09, 0x06, 0x05, 0x2b, 0x0e,
                                    0x03, 0x02, 0x1a, 0x05, 0x00, 0x04, 0x14};
-    uint8_t nist[] = {0x30, 0,    0x30, 0x0d, 0x06, 0x09, 0x60, 0x86, 0x48, 0x01,
-                      0x65, 0x03, 0x04, 0x02, 0,    0x05, 0,    0x04, 0};
+    /* clang-format off */
+    const uint8_t nist[KM_DIGEST_INFO_MAX] = {
+        0x30, (uint8_t)(KM_DIGEST_INFO_MAX - DER_HEADER_LEN + hash->len),      /* DigestInfo */
+        0x30, 0x0d,                                                            /* algorithm */
+        0x06, 0x09, 0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x02, hash->oid, /* its OID */
+        0x05, 0x00,                                                            /* no parameters */
+        0x04, (uint8_t)hash->len,                                              /* hash value */
+    };
+    /* clang-format on */
 
-    if (hash->oid == 0) {
+    if (hash->digest == CKM_SHA_1) {
         memcpy(info, sha1, sizeof(sha1));
         return sizeof(sha1);
     }
 
-    nist[1] = (uint8_t)(17 + hash->len);
-    nist[14] = hash->oid;
-    nist[18] = (uint8_t)hash->len;
     memcpy(info, nist, sizeof(nist));
     return sizeof(nist);
 }
@@ -48,39 +53,35 @@ struct settings {
     unsigned salt_len;
 };
 
+/* Packs the settings into the number that identifies an idle context. All but the salt length fit
+ * into a byte. */
 static uint64_t kind_of(const struct settings *s)
 {
     return (uint64_t)s->op << 56 | (uint64_t)s->scheme << 48 | (uint64_t)s->hash << 40 |
            (uint64_t)s->mgf << 32 | s->salt_len;
 }
 
-static int mgf_hash(CK_RSA_PKCS_MGF_TYPE mgf)
-{
-    for (int i = 0; i < KM_HASHES; i++)
-        if (mgf != 0 && km_hashes[i].mgf == mgf)
-            return i;
-    return -1;
-}
-
 static CK_RV read_settings(const struct km_loaded_key *key, const struct km_mech *mech,
                            const Kmw__CryptoRequest *use, struct settings *s)
 {
     const Kmw__Mechanism *m = use->mechanism;
-    size_t digest_len = 0;
 
     *s = (struct settings){.op = use->operation, .scheme = mech->scheme};
     if (mech->scheme == KM_MS_PKCS1 || mech->scheme == KM_MS_RAW)
         return CKR_OK;
 
     s->hash = km_algorithms_hash_index(m->hash);
-    s->mgf = mgf_hash(m->mgf);
+    s->mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(m->mgf, NULL));
+    if (s->hash < 0 || s->mgf < 0)
+        return CKR_MECHANISM_PARAM_INVALID;
     if (mech->scheme == KM_MS_OAEP)
         return CKR_OK;
 
-    /* The encoded message has one bit less than the modulus (RFC 8017 8.1.1). */
-    size_t encoded_len = ((size_t)EVP_PKEY_get_bits(key->pkey) + 6) / 8;
-    km_mech_md(m->hash, &digest_len);
-    if (m->salt_len > encoded_len || digest_len + m->salt_len + 2 > encoded_len)
+    /* The encoded message has one bit less than the modulus. It holds the hash, the salt and two
+     * fixed bytes (RFC 8017 8.1.1 and 9.1.1). */
+    size_t encoded_bits = (size_t)EVP_PKEY_get_bits(key->pkey) - 1;
+    size_t encoded_len = (encoded_bits + 7) / 8;
+    if (m->salt_len > encoded_len || km_hashes[s->hash].len + m->salt_len + 2 > encoded_len)
         return CKR_MECHANISM_PARAM_INVALID;
 
     s->salt_len = m->salt_len;
@@ -152,44 +153,43 @@ static bool was_too_large(void)
            ERR_GET_REASON(ERR_peek_error()) == RSA_R_DATA_TOO_LARGE_FOR_MODULUS;
 }
 
-/* Returns the bytes to sign or verify, which point into `use` or `info`. For PKCS#1 v1.5 with a
- * hash they are the DigestInfo. */
-static CK_RV signed_message(const struct km_algorithms *crypto, const struct km_loaded_key *key,
-                            const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                            const struct settings *s, uint8_t info[KM_RSA_MODULUS_MAX],
-                            const uint8_t **ret, size_t *ret_len)
+static CK_RV make_digest_info(const struct km_algorithms *crypto, const struct km_mech *mech,
+                              const Kmw__CryptoRequest *use, uint8_t ret[KM_RSA_MODULUS_MAX],
+                              size_t *ret_len)
 {
-    uint8_t digest[EVP_MAX_MD_SIZE];
-    size_t digest_len = 0;
+    size_t prefix_len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], ret);
+    uint8_t buffer[EVP_MAX_MD_SIZE];
+    const uint8_t *digest;
+    size_t len;
 
-    KM_TRY(km_use_input(crypto, mech, use, digest, ret, ret_len));
-    if (s->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION) {
-        size_t len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], info);
-        memcpy(info + len, *ret, *ret_len);
-        *ret = info;
-        *ret_len += len;
-        return CKR_OK;
-    }
+    KM_TRY(km_use_input(crypto, mech, use, buffer, &digest, &len));
+    memcpy(ret + prefix_len, digest, len);
+    *ret_len = prefix_len + len;
+    return CKR_OK;
+}
 
+/* Returns the bytes to sign or verify, which point into `use` or `buffer`. */
+static CK_RV signature_input(const struct km_algorithms *crypto, const struct km_loaded_key *key,
+                             const struct km_mech *mech, const Kmw__CryptoRequest *use,
+                             const struct settings *s, uint8_t buffer[KM_RSA_MODULUS_MAX],
+                             const uint8_t **ret, size_t *ret_len)
+{
     if (s->scheme == KM_MS_RAW) {
-        KM_TRY(pad_to_modulus(key, *ret, *ret_len, info));
-        *ret = info;
+        *ret = buffer;
         *ret_len = key->len;
-        return CKR_OK;
+        return pad_to_modulus(key, use->data.data, use->data.len, buffer);
     }
 
+    if (s->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION) {
+        *ret = buffer;
+        return make_digest_info(crypto, mech, use, buffer, ret_len);
+    }
+
+    /* CKM_RSA_PKCS signs any data that fits, and PSS signs a hash. */
+    KM_TRY(km_use_input(crypto, mech, use, buffer, ret, ret_len));
     if (s->scheme == KM_MS_PKCS1)
         return *ret_len <= key->len - PKCS1_OVERHEAD ? CKR_OK : CKR_DATA_LEN_RANGE;
-
-    km_mech_md(use->mechanism->hash, &digest_len);
-    if (*ret_len != digest_len)
-        return CKR_DATA_LEN_RANGE;
-    if (*ret == digest) { /* `digest` is local to this function */
-        memcpy(info, digest, digest_len);
-        *ret = info;
-    }
-
-    return CKR_OK;
+    return *ret_len == km_hashes[s->hash].len ? CKR_OK : CKR_DATA_LEN_RANGE;
 }
 
 CK_RV km_rsa_sign_input(const struct km_algorithms *crypto, const struct km_loaded_key *key,
@@ -199,7 +199,7 @@ CK_RV km_rsa_sign_input(const struct km_algorithms *crypto, const struct km_load
     struct settings s;
 
     KM_TRY(read_settings(key, mech, use, &s));
-    return signed_message(crypto, key, mech, use, &s, buffer, ret, ret_len);
+    return signature_input(crypto, key, mech, use, &s, buffer, ret, ret_len);
 }
 
 static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
@@ -207,12 +207,12 @@ static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
                   const struct settings *s, uint8_t **ret, size_t *ret_len)
 {
     static const uint8_t empty[1];
-    uint8_t info[KM_RSA_MODULUS_MAX];
+    uint8_t buffer[KM_RSA_MODULUS_MAX];
     const uint8_t *data;
     size_t len;
     size_t out_len = key->len;
 
-    KM_TRY(signed_message(crypto, key, mech, use, s, info, &data, &len));
+    KM_TRY(signature_input(crypto, key, mech, use, s, buffer, &data, &len));
 
     uint8_t *out = malloc(key->len);
     EVP_PKEY_CTX *ctx = get_ctx(crypto, key, s);
@@ -232,11 +232,11 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
                     const struct km_mech *mech, const Kmw__CryptoRequest *use,
                     const struct settings *s)
 {
-    uint8_t info[KM_RSA_MODULUS_MAX];
+    uint8_t buffer[KM_RSA_MODULUS_MAX];
     const uint8_t *data;
     size_t len;
 
-    KM_TRY(signed_message(crypto, key, mech, use, s, info, &data, &len));
+    KM_TRY(signature_input(crypto, key, mech, use, s, buffer, &data, &len));
 
     if (use->signature.len != key->len)
         return CKR_SIGNATURE_LEN_RANGE;
@@ -258,7 +258,7 @@ static size_t plaintext_max(const struct km_loaded_key *key, const struct settin
     if (s->scheme == KM_MS_RAW)
         overhead = 0;
     else if (s->scheme == KM_MS_OAEP)
-        overhead = 2 * km_hashes[s->hash].len + 2;
+        overhead = 2 * km_hashes[s->hash].len + 2; /* RFC 8017 7.1.1 */
 
     return key->len > overhead ? key->len - overhead : 0;
 }

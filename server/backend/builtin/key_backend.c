@@ -28,7 +28,8 @@ static struct km_key_process *process_of(struct km_backend *backend)
     return ((struct key_backend *)backend)->process;
 }
 
-/* Moves the objects that `request` has created to the array `ret`, and completes its metadata. */
+/* Moves the objects that `request` has created to the array `ret`, and completes its metadata,
+ * except for a reseal, whose metadata is constant. The public key of a pair comes second. */
 static bool take_objects(const Kmh__Request *request, Kmh__Reply *reply, Kml__Object *ret)
 {
     Kml__Metadata *const *more = request->more_metadata;

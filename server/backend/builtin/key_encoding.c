@@ -24,6 +24,8 @@
 #define RSA_SECRETS 6
 #define NUMBER_MAX 1024 /* bytes */
 #define ALIGNMENT 16
+#define ARENA_EXTRA 1024 /* bytes for the structures of an unpacked template */
+#define NO_PADDING 0
 
 static const struct {
     const char *param;
@@ -56,7 +58,7 @@ static void add_value(struct encoding *e, CK_ATTRIBUTE_TYPE type, uint8_t *value
     e->n++;
 }
 
-/* Pads the number to `len` bytes, unless `len` is 0. */
+/* Pads the number to `len` bytes, unless that is NO_PADDING. */
 static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *param,
                        CK_ATTRIBUTE_TYPE type, size_t len)
 {
@@ -65,7 +67,7 @@ static bool add_number(struct encoding *e, const EVP_PKEY *pkey, const char *par
 
     if (EVP_PKEY_get_bn_param(pkey, param, &number) != 1)
         return false;
-    if (len == 0)
+    if (len == NO_PADDING)
         len = (size_t)BN_num_bytes(number);
     if (e->used + len > e->values.len || BN_bn2binpad(number, to, (int)len) < 0)
         return false;
@@ -121,7 +123,8 @@ CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret)
         return CKR_DEVICE_MEMORY;
     if (!param_set)
         for (size_t i = 0; i < RSA_SECRETS && is_complete; i++)
-            is_complete = add_number(&e, pkey, rsa_secrets[i].param, rsa_secrets[i].type, 0);
+            is_complete =
+                add_number(&e, pkey, rsa_secrets[i].param, rsa_secrets[i].type, NO_PADDING);
     else if (param_set->key_type == CKK_EC)
         is_complete =
             add_number(&e, pkey, OSSL_PKEY_PARAM_PRIV_KEY, CKA_VALUE, param_set->secret_len);
@@ -180,33 +183,32 @@ static EVP_PKEY *load_rsa(const Kml__Metadata *metadata, const Kmw__Template *t)
 {
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
     const Kml__Attr *exponent = km_metadata_find(metadata, CKA_PUBLIC_EXPONENT);
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    BIGNUM *numbers[2 + RSA_SECRETS] = {NULL};
-    EVP_PKEY *pkey = NULL;
-    bool is_complete;
 
-    if (modulus && exponent) {
-        numbers[0] = BN_bin2bn(modulus->value.data, (int)modulus->value.len, NULL);
-        numbers[1] = BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL);
-    }
+    if (!modulus || !exponent)
+        return NULL;
 
-    is_complete = bld && numbers[0] && numbers[1] &&
-                  km_rsa_check_public(numbers[0], numbers[1], KM_RSA_BITS_MIN, KM_RSA_BITS_MAX,
-                                      NULL) == CKR_OK &&
-                  OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, numbers[0]) == 1 &&
-                  OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, numbers[1]) == 1;
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
+    KM_CLEANUP(km_bn_freep)
+    BIGNUM *n = BN_bin2bn(modulus->value.data, (int)modulus->value.len, NULL);
+    KM_CLEANUP(km_bn_freep)
+    BIGNUM *e = BN_bin2bn(exponent->value.data, (int)exponent->value.len, NULL);
+    if (!bld || !n || !e ||
+        km_rsa_check_public(n, e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, NULL) != CKR_OK ||
+        OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, n) != 1 ||
+        OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, e) != 1)
+        return NULL;
+
+    BIGNUM *secrets[RSA_SECRETS] = {NULL};
+    bool is_complete = true;
     for (size_t i = 0; i < RSA_SECRETS && is_complete; i++) {
-        numbers[2 + i] = secret_number(t, rsa_secrets[i].type);
-        is_complete = numbers[2 + i] &&
-                      OSSL_PARAM_BLD_push_BN(bld, rsa_secrets[i].param, numbers[2 + i]) == 1;
+        secrets[i] = secret_number(t, rsa_secrets[i].type);
+        is_complete =
+            secrets[i] && OSSL_PARAM_BLD_push_BN(bld, rsa_secrets[i].param, secrets[i]) == 1;
     }
 
-    if (is_complete)
-        pkey = km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, bld);
-
-    for (size_t i = 0; i < 2 + RSA_SECRETS; i++)
-        BN_clear_free(numbers[i]);
-    OSSL_PARAM_BLD_free(bld);
+    EVP_PKEY *pkey = is_complete ? km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, bld) : NULL;
+    for (size_t i = 0; i < RSA_SECRETS; i++)
+        BN_clear_free(secrets[i]);
     return pkey;
 }
 
@@ -239,8 +241,10 @@ static bool load_private_key(const Kml__Metadata *metadata, const Kmw__Template 
         key->pkey = load_rsa(metadata, t);
         key->len = key->pkey ? (size_t)EVP_PKEY_get_size(key->pkey) : 0;
     } else if (key->param_set) {
-        key->pkey = metadata->key_type == CKK_EC ? load_ec(key->param_set, metadata, t)
-                                                 : load_raw(key->param_set, t);
+        if (metadata->key_type == CKK_EC)
+            key->pkey = load_ec(key->param_set, metadata, t);
+        else
+            key->pkey = load_raw(key->param_set, t);
         key->len = key->param_set->secret_len;
     }
 
@@ -270,7 +274,7 @@ CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded
 {
     KM_CLEANUP(km_secret_free) struct km_secret memory = KM_SECRET_EMPTY;
 
-    if (km_secret_new(&memory, 2 * encoded->len + 1024) != KM_OK)
+    if (km_secret_new(&memory, 2 * encoded->len + ARENA_EXTRA) != KM_OK)
         return CKR_HOST_MEMORY;
 
     ProtobufCAllocator allocator = {arena_alloc, arena_free, &(struct arena){.memory = memory}};

@@ -40,7 +40,7 @@ static void note_origin(struct km_backend *backend)
 
     const struct km_secret *key = find_key(files, km_bytes(check, sizeof(check)));
     if (key)
-        files->uses_next = key == &files->keys[1];
+        files->uses_next = key == &files->keys[KM_KEY_FILE_NEXT];
 }
 
 static bool read_files(struct km_backend *backend, bool must_sync,
@@ -85,29 +85,29 @@ static bool read_files(struct km_backend *backend, bool must_sync,
  * Requires the lock. */
 static bool is_step_back(const struct km_key_files *files, const struct km_secret *target)
 {
-    return files->uses_next && target == &files->keys[0];
+    return files->uses_next && target == &files->keys[KM_KEY_FILE_CURRENT];
 }
 
 static enum km_err load(struct km_backend *backend, ProtobufCBinaryData packed,
                         uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
     struct km_key_files *files = km_builtin_key_files(backend);
+    KM_CLEANUP(km_message_freep)
     Kml__MasterKeyState *state = kml__master_key_state__unpack(NULL, packed.len, packed.data);
-    enum km_err err = KM_ERR_NOMEM;
+    enum km_err err;
 
     pthread_mutex_lock(&files->lock);
-    if (state) {
-        const struct km_secret *key = find_key(files, state->check);
-
+    const struct km_secret *key = state ? find_key(files, state->check) : NULL;
+    if (!state)
+        err = KM_ERR_NOMEM;
+    else if (is_step_back(files, key))
         err = KM_ERR_EXISTS;
-        if (!is_step_back(files, key))
-            err = km_keyring_load(backend->keyring, key, state);
-    }
+    else
+        err = km_keyring_load(backend->keyring, key, state);
 
     note_origin(backend);
     km_keyring_check(backend->keyring, ret_check);
     pthread_mutex_unlock(&files->lock);
-    kml__master_key_state__free_unpacked(state, NULL);
     return err;
 }
 
@@ -147,7 +147,8 @@ enum km_err km_builtin_open_files(const char *cluster, char *const sources[KM_KE
     struct km_secret key = KM_SECRET_EMPTY;
     bool uses_next;
 
-    KM_TRY(km_master_key_read_either(sources[0], sources[1], cluster, &key, &uses_next, error));
+    KM_TRY(km_master_key_read_either(sources[KM_KEY_FILE_CURRENT], sources[KM_KEY_FILE_NEXT],
+                                     cluster, &key, &uses_next, error));
 
     enum km_err err = km_builtin_open(&key, ret);
     km_secret_free(&key);

@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/wire/message.h"
 #include "server/backend/backend.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
@@ -20,6 +21,9 @@
 #include <openssl/rsa.h>
 
 #include <string.h>
+
+#define CHECK_VALUE_LEN 3
+#define BLOCK_LEN 16
 
 /* --- generating --- */
 
@@ -92,9 +96,10 @@ static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadat
         return NULL;
     if (mech->type == CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS)
         return generate_with_extra_bits(param_set);
+    if (mech->key_type == CKK_EC)
+        return generate_named("EC", param_set->name);
 
-    return mech->key_type == CKK_EC ? generate_named("EC", param_set->name)
-                                    : generate_named(param_set->name, NULL);
+    return generate_named(param_set->name, NULL /* group */);
 }
 
 /* The private key inherits the curve or parameter set in the form that the application gave for the
@@ -160,10 +165,10 @@ CK_RV km_key_generate(const struct km_algorithms *crypto, const struct km_mech *
 /* The first three bytes of an encrypted zero block for AES, and of the SHA-1 hash for other key
  * types (PKCS#11 v3.2 4.10.2). */
 static bool check_value_of(const struct km_algorithms *crypto, const struct km_secret *value,
-                           CK_KEY_TYPE type, uint8_t ret[3])
+                           CK_KEY_TYPE type, uint8_t ret[CHECK_VALUE_LEN])
 {
-    static const uint8_t zeros[16];
-    uint8_t out[EVP_MAX_MD_SIZE + 16];
+    static const uint8_t zeros[BLOCK_LEN];
+    uint8_t out[EVP_MAX_MD_SIZE + BLOCK_LEN];
     EVP_CIPHER_CTX *ctx = NULL;
     int n = 0;
     bool is_done;
@@ -171,9 +176,10 @@ static bool check_value_of(const struct km_algorithms *crypto, const struct km_s
     if (type == CKK_AES) {
         ctx = EVP_CIPHER_CTX_new();
         is_done = ctx &&
-                  EVP_CipherInit_ex2(ctx, crypto->symmetric.aes[KM_AES_ECB][value->len / 8 - 2],
-                                     value->data, NULL, 1, NULL) == 1 &&
-                  EVP_CipherUpdate(ctx, out, &n, zeros, 16) == 1 && n == 16;
+                  EVP_CipherInit_ex2(
+                      ctx, crypto->symmetric.aes[KM_AES_ECB][km_aes_size_index(value->len)],
+                      value->data, NULL, 1 /* encrypt */, NULL) == 1 &&
+                  EVP_CipherUpdate(ctx, out, &n, zeros, BLOCK_LEN) == 1 && n == BLOCK_LEN;
         EVP_CIPHER_CTX_free(ctx);
     } else {
         is_done = EVP_Digest(value->data, value->len, out, NULL, crypto->md[KM_HASH_CKM_SHA_1],
@@ -181,7 +187,7 @@ static bool check_value_of(const struct km_algorithms *crypto, const struct km_s
     }
 
     if (is_done)
-        memcpy(ret, out, 3);
+        memcpy(ret, out, CHECK_VALUE_LEN);
     km_wipe(out, sizeof(out));
     return is_done;
 }
@@ -190,7 +196,7 @@ CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_sec
                          Kml__Metadata *metadata, struct km_error *error)
 {
     const Kml__Attr *given = km_metadata_find(metadata, CKA_CHECK_VALUE);
-    uint8_t kcv[3];
+    uint8_t kcv[CHECK_VALUE_LEN];
 
     if (!km_secret_len_is_valid(metadata->key_type, value->len))
         return km_secret_len_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, metadata->key_type,
@@ -212,11 +218,12 @@ CK_RV km_secret_describe(const struct km_algorithms *crypto, const struct km_sec
 
     if (!check_value_of(crypto, value, metadata->key_type, kcv))
         return CKR_FUNCTION_FAILED;
-    if (given && (given->value.len != 3 || memcmp(given->value.data, kcv, 3) != 0))
+    if (given && !km_bytes_equal(given->value, km_bytes(kcv, sizeof(kcv))))
         return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, CKA_CHECK_VALUE,
                               KM_ATTR_MISMATCHES_KEY);
 
-    return km_metadata_put(metadata, CKA_CHECK_VALUE, kcv, 3) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
+    return km_metadata_put(metadata, CKA_CHECK_VALUE, kcv, sizeof(kcv)) ? CKR_DEVICE_MEMORY
+                                                                        : CKR_OK;
 }
 
 /* Makes `ret` borrow the CKA_VALUE among the secret attributes. False if there is none. */

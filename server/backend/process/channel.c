@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A message is a 32-bit length in host byte order, followed by the packed protobuf. It is sent
- * as one packet if it fits, and otherwise as several. Messages may contain secrets, so the
- * buffer is wiped after each one. One thread per channel.
+ * Passes messages and descriptors between processes. A message is a 32-bit length in host byte
+ * order, followed by the packed protobuf. It is sent as one packet if it fits, and otherwise as
+ * several. Messages may contain secrets, so the buffer is wiped after each. One thread per channel.
  */
 #define _GNU_SOURCE /* TEMP_FAILURE_RETRY */
 #include "server/backend/process/channel.h"

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Starts the child process with exec, so that it has none of the parent's memory. This file
- * decides which descriptors and environment variables it inherits. Any thread.
+ * Starts, controls and ends the HSM process and the key process, directly or through the monitor.
+ * A child is started with exec, so that it has none of the parent's memory. This file decides which
+ * descriptors and environment variables it inherits. Any thread.
  */
 #define _GNU_SOURCE /* posix_spawn_file_actions_addclosefrom_np */
 #include "server/backend/process/child_spawn.h"

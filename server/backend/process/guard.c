@@ -370,7 +370,9 @@ static CK_RV check_results(const struct check *check, enum km_operation_type ope
     size_t output_len = check->request->data_len;
 
     KM_TRY(check_mechanism(check, operation, param));
-    if (!param->other != !check->other)
+
+    /* The request has a second key exactly if the mechanism's parameter names one. */
+    if ((param->other != NULL) != (check->other != NULL))
         return refuse_field(check, "second key");
     if (check->other)
         KM_TRY(enforce(check, km_attributes_decide_use(check->other, operation, mech)));

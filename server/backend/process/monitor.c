@@ -156,6 +156,8 @@ static void protect_tls_key(struct km_ipc_channel *channel)
     km_monitor_protect_tls_key(conf);
 }
 
+/* Performs a step of a master key rotation. KM_KEY_STEP_TEST only tests a file, whose index is the
+ * one byte of data. */
 static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
     KM_CLEANUP(km_secret_free) struct km_secret result = KM_SECRET_EMPTY;

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Decrypts storage keys for the monitor. Clients' requests may be waiting for the caller, so a
- * thread of its own asks the hardware, and only a key's first attempt is awaited. Also
- * checks that a restart would work. Any thread.
+ * thread of its own asks the hardware, and only a key's first attempt is awaited. Also checks that
+ * a restart would work, and encrypts a TLS key that is still plain. Any thread.
  */
 #include "config.h"
 
@@ -165,10 +165,11 @@ void km_monitor_protect_tls_key(const struct km_monitor_conf *conf)
     if (atomic_exchange(&is_running, true))
         return;
 
-    while (km_source_protection(conf->master_keys[0]) != KM_PROTECTION_NONE &&
+    while (km_source_protection(conf->master_keys[KM_KEY_FILE_CURRENT]) != KM_PROTECTION_NONE &&
            km_tls_key_protection(conf->tls_key, NULL) == KM_PROTECTION_NONE) {
         /* The kept storage key may be from an HSM or TPM that was lost, so test that first. */
-        if (km_monitor_test_key_file(conf, conf->master_keys[0], &error) == KM_OK &&
+        if (km_monitor_test_key_file(conf, conf->master_keys[KM_KEY_FILE_CURRENT], &error) ==
+                KM_OK &&
             km_tls_key_protect(conf->master_keys, conf->tls_key, &error) == KM_OK)
             break;
 

@@ -26,6 +26,7 @@
 #define OPEN_MS 15000 /* for loading the library and connecting to the HSM */
 #define PROBE_MS 250  /* between two health checks */
 #define HUNG_MS 1500  /* a health check that exceeds SLOW_MS by this much ends the process */
+#define TRIAL_KEYS 3  /* that listing the mechanisms may generate */
 #define BACK_OFF_MIN_MS 50
 #define BACK_OFF_MAX_MS 1000
 
@@ -157,32 +158,37 @@ static void set_logging_in(struct km_supervisor *supervisor, bool is_logging_in)
 }
 
 /* A login must not be cut short (see km_sandbox_delay_kill), so this resumes a child that a drill
- * has paused instead of letting it time out. */
-static enum km_err log_in(struct km_supervisor *supervisor, const Kmh__Request *request,
-                          Kmh__Reply **ret)
+ * has paused instead of letting it time out. `*ret_refused` is set if the PIN must not be retried.
+ */
+static bool log_in(struct km_supervisor *supervisor, bool *ret_refused, struct km_error *error)
 {
+    const Kmh__Request request = KMH__REQUEST__INIT;
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
+
     set_logging_in(supervisor, true);
-    enum km_err err = km_supervisor_exchange(&supervisor->control, request, SLICE_MS, ret);
+    enum km_err err = km_supervisor_exchange(&supervisor->control, &request, SLICE_MS, &reply);
 
     for (unsigned ms = SLICE_MS; err == KM_ERR_TIMEOUT && ms < OPEN_MS; ms += SLICE_MS) {
         if (is_child_stopped(supervisor))
             km_child_control(&supervisor->child, KM_CHILD_CONTINUE);
-        err = km_supervisor_receive(&supervisor->control, SLICE_MS, ret);
+        err = km_supervisor_receive(&supervisor->control, SLICE_MS, &reply);
     }
 
     set_logging_in(supervisor, false);
-    return err;
+
+    /* Without a reply, the HSM may have counted a wrong PIN, unless this one has worked before. */
+    *ret_refused = err == KM_OK ? reply->is_pin_refused : !supervisor->did_log_in;
+    return check_reply(err, reply, error);
 }
 
-/* Performs one step of opening the HSM. `*ret_refused` is set if the PIN must not be retried. */
-static bool open_step(struct km_supervisor *supervisor, Kmh__Request *request, bool is_login,
-                      bool *ret_refused, struct km_error *error)
+/* Waits until the child has loaded the library and found the token. */
+static bool await_library(struct km_supervisor *supervisor, bool *ret_refused,
+                          struct km_error *error)
 {
     KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
-    enum km_err err = is_login ? log_in(supervisor, request, &reply)
-                               : km_supervisor_receive(&supervisor->control, OPEN_MS, &reply);
+    enum km_err err = km_supervisor_receive(&supervisor->control, OPEN_MS, &reply);
 
-    *ret_refused = err == KM_OK ? reply->is_pin_refused : is_login && !supervisor->did_log_in;
+    *ret_refused = err == KM_OK && reply->is_pin_refused;
     return check_reply(err, reply, error);
 }
 
@@ -314,18 +320,17 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     supervisor->failure.reason[0] = '\0';
     pthread_mutex_unlock(&supervisor->lock);
 
-    if (!open_step(supervisor, &request, false /* is_login */, ret_refused, error) ||
-        !open_step(supervisor, &request, true /* is_login */, ret_refused, error))
+    if (!await_library(supervisor, ret_refused, error) || !log_in(supervisor, ret_refused, error))
         return false;
 
     supervisor->did_log_in = true;
 
-    /* Listing mechanisms may generate three trial keys. If that was slow, reuse the last list. */
+    /* Listing mechanisms may generate trial keys. If that was slow, reuse the last list. */
     if (supervisor->n_mechanisms > 0 && supervisor->is_listing_slow)
         return check_health(supervisor, error);
 
     int64_t start_ms = km_now_ms();
-    unsigned timeout_ms = OPEN_MS + 3 * 1000 * supervisor->conf.generate_timeout_s;
+    unsigned timeout_ms = OPEN_MS + TRIAL_KEYS * 1000 * supervisor->conf.generate_timeout_s;
     request.op = KMH__REQUEST__OP__MECHANISMS;
     if (km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply) != KM_OK)
         return check_reply(KM_ERR_CLOSED, NULL, error);

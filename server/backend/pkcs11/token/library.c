@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Initializes an HSM's library, finds its token, logs in and pools sessions. The slot is found
- * by the token's label or serial number, because slot numbers change when an HSM reconnects. Any
- * thread.
+ * Initializes an HSM's library, finds its token, logs in and pools sessions. Also classifies the
+ * library's errors, and searches for objects. The slot is found by the token's label or serial
+ * number, because slot numbers change when an HSM reconnects. Any thread.
  */
 #include "server/backend/pkcs11/token/library.h"
 
@@ -18,6 +18,7 @@
 #include <string.h>
 #include <time.h>
 
+#define BY_SERIAL "serial:"
 #define SLOTS_MAX 256
 #define FIND_ATTEMPTS 3
 #define READ_ATTEMPTS 10
@@ -79,8 +80,8 @@ static bool is_text(const CK_UTF8CHAR *padded, size_t size, const char *text)
 
 static bool is_wanted(const CK_TOKEN_INFO *info, const char *token)
 {
-    if (strncmp(token, "serial:", 7) == 0)
-        return is_text(info->serialNumber, sizeof(info->serialNumber), token + 7);
+    if (strncmp(token, BY_SERIAL, strlen(BY_SERIAL)) == 0)
+        return is_text(info->serialNumber, sizeof(info->serialNumber), token + strlen(BY_SERIAL));
     return is_text(info->label, sizeof(info->label), token);
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every template of a new object passes through apply_quirks, so that no caller can overlook a
- * quirk. No state; any thread.
+ * Creates objects in an HSM. Every template passes through apply_quirks, so that no caller can
+ * overlook a quirk. No state; any thread.
  */
 #include "server/backend/pkcs11/token/template.h"
 
