@@ -430,7 +430,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/builtin/key_import.c \
 	server/backend/builtin/key_process.c \
 	server/backend/builtin/key_process.h \
-	server/backend/hsm.c \
 	server/backend/hsm.h \
 	server/backend/hsm_conf.c \
 	server/backend/hsm_conf.h \

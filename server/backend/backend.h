@@ -226,7 +226,6 @@ struct km_master_key_ops {
 
 struct km_backend {
     const struct km_backend_ops *ops;
-    const struct km_hsm_ops *hsm_ops; /* see hsm.h; NULL unless this is an HSM's back end */
     const struct km_master_key_ops *master_key_ops; /* NULL unless this is the built-in back end */
     struct km_keyring *keyring; /* NULL unless this comes from km_builtin_open */
 };

@@ -43,35 +43,6 @@ struct km_hsm_status {
     uint64_t loaded;            /* keys in the child's cache */
 };
 
-/* The implementations of the functions below. */
-struct km_hsm_ops {
-    void (*status)(struct km_backend *hsm, struct km_hsm_status *ret);
-    bool (*is_software)(struct km_backend *hsm);
-    void (*follow_log)(struct km_backend *hsm, struct km_store *store);
-    void (*interrupt)(struct km_backend *hsm);
-    void (*rescan)(struct km_backend *hsm);
-    enum km_backend_result (*check_key)(struct km_backend *hsm, const Kml__Object *object,
-                                        struct km_error *error);
-    enum km_backend_result (*rewrap)(struct km_backend *hsm, const Kml__Object *old,
-                                     const Kml__Metadata *metadata, Kml__Object *ret,
-                                     struct km_error *error);
-    enum km_backend_result (*retire)(struct km_backend *hsm, const struct km_keyset_list *listed,
-                                     struct km_error *error);
-    enum km_backend_result (*destroy)(struct km_backend *hsm, const Kml__Object *object,
-                                      struct km_error *error);
-    enum km_backend_result (*list)(struct km_backend *hsm, uint64_t after,
-                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
-                                   struct km_error *error);
-    enum km_backend_result (*describe)(struct km_backend *hsm, const Kmw__HsmAdopt *request,
-                                       ProtobufCAllocator *allocator, Kmh__Description **ret,
-                                       struct km_error *error);
-    enum km_backend_result (*adopt)(struct km_backend *hsm, Kml__Metadata *metadata,
-                                    const ProtobufCBinaryData *locator, Kml__Object *ret,
-                                    struct km_error *error);
-    enum km_backend_result (*remove)(struct km_backend *hsm, Kmw__HsmObject *object,
-                                     struct km_error *error);
-};
-
 /* Opens an HSM back end. Returns without waiting for the HSM, which is used as soon as it is
  * available. `builtin` is borrowed; it handles public keys and the derived or unwrapped keys that
  * applications may read. `conf` is copied. Close the back end with ops->close. Errors:

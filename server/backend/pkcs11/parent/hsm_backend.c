@@ -197,13 +197,6 @@ static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__
     return rebuild_record(backend, KMH__REQUEST__OP__RESEAL, old, metadata, ret, error);
 }
 
-static enum km_backend_result hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
-                                         const Kml__Metadata *metadata, Kml__Object *ret,
-                                         struct km_error *error)
-{
-    return rebuild_record(backend, KMH__REQUEST__OP__REWRAP, old, metadata, ret, error);
-}
-
 static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object,
                                          struct km_secret *ret, struct km_error *error)
 {
@@ -266,11 +259,6 @@ static enum km_backend_result hsm_use(struct km_backend *backend, const Kml__Obj
     *ret = KM_TAKE(reply->data.data);
     *ret_len = reply->data.len;
     return KM_BE_OK;
-}
-
-static void hsm_interrupt(struct km_backend *backend)
-{
-    km_supervisor_interrupt(as_hsm(backend)->supervisor);
 }
 
 /* Derives or unwraps a key. If the application may read it, the child returns its value, which is
@@ -464,9 +452,9 @@ static enum km_backend_result query(struct km_backend *backend, const Kmh__Reque
     return *ret ? KM_BE_OK : KM_BE_NO_MEMORY;
 }
 
-static enum km_backend_result hsm_list(struct km_backend *backend, uint64_t after,
-                                       ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
-                                       struct km_error *error)
+enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
+                                   ProtobufCAllocator *allocator, Kmw__HsmListReply **ret,
+                                   struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__LIST, NULL, NULL, NULL);
     Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
@@ -481,10 +469,9 @@ static enum km_backend_result hsm_list(struct km_backend *backend, uint64_t afte
     return result;
 }
 
-static enum km_backend_result hsm_describe(struct km_backend *backend,
-                                           const Kmw__HsmAdopt *adoption,
-                                           ProtobufCAllocator *allocator, Kmh__Description **ret,
-                                           struct km_error *error)
+enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__HsmAdopt *adoption,
+                                       ProtobufCAllocator *allocator, Kmh__Description **ret,
+                                       struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESCRIBE, NULL, NULL, NULL);
     void *description = NULL;
@@ -498,9 +485,9 @@ static enum km_backend_result hsm_describe(struct km_backend *backend,
     return result;
 }
 
-static enum km_backend_result hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
-                                        const ProtobufCBinaryData *locator, Kml__Object *ret,
-                                        struct km_error *error)
+enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,
+                                    const ProtobufCBinaryData *locator, Kml__Object *ret,
+                                    struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__ADOPT, NULL, NULL, NULL);
 
@@ -508,8 +495,8 @@ static enum km_backend_result hsm_adopt(struct km_backend *backend, Kml__Metadat
     return create_object(as_hsm(backend), &request, NULL, metadata, NULL, ret, NULL, error);
 }
 
-static enum km_backend_result hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
-                                         struct km_error *error)
+enum km_backend_result km_hsm_remove(struct km_backend *backend, Kmw__HsmObject *object,
+                                     struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__REMOVE, NULL, NULL, NULL);
 
@@ -519,32 +506,48 @@ static enum km_backend_result hsm_remove(struct km_backend *backend, Kmw__HsmObj
 
 /* --- status and key sets --- */
 
-static bool hsm_is_software(struct km_backend *backend)
+const char *km_hsm_state_name(enum km_hsm_state state)
+{
+    static const char *const names[] = {
+        [KM_HSM_STARTING] = "starting",       [KM_HSM_UP] = "up",
+        [KM_HSM_UNAVAILABLE] = "unavailable", [KM_HSM_REFUSED] = "refused",
+        [KM_HSM_STOPPED] = "stopped",
+    };
+
+    return names[state];
+}
+
+bool km_hsm_is_software(struct km_backend *backend)
 {
     return as_hsm(backend)->is_software;
 }
 
-static void hsm_status(struct km_backend *backend, struct km_hsm_status *ret)
+void km_hsm_status(struct km_backend *backend, struct km_hsm_status *ret)
 {
     struct km_keyset_list listed;
 
     read_status(as_hsm(backend), ret, &listed);
 }
 
-static void hsm_follow_log(struct km_backend *backend, struct km_store *store)
+void km_hsm_follow_log(struct km_backend *backend, struct km_store *store)
 {
     as_hsm(backend)->store = store;
 }
 
-static void hsm_rescan(struct km_backend *backend)
+void km_hsm_interrupt(struct km_backend *backend)
+{
+    km_supervisor_interrupt(as_hsm(backend)->supervisor);
+}
+
+void km_hsm_rescan(struct km_backend *backend)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RESCAN, NULL, NULL, NULL);
 
     request_result(backend, &request, &(struct km_error){0});
 }
 
-static enum km_backend_result
-hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed, struct km_error *error)
+enum km_backend_result km_hsm_retire(struct km_backend *backend,
+                                     const struct km_keyset_list *listed, struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__RETIRE, NULL, NULL, NULL);
     struct km_keyset_message storage;
@@ -553,16 +556,23 @@ hsm_retire(struct km_backend *backend, const struct km_keyset_list *listed, stru
     return request_result(backend, &request, error);
 }
 
-static enum km_backend_result hsm_check_key(struct km_backend *backend, const Kml__Object *object,
-                                            struct km_error *error)
+enum km_backend_result km_hsm_rewrap(struct km_backend *backend, const Kml__Object *old,
+                                     const Kml__Metadata *metadata, Kml__Object *ret,
+                                     struct km_error *error)
+{
+    return rebuild_record(backend, KMH__REQUEST__OP__REWRAP, old, metadata, ret, error);
+}
+
+enum km_backend_result km_hsm_check_key(struct km_backend *backend, const Kml__Object *object,
+                                        struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__CHECK_KEY, object, NULL, NULL);
 
     return request_result(backend, &request, error);
 }
 
-static enum km_backend_result hsm_destroy(struct km_backend *backend, const Kml__Object *object,
-                                          struct km_error *error)
+enum km_backend_result km_hsm_destroy(struct km_backend *backend, const Kml__Object *object,
+                                      struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESTROY, object, NULL, NULL);
 
@@ -570,22 +580,6 @@ static enum km_backend_result hsm_destroy(struct km_backend *backend, const Kml_
 }
 
 /* --- opening --- */
-
-static const struct km_hsm_ops hsm_ops = {
-    .status = hsm_status,
-    .is_software = hsm_is_software,
-    .follow_log = hsm_follow_log,
-    .interrupt = hsm_interrupt,
-    .rescan = hsm_rescan,
-    .check_key = hsm_check_key,
-    .rewrap = hsm_rewrap,
-    .retire = hsm_retire,
-    .destroy = hsm_destroy,
-    .list = hsm_list,
-    .describe = hsm_describe,
-    .adopt = hsm_adopt,
-    .remove = hsm_remove,
-};
 
 enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *builtin,
                         struct km_backend **ret, struct km_error *error)
@@ -600,7 +594,6 @@ enum km_err km_hsm_open(const struct km_hsm_conf *conf, struct km_backend *built
     }
 
     h->base.ops = &ops;
-    h->base.hsm_ops = &hsm_ops;
     h->builtin = builtin;
     h->is_software = conf->quirks.is_software;
     *ret = &h->base;
