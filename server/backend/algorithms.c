@@ -5,6 +5,8 @@
  */
 #include "server/backend/algorithms.h"
 
+#include "common/util/openssl_cleanup.h"
+
 #include <openssl/core_names.h>
 #include <openssl/params.h>
 
@@ -33,15 +35,12 @@ static EVP_MAC_CTX *new_mac_template(EVP_MAC *mac, const char *param, const char
     static const uint8_t dummy_key[32];
     OSSL_PARAM params[] = {OSSL_PARAM_construct_utf8_string(param, (char *)name, 0),
                            OSSL_PARAM_construct_end()};
-    EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
 
     /* OpenSSL 3.0 cannot duplicate a context that never had a key. Each use replaces this one. */
-    if (!ctx || EVP_MAC_init(ctx, dummy_key, key_len, params) != 1) {
-        EVP_MAC_CTX_free(ctx);
+    if (!ctx || EVP_MAC_init(ctx, dummy_key, key_len, params) != 1)
         return NULL;
-    }
-
-    return ctx;
+    return KM_TAKE(ctx);
 }
 
 enum km_err km_algorithms_open(struct km_algorithms *crypto)

@@ -57,9 +57,6 @@ static enum km_err set_bool(bool *target, const char *value, struct km_error *er
 enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value,
                              struct km_error *error)
 {
-    char *end;
-    unsigned long number;
-
     if (strcmp(name, "value_len") == 0)
         return set_bool(&quirks->wants_value_len, value, error);
     if (strcmp(name, "unwrap_template") == 0)
@@ -118,7 +115,8 @@ enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, con
     }
 
     if (strcmp(name, "wrap_mechanism") == 0) {
-        number = strtoul(value, &end, 0);
+        char *end;
+        unsigned long number = strtoul(value, &end, 0);
         if (number == 0 || *end != '\0')
             return km_conf_expected(error, "the number of a mechanism, such as 0x210b");
 

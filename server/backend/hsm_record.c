@@ -28,20 +28,18 @@
 
 unsigned km_hsm_set_of(const Kml__Object *object)
 {
+    KM_CLEANUP(km_message_freep)
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
-    unsigned set = seal ? seal->set : 0;
 
-    kmh__seal__free_unpacked(seal, NULL);
-    return set;
+    return seal ? seal->set : 0;
 }
 
 static bool has_form(const Kml__Object *object, Kmh__Seal__Form form)
 {
+    KM_CLEANUP(km_message_freep)
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal.data, object->seal.len, NULL);
-    bool is_match = seal && seal->form == form;
 
-    kmh__seal__free_unpacked(seal, NULL);
-    return is_match;
+    return seal && seal->form == form;
 }
 
 bool km_hsm_is_native(const Kml__Object *object)

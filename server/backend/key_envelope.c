@@ -12,13 +12,11 @@
 
 EVP_PKEY *km_key_envelope_new_pair(uint8_t ret_public[KM_ENVELOPE_KEY_LEN])
 {
-    EVP_PKEY *pair = EVP_PKEY_Q_keygen(NULL, NULL, "X25519");
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pair = EVP_PKEY_Q_keygen(NULL, NULL, "X25519");
     size_t len = KM_ENVELOPE_KEY_LEN;
 
     if (pair && EVP_PKEY_get_raw_public_key(pair, ret_public, &len) == 1)
-        return pair;
-
-    EVP_PKEY_free(pair);
+        return KM_TAKE(pair);
     return NULL;
 }
 

@@ -228,7 +228,7 @@ enum km_err km_tls_key_protect(char *const sources[KM_KEY_FILES], const char *pa
 
 enum km_err km_master_key_test_hardware(const char *source, struct km_error *error)
 {
-    struct km_secret value = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
     struct km_storage_key storage;
     char path[PATH_MAX];
 
@@ -239,7 +239,6 @@ enum km_err km_master_key_test_hardware(const char *source, struct km_error *err
         return KM_OK;
 
     enum km_err err = km_storage_key_decrypt(&storage, &value, error);
-    km_secret_free(&value);
     if (err)
         km_error_set(error, "%s is %s: %s", path, km_protection_text(storage.protection),
                      error->reason);
@@ -310,7 +309,7 @@ static enum km_err generate(const struct km_secret *current, ProtobufCBinaryData
                             struct km_secret *ret, struct km_error *error)
 {
     size_t n = public_keys.len / KM_ENVELOPE_KEY_LEN;
-    struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
     if (km_secret_new(ret, n * sizeof(struct km_key_envelope)) != KM_OK ||
         km_secret_new(&key, KM_MASTER_KEY_LEN) != KM_OK)
@@ -321,7 +320,6 @@ static enum km_err generate(const struct km_secret *current, ProtobufCBinaryData
         err = km_key_envelope_seal(current, &key, public_keys.data + i * KM_ENVELOPE_KEY_LEN,
                                    (struct km_key_envelope *)ret->data + i);
 
-    km_secret_free(&key);
     if (err)
         km_error_set(error, "cannot generate a master key: %s", km_err_text(err));
     return err;

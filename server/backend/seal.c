@@ -47,7 +47,7 @@ static EVP_CIPHER_CTX *start_gcm(const struct km_algorithms *crypto,
 {
     const EVP_CIPHER *gcm = crypto->symmetric.aes[KM_AES_GCM][km_aes_size_index(KEY_LEN)];
     uint8_t derived[KEY_LEN + IV_LEN];
-    EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
+    KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     int n;
     bool is_ready = ctx && metadata->len > 0 && metadata->len <= INT32_MAX &&
                     km_seal_derive(crypto, master_key, header + SALT_OFFSET, KM_SEAL_SALT_LEN,
@@ -57,11 +57,7 @@ static EVP_CIPHER_CTX *start_gcm(const struct km_algorithms *crypto,
                     EVP_CipherUpdate(ctx, NULL, &n, metadata->data, (int)metadata->len) == 1;
 
     km_wipe(derived, sizeof(derived));
-    if (is_ready)
-        return ctx;
-
-    EVP_CIPHER_CTX_free(ctx);
-    return NULL;
+    return is_ready ? KM_TAKE(ctx) : NULL;
 }
 
 /* Returns `err`, and leaves nothing in OpenSSL's error queue for the thread's next caller. */

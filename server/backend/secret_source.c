@@ -233,23 +233,20 @@ enum km_err km_master_key_file_read(const char *path, struct km_secret *ret, str
 enum km_err km_master_key_file_storage(const char *path, struct km_storage_key *ret,
                                        struct km_error *error)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
     enum km_err err = read_raw(path, OTHERS, &content, error);
     km_storage_parse(&content, ret);
-    km_secret_free(&content);
     return err;
 }
 
 enum km_protection km_tls_key_protection(const char *path, struct km_storage_key *ret)
 {
-    struct km_secret content = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
     struct km_storage_key storage = {0};
 
     if (read_raw(path, 0 /* forbidden */, &content, NULL) == KM_OK)
         km_storage_parse(&content, &storage);
-    km_secret_free(&content);
-
     if (ret)
         *ret = storage;
     return storage.protection;

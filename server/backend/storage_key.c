@@ -181,8 +181,7 @@ static void close_fd(int *fd)
     *fd = -1;
 }
 
-/* Fills `output`, and shortens it to what the program wrote. The input fits into a pipe's buffer.
- */
+/* Shortens `output` to what the program wrote into it. The input fits into a pipe's buffer. */
 static enum km_err run_filter(const char *program, char **arguments, const uint8_t *input,
                               size_t input_len, struct km_secret *output, struct km_error *error)
 {
@@ -388,7 +387,7 @@ bool km_storage_key_take_over(const struct km_storage_key *key, struct km_secret
 
     format_handover_path(key, path);
 
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
+    KM_CLEANUP(km_closep) int fd = open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     bool is_read = fd >= 0 && km_secret_new(ret, KM_STORAGE_KEY_LEN) == KM_OK &&
                    km_file_read_all(fd, ret->data, ret->len) == KM_STORAGE_KEY_LEN;
 
@@ -398,7 +397,6 @@ bool km_storage_key_take_over(const struct km_storage_key *key, struct km_secret
     else
         km_secret_free(ret);
 
-    close_fd(&fd);
     return is_read;
 }
 
@@ -430,7 +428,7 @@ void km_storage_parse(const struct km_secret *content, struct km_storage_key *re
 
 enum km_err km_storage_unseal(const char *path, struct km_secret *content, struct km_error *error)
 {
-    struct km_algorithms crypto = {0};
+    KM_CLEANUP(km_algorithms_close) struct km_algorithms crypto = {0};
     struct km_secret plain = KM_SECRET_EMPTY;
     const struct km_secret *value = NULL;
     struct km_storage_key key;
@@ -450,7 +448,6 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
     enum km_err err = value ? km_algorithms_open(&crypto) : KM_ERR_CORRUPT;
     if (!err)
         err = km_unseal(&crypto, &(struct km_master_key){.secret = *value}, &header, &seal, &plain);
-    km_algorithms_close(&crypto);
 
     if (err == KM_ERR_CORRUPT)
         return km_fail(error, KM_ERR_CONF,

@@ -41,9 +41,8 @@ static bool is_replaceable(const char *path)
     if (!read_file(path, &old, NULL))
         return false;
 
-    Kmh__Signed *file = kmh__signed__unpack(NULL, old.len, old.data);
+    KM_CLEANUP(km_message_freep) Kmh__Signed *file = kmh__signed__unpack(NULL, old.len, old.data);
     bool is_ceremony_file = file && file->signature.len > 0 && file->base.n_unknown_fields == 0;
-    kmh__signed__free_unpacked(file, NULL);
     free(old.data);
     return is_ceremony_file || old.len == 0;
 }

@@ -73,8 +73,7 @@ static void write_note(enum pin_state state)
     close(fd);
 }
 
-/* The HSM may have counted a PIN that it has never accepted, although the library did not answer.
- */
+/* Even without an answer, the HSM may have counted a PIN that it has never accepted. */
 static bool is_pin_in_doubt(void)
 {
     return km_proxy_is_login_unanswered() && note.state != PIN_ACCEPTED;

@@ -22,7 +22,6 @@ CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *ke
                                        use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT,
                                    .is_part = use->is_part};
     size_t out_size = job.len + KM_SYMMETRIC_GROWTH;
-    CK_RV rv;
 
     if (!job.is_encrypt && use->operation != KMW__CRYPTO_REQUEST__OPERATION__DECRYPT)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
@@ -31,7 +30,7 @@ CK_RV km_cipher_use(const struct km_algorithms *crypto, struct km_loaded_key *ke
     if (!job.out)
         return CKR_HOST_MEMORY;
 
-    rv = km_symmetric_run(&job);
+    CK_RV rv = km_symmetric_run(&job);
     if (rv == CKR_OK) {
         *ret = job.out;
         *ret_len = job.out_len;

@@ -271,14 +271,13 @@ static CK_RV hash(const struct job *job, struct km_secret *ret)
 
 static CK_RV shake(const struct job *job, struct km_secret *ret)
 {
-    EVP_MD_CTX *ctx = EVP_MD_CTX_new();
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
     const EVP_MD *md =
         job->mech->type == CKM_SHAKE_128_KEY_DERIVATION ? EVP_shake128() : EVP_shake256();
     bool is_done = ctx && EVP_DigestInit_ex2(ctx, md, NULL) == 1 &&
                    EVP_DigestUpdate(ctx, job->base->raw.data, job->base->raw.len) == 1 &&
                    EVP_DigestFinalXOF(ctx, ret->data, ret->len) == 1;
 
-    EVP_MD_CTX_free(ctx);
     return is_done ? CKR_OK : CKR_FUNCTION_FAILED;
 }
 

@@ -72,8 +72,7 @@ CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
     if (!data)
         data = empty;
 
-    /* Only the leftmost bits count (PKCS#11 v3.2 6.3.12). OpenSSL drops the excess bits for P-521.
-     */
+    /* Only the leftmost bits count (PKCS#11 v3.2 6.3.12). OpenSSL drops the rest for P-521. */
     if (len > key->len)
         len = key->len;
     if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)

@@ -138,7 +138,7 @@ struct sp800 {
 static bool compute_prf(const struct sp800 *s, uint64_t i, const uint8_t *previous,
                         size_t previous_len, uint8_t *out)
 {
-    EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *ctx = EVP_MAC_CTX_dup(s->keyed);
     bool is_counter = s->mech->scheme == KM_MS_SP800_COUNTER;
     bool is_ok = ctx != NULL;
     size_t len = 0;
@@ -159,9 +159,7 @@ static bool compute_prf(const struct sp800 *s, uint64_t i, const uint8_t *previo
             is_ok = previous_len == 0 || EVP_MAC_update(ctx, previous, previous_len) == 1;
     }
 
-    is_ok = is_ok && EVP_MAC_final(ctx, out, &len, PRF_MAX) == 1 && len == s->prf_len;
-    EVP_MAC_CTX_free(ctx);
-    return is_ok;
+    return is_ok && EVP_MAC_final(ctx, out, &len, PRF_MAX) == 1 && len == s->prf_len;
 }
 
 static bool mac_of(const struct sp800 *s, const uint8_t *data, size_t len, uint8_t *out)
@@ -232,19 +230,15 @@ CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
                        const struct km_secret *key, const size_t *lens, size_t n,
                        struct km_secret *ret)
 {
-    struct sp800 s = {.mech = mech,
-                      .param = param,
-                      .lens = lens,
-                      .n = n,
-                      .keyed = new_keyed_prf(param->kdf, key)};
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *keyed = new_keyed_prf(param->kdf, key);
+    struct sp800 s = {.mech = mech, .param = param, .lens = lens, .n = n, .keyed = keyed};
     CK_RV rv = CKR_MECHANISM_PARAM_INVALID;
 
-    if (s.keyed) {
-        s.prf_len = EVP_MAC_CTX_get_mac_size(s.keyed);
+    if (keyed) {
+        s.prf_len = EVP_MAC_CTX_get_mac_size(keyed);
         rv = compute_blocks(&s, ret) ? CKR_OK : CKR_FUNCTION_FAILED;
     }
 
-    EVP_MAC_CTX_free(s.keyed);
     ERR_clear_error();
     return rv;
 }

@@ -77,13 +77,12 @@ CK_RV km_mac_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
 {
     uint8_t mac[EVP_MAX_MD_SIZE];
     size_t len = 0;
-    CK_RV rv;
 
     if (use->operation != KMW__CRYPTO_REQUEST__OPERATION__SIGN &&
         use->operation != KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
         return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
-    rv = compute_any(crypto, key, mech, use, mac, &len);
+    CK_RV rv = compute_any(crypto, key, mech, use, mac, &len);
     if (mech->param == KM_MP_MAC_LEN)
         len = use->mechanism->mac_len;
     if (rv == CKR_OK && use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY) {

@@ -76,10 +76,8 @@ static EVP_PKEY *generate_with_extra_bits(const struct km_param_set *param_set)
 
     if (group && c && d && n && ctx && EC_GROUP_get_order(group, n, ctx) == 1 &&
         BN_priv_rand(c, BN_num_bits(n) + 64, BN_RAND_TOP_ANY, BN_RAND_BOTTOM_ANY) == 1 &&
-        BN_sub_word(n, 1) == 1) {
-        if (BN_mod(d, c, n, ctx) == 1 && BN_add_word(d, 1) == 1)
-            pkey = km_ec_from_scalar(param_set, d);
-    }
+        BN_sub_word(n, 1) == 1 && BN_mod(d, c, n, ctx) == 1 && BN_add_word(d, 1) == 1)
+        pkey = km_ec_from_scalar(param_set, d);
 
     BN_CTX_free(ctx);
     EC_GROUP_free(group);
@@ -169,18 +167,16 @@ static bool check_value_of(const struct km_algorithms *crypto, const struct km_s
 {
     static const uint8_t zeros[BLOCK_LEN];
     uint8_t out[EVP_MAX_MD_SIZE + BLOCK_LEN];
-    EVP_CIPHER_CTX *ctx = NULL;
     int n = 0;
     bool is_done;
 
     if (type == CKK_AES) {
-        ctx = EVP_CIPHER_CTX_new();
+        KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
         is_done = ctx &&
                   EVP_CipherInit_ex2(
                       ctx, crypto->symmetric.aes[KM_AES_ECB][km_aes_size_index(value->len)],
                       value->data, NULL, 1 /* encrypt */, NULL) == 1 &&
                   EVP_CipherUpdate(ctx, out, &n, zeros, BLOCK_LEN) == 1 && n == BLOCK_LEN;
-        EVP_CIPHER_CTX_free(ctx);
     } else {
         is_done = EVP_Digest(value->data, value->len, out, NULL, crypto->md[KM_HASH_CKM_SHA_1],
                              NULL) == 1;

@@ -210,8 +210,7 @@ static const char *complete_numbers(struct rsa_numbers *r, BN_CTX *ctx)
 
 static EVP_PKEY *rsa_from(const struct rsa_numbers *r)
 {
-    OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_param_bld_freep) OSSL_PARAM_BLD *bld = OSSL_PARAM_BLD_new();
 
     if (bld && OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_N, r->n) &&
         OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_E, r->e) &&
@@ -221,9 +220,8 @@ static EVP_PKEY *rsa_from(const struct rsa_numbers *r)
         OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_EXPONENT1, r->dp) &&
         OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_EXPONENT2, r->dq) &&
         OSSL_PARAM_BLD_push_BN(bld, OSSL_PKEY_PARAM_RSA_COEFFICIENT1, r->qinv))
-        pkey = km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, bld);
-    OSSL_PARAM_BLD_free(bld);
-    return pkey;
+        return km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, bld);
+    return NULL;
 }
 
 /* EVP_PKEY_check tests the factors for primality, in cubic time, before it multiplies them.

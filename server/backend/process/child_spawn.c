@@ -242,11 +242,8 @@ static int call_monitor(struct km_child *child, Kmh__MonitorCall__Op op, unsigne
     call.op = op;
     call.number = number;
 
-    Kmh__MonitorReply *reply = km_monitor_call(&child->monitor, &call);
-    int status = reply ? reply->status : -1;
-
-    kmh__monitor_reply__free_unpacked(reply, NULL);
-    return status;
+    KM_CLEANUP(km_message_freep) Kmh__MonitorReply *reply = km_monitor_call(&child->monitor, &call);
+    return reply ? reply->status : -1;
 }
 
 int km_child_request(bool is_hsm, unsigned n, struct km_ipc_channel *ret_channels,

@@ -164,13 +164,11 @@ static bool have_same_lineage(const Kml__Metadata *a, const Kml__Metadata *b)
         return a->lineage == b->lineage;
 
     size_t len = kml__lineage__get_packed_size(a->lineage);
+    KM_CLEANUP(km_freep)
     uint8_t *packed = malloc(len + kml__lineage__get_packed_size(b->lineage) + 1);
-    bool is_same = packed && kml__lineage__pack(a->lineage, packed) == len &&
-                   kml__lineage__pack(b->lineage, packed + len) == len &&
-                   memcmp(packed, packed + len, len) == 0;
-
-    free(packed);
-    return is_same;
+    return packed && kml__lineage__pack(a->lineage, packed) == len &&
+           kml__lineage__pack(b->lineage, packed + len) == len &&
+           memcmp(packed, packed + len, len) == 0;
 }
 
 /* Permits what C_CopyObject does. The public attributes matter too: with another modulus or curve,

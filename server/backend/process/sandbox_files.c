@@ -246,11 +246,9 @@ static bool allow_entry(const struct rules *rules, char *directory, const char *
     if (!append_name(directory, name, name_len))
         return true;
 
-    int fd = open(directory, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+    KM_CLEANUP(km_closep) int fd = open(directory, O_PATH | O_NOFOLLOW | O_CLOEXEC);
     bool is_ok = fd < 0 || allow_file(rules, directory, fd);
 
-    if (fd >= 0)
-        close(fd);
     remove_name(directory);
     return is_ok;
 }
@@ -315,20 +313,18 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf)
 
 bool km_sandbox_is_within(const char *path, const char *directory)
 {
-    struct rules *rules = calloc(1, sizeof(*rules));
-    bool is_within = false;
+    KM_CLEANUP(km_freep) struct rules *rules = calloc(1, sizeof(*rules));
+    if (!rules || !protect(rules, (const char *[]){directory, NULL}, HIDDEN))
+        return false;
 
-    if (rules && protect(rules, (const char *[]){directory, NULL}, HIDDEN)) {
-        size_t first = rules->n_paths;
-        const char *top = rules->paths[first - 1].name;
+    size_t first = rules->n_paths;
+    const char *top = rules->paths[first - 1].name;
 
-        /* This also lists the links on the way, any of which could be replaced. */
-        protect(rules, (const char *[]){path, NULL}, HIDDEN);
-        for (size_t i = first; i < rules->n_paths; i++)
-            is_within |= continues_with(rules->paths[i].name, top, '/') ||
-                         strcmp(rules->paths[i].name, top) == 0;
-    }
-
-    free(rules);
-    return is_within;
+    /* This also lists the links on the way, any of which could be replaced. */
+    protect(rules, (const char *[]){path, NULL}, HIDDEN);
+    for (size_t i = first; i < rules->n_paths; i++)
+        if (continues_with(rules->paths[i].name, top, '/') ||
+            strcmp(rules->paths[i].name, top) == 0)
+            return true;
+    return false;
 }

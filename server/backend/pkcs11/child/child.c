@@ -172,8 +172,7 @@ static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
     return lists;
 }
 
-/* Sets the library's environment and loads it. The caller closes `*ret_handle` unless it is NULL.
- */
+/* Sets the library's environment and loads it. The caller closes `*ret_handle`, if it is set. */
 static enum km_err load_library(const struct km_hsm_conf *conf, void **ret_handle,
                                 CK_FUNCTION_LIST **ret, struct km_error *error)
 {

@@ -15,28 +15,25 @@
 
 #define OUT_EXTRA 1024 /* bytes by which a result may exceed its input */
 
-static CK_RV compute(const CK_FUNCTION_LIST *f, CK_SESSION_HANDLE session, CK_ATTRIBUTE_TYPE use,
-                     CK_MECHANISM mechanism, CK_OBJECT_HANDLE key, ProtobufCBinaryData input,
-                     uint8_t *out, CK_ULONG *out_len)
-{
-    if (use == CKA_SIGN) {
-        KM_TRY(f->C_SignInit(session, &mechanism, key));
-        return f->C_Sign(session, input.data, input.len, out, out_len);
-    }
-
-    KM_TRY(f->C_EncryptInit(session, &mechanism, key));
-    return f->C_Encrypt(session, input.data, input.len, out, out_len);
-}
-
 CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYPE type,
                      CK_OBJECT_HANDLE key, ProtobufCBinaryData input, uint8_t *out,
                      CK_ULONG *out_len)
 {
-    CK_MECHANISM mechanism = {type, NULL, 0};
+    const CK_FUNCTION_LIST *f = p11->library.f;
+    CK_RV (*init)(CK_SESSION_HANDLE, CK_MECHANISM *, CK_OBJECT_HANDLE) = f->C_SignInit;
+    CK_RV (*compute)(CK_SESSION_HANDLE, CK_BYTE *, CK_ULONG, CK_BYTE *, CK_ULONG *) = f->C_Sign;
     CK_SESSION_HANDLE session;
 
+    if (use != CKA_SIGN) {
+        init = f->C_EncryptInit;
+        compute = f->C_Encrypt;
+    }
+
     KM_TRY(km_operation_session_take(&p11->library, &session));
-    CK_RV rv = compute(p11->library.f, session, use, mechanism, key, input, out, out_len);
+    CK_RV rv = init(session, &(CK_MECHANISM){type, NULL, 0}, key);
+    if (rv == CKR_OK)
+        rv = compute(session, input.data, input.len, out, out_len);
+
     km_operation_session_release(&p11->library, session, rv);
     return rv;
 }

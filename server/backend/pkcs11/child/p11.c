@@ -10,7 +10,6 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/try.h"
-#include "common/wire/message.h"
 #include "server/backend/pkcs11/child/adopt.h"
 #include "server/backend/process/guard.h"
 #include "server/object/metadata.h"

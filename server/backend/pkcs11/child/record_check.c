@@ -35,8 +35,6 @@ static bool verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
 {
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *public = NULL;
     Kmw__CryptoRequest use = *signed_use;
-    uint8_t *nothing = NULL;
-    size_t len = 0;
 
     if (km_public_key_load(metadata, &public) != KM_OK)
         return false;
@@ -45,10 +43,10 @@ static bool verifies(struct km_p11 *p11, const Kml__Metadata *metadata, const st
     use.signature = *signature;
 
     if (metadata->key_type == CKK_RSA)
-        return km_rsa_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+        return km_rsa_use(&p11->crypto, public, mech, &use, NULL, NULL) == CKR_OK;
     if (metadata->key_type == CKK_EC)
-        return km_ec_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
-    return km_message_use(&p11->crypto, public, mech, &use, &nothing, &len) == CKR_OK;
+        return km_ec_use(&p11->crypto, public, mech, &use, NULL, NULL) == CKR_OK;
+    return km_message_use(&p11->crypto, public, mech, &use, NULL, NULL) == CKR_OK;
 }
 
 /* --- testing a new record --- */

@@ -334,15 +334,13 @@ static bool may_depend_on_plaintext(enum km_backend_result result, CK_RV rv)
 static CK_RV check_wrapped_len(const Kml__Object *with, const struct km_mech *mech, size_t len,
                                struct km_error *error)
 {
-    Kml__Metadata *metadata = km_metadata_unpack(with);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(with);
 
     if (!metadata)
         return km_fail_rv(error, CKR_HOST_MEMORY, "%s", km_err_text(KM_ERR_NOMEM));
 
     const Kml__Attr *modulus = km_metadata_find(metadata, CKA_MODULUS);
     size_t rsa_len = modulus ? modulus->value.len : 0;
-    kml__metadata__free_unpacked(metadata, NULL);
-
     bool has_aes = mech->key_type == CKK_AES || mech->scheme == KM_MS_RSA_AES_WRAP;
     size_t min = rsa_len + (has_aes ? AES_WRAPPED_MIN : 0);
     size_t max = rsa_len + (has_aes ? UNWRAP_MAX : 0);

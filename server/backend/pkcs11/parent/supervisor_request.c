@@ -212,8 +212,7 @@ void km_supervisor_recover_abandoned(struct km_supervisor *supervisor)
     }
 }
 
-/* A busy HSM keeps its process and its objects, so the removal of a destroyed key must not be lost.
- */
+/* A busy HSM keeps its process and its objects, so the removal of a key must not be lost. */
 static void defer_removal(struct km_supervisor *supervisor, const Kmh__Request *request,
                           struct km_error *error)
 {

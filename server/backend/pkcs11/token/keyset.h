@@ -66,8 +66,7 @@ enum km_keyset_role km_keyset_original_role(enum km_keyset_role role);
 CK_RV km_keyset_check_value(struct km_library *library, enum km_keyset_role role,
                             CK_OBJECT_HANDLE key, uint8_t ret[KM_KEYSET_CHECK_LEN]);
 
-/* Creates the session key that the check values of KEKs need, unless it exists. Errors: the HSM's.
- */
+/* Creates the session key for the check values of KEKs, unless it exists. Errors: the HSM's. */
 CK_RV km_keyset_prepare_checks(struct km_library *library);
 
 /* Returns RSA-OAEP with `hash` (SHA-1 or SHA-256). The result points to `param`. */
