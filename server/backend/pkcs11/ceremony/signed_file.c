@@ -117,9 +117,9 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
     km_sha256(key->data, key->len, hash);
 
     /* Each group is two bytes of the hash in decimal. */
-    for (int i = 0; i < KM_HSM_GROUPS; i++)
-        ret +=
-            sprintf(ret, "%s%05u", i > 0 ? "-" : "", (unsigned)hash[2 * i] << 8 | hash[2 * i + 1]);
+    for (size_t i = 0, at = 0; i < KM_HSM_GROUPS; i++, at += KM_HSM_GROUP_DIGITS + 1)
+        snprintf(ret + at, KM_HSM_FINGERPRINT_LEN - at, "%05u%s",
+                 (unsigned)hash[2 * i] << 8 | hash[2 * i + 1], i + 1 < KM_HSM_GROUPS ? "-" : "");
 }
 
 bool km_signed_fingerprint_equals(const char *a, const char *b)

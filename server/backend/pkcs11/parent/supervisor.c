@@ -158,8 +158,7 @@ static void set_logging_in(struct km_supervisor *supervisor, bool is_logging_in)
 }
 
 /* A login must not be cut short (see km_sandbox_delay_kill), so this resumes a child that a drill
- * has paused instead of letting it time out. `*ret_refused` is set if the PIN must not be retried.
- */
+ * has paused instead of letting it time out. `*ret_refused`: the PIN must not be retried. */
 static bool log_in(struct km_supervisor *supervisor, bool *ret_refused, struct km_error *error)
 {
     const Kmh__Request request = KMH__REQUEST__INIT;
