@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The names of the policy's actions, and the roles that can perform them. No state; any thread.
+ * The policy's actions: their names, their roles and other properties. No state; any thread.
  */
 #include "common/policy/action.h"
 
@@ -40,7 +40,7 @@ bool km_action_protects(enum km_action action)
     return action != KM_ACTION_VERIFY && action != KM_ACTION_DECRYPT && action != KM_ACTION_UNWRAP;
 }
 
-/* The words in the roles column of operations.def. */
+/* The words in the roles column of operations.def, as sets with one bit for each role. */
 enum {
 #define KM_ROLE_ROW(name, text) name = 1 << KM_ROLE_##name,
     KM_ROLES(KM_ROLE_ROW)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Runs a policy's tests and finds entries without effect. Any thread.
+ * Evaluates hypothetical requests, finds the errors that make a policy unacceptable, such as a
+ * failed test, and warns of entries without effect and of risky settings. Any thread.
  */
 #include "common/policy/policy_private.h"
 
@@ -24,7 +25,8 @@ const char *const km_verdict_names[] = {[KM_VERDICT_DENY] = "deny",
     {actions, KM_ROLE_##role, KM_ACTION_##action, is_implied, condition}
 #define BY_MECHANISM "with some mechanisms"
 
-/* test_effects.py compares this with the actions in the audit records of real requests. */
+/* What a request can amount to besides its own action. test_effects.py compares this with the
+ * actions in the audit records of real requests. */
 const struct km_further_effect km_further_effects[] = {
     FURTHER(CLIENT, KM_ACTIONS_USE, SIGN, false, BY_MECHANISM),
     FURTHER(CLIENT, KM_ACTIONS_USE, ENCRYPT, false, BY_MECHANISM),
@@ -111,7 +113,7 @@ static void add_effect(const struct km_policy *policy, struct km_query effect, e
 {
     struct km_query queries[KM_QUERIES_PER_EFFECT];
     size_t n = km_query_expand(effect, role, queries);
-    const char *waiting = skips_wait(policy, &effect, role);
+    const char *wait_refusal = skips_wait(policy, &effect, role);
 
     for (size_t i = 0; i < n && verdict->outcome != KM_VERDICT_DENY; i++) {
         const struct km_rule *rule = km_policy_find_rule(policy, &queries[i]);
@@ -125,8 +127,8 @@ static void add_effect(const struct km_policy *policy, struct km_query effect, e
             *verdict = deny(rule->id, rule, "it forbids what the request amounts to");
         else if (!rule && !queries[i].is_implied)
             *verdict = deny(KM_RULE_DEFAULT, NULL, "no rule allows what the request amounts to");
-        else if (i == n - 1 && waiting)
-            *verdict = deny(KM_RULE_DESTRUCTION, NULL, waiting);
+        else if (wait_refusal && i == n - 1) /* only if no rule has denied the effect */
+            *verdict = deny(KM_RULE_DESTRUCTION, NULL, wait_refusal);
         else if (verdict->approval)
             verdict->outcome = KM_VERDICT_APPROVAL;
         verdict->actions = actions;
@@ -214,7 +216,7 @@ static enum km_err run_test(const struct km_policy *policy, const struct km_poli
 {
     struct km_query query = test->query;
 
-    if (query.now_ms == 0)
+    if (query.now_ms == 0) /* the test has no `at` */
         query.now_ms = now_ms;
 
     struct km_verdict verdict = km_policy_evaluate(policy, &query);
@@ -454,9 +456,7 @@ static bool can_any_back_up(const struct km_policy *policy, const struct km_patt
     for (size_t i = 0; i < patterns->n; i++) {
         const char *pattern = patterns->items[i];
 
-        snprintf(who, sizeof(who), "%s", strcmp(pattern, "*") == 0 ? "operator/*" : pattern);
-        for (char *star = who; (star = strchr(star, '*'));)
-            *star = '0';
+        km_pattern_example(strcmp(pattern, "*") == 0 ? "operator/*" : pattern, who);
 
         /* The timer's address is unknown, so try it both inside and outside all networks. */
         if (can_back_up_nightly(policy, who, true /* is_anywhere */, now_ms) ||

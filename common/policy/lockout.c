@@ -12,7 +12,6 @@
 #include "common/policy/selector.h"
 #include "common/policy/yaml_tree.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #define HOUR_MS (UINT64_C(3600) * 1000)
@@ -117,7 +116,7 @@ static bool is_usable(struct search *search, const struct km_selector *selector,
                       struct km_query query)
 {
     /* Without `from`, IPv6 does not count: the officers may have none. */
-    static const struct km_network all_ipv4 = {{[10] = 0xff, [11] = 0xff}, 96};
+    static const struct km_network all_ipv4 = {{[10] = 0xff, [11] = 0xff}, 96}; /* ::ffff:0:0/96 */
 
     for (unsigned hour = 0; hour < KM_HOURS_PER_WEEK; hour++) {
         query.now_ms = search->now_ms + hour * HOUR_MS;
@@ -149,12 +148,6 @@ static bool is_permanently_allowed(struct search *search, const char *who, enum 
     }
 
     return false;
-}
-
-static bool can_govern(struct search *search, const char *who)
-{
-    return is_permanently_allowed(search, who, KM_ACTION_POLICY) &&
-           is_permanently_allowed(search, who, KM_ACTION_INSPECT);
 }
 
 static bool is_quorum_reachable(struct search *search, const struct km_approval_rule *approval)
@@ -190,7 +183,8 @@ static bool can_change_policy(struct search *search, const char *who)
 {
     const struct km_query query = {.who = who, .action = KM_ACTION_POLICY};
 
-    if (!can_govern(search, who))
+    if (!is_permanently_allowed(search, who, KM_ACTION_POLICY) ||
+        !is_permanently_allowed(search, who, KM_ACTION_INSPECT))
         return false;
 
     for (size_t i = 0; i < search->policy->n_approvals; i++) {
@@ -220,10 +214,7 @@ static bool try_officers(struct search *search, const struct km_patterns *patter
         if (!strchr(pattern, '*') && is_revoked(search, pattern, NULL /* key */))
             continue;
 
-        snprintf(who, sizeof(who), "%s", pattern);
-        for (char *star = who; (star = strchr(star, '*'));)
-            *star = '0';
-
+        km_pattern_example(pattern, who);
         if (can_change_policy(search, who))
             return true;
     }

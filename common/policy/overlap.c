@@ -154,7 +154,7 @@ static void check_shadowed(struct search *search, const struct km_key_class *cla
 static void check_labels(struct search *search, const struct km_key_class *class)
 {
     if (find_shadow(search, class, class->tokens))
-        return; /* an error */
+        return; /* check_shadowed reports this as an error */
 
     for (const struct km_key_class *earlier = search->policy->classes; earlier < class; earlier++) {
         bool competes = earlier->labels.n == 0

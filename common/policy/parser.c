@@ -96,7 +96,7 @@ static bool check_key(struct km_parser *parser, const struct km_node *key,
 static bool read_field(struct km_parser *parser, const struct km_node *node,
                        const struct km_field *field, char *ret)
 {
-    if (field->entry_size == 0)
+    if (field->entry_size == 0) /* not a KM_ARRAY */
         return field->read(parser, node, ret + field->offset);
 
     void *entries = km_read_entries(parser, node, field->kind, field->read, field->entry_size,

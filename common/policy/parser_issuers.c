@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The section `issuers`. Keys are JWKs as their issuers publish them (RFC 7517). Only their public
- * numbers are kept, so no other member can influence libjose. Any thread.
+ * Reads the section `issuers`. Keys are JWKs as their issuers publish them (RFC 7517). Only their
+ * public numbers are kept, so no other member can influence libjose. Any thread.
  */
 #include "common/policy/parser.h"
 
@@ -117,10 +117,11 @@ static bool read_numbers(struct km_parser *parser, const struct km_node *node,
         jwk = json_pack("{ss ss ss ss}", "kty", "EC", "crv", member(node, "crv"), "x",
                         member(node, "x"), "y", member(node, "y"));
 
-    /* The digest covers all that decides whether the key verifies a JWT. */
-    json_auto_t *terms = json_pack("[ssO]", key->id, key->algorithm, jwk);
+    uint8_t unused_digest[KM_WORKLOAD_DIGEST_LEN];
+    key->jwk = encode(parser, jwk, unused_digest);
 
-    key->jwk = encode(parser, jwk, key->digest);
+    /* The key's digest covers all that decides whether the key verifies a JWT. */
+    json_auto_t *terms = json_pack("[ssO]", key->id, key->algorithm, jwk);
     if (!key->jwk || !encode(parser, terms, key->digest))
         return false;
 

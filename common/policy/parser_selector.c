@@ -8,7 +8,6 @@
 #include "common/policy/action.h"
 #include "common/policy/syntax.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #define ANYONE "anyone"
@@ -36,9 +35,7 @@ static bool is_identity_pattern(const char *text)
     char example[KM_INDEX_KEY_MAX];
     enum km_role role;
 
-    snprintf(example, sizeof(example), "%s", text);
-    for (char *star = example; (star = strchr(star, '*'));)
-        *star = '0';
+    km_pattern_example(text, example);
     return km_parse_who(example, &role);
 }
 

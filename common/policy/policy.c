@@ -8,6 +8,7 @@
 #include "common/policy/selector.h"
 #include "common/policy/syntax.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #define LOCAL_USE_DEFAULT_MS 1000
@@ -22,8 +23,8 @@ const struct km_rule *km_policy_find_rule(const struct km_policy *policy,
     return rule ? rule : km_rule_index_find(&private->allow_index, query, action);
 }
 
-/* Decides whether at least one of `actions` is allowed. Returns a forbid rule only if it
- * overrides an allow rule. */
+/* Returns a rule that allows at least one of `actions`. Failing that, returns a forbid rule that
+ * has overridden an allow rule, or NULL. */
 static const struct km_rule *decide_any(const struct km_policy *policy,
                                         const struct km_query *query, uint64_t actions)
 {
@@ -40,13 +41,17 @@ static const struct km_rule *decide_any(const struct km_policy *policy,
         if (!forbid)
             return allow;
 
+        /* `forbid` has one of `actions`, so each round removes at least one. The loop therefore
+         * ends, at the latest when no action is left for an allow rule to match. */
         actions &= ~forbid->selector.actions;
     }
 }
 
-static bool allows(const struct km_rule *rule)
+void km_pattern_example(const char *pattern, char ret[KM_INDEX_KEY_MAX])
 {
-    return rule && !rule->forbids;
+    snprintf(ret, KM_INDEX_KEY_MAX, "%s", pattern);
+    for (char *star = ret; (star = strchr(star, '*'));)
+        *star = '0';
 }
 
 bool km_class_covers_token(const struct km_key_class *class, const char *token)
@@ -75,7 +80,7 @@ const struct km_rule *km_policy_find_visibility_rule(const struct km_policy *pol
         decide_any(policy, query, possible & (on_object | KM_ACTIONS_ON_TOKEN));
 
     /* A rule for a class reveals the tokens in which objects get that class. */
-    for (size_t i = 0; i < policy->n_classes && !allows(rule); i++) {
+    for (size_t i = 0; i < policy->n_classes && (!rule || rule->forbids); i++) {
         if (!km_class_covers_token(&policy->classes[i], query->token))
             continue;
 

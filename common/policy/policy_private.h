@@ -51,6 +51,9 @@ struct km_policy_private {
 enum km_err km_rule_index_init(struct km_rule_index *index, const struct km_policy *policy,
                                bool forbids, struct km_arena *arena) KM_CHECKED;
 
+/* Writes one identity that `pattern` matches: each star becomes the digit 0. */
+void km_pattern_example(const char *pattern, char ret[KM_INDEX_KEY_MAX]);
+
 /* Returns the first rule in the policy that has one of `actions` and whose other conditions
  * `query` meets (borrowed), or NULL. */
 const struct km_rule *km_rule_index_find(const struct km_rule_index *index,

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The index is a sorted array with an entry for each pattern in a rule's `who`. The key is the text
- * before the first star, or else the whole identity with its NUL. A lookup searches for the whole
- * identity, and for each of its prefixes that has the length of some key. Any thread.
+ * Finds rules by identity, in a sorted array with an entry for each pattern in a rule's `who`. The
+ * key is the text before the first star, or else the whole identity with its NUL. A lookup tries
+ * the whole identity, and each of its prefixes that has the length of some key. Any thread.
  */
 #include "common/policy/policy_private.h"
 
@@ -43,7 +43,7 @@ static void add_entry(struct km_rule_index *index, const struct km_rule *rule, c
     if (pattern[len] == '*')
         index->has_prefix_of_len[len] = true;
     else
-        len++;
+        len++; /* the NUL */
 
     index->entries[index->n_entries++] = (struct km_rule_index_entry){pattern, len, rule};
 }
@@ -95,7 +95,7 @@ static size_t lower_bound(const struct km_rule_index *index, const char *key, si
 static const struct km_rule *find_by_key(const struct km_rule_index *index, size_t key_len,
                                          const struct km_query *query, uint64_t actions)
 {
-    const struct km_rule *previous = NULL;
+    const struct km_rule *previous = NULL; /* a rule can have several entries with one key */
 
     for (size_t i = lower_bound(index, query->who, key_len); i < index->n_entries; i++) {
         const struct km_rule *rule = index->entries[i].rule;
@@ -116,7 +116,7 @@ const struct km_rule *km_rule_index_find(const struct km_rule_index *index,
                                          const struct km_query *query, uint64_t actions)
 {
     size_t who_len = strlen(query->who);
-    const struct km_rule *first = find_by_key(index, who_len + 1, query, actions);
+    const struct km_rule *first = find_by_key(index, who_len + 1 /* NUL */, query, actions);
 
     for (size_t len = 0; len <= who_len && len < KM_INDEX_KEY_MAX; len++) {
         if (!index->has_prefix_of_len[len])

@@ -277,10 +277,12 @@ bool km_workload_proves(const struct km_policy *policy, const char *jwt, size_t 
         return false;
 
     const struct km_workload_origin actual = origin_of(issuer, claims);
+    if (!has_audience(claims, issuer->audience) || !matches(&rule->claims, claims))
+        return false;
 
-    return has_audience(claims, issuer->audience) && matches(&rule->claims, claims) &&
-           memcmp(origin->binding + KM_WORKLOAD_DIGEST_LEN, key->digest, sizeof(key->digest)) ==
-               0 &&
+    /* A binding is the digest of the rule, followed by that of the key. */
+    const uint8_t *key_digest = origin->binding + KM_WORKLOAD_DIGEST_LEN;
+    return memcmp(key_digest, key->digest, sizeof(key->digest)) == 0 &&
            origin->issued_s == actual.issued_s && origin->expires_s == actual.expires_s &&
            strcmp(origin->issuer, actual.issuer) == 0 &&
            strcmp(origin->description, actual.description) == 0;
