@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A sorted array of anchors.
+ * Keeps anchors in an array that is sorted once and then searched. anchor.h says what they are.
  */
 #include "common/audit/anchor.h"
 
@@ -46,7 +46,7 @@ static int compare_anchors(const void *left, const void *right)
     if (order != 0)
         return order;
 
-    /* Put the log's own server first, so that no peer can backdate what that has signed. */
+    /* Put the log's own server first, so that no peer can backdate a head that it signed. */
     if (a->witness != b->witness && (a->witness == a->server || b->witness == b->server))
         return a->witness == a->server ? -1 : 1;
     return compare_numbers(a->time_ms, b->time_ms);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Writes and reads checkpoints. The signature covers the bytes of the line up to the member
- * `signature`. The two parts are parsed separately, so nothing unsigned can replace a signed
- * member.
+ * Writes and reads checkpoints: lines of JSON in which a server signs the heads of the audit logs.
+ * The signature covers the bytes of the line up to the member `signature`. The two parts are parsed
+ * separately, so nothing unsigned can replace a signed member.
  */
 #include "config.h"
 
@@ -121,7 +121,7 @@ enum km_err km_checkpoint_load_ca(const char *path, X509_STORE **ret, struct km_
     return KM_OK;
 }
 
-/* The caller frees ret->data, also after a failure. */
+/* Each 4 characters give 3 bytes, less the padding. Free ret->data, also after a failure. */
 static bool decode_base64(const json_t *string, ProtobufCBinaryData *ret)
 {
     const char *text = json_string_value(string);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads audit records with Jansson.
+ * Reads the members of audit records, for filters, summaries and the verifier.
  */
 #include "common/audit/fields.h"
 
@@ -35,7 +35,7 @@ const char *km_audit_field_text(const json_t *object, const char *name, char *re
     for (size_t i = 0; i < len && n + 1 < size; i++) {
         unsigned byte = text[i];
 
-        if (byte == 0xc2 || byte == 0xc3)
+        if (byte == 0xc2 || byte == 0xc3) /* U+0080 to U+00FF have two bytes */
             byte = (byte & 0x03) << 6 | (text[++i] & 0x3f);
         ret[n++] = byte != 0 ? (char)byte : '?';
     }

@@ -132,7 +132,7 @@ static enum km_err fill_page(struct km_audit_reader *reader, const Kmw__AuditRea
     if (err || link.self.sequence > request->to)
         return err;
 
-    /* If this record is older than the filter allows, so are all earlier ones. The reader need not
+    /* If this record is older than the filter allows, so are all earlier ones. The client need not
      * be told that they are absent. */
     page->first =
         link.time_ms + DISORDER_MS < filter->since_ms ? request->from : link.self.sequence;

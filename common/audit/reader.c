@@ -14,7 +14,7 @@
 struct km_audit_reader {
     char dir[PATH_MAX];
     uint64_t from;      /* records before it are skipped; 0 once it has been reached */
-    uint64_t skipped;   /* the last record that was skipped */
+    uint64_t position;  /* the last record that was read; a damaged line counts as the next one */
     uint64_t *segments; /* the directory, when it was last listed */
     size_t n_segments;
     uint64_t current;                  /* the segment that was opened last, or 0 */
@@ -44,7 +44,7 @@ static enum km_err open_later_segment(struct km_audit_reader *reader, struct km_
         i++;
 
     reader->current = reader->segments[i];
-    reader->skipped = reader->current - 1;
+    reader->position = reader->current - 1;
 
     enum km_err err =
         km_segment_open(reader->dir, reader->current, reader->from, &reader->segment, error);
@@ -70,9 +70,14 @@ static enum km_err next_line(struct km_audit_reader *reader, struct km_audit_rec
         if (err != KM_ERR_NOT_FOUND)
             return err;
 
+        if (is_closed) {
+            KM_TRY(open_later_segment(reader, error));
+            continue;
+        }
+
         /* If the list shows a new segment, the current one is read to its end once more. */
-        KM_TRY(is_closed ? open_later_segment(reader, error) : list_segments(reader, error));
-        if (!is_closed && !has_later_segment(reader))
+        KM_TRY(list_segments(reader, error));
+        if (!has_later_segment(reader))
             return km_fail(error, KM_ERR_NOT_FOUND, "the log ends here");
     }
 }
@@ -83,8 +88,8 @@ enum km_err km_audit_reader_next(struct km_audit_reader *reader, struct km_audit
     for (;;) {
         KM_TRY(next_line(reader, ret, error));
 
-        reader->skipped = ret->sequence != 0 ? ret->sequence : reader->skipped + 1;
-        if (reader->skipped >= reader->from) {
+        reader->position = ret->sequence != 0 ? ret->sequence : reader->position + 1;
+        if (reader->position >= reader->from) {
             reader->from = 0;
             return KM_OK;
         }

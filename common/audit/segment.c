@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lists and reads the segments of an audit log. Any thread.
+ * Lists and reads the segments of an audit log: files that are named after their first record. Most
+ * lines of a compressed segment lack their hashes, which the reader computes again. Any thread.
  */
 #include "common/audit/segment.h"
 
@@ -48,7 +49,7 @@ char *km_segment_path(const char *dir, uint64_t first, const char *suffix, char 
 
 /* --- listing --- */
 
-/* Returns 0 unless `name` is that of a segment. */
+/* Returns 0 unless `name` is that of a segment. Two leading zeros rule out an overflow. */
 static uint64_t parse_name(const char *name)
 {
     if (strspn(name, "0123456789") != NAME_DIGITS || strncmp(name, "00", 2) != 0)
@@ -283,6 +284,7 @@ enum km_err km_segment_next(struct km_segment_reader *reader, bool is_closed,
     if (is_expanded)
         len = km_audit_line_expand(stored, stored_len, &reader->chain, reader->line);
 
+    /* Return any other line as it is stored. A full record gives the hash for the next lines. */
     if (len == 0) {
         len = stored_len;
         memcpy(reader->line, stored, len);

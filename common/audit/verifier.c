@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A run is a series of records of which each follows the one before. A record is covered if an
- * anchor matches it or a later record of its run. Only covered records are believed, so an
- * "audit.drop" record explains a gap only once it is covered.
+ * Verifies logs against anchors. A run is a series of records of which each follows the one before.
+ * A record is covered if an anchor matches it or a later record of its run. Only covered records
+ * are believed, so an "audit.drop" record explains a gap only once it is covered.
  *
  * After a restore, the log of a server id can begin again at record 1, as a new generation. Only
  * a hash ties an anchor to a generation. Each head that was first signed in the verified period
@@ -505,7 +505,8 @@ static void judge_restart(struct km_verifier *verifier, struct log *log,
         if (each->own_history && has_history(now, each->own_history))
             is_restored = false;
 
-    if (now->next && !now->own_history && (now->first == 1 || !begins_in_time(verifier, now)))
+    bool needs_own_signature = now->next && (now->first == 1 || !begins_in_time(verifier, now));
+    if (needs_own_signature && !now->own_history)
         report(verifier, log, KM_FINDING_MISPLACED, now->first, now->covered,
                "only other servers have signed this earlier log; if it is real, verify the parts "
                "before and after the restore with --until and --since");
@@ -544,8 +545,9 @@ static void add_gap(struct km_verifier *verifier, struct log *log, uint64_t firs
 {
     struct generation *now = log->now;
     bool is_late_copy = verifier->conf.is_copy && now->highest == 0;
+    bool is_reported = first == last && first == now->damaged; /* by add_invalid_line */
 
-    if (first > last || is_late_copy || (first == last && first == now->damaged))
+    if (first > last || is_late_copy || is_reported)
         return;
 
     if (now->n_gaps < GAPS_MAX)
@@ -718,6 +720,7 @@ static void begin_generation(struct log *log)
 static void add_record(struct km_verifier *verifier, struct log *log,
                        const struct km_audit_link *link, const char *line, size_t len)
 {
+    /* Record 1 begins a new generation only if it is newer than the current one. */
     if (link->self.sequence == 1 && log->now->highest != 0 && link->time_ms > log->now->newest_ms)
         begin_generation(log);
 

@@ -6,7 +6,8 @@
  *
  * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything
  * before the ciphertext is associated data, so a genuine ciphertext cannot be signed again under
- * another header.
+ * another header. If a server has encrypted the snapshot, it is an inner ciphertext in the payload.
+ * The backup's key then has a second half, which opens the snapshot.
  */
 #include "common/backup/file.h"
 
@@ -311,6 +312,7 @@ enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__Ba
     bool is_ok = w.hash && EVP_DigestInit(w.hash, EVP_sha256()) && put_head(&w, header) &&
                  put_field(&w, payload->master_key) && put_field(&w, payload->master_key_file);
 
+    /* The output supplies the further pieces of the snapshot, until one is empty. */
     for (ProtobufCBinaryData piece = payload->snapshot; is_ok && piece.len > 0;)
         is_ok = put_encrypted(&w, piece) && (w.err = output->next(output->arg, &piece)) == KM_OK;
 
@@ -449,7 +451,7 @@ enum km_err km_backup_decrypt(struct km_backup *backup, const struct km_secret *
     if (!take_field(&rest, &ret->master_key) || !take_field(&rest, &ret->master_key_file))
         return KM_LOG_FAILURE(KM_ERR_CORRUPT, "the content of %s is malformed", backup->path);
 
-    if (key->len == KM_SHARE_LEN_MAX) {
+    if (key->len == KM_SHARE_LEN_MAX) { /* the snapshot has an inner encryption */
         if (rest.len < TAG_LEN ||
             !decrypt_snapshot(rest.data, rest.len - TAG_LEN, key->data + KM_SHARE_LEN))
             return KM_LOG_FAILURE(

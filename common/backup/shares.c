@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Splits a backup's key into shares and combines them. A share's checksum only detects typing
- * errors. One thread at a time.
+ * Splits a backup's key into shares, encrypts them for custodians, and combines those that are
+ * entered. A share's checksum only detects typing errors. One thread at a time.
  */
 #include "common/backup/shares.h"
 

@@ -91,7 +91,7 @@ static void put_summaries(struct km_audit *audit, struct km_audit_kinds *kinds, 
         if (!put_event(audit, &event, count))
             return; /* the remaining counts wait until the queue has room */
 
-        kinds->kinds[i - 1].suppressed = 0;
+        kinds->kinds[i - 1].suppressed = 0; /* `i` is already past this kind */
     }
 
     kinds->n = 0;
@@ -180,7 +180,8 @@ static int64_t gather_ms(const struct km_audit *audit)
 }
 
 /* Until the log has been compared with the committed head, its next sequence number may be one that
- * was used before someone cut the log. Called with the lock held. */
+ * was used before someone cut the log. Records then stay queued, unless the log is closing, a
+ * caller waits or the queue is filling up. Called with the lock held. */
 static bool may_write(const struct km_audit *audit)
 {
     if (audit->queue.n == 0 && !audit->reported.is_pending)
@@ -202,7 +203,7 @@ static void *writer_main(void *arg)
             if (audit->is_closing)
                 break;
 
-            wait_until(audit, &audit->has_work, km_now_ms() + 1000);
+            wait_until(audit, &audit->has_work, km_now_ms() + SECOND_MS);
             continue;
         }
 
@@ -272,7 +273,7 @@ static void report_torn_tail(struct km_audit *audit, uint64_t torn_bytes)
     snprintf(reason, sizeof(reason),
              "moved %" PRIu64 " bytes of incomplete records at the end of the log to a .torn file",
              torn_bytes);
-    put_event(audit, &event, 0);
+    put_event(audit, &event, 0 /* count */);
     km_log(KM_LOG_WARN, "audit: %s: %s", audit->log->dir, reason);
 }
 
@@ -376,13 +377,14 @@ bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priori
            (is_writable(audit, error) && km_audit_has_space(audit, priority, error));
 }
 
+/* True if the records of such events are limited; see refusals.h. */
 static bool has_budget(const struct km_audit_event *event)
 {
     if (event->budget != KM_AUDIT_BUDGET_REFUSALS)
         return event->budget != KM_AUDIT_BUDGET_NONE;
 
     return event->rv != 0 || event->is_denied ||
-           (event->outcome && strcmp(event->outcome, "answer"));
+           (event->outcome && strcmp(event->outcome, "answer") != 0);
 }
 
 /* Returns true if an event is only counted. Called with the lock held. */
@@ -438,7 +440,7 @@ static enum km_err submit(struct km_audit *audit, const struct km_audit_event *e
     km_audit_share_charge(audit, event, json, len);
 
     uint64_t position = audit->queued;
-    int64_t until = is_stuck ? 0 : km_now_ms() + WAIT_MAX_MS;
+    int64_t until = km_now_ms() + WAIT_MAX_MS;
     bool waits = event->wait == KM_AUDIT_WAIT_ALWAYS ||
                  (event->wait == KM_AUDIT_WAIT_BY_CLASS && audit->class == KM_AUDIT_EACH);
 
@@ -447,7 +449,11 @@ static enum km_err submit(struct km_audit *audit, const struct km_audit_event *e
     if (!waits && !is_stuck)
         return KM_OK;
 
+    /* Only an emergency is queued on a stuck log. Fail at once, so that the caller logs it. */
     audit->awaited = position;
+    if (is_stuck)
+        return KM_ERR_IO;
+
     while (audit->durable < position && km_now_ms() < until && audit->write_errno == 0)
         wait_until(audit, &audit->is_durable, until);
     return audit->durable < position ? KM_ERR_IO : KM_OK;
@@ -463,7 +469,7 @@ enum km_err km_audit_write(struct km_audit *audit, const struct km_audit_event *
         return KM_ERR_IO;
 
     /* Format the event before taking the lock, which all threads contend for. */
-    uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0, json);
+    uint32_t len = (uint32_t)km_audit_event_json(audit->server_id, event, 0 /* count */, json);
 
     pthread_mutex_lock(&audit->lock);
     enum km_err err = submit(audit, event, json, len, is_stuck);

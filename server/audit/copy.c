@@ -149,13 +149,15 @@ static enum km_err accept_line(const struct km_audit_copy *copy, const char *lin
     if (link.server != copy->server)
         return km_fail(error, KM_ERR_CORRUPT, "the record is of server %" PRIu64, link.server);
 
+    /* A batch may begin with records that the copy has already. */
     bool is_at_start = head->sequence == copy->head.sequence;
-    if (is_at_start && link.self.sequence < head->sequence)
-        return KM_OK;
-    if (is_at_start && km_audit_chain_equal(&link.self, head))
+    bool is_known = link.self.sequence < head->sequence || km_audit_chain_equal(&link.self, head);
+    if (is_at_start && is_known)
         return KM_OK;
 
-    if (link.previous.sequence <= head->sequence && !km_audit_chain_equal(&link.previous, head))
+    /* After a gap, such as dropped records, there is no hash to compare. */
+    bool is_after_gap = link.previous.sequence > head->sequence;
+    if (!is_after_gap && !km_audit_chain_equal(&link.previous, head))
         return km_fail(error, KM_ERR_CORRUPT, "record %" PRIu64 " does not continue the copy",
                        link.self.sequence);
 

@@ -8,6 +8,7 @@
  * every number that was ever used, committed or not, and it makes the record easy to find again.
  * Verification starts at the newest such record, so each damage is reported once.
  */
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -26,6 +27,7 @@
 
 #define VERIFY_STEP_MS 25
 #define VERIFY_RETRY_MS 60000
+#define PAUSE_MAX_MS 10000 /* between two checks of the closed segments */
 
 /* --- recording --- */
 
@@ -76,7 +78,7 @@ static size_t make_damage_line(const struct km_audit *audit, const struct km_aud
         .identity = "system",
         .operation = DAMAGE_OP,
         .args = args,
-        .n_args = 2,
+        .n_args = KM_COUNT(args),
         .outcome = "answer",
         .reason = damage->cause.reason,
     };
@@ -210,6 +212,7 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
     struct km_error error = {0};
     enum km_err err = KM_OK;
 
+    /* Do not report again what this process has recorded after that head, or is about to record. */
     pthread_mutex_lock(&audit->lock);
     struct km_audit_chain head = audit->head;
     bool is_reported = (audit->damage.is_own && audit->damage.sequence > committed->sequence) ||
@@ -220,7 +223,8 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
      * another comparison only if they are ahead of the log or differ from its head. */
     bool is_own = audit->is_compared &&
                   (committed->sequence < head.sequence || km_audit_chain_equal(committed, &head));
-    if (committed->sequence != 0 && committed->sequence < SEQUENCE_MAX && !is_own && !is_reported)
+    bool is_in_range = committed->sequence != 0 && committed->sequence < SEQUENCE_MAX;
+    if (is_in_range && !is_own && !is_reported)
         err = follow(audit, committed, &head, &error);
 
     if (err == KM_ERR_CORRUPT) {
@@ -321,7 +325,7 @@ static void end_verification(struct km_audit_verifier *verifier, int64_t next_in
     *verifier = (struct km_audit_verifier){.next_ms = km_now_ms() + next_in_ms};
 }
 
-/* Returns true if no damage has been reported since the record `from` was the newest about any. */
+/* True if `from` is still the newest damage record, and no further damage has been reported. */
 static bool is_latest_damage(struct km_audit *audit, uint64_t from)
 {
     pthread_mutex_lock(&audit->lock);
@@ -352,7 +356,7 @@ static void verify(struct km_audit *audit)
         err = verify_step(audit, &error);
 
     if (!is_latest_damage(audit, verifier->from)) {
-        end_verification(verifier, 0);
+        end_verification(verifier, 0); /* begin again, at the newer damage record */
     } else if (err == KM_OK || err == KM_ERR_CORRUPT) {
         if (err)
             km_audit_report_damage(audit, error.reason, NULL);
@@ -376,7 +380,7 @@ void km_audit_look_for_damage(struct km_audit *audit)
         if (!km_audit_log_check_closed(audit->log, &error))
             km_audit_report_damage(audit, error.reason, NULL);
         km_audit_copies_check(audit);
-        audit->next_file_check_ms = start_ms + MIN(100 * (km_now_ms() - start_ms), 10000);
+        audit->next_file_check_ms = start_ms + MIN(100 * (km_now_ms() - start_ms), PAUSE_MAX_MS);
     }
 
     verify(audit);

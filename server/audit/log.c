@@ -168,6 +168,8 @@ static bool move_end_aside(struct km_audit_log *log, uint64_t keep)
     return is_ok;
 }
 
+/* Finds the last valid record, and opens its segment for appending if that is plain and intact. A
+ * torn end, or any invalid end of a copy, is moved aside first. Other damage goes to `ret`. */
 static enum km_err find_end(struct km_audit_log *log, bool is_copy, struct km_audit_log_end *ret,
                             struct km_error *error)
 {

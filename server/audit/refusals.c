@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sorts refusals into kinds. A caller chooses the keys that it names, so each identity gets only a
- * part of the table and cannot make the refusals of others anonymous. Each identity also has
- * budgets, so that a flood which lasts for days does not fill the log.
+ * Limits the records of refusals, and counts the rest by kind. A caller chooses the keys that it
+ * names, so each identity gets only a part of the table and cannot make the refusals of others
+ * anonymous. Each identity also has budgets, so that a flood for days does not fill the log.
  */
 #include "server/audit/refusals.h"
 
@@ -16,6 +16,11 @@
 #define REFUSALS_PER_DAY 500
 #define READS_PER_HALF_DAY 200
 #define BARRED_PER_DAY 10
+
+/* As the table fills up, new kinds say less. The last entry is kept for the overflow. */
+#define TABLE_MAX_DETAILED (KM_AUDIT_KINDS / 2)
+#define TABLE_MAX_WITH_ADDRESS (KM_AUDIT_KINDS / 4 * 3)
+#define TABLE_MAX_WITH_IDENTITY (KM_AUDIT_KINDS - 1)
 
 #define BARRED_ADDRESSES_MAX 4 /* in the summaries of one minute */
 
@@ -83,7 +88,7 @@ static enum group group_of(const struct km_audit_refusal *refusal)
 }
 
 /* Returns the kind of `event`, or NULL if it is new and its identity has `n_max` kinds in the
- * same group, or the table is full. */
+ * same group, or the table has `table_max` kinds. */
 static struct km_audit_refusal_kind *find_or_add(struct km_audit_kinds *kinds,
                                                  const struct km_audit_event *event, size_t n_max,
                                                  size_t table_max)
@@ -133,7 +138,7 @@ general_kind_of(struct km_audit_kinds *kinds, const struct km_audit_event *event
     };
 
     struct km_audit_refusal_kind *kind =
-        find_or_add(kinds, &general, n_max, KM_AUDIT_KINDS / 4 * 3);
+        find_or_add(kinds, &general, n_max, TABLE_MAX_WITH_ADDRESS);
     if (kind)
         return kind;
 
@@ -144,7 +149,7 @@ general_kind_of(struct km_audit_kinds *kinds, const struct km_audit_event *event
     }
 
     general.address = NULL;
-    kind = find_or_add(kinds, &general, SIZE_MAX, KM_AUDIT_KINDS - 1);
+    kind = find_or_add(kinds, &general, SIZE_MAX, TABLE_MAX_WITH_IDENTITY);
     return kind ? kind : find_or_add(kinds, &overflow, SIZE_MAX, KM_AUDIT_KINDS);
 }
 
@@ -155,14 +160,14 @@ static struct km_audit_refusal_kind *kind_of(struct km_audit_kinds *kinds,
         return general_kind_of(kinds, event, BARRED_ADDRESSES_MAX);
 
     struct km_audit_refusal_kind *kind =
-        find_or_add(kinds, event, KM_AUDIT_KINDS_PER_IDENTITY, KM_AUDIT_KINDS / 2);
+        find_or_add(kinds, event, KM_AUDIT_KINDS_PER_IDENTITY, TABLE_MAX_DETAILED);
 
     /* The caller chooses on_behalf_of, so give that up before the key and the operation. */
     if (!kind && event->on_behalf_of && event->on_behalf_of[0] != '\0') {
         struct km_audit_event own = *event;
 
         own.on_behalf_of = NULL;
-        kind = find_or_add(kinds, &own, KM_AUDIT_KINDS_PER_IDENTITY, KM_AUDIT_KINDS / 2);
+        kind = find_or_add(kinds, &own, KM_AUDIT_KINDS_PER_IDENTITY, TABLE_MAX_DETAILED);
     }
 
     return kind ? kind : general_kind_of(kinds, event, 2 * KM_AUDIT_KINDS_PER_IDENTITY);
@@ -198,7 +203,7 @@ bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_
     bool is_in_budget = may_record && ((kind && kind->suppressed > 0) || charge(refusals, event));
     if (!is_in_budget)
         kind = kind_of(&refusals->minute, event);
-    else if (!kind || kind->recorded++ < KM_AUDIT_DENIALS_PER_S)
+    else if (!kind || kind->recorded++ < KM_AUDIT_DENIALS_PER_S) /* only refusals have a `kind` */
         return true;
 
     kind->suppressed++;

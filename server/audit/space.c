@@ -10,6 +10,7 @@
  * The maintenance runs on one thread; the checks are lock-free.
  */
 #include "common/audit/segment.h"
+#include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -26,12 +27,14 @@
 #define MIB (UINT64_C(1024) * 1024)
 #define FLOOR_BYTES (5 * MIB) /* Raft refuses commands below KM_REPLICA_RESERVE_KIB */
 #define RESERVE_FILE_BYTES (8 * MIB)
+#define DISK_PER_RESERVE 20 /* the reserve is 1/20 of the disk, within these limits */
 #define RESERVE_MIN (8 * MIB)
 #define RESERVE_MAX (256 * MIB)
-#define DISK_WARNING_MAX (2048 * MIB)
+#define DISK_WARNING_MAX (2048 * MIB) /* warn when the reserve is this near, or 1/5 of the disk */
 #define WARNING_PERCENT 75
 
 #define SEGMENTS_PER_LOG 16 /* at least, so that dropping one loses little */
+#define KEEP_NONE UINT64_MAX
 #define COMPRESSED_BYTES_PER_ROUND (4 * KM_SEGMENT_BYTES_MAX)
 
 #define DAMAGE_WARNING_MS (30 * KM_DAY_MS)
@@ -82,7 +85,8 @@ static void keep_reserve_file(struct km_audit *audit)
 void km_audit_watch_disk(struct km_audit *audit, uint64_t raft_bytes)
 {
     km_audit_measure_disk(audit);
-    audit->reserve_bytes = MIN(MAX(audit->disk_bytes / 20, RESERVE_MIN), RESERVE_MAX) + raft_bytes;
+    audit->reserve_bytes =
+        MIN(MAX(audit->disk_bytes / DISK_PER_RESERVE, RESERVE_MIN), RESERVE_MAX) + raft_bytes;
     keep_reserve_file(audit);
 }
 
@@ -177,7 +181,7 @@ static const char *cause_to_drop(struct km_audit_log *log, size_t i, uint64_t by
 }
 
 /* Returns how many of the oldest segments must go for one cause. Each has a successor that begins
- * with `keep_from` at the latest; with UINT64_MAX, the last one may go too once it is closed. */
+ * with `keep_from` at the latest; with KEEP_NONE, the last one may go too once it is compressed. */
 static size_t count_excess(struct km_audit_log *log, const struct allowance *allowance,
                            uint64_t keep_from, const char **ret_cause)
 {
@@ -190,7 +194,7 @@ static size_t count_excess(struct km_audit_log *log, const struct allowance *all
         bool has_next = km_audit_log_segment(log, n + 1, &next);
         const char *cause = cause_to_drop(log, n, bytes, allowance);
         bool may_go =
-            has_next ? next.first <= keep_from : keep_from == UINT64_MAX && segment.is_compressed;
+            has_next ? next.first <= keep_from : keep_from == KEEP_NONE && segment.is_compressed;
 
         if (!cause || !may_go || (n > 0 && cause != *ret_cause))
             break;
@@ -245,7 +249,8 @@ static void drop_own_excess(struct km_audit *audit, const struct allowance *allo
     };
     if (km_segment_first_link(audit->log->dir, kept.first, &link))
         km_hex_encode(link.previous.hash, KM_AUDIT_HASH_LEN, hash, sizeof(hash));
-    if (write_system_record(audit, "audit.drop", args, 4, true /* frees_space */) != KM_OK)
+    if (write_system_record(audit, "audit.drop", args, KM_COUNT(args), true /* frees_space */) !=
+        KM_OK)
         return;
 
     km_audit_log_drop(audit->log, n);
@@ -323,7 +328,8 @@ static void note_limits(struct km_audit *audit, const struct km_audit_limits *li
                "audit: the policy now has a retention of %" PRIu64
                " days, a quota of %.1f MiB and `when_full: %s`",
                limits->retention_ms / KM_DAY_MS, mib(limits->quota_bytes), args[2].text);
-        if (write_system_record(audit, "audit.settings", args, 6, false /* frees_space */) != KM_OK)
+        if (write_system_record(audit, "audit.settings", args, KM_COUNT(args),
+                                false /* frees_space */) != KM_OK)
             km_log(KM_LOG_ERROR, "audit: cannot record the change of the settings");
     }
 
@@ -395,7 +401,7 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
 
     km_audit_measure_disk(audit);
     uint64_t used = audit->log->bytes + copy_bytes(audit, &n_copies);
-    uint64_t divisor = n_copies > 0 ? 2 : 1;
+    uint64_t divisor = n_copies > 0 ? 2 : 1; /* the copies together get half of the space */
     struct allowance own = {
         .utc_ms = utc_ms,
         .expired_ms = km_audit_uptime_cutoff_ms(&audit->uptime, utc_ms,
@@ -423,7 +429,7 @@ void km_audit_maintain(struct km_audit *audit, const struct km_audit_limits *lim
 
         apply_allowance(log, &copy);
         if (compress(audit, log))
-            km_audit_log_drop(log, count_excess(log, &copy, UINT64_MAX, &cause));
+            km_audit_log_drop(log, count_excess(log, &copy, KEEP_NONE, &cause));
     }
 
     log_shortage(audit);

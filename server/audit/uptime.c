@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Records age only while the server runs, so that a wrong clock expires none. For each hour of
- * CLOCK_BOOTTIME, the file `uptime` gets the time of day. A record is N hours old if it precedes
- * each of the last N entries. Losing entries can only delay a drop. Runs on the maintenance thread.
+ * Measures the age of audit records for their retention. Records age only while the server runs, so
+ * that a wrong clock expires none. For each hour of CLOCK_BOOTTIME, the file `uptime` gets the time
+ * of day. A record is N hours old if it precedes each of the last N entries. Losing entries can
+ * only delay a drop. Runs on the maintenance thread.
  */
 #include "common/util/file.h"
 #include "common/util/log.h"
