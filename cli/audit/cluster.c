@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Asks the servers of client.conf, and every member that one of them names, so that no single
- * server can hide another one's log.
+ * Learns which audit logs exist, and where they end. It asks the servers of client.conf, and every
+ * member that one of them names, so that no single server can hide another one's log.
  */
 #include "cli/audit/cluster.h"
 
@@ -16,6 +16,7 @@
 #include <sys/param.h>
 
 #define TIMEOUT_S 5
+#define PAUSE_FACTOR 5     /* the pause after a failed call, in multiples of its duration */
 #define COMMITTED_MAX 1024 /* as many as a server's store holds */
 
 /* --- sources --- */
@@ -89,7 +90,7 @@ static Kmw__Reply *call(struct audit_source *source, Kmw__Request *request)
     else if (source->code == CLI_UNREACHABLE)
         km_error_set(&source->error, "it is down or has no lease; see `keymoot cluster status`");
     if (!reply)
-        source->retry_ms = km_now_ms() + 5 * (km_now_ms() - start_ms);
+        source->retry_ms = km_now_ms() + PAUSE_FACTOR * (km_now_ms() - start_ms);
 
     return reply;
 }
@@ -274,7 +275,7 @@ enum cli_exit audit_cluster_refresh(struct audit_cluster *cluster)
     for (size_t i = 0; i < cluster->n_sources; i++)
         cluster->sources[i].member_id = 0;
 
-    /* The second round is for servers whose address a later one has corrected. */
+    /* The second round is for servers whose client add_members has freed, for a new address. */
     for (int round = 0; round < 2; round++) {
         for (size_t i = 0; i < cluster->n_sources; i++) {
             struct audit_source *source = &cluster->sources[i];

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Cursors, and their files in JSON.
+ * A cursor is the last record of each log that `audit export` or `tail` has seen. This file resumes
+ * streams from it, notices a log that a restore has begun again, and saves it as JSON.
  */
 #include "cli/audit/cursor.h"
 

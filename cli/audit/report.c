@@ -24,7 +24,8 @@
 #include <sys/mman.h>
 #include <sys/param.h>
 
-#define WORDS_MAX 4 /* of a section's command */
+#define WORDS_MAX 4   /* of a section's command */
+#define OPTIONS_MAX 4 /* that run_command adds, each with a value */
 #define CLOCK_SKEW_MS 60000
 
 /* From the best to the worst, which decides the exit status. */
@@ -82,7 +83,7 @@ struct report {
     const char *drills;
     const char *checkpoints;
     const struct km_identity *signer;
-    char start[CLI_TIME_SIZE]; /* of this command, by a slow clock */
+    char start[CLI_TIME_SIZE]; /* of this command, less CLOCK_SKEW_MS */
     char since[CLI_TIME_SIZE];
     char until[CLI_TIME_SIZE]; /* empty: no limit */
     FILE *body;
@@ -143,7 +144,7 @@ static void add_option(const char **arguments, const char *name, const char *val
 static int run_command(const struct report *report, const struct section *section, FILE *out,
                        FILE *err)
 {
-    const char *arguments[WORDS_MAX + 10] = {"keymoot"};
+    const char *arguments[1 + WORDS_MAX + 2 * OPTIONS_MAX + 1] = {"keymoot"}; /* ends with NULL */
     struct km_error text = {.reason = "$"};
     char timeout[16];
 

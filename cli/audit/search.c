@@ -15,6 +15,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#define ID_DIGITS 32 /* of an object id or a fingerprint */
+
 /* Members of the records about a key, in the order in which they get room in the filter. */
 enum trait { TRAIT_FINGERPRINT, TRAIT_TOKEN, TRAIT_ID, TRAITS };
 
@@ -107,15 +109,15 @@ static void print_matches(struct audit_cluster *cluster, Kmw__AuditFilter *filte
 /* Returns false unless `list` has ids, separated by commas, that fit into the filter. */
 static bool add_objects(Kmw__AuditFilter *filter, const char *list)
 {
-    char id[33];
+    char id[ID_DIGITS + 1];
 
-    for (;; list += sizeof(id)) {
-        snprintf(id, sizeof(id), "%.32s", list);
-        if (strspn(id, "0123456789abcdef") != sizeof(id) - 1 ||
+    for (;; list += ID_DIGITS + strlen(",")) {
+        snprintf(id, sizeof(id), "%.*s", ID_DIGITS, list);
+        if (strspn(id, "0123456789abcdef") != ID_DIGITS ||
             !audit_values_add(filter->keys, &filter->n_keys, id))
             return false;
-        if (list[sizeof(id) - 1] != ',')
-            return list[sizeof(id) - 1] == '\0';
+        if (list[ID_DIGITS] != ',')
+            return list[ID_DIGITS] == '\0';
     }
 }
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A record that might match is selected: one that is malformed, and a summary of mixed requests,
- * whose operation or identity is "*". test_audit_questions.py compares the lists of operations
- * with the server's source.
+ * Selects records by operation and role. One that might match is selected: a malformed record, and
+ * a summary of mixed requests, whose operation or identity is "*". test_audit_questions.py compares
+ * the lists of operations with the server's source.
  */
 #include "cli/audit/selection.h"
 
@@ -48,6 +48,7 @@ static bool take_item(const char **list, char ret[KM_AUDIT_FIELD_MAX])
     return true;
 }
 
+/* True if an item of `list` is `name`, its part before the dot or slash, or that after the dot. */
 static bool covers(const char *list, const char *name)
 {
     size_t group_len = strcspn(name, "./");

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A stream holds one page at a time. It asks the log's own server first. If that is down or its
- * page begins too late, it asks the holders of copies, and takes the page that begins first.
+ * Reads logs as streams, and merges them by time. A stream holds one page. It asks the log's own
+ * server first. If that is down or its page begins too late, it asks the holders of copies, and
+ * takes the page that begins first.
  */
 #include "cli/audit/stream.h"
 
@@ -36,7 +37,7 @@ static bool is_valid_page(const struct audit_stream *stream, const Kmw__Reply *r
         return false;
 
     const Kmw__AuditReadReply *page = reply->audit_read;
-    if (page->first == 0)
+    if (page->first == 0) /* the source has none of these records */
         return true;
     if (page->first < stream->next || page->last < page->first || page->last > stream->end ||
         page->predecessor >= page->first || page->lines.len > KM_AUDIT_PAGE_MAX)
@@ -53,6 +54,7 @@ static bool is_valid_page(const struct audit_stream *stream, const Kmw__Reply *r
         last = record.link.self.sequence;
     }
 
+    /* Only a filter may leave out records. */
     return stream->filter || n == page->last - page->first + 1;
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Answers who used a key, and what else they touched. A client can make any number of distinct
- * rows, so their number is limited.
+ * keymoot audit search --summary: counts who used a key, and what else they touched. A client can
+ * make any number of distinct rows, so their number is limited.
  */
 #include "cli/audit/summary.h"
 
@@ -140,8 +140,10 @@ static void look_up_series(struct known_keys *keys, const char *token, const cha
     uint8_t id_bytes[ID_LEN];
     char series[ID_SIZE];
 
-    if (keys->n_lookups == LOOKUPS_MAX || claim(keys, token, "lookup", id, id) != id ||
-        !km_hex_decode(token, token_bytes, ID_LEN) || !km_hex_decode(id, id_bytes, ID_LEN))
+    /* Look up each id once: `claim` returns the pointer `id` only the first time. */
+    if (keys->n_lookups == LOOKUPS_MAX || claim(keys, token, "lookup", id, id) != id)
+        return;
+    if (!km_hex_decode(token, token_bytes, ID_LEN) || !km_hex_decode(id, id_bytes, ID_LEN))
         return;
 
     key.id = km_bytes(id_bytes, ID_LEN);
@@ -270,7 +272,8 @@ static void count_object(struct summary *summary, const json_t *record, const js
         km_audit_has_key(object, summary->keys) || km_audit_erases_key(record, summary->keys);
     char outcome[KM_AUDIT_FIELD_MAX];
 
-    if (summary->keys->n_keys > 0 && is_match == summary->is_about_others)
+    bool is_wanted = summary->is_about_others ? !is_match : is_match;
+    if (summary->keys->n_keys > 0 && !is_wanted)
         return;
 
     struct row *row = row_of(summary, record, object);

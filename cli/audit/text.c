@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Prints a record's most useful members. Clients choose labels, so a value is quoted if it could be
- * taken for further members.
+ * Prints a record's most useful members, and parses the times of --since and --until. Clients
+ * choose labels, so a value is quoted if it could be taken for further members.
  */
 #include "cli/audit/text.h"
 
@@ -31,6 +31,8 @@ static void print_value(FILE *out, const char *name, const char *value)
 
     snprintf(text, sizeof(text), needs_quotes ? "%.32s%s\"%s\"" : "%.32s%s%s", name,
              name[0] != '\0' ? "=" : "", value);
+
+    /* Replace the quotation marks between the outer two. */
     for (char *quote = strchr(text, '"'); quote && (quote = strchr(quote + 1, '"')) && quote[1];)
         *quote = '\'';
 
@@ -161,7 +163,7 @@ bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
     }
 
     if (km_duration_parse(text, &age_ms)) {
-        *ret_ms = age_ms < km_utc_ms() ? km_utc_ms() - age_ms : 1;
+        *ret_ms = age_ms < km_utc_ms() ? km_utc_ms() - age_ms : 1; /* 0 would mean no limit */
         return true;
     }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot audit verify: verifies an export against checkpoints, or every log and copy in the
- * cluster against the heads that all servers report. Main thread.
+ * keymoot audit verify: verifies an export against checkpoints, every log and copy in the cluster
+ * against the heads that all servers report, or the signature of a report. Main thread.
  */
 #include "cli/audit/file.h"
 #include "cli/audit/signature.h"

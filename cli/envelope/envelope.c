@@ -18,10 +18,10 @@ struct arguments {
 
 /* Does the work of a command between opening and closing its files. If it fails without a reason in
  * `error`, it has logged one. */
-typedef enum cli_exit (*convert_fn)(const struct arguments *arguments, struct envelope_io *io,
+typedef enum cli_exit (*process_fn)(const struct arguments *arguments, struct envelope_io *io,
                                     struct km_error *error);
 
-static enum cli_exit run(const char *verb, convert_fn convert, const struct arguments *arguments)
+static enum cli_exit run(const char *verb, process_fn process, const struct arguments *arguments)
 {
     if (!pin_reserve_for_data(arguments->io.input))
         return CLI_USAGE;
@@ -31,7 +31,7 @@ static enum cli_exit run(const char *verb, convert_fn convert, const struct argu
     enum cli_exit code = envelope_io_open(&io, &arguments->io);
 
     if (code == CLI_OK)
-        code = convert(arguments, &io, &error);
+        code = process(arguments, &io, &error);
     if (code == CLI_OK && envelope_io_commit(&io, &error) != KM_OK)
         code = CLI_FAILED;
 
@@ -53,7 +53,7 @@ static enum cli_exit create_header(const struct arguments *arguments, struct env
 
     KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &token));
     KM_TRY(envelope_find_key(&token, arguments->key, &key, error));
-    if (envelope_create(arguments->aad, ret, &data_key, ret_state, error) != KM_OK)
+    if (envelope_create(arguments->aad != NULL, ret, &data_key, ret_state, error) != KM_OK)
         return CLI_FAILED;
     return envelope_wrap(&token, &key, arguments->aad, &data_key, NULL /* rewrap */, ret, error);
 }

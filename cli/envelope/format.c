@@ -37,8 +37,8 @@ struct chunk {
 };
 
 /* Reads the next chunk, and encrypts or decrypts it. */
-typedef enum km_err (*convert_fn)(void *state, const struct envelope_stream *stream,
-                                  struct chunk *chunk, struct km_error *error);
+typedef enum km_err (*chunk_fn)(void *state, const struct envelope_stream *stream,
+                                struct chunk *chunk, struct km_error *error);
 
 /* --- the header --- */
 
@@ -192,15 +192,15 @@ static void chunk_free(struct chunk *chunk)
 }
 KM_DEFINE_CLEANUP(chunk_freep, struct chunk, chunk_free)
 
-static enum km_err convert_all(convert_fn convert, struct km_secret *state,
-                               const struct envelope_stream *stream, struct km_error *error)
+static enum km_err process_chunks(chunk_fn process_chunk, struct km_secret *state,
+                                  const struct envelope_stream *stream, struct km_error *error)
 {
     KM_CLEANUP(chunk_freep) struct chunk *chunk = calloc(1, sizeof(*chunk));
     if (!chunk)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     do {
-        KM_TRY(convert(state->data, stream, chunk, error));
+        KM_TRY(process_chunk(state->data, stream, chunk, error));
         if (stream->write_plaintext)
             KM_TRY(stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len,
                                            error));
@@ -216,7 +216,7 @@ static enum km_err convert_all(convert_fn convert, struct km_secret *state,
 enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stream *stream,
                              struct km_error *error)
 {
-    return convert_all(encrypt_chunk, state, stream, error);
+    return process_chunks(encrypt_chunk, state, stream, error);
 }
 
 enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
@@ -228,5 +228,5 @@ enum km_err envelope_decrypt(const struct envelope_header *header, const struct 
 
     crypto_secretstream_xchacha20poly1305_init_pull((void *)state.data, header->stream,
                                                     data_key->data);
-    return convert_all(decrypt_chunk, &state, stream, error);
+    return process_chunks(decrypt_chunk, &state, stream, error);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * An output file is a draft until the whole input has been read and authenticated. A draft usually
- * has no name, and so vanishes with the process. Where it needs one, a signal handler removes it.
- * Main thread.
+ * The files of the envelope commands. An output file is a draft until the whole input has been read
+ * and authenticated. A draft usually has no name, and so vanishes with the process. Where it needs
+ * one, a signal handler removes it. A header is locked while it is read or replaced. Main thread.
  */
 #include "config.h"
 

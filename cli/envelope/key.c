@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A data key is wrapped by an ordinary AES-GCM request, so the policy's actions are `encrypt` and
- * `decrypt`. The associated data begins with the magic number, so a forged file cannot make these
- * commands decrypt what another application encrypted with the same key. Main thread.
+ * Finds keys, and wraps data keys by ordinary AES-GCM requests (actions `encrypt` and `decrypt`).
+ * The associated data begins with the magic number, so a forged file cannot make these commands
+ * decrypt what another application encrypted with the same key. Main thread.
  */
 #include "cli/envelope/key.h"
 

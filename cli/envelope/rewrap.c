@@ -47,6 +47,7 @@ struct move {
     struct envelope_header old_header;
     struct envelope_header new_header;
     struct km_secret data_key;
+    bool must_retry; /* another process has changed the header meanwhile */
 };
 
 /* --- the steps for one input --- */
@@ -173,7 +174,6 @@ static enum km_err check_data(const struct rewrap *rewrap, int fd, const struct 
     return envelope_decrypt(&move->old_header, &move->data_key, &stream, error);
 }
 
-/* Returns CLI_PROCEED if another process has changed the header meanwhile. */
 static enum cli_exit try_move(const struct rewrap *rewrap, int fd, struct move *move,
                               struct km_error *error)
 {
@@ -187,8 +187,7 @@ static enum cli_exit try_move(const struct rewrap *rewrap, int fd, struct move *
         return CLI_OK;
 
     enum km_err err = envelope_io_replace_header(fd, &move->old_header, &move->new_header, error);
-    if (err == KM_ERR_BUSY)
-        return CLI_PROCEED;
+    move->must_retry = err == KM_ERR_BUSY;
     return err ? CLI_FAILED : CLI_OK;
 }
 
@@ -211,10 +210,11 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
     enum cli_exit code;
 
     do {
+        move.must_retry = false;
         lseek(fd, 0, SEEK_SET);
         code = try_move(rewrap, fd, &move, error);
         km_secret_free(&move.data_key);
-    } while (code == CLI_PROCEED);
+    } while (move.must_retry);
 
     if (code != CLI_OK)
         return code;
@@ -345,13 +345,16 @@ static enum cli_exit run(struct rewrap *rewrap, const struct km_option_list *pat
     KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
 
     KM_TRY(check_usage(rewrap, paths));
-    if (paths->n == 0 && !pin_reserve_for_data(NULL))
-        return CLI_USAGE;
-    if (paths->n == 0)
-        KM_TRY(envelope_io_open(&io, &pipe_options));
+    if (paths->n > 0) {
+        KM_TRY(open_tokens(rewrap));
+        return rewrap_files(rewrap, paths);
+    }
 
+    if (!pin_reserve_for_data(NULL))
+        return CLI_USAGE;
+    KM_TRY(envelope_io_open(&io, &pipe_options));
     KM_TRY(open_tokens(rewrap));
-    return paths->n == 0 ? rewrap_pipe(rewrap, &io) : rewrap_files(rewrap, paths);
+    return rewrap_pipe(rewrap, &io);
 }
 
 enum cli_exit cli_rewrap(void)

@@ -26,17 +26,6 @@ static const struct cli_column list_columns[] = {
     {NULL, "id"},           {NULL, "object"},     {NULL, "series"},       {0},
 };
 
-/* Adds the subject, issuer, expiry and status. */
-static void summary_cells(struct cli_table *table, const X509 *certificate)
-{
-    char name[CERTIFICATE_NAME_SIZE];
-
-    cli_table_cell(table, "%s", certificate_name_text(X509_get_subject_name(certificate), name));
-    cli_table_cell(table, "%s", certificate_name_text(X509_get_issuer_name(certificate), name));
-    cli_table_time(table, (uint64_t)certificate_validity(certificate).end_s * 1000);
-    cli_table_cell(table, "%s", certificate_status(certificate));
-}
-
 static const Kmw__KeyInfo *require_version(struct login *login, const struct key_selector *selector,
                                            unsigned number)
 {
@@ -72,10 +61,14 @@ static void add_properties(struct cli_table *table, const X509 *certificate)
         km_bytes(ASN1_STRING_get0_data(number), (size_t)ASN1_STRING_length(number));
     KM_CLEANUP(km_freep) char *names = certificate_alt_names_text(certificate);
     uint8_t hash[SHA256_DIGEST_LENGTH];
+    char name[CERTIFICATE_NAME_SIZE];
 
     cli_check_allocation(X509_digest(certificate, EVP_sha256(), hash, NULL) == 1);
 
-    summary_cells(table, certificate);
+    cli_table_cell(table, "%s", certificate_name_text(X509_get_subject_name(certificate), name));
+    cli_table_cell(table, "%s", certificate_name_text(X509_get_issuer_name(certificate), name));
+    cli_table_time(table, (uint64_t)certificate_validity(certificate).end_s * 1000);
+    cli_table_cell(table, "%s", certificate_status(certificate));
     cli_table_time(table, (uint64_t)certificate_validity(certificate).start_s * 1000);
     cli_table_cell(table, "%s", names);
     key_hex_cell(table, &serial);

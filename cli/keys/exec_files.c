@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * By default, a file is a sealed memfd that the program inherits, so nothing can be left behind.
- * Programs that close descriptors or resolve paths need files in a directory. That directory is
- * used through its descriptor, because another user may control its parent. Main thread.
+ * The files and companion processes of `keymoot exec`. By default, a file is a sealed memfd that
+ * the program inherits, so nothing can be left behind. Programs that close descriptors or resolve
+ * paths need files in a directory. That directory is used through its descriptor, because another
+ * user may control its parent. Main thread.
  */
 #include "config.h"
 
@@ -94,7 +95,7 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
 {
     const pid_t program = getpid();
     const bool is_init = program == 1;
-    int ends[2];
+    int ends[2];    /* the program inherits the writing end; see has_ended */
     int started[2]; /* the companion writes one byte */
 
     /* The command exits after a failure, which closes the first pipe. */

@@ -18,7 +18,8 @@
 
 #define DER_KEY_LEN_MIN 40 /* shorter data could be a raw key that looks like DER by chance */
 #define DER_ERROR 0x80     /* in the result of ASN1_get_object */
-#define LONG_HEADER_LEN 4  /* of a sequence with two length bytes */
+#define DER_SEQUENCE 0x30
+#define DER_TWO_LENGTH_BYTES 0x82
 #define PEM_BEGIN "-----BEGIN "
 #define PKCS_OID "\x2a\x86\x48\x86\xf7\x0d\x01" /* 1.2.840.113549.1 */
 
@@ -148,7 +149,8 @@ static EVP_PKEY *decode_pkcs8_v2(const uint8_t *data, size_t len)
     }
 
     size_t kept = (size_t)(end - start);
-    const uint8_t header[LONG_HEADER_LEN] = {0x30, 0x82, (uint8_t)(kept >> 8), (uint8_t)kept};
+    const uint8_t header[] = {DER_SEQUENCE, DER_TWO_LENGTH_BYTES, (uint8_t)(kept >> 8),
+                              (uint8_t)kept};
     KM_CLEANUP(km_secret_free) struct km_secret copy = KM_SECRET_EMPTY;
     if (km_secret_new(&copy, sizeof(header) + kept) != KM_OK)
         return NULL;
@@ -426,7 +428,7 @@ enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, si
         if (!has_pem_key || strcmp(foreign_formats[i].reason, NO_KEY) != 0)
             return km_fail(&bundle->error, KM_ERR_ARG, "%s", foreign_formats[i].reason);
 
-        key_bundle_skip(bundle, "an SSH public key");
+        key_bundle_skip(bundle, "an SSH public key"); /* harmless beside a private key in PEM */
     }
 
     json_auto_t *json = json_loadb((const char *)data, len, JSON_REJECT_DUPLICATES, NULL);

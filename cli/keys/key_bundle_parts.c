@@ -21,7 +21,7 @@ struct part {
     size_t len;          /* 0: the part is missing or malformed */
 };
 
-/* The numbers of an RSA key, in OpenSSH's order. The last two are computed. */
+/* The numbers of an RSA key, in OpenSSH's order. The last two are computed, from P and Q. */
 enum { RSA_N, RSA_E, RSA_D, RSA_QINV, RSA_P, RSA_Q, RSA_DP, RSA_DQ, RSA_NUMBERS };
 #define RSA_PARTS RSA_DP
 
@@ -158,12 +158,12 @@ static EVP_PKEY *take_openssh_key(struct part *rest)
 
     if (is_text(type, "ssh-rsa"))
         return build_rsa_key(parts);
-    if (is_text(type, "ssh-ed25519")) /* the public key is repeated after the secret */
+    if (is_text(type, "ssh-ed25519")) /* the point, then the secret with the point again */
         return build_curve_key(false /* is_ec */, "ED25519", parts[0],
                                take_bytes(&parts[1], ED25519_LEN));
 
     for (size_t i = 0; i < KM_COUNT(curves); i++)
-        if (is_text(type, curves[i].type))
+        if (is_text(type, curves[i].type)) /* the name of the curve, the point, the secret */
             return build_curve_key(true /* is_ec */, curves[i].curve, parts[1], parts[2]);
     return NULL;
 }
@@ -240,6 +240,7 @@ static EVP_PKEY *take_jwk_pair(struct jwk *jwk, const char *type, const char *cu
         return build_rsa_key(parts);
     }
 
+    /* The buffer is still empty, so these members form the point at its start. */
     bool is_ec = strcmp(type, "EC") == 0;
     if (is_ec)
         jwk->buffer.data[jwk->n_used++] = POINT_CONVERSION_UNCOMPRESSED;

@@ -31,7 +31,7 @@ static const Kmw__KeyInfo *find_equivalent(const struct key_list *list, const ch
         return NULL;
 
     /* Whoever has the PIN could have destroyed or replaced the public key. */
-    if (found->class_ == CKO_PRIVATE_KEY && list->n != 2)
+    if (found->class_ == CKO_PRIVATE_KEY && list->n != 2 /* both halves */)
         return NULL;
     for (size_t i = 0; i < list->n; i++)
         if (!km_bytes_equal(list->keys[i]->fingerprint, found->fingerprint))

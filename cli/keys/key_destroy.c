@@ -176,27 +176,41 @@ static bool is_its_certificate(const struct options *opt, const struct target *t
     return false;
 }
 
-/* Prints the key's certificates, or its copies, if it has any. */
-static void print_remaining(struct login *login, const struct options *opt,
-                            const struct target *target, bool wants_certificates)
+static void print_copies(struct login *login, const struct options *opt,
+                         const struct target *target)
 {
-    const struct key_selector selector = {.wants_certificates = wants_certificates};
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
+    size_t n = 0;
+
+    cli_exit_on_failure(key_find_with_login(login, &(struct key_selector){0}, &list));
+    for (size_t i = 0; i < list.n; i++)
+        if (is_copy(opt, target, list.keys[i]))
+            list.keys[n++] = list.keys[i];
+
+    km_result_set("copies_left=%zu", n);
+    if (n > 0) {
+        puts(
+            "\nThese copies of the key remain. Remove each with `keymoot key destroy --object`:\n");
+        key_print(list.keys, n, false /* is_json */);
+    }
+}
+
+static void print_remaining_certificates(struct login *login, const struct options *opt,
+                                         const struct target *target)
+{
+    const struct key_selector selector = {.wants_certificates = true};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     size_t n = 0;
 
     cli_exit_on_failure(key_find_with_login(login, &selector, &list));
     for (size_t i = 0; i < list.n; i++)
-        if (wants_certificates ? is_its_certificate(opt, target, list.keys[i])
-                               : is_copy(opt, target, list.keys[i]))
+        if (is_its_certificate(opt, target, list.keys[i]))
             list.keys[n++] = list.keys[i];
 
-    km_result_set(wants_certificates ? "certificates_left=%zu" : "copies_left=%zu", n);
+    km_result_set("certificates_left=%zu", n);
     if (n > 0) {
-        puts(wants_certificates
-                 ? "\nThese certificates remain. Remove them with a PKCS#11 tool, such as\n"
-                   "`pkcs11-tool --delete-object --type cert --id ID`:\n"
-                 : "\nThese copies of the key remain. Remove each with `keymoot key destroy "
-                   "--object`:\n");
+        puts("\nThese certificates remain. Remove them with a PKCS#11 tool, such as\n"
+             "`pkcs11-tool --delete-object --type cert --id ID`:\n");
         key_print(list.keys, n, false /* is_json */);
     }
 }
@@ -260,7 +274,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     KM_TRY(check_version(opt, target));
 
     explain(opt, target);
-    print_remaining(login, opt, target, false /* wants_certificates */);
+    print_copies(login, opt, target);
 
     cluster_confirm_or_exit("Destroy it?");
 
@@ -277,7 +291,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
 
     /* The servers decide which certificates go with the key. */
     if (target->listed->class_ == CKO_PRIVATE_KEY)
-        print_remaining(login, opt, target, true /* wants_certificates */);
+        print_remaining_certificates(login, opt, target);
     return CLI_OK;
 }
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A repeated command sets no attributes, so it must ask for those that the key has. Main thread.
+ * For `key create` and `key import`: checks that an existing key is the requested one. Main thread.
  */
 #include "cli/keys/key_existing.h"
 

@@ -99,7 +99,7 @@ static enum cli_exit check_secret(const struct import *import)
     return CLI_OK;
 }
 
-static enum cli_exit convert_pair(struct import *import)
+static enum cli_exit describe_pair(struct import *import)
 {
     KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
     EVP_PKEY *pkey = import->bundle.pkey;
@@ -151,7 +151,7 @@ static enum cli_exit read_input(struct import *import)
     if (!import->bundle.pkey)
         return check_secret(import);
 
-    KM_TRY(convert_pair(import));
+    KM_TRY(describe_pair(import));
     return read_chain(import);
 }
 
@@ -185,7 +185,7 @@ static enum cli_exit create_key(struct import *import)
     return login_call(import->login, &request, true /* is_change */, &import->created);
 }
 
-/* This also creates the public key. */
+/* The same request creates the public key. */
 static enum cli_exit create_version(struct import *import)
 {
     Kmw__Key key = key_reference(import->predecessor->id, 0 /* version */);
@@ -256,7 +256,7 @@ static enum cli_exit unwrap_key(struct import *import, bool is_kept)
         key_template_add_ulong(&template, CKA_VALUE_LEN, import->algorithm->bits / 8);
     for (size_t i = 0; i < template.message.n_attrs; i++)
         if (template.attrs[i].type == CKA_TOKEN && !is_kept)
-            template.attrs[i].value = km_bytes("\0", 1);
+            template.attrs[i].value = km_bytes("\0", 1); /* CK_FALSE */
 
     body.unwrapping_key = &wrapping->key;
     body.mechanism = &wrapping->mechanism;
@@ -328,7 +328,7 @@ static enum cli_exit prepare_unwrapping(struct import *import)
                                     "compare it with the input; choose another label");
 
     cluster_free_reply(&import->created);
-    import->created = NULL;
+    import->created = NULL; /* it was only a session key */
     return CLI_OK;
 }
 

@@ -64,14 +64,16 @@ static ProtobufCBinaryData value_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_
 
 /* --- the other objects of the source --- */
 
-/* A certificate gets the policy class of its key, so the keys go first. */
+/* The order of the import. A certificate gets the policy class of its key, so the keys go first. */
+enum { UNDECODED, SECRET_OR_PRIVATE_KEY, PUBLIC_KEY, OTHER };
+
 static int rank_of(const struct entry *entry)
 {
     if (!entry->metadata)
-        return 0;
+        return UNDECODED;
     if (km_metadata_is_secret_or_private_key(entry->metadata))
-        return 1;
-    return entry->metadata->class_ == CKO_PUBLIC_KEY ? 2 : 3;
+        return SECRET_OR_PRIVATE_KEY;
+    return entry->metadata->class_ == CKO_PUBLIC_KEY ? PUBLIC_KEY : OTHER;
 }
 
 static int compare_entries(const void *first, const void *second)
@@ -346,7 +348,7 @@ static enum cli_exit find_copy(const struct migration *migration,
 
     /* Applications must not find more objects under one name than they did in SoftHSMv2. */
     if (n_namesakes > 0 && n_namesakes >= n_originals)
-        return CLI_REFUSED;
+        return CLI_REFUSED; /* `compare` has put the reason into `error` */
     return CLI_OK;
 }
 

@@ -56,7 +56,8 @@ static const struct cli_column rotation_columns[] = {
 
 struct listing {
     struct key_selector selector;
-    const char *prefix; /* of the labels, or NULL */
+    struct key_selector secrets; /* the same for secrets, which --noncompliant also lists */
+    const char *prefix;          /* of the labels, or NULL */
     bool has_all_versions;
     bool is_noncompliant;
     bool shows_rotation;
@@ -210,17 +211,8 @@ static void end_token(struct listing *listing, struct key_list *list, enum cli_e
     key_list_free(list);
 }
 
-static struct key_selector select_secrets(const struct listing *listing)
-{
-    struct key_selector selector = listing->selector;
-
-    selector.wants_secrets = true;
-    return selector;
-}
-
 static enum cli_exit list_with_login(struct listing *listing, const char *token)
 {
-    const struct key_selector secrets = select_secrets(listing);
     struct login *login = NULL;
     struct key_list list = begin_token(listing, token);
 
@@ -228,7 +220,7 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
     if (code == CLI_OK)
         code = key_find_with_login(login, &listing->selector, &list);
     if (code == CLI_OK && listing->is_noncompliant)
-        code = key_find_with_login(login, &secrets, &list);
+        code = key_find_with_login(login, &listing->secrets, &list);
 
     end_token(listing, &list, code);
     login_close(login);
@@ -238,7 +230,6 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
 static enum cli_exit list_token(struct listing *listing, struct km_client *client,
                                 const Kmw__TokenInfo *token)
 {
-    const struct key_selector secrets = select_secrets(listing);
     struct key_list list = begin_token(listing, token->label);
 
     if (token->objects == 0)
@@ -248,7 +239,7 @@ static enum cli_exit list_token(struct listing *listing, struct km_client *clien
 
     enum cli_exit code = key_find_in(client, token->id, &listing->selector, &list);
     if (code == CLI_OK && listing->is_noncompliant)
-        code = key_find_in(client, token->id, &secrets, &list);
+        code = key_find_in(client, token->id, &listing->secrets, &list);
 
     end_token(listing, &list, code);
     return code;
@@ -307,6 +298,8 @@ static enum cli_exit run(struct listing *listing)
 
     listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object &&
                                   !listing->selector.wants_certificates;
+    listing->secrets = listing->selector;
+    listing->secrets.wants_secrets = true;
     cli_options.is_json |= listing->is_json_lines;
     listing->table = new_table(listing);
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Uses an imported key once. The text is fixed and has no meaning in any protocol, so its signature
- * is of no use to anyone. Main thread.
+ * Proves that an imported key works, by using it once and checking the result here. The text is
+ * fixed and has no meaning in any protocol, so its signature is of no use to anyone. Main thread.
  */
 #include "cli/keys/key_proof.h"
 

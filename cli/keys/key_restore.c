@@ -26,6 +26,7 @@
 
 /* A request ends soon after it reaches one of these, well below the limits of a log entry. */
 #define REQUEST_OBJECTS 32
+#define REQUEST_OBJECTS_WITH_NAMESAKES (REQUEST_OBJECTS * 3 / 2)
 #define REQUEST_BYTES (256 * 1024)
 
 /* The order in which the versions of a key are sent. The others depend on the first two. */
@@ -324,6 +325,7 @@ static size_t request_len(const struct job *job, const struct object *first, boo
     size_t n = 1;
 
     for (; first + n < job->objects + job->n && n < KM_OBJECTS_PER_COMMAND; n++) {
+        /* Split a key only between two versions, and only after its current and first ones. */
         bool begins_key = !continues_key(job, &first[n]);
         bool may_end =
             begins_key || (first[n].rank >= OTHER && first[n].number != first[n - 1].number);
@@ -331,7 +333,7 @@ static size_t request_len(const struct job *job, const struct object *first, boo
         /* The servers refuse a label that another key has, so send such keys together. */
         bool is_namesake = begins_key && first[n].key_label.len > 0 &&
                            km_bytes_equal(first[n].key_label, first[n - 1].key_label);
-        size_t n_max = is_namesake ? REQUEST_OBJECTS * 3 / 2 : REQUEST_OBJECTS;
+        size_t n_max = is_namesake ? REQUEST_OBJECTS_WITH_NAMESAKES : REQUEST_OBJECTS;
 
         if ((begins_key && takes_one_key) || (may_end && (n >= n_max || bytes >= REQUEST_BYTES)))
             break;
@@ -437,7 +439,8 @@ static enum cli_exit send_all(struct job *job, bool is_dry_run)
         struct object *first = &job->objects[at];
 
         n = request_len(job, first, is_dry_run /* takes_one_key */);
-        if (is_dry_run ? first->is_refused : count_missing(first, n) == 0)
+        bool is_needed = is_dry_run ? !first->is_refused : count_missing(first, n) > 0;
+        if (!is_needed)
             continue;
 
         enum cli_exit code = send_request(job, first, n, is_dry_run);

@@ -98,22 +98,12 @@ static json_t *version_json(const struct command *command, const Kmw__KeyInfo *v
                      "may_process", version->may_process);
 }
 
-static bool has_usage(const struct command *command, const char *name)
-{
-    const Kmw__KeyShowReply *show = command->before;
-
-    for (size_t i = 0; i < show->n_usages; i++)
-        if (strcmp(show->usages[i], name) == 0)
-            return true;
-
-    return false;
-}
-
 static void warn_of_derivation(const struct command *command)
 {
-    if (has_usage(command, "derive"))
-        fputs("It will no longer derive keys, not even those that protect existing data.\n",
-              stderr);
+    for (size_t i = 0; i < command->before->n_usages; i++)
+        if (strcmp(command->before->usages[i], "derive") == 0)
+            fputs("It will no longer derive keys, not even those that protect existing data.\n",
+                  stderr);
 }
 
 /* Returns 0 if the version has no certificate. */
@@ -132,7 +122,11 @@ static void warn_of_missing_certificate(const struct command *command, const Kmw
         return;
 
     uint64_t end_ms = chain_end_ms(command, version);
-    if (end_ms > km_utc_ms() || (end_ms == 0 && chain_end_ms(command, command->before->key) == 0))
+    if (end_ms > km_utc_ms())
+        return;
+
+    /* A key that had no certificate before the change is not missing one. */
+    if (end_ms == 0 && chain_end_ms(command, command->before->key) == 0)
         return;
 
     km_log(KM_LOG_WARN, "version %u has %s; run `keymoot key csr` and `keymoot certificate import`",
@@ -326,7 +320,7 @@ enum cli_exit cli_key_rotate(void)
 
 /* --- promote --- */
 
-/* Returns the newest version, unless the key has gone back to an older one or abandoned it. */
+/* Returns the newest version, or 0 if the key has gone back to an older one or abandoned it. */
 static uint32_t version_to_promote(const Kmw__KeyShowReply *show)
 {
     const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];

@@ -46,11 +46,11 @@ static struct cli_table *add(struct properties *all, const char *heading, const 
 
 static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *list)
 {
-    size_t n = list->len / 8;
+    size_t n = list->len / sizeof(uint64_t);
     KM_CLEANUP(km_freep) const char **names = cli_calloc(n + 1, sizeof(*names));
 
     for (size_t i = 0; i < n; i++) {
-        const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[8 * i]));
+        const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[sizeof(uint64_t) * i]));
 
         names[i] = mech ? mech->name : "unknown";
     }

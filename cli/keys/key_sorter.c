@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * An external merge sort. Each RUN_KEYS keys go to an unnamed temporary file as a sorted run, so a
- * short list needs no file. The files hold names and states, never key material. Main thread.
+ * Sorts listed keys by an external merge sort. Each RUN_KEYS keys go to an unnamed file as a sorted
+ * run, so a short list needs no file. The files never hold key material. Main thread.
  */
 #include "config.h"
 
@@ -122,7 +122,7 @@ void key_sorter_add(struct key_sorter *sorter, const Kmw__KeyInfo *key)
     if (sorter->n_keys == RUN_KEYS)
         write_run(sorter);
 
-    sorter->keys[sorter->n_keys++] = unpack(pack(key));
+    sorter->keys[sorter->n_keys++] = unpack(pack(key)); /* a deep copy */
     sorter->is_sorted = false;
 }
 

@@ -80,11 +80,6 @@ static size_t gather_versions(struct key_list *list, ProtobufCBinaryData series,
     return n;
 }
 
-static bool is_one_key(struct key_list *list)
-{
-    return gather_versions(list, newest_version(list)->series, 0) == list->n;
-}
-
 static bool has_only_public_keys(const struct key_list *list)
 {
     for (size_t i = 0; i < list->n; i++)
@@ -94,8 +89,7 @@ static bool has_only_public_keys(const struct key_list *list)
 }
 
 /* Refuses a selection that a client may have steered to another key. */
-static enum cli_exit check_selection(const struct key_selector *selector, struct key_list *list,
-                                     bool is_json)
+static enum cli_exit check_selection(const struct key_selector *selector, struct key_list *list)
 {
     const char *problem = NULL;
 
@@ -117,14 +111,14 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
             "this names only a trusted public key, so nothing was changed; to stop exports to it, "
             "use --object with the value from `keymoot key list --json`");
 
-    if (!is_one_key(list))
+    if (gather_versions(list, newest_version(list)->series, 0 /* all */) != list->n)
         problem = "this names more than one key";
     else if (!selector->object && has_only_public_keys(list))
         problem = "this names only a public key";
     if (!problem)
         return CLI_OK;
 
-    key_print(list->keys, list->n, is_json);
+    key_print(list->keys, list->n, cli_options.is_json);
     km_log(
         KM_LOG_ERROR,
         "%s, so nothing was changed; use --fingerprint or --object with the value that "
@@ -139,8 +133,15 @@ static bool is_rotated(const Kmw__KeyInfo *key)
     return key->key_version > 1 || !key->is_current;
 }
 
-/* Returns an object of the key that the server will select, or NULL. Of several objects with the
- * fingerprint, that is the oldest one that has other versions. */
+/* Of the objects with one fingerprint, the server selects the oldest with other versions. */
+static bool is_preferred(const Kmw__KeyInfo *key, const Kmw__KeyInfo *other)
+{
+    if (is_rotated(key) != is_rotated(other))
+        return is_rotated(key);
+    return key->created_ms < other->created_ms;
+}
+
+/* Returns an object of the key that the server will select, or NULL. */
 static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__KeySetState *body)
 {
     const Kmw__KeyInfo *named = NULL;
@@ -154,8 +155,7 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
         if (body->fingerprint.len == 0 || !km_bytes_equal(key->fingerprint, body->fingerprint))
             continue;
 
-        if (!named || is_rotated(key) > is_rotated(named) ||
-            (is_rotated(key) == is_rotated(named) && key->created_ms < named->created_ms))
+        if (!named || is_preferred(key, named))
             named = key;
     }
 
@@ -232,7 +232,7 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
     const Kmw__TokenInfo *token = cluster_require_token(client, cli_options.token);
 
     KM_TRY(key_find_in(client, token->id, selector, &list));
-    KM_TRY(check_selection(selector, &list, cli_options.is_json));
+    KM_TRY(check_selection(selector, &list));
 
     const Kmw__KeyInfo *key = newest_version(&list);
 
@@ -348,8 +348,9 @@ enum cli_exit cli_key_revoke(void)
     };
 
     cli_parse(&usage);
-    if (is_deactivated && opt.may_process && opt.version > 0 && !opt.selector.fingerprint &&
-        !opt.secret)
+
+    bool is_retirement = is_deactivated && opt.may_process && opt.version > 0;
+    if (is_retirement && !opt.selector.fingerprint && !opt.secret)
         return key_retire_version(&opt.selector, opt.version);
 
     Kmw__KeyState state =

@@ -79,7 +79,7 @@ enum cli_exit cli_secret_history(void)
     return CLI_OK;
 }
 
-/* --- delete --- */
+/* --- destroy --- */
 
 /* Exits if the user declines. */
 static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
@@ -95,7 +95,7 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
                               options->name, options->version);
 
     print_versions(reply->key_show, options->version, false /* is_json */);
-    print_versions(reply->key_show, options->version, true /* is_json */);
+    print_versions(reply->key_show, options->version, true /* is_json */); /* only for --json */
     cluster_confirm_or_exit("Delete the versions shown?");
     return CLI_OK;
 }

@@ -91,7 +91,7 @@ static uint64_t get_attr(struct km_reader *reader, Kmw__Attr *ret)
 }
 
 /* Replaces the attributes in `value` by a packed kmw.Template, which is always shorter. */
-static enum km_err convert_template(ProtobufCBinaryData *value, struct km_error *error)
+static enum km_err repack_template(ProtobufCBinaryData *value, struct km_error *error)
 {
     struct km_reader reader = {.data = value->data, .len = value->len};
     Kmw__Template template = KMW__TEMPLATE__INIT;
@@ -134,7 +134,7 @@ static enum km_err add_attr(struct softhsm_file *file, struct km_reader *reader,
 
     file->is_bytes[file->n_attrs] = kind == KIND_BYTES;
     file->attrs[file->n_attrs++] = attr;
-    return kind == KIND_TEMPLATE ? convert_template(&attr->value, error) : KM_OK;
+    return kind == KIND_TEMPLATE ? repack_template(&attr->value, error) : KM_OK;
 }
 
 /* --- encryption --- */

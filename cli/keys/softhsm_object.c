@@ -226,7 +226,7 @@ static enum km_err describe_certificate(Kml__Metadata *metadata)
     return err;
 }
 
-static enum km_err convert(struct softhsm_object *object, struct km_error *error)
+static enum km_err build_metadata(struct softhsm_object *object, struct km_error *error)
 {
     KM_TRY(km_metadata_new(&object->metadata));
     KM_TRY(read_name(object));
@@ -255,7 +255,7 @@ enum km_err softhsm_object_decode(struct softhsm_object *object, const struct km
     enum km_err err = softhsm_file_decode(&object->file, key, error);
 
     if (!err)
-        err = convert(object, error);
+        err = build_metadata(object, error);
     if (err == KM_ERR_NOMEM || err == KM_ERR_CRYPTO)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
     return err;

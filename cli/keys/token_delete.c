@@ -9,7 +9,7 @@
 
 #define KEYS_SHOWN_MAX 50
 
-static void show(const char *label, const Kmw__TokenInfo *token)
+static void print_contents(const char *label, const Kmw__TokenInfo *token)
 {
     const struct key_selector secrets = {.wants_secrets = true};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
@@ -57,7 +57,7 @@ enum cli_exit cli_token_delete(void)
     cli_parse(&usage);
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
-    show(cli_options.token, token);
+    print_contents(cli_options.token, token);
     cluster_confirm_or_exit("Delete this token?");
 
     body.token = token->id;

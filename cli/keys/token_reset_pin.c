@@ -47,9 +47,10 @@ enum cli_exit cli_token_reset_pin(void)
 
     cluster_confirm_or_exit("Reset the PIN?");
 
-    /* A dry run neither asks for a PIN nor writes one. */
-    bool is_new = pin_file ? generates && !km_file_exists(pin_file) : !generates;
-    if (!is_new || !cli_options.confirm.dry_run)
+    /* A dry run gets here too. It reads an existing PIN, but neither asks for nor writes one. */
+    bool would_ask = !pin_file && !generates;
+    bool would_write = pin_file && generates && !km_file_exists(pin_file);
+    if (!cli_options.confirm.dry_run || !(would_ask || would_write))
         KM_TRY(pin_obtain(name, pin_file, generates, &pin));
 
     body.user_type = is_so ? CKU_SO : CKU_USER;

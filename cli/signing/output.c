@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Signatures and public keys follow the rules of encrypted files for --out and --force. Main
- * thread.
+ * Writes a signature, JWT or public key to a file, standard output or the JSON result. --out and
+ * --force work as for encrypted files. Main thread.
  */
 #include "cli/signing/output.h"
 

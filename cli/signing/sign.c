@@ -223,8 +223,9 @@ static enum cli_exit try_versions(const struct command *command, const Kmw__KeyS
         struct km_error error = {0};
         bool is_valid = false;
 
-        if (!version->may_verify || (known && known->may_verify) ||
-            (command->version > 0 && command->version != version->key_version))
+        bool is_selected = command->version == 0 || command->version == version->key_version;
+        bool was_tried = known && known->may_verify;
+        if (!is_selected || !version->may_verify || was_tried)
             continue;
 
         KM_TRY(signer_open(command->signer.login, version, &signer));
@@ -253,7 +254,7 @@ static enum cli_exit find_version(const struct command *command, ProtobufCBinary
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_error error = {0};
 
-    KM_TRY(try_versions(command, command->versions, NULL, input, signature, ret));
+    KM_TRY(try_versions(command, command->versions, NULL /* tried */, input, signature, ret));
     if (*ret != 0)
         return CLI_OK;
 
