@@ -292,7 +292,7 @@ enum cli_exit cli_complete(int n, char **words)
     words[n] = NULL;
 
     if (n == 0 || (n == 1 && cli_has_subcommands(words[0]))) {
-        offer_commands(words[0]);
+        offer_commands(n == 0 ? NULL : words[0]);
         return CLI_OK;
     }
 

@@ -31,7 +31,7 @@ static enum cli_exit print_help(int n, char **words)
         return cli_fail_unknown(n, words);
 
     /* Pass none of the user's arguments on, because "--" would turn --help into an operand. */
-    static char *help[] = {"", "", "--help", NULL};
+    static char *help[] = {"" /* group */, "" /* name */, "--help", NULL};
     return cli_run_command(command, 3, help);
 }
 

@@ -65,9 +65,9 @@ static enum cluster_progress progress_of(const Kmw__ClusterStatusReply *status, 
         return CLUSTER_IMPOSSIBLE;
     }
 
-    if (strcmp(s->role, wanted->role) == 0 &&
-        (strcmp(s->role, "voter") == 0 ||
-         (s->is_up && s->applied + LAG_MAX >= status->commit_index)))
+    /* A server gets its vote only after catching up, so check that only for a standby. */
+    bool has_caught_up = s->is_up && s->applied + LAG_MAX >= status->commit_index;
+    if (strcmp(s->role, wanted->role) == 0 && (strcmp(s->role, "voter") == 0 || has_caught_up))
         return CLUSTER_DONE;
     if (!s->is_up)
         print_progress(joining, "%s, unreachable: %s", s->role,

@@ -116,7 +116,8 @@ static enum cli_exit read_identities(struct job *job)
     return CLI_OK;
 }
 
-/* Fetches the piece of the snapshot at job->offset, and advances that. */
+/* Fetches the piece of the snapshot at job->offset, and advances that. The total length is in
+ * job->first, so `ret` must point to that field for the first piece. */
 static enum cli_exit fetch_piece(struct job *job, Kmw__Backup *body, Kmw__Reply **ret)
 {
     Kmw__Request request = km_request_of(&body->base);
@@ -225,8 +226,9 @@ static enum km_err describe_snapshot(struct job *job)
     const Kmw__BackupReply *first = job->first->backup;
     Kmw__BackupHeader *header = &job->header;
 
-    if (first->n_inner_shares == 0 ||
-        (job->custodian_paths && first->n_inner_shares == job->n_shares))
+    /* A server that has encrypted the snapshot sends one inner share for each custodian. */
+    size_t n_custodians = job->custodian_paths ? job->n_shares : 0;
+    if (first->n_inner_shares == 0 || first->n_inner_shares == n_custodians)
         job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
     if (first->summary.len == 0 || !job->summary)
         return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
@@ -597,7 +599,7 @@ enum cli_exit cli_backup(void)
     };
 
     cli_parse(&usage);
-    if ((job.custodian_paths == NULL) == (job.n_shares == 0))
+    if ((job.custodian_paths && job.n_shares > 0) || (!job.custodian_paths && job.n_shares == 0))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
 
     for (unsigned attempt = 1;; attempt++) {

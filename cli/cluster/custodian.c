@@ -114,7 +114,7 @@ void custodians_fini(struct custodian list[KM_SHARES_MAX])
     }
 }
 
-/* The servers know who is revoked, and whom the policy pins. */
+/* The servers know who is revoked, and whom the policy pins. Returns true unless they object. */
 static bool ask_servers(const char *config, const struct custodian *list, unsigned n,
                         unsigned quorum, struct km_error *error)
 {
@@ -186,7 +186,7 @@ static bool print_share(const Kmw__BackupShare *entry, unsigned len, EVP_PKEY *k
     unsigned number;
 
     bool is_open = open_share(entry->sealed, key, &number, share);
-    if (is_open && len > KM_SHARE_LEN)
+    if (is_open && len > KM_SHARE_LEN) /* the server has encrypted the snapshot too */
         is_open = open_share(entry->inner, key, &number, share + KM_SHARE_LEN);
 
     if (is_open) {

@@ -118,7 +118,7 @@ static enum cli_exit adopt_selected(const struct hsm_objects *objects, struct ad
             result = code;
     }
 
-    if (adoption->body.object)
+    if (adoption->body.object) /* some object was selected */
         cli_table_print(table);
     else
         result = KM_LOG_FAILURE(
@@ -149,8 +149,9 @@ static bool read_public_key(const char *path, ProtobufCBinaryData *ret)
 static bool parse_selection(struct adoption *adoption)
 {
     const char *id = adoption->id_text;
+    bool is_named = adoption->label || id;
 
-    if (adoption->is_all == (adoption->label || id))
+    if ((is_named && adoption->is_all) || (!is_named && !adoption->is_all))
         return KM_LOG_FAILURE(false, "select objects either with a label or --id, or with --all");
 
     if (id && id[0] && !key_read_hex(id, adoption->id, ID_MAX, &adoption->id_len))

@@ -50,7 +50,8 @@ static bool is_state_known(const Kmw__HsmStatus *hsm)
     return hsm->key_sets && hsm->key_sets->n_sets > 0;
 }
 
-/* Prints what would be destroyed. Returns false if there is nothing. */
+/* Prints what would be destroyed: all sets but the last, which is the current one, in each HSM that
+ * has them or whose sets are unknown. Returns false if there is nothing. */
 static bool print_old_sets(const Kmw__HsmSurveyReply *survey)
 {
     bool is_any = false;
@@ -134,6 +135,8 @@ static enum cli_exit destroy_everywhere(const Kmw__HsmSurveyReply *survey, Kmw__
     return code;
 }
 
+/* The servers check the preconditions, mark the old sets as retired in the log, and destroy them.
+ * If the newest old set has that mark, this repeats an earlier run, and only destroys. */
 static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
 {
     const Kmw__HsmKeySets *listed = survey->listed;

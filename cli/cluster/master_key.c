@@ -59,72 +59,67 @@ static bool is_same_key(ProtobufCBinaryData a, ProtobufCBinaryData b)
 
 /* --- requests --- */
 
-/* Sends `request` to `server`, or to any server if it is NULL. Otherwise as cluster_try_call. */
-static enum cli_exit call_server(const Kmw__Server *server, Kmw__Request *request, Kmw__Reply **ret,
-                                 struct km_error *error)
+/* Returns NULL if the reply is incomplete. */
+static const Kmw__MasterKeyStatusReply *keys_of(const Kmw__Reply *reply)
 {
-    if (!server && request->timeout_ms == 0)
-        return cluster_try_call(cluster_connect(), request, ret, error);
+    const Kmw__MasterKeyStatusReply *keys = reply->master_key_status;
 
-    /* The command's usual client would give up earlier than the request allows. */
-    if (!server) {
-        KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
-
-        cli_exit_on_failure(cluster_open(cli_options.config, request->timeout_ms / 1000, &client));
-        return cluster_try_call(client, request, ret, error);
-    }
-
-    if (server->is_up && request->timeout_ms == 0)
-        request->timeout_ms = CLUSTER_STEP_S * 1000;
-    return cluster_try_call_server(server, request, ret, error);
+    return keys->file && keys->next_file ? keys : NULL;
 }
 
-/* Fetches the status from `server`, which rereads its key files, or from any server if it is NULL.
- * The caller frees the result's `reply`. */
+/* Has `server` reread its key files. The caller frees the result's `reply`. */
 static struct member fetch_key_status(const Kmw__Server *server)
 {
     Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
     Kmw__Request request = km_request_of(&body.base);
     struct member ret = {.server = server};
 
-    body.reads_files = server != NULL;
-    if (call_server(server, &request, &ret.reply, NULL) != CLI_OK)
-        return ret;
-
-    if (ret.reply->master_key_status->file && ret.reply->master_key_status->next_file)
-        ret.keys = ret.reply->master_key_status;
+    body.reads_files = true;
+    if (server->is_up)
+        request.timeout_ms = CLUSTER_STEP_S * 1000;
+    if (cluster_try_call_server(server, &request, &ret.reply, NULL) == CLI_OK)
+        ret.keys = keys_of(ret.reply);
     return ret;
 }
 
-/* Logs a failure. The caller frees `*ret`. */
-static enum cli_exit send_change(const Kmw__Server *server, Kmw__MasterKeyChange *body,
-                                 Kmw__Reply **ret)
-{
-    Kmw__Request request = km_request_of(&body->base);
-    struct km_error error = {0};
-
-    if (body->step != KMW__MASTER_KEY_CHANGE__STEP__RETIRE)
-        request.timeout_ms = STEP_MS;
-
-    enum cli_exit code = call_server(server, &request, ret, &error);
-    if (code != CLI_OK && server)
-        cli_fail_in(code, &error, "server %s", server->name);
-    else if (code != CLI_OK)
-        cli_fail(code, &error);
-    else if (body->step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE && server)
-        printf("Server %s has the new key on its disk.\n", server->name);
-    return code;
-}
-
-static enum cli_exit run_step(const Kmw__Server *server, Kmw__MasterKeyChange__Step step,
-                              ProtobufCBinaryData check)
+static Kmw__MasterKeyChange change_of(Kmw__MasterKeyChange__Step step, ProtobufCBinaryData check)
 {
     Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
 
     body.step = step;
     body.check = check;
+    return body;
+}
 
-    return send_change(server, &body, NULL);
+/* Logs a failure. The caller frees `*ret`, unless `ret` is NULL. */
+static enum cli_exit run_step(const Kmw__Server *server, Kmw__MasterKeyChange__Step step,
+                              ProtobufCBinaryData check, Kmw__Reply **ret)
+{
+    Kmw__MasterKeyChange body = change_of(step, check);
+    Kmw__Request request = km_request_of(&body.base);
+    struct km_error error = {0};
+
+    request.timeout_ms = STEP_MS;
+
+    enum cli_exit code = cluster_try_call_server(server, &request, ret, &error);
+    if (code != CLI_OK)
+        cli_fail_in(code, &error, "server %s", server->name);
+    else if (step == KMW__MASTER_KEY_CHANGE__STEP__PREPARE)
+        printf("Server %s has the new key on its disk.\n", server->name);
+    return code;
+}
+
+/* Has any server make `target` the master key. Logs a failure. */
+static enum cli_exit switch_key(ProtobufCBinaryData target)
+{
+    Kmw__MasterKeyChange body = change_of(KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
+
+    /* The command's usual client would give up earlier than the request allows. */
+    request.timeout_ms = STEP_MS;
+    cli_exit_on_failure(cluster_open(cli_options.config, STEP_MS / 1000, &client));
+    return cluster_call(client, &request, NULL);
 }
 
 /* Stops at the first member that fails. */
@@ -132,7 +127,7 @@ static enum cli_exit run_step_on_all(const struct survey *survey, Kmw__MasterKey
                                      ProtobufCBinaryData check)
 {
     for (size_t i = 0; i < survey->n_members; i++)
-        KM_TRY(run_step(survey->members[i].server, step, check));
+        KM_TRY(run_step(survey->members[i].server, step, check, NULL));
     return CLI_OK;
 }
 
@@ -284,7 +279,7 @@ static ProtobufCBinaryData find_target(const struct survey *survey)
             continue;
         if (!is_same_key(keys->next_file->check, current))
             return keys->next_file->check;
-        is_repeated |= !is_same_key(keys->file->check, current);
+        is_repeated |= !is_same_key(keys->file->check, current); /* only in next_master_key */
     }
 
     return is_repeated ? current : find_replacement(survey);
@@ -327,6 +322,10 @@ static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinar
 {
     bool are_ready = true;
 
+    /* A repeated command finds that the switch has happened. */
+    if (is_same_key(target, survey->state->check))
+        return CLI_OK;
+
     for (size_t i = 0; i < survey->n_members; i++)
         are_ready &= is_ready(&survey->members[i], target);
     if (!are_ready)
@@ -339,7 +338,7 @@ static enum cli_exit prepare_members(const struct survey *survey, ProtobufCBinar
 static enum cli_exit generate_key(const struct survey *survey,
                                   uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
-    Kmw__MasterKeyChange body = KMW__MASTER_KEY_CHANGE__INIT;
+    const ProtobufCBinaryData current = survey->state->check;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     bool have_answered = true;
 
@@ -348,14 +347,13 @@ static enum cli_exit generate_key(const struct survey *survey,
     if (!have_answered)
         return CLI_REFUSED;
 
-    body.step = KMW__MASTER_KEY_CHANGE__STEP__GENERATE;
-    body.check = survey->state->check;
-    KM_TRY(run_step_on_all(survey, KMW__MASTER_KEY_CHANGE__STEP__OFFER, body.check));
-    KM_TRY(send_change(survey->members[0].server, &body, &reply));
+    KM_TRY(run_step_on_all(survey, KMW__MASTER_KEY_CHANGE__STEP__OFFER, current));
+    KM_TRY(run_step(survey->members[0].server, KMW__MASTER_KEY_CHANGE__STEP__GENERATE, current,
+                    &reply));
 
     if (reply->result_case != KMW__REPLY__RESULT_MASTER_KEY_STATUS ||
         reply->master_key_status->check.len != KM_MASTER_CHECK_LEN ||
-        is_same_key(reply->master_key_status->check, body.check))
+        is_same_key(reply->master_key_status->check, current))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "server %s reports an unexpected key; check its version and its log",
                               survey->members[0].server->name);
@@ -399,19 +397,20 @@ static enum cli_exit wait_for_resealing(unsigned stall_s)
     int64_t next_print_ms = 0;
 
     while (km_now_ms() - progress_ms < (int64_t)stall_s * 1000) {
-        struct member any = fetch_key_status(NULL);
-        bool is_done = any.keys && !any.keys->is_resealing;
-        uint64_t left = any.keys ? any.keys->records_left : fewest;
+        Kmw__MasterKeyStatus body = KMW__MASTER_KEY_STATUS__INIT;
+        Kmw__Request request = km_request_of(&body.base);
+        KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-        kmw__reply__free_unpacked(any.reply, NULL);
-        if (is_done)
+        enum cli_exit code = cluster_try_call(cluster_connect(), &request, &reply, NULL);
+        const Kmw__MasterKeyStatusReply *keys = code == CLI_OK ? keys_of(reply) : NULL;
+        if (keys && !keys->is_resealing)
             return CLI_OK;
 
-        if (left < fewest) {
-            fewest = left;
+        if (keys && keys->records_left < fewest) {
+            fewest = keys->records_left;
             progress_ms = km_now_ms();
             if (progress_ms >= next_print_ms) {
-                printf("Resealing: %" PRIu64 " records left.\n", left);
+                printf("Resealing: %" PRIu64 " records left.\n", fewest);
                 next_print_ms = progress_ms + PRINT_MS;
             }
         }
@@ -435,21 +434,20 @@ static enum cli_exit rotate(const struct survey *survey, bool generates, unsigne
     km_storage_configure(cli_find_daemon(), NULL);
     km_storage_test_tpm();
 
-    if (generates)
+    if (generates) {
         code = generate_key(survey, generated);
-    else
+    } else {
         target = find_target(survey);
-
-    bool is_repeated = is_same_key(target, survey->state->check);
-    if (!generates && !is_repeated)
         code = prepare_members(survey, target);
+    }
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "the master key was not changed");
 
-    code = run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__SWITCH, target);
+    code = switch_key(target);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "keep both key files until this command has succeeded");
 
+    bool is_repeated = is_same_key(target, survey->state->check);
     printf("The master key is %s %s.\n", is_repeated ? "already" : "now",
            format_check(target).text);
     km_result_set("master_key=%s changed=%d", format_check(target).text, !is_repeated);
@@ -502,6 +500,10 @@ enum cli_exit cli_master_key_rotate(void)
 
 static enum cli_exit retire(const struct survey *survey)
 {
+    Kmw__MasterKeyChange body =
+        change_of(KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check);
+    Kmw__Request request = km_request_of(&body.base);
+
     km_result_set("master_key=%s retired_keys=%zu changed=%d",
                   format_check(survey->state->check).text, survey->state->n_old_keys,
                   survey->state->n_old_keys > 0);
@@ -518,7 +520,7 @@ static enum cli_exit retire(const struct survey *survey)
 
         cluster_confirm_or_exit("Retire the old master keys now?");
 
-        KM_TRY(run_step(NULL, KMW__MASTER_KEY_CHANGE__STEP__RETIRE, survey->state->check));
+        KM_TRY(cluster_call(cluster_connect(), &request, NULL));
     }
 
     puts("The cluster accepts no old master key.");

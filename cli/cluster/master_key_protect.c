@@ -15,10 +15,10 @@
 #include <libgen.h>
 #include <string.h>
 
-static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const char *path)
+/* `advice` says what to do if the hardware cannot decrypt the key in `path`. */
+static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const char *path,
+                                     const char *advice)
 {
-    const char *advice = path == conf->key ? KM_LOST_TLS_KEY_ADVICE
-                                           : "if that device is lost, put your offline copy back";
     struct km_error error = {0};
 
     enum km_err err =
@@ -48,7 +48,7 @@ static enum cli_exit protect_operator_key(const struct km_server_conf *conf)
     if (!km_file_exists(key))
         return CLI_OK;
     if (!km_file_exists(ca_key) || km_tls_key_protection(key, NULL) != KM_PROTECTION_NONE)
-        return protect_tls_key(conf, key);
+        return protect_tls_key(conf, key, "if that device is lost, put your offline copy back");
 
     if (km_source_protection(conf->master_key) != KM_PROTECTION_NONE)
         km_print(stdout,
@@ -58,6 +58,7 @@ static enum cli_exit protect_operator_key(const struct km_server_conf *conf)
     return CLI_OK;
 }
 
+/* `name` is the value of --protection, or NULL. */
 static enum cli_exit protect(const struct km_server_conf *conf, const char *name)
 {
     enum km_protection protection = km_source_protection(conf->master_key);
@@ -84,7 +85,7 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     km_result_set("file=%s encrypted=%d was_plain=%d", path, protection != KM_PROTECTION_NONE,
                   was_plain);
 
-    enum cli_exit code = protect_tls_key(conf, conf->key);
+    enum cli_exit code = protect_tls_key(conf, conf->key, KM_LOST_TLS_KEY_ADVICE);
     if (code == CLI_OK)
         code = protect_operator_key(conf);
 

@@ -14,17 +14,17 @@
 #include <stdlib.h>
 #include <string.h>
 
-static enum cli_exit run_in_daemon(enum km_offline_command command, struct cli_usage usage)
+static enum cli_exit run_in_daemon(enum km_offline_command command, const char *text,
+                                   const char *example)
 {
     const size_t argc = (size_t)cli_invocation.argc;
     struct km_offline_options unused;
     struct km_option options[KM_OPTIONS_MAX];
 
     km_offline_options_init(&unused, command, options);
-    usage.options = options;
+    cli_parse(&(struct cli_usage){options, text, example});
 
-    cli_parse(&usage);
-
+    /* Two words take the place of argv[0], and NULL ends the list. */
     char **arguments = cli_calloc(argc + 2, sizeof(*arguments));
 
     arguments[0] = "keymootd";
@@ -61,21 +61,21 @@ enum cli_exit cli_cluster_init(void)
 
     cli_parse(&usage);
 
-    char *arguments[7] = {"keymootd", "--init", "--config", (char *)config};
-    size_t n = 4;
+    char *arguments[] = {"keymootd", "--init", "--config", (char *)config, NULL, NULL, NULL};
+    char **next = &arguments[4]; /* room for two options and the final NULL */
 
     if (is_join)
-        arguments[n++] = "--join";
+        *next++ = "--join";
     if (is_json)
-        arguments[n] = "--json";
+        *next = "--json";
     cli_exec_daemon(arguments);
     return CLI_FAILED;
 }
 
 enum cli_exit cli_restore(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
+    return run_in_daemon(
+        KM_OFFLINE_RESTORE,
         "If only a master key's file is lost, or the HSM or TPM that encrypts it, run this on that "
         "server with --master-key-only, which keeps all data.\n"
         "Otherwise stop all servers. Run this on one of them with --alone, start keymootd, and add "
@@ -85,37 +85,29 @@ enum cli_exit cli_restore(void)
         "before it writes anything. It never replaces a server's data. Repeat it if it is "
         "interrupted.",
         "monday.kmb --alone --server-config /etc/keymoot/server.conf "
-        "--master-key /etc/keymoot/server/master.key"};
-
-    return run_in_daemon(KM_OFFLINE_RESTORE, usage);
+        "--master-key /etc/keymoot/server/master.key");
 }
 
 enum cli_exit cli_backup_verify(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
+    return run_in_daemon(
+        KM_OFFLINE_VERIFY,
         "The command reads the shares from standard input, one per line, and tests every key as "
         "`keymoot restore` does. It contacts no server and writes no file. It fails if a key does "
         "not work or could not be checked.",
-        "monday.kmb --server-config /etc/keymoot/spare.conf",
-    };
-
-    return run_in_daemon(KM_OFFLINE_VERIFY, usage);
+        "monday.kmb --server-config /etc/keymoot/spare.conf");
 }
 
 enum cli_exit cli_recover(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
+    return run_in_daemon(
+        KM_OFFLINE_RECOVER,
         "Use this when a majority of the voters is permanently lost. The command shows what this "
         "server has and what would be lost, asks for confirmation, and makes the server a cluster "
         "of one. Repeat it if it is interrupted.\n"
         "A log entry that cannot be applied is skipped only after the answer \"skip INDEX\" on "
         "standard input.",
-        "--server-config /etc/keymoot/server.conf",
-    };
-
-    return run_in_daemon(KM_OFFLINE_RECOVER, usage);
+        "--server-config /etc/keymoot/server.conf");
 }
 
 static const struct hsm_command {
@@ -168,6 +160,5 @@ enum cli_exit cli_hsm(void)
         assert(row < hsm_commands + KM_COUNT(hsm_commands));
     }
 
-    const struct cli_usage usage = {NULL /* options */, row->text, row->example};
-    return run_in_daemon(row->command, usage);
+    return run_in_daemon(row->command, row->text, row->example);
 }

@@ -18,10 +18,9 @@
 #include <unistd.h>
 
 #define POLL_US 100000
-
 #define POLLS_PER_RESEND 10
 
-/* The removal that was last printed, and its warnings. */
+/* What print_removal has last printed. It is static because recheck_removal gets no argument. */
 static struct removal {
     uint64_t id;
     bool has_other_voters;
@@ -112,8 +111,10 @@ static enum cli_exit recheck_removal(struct km_error *error)
 
     if (server)
         print_removal(status, server);
-    if (shown.loses_majority <= confirmed.loses_majority &&
-        shown.loses_hsms <= confirmed.loses_hsms)
+
+    bool has_new_warning = (shown.loses_majority && !confirmed.loses_majority) ||
+                           (shown.loses_hsms && !confirmed.loses_hsms);
+    if (!has_new_warning)
         return CLI_OK;
 
     km_error_set(error, "the removal is approved, but became unsafe during the wait; repair the "

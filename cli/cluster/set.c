@@ -29,7 +29,7 @@ static void warn_about_lease(const Kmw__ClusterSettings *settings)
         km_log(KM_LOG_WARN,
                "after a server is lost, revoking a key or changing a PIN may take %s; raise "
                "timeout_ms in client.conf, or pass --timeout",
-               km_duration_text(wait_ms - wait_ms % 1000, text));
+               km_duration_text(wait_ms - wait_ms % 1000 /* whole seconds */, text));
 }
 
 static void change_settings(Kmw__ClusterSet *body)

@@ -18,6 +18,7 @@
 /* The election timeout, in round trips: the least that causes no warning, and the recommended. */
 #define ELECTION_ROUND_TRIPS_MIN 4
 #define ELECTION_ROUND_TRIPS 5
+#define ELECTION_STEP_MS 300 /* for its multiples, the recommended lease is whole seconds */
 
 #define WARNINGS_MAX 32 /* from one server */
 
@@ -223,7 +224,8 @@ bool cluster_timers_are_too_short(const struct cluster_report *report, struct km
     if (!status->settings || longest_ms * ELECTION_ROUND_TRIPS_MIN <= status->settings->election_ms)
         return false;
 
-    unsigned election_ms = MIN(roundup(longest_ms * ELECTION_ROUND_TRIPS, 300), KM_ELECTION_MAX_MS);
+    unsigned election_ms =
+        MIN(roundup(longest_ms * ELECTION_ROUND_TRIPS, ELECTION_STEP_MS), KM_ELECTION_MAX_MS);
     unsigned lease_ms = MAX(km_recommended_lease_ms(election_ms), status->settings->lease_ms);
 
     km_error_set(remedy, "keymoot cluster set --election-timeout %ums --lease %ums", election_ms,

@@ -119,7 +119,7 @@ enum cli_exit cli_cluster_transfer(void)
     };
 
     cli_parse(&usage);
-    if (!target.name == !target.zone)
+    if ((target.name && target.zone) || (!target.name && !target.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "give either a server's name or --zone ZONE");
 
     cluster_connect_for_reconfigure(timeout_s);

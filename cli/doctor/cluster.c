@@ -303,14 +303,14 @@ void doctor_check_pins(struct doctor *doctor)
 
 /* --- clocks --- */
 
-/* Returns the offset that is closest to all others: their median. Between two, this machine's clock
- * decides. */
+/* Returns the servers' median offset, which is the one with the least distance to all others. */
 static int64_t cluster_ahead_ms(const struct doctor_view *view)
 {
     double best_distance = -1;
     int64_t best_ms = 0;
 
     DOCTOR_EACH_PROBE (probe, view) {
+        /* The distance to this machine's clock has half weight, so that it only breaks a tie. */
         double distance = (double)llabs(probe->clock_ahead_ms) / 2;
 
         DOCTOR_EACH_PROBE (other, view)
@@ -539,26 +539,32 @@ static double metric(const struct doctor_probe *probe, const char *name)
     return 0;
 }
 
+/* Returns the member that has sent the status `reply`, or NULL. The report borrows the probes'
+ * replies, so the pointer identifies the member. */
+static const Kmw__Server *find_sender(const struct cluster_report *report, const Kmw__Reply *reply)
+{
+    for (size_t i = 0; i < report->status->n_servers; i++)
+        if (report->replies[i] == reply)
+            return report->status->servers[i];
+    return NULL;
+}
+
 /* Assumes the worst case: each used connection to the zone needs a new handshake elsewhere. */
 static void check_takeover(struct doctor *doctor, const char *zone, unsigned timeout_ms)
 {
-    const struct cluster_report *report = &doctor->report;
     double connections = 0;
     double free_places = 0;
     double per_second = 0;
 
     DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {
-        size_t i = 0;
-
-        while (i < report->status->n_servers && doctor->report_replies[i] != probe->status_reply)
-            i++;
-        if (!probe->metrics_reply || i == report->status->n_servers)
+        const Kmw__Server *member = find_sender(&doctor->report, probe->status_reply);
+        if (!probe->metrics_reply || !member)
             continue;
 
         double open = metric(probe, "keymoot_client_connections");
         double seconds = metric(probe, "keymoot_client_handshake_seconds_total");
 
-        if (strcmp(report->status->servers[i]->zone, zone) == 0) {
+        if (strcmp(member->zone, zone) == 0) {
             connections += metric(probe, "keymoot_client_connections_used");
         } else if (seconds > 0) {
             free_places += MAX(metric(probe, "keymoot_client_connections_max") - open, 0);

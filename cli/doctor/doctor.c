@@ -231,9 +231,9 @@ static bool find_views(struct doctor *doctor)
 
     /* Hardware that fails to decrypt the server's key would also fail for the operator's. */
     const struct doctor_view *server = &doctor->views[DOCTOR_SERVER];
-    size_t first = !server->tls && doctor_is_encrypted(server->conf.key) ? 1 : 0;
+    bool skips_operator = !server->tls && doctor_is_encrypted(server->conf.key);
 
-    for (size_t i = first; i < KM_COUNT(admins); i++)
+    for (size_t i = skips_operator ? 1 : 0; i < KM_COUNT(admins); i++)
         if (access(doctor_path(doctor, admins[i], path), R_OK) == 0)
             add_client(doctor, path, DOCTOR_ADMIN);
 

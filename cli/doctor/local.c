@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The checks of `keymoot doctor` that concern files: configuration, permissions, certificates and
- * disk space. Whatever a server needs in order to start is left to `keymootd --check`. Main thread.
+ * The checks of `keymoot doctor` that concern files: configuration, permissions, certificates,
+ * secrets that belong elsewhere, the backup timer's settings and disk space. Whatever a server
+ * needs in order to start is left to `keymootd --check`. Main thread.
  */
 #include "config.h"
 
@@ -37,6 +38,7 @@
 #define FILE_MAX MIB
 #define DISK_ERROR_BYTES (64 * MIB)
 #define DISK_WARNING_BYTES (1024 * MIB)
+#define NO_DISK UINT64_MAX /* the least free space, before any disk is measured */
 
 #define NEW_CA_REMEDY "replace the CA as docs/guides/replace-the-ca.md describes"
 #define RENEW_REMEDY "keymoot pki renew %s --ca-dir CA_DIR"
@@ -94,10 +96,11 @@ void doctor_add_server_results(struct doctor *doctor)
             strcmp(check_for(name), doctor->check) != 0)
             continue;
 
+        /* The check "user" fails if keymootd may not become the server's user to run the others. */
         if (strcmp(status, "skipped") == 0 || strcmp(name, "user") == 0)
             doctor_add(doctor, DOCTOR_SKIPPED, "%s", message);
         else
-            doctor_add(doctor, strcmp(status, "warning") ? DOCTOR_ERROR : DOCTOR_WARNING, "%s",
+            doctor_add(doctor, strcmp(status, "warning") == 0 ? DOCTOR_WARNING : DOCTOR_ERROR, "%s",
                        message);
         if (remedy)
             doctor_remedy(doctor, "%s", remedy);
@@ -193,18 +196,15 @@ static void check_not_writable(struct doctor *doctor, const char *path)
     }
 }
 
-/* True if the permissions explain why a client's certificate is unusable. */
-static bool has_unreadable_file(const struct doctor_view *view, const char **ret_path)
+/* Returns the certificate, key or CA file that this user may not read, or NULL. */
+static const char *find_unreadable_file(const struct doctor_view *view)
 {
     const char *paths[] = {view->conf.certificate, view->conf.key, view->conf.ca};
 
-    for (size_t i = 0; i < KM_COUNT(paths); i++) {
-        *ret_path = paths[i];
+    for (size_t i = 0; i < KM_COUNT(paths); i++)
         if (access(paths[i], R_OK) != 0 && errno == EACCES)
-            return true;
-    }
-
-    return false;
+            return paths[i];
+    return NULL;
 }
 
 static bool is_open_to_others(const char *path)
@@ -225,7 +225,7 @@ static bool holds_server_data(const char *data_dir)
 
 static void check_view_permissions(struct doctor *doctor, const struct doctor_view *view)
 {
-    const char *path = NULL;
+    const char *path = find_unreadable_file(view);
 
     check_not_writable(doctor, view->path);
     check_not_writable(doctor, view->conf.certificate);
@@ -236,7 +236,7 @@ static void check_view_permissions(struct doctor *doctor, const struct doctor_vi
             doctor_add(doctor, DOCTOR_WARNING, "%s is open to every user", view->data_dir);
             doctor_remedy(doctor, "chmod 700 %s", view->data_dir);
         }
-    } else if (has_unreadable_file(view, &path)) {
+    } else if (path) {
         doctor_add(doctor, DOCTOR_ERROR, "this user cannot read %s", path);
         doctor_remedy(doctor, "if the file belongs to keymoot and this user needs it: chown %u %s",
                       geteuid(), path);
@@ -268,8 +268,8 @@ void doctor_check_permissions(struct doctor *doctor)
 
 /* Adds a result and returns true if a certificate is outside its validity or near its end.
  * `*first_end_s` is lowered to that end. */
-static bool is_expiring(struct doctor *doctor, const char *what, long long start_s, long long end_s,
-                        enum doctor_status if_invalid, long long *first_end_s)
+static bool report_expiry(struct doctor *doctor, const char *what, long long start_s,
+                          long long end_s, enum doctor_status if_invalid, long long *first_end_s)
 {
     long long now_s = (long long)(km_utc_ms() / 1000);
     char end[CLI_TIME_SIZE];
@@ -300,8 +300,8 @@ static void check_ca_file(struct doctor *doctor, const char *path, long long *fi
     while (file && (ca = PEM_read_bio_X509_AUX(file, NULL, NULL, (char[]){""}))) {
         struct km_validity validity = km_validity_of(ca);
 
-        if (is_expiring(doctor, what.reason, validity.start_s, validity.end_s, DOCTOR_WARNING,
-                        first_end_s))
+        if (report_expiry(doctor, what.reason, validity.start_s, validity.end_s, DOCTOR_WARNING,
+                          first_end_s))
             doctor_remedy(doctor, NEW_CA_REMEDY);
         X509_free(ca);
     }
@@ -323,7 +323,7 @@ static void check_own_certificate(struct doctor *doctor, const struct doctor_vie
         return;
     }
 
-    if (!is_expiring(doctor, path, self->not_before, self->not_after, DOCTOR_ERROR, first_end_s))
+    if (!report_expiry(doctor, path, self->not_before, self->not_after, DOCTOR_ERROR, first_end_s))
         return;
 
     if (self->not_after >= km_tls_ca_validity(view->tls).end_s && time(NULL) >= self->not_before)
@@ -355,8 +355,8 @@ static void check_server_certificates(struct doctor *doctor, long long *first_en
             continue;
 
         km_error_set(&what, "the certificate of server %s", peer->name);
-        if (is_expiring(doctor, what.reason, peer->not_before, peer->not_after, DOCTOR_ERROR,
-                        first_end_s))
+        if (report_expiry(doctor, what.reason, peer->not_before, peer->not_after, DOCTOR_ERROR,
+                          first_end_s))
             doctor_remedy(doctor, "on server %s, run `keymoot doctor`", peer->name);
     }
 }
@@ -368,9 +368,7 @@ bool doctor_is_encrypted(const char *key_path)
 
 static void report_unusable(struct doctor *doctor, const struct doctor_view *view)
 {
-    const char *path = NULL;
-
-    if (has_unreadable_file(view, &path) ||
+    if (find_unreadable_file(view) ||
         (is_server_view(doctor, view) && is_open_to_others(view->conf.key))) {
         doctor_add(doctor, DOCTOR_SKIPPED, "%s: the permissions do not allow its use",
                    view->conf.certificate);
@@ -610,6 +608,24 @@ static size_t count_matches(const char *pattern)
     return glob(pattern, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
 }
 
+/* `item` is one element of the value of the setting `name`. */
+static void note_backup_item(struct backup_settings *settings, const char *name, const char *item)
+{
+    if (strcmp(name, "CUSTODIANS") == 0) {
+        size_t len = strlen(settings->custodians);
+        size_t n_files = count_matches(item);
+
+        snprintf(settings->custodians + len, sizeof(settings->custodians) - len, "%s,", item);
+        settings->n_custodians += MAX(n_files, 1);
+    } else if (strcmp(name, "CONFIG") == 0 && access(item, R_OK) == 0) {
+        settings->config = item;
+    } else if (strcmp(name, "MASTER_KEY") == 0) {
+        settings->has_master_key = true;
+    } else if (strcmp(name, "QUORUM") == 0) {
+        settings->quorum = strtoul(item, NULL, 10);
+    }
+}
+
 /* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
 static void check_backup_setting(struct doctor *doctor, const char *conf, char *line,
                                  struct backup_settings *settings)
@@ -624,20 +640,10 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
         if (path[0] == '\0')
             continue;
 
-        size_t n_files = count_matches(path);
-        if (strcmp(name, "CUSTODIANS") == 0) {
-            size_t len = strlen(settings->custodians);
+        note_backup_item(settings, name, path);
 
-            snprintf(settings->custodians + len, sizeof(settings->custodians) - len, "%s,", path);
-            settings->n_custodians += MAX(n_files, 1);
-        }
-
-        if (strcmp(name, "CONFIG") == 0 && access(path, R_OK) == 0)
-            settings->config = path;
-        settings->has_master_key |= strcmp(name, "MASTER_KEY") == 0;
-        if (strcmp(name, "QUORUM") == 0)
-            settings->quorum = strtoul(path, NULL, 10);
-        if (path[0] != '/' || n_files > 0 || access(path, F_OK) == 0 || errno != ENOENT)
+        bool is_unmatched_path = path[0] == '/' && count_matches(path) == 0;
+        if (!is_unmatched_path || access(path, F_OK) == 0 || errno != ENOENT)
             continue;
 
         doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s does not exist", path);
@@ -706,8 +712,9 @@ static void check_reported_disk(struct doctor *doctor, const char *server,
                                 const Kmw__AuditStatus *audit, uint64_t *least_bytes)
 {
     const char *own_name = doctor->views[DOCTOR_SERVER].name;
+    bool is_measured_here = own_name && strcmp(own_name, server) == 0 && *least_bytes != NO_DISK;
 
-    if (!own_name || strcmp(own_name, server) != 0 || *least_bytes == UINT64_MAX)
+    if (!is_measured_here)
         check_free_space(doctor, server, audit->free_bytes, least_bytes);
 
     for (size_t i = 0; i < audit->n_warnings; i++) {
@@ -720,7 +727,7 @@ void doctor_check_disk(struct doctor *doctor)
 {
     const struct doctor_view *own = &doctor->views[DOCTOR_SERVER];
     const Kmw__ClusterStatusReply *status = doctor->report.status;
-    uint64_t least_bytes = UINT64_MAX;
+    uint64_t least_bytes = NO_DISK;
     struct statvfs disk;
 
     if (own->data_dir && statvfs(own->data_dir, &disk) == 0)
@@ -738,7 +745,7 @@ void doctor_check_disk(struct doctor *doctor)
             doctor_add(doctor, DOCTOR_SKIPPED, "server %s has not answered", name);
     }
 
-    if (doctor->worst <= DOCTOR_SKIPPED && least_bytes != UINT64_MAX)
+    if (doctor->worst <= DOCTOR_SKIPPED && least_bytes != NO_DISK)
         doctor_add(doctor, DOCTOR_OK, "%s %.1f GiB free",
                    status ? "every server that answers has at least" : "this server has",
                    (double)least_bytes / (1024 * MIB));

@@ -21,6 +21,9 @@
 #include <pthread.h>
 #include <string.h>
 
+/* Bounds the time that a server reports, so that differences between offsets cannot overflow. */
+#define CLOCK_AHEAD_MASK (INT64_MAX / 4)
+
 struct task {
     const struct doctor_view *view;
     struct doctor_probe *probe;
@@ -28,8 +31,6 @@ struct task {
     bool wants_status;
     pthread_t thread;
 };
-
-KM_DEFINE_CLEANUP(client_freep, struct km_client, km_client_free)
 
 /* --- configuration files --- */
 
@@ -142,7 +143,7 @@ void doctor_view_fini(struct doctor_view *view)
 
 /* --- one server --- */
 
-static char *copy(const char *text)
+static char *copy_text(const char *text)
 {
     char *copied = strdup(text);
 
@@ -156,10 +157,10 @@ static enum km_err open_client(const struct task *task, struct km_client **ret,
     const struct km_client_conf *from = &task->view->conf;
     KM_CLEANUP(km_client_conf_fini)
     struct km_client_conf conf = {
-        .cluster = copy(from->cluster),
-        .certificate = copy(from->certificate),
-        .key = copy(from->key),
-        .ca = copy(from->ca),
+        .cluster = copy_text(from->cluster),
+        .certificate = copy_text(from->certificate),
+        .key = copy_text(from->key),
+        .ca = copy_text(from->ca),
         .is_failure_expected = true,
         .is_pinned = true,
         .timeout_ms = task->timeout_ms,
@@ -176,7 +177,7 @@ static enum km_err open_client(const struct task *task, struct km_client **ret,
 static int64_t clock_ahead_ms(uint64_t server_ms, uint64_t sent_ms, uint64_t received_ms)
 {
     if (server_ms > received_ms)
-        return (int64_t)((server_ms - received_ms) & INT64_MAX / 4);
+        return (int64_t)((server_ms - received_ms) & CLOCK_AHEAD_MASK);
     return server_ms < sent_ms ? -(int64_t)(sent_ms - server_ms) : 0;
 }
 
@@ -253,7 +254,7 @@ static void *probe_client_port(void *arg)
 {
     const struct task *task = arg;
     struct doctor_probe *probe = task->probe;
-    KM_CLEANUP(client_freep) struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
 
     probe->err = open_client(task, &client, &probe->error);
     if (!probe->err)
@@ -345,7 +346,7 @@ static void find_expiries(struct doctor_view *view, unsigned timeout_ms)
 {
     struct task task = {.view = view, .timeout_ms = timeout_ms};
     int64_t deadline_ms = km_now_ms() + timeout_ms;
-    KM_CLEANUP(client_freep) struct km_client *client = NULL;
+    KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
     struct km_error error = {0};
 
     for (size_t i = 0; i < view->n_probes && !task.probe; i++)
@@ -375,7 +376,7 @@ static void start_task(struct task *ret, struct task task, void *(*run)(void *))
 static void run_probes(struct doctor *doctor, size_t done[DOCTOR_ROLES], unsigned timeout_ms)
 {
     KM_WAITING_FOR("the servers to answer");
-    struct task tasks[2 * DOCTOR_ROLES * DOCTOR_PROBES_MAX];
+    struct task tasks[2 * DOCTOR_ROLES * DOCTOR_PROBES_MAX]; /* a client and a peer port each */
     size_t n = 0;
 
     for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++) {
@@ -498,6 +499,7 @@ void doctor_probe_all(struct doctor *doctor, unsigned timeout_ms)
 {
     size_t done[DOCTOR_ROLES] = {0};
 
+    /* Ask the configured servers first, and then the further members that they name. */
     run_probes(doctor, done, timeout_ms);
     for (enum doctor_role role = 0; role < DOCTOR_ROLES; role++)
         add_other_members(&doctor->views[role], role);

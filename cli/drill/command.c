@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Builds shell commands from faults.sh, and runs them on the targets through --run or asks the
- * operator to. Main thread.
+ * operator to. Also issues the certificate that expire-cert installs. Main thread.
  */
 #include "cli/drill/drill.h"
 #include "cli/pki/identity.h"
@@ -65,7 +65,7 @@ enum km_err drill_issue_expired(struct drill_fault *fault, struct km_error *erro
 
 /* --- building a command --- */
 
-/* A function uses each other one whose name occurs in its body. */
+/* The shell functions. One is taken to call each other one whose name occurs in its body. */
 static const struct function {
     const char *name;
     const char *body;
@@ -88,7 +88,7 @@ static const struct function {
 struct command {
     const struct drill_fault *fault;
     const Kmw__Server *server;
-    bool is_preview; /* omits the PEM text */
+    bool is_preview; /* only shown, so short notes replace the expired certificate and key */
 
     FILE *out;
     bool is_quoted; /* inside the single quotes of the argument for --run */
@@ -184,7 +184,7 @@ static void define_functions(struct command *command, const char *code)
         define_functions(command, body);
 
         fprintf(command->out, "\n%s", name);
-        if (strncmp(name, "owner_", strlen("owner_")) == 0) {
+        if (strncmp(name, "owner_", strlen("owner_")) == 0) { /* a variable; see faults.sh */
             assert(!strchr(body, '\''));
             expand(command, "='");
             expand(command, body);
@@ -345,9 +345,11 @@ static bool run_on_target(const struct drill_fault *fault, size_t i, const char 
     write_command(out, fault, i, function, false /* is_preview */);
     cli_check_allocation(!ferror(out) && fclose(out) == 0);
 
-    int status = strcmp(function, fault->drill->undo) == 0
-                     ? run_undo(line, fault->options->timeout_s)
-                     : run_shell(line, fault->options->timeout_s);
+    int status;
+    if (strcmp(function, fault->drill->undo) == 0)
+        status = run_undo(line, fault->options->timeout_s);
+    else
+        status = run_shell(line, fault->options->timeout_s);
     if (status == 0)
         return true;
 

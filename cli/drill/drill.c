@@ -152,11 +152,12 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
 
     drill_print_commands(&fault);
     enum cli_exit code = cli_confirm("Run the drill?");
-    for (size_t i = 0; code != CLI_PROCEED && i < fault.n_targets; i++)
-        km_result_append("targets", "server=%s zone=%s", fault.targets[i]->name,
-                         fault.targets[i]->zone);
-    if (code != CLI_PROCEED)
+    if (code != CLI_PROCEED) {
+        for (size_t i = 0; i < fault.n_targets; i++)
+            km_result_append("targets", "server=%s zone=%s", fault.targets[i]->name,
+                             fault.targets[i]->zone);
         return code;
+    }
 
     catch_signals();
     if (drill_check_restart(&fault, &error) != KM_OK)
@@ -189,6 +190,12 @@ struct plan {
     struct drill_report report;
     char targets[N_DRILLS][KM_NAME_MAX + 1]; /* servers or zones */
 };
+
+/* Returns the result of drills[i]. */
+static struct drill_result *result_of(const struct plan *plan, size_t i)
+{
+    return &plan->report.results[i + 1];
+}
 
 static void skip(struct drill_result *result, const char *reason)
 {
@@ -224,8 +231,7 @@ static size_t first_candidate(const Kmw__ClusterStatusReply *status, const struc
     while (leader < status->n_servers && !status->servers[leader]->is_leader)
         leader++;
 
-    const struct drill_result *previous = &plan->report.results[i];
-    return previous->skipped[0] == '\0' ? leader : leader + 1;
+    return result_of(plan, i - 1)->skipped[0] == '\0' ? leader : leader + 1;
 }
 
 /* Chooses a safe target for drill `i`, and describes the drill. */
@@ -275,9 +281,9 @@ static void make_plan(const struct session *session, struct plan *ret)
     for (size_t i = 0; i < N_DRILLS; i++) {
         struct km_error error = {0};
 
-        drill_result_init(&results[i + 1], drills[i].name, drills[i].description);
+        drill_result_init(result_of(ret, i), drills[i].name, drills[i].description);
         if (plan_fault(session, ret, i, &error) != KM_OK)
-            skip(&results[i + 1], error.reason);
+            skip(result_of(ret, i), error.reason);
     }
 
     for (struct drill_result *at = results; at < results + ret->report.n; at++) {
@@ -321,7 +327,7 @@ static void run_plan(struct session *session, struct plan *plan)
         drill_run_restore(&session->options, &report->results[0]);
 
     for (size_t i = 0; i < N_DRILLS; i++) {
-        struct drill_result *result = &report->results[i + 1];
+        struct drill_result *result = result_of(plan, i);
 
         if (result->skipped[0] != '\0')
             continue;

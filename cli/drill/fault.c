@@ -148,7 +148,7 @@ static void sleep_ms(int64_t ms)
  * be injected. */
 static bool prepare(struct run *run, struct km_error *error)
 {
-    if (!wait_for_health(run, 0, error)) {
+    if (!wait_for_health(run, 0 /* interrupts_max */, error)) {
         km_error_set(error, "the cluster is not fully healthy: %s", error->reason);
         return false;
     }
@@ -265,22 +265,23 @@ static bool recover(struct run *run)
 
 /* --- the drill --- */
 
-/* A change may have to wait for an election and for the lease of the failed server. */
+/* Fills in the limits that no option has set, which are 0. A change may have to wait for an
+ * election and for the lease of the failed server; its limit is that time in whole seconds. */
 static struct drill_limits limits_of(const struct drill_fault *fault)
 {
     const Kmw__ClusterSettings *settings = fault->status->settings;
     const bool is_outage = fault->drill->target == TARGET_MAJORITY;
     const unsigned outage_ms = is_outage ? fault->options->seconds * 1000 : 0;
     struct drill_limits limits = fault->options->limits;
-    unsigned wait_ms = KM_CLIENT_TIMEOUT_MS;
+    unsigned wait_s = KM_CLIENT_TIMEOUT_MS / 1000;
 
     if (settings)
-        wait_ms = km_revocation_max_ms(settings->election_ms, settings->longest_lease_ms);
+        wait_s = km_revocation_max_ms(settings->election_ms, settings->longest_lease_ms) / 1000;
 
     if (limits.ms[DRILL_USE] == 0)
         limits.ms[DRILL_USE] = is_outage ? outage_ms + OUTAGE_MARGIN_MS : USE_MS_DEFAULT;
     if (limits.ms[DRILL_CHANGE] == 0)
-        limits.ms[DRILL_CHANGE] = outage_ms + MAX(wait_ms - wait_ms % 1000, OUTAGE_MARGIN_MS);
+        limits.ms[DRILL_CHANGE] = outage_ms + MAX(wait_s * 1000, OUTAGE_MARGIN_MS);
     return limits;
 }
 

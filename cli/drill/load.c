@@ -56,13 +56,12 @@ bool load_slot(CK_FUNCTION_LIST *p11, const char *label, CK_SLOT_ID *ret)
 
         bool is_free = !(info.flags & CKF_TOKEN_INITIALIZED);
         bool has_label = memcmp(info.label, padded, sizeof(info.label)) == 0;
-        bool matches = label[0] != '\0' ? !is_free && has_label : is_free;
+        bool wants_free = label[0] == '\0';
 
-        if (!matches)
-            continue;
-
-        *ret = slots[i];
-        return true;
+        if (wants_free ? is_free : !is_free && has_label) {
+            *ret = slots[i];
+            return true;
+        }
     }
 
     return false;

@@ -84,7 +84,7 @@ static unsigned choose_bar_ms(double total_ms, unsigned long calls)
     return ((unsigned)(total_ms / 1000 / DRILL_BARS_MAX) + 1) * 1000;
 }
 
-/* Leaves out the incomplete intervals at both ends, whose rates would look too low. */
+/* A bar begins at the fault. Leaves out the incomplete ones at both ends, which would look low. */
 static void fill_bars(const struct drill_result *result, const struct load_call *calls,
                       struct drill_stats *stats)
 {

@@ -115,9 +115,7 @@ const char *drill_report_totals(const struct drill_report *report, char ret[DRIL
 
 static json_t *text_or_null(const char *text)
 {
-    json_t *value = text[0] != '\0' ? json_string(text) : NULL;
-
-    return value ? value : json_null();
+    return text[0] != '\0' ? json_string(text) : NULL;
 }
 
 static json_t *result_json(const struct drill_result *result)
@@ -133,7 +131,7 @@ static json_t *result_json(const struct drill_result *result)
             json_array_append_new(missed, json_string(result->objectives[i].id));
 
     /* clang-format off */
-    json_t *object = json_pack("{s:s, s:o, s:s, s:s, s:o, s:o, s:o}",
+    json_t *object = json_pack("{s:s, s:o?, s:s, s:s, s:o, s:o, s:o?}",
         "drill", result->drill,
         "cluster", text_or_null(result->cluster),
         "time", cli_format_time(result->time_ms, time),
@@ -154,7 +152,7 @@ static json_t *report_json(const struct drill_report *report)
     for (size_t i = 0; i < report->n; i++)
         json_array_append_new(drills, result_json(&report->results[i]));
 
-    return json_pack("{s:b, s:o, s:o}", "met", drill_report_is_met(report), "stopped",
+    return json_pack("{s:b, s:o?, s:o}", "met", drill_report_is_met(report), "stopped",
                      text_or_null(report->stopped), "drills", drills);
 }
 

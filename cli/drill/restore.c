@@ -23,7 +23,7 @@
 #include <termios.h>
 #include <unistd.h>
 
-#define ID_LEN 16
+#define ID_LEN 16    /* of an object, and of a history */
 #define NAMES_MAX 10 /* of newer keys, and of keys that do not work */
 
 /* The result of keymootd; see km_rehearse_restore. */
@@ -67,7 +67,7 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
         {"--server-config", options->server_config},
     };
     const char *arguments[2 * KM_COUNT(values) + 6] = {"keymootd", "--rehearse", "--json"};
-    size_t n = 3;
+    size_t n = 3; /* the other three of the six are "--", the file and NULL */
 
     snprintf(pid_text, sizeof(pid_text), "%d", (int)getpid());
     for (size_t i = 0; i < KM_COUNT(values); i++) {
@@ -258,10 +258,7 @@ static void report_loss(const struct drill_options *options, const struct rehear
                             km_duration_text(options->max_age_ms, limit), "%s",
                             is_future ? "unknown: dated in the future" : age);
 
-    json_int_t n_newer = -1;
-    if (!options->is_offline)
-        n_newer = count_newer_keys(rehearsal, result);
-
+    const json_int_t n_newer = options->is_offline ? -1 : count_newer_keys(rehearsal, result);
     if (n_newer >= 0)
         drill_add_fact(result, "Would lose",
                        "the changes of the last %s; newer keys and secrets: %lld", age,

@@ -1,11 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The application load of a drill: threads that call the PKCS#11 module. Each thread records its
- * calls in its own log, which the main thread reads only after joining it.
+ * The application load of a drill, through the PKCS#11 module. Several threads sign, and one writes
+ * a counter to a data object, whose final value shows whether acknowledged changes were lost. Each
+ * thread records its calls in its own log, which the main thread reads only after joining it.
  */
 #include "cli/drill/workload.h"
 
 #include "cli/core/pin.h"
+#include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/secret.h"
 #include "common/util/try.h"
@@ -25,6 +27,7 @@
 
 struct worker {
     pthread_t thread;
+    void *(*run)(void *worker);
     struct drill_load *load;
     CK_SESSION_HANDLE session;
     struct load_log log;
@@ -132,19 +135,19 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
 {
     CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
     CK_BBOOL yes = CK_TRUE;
-    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_SIGN, &yes, 1}};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)}, {CKA_SIGN, &yes, sizeof(yes)}};
     CK_OBJECT_HANDLE found[64];
     CK_ULONG n = 0;
-    CK_RV rv = load->p11->C_FindObjectsInit(session, t, 2);
+    CK_RV rv = load->p11->C_FindObjectsInit(session, template, KM_COUNT(template));
 
     if (rv == CKR_OK)
-        rv = load->p11->C_FindObjects(session, found, 64, &n);
+        rv = load->p11->C_FindObjects(session, found, KM_COUNT(found), &n);
     load->p11->C_FindObjectsFinal(session);
 
     for (CK_ULONG i = 0; rv == CKR_OK && i < n; i++) {
         static const CK_MECHANISM_TYPE mechanisms[] = {CKM_ECDSA, CKM_RSA_PKCS};
         load->key = found[i];
-        for (int j = 0; j < 2; j++) {
+        for (size_t j = 0; j < KM_COUNT(mechanisms); j++) {
             load->mechanism = mechanisms[j];
             if (sign(load, session) == CKR_OK)
                 return CLI_OK;
@@ -156,24 +159,28 @@ static enum cli_exit find_key(struct drill_load *load, CK_SESSION_HANDLE session
                           "lets the load sign; see `keymoot key create --help`");
 }
 
-/* An existing object with the label may be another drill's or an application's, so it stays. */
-static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE session)
+/* Tries each access before the fault: a later refusal would count as an outage or a loss. */
+static CK_RV create_and_try_object(struct drill_load *load, CK_SESSION_HANDLE session)
 {
     CK_OBJECT_CLASS class = CKO_DATA;
     CK_BBOOL yes = CK_TRUE;
-    uint64_t value = 0;
-    CK_ATTRIBUTE t[] = {{CKA_CLASS, &class, sizeof(class)},
-                        {CKA_TOKEN, &yes, 1},
-                        {CKA_PRIVATE, &yes, 1},
-                        {CKA_LABEL, LABEL, strlen(LABEL)},
-                        {CKA_VALUE, &value, sizeof(value)}};
-    CK_RV rv = load->p11->C_CreateObject(session, t, 5, &load->object);
+    uint64_t counter = 0;
+    CK_ATTRIBUTE value = {CKA_VALUE, &counter, sizeof(counter)};
+    CK_ATTRIBUTE template[] = {{CKA_CLASS, &class, sizeof(class)},
+                               {CKA_TOKEN, &yes, sizeof(yes)},
+                               {CKA_PRIVATE, &yes, sizeof(yes)},
+                               {CKA_LABEL, LABEL, strlen(LABEL)},
+                               value};
 
-    /* Try each access before the fault: a later refusal would count as an outage or a loss. */
-    if (rv == CKR_OK)
-        rv = load->p11->C_GetAttributeValue(session, load->object, &t[4], 1);
-    if (rv == CKR_OK)
-        rv = load->p11->C_SetAttributeValue(session, load->object, &t[4], 1);
+    KM_TRY(load->p11->C_CreateObject(session, template, KM_COUNT(template), &load->object));
+    KM_TRY(load->p11->C_GetAttributeValue(session, load->object, &value, 1));
+    return load->p11->C_SetAttributeValue(session, load->object, &value, 1);
+}
+
+/* An existing object with the label may be another drill's or an application's, so it stays. */
+static enum cli_exit create_object(struct drill_load *load, CK_SESSION_HANDLE session)
+{
+    CK_RV rv = create_and_try_object(load, session);
     if (rv == CKR_OK)
         return CLI_OK;
 
@@ -203,7 +210,9 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
             return failed("cannot open a session", rv);
 
         load->workers[i].load = load;
+        load->workers[i].run = run_signer;
     }
+    load->workers[options->threads].run = run_writer;
 
     CK_SESSION_HANDLE session = load->workers[0].session;
 
@@ -222,9 +231,8 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
         return code;
     }
 
-    for (unsigned i = 0; i < load->n; i++)
-        if (pthread_create(&load->workers[i].thread, NULL,
-                           i + 1 < load->n ? run_signer : run_writer, &load->workers[i]) != 0)
+    for (struct worker *w = load->workers; w < load->workers + load->n; w++)
+        if (pthread_create(&w->thread, NULL, w->run, w) != 0)
             return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot start a thread");
 
     *ret = load;

@@ -52,12 +52,13 @@ static enum cli_exit complete_id(const char *text, size_t n_digits, uint64_t *id
 {
     const Kmw__ApprovalListReply *all = fetch_all();
     const uint64_t prefix = *id;
+    const size_t missing_bits = 4 * (ID_DIGITS - n_digits);
     size_t n = 0;
 
     for (size_t i = 0; i < all->n_approvals; i++) {
         uint64_t each = all->approvals[i]->id;
 
-        if (each != 0 && each >> 4 * (ID_DIGITS - n_digits) == prefix) {
+        if (each != 0 && (each >> missing_bits) == prefix) {
             *id = each;
             n++;
         }
@@ -144,12 +145,10 @@ static json_t *json_of_texts(char *const *texts, size_t n)
     return array;
 }
 
-/* The parser accepts only UTF-8, so anything else comes from a faulty server and becomes null. */
+/* The parser accepts only UTF-8, so anything else is from a faulty server and yields NULL. */
 static json_t *json_of_policy(ProtobufCBinaryData text)
 {
-    json_t *value = text.len > 0 ? json_stringn((const char *)text.data, text.len) : NULL;
-
-    return value ? value : json_null();
+    return text.len > 0 ? json_stringn((const char *)text.data, text.len) : NULL;
 }
 
 static void print_json(Kmw__ApprovalInfo *approval)
@@ -168,14 +167,13 @@ static void print_json(Kmw__ApprovalInfo *approval)
         cli_check_allocation(json_array_append_new(quorums, row) == 0);
     }
 
-    json_t *details = json_pack("{s:o, s:o, s:o, s:o}", "description",
+    json_t *details = json_pack("{s:o, s:o, s:o, s:o?, s:o?}", "description",
                                 json_of_texts(approval->description, approval->n_description),
                                 "voters", json_of_texts(approval->voters, approval->n_voters),
-                                "quorums", quorums, "policy", json_of_policy(approval->new_policy));
+                                "quorums", quorums, "policy", json_of_policy(approval->new_policy),
+                                "old_policy", json_of_policy(approval->old_policy));
 
-    json_object_set_new(details, "old_policy", json_of_policy(approval->old_policy));
-    cli_check_allocation(json_object_update(object, details) == 0);
-    json_decref(details);
+    cli_check_allocation(json_object_update_new(object, details) == 0);
     cli_table_free(table);
     cli_json_print(object);
 }

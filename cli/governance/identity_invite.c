@@ -104,11 +104,13 @@ static enum cli_exit provide_token(const struct invite_options *opt,
         return run_token_create(opt);
     if (code != CLI_OK)
         return cli_fail(code, &error);
+    if (!opt->creates_token)
+        return CLI_OK;
 
     /* Only an unfinished invitation continues with its PIN file. Later, that file may be out of
      * date or belong to another cluster. */
-    if (opt->creates_token && (strcmp(token->owner, opt->who) != 0 ||
-                               !km_file_exists(draft->pending) || !cli_is_own_file(opt->pin_file)))
+    bool is_unfinished = strcmp(token->owner, opt->who) == 0 && km_file_exists(draft->pending);
+    if (!is_unfinished || !cli_is_own_file(opt->pin_file))
         return KM_LOG_FAILURE(CLI_CONFLICT,
                               "token '%s' exists already; choose another label, or replace "
                               "--create-token with --pin-file",
@@ -139,19 +141,16 @@ static enum cli_exit certify_key(const struct invite_options *opt, struct km_cli
     Kmw__IdentityInvite body = KMW__IDENTITY_INVITE__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(key);
 
     body.who = (char *)opt->who;
-    body.public_key = identity_public_key(key);
+    body.public_key = public_key;
     body.valid_s = opt->valid_ms / 1000;
     body.days = opt->days;
     body.may_replace = opt->may_replace;
 
-    enum cli_exit code = cluster_call_once(client, &request, &reply);
-    if (code == CLI_OK)
-        code = identity_take_certificate(reply, opt->who, key, ret);
-
-    OPENSSL_free(body.public_key.data);
-    return code;
+    KM_TRY(cluster_call_once(client, &request, &reply));
+    return identity_take_certificate(reply, opt->who, key, ret);
 }
 
 /* --- a repeated command --- */
@@ -163,7 +162,7 @@ static bool has_requested_options(const struct invite_options *opt, const Kmw__I
     if (file->valid_s != opt->valid_ms / 1000 || file->days != opt->days ||
         strcmp(file->token, opt->token ? opt->token : "") != 0)
         return false;
-    if (!opt->pin_file)
+    if (!opt->pin_file) /* then only --create-token adds a PIN */
         return (file->pin.len > 0) == opt->creates_token;
 
     return pin_read("user PIN", opt->pin_file, &pin, NULL) == KM_OK &&

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot identity list: prints a line for each key, invitation and revoked name. Main thread.
+ * keymoot identity list, and what other commands look up in the same list. Main thread.
  */
 #include "config.h"
 
@@ -92,7 +92,7 @@ static int compare_entries(const void *left, const void *right)
 static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool is_json)
 {
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
-    bool is_name = info->key.len == 0 && !info->is_enrolled;
+    bool covers_all_keys = info->key.len == 0 && !info->is_enrolled;
 
     km_hex_encode(info->key.data, info->key.len, key,
                   is_json ? sizeof(key) : KM_HEX_SIZE(SHORT_KEY_LEN));
@@ -100,7 +100,7 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
     cli_table_cell(table, "%s", info->who);
     cli_table_cell(table, "%s", info->state);
     cli_table_cell(table, "%s", info->is_enrolled || km_is_issuer(info->who) ? "cluster" : "ca");
-    cli_table_cell(table, "%s", is_name ? "all" : key);
+    cli_table_cell(table, "%s", covers_all_keys ? "all" : key);
     cli_table_time(table, info->expires_s * 1000);
     cli_table_cell(table, "%s", info->invited_by);
     cli_table_cell(table, "%s", info->revoked_by);

@@ -101,7 +101,9 @@ static enum cli_exit revoke_identity(const struct revoke_options *opt)
     uint8_t key[KM_TLS_KEY_LEN];
 
     /* The policy writes fingerprints with this prefix. */
-    const char *hex = opt->key && strncmp(opt->key, "sha256:", 7) == 0 ? opt->key + 7 : opt->key;
+    const char *hex = opt->key;
+    if (hex && strncmp(hex, "sha256:", strlen("sha256:")) == 0)
+        hex += strlen("sha256:");
 
     if (hex && (strlen(hex) != 2 * sizeof(key) || !km_hex_decode(hex, key, sizeof(key))))
         return KM_LOG_FAILURE(

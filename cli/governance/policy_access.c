@@ -46,6 +46,7 @@ const char *policy_find_hiding_rule(const struct km_policy *policy, struct km_qu
     return rule->forbids ? rule->id : NULL;
 }
 
+/* A query with KM_ACTION_NONE asks whether the token or object is visible. */
 static bool is_denied(const struct km_policy *policy, struct km_query query)
 {
     if (query.action == KM_ACTION_NONE)
@@ -71,7 +72,7 @@ static bool changes_decision(const struct km_policy *policy, struct km_query que
     if (is_denied(policy, query) != is_denied_outside)
         return true;
 
-    /* Another rule may cover the start of the network. */
+    /* Another rule may cover the start of the network, so also try its last address. */
     for (unsigned bit = network->prefix_bits; bit < 8 * KM_ADDRESS_LEN; bit++)
         address[bit / 8] |= (uint8_t)(0x80 >> (bit % 8));
     return is_denied(policy, query) != is_denied_outside;
@@ -105,18 +106,17 @@ void policy_warn_of_hidden_token(struct km_client *client, const char *who, cons
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *tokens = NULL;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
-    struct km_error error = {0};
 
-    if (cluster_try_call(client, &request, &tokens, &error) != CLI_OK)
+    if (cluster_try_call(client, &request, &tokens, NULL) != CLI_OK)
         return;
 
     const char *owner = policy_find_owner(tokens->token_list, label);
     request = km_request_of(&get.base);
-    if (owner[0] == '\0' || cluster_try_call(client, &request, &reply, &error) != CLI_OK)
+    if (owner[0] == '\0' || cluster_try_call(client, &request, &reply, NULL) != CLI_OK)
         return;
 
     const ProtobufCBinaryData text = reply->policy->text;
-    if (km_policy_parse((const char *)text.data, text.len, &policy, &error) != KM_OK)
+    if (km_policy_parse((const char *)text.data, text.len, &policy, NULL) != KM_OK)
         return;
 
     const struct km_query query = {

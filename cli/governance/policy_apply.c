@@ -108,7 +108,7 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     if (!change->is_report_only && !change->skips_impact)
         print_impact(change, policy);
 
-    cli_options.confirm.yes |= change->is_report_only;
+    cli_options.confirm.yes |= change->is_report_only; /* such a policy denies nothing */
     cluster_confirm_or_exit("Apply this policy?");
 
     send_change(change, text.data);
@@ -192,7 +192,9 @@ enum cli_exit cli_policy_rollback(void)
     };
 
     parse_options(&usage, &change);
-    if (change.is_report_only == (version != POLICY_IN_FORCE))
+
+    bool has_version = version != POLICY_IN_FORCE;
+    if ((has_version && change.is_report_only) || (!has_version && !change.is_report_only))
         return KM_LOG_FAILURE(CLI_USAGE, "give either a version from `keymoot policy history` or "
                                          "--report-only");
 

@@ -47,9 +47,7 @@ enum cli_exit policy_file_load(const char *path, struct km_policy **ret)
 
 static enum cli_exit check(const char *name, const struct km_policy *policy)
 {
-    uint64_t now_ms = km_utc_ms();
-
-    return km_policy_report_errors(policy, now_ms, print_finding, &name) ? CLI_FAILED : CLI_OK;
+    return km_policy_report_errors(policy, km_utc_ms(), print_finding, &name) ? CLI_FAILED : CLI_OK;
 }
 
 enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len)

@@ -92,7 +92,7 @@ static void grant_unrecorded(struct draft *draft, const struct usage *usage)
 
     json_object_foreach(usage->tokens, id, token)
     {
-        const char *owner = json_string_value(json_array_get(token, 1));
+        const char *owner = cli_json_text(token, "owner");
 
         if (json_is_true(json_object_get(usage->identities, owner)))
             grant(draft, usage_token_query(owner, token), NULL);
@@ -201,7 +201,8 @@ static void write_grant(struct draft *draft, const struct km_node *rule, int ind
             continue;
 
         column += fprintf(draft->out, "%s", km_action_name(action));
-        if (actions >> action == 1)
+        actions &= ~KM_ACTION_BIT(action);
+        if (actions == 0)
             fputs("]}\n", draft->out);
         else if (column > WRAP_COLUMN)
             column = fprintf(draft->out, ",\n%*s           ", indent, "");
@@ -246,7 +247,8 @@ static void write_replacement(struct draft *draft, const struct km_rule *rule,
     }
 }
 
-/* Copies the policy line by line. `node` is its first rule. */
+/* Copies the policy line by line, and replaces its broad rules. Leaves out the starter policy's
+ * comments and an earlier draft's header. `node` is the first rule. */
 static enum cli_exit write_policy(struct draft *draft, const struct km_node *node)
 {
     bool keeps_comments = strcmp(draft->text, km_starter_policy) != 0;
@@ -258,12 +260,14 @@ static enum cli_exit write_policy(struct draft *draft, const struct km_node *nod
         int len = (int)strcspn(line, "\n");
         int indent = (int)strspn(line, " ");
         bool is_comment = indent == len || line[indent] == '#';
-        bool is_copied = keeps_comments && strncmp(line, HEADER, strlen(HEADER)) != 0;
+        bool is_copied = false;
 
-        if (!is_comment)
-            is_copied = indent <= replaced_indent;
-        if (!is_comment && is_copied)
+        if (is_comment) {
+            is_copied = keeps_comments && strncmp(line, HEADER, strlen(HEADER)) != 0;
+        } else if (indent <= replaced_indent) {
+            is_copied = true;
             replaced_indent = INT_MAX;
+        }
 
         for (; node && node->position.line == number; node = node->next, rule++) {
             if (!is_broad(draft->policy, rule))

@@ -249,9 +249,10 @@ static void add_near_rules(const struct km_policy *policy, const struct km_query
     for (size_t i = 0; i < policy->n_rules && json_array_size(explanation->near) < NEAR_RULES_MAX;
          i++) {
         const struct km_rule *rule = &policy->rules[i];
+        bool could_reverse = is_denied ? !rule->forbids : rule->forbids;
+        bool has_caller = km_condition_holds(KM_CONDITION_WHO, &rule->selector, query);
 
-        if (rule->forbids == is_denied ||
-            km_condition_holds(KM_CONDITION_WHO, &rule->selector, query) != names_caller)
+        if (!could_reverse || has_caller != names_caller)
             continue;
         if (!(km_who_actions(&rule->selector.who) & KM_ACTION_BIT(query->action)))
             continue;
@@ -425,7 +426,7 @@ static enum cli_exit run(const struct arguments *arguments)
     }
 
     warn_of_unknown_class(policy, arguments->query.class);
-    if (!explanation.verdict.rule_id)
+    if (!explanation.verdict.rule_id) /* the caller is not shut out */
         explain(policy, &arguments->query, &explanation);
 
     if (cli_options.is_json)
@@ -462,9 +463,8 @@ enum cli_exit cli_policy_explain(void)
         "The command prints the decision, the deciding rule, any approval that is needed, further "
         "actions that such a request can count as, and why similar rules do not match. It covers "
         "roles, rules, waiting periods, approvals and, without --file, identities that are shut "
-        "out, "
-        "but not algorithms, limits, PINs, or the attributes and states of keys. It assumes that a "
-        "token holds keys of each of its classes. The exit status is 0 for any decision.\n"
+        "out, but not algorithms, limits, PINs, or the attributes and states of keys. It assumes "
+        "that a token holds keys of each of its classes. The exit status is 0 for any decision.\n"
         "Without --action, it lists the rules that name the caller, and what they allow in each "
         "token of the cluster that the caller owns or sees.",
         "client/web-1 --action sign --token web --source 192.0.2.7",

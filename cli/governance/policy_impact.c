@@ -29,11 +29,11 @@ static const char *find_obstacle(const struct km_policy *policy, struct km_query
 {
     const struct km_rule *rule;
 
-    if (query.action == KM_ACTION_NONE) {
+    if (query.action == KM_ACTION_NONE) { /* asks whether the token is visible */
         rule = km_policy_find_visibility_rule(policy, &query);
         if (!rule)
             return KM_RULE_DEFAULT;
-    } else if (query.is_implied) {
+    } else if (query.is_implied) { /* needs no allow rule */
         rule = km_policy_find_rule(policy, &query);
     } else {
         struct km_verdict verdict = km_policy_evaluate(policy, &query);
@@ -122,8 +122,12 @@ static void compare_administrator(struct impact *impact, const char *who)
 
         if (KM_ACTION_BIT(action) & (KM_ACTIONS_ON_OBJECT | KM_ACTIONS_ON_TOKEN))
             query.token = "";
-        if (km_query_complete(&query, NULL) != KM_OK || compare_right(impact, query) ||
-            !query.token)
+        if (km_query_complete(&query, NULL) != KM_OK)
+            continue;
+
+        /* A right that remains in general may still be lost in the tokens that rules name. */
+        bool is_lost = compare_right(impact, query);
+        if (is_lost || !query.token)
             continue;
 
         compare_named_tokens(impact, impact->in_force, query);

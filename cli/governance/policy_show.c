@@ -50,7 +50,7 @@ enum cli_exit cli_policy_show(void)
 
 static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, const char *state)
 {
-    char hash[65];
+    char hash[KM_HEX_SIZE(32)];
 
     if (strcmp(state, "report-only") == 0)
         cli_table_cell(table, "%s", "");
@@ -60,7 +60,7 @@ static void add_row(struct cli_table *table, const Kmw__PolicyVersion *version, 
     cli_table_time(table, version->time_ms);
     cli_table_cell(table, "%s", version->author);
     km_hex_encode(version->sha256.data, version->sha256.len, hash, sizeof(hash));
-    cli_table_cell(table, "%.*s", cli_options.is_json ? 64 : 12, hash);
+    cli_table_cell(table, "%.*s", cli_options.is_json ? 64 /* all digits */ : 12, hash);
     cli_table_cell(table, "%s", version->comment);
 }
 

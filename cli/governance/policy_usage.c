@@ -45,10 +45,9 @@ void usage_add_actions(json_t *parent, const char *name, uint64_t actions)
 
 json_t *usage_sorted(const json_t *tree)
 {
-    char *text = json_dumps(tree, JSON_SORT_KEYS);
+    KM_CLEANUP(km_freep) char *text = json_dumps(tree, JSON_SORT_KEYS);
     json_t *sorted = json_loads(text, 0, NULL);
 
-    free(text);
     cli_check_allocation(sorted != NULL);
     return sorted;
 }
@@ -79,8 +78,8 @@ struct km_query usage_token_query(const char *who, const json_t *token)
     return (struct km_query){
         .who = who,
         .action = KM_ACTION_NONE,
-        .token = json_string_value(json_array_get(token, 0)),
-        .is_owner = strcmp(who, json_string_value(json_array_get(token, 1))) == 0,
+        .token = cli_json_text(token, "label"),
+        .is_owner = strcmp(who, cli_json_text(token, "owner")) == 0,
         .now_ms = km_utc_ms(),
     };
 }
@@ -122,7 +121,7 @@ static uint64_t parse_actions(const json_t *object, const char *name)
 
 static uint64_t recorded_actions(const json_t *record, uint64_t actions, uint64_t own)
 {
-    if (json_object_get(record, "count"))
+    if (json_object_get(record, "count")) /* a summary, which lists no actions */
         return own & KM_ACTIONS_USE;
 
     /* The module copied the key for operations that have no records. Without the right to export,
@@ -233,6 +232,8 @@ static void read_logs(struct usage *usage, struct audit_cluster *cluster)
 
         if (record->link.time_ms < usage->since_ms)
             continue;
+
+        /* If the oldest record that a quick read fetches is in range, earlier ones may be too. */
         if (usage->is_quick && merge.current->end - record->link.self.sequence == QUICK_RECORDS - 1)
             usage->gap = cut_short;
 
@@ -259,7 +260,8 @@ static void read_lists(struct usage *usage)
         const Kmw__TokenInfo *token = reply->token_list->tokens[i];
 
         km_hex_encode(token->id.data, token->id.len, name, sizeof(name));
-        set(usage->tokens, name, json_pack("[ss]", token->label, token->owner));
+        set(usage->tokens, name,
+            json_pack("{s:s, s:s}", "label", token->label, "owner", token->owner));
     }
 
     for (size_t i = 0; i < policy->n_issuers; i++) {

@@ -23,7 +23,7 @@ struct usage {
     void *arg;
 
     json_t *identities; /* ROLE/NAME: false if it is revoked */
-    json_t *tokens;     /* hexadecimal id: [label, owner] */
+    json_t *tokens;     /* hexadecimal id: {"label", "owner"} */
     uint64_t first_ms;  /* of the oldest record that was read */
     const char *gap;    /* why some use may be missing (static), or NULL */
 };

@@ -32,7 +32,7 @@ static enum km_err add(struct credentials *list, const char *cert, const char *k
     KM_TRY(pki_read_certs(cert, &chain, error));
     if (km_identity_of(sk_X509_value(chain, 0), &item.identity) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY, "%s has no spiffe:// URI", cert);
-    if (item.identity.is_enrolled)
+    if (item.identity.is_enrolled) /* the cluster renews it, not the offline CA */
         return KM_OK;
 
     item.chain = KM_TAKE(chain);
@@ -64,6 +64,7 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
     if (km_client_conf_read(path, &conf, NULL) != KM_OK)
         return KM_OK;
 
+    /* --run uses the servers of the first configuration, so update that one and read it again. */
     if (list->updates_servers) {
         list->updates_servers = false;
         km_client_conf_fini(&conf);
@@ -89,7 +90,7 @@ static void add_custodians(struct credentials *list)
     cli_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
-        if (add(list, paths.gl_pathv[i], "", list->conf.ca, &error) != KM_OK)
+        if (add(list, paths.gl_pathv[i], "" /* key */, list->conf.ca, &error) != KM_OK)
             km_log(KM_LOG_WARN, "%s", error.reason);
 }
 
@@ -111,10 +112,12 @@ enum cli_exit credentials_read(struct credentials *list)
 
     for (size_t i = 0; i < paths.gl_pathc; i++) {
         const char *path = paths.gl_pathv[i];
-        bool is_server = strcmp(basename(path), "server.conf") == 0;
+        enum km_err err;
 
-        enum km_err err =
-            is_server ? add_server(list, path, &error) : add_client(list, path, &error);
+        if (strcmp(basename(path), "server.conf") == 0)
+            err = add_server(list, path, &error);
+        else
+            err = add_client(list, path, &error);
         if (err)
             return KM_LOG_FAILURE(CLI_CONF, "%s; correct %s, or move it away", error.reason, path);
     }
@@ -155,6 +158,7 @@ static void expand(FILE *out, const char *text, const struct km_client_server *s
     }
 }
 
+/* Writes `input` to the pipe or, if that is NULL, reads the pipe into `output`. */
 static bool exchange(FILE *pipe, BIO *input, BIO *output)
 {
     char buffer[4096];

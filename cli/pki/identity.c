@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Converts the keys and certificates of invitations and enrolled clients. Main thread.
+ * Parses names of identities, encodes their keys and certificates, checks the certificates that the
+ * cluster issues, and exchanges a workload's JWT for one. Main thread.
  */
 #include "cli/pki/identity.h"
 
@@ -16,7 +17,7 @@
 
 enum cli_exit identity_parse(const char *who, struct km_identity *ret)
 {
-    if (km_identity_parse_who("cluster", who, ret) == KM_OK)
+    if (km_identity_parse_who("cluster" /* any name will do */, who, ret) == KM_OK)
         return CLI_OK;
 
     return KM_LOG_FAILURE(CLI_USAGE,
@@ -47,13 +48,12 @@ static X509 *decode_certificate(const Kmw__Reply *reply, EVP_PKEY *key,
         reply->certificate->certificate.len == 0)
         return NULL;
 
+    KM_CLEANUP(km_x509_freep)
     X509 *cert = km_x509_decode(reply->certificate->certificate, KM_X509_IDENTITY);
 
     if (cert && km_identity_of(cert, ret_identity) == KM_OK && X509_get0_pubkey(cert) &&
         EVP_PKEY_eq(X509_get0_pubkey(cert), key) == 1)
-        return cert;
-
-    X509_free(cert);
+        return KM_TAKE(cert);
     return NULL;
 }
 

@@ -53,7 +53,7 @@ static void read_answers(struct job *job)
     cli_check_allocation((job->answers = sk_X509_new_null()) != NULL);
     if (strcmp(job->source, "-") == 0)
         add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE));
-    else if (glob(pattern, 0, NULL, &paths) != 0)
+    else if (glob(pattern, 0, NULL, &paths) != 0) /* not a directory with files */
         add_answers(job, BIO_new_file(job->source, "re"));
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
@@ -262,6 +262,8 @@ static enum km_err install_answer(const struct job *job, X509 *cert, const struc
                        "its key belongs to another identity; the CA must keep the request's URI");
     if (pki_paths_init(&paths, list->dir, id->name, error) == KM_OK && has_key(&paths, cert))
         return set_up(job, cert, id, &paths, error);
+
+    /* Another machine may have the key, unless the certificate is for this machine's server. */
     if (!is_own_server && (job->ignores_others || is_for_listed_server(list, id)))
         return KM_OK;
 
@@ -284,11 +286,14 @@ static enum cli_exit install_all(const struct job *job)
         char subject[256];
 
         cli_check_allocation(text && PEM_write_bio_X509(text, cert) == 1);
-        if (X509_check_ca(cert) != 0 && km_identity_of(cert, &id) != KM_OK)
+
+        bool is_ca = X509_check_ca(cert) != 0;
+        bool has_identity = km_identity_of(cert, &id) == KM_OK;
+        if (is_ca && !has_identity) /* part of a chain */
             continue;
 
         n++;
-        if (km_identity_of(cert, &id) != KM_OK || X509_check_ca(cert) != 0)
+        if (is_ca || !has_identity)
             code = KM_LOG_FAILURE(
                 CLI_FAILED,
                 "cannot install %s: it must have the request's spiffe:// URI, and must not be a "

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Writes and reads invitations.
+ * Writes and reads invitations, seals a server's secrets in them, and configures their holder.
  *
  * An approval binds a key, so that key is kept in a pending file until the invitation is written.
  * The file is then gone, so that no later invitation has the same key. Main thread.
@@ -218,8 +218,7 @@ void invitation_draft_close(struct invitation_draft *draft)
 
 static enum km_err decode(FILE *file, Kmw__InvitationFile **ret, struct km_identity *ret_holder)
 {
-    char *text = malloc(KM_INVITATION_TEXT_MAX);
-    cli_check_allocation(text != NULL);
+    char *text = cli_calloc(KM_INVITATION_TEXT_MAX, 1);
 
     setbuf(file, NULL);
     size_t len = fread(text, 1, KM_INVITATION_TEXT_MAX, file);
@@ -274,6 +273,8 @@ bool invitation_peek(const char *path, Kmw__InvitationFile **ret, struct km_iden
     KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
     return file && decode(file, ret, ret_holder) == KM_OK;
 }
+
+/* --- the holder's configuration --- */
 
 enum cli_exit memory_file_open(ProtobufCBinaryData content, struct memory_file *ret)
 {
@@ -332,7 +333,7 @@ BIO *client_settings_format(const struct client_settings *settings)
 
     if (settings->jwt)
         is_written &= BIO_printf(text, "jwt = \"%s\"\n", settings->jwt) > 0;
-    if (settings->history != 0)
+    if (settings->history != 0) /* the start of the history id, in little-endian order */
         is_written &=
             BIO_printf(text, "history = %016" PRIx64 "\n", bswap_64(settings->history)) > 0;
     if (settings->zone)

@@ -118,7 +118,7 @@ enum km_err pki_certify(const struct km_issuer *ca, const char *cluster, const c
     if (km_identity_parse_who(cluster, who, &id) != KM_OK)
         return km_fail(error, KM_ERR_IDENTITY, "invalid identity %s of cluster %s", who, cluster);
 
-    KM_TRY(choose_days(ca, id.role, 0, &days, error));
+    KM_TRY(choose_days(ca, id.role, 0 /* the default */, &days, error));
     return km_issuer_certify(ca, &id, key, days, ret, error);
 }
 

@@ -24,12 +24,13 @@ enum cli_exit cli_pki_master_key(void)
         "the file is lost, so are the keys.",
         "--out /etc/keymoot/server/master.key",
     };
+    struct km_storage_key plain = {0};
     struct km_error error = {0};
+
     cli_parse(&usage);
 
     /* There is no --force: replacing a master key in use would lose every key that it sealed. */
-    if (km_master_key_write(out, NULL, &(struct km_storage_key){0}, KM_FILE_CREATE, &error) !=
-        KM_OK)
+    if (km_master_key_write(out, NULL /* a new key */, &plain, KM_FILE_CREATE, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
     km_print(stdout,

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads a CA directory and writes certificate/key pairs. A key that may be in use is never
- * overwritten without --force. Main thread.
+ * Reads PEM files and CA directories, builds chains, and writes certificate/key pairs. A key that
+ * may be in use is never overwritten without --force. Main thread.
  */
 #include "cli/pki/pki.h"
 
@@ -181,6 +181,17 @@ static bool verify(X509_STORE_CTX *context, X509_STORE *trusted, X509 *cert,
            X509_STORE_CTX_set_purpose(context, purpose) == 1 && X509_verify_cert(context) == 1;
 }
 
+/* Omits the root, but no intermediate that is trusted here: others may trust only its root. */
+static BIO *encode_chain(STACK_OF(X509) * chain)
+{
+    BIO *pem = identity_certificate_pem(sk_X509_value(chain, 0));
+
+    for (int i = 1; i < sk_X509_num(chain); i++)
+        if (X509_self_signed(sk_X509_value(chain, i), 0 /* verify_signature */) != 1)
+            cli_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
+    return pem;
+}
+
 enum km_err pki_build_chain(const char *ca, X509 *cert, STACK_OF(X509) * others, BIO **ret,
                             struct km_error *error)
 {
@@ -200,17 +211,8 @@ enum km_err pki_build_chain(const char *ca, X509 *cert, STACK_OF(X509) * others,
               !verify(context, trusted, cert, others, X509_PURPOSE_SSL_SERVER)))
         err = km_fail(error, KM_ERR_IDENTITY, "%s",
                       X509_verify_cert_error_string(X509_STORE_CTX_get_error(context)));
-
-    if (!err) {
-        STACK_OF(X509) *chain = X509_STORE_CTX_get0_chain(context);
-
-        /* Keep an intermediate even if it is trusted here, because others may trust only its root.
-         */
-        cli_check_allocation((*ret = BIO_new(BIO_s_mem())) != NULL);
-        for (int i = 0; i < sk_X509_num(chain); i++)
-            if (i == 0 || X509_self_signed(sk_X509_value(chain, i), 0 /* verify_signature */) != 1)
-                cli_check_allocation(PEM_write_bio_X509(*ret, sk_X509_value(chain, i)) == 1);
-    }
+    else
+        *ret = encode_chain(X509_STORE_CTX_get0_chain(context));
 
     X509_STORE_CTX_free(context);
     X509_STORE_free(trusted);

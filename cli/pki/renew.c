@@ -108,7 +108,7 @@ static enum cli_exit renew_workload(struct renewal *renewal)
     /* In the agent, workload_maintain renews the certificate instead. */
     if (!workload_is_configured())
         code = workload_renew(renewal->config, renewal->is_forced, &renewal->identity);
-    if (renewal->identity.is_workload)
+    if (renewal->identity.is_workload) /* workload_renew sets it only for a new certificate */
         report(renewal, renewal->identity.not_after);
 
     /* A platform may provide the configuration read-only, and then keeps its servers current. */

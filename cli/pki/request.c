@@ -166,7 +166,7 @@ static enum cli_exit format_requests(const struct credentials *list, BIO *text)
         struct km_error error = {0};
         KM_CLEANUP(pki_request_freep) X509_REQ *request = NULL;
 
-        if (item->paths.key[0] == '\0')
+        if (item->paths.key[0] == '\0') /* a custodian, whose key is elsewhere */
             continue;
 
         if (sign_request(&item->identity, item->paths.key, &request, &error) == KM_OK)
@@ -222,7 +222,7 @@ static enum cli_exit save_request(const struct collection *job, const char *sour
     struct km_error error = {0};
     struct km_identity id;
     char path[PKI_PATH_MAX];
-    char key[KM_HEX_SIZE(4)];
+    char key[KM_HEX_SIZE(4)]; /* the start of the fingerprint */
     bool is_valid = false;
 
     for (int i = 0; i < sk_X509_num(certs) && !is_valid; i++)
@@ -286,8 +286,9 @@ static enum cli_exit request_existing(const struct credentials *list, const char
                               "check --dir, or give ROLE/NAME for a new one",
                               list->dir);
 
-    struct collection job = {.out = out, .own = &list->items[0], .written = json_object()};
-    BIO *text = BIO_new(BIO_s_mem());
+    json_auto_t *written = json_object();
+    struct collection job = {.out = out, .own = &list->items[0], .written = written};
+    KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
 
     cli_check_allocation(text && job.written);
     bool is_complete = format_requests(list, text) == CLI_OK;
@@ -307,8 +308,6 @@ static enum cli_exit request_existing(const struct credentials *list, const char
         is_complete &= save_requests(&job, source, text) == CLI_OK;
     }
 
-    BIO_free(text);
-    json_decref(job.written);
     return is_complete ? CLI_OK : CLI_FAILED;
 }
 
@@ -337,7 +336,9 @@ enum cli_exit cli_pki_request(void)
     };
 
     cli_parse(&usage);
-    if ((who || cluster) && (!who || !cluster || !list.dir || list.run || out))
+
+    bool suits_new_identity = who && cluster && list.dir && !list.run && !out;
+    if ((who || cluster) && !suits_new_identity)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "for a new identity, give only ROLE/NAME, --cluster and --dir");
     if (list.run && out && strcmp(out, "-") == 0)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A workload's key is created once, and its certificate file is replaced in one step. Any number of
+ * Obtains and renews the certificate of a workload, which is a client that proves its identity with
+ * a JWT. Its key is created once, and its certificate file is replaced in one step. Any number of
  * processes can therefore renew and use the files at the same time, and the module picks up a new
  * certificate like any other. Main thread, except for renew_for_request.
  */
@@ -366,7 +367,7 @@ enum cli_exit workload_prepare(bool is_forced, bool waits)
             return cli_fail(code, &error);
 
         warn_if_new(&error);
-        if (own.identity.is_workload)
+        if (own.identity.is_workload) /* there is a certificate */
             return CLI_OK;
 
         /* Process 1 of a container ignores a signal that has no handler. */

@@ -162,7 +162,7 @@ static enum cli_exit create_files(struct setup *setup)
 
     KM_TRY(mark_unfinished(setup));
     KM_TRY(create_credentials(setup));
-    return setup_finish(setup, NULL, 0);
+    return setup_finish(setup, NULL /* members */, 0);
 }
 
 static void add_contexts(const struct setup *setup)
@@ -215,13 +215,13 @@ static enum cli_exit create(struct setup *setup)
     bool is_started = false;
     size_t n_members = 0;
 
-    if (setup->is_done && setup->self->id != 1)
+    if (setup->has_conf && setup->self->id != SETUP_FOUNDER_ID)
         return KM_LOG_FAILURE(
             CLI_CONFLICT,
             "server %s has joined cluster %s, which exists already; use another machine or --dir",
             setup->self->name, setup->cluster);
 
-    if (!setup->is_done)
+    if (!setup->has_conf)
         KM_TRY(create_files(setup));
     KM_TRY(setup_start(setup, &is_started));
     if (is_started && km_file_exists(config.text))

@@ -24,7 +24,7 @@
 struct invite {
     /* The options: */
     struct member_options member;
-    const char *pki;
+    const char *ca_dir;
     const char *pair; /* PREFIX of --certified */
     const char *master_key_source;
     const char *server_config;
@@ -152,10 +152,13 @@ static enum cli_exit take_certificate(struct invite *job, const char *source,
 static enum cli_exit obtain_certificate(struct invite *job)
 {
     struct setup_path usual = beside_config("pki");
-    const char *dir = job->pki ? job->pki : usual.text;
+    const char *dir = job->ca_dir ? job->ca_dir : usual.text;
     KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *chain = NULL;
 
-    KM_TRY(job->pair ? read_pair(job, &chain) : issue_certificate(job, dir, &chain));
+    if (job->pair)
+        KM_TRY(read_pair(job, &chain));
+    else
+        KM_TRY(issue_certificate(job, dir, &chain));
     return take_certificate(job, job->pair ? job->pair : dir, chain);
 }
 
@@ -292,7 +295,7 @@ enum cli_exit cli_cluster_invite(void)
         {"force", KM_OPT_FLAG, &job.is_forced, NULL, .help = "replace an existing file"},
         {"withdraw", KM_OPT_FLAG, &job.withdraws, NULL,
          .help = "withdraw the invitation for SERVER; only this needs no --zone and --host"},
-        {"ca-dir", KM_OPT_TEXT, &job.pki, "DIR",
+        {"ca-dir", KM_OPT_TEXT, &job.ca_dir, "DIR",
          .help = "the CA's directory (default: pki, beside the configuration)"},
         {"certified", KM_OPT_TEXT, &job.pair, "PREFIX",
          .help = "give the server PREFIX.crt and PREFIX.key, instead of using the CA's key"},

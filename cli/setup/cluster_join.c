@@ -64,7 +64,7 @@ static enum cli_exit choose_claim(struct join *job)
     struct km_error error = {0};
     enum km_err err;
 
-    setup_act_as_server(&job->setup, true);
+    setup_act_as_server(&job->setup, true /* is_server */);
     if (km_file_exists(job->claim_path.text))
         err = read_claim(job, &error);
     else if (RAND_priv_bytes(job->claim, CLAIM_LEN) != 1)
@@ -72,7 +72,7 @@ static enum cli_exit choose_claim(struct join *job)
     else
         err = km_file_write(job->claim_path.text, 0600, job->claim, CLAIM_LEN, KM_FILE_CREATE,
                             &error);
-    setup_act_as_server(&job->setup, false);
+    setup_act_as_server(&job->setup, false /* is_server */);
 
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
 }
@@ -111,14 +111,14 @@ static enum cli_exit check_existing_files(const struct join *job)
     const struct setup *setup = &job->setup;
     const char *const ca = "server/ca.crt";
 
-    if (has_invited_certificate(job))
+    if (has_invited_certificate(job)) /* the files are from this invitation */
         return CLI_OK;
     if (setup_has_file(setup, ca) &&
         !setup_file_equals(setup_path(setup, ca).text, job->invitation->ca))
         return setup_refuse_file(setup, ca);
-    if (km_file_exists(job->claim_path.text))
+    if (km_file_exists(job->claim_path.text)) /* they are from an unfinished join */
         return CLI_OK;
-    if (setup->is_done)
+    if (setup->has_conf)
         return refuse_earlier_server(setup);
     if (setup_has_file(setup, "server/server.key"))
         return setup_refuse_file(setup, "server");
@@ -153,7 +153,7 @@ static enum cli_exit write_credentials(struct join *job, ProtobufCBinaryData sea
 
     KM_TRY(invitation_unseal(job->invitation, seal_key, &setup->master_key, &setup->tls_key));
     KM_TRY(check_existing_master_key(setup));
-    if (setup->is_done) /* otherwise setup_finish stores them */
+    if (setup->has_conf) /* otherwise setup_finish stores them */
         KM_TRY(setup_store_keys(setup));
 
     /* Where server.conf exists, the certificate marks the end of this step, so it comes last. */
@@ -176,7 +176,7 @@ static enum cli_exit create_files(struct join *job)
         return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
 
     /* The cluster assigns an unused id, so a server.conf with another id is an earlier member's. */
-    if (job->setup.is_done && job->setup.self->id != answer->id)
+    if (job->setup.has_conf && job->setup.self->id != answer->id)
         return refuse_earlier_server(&job->setup);
 
     job->setup.self->id = answer->id;
@@ -185,7 +185,7 @@ static enum cli_exit create_files(struct join *job)
     if (code != CLI_OK)
         return code;
 
-    if (job->setup.is_done)
+    if (job->setup.has_conf)
         return setup_update_members(&job->setup, answer->members, answer->n_members);
     return setup_finish(&job->setup, answer->members, answer->n_members);
 }
@@ -257,7 +257,7 @@ static enum cli_exit join(struct join *job)
     job->claim_path = setup_path(setup, SETUP_PENDING_CLAIM);
 
     KM_TRY(check_existing_files(job));
-    if (setup->is_done && !km_file_exists(job->claim_path.text)) {
+    if (setup->has_conf && !km_file_exists(job->claim_path.text)) {
         printf("Server %s has joined already.\n", setup->self->name);
         return setup_start(setup, &is_started);
     }
@@ -265,12 +265,12 @@ static enum cli_exit join(struct join *job)
     KM_TRY(choose_claim(job));
     KM_TRY(invitation_files_open(job->invitation, &job->files));
     KM_TRY(cluster_open(job->files.config.path, 0 /* timeout_s */, &job->client));
-    if (!(setup->is_done && has_invited_certificate(job)))
+    if (!setup->has_conf || !has_invited_certificate(job))
         KM_TRY(create_files(job));
     KM_TRY(setup_start(setup, &is_started));
 
     /* A repeated command waits, because the server may have been started a moment ago. */
-    if (!is_started && !job->awaits_start && !setup->is_done)
+    if (!is_started && !job->awaits_start && !setup->has_conf)
         return KM_LOG_FAILURE(CLI_UNREACHABLE,
                               "server %s is set up, but cannot join while it is not running; start "
                               "it, and repeat this command",

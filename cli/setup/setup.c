@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Writes a server's configuration and creates its data directory. Everything that can be
- * checked is checked before the first file is written. Main thread.
+ * Writes a new server's server.conf, certificates and key files, and creates its data directory.
+ * Everything that can be checked is checked before the first file is written. Main thread.
  */
 #include "config.h"
 
@@ -200,7 +200,7 @@ static enum cli_exit choose_protection(struct setup *setup, const char *name, bo
     return CLI_OK;
 }
 
-/* Reads the settings as the server would. A joining server does not know its id yet. */
+/* Reads the settings as the server would. A joining server gets its real id later. */
 static enum cli_exit check_settings(struct setup *setup)
 {
     KM_CLEANUP(memory_file_close) struct memory_file file = {0};
@@ -210,7 +210,7 @@ static enum cli_exit check_settings(struct setup *setup)
     if (!are_options_valid(setup))
         return CLI_USAGE;
 
-    setup->self->id = 1;
+    setup->self->id = SETUP_FOUNDER_ID;
     KM_CLEANUP(km_bio_freep) BIO *text = format_conf(setup, NULL, 0);
 
     KM_TRY(memory_file_open(identity_bio_bytes(text), &file));
@@ -437,8 +437,8 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     KM_TRY(choose_user(setup));
     KM_TRY(setup_choose_listen_addresses(setup));
 
-    setup->is_done = setup_has_file(setup, "server.conf");
-    if (setup->is_done)
+    setup->has_conf = setup_has_file(setup, "server.conf");
+    if (setup->has_conf)
         return check_existing_conf(setup);
 
     KM_TRY(check_settings(setup));
@@ -466,9 +466,9 @@ void setup_act_as_server(const struct setup *setup, bool is_server)
     if (!setup->user)
         return;
 
-    bool is_done = is_server ? setegid(setup->gid) == 0 && seteuid(setup->uid) == 0
-                             : seteuid(0) == 0 && setegid(getgid()) == 0;
-    if (!is_done)
+    bool has_switched = is_server ? setegid(setup->gid) == 0 && seteuid(setup->uid) == 0
+                                  : seteuid(0) == 0 && setegid(getgid()) == 0;
+    if (!has_switched)
         exit(KM_LOG_FAILURE(CLI_FAILED, "cannot act as user %s: %s", setup->user, strerror(errno)));
     if (cli_disable_core_dumps() != CLI_OK) /* seteuid resets this */
         exit(CLI_FAILED);
@@ -514,13 +514,13 @@ enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinar
 {
     struct km_error error = {0};
 
-    setup_act_as_server(setup, true);
+    setup_act_as_server(setup, true /* is_server */);
     enum cli_exit code = setup_write_file(setup, "server/ca.crt", ca);
     if (code == CLI_OK && km_file_write(setup_path(setup, "server/server.crt").text, 0644, own.data,
                                         own.len, KM_FILE_REPLACE, &error) != KM_OK)
         code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
 
-    setup_act_as_server(setup, false);
+    setup_act_as_server(setup, false /* is_server */);
     return code;
 }
 
@@ -528,10 +528,10 @@ enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinar
 static enum km_err write_secret(const struct setup *setup, const char *name,
                                 const struct km_secret *secret, struct km_error *error)
 {
-    setup_act_as_server(setup, true);
+    setup_act_as_server(setup, true /* is_server */);
     enum km_err err = km_file_write(setup_path(setup, name).text, 0600, secret->data, secret->len,
                                     KM_FILE_REPLACE, error);
-    setup_act_as_server(setup, false);
+    setup_act_as_server(setup, false /* is_server */);
     return err;
 }
 
@@ -546,16 +546,16 @@ static enum km_err store_master_key(const struct setup *setup, const char *path,
     snprintf(sources[1], sizeof(sources[1]), "file:%s.next", path);
     if (km_file_exists(path))
         return km_master_key_protect((char *[]){sources[0], sources[1]}, setup->protection,
-                                     false /* renews */, &(bool){false}, error);
+                                     false /* renews */, &(bool){false} /* was_plain */, error);
 
     enum km_err err = km_storage_key_new(setup->protection, &storage, error);
     if (err)
         return km_fail(error, err, "%s (%s--protection none writes a plain file)", error->reason,
                        has_hsm(&setup->options) ? "--hsm-set changes [hsm]; " : "");
 
-    setup_act_as_server(setup, true);
+    setup_act_as_server(setup, true /* is_server */);
     err = km_master_key_write(path, key, &storage, KM_FILE_CREATE, error);
-    setup_act_as_server(setup, false);
+    setup_act_as_server(setup, false /* is_server */);
     return err;
 }
 

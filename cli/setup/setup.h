@@ -21,6 +21,7 @@
 #define SETUP_PENDING_CLAIM "server/claim.pending"
 
 #define SETUP_ADDRESS_SIZE 256
+#define SETUP_FOUNDER_ID 1 /* of the server that creates the cluster */
 
 /* --- a new server's name and addresses --- */
 
@@ -102,7 +103,7 @@ struct setup {
     struct setup_options options;
     const char *cluster;
     Kmw__Server *self;
-    bool is_done; /* server.conf exists */
+    bool has_conf; /* server.conf existed at the start */
     char dir[PATH_MAX];
     char data_dir[PATH_MAX];
     char listen_address[SETUP_ADDRESS_SIZE];

@@ -142,9 +142,9 @@ enum cli_exit setup_choose_listen_addresses(struct setup *setup)
 enum cli_exit setup_check_ports(const struct setup *setup)
 {
     const char *const addresses[] = {setup->listen_address, setup->peer_listen_address,
-                                     setup->options.metrics};
+                                     setup->options.metrics, NULL};
 
-    for (size_t i = 0; i < 3 && addresses[i]; i++) {
+    for (size_t i = 0; addresses[i]; i++) {
         int problem = try_address(addresses[i], false /* connects */);
 
         if (problem == EADDRNOTAVAIL)
@@ -179,7 +179,7 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
 
     km_result_set("cluster=%s server=%s id=%" PRIu64 " address=%s config=%s changed=%d",
                   setup->cluster, setup->self->name, setup->self->id, setup->self->address,
-                  setup_path(setup, "server.conf").text, !setup->is_done);
+                  setup_path(setup, "server.conf").text, !setup->has_conf);
 
     setup->deadline_ms = km_boot_ms() + (int64_t)setup->options.timeout_s * 1000;
     *ret_is_started = try_address(setup->listen_address, true /* connects */) == 0;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * OpenSSL is initialized without the system's configuration, which might load keymoot's own
- * PKCS#11 module. Main thread.
+ * Starts keymoot and the keymoot-GROUP programs, and runs a command. OpenSSL is initialized without
+ * the system's configuration, which might load keymoot's own PKCS#11 module. Main thread.
  */
 #include "cli/start/start.h"
 
@@ -22,6 +22,9 @@
 
 /* It also holds the random generators of each thread. */
 #define THREADED_SECURE_HEAP (2 * 1024 * 1024)
+
+/* The results of CRYPTO_secure_malloc_init. */
+enum { HEAP_FAILED = 0, HEAP_READY = 1, HEAP_NOT_LOCKED = 2 };
 
 enum cli_exit cli_start(void)
 {
@@ -62,7 +65,7 @@ static void apply_defaults(const struct km_option *own)
 
 enum cli_exit cli_run_command(const struct cli_command *command, int n, char **words)
 {
-    int n_skipped = command->name[0] != '\0';
+    int n_skipped = command->name[0] != '\0' ? 1 : 0; /* argv begins with the command's last word */
 
     /* A container cannot raise its limit on locked memory. */
     if (!(command->flags & LOCKED))
@@ -83,11 +86,11 @@ enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n,
     bool may_lock = !(command->flags & CLI_TAKES_PIN) || prctl(PR_GET_SECCOMP) <= 0;
     bool is_threaded = command->flags & CLI_IS_THREADED;
     size_t heap_size = is_threaded ? THREADED_SECURE_HEAP : SECURE_HEAP;
-    int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32) : 1;
+    int status = may_lock ? CRYPTO_secure_malloc_init(heap_size, 32 /* minsize */) : HEAP_READY;
 
-    if (status == 0)
+    if (status == HEAP_FAILED)
         return KM_LOG_FAILURE(CLI_FAILED, CLI_NO_LOCKED_MEMORY);
-    if (status == 2 /* not locked */ && is_threaded)
+    if (status == HEAP_NOT_LOCKED && is_threaded)
         km_log(KM_LOG_WARN, "cannot lock memory, so private keys may be written to swap; raise "
                             "`ulimit -l` to 4096");
 
