@@ -71,7 +71,7 @@ static CK_RV read_settings(const struct km_loaded_key *key, const struct km_mech
         return CKR_OK;
 
     s->hash = km_algorithms_hash_index(m->hash);
-    s->mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(m->mgf, NULL));
+    s->mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(m->mgf));
     if (s->hash < 0 || s->mgf < 0)
         return CKR_MECHANISM_PARAM_INVALID;
     if (mech->scheme == KM_MS_OAEP)
