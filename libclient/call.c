@@ -126,7 +126,8 @@ static enum cli_exit describe_failure(enum km_err err, const char *causes, struc
 }
 
 /* Returns what the command adds to the server's remedy, or NULL. */
-static const char *remedy_for(const Kmw__Reply *reply, const char *approval_remedy)
+static const char *remedy_for(const Kmw__Request *sent, const Kmw__Reply *reply,
+                              const char *approval_remedy)
 {
     if (reply->approval_id != 0 && approval_remedy)
         return approval_remedy;
@@ -134,6 +135,8 @@ static const char *remedy_for(const Kmw__Reply *reply, const char *approval_reme
         return "use --context with one from `keymoot context list`, or --config";
     if (reply->remedy[0] != '\0')
         return NULL;
+    if (sent->op_case == KMW__REQUEST__OP_CLUSTER_JOIN && reply->rv == CKR_DEVICE_ERROR)
+        return NULL; /* the reason may quote advice, and the command adds its own */
     if (reply->is_policy_denial)
         return "ask an officer to check it with `keymoot policy explain`";
 
@@ -143,11 +146,11 @@ static const char *remedy_for(const Kmw__Reply *reply, const char *approval_reme
     return NULL;
 }
 
-static void describe_refusal(const Kmw__Reply *reply, const char *approval_remedy,
-                             struct km_error *error)
+static void describe_refusal(const Kmw__Request *sent, const Kmw__Reply *reply,
+                             const char *approval_remedy, struct km_error *error)
 {
     struct km_failed_request *request = &error->request;
-    const char *remedy = remedy_for(reply, approval_remedy);
+    const char *remedy = remedy_for(sent, reply, approval_remedy);
 
     if (reply->reason[0] != '\0')
         km_fail_rv(error, reply->rv, "%.400s", reply->reason);
@@ -186,7 +189,7 @@ static enum cli_exit check_reply(const Kmw__Request *request, const Kmw__Reply *
                                  const char *approval_remedy, struct km_error *error)
 {
     if (reply->rv != CKR_OK && error)
-        describe_refusal(reply, approval_remedy, error);
+        describe_refusal(request, reply, approval_remedy, error);
     if (reply->rv != CKR_OK)
         return status_of_refusal(reply);
     if (request->dry_run && request->op_case != KMW__REQUEST__OP_HSM_ADOPT) /* it has no result */

@@ -216,7 +216,7 @@ static enum cli_exit renew_access(struct login *login, struct access *access,
     enum cli_exit code = login->code;
     *access = login->access;
     if (code != CLI_OK) {
-        km_error_set(error, "%s", login->error.reason);
+        km_error_copy(error, login->error.reason, login->error.cause_len);
         error->request = login->error.request;
     }
 

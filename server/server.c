@@ -282,7 +282,7 @@ static enum km_err start_state(struct km_server *server, struct km_error *error)
 
     enum km_err err = open_logs(server, &dir);
     if (err)
-        km_error_set(error, "%s", dir.error.reason);
+        km_error_copy(error, dir.error.reason, dir.error.cause_len);
     km_data_dir_close(&dir);
     if (err)
         return err;

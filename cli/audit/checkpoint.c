@@ -74,7 +74,7 @@ static enum cli_exit write_checkpoints(struct audit_cluster *cluster, FILE *file
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));
     if (km_checkpoint_load_ca(conf.ca, &trusted, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
 
     for (size_t i = 0; i < cluster->n_sources; i++) {
         struct audit_source *source = &cluster->sources[i];

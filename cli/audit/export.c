@@ -10,6 +10,7 @@
 #include "cli/audit/file.h"
 
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/try.h"
 
 #include <errno.h>
@@ -58,7 +59,7 @@ static bool save_cursor(struct job *job)
     }
 
     if (job->cursor_path && audit_cursor_write(&job->cursor, job->cursor_path, &error))
-        return KM_LOG_FAILURE(false, "%s", error.reason);
+        return KM_LOG_REASON(false, &error);
     return true;
 }
 
@@ -76,7 +77,7 @@ static bool begin(struct job *job)
     if (job->cursor_path)
         err = audit_cursor_read(&job->cursor, job->cursor_path, &error);
     if (err && err != KM_ERR_NOT_FOUND)
-        return KM_LOG_FAILURE(false, "%s", error.reason);
+        return KM_LOG_REASON(false, &error);
     if (!job->path)
         return true;
 

@@ -9,6 +9,7 @@
 #include "common/audit/line.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/try.h"
 
 #include <dirent.h>
@@ -71,7 +72,7 @@ FILE *audit_file_open(const char *path, const char *start)
 
     if (file)
         fclose(file);
-    return KM_LOG_FAILURE(NULL, "%s", error.reason);
+    return KM_LOG_REASON(NULL, &error);
 }
 
 bool audit_file_sync(FILE *file, const char *path)

@@ -172,7 +172,7 @@ static int run_command(const struct report *report, const struct section *sectio
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){0, fileno(out), fileno(err)}, &text);
     if (pid < 0)
-        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", text.reason));
+        cli_exit(cli_fail(CLI_FAILED, &text));
     return cli_wait(pid);
 }
 

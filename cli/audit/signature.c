@@ -8,6 +8,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/tls.h"
 
@@ -46,7 +47,7 @@ bool audit_report_write(const char *path, const char *text, const struct km_tls 
                    !km_file_write(path, 0600, text, strlen(text), KM_FILE_CREATE, &error);
 
     OPENSSL_free(der);
-    return is_done || KM_LOG_FAILURE(false, "%s", error.reason);
+    return is_done || KM_LOG_REASON(false, &error);
 }
 
 /* Returns NULL if the report is authentic, or else the reason. */
@@ -85,7 +86,7 @@ enum cli_exit audit_report_verify(const char *path, X509_STORE *trusted, const c
     size_t len = 0;
 
     if (km_file_read(path, INT_MAX, &text, &len, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     snprintf(signature, sizeof(signature), SIGNATURE_PATH, path);
     KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(signature, "rb");

@@ -184,7 +184,7 @@ static enum cli_exit load_ca(struct verification *run)
     }
 
     if (km_checkpoint_load_ca(run->ca ? run->ca : conf.ca, &run->trusted, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
     return CLI_OK;
 }
 

@@ -159,7 +159,7 @@ static enum cli_exit wait_for_votes(struct km_client *client, uint64_t id, struc
 
     /* `error` keeps the code of the request's own refusal, which callers may interpret. */
     if (code != CLI_OK) {
-        km_error_set(error, "%s", cause.reason);
+        km_error_copy(error, cause.reason, cause.cause_len);
         error->request = cause.request;
         error->request.approval_id = id;
     }

@@ -66,7 +66,7 @@ enum cli_exit cluster_read_conf(const char *config, struct km_client_conf *ret)
     if (km_client_conf_read(cluster_find_config(config), ret, &error) == KM_OK)
         return CLI_OK;
     if (config && km_file_exists(config))
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
 
     if (km_file_exists(CLI_CONF_DIR "/server.conf"))
         advice = "check this machine's server with `keymoot doctor`";
@@ -89,7 +89,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
         km_error_set(&error, "%s; run `keymoot renew --config %s`", error.reason,
                      cluster_find_config(config));
 
-    return KM_LOG_FAILURE(CLI_CONF, "%s: %s", cluster_find_config(config), error.reason);
+    return cli_fail_in(CLI_CONF, &error, "%s", cluster_find_config(config));
 }
 
 enum cli_exit cluster_open(const char *config, unsigned timeout_s, struct km_client **ret)

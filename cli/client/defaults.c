@@ -47,7 +47,7 @@ void context_apply(bool uses_current)
         return;
 
     if (context_read(cli_options.context, &context, &error) != KM_OK)
-        context_give_up(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
+        context_give_up(cli_fail(CLI_CONF, &error));
     if (context_check(&context, &error) != KM_OK)
         context_give_up(KM_LOG_FAILURE(
             CLI_CONF,

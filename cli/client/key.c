@@ -11,6 +11,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/secret.h"
 #include "common/wire/message.h"
 #include "common/wire/timers.h"
@@ -199,7 +200,7 @@ const struct key_algorithm *key_algorithm_parse(const char *name)
     struct km_error error = {0};
     const struct key_algorithm *algorithm = key_algorithm_find(name, &error);
 
-    return algorithm ? algorithm : KM_LOG_FAILURE(NULL, "%s", error.reason);
+    return algorithm ? algorithm : KM_LOG_REASON(NULL, &error);
 }
 
 enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
@@ -209,7 +210,7 @@ enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE ty
     enum km_err err = new_key_try_init(options, type, ret, &error);
 
     if (err)
-        return KM_LOG_FAILURE(err == KM_ERR_ARG ? CLI_USAGE : CLI_FAILED, "%s", error.reason);
+        return cli_fail(err == KM_ERR_ARG ? CLI_USAGE : CLI_FAILED, &error);
     return CLI_OK;
 }
 
@@ -435,7 +436,7 @@ enum cli_exit key_check_pem_output(const char *path, const char *type)
         km_file_draft_close(&draft);
     }
 
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }
 
 enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const char *type)
@@ -451,5 +452,5 @@ enum cli_exit key_write_pem(const char *path, ProtobufCBinaryData pem, const cha
     else
         err = km_file_write(path, 0644, pem.data, pem.len, KM_FILE_CREATE, &error);
 
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }

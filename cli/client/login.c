@@ -64,7 +64,7 @@ enum cli_exit login_open(const char *token, const char *pin_file, struct login *
     KM_TRY(cluster_open(cli_options.config, cli_options.timeout_s, &client));
 
     if (login_new(client, token, login_pin_file(pin_file), &hooks, ret, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
     return CLI_OK;
 }
 

@@ -413,7 +413,7 @@ enum cli_exit server_list_update(const char *config, bool is_new)
     }
 
     if (err)
-        code = KM_LOG_FAILURE(CLI_FAILED, "cannot update the list of servers: %s", error.reason);
+        code = cli_fail_in(CLI_FAILED, &error, "cannot update the list of servers");
     else if (document.is_changed && !is_new)
         printf("Updated the list of servers in %s.\n", survey.path);
 

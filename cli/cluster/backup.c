@@ -14,6 +14,7 @@
 #include "common/util/file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -112,7 +113,7 @@ static enum cli_exit read_identities(struct job *job)
 
     if (km_tls_new(conf->cluster, conf->certificate, conf->key, conf->ca, false /* is_server */,
                    &job->signer, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
     return CLI_OK;
 }
 
@@ -401,7 +402,7 @@ static enum km_err write_file(struct job *job, struct km_backup *ret)
     struct km_error error = {0};
 
     if (km_file_draft_open(&draft, job->out, KM_FILE_CREATE, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
 
     const struct km_backup_output output = {draft.fd, job->out, fetch_next, job};
 
@@ -412,7 +413,7 @@ static enum km_err write_file(struct job *job, struct km_backup *ret)
     if (!job->custodian_paths)
         KM_TRY(print_shares(job));
     if (km_file_draft_commit(&draft, 0600, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
 
     if (read_own_file(job, ret) != KM_OK || km_backup_decrypt(ret, &job->key, NULL) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
@@ -443,7 +444,7 @@ static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
             job->out);
 
     if (km_file_sync_parent(job->out, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
 
     printf("%s was written already, and no token has changed since.\n", job->out);
     return KM_OK;

@@ -68,7 +68,7 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     /* Without the option, an encrypted file keeps its hardware, even if that seems to be gone. */
     if ((name || protection == KM_PROTECTION_NONE) &&
         km_protection_choose(name, conf->path, conf->hsm.is_there, &protection, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+        return cli_fail(CLI_USAGE, &error);
     if (!name && protection == KM_PROTECTION_NONE)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "this server has neither an HSM nor a TPM; add [hsm] to %s "
@@ -78,7 +78,7 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     cli_prepare_key_file(NULL, conf->path);
     if (km_master_key_protect((char *[]){conf->master_key, conf->next_master_key}, protection,
                               name != NULL /* renews */, &was_plain, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     const char *path = conf->master_key + strlen("file:");
     printf("The master key %s is %s.\n", path, km_protection_text(protection));

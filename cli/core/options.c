@@ -259,7 +259,7 @@ enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error)
 {
     struct km_error copy = *error;
 
-    km_result_set_error(error->reason, &error->request);
+    km_result_set_error(error->reason, km_error_remedy(error), &error->request);
     if (code != CLI_PENDING)
         return KM_LOG_FAILURE(code, "%s", error->reason);
 
@@ -272,13 +272,14 @@ enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error)
 enum cli_exit cli_fail_in(enum cli_exit code, const struct km_error *error, const char *format, ...)
 {
     struct km_error copy = *error;
+    char context[KM_ERROR_REASON_MAX];
     va_list args;
 
     va_start(args, format);
-    vsnprintf(copy.reason, sizeof(copy.reason), format, args);
+    vsnprintf(context, sizeof(context), format, args);
     va_end(args);
 
-    km_error_set(&copy, "%s: %s", copy.reason, error->reason);
+    km_error_set(&copy, "%s: %s", context, copy.reason);
     return cli_fail(code, &copy);
 }
 

@@ -327,5 +327,5 @@ enum cli_exit pin_obtain(const char *name, const char *path, bool generates, str
 
     enum km_err err =
         path ? read_file(name, path, generates, ret, &error) : read_terminal(name, ret, &error);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }

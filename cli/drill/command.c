@@ -11,6 +11,7 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/try.h"
 
 #include <assert.h>
@@ -297,7 +298,7 @@ static int run_shell(const char *line, unsigned timeout_s)
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
     if (pid < 0)
-        return KM_LOG_FAILURE(-1, "%s", error.reason);
+        return KM_LOG_REASON(-1, &error);
     return wait_for_command(pid, timeout_s);
 }
 

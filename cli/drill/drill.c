@@ -147,8 +147,7 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
 
     enum km_err err = prepare_fault(session, drill, target, &fault, &error);
     if (err)
-        return KM_LOG_FAILURE(err == KM_ERR_DENIED ? CLI_REFUSED : CLI_FAILED, "drill: %s",
-                              error.reason);
+        return cli_fail_in(err == KM_ERR_DENIED ? CLI_REFUSED : CLI_FAILED, &error, "drill");
 
     drill_print_commands(&fault);
     enum cli_exit code = cli_confirm("Run the drill?");
@@ -161,7 +160,7 @@ static enum cli_exit run_one(struct session *session, const struct drill *drill)
 
     catch_signals();
     if (drill_check_restart(&fault, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_REFUSED, "drill: %s", error.reason);
+        return cli_fail_in(CLI_REFUSED, &error, "drill");
 
     KM_CLEANUP(free_report) struct drill_report report = new_report(1, false /* is_all */);
     drill_result_init(report.results, drill->name, drill->description);

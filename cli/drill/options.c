@@ -172,7 +172,7 @@ static void choose_application(struct drill_options *opt)
 
     if (opt->client_context) {
         if (context_read(opt->client_context, &context, &error) || context_check(&context, &error))
-            cli_exit(KM_LOG_FAILURE(CLI_CONF, "%s", error.reason));
+            cli_exit(cli_fail(CLI_CONF, &error));
 
         opt->load.conf = context.config;
         opt->load.token = context.token;

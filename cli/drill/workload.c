@@ -124,7 +124,7 @@ static enum cli_exit log_in(struct drill_load *load, CK_SESSION_HANDLE session,
         return require_logged_in(load, session);
 
     if (!pin.data && pin_read("user PIN", pin_file, &pin, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "drill: %s", error.reason);
+        return cli_fail_in(CLI_FAILED, &error, "drill");
 
     CK_RV rv = load->p11->C_Login(session, CKU_USER, pin.data, pin.len);
     return rv == CKR_OK ? CLI_OK : failed("cannot log in with the PIN in --pin-file", rv);
@@ -195,7 +195,7 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
 
     setenv("KEYMOOT_CONF", options->conf, true /* overwrite */);
     if (load_module(options->module, &load->p11, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "drill: --module: %s", error.reason);
+        return cli_fail_in(CLI_FAILED, &error, "drill: --module");
 
     if (!load_slot(load->p11, options->token, &load->slot))
         return KM_LOG_FAILURE(CLI_FAILED,

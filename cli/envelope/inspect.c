@@ -44,7 +44,7 @@ static enum cli_exit inspect_file(struct cli_table *table, const char *path)
 
     KM_TRY(envelope_io_open(&io, &options));
     if (envelope_io_read_header(io.input_fd, &header, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot inspect %s: %s", io.input_name, error.reason);
+        return cli_fail_in(CLI_FAILED, &error, "cannot inspect %s", io.input_name);
 
     add_row(table, path, &header);
     return CLI_OK;

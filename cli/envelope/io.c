@@ -88,7 +88,7 @@ static enum cli_exit open_draft(struct envelope_io *io)
     io->has_draft = true;
     remove_draft_on_signals(&io->draft);
     if (km_file_draft_open(&io->draft, path, policy, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
     return CLI_OK;
 }
 

@@ -78,7 +78,7 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
 
     pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
     if (pid < 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     int status = cli_wait(pid);
     return status < 0 ? CLI_FAILED : (enum cli_exit)status;
@@ -129,7 +129,7 @@ static enum cli_exit add_token(const struct invite_options *opt, Kmw__Invitation
         return CLI_OK;
 
     if (pin_read("user PIN", opt->pin_file, ret_pin, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     file->pin = km_bytes(ret_pin->data, ret_pin->len);
     return cli_disable_core_dumps();

@@ -20,7 +20,7 @@ enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)
     struct km_error error = {0};
 
     if (km_file_read(path, KM_POLICY_TEXT_MAX, ret, ret_len, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
     return CLI_OK;
 }
 

@@ -113,7 +113,7 @@ static enum cli_exit complete_query(struct arguments *arguments)
         KM_TRY(look_up_key(arguments));
 
     if (km_query_complete(query, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+        return cli_fail(CLI_USAGE, &error);
 
     bool is_offline = arguments->file && !arguments->key;
     if (query->token && !query->is_owner && query->action != KM_ACTION_CREATE_TOKEN && !is_offline)

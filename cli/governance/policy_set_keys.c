@@ -229,7 +229,7 @@ static enum cli_exit save(const struct km_file_edit *edit, const char *old, cons
     if (policy_parse("the new text", (const uint8_t *)new, strlen(new), &policy) != CLI_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s was not changed", edit->path);
     if (differs && km_file_edit_commit(edit, new, strlen(new), &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     km_result_set("file=%s changed=%d", edit->path, differs);
     if (differs)
@@ -248,7 +248,7 @@ static enum cli_exit set_keys(const char *path, const char *issuer, const json_t
     size_t len = 0;
 
     if (km_file_edit_begin(&edit, path, KM_POLICY_TEXT_MAX, &old, &len, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
     KM_TRY(find_keys(path, km_bytes(old, len), issuer, &position));
 
     struct lines lines = find_lines((const char *)old, position.line);

@@ -58,7 +58,7 @@ static const struct {
 
 bool key_bundle_fail(struct key_bundle *bundle, const char *reason)
 {
-    km_error_set(&bundle->error, "%s", reason);
+    km_error_set_constant(&bundle->error, reason);
     return false;
 }
 

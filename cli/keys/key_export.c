@@ -215,13 +215,13 @@ static enum cli_exit export_key(struct login *login, const Kmw__KeyInfo *version
     enum km_err err = km_file_draft_open(&draft, path, KM_FILE_CREATE, &error);
     km_file_draft_close(&draft);
     if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     KM_TRY(request_wrap(login, version, wrapping, &reply));
 
     const ProtobufCBinaryData wrapped = reply->use->data;
     if (km_file_write(path, 0600, wrapped.data, wrapped.len, KM_FILE_CREATE, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     km_result_set("file=%s version=%u algorithm=%s wrapping=%s", path, version->key_version,
                   version->algorithm, wrapping->method);

@@ -100,7 +100,7 @@ enum cli_exit key_file_decode(const char *path, const char *passphrase_file, boo
     if (err == KM_ERR_NOT_FOUND && may_be_raw)
         ret->secret = km_secret_take(&content);
     else if (err)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", name_of(path), ret->error.reason);
+        return cli_fail_in(CLI_FAILED, &ret->error, "cannot import %s", name_of(path));
     else if (ret->skipped[0] != '\0')
         km_log(KM_LOG_WARN, "these parts of %s are not imported: %s", name_of(path), ret->skipped);
     return CLI_OK;

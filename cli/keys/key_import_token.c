@@ -643,7 +643,7 @@ enum cli_exit key_import_token(struct login *login, const char *directory, const
     struct km_error error = {0};
 
     if (softhsm_token_open(directory, pin_file, &migration.token, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot import %s: %s", directory, error.reason);
+        return cli_fail_in(CLI_FAILED, &error, "cannot import %s", directory);
 
     read_entries(&migration);
     migration.table = cli_table_new("objects", columns, cli_options.is_json);

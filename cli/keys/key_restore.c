@@ -595,7 +595,7 @@ static enum cli_exit run(struct job *job)
     if (job->master_key && !job->reseal)
         return KM_LOG_FAILURE(CLI_USAGE, "--master-key is needed only with --reseal");
     if (selector->id && !key_read_id(selector->id, job->id, &job->id_len, &error))
-        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+        return cli_fail(CLI_USAGE, &error);
 
     /* Check the token and the role before the custodians are asked for their shares. */
     KM_TRY(cli_disable_core_dumps());

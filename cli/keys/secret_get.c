@@ -76,7 +76,7 @@ static enum cli_exit write_value(const char *path, const char *data, size_t len)
         return KM_LOG_FAILURE(CLI_FAILED,
                               "cannot replace %s: not a regular file; choose another --out", path);
     if (km_file_write(path, 0600, data, len, KM_FILE_REPLACE, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     return CLI_OK;
 }

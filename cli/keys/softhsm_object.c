@@ -201,7 +201,7 @@ static enum km_err describe_key(struct softhsm_object *object, struct km_error *
 
     km_openssl_clear_errors();
     if (rv != CKR_OK)
-        return km_fail(error, KM_ERR_UNSUPPORTED, "%s", cause.reason);
+        return km_fail_from(error, KM_ERR_UNSUPPORTED, &cause);
 
     if (!km_attr_is_within_dates(km_metadata_value(metadata, CKA_START_DATE),
                                  km_metadata_value(metadata, CKA_END_DATE), km_utc_ms(),

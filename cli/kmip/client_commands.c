@@ -128,7 +128,7 @@ static bool resume(void)
             job.credential.cert = entry->cert;
 
     if (job.credential.cert && pki_read_key(job.pending, &job.credential.key, &error) != KM_OK)
-        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
+        cli_exit(cli_fail(CLI_FAILED, &error));
     return job.credential.cert != NULL;
 }
 
@@ -192,7 +192,7 @@ static void write_file(const char *path, mode_t mode, BIO *pem)
 
     if (km_directory_create(job.out, &error) != KM_OK ||
         km_file_write(path, mode, content.data, content.len, KM_FILE_CREATE, &error) != KM_OK)
-        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
+        cli_exit(cli_fail(CLI_FAILED, &error));
 }
 
 static void admit(struct login *login)

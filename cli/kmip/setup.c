@@ -107,7 +107,7 @@ static void prepare_directory(void)
     kmip_path(job.dir, cli_options.token, ".pin", job.pin_file);
 
     if (km_directory_create(job.dir, &error) != KM_OK)
-        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
+        cli_exit(cli_fail(CLI_FAILED, &error));
     if (!kmip_is_own_directory(job.dir))
         cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
                                 "%s belongs to another user; run the command as its owner, such as "
@@ -116,7 +116,7 @@ static void prepare_directory(void)
 
     if (km_file_exists(kmip_path(job.dir, KMIP_ENVIRONMENT_FILE, "", settings_file)) &&
         kmip_environment_read(job.dir, &old, &error) != KM_OK)
-        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
+        cli_exit(cli_fail(CLI_FAILED, &error));
 
     if (!job.address)
         job.address = old.address;
@@ -157,7 +157,7 @@ static void write_file(const char *path, ProtobufCBinaryData content)
     struct km_error error = {0};
 
     if (km_file_write(path, 0600, content.data, content.len, KM_FILE_REPLACE, &error) != KM_OK)
-        cli_exit(KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason));
+        cli_exit(cli_fail(CLI_FAILED, &error));
 }
 
 /* An existing file is never replaced, because it may be the only copy of another PIN. */

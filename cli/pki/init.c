@@ -39,10 +39,10 @@ enum cli_exit cli_pki_init(void)
         return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,
                               cluster);
     if (pki_paths_init(&paths, dir, "ca", &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+        return cli_fail(CLI_USAGE, &error);
 
     if (pki_pair_check(&paths, is_forced, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     km_result_set("cluster=%s certificate=%s key=%s", cluster, paths.cert, paths.key);
 
@@ -56,7 +56,7 @@ enum cli_exit cli_pki_init(void)
 
     if (km_directory_create(dir, &error) || km_issuer_init(&ca, cluster, PKI_CA_DAYS, &error) ||
         pki_pair_write(&paths, ca.cert, ca.key, is_forced, &error))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     printf("Created the CA of cluster %s.\n"
            "  certificate: %s (install it on all servers and clients)\n"

@@ -300,7 +300,7 @@ static enum cli_exit install_all(const struct job *job)
                 "CA; ask for another",
                 X509_NAME_oneline(X509_get_subject_name(cert), subject, sizeof(subject)));
         else if (!is_superseded(job, &id) && install_answer(job, cert, &id, &error) != KM_OK)
-            code = KM_LOG_FAILURE(CLI_FAILED, "cannot install %s: %s", id.who, error.reason);
+            code = cli_fail_in(CLI_FAILED, &error, "cannot install %s", id.who);
     }
 
     if (n == 0)

@@ -132,7 +132,7 @@ enum cli_exit invitation_draft_pending_key(const struct invitation_draft *draft,
         err = create_pending_key(draft->pending, passphrase, ret, &error);
 
     km_wipe(passphrase, sizeof(passphrase));
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }
 
 /* The addresses in the inviter's own configuration may be forwarded ports. */
@@ -203,7 +203,7 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
 
     km_wipe(bytes.data, bytes.len);
     if (err == KM_ERR_EXISTS)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
     return err ? KM_LOG_FAILURE(CLI_FAILED, "%s; repeat this command", error.reason) : CLI_OK;
 }
 

@@ -31,7 +31,7 @@ enum cli_exit cli_pki_master_key(void)
 
     /* There is no --force: replacing a master key in use would lose every key that it sealed. */
     if (km_master_key_write(out, NULL /* a new key */, &plain, KM_FILE_CREATE, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     km_print(stdout,
              "Created the master key %s. Keep it secret, and keep a copy in a safe place.\n", out);

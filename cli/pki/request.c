@@ -172,8 +172,7 @@ static enum cli_exit format_requests(const struct credentials *list, BIO *text)
         if (sign_request(&item->identity, item->paths.key, &request, &error) == KM_OK)
             cli_check_allocation(PEM_write_bio_X509_REQ(text, request) == 1);
         else
-            code = KM_LOG_FAILURE(CLI_FAILED, "no request for %s: %s", item->identity.who,
-                                  error.reason);
+            code = cli_fail_in(CLI_FAILED, &error, "no request for %s", item->identity.who);
 
         for (int i = 0; i < sk_X509_num(item->chain); i++)
             cli_check_allocation(PEM_write_bio_X509(text, sk_X509_value(item->chain, i)) == 1);
@@ -248,7 +247,7 @@ static enum cli_exit save_request(const struct collection *job, const char *sour
                               "`keymoot pki request` and `install` on that server",
                               source, id.who);
     if (km_directory_create(job->out, &error) || write_request(path, request, &error))
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     cli_check_allocation(json_object_set_new(job->written, strrchr(path, '/'), json_true()) == 0);
     printf("Wrote %s\n", path);

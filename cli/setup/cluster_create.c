@@ -145,7 +145,7 @@ static enum cli_exit mark_unfinished(const struct setup *setup)
 
     if (km_file_write(setup_path(setup, SETUP_PENDING_CONF).text, 0644, "", 0, KM_FILE_CREATE,
                       &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
     return CLI_OK;
 }
 

@@ -96,13 +96,13 @@ static enum cli_exit issue_certificate(struct invite *job, const char *dir, STAC
             CLI_FAILED,
             "%s does not exist; name the CA's directory with --ca-dir, or use --certified", dir);
     if (pki_ca_read(dir, &ca, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     KM_TRY(invitation_draft_pending_key(&job->draft, &job->master_key, &job->tls_key));
 
     if (pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name, job->tls_key, &cert,
                     &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
     cli_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
                          X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
     return CLI_OK;
@@ -221,7 +221,7 @@ static enum cli_exit write_invitation(struct invite *job)
     KM_CLEANUP(km_x509_freep) X509 *cert = NULL;
 
     if (km_issuer_generate_key(&key, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     /* Approvers compare this with the key in the request. */
     km_print(job->draft.messages, "Key of server %s: %s\n", job->server.name,

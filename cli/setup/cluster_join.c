@@ -74,7 +74,7 @@ static enum cli_exit choose_claim(struct join *job)
                             &error);
     setup_act_as_server(&job->setup, false /* is_server */);
 
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }
 
 static enum cli_exit send_claim(struct join *job, bool is_ready, Kmw__Reply **ret,

@@ -137,7 +137,7 @@ enum cli_exit cli_context_add(void)
 
     km_result_set("changed=%d", !is_present);
     if (context_write(name, &context, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
     return print_list(false /* is_about_current */);
 }
 
@@ -156,11 +156,11 @@ enum cli_exit cli_context_use(void)
 
     cli_parse(&usage);
     if (context_read(name, &context, &error) != KM_OK || context_check(&context, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return cli_fail(CLI_CONF, &error);
 
     km_result_set("changed=%d", strcmp(name, context_current()) != 0);
     if (context_use(name, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     return print_list(true /* is_about_current */);
 }

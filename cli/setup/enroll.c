@@ -108,7 +108,7 @@ static enum cli_exit prepare_directory(struct enrollment *job)
 
     KM_TRY(setup_create_directory(job->dir));
     if (km_file_sync_parent(job->dir, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
 
     return check_links(job);
 }

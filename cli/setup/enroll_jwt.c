@@ -205,7 +205,7 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
 
     if (parse_jwt(&job, options->jwt, &error) || parse_servers(&job, &options->servers, &error) ||
         read_ca(&job, options, &error))
-        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+        return cli_fail(CLI_USAGE, &error);
 
     KM_TRY(setup_create_directory(dir));
     if (lock_directory(&job, dir, &error) != KM_OK)

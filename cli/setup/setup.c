@@ -196,7 +196,7 @@ static enum cli_exit choose_protection(struct setup *setup, const char *name, bo
     cli_prepare_key_file(NULL, setup_path(setup, name).text);
     if (km_protection_choose(setup->options.protection, setup_path(setup, "server.conf").text,
                              uses_hsm, &setup->protection, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_USAGE, "%s", error.reason);
+        return cli_fail(CLI_USAGE, &error);
     return CLI_OK;
 }
 
@@ -217,7 +217,7 @@ static enum cli_exit check_settings(struct setup *setup)
     if (km_server_conf_read(file.path, &conf, &error) == KM_OK)
         return CLI_OK;
 
-    return KM_LOG_FAILURE(CLI_USAGE, "the options make an invalid server.conf: %s", error.reason);
+    return cli_fail_in(CLI_USAGE, &error, "the options make an invalid server.conf");
 }
 
 static bool differs(const char *option, const char *setting)
@@ -418,7 +418,7 @@ static enum cli_exit create_directories(struct setup *setup)
     if (km_file_sync_parent(setup->dir, &error) != KM_OK ||
         km_service_directory_create(setup_path(setup, "server").text, setup->uid, setup->gid,
                                     &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        return cli_fail(CLI_FAILED, &error);
     return CLI_OK;
 }
 
@@ -446,7 +446,7 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     KM_TRY(check_data_dir(setup));
     KM_TRY(setup_check_ports(setup));
     if (pin_file && pin_read("HSM's user PIN", pin_file, &setup->hsm_pin, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "--hsm-pin-file: %s", error.reason);
+        return cli_fail_in(CLI_FAILED, &error, "--hsm-pin-file");
     return create_directories(setup);
 }
 
@@ -506,7 +506,7 @@ enum cli_exit setup_write_file(const struct setup *setup, const char *name,
                                     KM_FILE_CREATE, &error);
     if (err == KM_ERR_EXISTS)
         return setup_refuse_file(setup, name);
-    return err ? KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason) : CLI_OK;
+    return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
 }
 
 enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinaryData ca,
@@ -518,7 +518,7 @@ enum cli_exit setup_store_certificates(const struct setup *setup, ProtobufCBinar
     enum cli_exit code = setup_write_file(setup, "server/ca.crt", ca);
     if (code == CLI_OK && km_file_write(setup_path(setup, "server/server.crt").text, 0644, own.data,
                                         own.len, KM_FILE_REPLACE, &error) != KM_OK)
-        code = KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+        code = cli_fail(CLI_FAILED, &error);
 
     setup_act_as_server(setup, false /* is_server */);
     return code;

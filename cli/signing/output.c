@@ -53,7 +53,7 @@ enum cli_exit output_write(struct envelope_io *io, enum output_kind kind, const 
 
     if (io->has_draft || !cli_options.is_json) {
         if (envelope_io_write(io, data.data, data.len, &error) || envelope_io_commit(io, &error))
-            return KM_LOG_FAILURE(CLI_FAILED, "%s", error.reason);
+            return cli_fail(CLI_FAILED, &error);
         if (kind == OUTPUT_CREDENTIAL && !io->has_draft)
             putchar('\n');
     } else if (kind == OUTPUT_BINARY) {

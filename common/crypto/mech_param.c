@@ -35,14 +35,15 @@ struct check {
 __attribute__((format(printf, 2, 3))) static bool refuse(const struct check *check,
                                                          const char *format, ...)
 {
-    char cause[192];
+    struct km_error cause = {0};
     va_list args;
 
     va_start(args, format);
-    vsnprintf(cause, sizeof(cause), format, args);
+    km_error_vset(&cause, format, args);
     va_end(args);
 
-    km_error_set(check->error, "%s: %s", check->mech->name, cause);
+    km_error_set(&cause, "%s: %s", check->mech->name, cause.reason);
+    km_error_copy(check->error, cause.reason, cause.cause_len);
     return false;
 }
 

@@ -87,9 +87,13 @@ CK_RV km_attr_refuse(struct km_error *error, CK_RV rv, CK_ATTRIBUTE_TYPE type, c
 {
     const char *name = km_attr_name(type);
 
+    if (!error)
+        return rv;
+
+    km_error_set_constant(error, problem);
     if (name)
-        return km_fail_rv(error, rv, "%s %s", name, problem);
-    return km_fail_rv(error, rv, "attribute 0x%lx %s", type, problem);
+        return km_fail_rv(error, rv, "%s %s", name, error->reason);
+    return km_fail_rv(error, rv, "attribute 0x%lx %s", type, error->reason);
 }
 
 static int default_of(const struct km_attr_row *row, const Kmw__Template *template,

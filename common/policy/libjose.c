@@ -38,7 +38,7 @@ enum km_err km_libjose_load(struct km_error *error)
 
     pthread_once(&once, load);
     if (failure.reason[0])
-        return km_fail(error, KM_ERR_UNSUPPORTED, "%s", failure.reason);
+        return km_fail_from(error, KM_ERR_UNSUPPORTED, &failure);
     return KM_OK;
 }
 

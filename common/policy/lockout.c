@@ -261,7 +261,7 @@ enum km_err km_policy_check_lockout(const struct km_policy *policy, uint64_t now
                           "the rules are too complex to show that an officer can still change the "
                           "policy; put a simple rule for the officers first");
     if (search.obstacle.reason[0] != '\0')
-        return km_fail(error, KM_ERR_CONF, "%s", search.obstacle.reason);
+        return km_fail_from(error, KM_ERR_CONF, &search.obstacle);
     return km_fail_at(error, position,
                       LOCKOUT "no rule allows an officer the actions policy and inspect without "
                               "until, token, owner_only or class; add one");

@@ -27,14 +27,15 @@ struct km_seen_id {
 
 bool km_parser_fail(struct km_parser *parser, const struct km_node *node, const char *format, ...)
 {
-    char cause[KM_ERROR_REASON_MAX];
+    struct km_error cause = {0};
     va_list args;
 
     va_start(args, format);
-    vsnprintf(cause, sizeof(cause), format, args);
+    km_error_vset(&cause, format, args);
     va_end(args);
 
-    parser->err = km_fail_at(parser->error, node->position, "%.64s: %s", node->name, cause);
+    km_fail_at(&cause, node->position, "%.64s: %s", node->name, cause.reason);
+    parser->err = km_fail_from(parser->error, KM_ERR_CONF, &cause);
     return false;
 }
 

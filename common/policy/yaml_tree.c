@@ -24,18 +24,19 @@ struct reader {
 
 enum km_err km_fail_at(struct km_error *error, struct km_position position, const char *format, ...)
 {
-    char cause[KM_ERROR_REASON_MAX];
     va_list args;
 
+    if (!error)
+        return KM_ERR_CONF;
+
     va_start(args, format);
-    vsnprintf(cause, sizeof(cause), format, args);
+    km_error_vset(error, format, args);
     va_end(args);
 
-    km_error_set(error, "%u:%u: %s", position.line, position.column, cause);
+    km_error_set(error, "%u:%u: %s", position.line, position.column, error->reason);
 
     /* Sanitize the reason, because truncation can split a character. */
-    if (error)
-        km_sanitize_text(error->reason);
+    km_sanitize_text(error->reason);
     return KM_ERR_CONF;
 }
 

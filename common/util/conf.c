@@ -53,7 +53,8 @@ static const char default_section[] = "default";
 
 enum km_err km_conf_expected(struct km_error *error, const char *what)
 {
-    return km_fail(error, KM_ERR_CONF, "expected %s", what);
+    km_error_set_constant(error, what);
+    return km_fail(error, KM_ERR_CONF, "expected %s", error->reason);
 }
 
 /* Prefixes the reason with the location and the offending text. Returns KM_ERR_CONF. */

@@ -40,7 +40,7 @@ struct km_conf_row {
 #define KM_CONF_QUOTE(text) #text
 
 /* Rejects a value: sets the reason to "expected " followed by `what`, and returns KM_ERR_CONF.
- * km_conf_read adds the location and the value. */
+ * `what` must not come from the file. km_conf_read adds the location and the value. */
 enum km_err km_conf_expected(struct km_error *error, const char *what);
 
 /* Reads `path` into `target` using `rows`, which ends with a row whose section is NULL. Unknown

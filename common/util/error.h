@@ -6,6 +6,7 @@
 #ifndef KM_COMMON_UTIL_ERROR_H
 #define KM_COMMON_UTIL_ERROR_H
 
+#include <stdarg.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -80,14 +81,29 @@ struct km_hsm_failure {
 struct km_error {
     unsigned long rv; /* the CK_RV for the application; 0 (CKR_OK) if the function chose none */
     char reason[KM_ERROR_REASON_MAX]; /* one line for a person; never contains a secret */
+    uint32_t cause_len; /* if the reason has the form "CAUSE; REMEDY", and otherwise 0 */
     struct km_failed_request request;
     struct km_hsm_failure hsm;
 };
 
-/* Sets the reason, truncating it if necessary. The arguments may include error->reason itself, to
- * add context to it. `error` may be NULL. Preserves errno. */
+/* Sets the reason, truncating it if necessary. Its remedy starts at the first "; " of `format`, and
+ * never in an argument. The exception is error->reason itself, which may be an argument to add
+ * context to it, and keeps its remedy. `error` may be NULL. Preserves errno. */
 void km_error_set(struct km_error *error, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+
+/* As km_error_set, with a va_list. */
+void km_error_vset(struct km_error *error, const char *format, va_list args)
+    __attribute__((format(printf, 2, 0)));
+
+/* As km_error_set, for a format without conversions that is not a literal, such as from a table. */
+void km_error_set_constant(struct km_error *error, const char *constant);
+
+/* Sets the reason to one that was composed elsewhere, with its cause_len. `error` may be NULL. */
+void km_error_copy(struct km_error *error, const char *reason, uint32_t cause_len);
+
+/* Copies the reason of `cause` with its remedy, and returns `err`. */
+enum km_err km_fail_from(struct km_error *error, enum km_err err, const struct km_error *cause);
 
 /* Sets the reason as km_error_set does, and returns `err`. */
 enum km_err km_fail(struct km_error *error, enum km_err err, const char *format, ...)
@@ -97,11 +113,11 @@ enum km_err km_fail(struct km_error *error, enum km_err err, const char *format,
 unsigned long km_fail_rv(struct km_error *error, unsigned long rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* A reason has the form "CAUSE" or "CAUSE; REMEDY". Returns the length of its cause, in bytes. */
-int km_cause_len(const char *reason);
+/* Returns the length of the reason without its remedy, in bytes. */
+int km_error_cause_len(const struct km_error *error);
 
-/* Returns the remedy at the end of `reason` (borrowed), or NULL if it has none. */
-const char *km_remedy_of(const char *reason);
+/* Returns the remedy at the end of the reason (borrowed), or NULL if it has none. */
+const char *km_error_remedy(const struct km_error *error);
 
 /* Returns the text of `err`, a static string. */
 const char *km_err_text(enum km_err err);
@@ -114,6 +130,7 @@ void km_openssl_clear_errors(void);
  * macros show it that a failure is not a success. */
 #if defined(__clang_analyzer__) && !defined(KM_DEFINING_ERROR)
 #define km_fail(error, err, ...) (km_error_set(error, __VA_ARGS__), (enum km_err)(err))
+#define km_fail_from(error, err, cause) (km_fail_from(error, err, cause), (enum km_err)(err))
 #define km_fail_rv(error, rv, ...) (km_error_set(error, __VA_ARGS__), (unsigned long)(rv))
 #endif
 

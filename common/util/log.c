@@ -57,7 +57,8 @@ static struct target initial = {NULL, (char[]){"keymoot"}, (char[]){"stderr"}, S
 static _Atomic(const struct target *) current = &initial;
 static atomic_int current_level = KM_LOG_INFO;
 
-char *(*km_log_style)(enum km_log_level level, const char *line, const char *message);
+char *(*km_log_style)(enum km_log_level level, const char *line, const char *message,
+                      const char *remedy);
 
 static bool is_stderr_guarded;
 static struct stat first_stderr; /* zero if it was closed */
@@ -227,9 +228,14 @@ void km_log(enum km_log_level level, const char *format, ...)
     if (target->sink == SINK_STDERR)
         p += snprintf(p, (size_t)(end - p), "%.64s: %s: ", target->program, levels[level].text);
 
+    struct km_error error = {0}; /* only for the remedy */
     va_list args;
-    va_start(args, format);
 
+    va_start(args, format);
+    km_error_vset(km_log_style ? &error : NULL, format, args);
+    va_end(args);
+
+    va_start(args, format);
     int n = vsnprintf(p, (size_t)(end - p), format, args);
     va_end(args);
     if (n < 0)
@@ -239,8 +245,9 @@ void km_log(enum km_log_level level, const char *format, ...)
 
     km_sanitize_text(p);
 
-    char *styled =
-        target->sink == SINK_STDERR && km_log_style ? km_log_style(level, line, p) : NULL;
+    char *styled = NULL;
+    if (target->sink == SINK_STDERR && km_log_style)
+        styled = km_log_style(level, line, p, km_error_remedy(&error));
     p += strlen(p);
     if (styled) {
         write_stderr(styled, strlen(styled));

@@ -164,7 +164,8 @@ static json_t *id_value(uint64_t id)
     return id != 0 ? json_sprintf("%016" PRIx64, id) : json_null();
 }
 
-void km_result_set_error(const char *message, const struct km_failed_request *request)
+void km_result_set_error(const char *message, const char *remedy,
+                         const struct km_failed_request *request)
 {
     static const struct km_failed_request none;
 
@@ -172,8 +173,8 @@ void km_result_set_error(const char *message, const struct km_failed_request *re
         return;
     if (!request)
         request = &none;
-
-    const char *remedy = request->id != 0 ? request->remedy : km_remedy_of(message);
+    if (request->id != 0)
+        remedy = request->remedy;
 
     /* clang-format off */
     first_error = json_pack("{s:n, s:o, s:o, s:o, s:o, s:o}",
@@ -192,7 +193,7 @@ bool km_result_close(int exit_status, const char *error_code)
     FILE *out = km_result_stream();
 
     if (result && error_code) {
-        km_result_set_error("" /* the command has explained itself otherwise */, NULL);
+        km_result_set_error("" /* the command has explained itself otherwise */, NULL, NULL);
         require(json_object_set_new(first_error, "code", json_string(error_code)) == 0);
         km_result_merge(json_pack("{s:O}", "error", first_error));
     }

@@ -47,8 +47,14 @@ void km_result_write_item(const char *list, const json_t *item);
 void km_result_set_precision(size_t flag);
 
 /* Records an error for km_result_close. Only the first counts, because later ones tend to be its
- * consequences. `request` may be NULL. */
-void km_result_set_error(const char *message, const struct km_failed_request *request);
+ * consequences. `remedy` and `request` may be NULL. */
+void km_result_set_error(const char *message, const char *remedy,
+                         const struct km_failed_request *request);
+
+/* As KM_LOG_FAILURE with the reason of `error`, whose remedy goes into the result. */
+#define KM_LOG_REASON(result, error)                                                  \
+    (km_result_set_error((error)->reason, km_error_remedy(error), &(error)->request), \
+     KM_LOG_FAILURE(result, "%s", (error)->reason))
 
 /* Prints the result unless it is empty, and ignores later fields. Unless `error_code` is NULL, the
  * result gets the object "error", with that code and the recorded error. Also without

@@ -138,14 +138,15 @@ int km_print_hanging(FILE *out, int indent, const char *format, ...)
     return len;
 }
 
-static char *style_log_line(enum km_log_level level, const char *line, const char *message)
+static char *style_log_line(enum km_log_level level, const char *line, const char *message,
+                            const char *remedy)
 {
     char text[4096];
     char *styled = NULL;
     size_t len = 0;
 
     if (level == KM_LOG_ERROR)
-        km_result_set_error(message, NULL /* request */);
+        km_result_set_error(message, remedy, NULL /* request */);
 
     FILE *out = open_memstream(&styled, &len);
     if (!out)

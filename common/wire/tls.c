@@ -201,7 +201,7 @@ enum km_err km_tls_verify_client(struct km_tls *tls, STACK_OF(X509) * chain,
     if (verify_chain(store, NULL) == 1)
         *ret = channel->peer;
     else
-        err = km_fail(error, KM_ERR_IDENTITY, "%s", channel->error.reason);
+        err = km_fail_from(error, KM_ERR_IDENTITY, &channel->error);
 
 out:
     X509_STORE_CTX_free(store);
@@ -315,7 +315,8 @@ static enum km_err check_shape(const char *path, STACK_OF(X509) * certs, struct 
 
     for (int i = 0; i < n; i++)
         OPENSSL_free(der[i].data);
-    return is_valid ? KM_OK : km_fail(error, KM_ERR_TLS, "%s: %s", path, problem.reason);
+    km_error_set(&problem, "%s: %s", path, problem.reason);
+    return is_valid ? KM_OK : km_fail_from(error, KM_ERR_TLS, &problem);
 }
 
 static enum km_err use_certificates(struct km_tls *tls, struct km_error *error)

@@ -234,7 +234,11 @@ bool km_x509_check_chain(const ProtobufCBinaryData *der, size_t n, struct km_err
         if (i < KM_TLS_CHAIN_MAX && len <= CHAIN_MAX)
             problem = problem_of(der[i], KM_X509_IDENTITY);
         if (problem) {
-            km_error_set(error, "certificate %zu %s", i + 1, problem);
+            struct km_error cause = {0};
+
+            km_error_set_constant(&cause, problem);
+            km_error_set(&cause, "certificate %zu %s", i + 1, cause.reason);
+            km_error_copy(error, cause.reason, cause.cause_len);
             return false;
         }
     }

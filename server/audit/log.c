@@ -188,7 +188,7 @@ static enum km_err find_end(struct km_audit_log *log, bool is_copy, struct km_au
 
         enum km_err err = scan_last_segment(log, &scan, &cause);
         if (err && err != KM_ERR_CORRUPT)
-            return km_fail(error, err, "%s", cause.reason);
+            return km_fail_from(error, err, &cause);
 
         uint64_t keep = segment->is_compressed ? 0 : scan.valid_bytes;
         uint64_t torn_bytes = segment->bytes - keep;

@@ -30,6 +30,7 @@ struct km_hsm_status {
     enum km_hsm_state state;
     bool is_busy;                     /* up, but a key generation blocks all other requests */
     char reason[KM_ERROR_REASON_MAX]; /* why it is not up, or empty */
+    uint32_t cause_len;               /* of the reason, as in struct km_error */
 
     /* From CK_TOKEN_INFO, without padding. */
     char label[33];

@@ -181,7 +181,7 @@ static enum km_err protect_others(const struct files *files, bool *was_plain,
             km_log(KM_LOG_WARN,
                    "skipping a copy: %.*s; if that device is lost, move the copy away, and "
                    "otherwise repeat this command before you erase the device",
-                   km_cause_len(error->reason), error->reason);
+                   km_error_cause_len(error), error->reason);
         else if (err)
             return err;
     }

@@ -209,6 +209,10 @@ static enum km_err run_filter(const char *program, char **arguments, const uint8
     if (!err)
         km_secret_shrink(output, (size_t)len);
 
+    /* If keymootd fails, its output is the cause_len of its message. */
+    if (err && error && program == daemon_path && len == sizeof(error->cause_len))
+        memcpy(&error->cause_len, output->data, sizeof(error->cause_len));
+
     close_fd(&messages);
     return err;
 }
@@ -437,9 +441,10 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
     km_storage_parse(content, &key);
     if (key.protection == KM_PROTECTION_NONE)
         return KM_OK;
-    if (key.len > 0 && km_storage_key_get(&key, &value, &cause) != KM_OK)
-        return km_fail(error, KM_ERR_BUSY, "%s is %s: %s", path, protections[key.protection].text,
-                       cause.reason);
+    if (key.len > 0 && km_storage_key_get(&key, &value, &cause) != KM_OK) {
+        km_error_set(&cause, "%s is %s: %s", path, protections[key.protection].text, cause.reason);
+        return km_fail_from(error, KM_ERR_BUSY, &cause);
+    }
 
     const ProtobufCBinaryData header = km_bytes(content->data, header_len(&key));
     const ProtobufCBinaryData seal =

@@ -258,8 +258,10 @@ static enum km_err read_and_check(const char *path, struct km_server_conf *conf,
     if (!set_defaults(conf) || !list_protected_paths(path, conf))
         return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
     if (check_settings(conf, &cause) != KM_OK ||
-        !km_conf_hsm_check(&conf->hsm, conf->cluster, &cause))
-        return km_fail(error, KM_ERR_CONF, "%s: %s", path, cause.reason);
+        !km_conf_hsm_check(&conf->hsm, conf->cluster, &cause)) {
+        km_error_set(&cause, "%s: %s", path, cause.reason);
+        return km_fail_from(error, KM_ERR_CONF, &cause);
+    }
     return KM_OK;
 }
 

@@ -74,6 +74,15 @@ enum km_err km_disk_snapshot_new(const struct km_sql_snapshot *row, struct raft_
     return KM_OK;
 }
 
+static enum km_err fail_in_database(const struct km_sql *sql, enum km_err err,
+                                    struct km_error *error)
+{
+    struct km_error cause = sql->error;
+
+    km_error_set(&cause, "raft.db: %s", cause.reason);
+    return km_fail_from(error, err, &cause);
+}
+
 static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_snapshot **ret,
                                  struct km_error *error)
 {
@@ -86,7 +95,7 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
         return km_fail(error, KM_ERR_CORRUPT,
                        "raft.db: the snapshot's row is missing: the snapshot is damaged; " REBUILD);
     if (err)
-        return km_fail(error, err, "raft.db: %s", sql->error.reason);
+        return fail_in_database(sql, err, error);
 
     err = km_disk_snapshot_new(&row, &snapshot);
     if (err == KM_ERR_CORRUPT)
@@ -104,7 +113,7 @@ static enum km_err load_snapshot(struct km_sql *sql, uint64_t id, struct raft_sn
 
         err = km_sql_get_chunk(sql, id, n, chunk, chunk_len);
         if (err)
-            return km_fail(error, err, "raft.db: %s", sql->error.reason);
+            return fail_in_database(sql, err, error);
         crc = km_crc32c(crc, chunk, chunk_len);
     }
 
@@ -177,7 +186,7 @@ static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
     enum km_err err = km_sql_count_entries(sql, state->start_index, &n_rows);
 
     if (err)
-        return km_fail(error, err, "raft.db: %s", sql->error.reason);
+        return fail_in_database(sql, err, error);
     if (n_rows == 0)
         return KM_OK;
 
@@ -188,7 +197,7 @@ static enum km_err load_entries(struct km_sql *sql, struct km_disk_state *state,
     struct entry_loader entry_loader = {.state = state, .capacity = n_rows, .error = error};
     err = km_sql_each_entry(sql, state->start_index, take_entry, &entry_loader);
     if (err && !entry_loader.has_message)
-        err = km_fail(error, err, "raft.db: %s", sql->error.reason);
+        err = fail_in_database(sql, err, error);
     return err;
 }
 

@@ -363,9 +363,11 @@ enum km_err km_sql_open(const char *dir, const uint8_t instance[KM_DISK_INSTANCE
         err = verify(ret, instance, ret_meta);
     if (err) {
         /* SQLite's own messages lack a remedy, so add one. */
-        bool is_damaged = err == KM_ERR_CORRUPT && !km_remedy_of(ret->error.reason);
-        km_error_set(error, KM_DISK_DATABASE_FILE ": %s%s", ret->error.reason,
-                     is_damaged ? ": the file is damaged; rebuild this server under a new id" : "");
+        if (err == KM_ERR_CORRUPT && !km_error_remedy(&ret->error))
+            km_error_set(&ret->error, "%s: the file is damaged; rebuild this server under a new id",
+                         ret->error.reason);
+        km_error_set(&ret->error, KM_DISK_DATABASE_FILE ": %s", ret->error.reason);
+        km_fail_from(error, err, &ret->error);
         km_sql_close(ret);
     }
 

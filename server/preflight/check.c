@@ -34,15 +34,17 @@ struct report {
     bool is_running;
 };
 
-/* `remedy`, which may be NULL, applies unless `reason` has its own. */
-static void add_result(struct report *report, const char *check, const char *status, char *reason,
-                       const char *remedy)
+/* `remedy`, which may be NULL, applies unless `error` has its own. */
+static void add_result(struct report *report, const char *check, const char *status,
+                       struct km_error *error, const char *remedy)
 {
+    char *reason = error->reason;
+
     km_sanitize_text(reason);
 
-    if (remedy && km_remedy_of(reason)) {
-        remedy = km_remedy_of(reason);
-        reason[km_cause_len(reason)] = '\0';
+    if (remedy && km_error_remedy(error)) {
+        remedy = km_error_remedy(error);
+        reason[error->cause_len] = '\0';
     }
 
     if (report->results)
@@ -57,7 +59,7 @@ static void add_result(struct report *report, const char *check, const char *sta
 static void add_error(struct report *report, const char *check, struct km_error *error,
                       const char *remedy)
 {
-    add_result(report, check, "error", error->reason, remedy);
+    add_result(report, check, "error", error, remedy);
     report->n_errors++;
 }
 
@@ -140,7 +142,7 @@ static void warn_of_sandbox(struct report *report, const char *verb, const char 
 
     km_error_set(&error, "the sandbox of keymootd.service does not let the server %s %s", verb,
                  path);
-    add_result(report, "sandbox", "warning", error.reason,
+    add_result(report, "sandbox", "warning", &error,
                "use /var/lib/keymoot for data, /var/log/keymoot for the log and "
                "/etc/keymoot/server for other files, or allow "
                "this one with `systemctl edit keymootd`");
@@ -193,9 +195,9 @@ static void run_checks(const struct km_server_conf *conf, struct report *report)
             continue;
 
         if (err == KM_ERR_UNDECIDED)
-            add_result(report, name, "skipped", error.reason, NULL);
+            add_result(report, name, "skipped", &error, NULL);
         else if (check->kind == KM_PREFLIGHT_ADVICE)
-            add_result(report, name, "warning", error.reason, check->remedy);
+            add_result(report, name, "warning", &error, check->remedy);
         else
             add_error(report, name, &error, check->remedy);
 

@@ -181,7 +181,7 @@ static enum km_err load_master_key(struct km_preflight *preflight, struct km_err
 
     /* This names the directory or the owner that is at fault. */
     enum km_err access_err = check_source_access(conf, conf->master_key, &denial);
-    return access_err ? km_fail(error, access_err, "%s", denial.reason) : err;
+    return access_err ? km_fail_from(error, access_err, &denial) : err;
 }
 
 /* The original of a systemd credential is not known, and may be encrypted. */
@@ -372,7 +372,7 @@ enum km_err km_preflight_for_restart(const struct km_server_conf *conf, struct k
 
         if (err == KM_ERR_UNDECIDED)
             err = KM_OK;
-        if (err && !km_remedy_of(error->reason))
+        if (err && !km_error_remedy(error))
             km_error_set(error, "%s; %s", error->reason, check->remedy);
     }
 

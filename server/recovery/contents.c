@@ -264,7 +264,7 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const c
         err = km_contents_decode_master_key(header, path, km_bytes(content.data, content.len), ret,
                                             &error);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", error.reason);
+        return KM_LOG_REASON(err, &error);
 
     if (ret_content)
         *ret_content = km_secret_take(&content);

@@ -268,7 +268,7 @@ enum km_err km_data_dir_inspect(const struct km_server_conf *conf, struct km_dis
     set_paths(conf, &dir);
     enum km_err err = km_data_dir_check_complete(&dir);
     if (err)
-        return km_fail(error, err, "%s", dir.error.reason);
+        return km_fail_from(error, err, &dir.error);
 
     return km_disk_inspect(dir.log, conf->watermark_dir, conf->cluster, conf->id, conf->name, ret,
                            error);
@@ -562,7 +562,7 @@ enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bo
         err = km_data_dir_create(&dir, &log);
 
     if (err)
-        km_error_set(error, "%s", dir.error.reason);
+        km_error_copy(error, dir.error.reason, dir.error.cause_len);
     km_data_dir_close(&dir);
     return err;
 }

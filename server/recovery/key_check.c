@@ -55,7 +55,7 @@ enum km_err km_key_check_open_hsm(const struct km_server_conf *conf, const char 
 
     enum km_err err = km_hsm_open(&settings, NULL /* builtin */, &hsm, &error);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", error.reason);
+        return KM_LOG_REASON(err, &error);
 
     do {
         usleep(POLL_INTERVAL_US);

@@ -123,7 +123,7 @@ static enum km_err replay(struct recovery *recovery)
     enum km_err err = km_data_dir_load(&recovery->dir, &recovery->disk);
 
     if (err)
-        return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
+        return KM_LOG_REASON(err, &recovery->dir.error);
 
     km_io_configuration(disk, &recovery->members);
     if (disk->snapshot)
@@ -277,7 +277,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
     log.supersedes_old_log = recovery->n_skipped == 0;
     enum km_err err = km_data_dir_create(&recovery->dir, &log);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
+        return KM_LOG_REASON(err, &recovery->dir.error);
 
     print_ready(recovery, "recovered");
     return KM_OK;
@@ -320,7 +320,7 @@ static enum km_err run(struct recovery *recovery)
 
     enum km_err err = km_data_dir_check(&recovery->dir, &log, &is_done);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", recovery->dir.error.reason);
+        return KM_LOG_REASON(err, &recovery->dir.error);
     if (!is_done)
         return replace_log(recovery, log);
 

@@ -6,6 +6,7 @@
 #include "server/recovery/recovery.h"
 
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "server/backend/storage_key.h"
 #include "server/config/service_user.h"
@@ -23,7 +24,7 @@ static enum km_err recover(const struct km_server_conf *conf,
     struct km_error error = {0};
 
     if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
     return km_recover(conf, options);
 }
 

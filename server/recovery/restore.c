@@ -139,7 +139,7 @@ static enum km_err prepare_storage_key(struct job *job)
 
     if (km_protection_choose(job->options->protection, conf->path, conf->hsm.is_there, &protection,
                              &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_ARG, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_ARG, &error);
     if (strncmp(conf->master_key, "file:", strlen("file:")) == 0 &&
         km_storage_key_new(protection, &job->storage, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s (--protection none writes a plain file)",
@@ -188,7 +188,7 @@ static enum km_err read_inputs(struct job *job)
         return KM_LOG_FAILURE(KM_ERR_IO, "%s; " KM_LOST_TLS_KEY_ADVICE, error.reason);
     if (job->conf &&
         km_service_user_enter(job->conf, job->is_restore /* creates_dirs */, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
     return KM_OK;
 }
 
@@ -330,7 +330,7 @@ static enum km_err check_included_file(struct job *job)
     if (!err)
         return KM_OK;
     if (err != KM_ERR_DENIED && err != KM_ERR_CONF)
-        return KM_LOG_FAILURE(err, "%s", error.reason);
+        return KM_LOG_REASON(err, &error);
     if (!job->is_restore)
         return KM_LOG_FAILURE(
             KM_ERR_CORRUPT,
@@ -753,7 +753,7 @@ static enum km_err restore_authentic(struct job *job)
     if (!err)
         err = km_data_dir_check(&dir, &log, &is_done);
     if (err)
-        return KM_LOG_FAILURE(err, "%s", dir.error.reason);
+        return KM_LOG_REASON(err, &dir.error);
 
     /* A repeated command may name a different file for the master key. */
     bool needs_key = job->options->master_key && !job->has_key_file;
@@ -868,7 +868,7 @@ static enum km_err prepare_key_file(struct job *job)
 
     /* A running server reads the file as soon as it changes, so it gets the storage key first. */
     if (km_storage_key_hand_over(&job->storage, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
     return KM_OK;
 }
 
@@ -883,7 +883,7 @@ static enum km_err set_aside(const char *path)
 
     snprintf(aside, sizeof(aside), "%s.old-%" PRIu64, path, (uint64_t)km_utc_ms());
     if (km_file_rename(path, aside, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
 
     km_print(stdout, "The previous file is now %s.\n", aside);
     return KM_OK;
@@ -899,7 +899,7 @@ static enum km_err restore_key_file(struct job *job)
 
     bool has_tls_key = check_tls_key(conf, NULL) == KM_OK;
     if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "%s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
 
     KM_TRY(compare_key_with_data(job));
     if (!job->has_key_file) {

@@ -75,9 +75,9 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
     enum km_err err = km_message_check(&kmw__request__descriptor, data, len, &error);
 
     if (err == KM_ERR_UNSUPPORTED)
-        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED, error.reason);
+        return km_call_error(call, CKR_FUNCTION_NOT_SUPPORTED, &error);
     if (err != KM_OK)
-        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+        return km_call_error(call, CKR_DEVICE_ERROR, &error);
 
     call->in = kmw__request__unpack(&call->arena.allocator, len, data);
     if (!call->in)
@@ -122,9 +122,8 @@ static enum km_flow check_role(struct km_call *call, const char *what)
 
     km_error_set(&error, "this request (%s) is not for a certificate of role %s; %s", what,
                  km_role_text(call->identity->role), decision.reason);
-    decision.reason = error.reason;
 
-    enum km_flow flow = km_call_deny(call, &decision);
+    enum km_flow flow = km_call_deny_with(call, &decision, &error);
     call->out.is_wrong_role = true;
     return flow;
 }
@@ -182,7 +181,7 @@ static enum km_flow validate(struct km_call *call)
     if (rv == CKR_OK && call->parsed.use)
         rv = km_mech_check_use(call->parsed.mech, call->parsed.use, &error);
     if (rv != CKR_OK)
-        return km_call_rv(call, rv, error.reason);
+        return km_call_error(call, rv, &error);
 
     if (call->parsed.param->other)
         km_call_name_key(call, KM_KEY_OTHER, call->parsed.param->other, CKR_KEY_HANDLE_INVALID);
@@ -290,7 +289,7 @@ static enum km_flow check_work(struct km_call *call)
     }
 
     CK_RV rv = km_mech_check_work(call->parsed.mech, call->parsed.param, output_len, &error);
-    return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_rv(call, rv, error.reason);
+    return rv == CKR_OK ? KM_FLOW_CONTINUE : km_call_error(call, rv, &error);
 }
 
 /* A key may be missing because an earlier attempt at this request has just destroyed it. */
@@ -317,7 +316,7 @@ static enum km_flow resolve(struct km_call *call)
     if (call->row->kind == KM_KIND_CHANGE)
         KM_STEP(km_change_replay(call));
     if (login_error.reason[0] != '\0')
-        return km_call_login_ended(call, login_error.reason);
+        return km_call_login_ended(call, &login_error);
 
     KM_STEP(resolve_keys(call));
     if (call->row->kind != KM_KIND_LOCAL)

@@ -95,7 +95,7 @@ void km_hsm_check_print(const char *result, const char *name, const char *text)
     char copy[KM_ERROR_REASON_MAX];
     char *rest = NULL;
 
-    snprintf(copy, sizeof(copy), "%.*s", km_cause_len(text), text);
+    snprintf(copy, sizeof(copy), "%s", text);
     km_sanitize_text(copy);
     km_result_append("results", "status=%s check=%s message=%s", result, name, copy);
 
@@ -108,6 +108,14 @@ void km_hsm_check_print(const char *result, const char *name, const char *text)
 
     putchar('\n');
     fflush(stdout);
+}
+
+void km_hsm_check_print_cause(const char *result, const char *name, const struct km_error *error)
+{
+    char cause[KM_ERROR_REASON_MAX];
+
+    snprintf(cause, sizeof(cause), "%.*s", km_error_cause_len(error), error->reason);
+    km_hsm_check_print(result, name, cause);
 }
 
 static void print_settings(const struct check *check, const char *title)
@@ -138,7 +146,10 @@ static void print_settings(const struct check *check, const char *title)
 /* Prints the row of a required step. Returns true if the check can continue. */
 static bool report(const char *name, enum km_err err, const char *text, struct km_error *error)
 {
-    km_hsm_check_print(err ? "FAILED" : "ok", name, err ? error->reason : text);
+    if (err)
+        km_hsm_check_print_cause("FAILED", name, error);
+    else
+        km_hsm_check_print("ok", name, text);
     return !err && !is_interrupted;
 }
 
@@ -261,8 +272,10 @@ static void check_storage_key(struct check *check)
             works = check->is_applied[i] = test_storage_key(&conf, &(struct km_error){0}) == KM_OK;
     }
 
-    km_hsm_check_print(works ? "ok" : "no", "master-key protect",
-                       works ? "RSA-OAEP" : error.reason);
+    if (works)
+        km_hsm_check_print("ok", "master-key protect", "RSA-OAEP");
+    else
+        km_hsm_check_print_cause("no", "master-key protect", &error);
 }
 
 static bool has_changed_settings(const struct check *check)
@@ -352,9 +365,9 @@ bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct 
     } while (!works && !is_interrupted && change_setting(&check, &error->hsm));
 
     if (is_interrupted || !works) {
-        km_error_set(error, "%s",
-                     is_interrupted ? "interrupted; the test objects were removed"
-                                    : "the check failed; attach its output to a bug report");
+        km_error_set_constant(error, is_interrupted
+                                         ? "interrupted; the test objects were removed"
+                                         : "the check failed; attach its output to a bug report");
         return false;
     }
 

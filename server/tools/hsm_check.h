@@ -13,8 +13,11 @@
  * Returns true if keymoot works with the given settings; otherwise sets `error`. */
 bool km_hsm_check_run(const struct km_conf_hsm *hsm, const char *so_pin, struct km_error *error);
 
-/* Prints one row of the report. `text` is cut before its remedy, which is meant for a cluster. */
+/* Prints one row of the report. */
 void km_hsm_check_print(const char *result, const char *name, const char *text);
+
+/* The same for the reason of `error`, without its remedy, which is meant for a cluster. */
+void km_hsm_check_print_cause(const char *result, const char *name, const struct km_error *error);
 
 /* True once a signal has asked the check to stop. */
 bool km_hsm_check_is_interrupted(void);

@@ -343,7 +343,7 @@ static bool run_step(struct tester *t, step_fn *step, struct key *key, const str
 static bool fail(const struct tester *t, const char *name)
 {
     if (!km_hsm_check_is_interrupted())
-        km_hsm_check_print("FAILED", name, t->error->reason);
+        km_hsm_check_print_cause("FAILED", name, t->error);
     return false;
 }
 
@@ -378,7 +378,7 @@ static bool test_mechanisms(struct tester *t, struct key *key)
         /* File encryption and the agent rely on GCM if the HSM lists it. */
         if (t->is_stopped || mech->type == CKM_AES_GCM)
             return fail(t, key->kind->name);
-        km_hsm_check_print("no", key->kind->name, t->error->reason);
+        km_hsm_check_print_cause("no", key->kind->name, t->error);
     }
 
     if (n_working == 0 && (key->kind->flags & REQUIRED)) {
@@ -410,7 +410,7 @@ static bool test_keys(struct tester *t)
         } else if (!run_step(t, create, key, km_mech_generator(key->kind->type))) {
             if (t->is_stopped || (key->kind->flags & required))
                 return fail(t, key->kind->name);
-            km_hsm_check_print("no", key->kind->name, t->error->reason);
+            km_hsm_check_print_cause("no", key->kind->name, t->error);
         } else if (!test_mechanisms(t, key)) {
             return false;
         }

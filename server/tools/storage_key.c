@@ -79,16 +79,26 @@ static bool is_pin_in_doubt(void)
     return km_proxy_is_login_unanswered() && note.state != PIN_ACCEPTED;
 }
 
+/* Gives the parent the reason on standard error, and its cause_len in place of the output. A signal
+ * handler may call this. */
+static void report_failure(const struct km_error *error)
+{
+    km_file_write_all(STDERR_FILENO, error->reason, strlen(error->reason));
+    km_file_write_all(STDERR_FILENO, "\n", 1);
+    km_file_write_all(STDOUT_FILENO, &error->cause_len, sizeof(error->cause_len));
+}
+
 static void on_timeout(int number)
 {
-    static const char text[] = "the HSM did not respond in time; check its connection\n";
+    struct km_error error = {0};
     bool is_in_doubt = is_pin_in_doubt();
 
     (void)number;
     if (is_in_doubt)
         write_note(PIN_REFUSED);
 
-    km_file_write_all(STDERR_FILENO, text, sizeof(text) - 1);
+    km_error_set_constant(&error, "the HSM did not respond in time; check its connection");
+    report_failure(&error);
     _exit(is_in_doubt ? EX_NOPERM : EXIT_FAILURE);
 }
 
@@ -184,7 +194,7 @@ static enum km_err for_each_storage_key(const struct km_server_conf *conf, stora
 
 /* A signal handler may call this. The directory belongs to the server's user, so root must not open
  * anything that exists there: O_EXCL also refuses a symbolic link. */
-static void write_tpm_problem(const char *text)
+static void write_tpm_problem(const char *cause, size_t len)
 {
     unlink(TPM_PROBLEM_PATH);
     umask(022);
@@ -193,14 +203,16 @@ static void write_tpm_problem(const char *text)
     if (fd < 0)
         return;
 
-    km_file_write_all(fd, text, strlen(text));
+    km_file_write_all(fd, cause, len);
     close(fd);
 }
 
 static void on_tpm_timeout(int number)
 {
+    static const char cause[] = "the TPM did not respond in time";
+
     (void)number;
-    write_tpm_problem("the TPM did not respond in time; " KM_LOST_TPM_ADVICE);
+    write_tpm_problem(cause, strlen(cause));
     _exit(EXIT_FAILURE);
 }
 
@@ -219,7 +231,7 @@ static enum km_err test_tpm(const struct km_server_conf *conf, struct km_error *
 
     enum km_err err = for_each_storage_key(conf, decrypt_with_tpm, error);
     if (err)
-        write_tpm_problem(error->reason);
+        write_tpm_problem(error->reason, (size_t)km_error_cause_len(error));
     else
         unlink(TPM_PROBLEM_PATH);
     return err;
@@ -233,7 +245,8 @@ static enum km_err read_tpm_problem(struct km_error *error)
     if (km_file_read(TPM_PROBLEM_PATH, KM_ERROR_REASON_MAX, &text, &len, NULL) != KM_OK)
         return KM_OK;
 
-    km_error_set(error, "%s, then run `systemctl start keymootd-tpm`", (char *)text);
+    km_error_set(error, "%s; " KM_LOST_TPM_ADVICE ", then run `systemctl start keymootd-tpm`",
+                 (char *)text);
     free(text);
     return KM_ERR_IO;
 }
@@ -246,8 +259,9 @@ int km_storage_main(const char *verb, const char *config)
 
     signal(SIGPIPE, SIG_IGN);
     if (km_server_conf_read(config, &conf, &error) != KM_OK) {
-        fprintf(stderr, "%s; correct that server.conf, or name another (see --help)\n",
-                error.reason);
+        km_error_set(&error, "%s; correct that server.conf, or name another (see --help)",
+                     error.reason);
+        report_failure(&error);
         return EX_CONFIG;
     }
 
@@ -264,7 +278,7 @@ int km_storage_main(const char *verb, const char *config)
     if (!err)
         return EXIT_SUCCESS;
 
-    fprintf(stderr, "%s\n", error.reason);
+    report_failure(&error);
     return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
 }
 
@@ -290,7 +304,7 @@ int km_check_restart_main(const char *config)
     alarm(CHECK_S);
 
     if (err || km_preflight_for_restart(&conf, &error) || read_tpm_problem(&error)) {
-        fprintf(stderr, "%s\n", error.reason);
+        report_failure(&error);
         return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
     }
 

@@ -89,7 +89,7 @@ def test_no_code_searches_a_message():
     search = r"\b(str(case)?str|strr?chr|strc?spn|strpbrk|strn(case)?cmp|memmem|sscanf|fnmatch)"
     arguments = r"""([^;{()"']|"[^"\n]*"|'.')*"""
     message = r"(\breason|\bmessage|\bremedy|[.>]problem)\b"
-    assert product_files_with(rf"{search}\({arguments}{message}") == {"common/util/error.c"}
+    assert not product_files_with(rf"{search}\({arguments}{message}")
 
     # Nor does any code look for the words of a log's prefix or of strerror.
     assert not product_files_with(r'"(error|warn): "|"[^"\n]*No such file')
@@ -100,19 +100,12 @@ def test_no_code_searches_a_message():
         assert not re.search(rf"{in_page}|\.(test|exec)\([\w.]*{text}", script.read_text())
 
 
-def test_no_further_code_divides_a_message_at_its_semicolon():
-    """These still find the remedy of a message from their own program that way. Do not add any."""
-    assert product_files_with(r"\bkm_(remedy_of|cause_len)\(") <= {
-        "common/util/error.c",
-        "common/util/result.c",
-        "server/backend/master_key_file.c",
-        "server/backend/process/monitor.c",
-        "server/disk/sql.c",
-        "server/preflight/check.c",
-        "server/preflight/preflight.c",
-        "server/service/call/result.c",
-        "server/tools/hsm_check.c",
-    }
+def test_only_constants_are_divided_at_their_semicolon():
+    """Use km_error_copy or km_call_error for a message that was formatted."""
+    assert product_files_with(r'strstr\([^;]*("; ?"|SEPARATOR)') <= {"common/util/error.c"}
+    functions = "km_error_set_constant|km_call_refuse|km_attr_refuse|km_p11_refuse"
+    formatted = r"(error|cause|result|reply)(\.|->)reason"
+    assert not product_files_with(rf"\b({functions})\([^;]*{formatted}")
 
 
 def test_refusals_are_recognized_whatever_their_status():

@@ -65,7 +65,7 @@ static enum km_backend_result finish(Kmh__Reply *reply, uint8_t **ret_data, size
 
     enum km_backend_result result = (enum km_backend_result)reply->result;
     if (reply->reason[0] != '\0')
-        km_error_set(error, "%s", reply->reason);
+        km_error_copy(error, reply->reason, reply->cause_len);
     error->rv = reply->rv;
 
     if (result == KM_BE_OK && ret_data) {

@@ -153,6 +153,7 @@ void km_key_child_execute(struct km_backend *builtin, Kmh__Request *request,
 
     message->rv = ret->error.rv;
     message->reason = ret->error.reason;
+    message->cause_len = ret->error.cause_len;
     message->objects = ret->object_list;
     while (message->n_objects < KM_KEY_REPLY_OBJECTS_MAX &&
            ret->objects[message->n_objects].metadata.data)

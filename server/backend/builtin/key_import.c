@@ -289,7 +289,7 @@ bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error)
     }
 
     if (problem)
-        km_error_set(error, "%s", problem);
+        km_error_set_constant(error, problem);
     return !problem;
 }
 
@@ -341,8 +341,10 @@ static CK_RV check_and_build_rsa(struct rsa_numbers *r, BN_CTX *ctx, EVP_PKEY **
     KM_TRY(km_rsa_check_public(r->n, r->e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error));
 
     const char *problem = complete_numbers(r, ctx);
-    if (problem)
-        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID, "%s", problem);
+    if (problem) {
+        km_error_set_constant(error, problem);
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID, "%s", error->reason);
+    }
 
     EVP_PKEY *pkey = rsa_from(r);
     return pkey ? take_if_valid(pkey, ret, error) : CKR_HOST_MEMORY;

@@ -45,6 +45,7 @@ static int run(void)
 
     reply.err = open_backend(first->conf, &builtin, &error);
     reply.reason = error.reason;
+    reply.cause_len = error.cause_len;
     if (km_ipc_send(&control, &reply.base) != KM_OK || reply.err)
         return EXIT_FAILURE;
 

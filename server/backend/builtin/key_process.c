@@ -102,7 +102,7 @@ static enum km_err start(struct km_key_process *process, struct km_error *error)
     enum km_err err = (enum km_err)reply->err;
     process->awaits_hardware = err == KM_ERR_BUSY;
     if (err) {
-        km_error_set(error, "%s", reply->reason);
+        km_error_copy(error, reply->reason, reply->cause_len);
         process->retry_ms = km_now_ms() + RETRY_MS;
         stop(process);
     }

@@ -49,7 +49,10 @@ static CK_RV enforce(const struct check *check, struct km_decision decision)
 {
     if (decision.rv == CKR_OK)
         return CKR_OK;
-    return km_fail_rv(check->error, decision.rv, "%s", decision.reason);
+
+    km_error_set_constant(check->error, decision.reason);
+    check->error->rv = decision.rv;
+    return decision.rv;
 }
 
 static bool is_extractable(const Kml__Metadata *key)

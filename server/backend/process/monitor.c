@@ -45,6 +45,7 @@ static bool send_result(struct km_ipc_channel *channel, enum km_err err, struct 
 
     reply.status = err;
     reply.reason = error->reason;
+    reply.cause_len = error->cause_len;
     if (data)
         reply.data = km_bytes(data->data, data->len);
     return km_ipc_send(channel, &reply.base) == KM_OK;
@@ -175,7 +176,7 @@ static bool change_key(struct km_ipc_channel *channel, const Kmh__MonitorCall *c
     if (err) {
         /* A reply to the operator is too short for the whole cause and its remedy. */
         km_log(KM_LOG_WARN, "refusing a new master key: %s", error.reason);
-        error.reason[km_cause_len(error.reason)] = '\0';
+        error.reason[km_error_cause_len(&error)] = '\0';
         km_error_set(&error,
                      "a restart would fail: %.160s; restart no server, and see this server's log",
                      error.reason);

@@ -119,7 +119,7 @@ static enum km_err call_about_key(Kmh__MonitorCall__Op op, unsigned number,
 
     enum km_err err = (enum km_err)reply->status;
     if (err)
-        km_error_set(error, "%s", reply->reason);
+        km_error_copy(error, reply->reason, reply->cause_len);
     else if (ret && km_secret_new(ret, reply->data.len) != KM_OK)
         err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
     else if (ret)
@@ -168,7 +168,7 @@ enum km_err km_monitor_request_restart_check(const atomic_bool *is_stopping, str
 
     reply = (Kmh__MonitorReply *)message;
     err = (enum km_err)reply->status;
-    km_error_set(error, "%s", reply->reason);
+    km_error_copy(error, reply->reason, reply->cause_len);
     kmh__monitor_reply__free_unpacked(reply, NULL);
     return err;
 }

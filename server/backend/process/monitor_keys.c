@@ -116,7 +116,7 @@ enum km_err km_monitor_decrypt(const struct km_monitor_conf *conf, const struct 
     if (!attempt)
         err = km_fail(error, KM_ERR_NOMEM, "out of memory");
     else if (!attempt->value.data)
-        err = km_fail(error, KM_ERR_IO, "%s", attempt->error.reason);
+        err = km_fail_from(error, KM_ERR_IO, &attempt->error);
     else
         *ret = km_secret_take(&attempt->value);
 
@@ -139,7 +139,7 @@ enum km_err km_monitor_check_restart(const struct km_monitor_conf *conf, struct 
         result = km_storage_check_restart(&problem);
     checked_stamp = stamp;
 
-    enum km_err err = result ? km_fail(error, result, "%s", problem.reason) : KM_OK;
+    enum km_err err = result ? km_fail_from(error, result, &problem) : KM_OK;
     pthread_mutex_unlock(&check_lock);
     return err;
 }

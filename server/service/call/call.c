@@ -269,7 +269,7 @@ enum km_flow km_call_load_tls(struct km_call *call, struct km_tls **ret)
         return km_call_rv(call, CKR_FUNCTION_FAILED, "this server has no certificate");
     if (km_tls_new(self->cluster, self->certificate, self->key, self->ca, true /* server */, ret,
                    &error) != KM_OK)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+        return km_call_error(call, CKR_FUNCTION_FAILED, &error);
 
     return KM_FLOW_CONTINUE;
 }

@@ -183,8 +183,8 @@ enum km_flow km_call_certify(struct km_call *call, const struct km_identity *sub
     if (err == KM_ERR_CLOSED)
         return km_call_err(call, err, "issuing the certificate");
     if (err)
-        return km_call_rv(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
-                          error.reason);
+        return km_call_error(call, err == KM_ERR_ARG ? CKR_ARGUMENTS_BAD : CKR_FUNCTION_FAILED,
+                             &error);
 
     int len = i2d_X509(cert, NULL);
     uint8_t *der = len > 0 ? km_call_alloc(call, (size_t)len, 1) : NULL;

@@ -38,14 +38,12 @@ static Kmw__Reply__Failure failure_of(CK_RV rv)
 }
 
 static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict, CK_RV rv,
-                               const char *reason)
+                               const struct km_error *error)
 {
-    if (reason)
-        km_error_set(&call->error, "%.*s", KM_REPLY_REASON_MAX - 1, reason);
-    else
-        call->error.reason[0] = '\0';
+    km_error_copy(&call->error, error->reason, error->cause_len);
+    call->error.reason[KM_REPLY_REASON_MAX - 1] = '\0';
 
-    const char *remedy = km_remedy_of(call->error.reason);
+    const char *remedy = km_error_remedy(&call->error);
 
     /* A later stage may replace an earlier result, so set every field. */
     call->out.verdict = verdict;
@@ -61,51 +59,60 @@ static enum km_flow set_result(struct km_call *call, Kmw__Reply__Verdict verdict
     return KM_FLOW_REPLY;
 }
 
-enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason)
+enum km_flow km_call_error(struct km_call *call, CK_RV rv, const struct km_error *error)
 {
-    return set_result(call, KMW__REPLY__VERDICT__ANSWER, rv, reason);
+    return set_result(call, KMW__REPLY__VERDICT__ANSWER, rv, error);
 }
 
-enum km_flow km_call_rvf(struct km_call *call, CK_RV rv, const char *format, ...)
+enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *format, ...)
 {
-    char reason[KM_REPLY_REASON_MAX];
+    struct km_error error = {0};
     va_list args;
 
     va_start(args, format);
-    vsnprintf(reason, sizeof(reason), format, args);
+    if (format)
+        km_error_vset(&error, format, args);
     va_end(args);
-    return km_call_rv(call, rv, reason);
+    return km_call_error(call, rv, &error);
+}
+
+enum km_flow km_call_result(struct km_call *call, CK_RV rv, const Kml__Result *result)
+{
+    km_error_copy(&call->error, result->reason, result->cause_len);
+    return km_call_error(call, rv, &call->error);
 }
 
 enum km_flow km_call_refuse(struct km_call *call, Kmw__Reply__Failure failure, CK_RV rv,
-                            const char *reason)
+                            const char *constant)
 {
-    enum km_flow flow = km_call_rv(call, rv, reason);
-
+    km_error_set_constant(&call->error, constant);
+    km_call_error(call, rv, &call->error);
     call->out.failure = failure;
-    return flow;
+    return KM_FLOW_REPLY;
 }
 
 enum km_flow km_call_fail(struct km_call *call, const struct km_error *error)
 {
-    return km_call_rv(call, error->rv != CKR_OK ? error->rv : CKR_GENERAL_ERROR, error->reason);
+    return km_call_error(call, error->rv != CKR_OK ? error->rv : CKR_GENERAL_ERROR, error);
 }
 
-enum km_flow km_call_login_ended(struct km_call *call, const char *reason)
+enum km_flow km_call_login_ended(struct km_call *call, const struct km_error *error)
 {
     call->out.has_login_ended = true;
-    return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, reason);
+    return km_call_error(call, CKR_USER_NOT_LOGGED_IN, error);
 }
 
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason)
 {
+    km_error_copy(&call->error, reason, 0 /* no remedy, because the client retries */);
     return set_result(call, verdict,
-                      verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR, reason);
+                      verdict == KMW__REPLY__VERDICT__ANSWER ? CKR_OK : CKR_DEVICE_ERROR,
+                      &call->error);
 }
 
 enum km_flow km_call_busy(struct km_call *call, const char *reason)
 {
-    return set_result(call, KMW__REPLY__VERDICT__BUSY, CKR_DEVICE_ERROR, reason);
+    return km_call_verdict(call, KMW__REPLY__VERDICT__BUSY, reason);
 }
 
 enum km_flow km_call_conflict(struct km_call *call, const char *reason)
@@ -142,9 +149,9 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     struct km_error error = {0};
 
     if (err == KM_ERR_NOMEM && call->arena.is_over_limit)
-        return km_call_rvf(call, CKR_DEVICE_MEMORY,
-                           "%s: over the limit of %u MiB of memory per request", what,
-                           KM_ARENA_MAX >> 20);
+        return km_call_rv(call, CKR_DEVICE_MEMORY,
+                          "%s: over the limit of %u MiB of memory per request", what,
+                          KM_ARENA_MAX >> 20);
 
     km_error_set(&error, "%s: %s", what, km_err_text(err));
 
@@ -164,7 +171,7 @@ enum km_flow km_call_err(struct km_call *call, enum km_err err, const char *what
     case KM_ERR_NOMEM: /* another server may have enough */
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, error.reason);
     default:
-        return km_call_rv(call, km_err_rv(err), error.reason);
+        return km_call_error(call, km_err_rv(err), &error);
     }
 }
 
@@ -184,14 +191,21 @@ enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decisi
 {
     struct km_error error = {0};
 
-    km_error_set(&error, "%s", decision->reason);
+    km_error_set_constant(&error, decision->reason);
+    return km_call_deny_with(call, decision, &error);
+}
+
+enum km_flow km_call_deny_with(struct km_call *call, const struct km_decision *decision,
+                               struct km_error *error)
+{
     if (decision->subject)
-        km_error_set(&error, "%s %s", error.reason, decision->subject);
+        km_error_set(error, "%s %s", error->reason, decision->subject);
     if (decision->advice)
-        km_error_set(&error, "%s; %s", error.reason, decision->advice);
+        km_error_set(error, "%s; %s", error->reason, decision->advice);
 
-    enum km_flow flow = km_call_refuse(call, KM_FAILURE(DENIED), decision->rv, error.reason);
+    enum km_flow flow = km_call_error(call, decision->rv, error);
 
+    call->out.failure = KM_FAILURE(DENIED);
     km_call_name_rule(call, decision->rule);
     call->access.rule = decision->rule;
     call->out.is_policy_denial = decision->is_by_policy;
@@ -247,22 +261,27 @@ static const char *refusal_reason(CK_RV rv)
     }
 }
 
-static const char *reason_or(const struct km_error *error, const char *fallback)
+/* Returns call->error, with the reason of `error` or else with the constant `fallback`. */
+static struct km_error *reason_or(struct km_call *call, const struct km_error *error,
+                                  const char *fallback)
 {
-    return error && error->reason[0] != '\0' ? error->reason : fallback;
+    if (error && error->reason[0] != '\0')
+        km_error_copy(&call->error, error->reason, error->cause_len);
+    else
+        km_error_set_constant(&call->error, fallback);
+    return &call->error;
 }
 
 /* The client takes this reply as the answer once no other server is left (PROTOCOL.md). */
-static enum km_flow report_hsm_refusal(struct km_call *call, const char *reason)
+static enum km_flow report_hsm_refusal(struct km_call *call, struct km_error *error)
 {
     const char *name = call->service->conf.server_name;
-    struct km_error error = {0};
 
-    KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name, reason,
-                   call->in->id);
-    km_error_set(&error, "server %s: %s", name ? name : "?", reason);
+    KM_LOG_LIMITED(KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
+                   error->reason, call->in->id);
+    km_error_set(error, "server %s: %s", name ? name : "?", error->reason);
     call->out.lacks_key = true;
-    return set_result(call, KMW__REPLY__VERDICT__RETRY_OTHER, CKR_FUNCTION_FAILED, error.reason);
+    return set_result(call, KMW__REPLY__VERDICT__RETRY_OTHER, CKR_FUNCTION_FAILED, error);
 }
 
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
@@ -283,12 +302,12 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
         if (rv == CKR_SIGNATURE_INVALID)
             return km_call_rv(call, rv, NULL);
 
-        return km_call_rv(call, rv != CKR_OK ? rv : CKR_GENERAL_ERROR,
-                          reason_or(error, refusal_reason(rv)));
+        return km_call_error(call, rv != CKR_OK ? rv : CKR_GENERAL_ERROR,
+                             reason_or(call, error, refusal_reason(rv)));
     case KM_BE_UNSUPPORTED:
-        return km_call_rv(
+        return km_call_error(
             call, rv != CKR_OK ? rv : CKR_MECHANISM_INVALID,
-            reason_or(error, "the back end does not support this operation with this key"));
+            reason_or(call, error, "the back end does not support this operation with this key"));
     case KM_BE_BAD_RECORD:
         if (has_session_key(call))
             return km_call_rv(call, CKR_KEY_HANDLE_INVALID,
@@ -296,21 +315,22 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 
         KM_LOG_LIMITED(
             KM_LOG_ERROR, "%s: %.300s (request %016" PRIx64 ")", call->row->name,
-            reason_or(error,
-                      "a stored key's seal does not fit its record, or the master key is wrong"),
+            reason_or(call, error,
+                      "a stored key's seal does not fit its record, or the master key is wrong")
+                ->reason,
             call->in->id);
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "this server cannot open the key");
     case KM_BE_RETRY_OTHER:
         call->out.lacks_key = rv == CKR_KEY_HANDLE_INVALID;
         call->out.lacks_hsm = !call->out.lacks_key;
-        return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
-                               reason_or(error, "this server has no working HSM"));
+        return set_result(call, KMW__REPLY__VERDICT__RETRY_OTHER, CKR_DEVICE_ERROR,
+                          reason_or(call, error, "this server has no working HSM"));
     case KM_BE_REFUSED:
-        return report_hsm_refusal(call, reason_or(error, "the HSM refuses the key"));
+        return report_hsm_refusal(call, reason_or(call, error, "the HSM refuses the key"));
     case KM_BE_DENIED:
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          reason_or(error, "the HSM's policy forbids the operation"));
+        return km_call_error(call, CKR_ACTION_PROHIBITED,
+                             reason_or(call, error, "the HSM's policy forbids the operation"));
     case KM_BE_NO_MEMORY:
         return km_call_err(call, KM_ERR_NOMEM, "the back end");
     case KM_BE_NO_SPACE:

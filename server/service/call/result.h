@@ -13,24 +13,28 @@
 
 #define KM_REPLY_REASON_MAX 240 /* bytes, including the terminating NUL */
 
-/* Replies with the return value `rv` for the application. `reason` may be NULL. */
-enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *reason);
-
-/* As km_call_rv, with a formatted reason. */
-enum km_flow km_call_rvf(struct km_call *call, CK_RV rv, const char *format, ...)
+/* Replies with the return value `rv` for the application, and a reason as from km_error_set.
+ * `format` may be NULL. */
+enum km_flow km_call_rv(struct km_call *call, CK_RV rv, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
+
+/* As km_call_rv, with the reason and the remedy of `error`. */
+enum km_flow km_call_error(struct km_call *call, CK_RV rv, const struct km_error *error);
+
+/* The same for the store's result of a command. */
+enum km_flow km_call_result(struct km_call *call, CK_RV rv, const Kml__Result *result);
 
 #define KM_FAILURE(name) KMW__REPLY__FAILURE__##name
 
-/* As km_call_rv, for a `failure` that does not follow from `rv`. */
+/* As km_call_rv, for a `failure` that does not follow from `rv`, and a constant reason. */
 enum km_flow km_call_refuse(struct km_call *call, Kmw__Reply__Failure failure, CK_RV rv,
-                            const char *reason);
+                            const char *constant);
 
 /* Replies with error->rv and error->reason. */
 enum km_flow km_call_fail(struct km_call *call, const struct km_error *error);
 
 /* Replies with CKR_USER_NOT_LOGGED_IN, and tells the client that its ticket is no longer valid. */
-enum km_flow km_call_login_ended(struct km_call *call, const char *reason);
+enum km_flow km_call_login_ended(struct km_call *call, const struct km_error *error);
 
 /* Replies without a result, so that the client retries on this server or another. */
 enum km_flow km_call_verdict(struct km_call *call, Kmw__Reply__Verdict verdict, const char *reason);
@@ -71,6 +75,10 @@ void km_call_name_rule(struct km_call *call, const char *rule);
 /* Replies with the policy's denial, and saves its rule for the audit log. */
 enum km_flow km_call_deny(struct km_call *call, const struct km_decision *decision);
 
+/* The same with the reason in `error`, which it may extend, instead of the decision's. */
+enum km_flow km_call_deny_with(struct km_call *call, const struct km_decision *decision,
+                               struct km_error *error);
+
 /* Returns KM_FLOW_CONTINUE for KM_BE_OK. Otherwise translates the back end's `result` and `error`,
  * which may be NULL, into a return value or verdict. */
 enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result,
@@ -79,7 +87,9 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 /* Shows the static analyzer, which reads one file at a time, that these functions end the call. */
 #if defined(__clang_analyzer__) && !defined(KM_DEFINING_CALL_RESULT)
 #define km_call_rv(...) (km_call_rv(__VA_ARGS__), KM_FLOW_REPLY)
-#define km_call_rvf(...) (km_call_rvf(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_error(...) (km_call_error(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_result(...) (km_call_result(__VA_ARGS__), KM_FLOW_REPLY)
+#define km_call_deny_with(...) (km_call_deny_with(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_busy(...) (km_call_busy(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_refuse(...) (km_call_refuse(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_fail(...) (km_call_fail(__VA_ARGS__), KM_FLOW_REPLY)

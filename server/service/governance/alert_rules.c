@@ -48,10 +48,11 @@ enum km_flow km_alerts_check_block(struct km_call *call)
                  "clear`",
                  call->access.blocking_rule);
 
-    return km_call_deny(call, &(struct km_decision){.rv = CKR_ACTION_PROHIBITED,
-                                                    .rule = call->access.blocking_rule,
-                                                    .reason = error.reason,
-                                                    .is_by_policy = true});
+    return km_call_deny_with(call,
+                             &(struct km_decision){.rv = CKR_ACTION_PROHIBITED,
+                                                   .rule = call->access.blocking_rule,
+                                                   .is_by_policy = true},
+                             &error);
 }
 
 /* --- the requests that a rule applies to --- */

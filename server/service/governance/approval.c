@@ -51,16 +51,13 @@ static CK_RV refusal_rv(const struct km_call *call)
     return CKR_ACTION_PROHIBITED;
 }
 
-static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason,
+static enum km_flow refuse(struct km_call *call, const char *rule, struct km_error *error,
                            const char *advice)
 {
-    const struct km_decision decision = {.rv = refusal_rv(call),
-                                         .rule = rule,
-                                         .reason = reason,
-                                         .advice = advice,
-                                         .is_by_policy = true};
+    const struct km_decision decision = {
+        .rv = refusal_rv(call), .rule = rule, .advice = advice, .is_by_policy = true};
 
-    return km_call_deny(call, &decision);
+    return km_call_deny_with(call, &decision, error);
 }
 
 static enum km_flow propose(struct km_call *call, const struct km_subject *subject,
@@ -71,9 +68,11 @@ static enum km_flow propose(struct km_call *call, const struct km_subject *subje
     KM_STEP(km_change_propose(call, body, &result));
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_busy(call, result->reason);
+    if (result->rv == CKR_OK)
+        return KM_FLOW_CONTINUE;
 
-    return result->rv == CKR_OK ? KM_FLOW_CONTINUE
-                                : refuse(call, subject->approval.rules[0], result->reason, NULL);
+    km_error_copy(&call->error, result->reason, result->cause_len);
+    return refuse(call, subject->approval.rules[0], &call->error, NULL);
 }
 
 static enum km_flow request_approval(struct km_call *call, const struct km_subject *subject)
@@ -127,7 +126,7 @@ static enum km_flow ask_for_votes(struct km_call *call, const Kml__Approval *app
                  id, km_quorum_count(call, rule, approval), km_quorum_need(call, rule, approval),
                  id);
 
-    enum km_flow flow = refuse(call, rule->id, error.reason, advice);
+    enum km_flow flow = refuse(call, rule->id, &error, advice);
 
     call->access.is_pending = true;
     call->out.failure = KM_FAILURE(PENDING);

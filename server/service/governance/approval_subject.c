@@ -193,7 +193,7 @@ static enum km_flow build(struct km_subject *subject)
         km_subject_describe_arguments(subject);
 
     if (subject->refusal)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, subject->refusal);
+        return km_call_refuse(call, KM_FAILURE(OTHER), CKR_ARGUMENTS_BAD, subject->refusal);
 
     if (call->in->on_behalf_of[0] != '\0')
         km_subject_say(subject, "the requester says that it acts for %s", call->in->on_behalf_of);

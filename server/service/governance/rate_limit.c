@@ -64,13 +64,13 @@ static struct km_rate rate_of(const struct km_rate_limit *limit, const struct km
     return (struct km_rate){call->identity->who, limit->id, limit->count, limit->period_ms};
 }
 
-static enum km_flow refuse(struct km_call *call, const char *rule, const char *reason)
+static enum km_flow refuse(struct km_call *call, const char *rule, struct km_error *error)
 {
     const struct km_decision decision = {
-        .rv = CKR_FUNCTION_FAILED, .rule = rule, .reason = reason, .is_by_policy = true};
+        .rv = CKR_FUNCTION_FAILED, .rule = rule, .is_by_policy = true};
 
     call->service->n_rate_limited++;
-    return km_call_deny(call, &decision);
+    return km_call_deny_with(call, &decision, error);
 }
 
 static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit)
@@ -81,7 +81,7 @@ static enum km_flow deny(struct km_call *call, const struct km_rate_limit *limit
     km_error_set(&error,
                  "this identity is over its rate limit of %" PRIu64 " in %s; try again later",
                  limit->count, km_duration_text(limit->period_ms, period));
-    return refuse(call, limit->id, error.reason);
+    return refuse(call, limit->id, &error);
 }
 
 static bool sees_a_token(const struct km_call *call)
@@ -176,9 +176,10 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
     if (is_urgent && km_rate_count(call->service->rate_counters, &rate, km_now_ms()) == KM_OK)
         return KM_FLOW_CONTINUE;
 
-    return refuse(call, "audit-share",
-                  "this identity has written its share of the audit log; try again later, or "
-                  "raise `audit.quota` in the policy");
+    km_error_set(&call->error,
+                 "this identity has written its share of the audit log; try again later, or "
+                 "raise `audit.quota` in the policy");
+    return refuse(call, "audit-share", &call->error);
 }
 
 enum km_flow km_rate_limit_charge(struct km_call *call)

@@ -68,11 +68,14 @@ static enum km_flow reply_with_result(struct km_call *call, const Kml__Result *r
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_conflict(call, result->reason);
     if (result->rv == CKR_DEVICE_ERROR)
-        return km_call_rv(call, CKR_FUNCTION_REJECTED, result->reason);
-    if (result->is_name_taken)
-        return km_call_refuse(call, KM_FAILURE(CONFLICT), result->rv, result->reason);
-    if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+        return km_call_result(call, CKR_FUNCTION_REJECTED, result);
+    if (result->rv != CKR_OK) {
+        enum km_flow flow = km_call_result(call, result->rv, result);
+
+        if (result->is_name_taken)
+            call->out.failure = KM_FAILURE(CONFLICT);
+        return flow;
+    }
 
     call->outcome.is_committed = true;
     return call->row->functions->reply ? call->row->functions->reply(call, result)
@@ -228,7 +231,7 @@ enum km_flow km_change_require(struct km_call *call, ProtobufCMessage *body)
 
     KM_STEP(km_change_propose(call, body, &result));
     if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+        return km_call_result(call, result->rv, result);
     return KM_FLOW_CONTINUE;
 }
 
@@ -240,7 +243,7 @@ enum km_flow km_change_attempt(struct km_call *call, ProtobufCMessage *body)
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_busy(call, result->reason);
     if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+        return km_call_result(call, result->rv, result);
 
     call->outcome.is_committed = true;
     return KM_FLOW_CONTINUE;
@@ -252,7 +255,7 @@ enum km_flow km_change_run(struct km_call *call, ProtobufCMessage *body)
 
     KM_STEP(km_change_propose(call, body, &result));
     if (result->rv != CKR_OK)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, result->reason);
+        return km_call_result(call, CKR_ARGUMENTS_BAD, result);
 
     call->outcome.is_committed = true;
     return km_call_done(call);

@@ -50,7 +50,7 @@ static enum km_flow check_on_other_hsms(struct km_call *call, const Kml__Object 
     km_error_set(&check.error, "the new key works on %u of the %u HSMs required (min_hsms): %s",
                  check.able + 1, min_hsms, check.error.reason);
     if (check.refusing == check.unable)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, check.error.reason);
+        return km_call_error(call, CKR_FUNCTION_FAILED, &check.error);
     return km_call_busy(call, check.error.reason);
 }
 

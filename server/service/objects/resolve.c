@@ -180,7 +180,7 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
     }
 
     if (!km_ticket_decode(data->data, data->len, &call->resolved.ticket)) {
-        km_error_set(error, "%s", forged);
+        km_error_set(error, forged);
         return KM_FLOW_CONTINUE;
     }
 
@@ -195,7 +195,7 @@ enum km_flow km_resolve_login(struct km_call *call, struct km_error *error)
 
     enum km_err err = verify_ticket(call);
     if (err == KM_ERR_DENIED)
-        km_error_set(error, "%s", forged);
+        km_error_set(error, forged);
     else if (err)
         return km_call_err(call, err, "verifying the ticket");
 
@@ -218,7 +218,8 @@ enum km_flow km_recheck_login(struct km_call *call)
     if (!km_store_token(call->service->store, call->resolved.token.id, &call->resolved.token))
         return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "the token no longer exists");
     if (call->resolved.has_ticket && !is_still_logged_in(call))
-        return km_call_login_ended(call, "the login ended during the request");
+        return km_call_login_ended(
+            call, &(struct km_error){.reason = "the login ended during the request"});
 
     return KM_FLOW_CONTINUE;
 }
@@ -525,7 +526,7 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
     const char *fault = session_fault(call, metadata);
 
     if (fault)
-        return km_call_rv(call, invalid, fault);
+        return km_call_rv(call, invalid, "%s", fault);
 
     struct km_fingerprint fingerprint = km_fingerprint_of(
         metadata->class_, object->record.metadata.data, object->record.metadata.len);
@@ -615,7 +616,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
 
     if (km_template_new(template, KM_PHASE_CREATE, NULL, 0, false /* is_so */, &metadata, &secrets,
                         &n_secrets, &error) != CKR_OK)
-        return km_call_rv(call, invalid, error.reason);
+        return km_call_error(call, invalid, &error);
 
     km_secret_attrs_free(secrets, n_secrets);
     KM_CHECK_MEMORY(call, km_call_own_message(call, &metadata->base));

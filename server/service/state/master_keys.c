@@ -197,7 +197,7 @@ bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error)
 
     const char *fault = keys->fault;
     if (fault)
-        km_error_set(error, "%s", fault);
+        km_error_set_constant(error, fault);
     return !fault;
 }
 

@@ -227,6 +227,6 @@ bool km_store_may_retire(struct km_store *store, uint32_t current, struct km_err
     pthread_rwlock_unlock(&store->lock);
 
     if (!is_allowed)
-        km_error_set(error, "%s", outcome.error.reason);
+        km_error_copy(error, outcome.error.reason, outcome.error.cause_len);
     return is_allowed;
 }

@@ -55,8 +55,10 @@ bool km_apply_settings_change(struct km_state *state, const Kml__SettingsChange 
     settings.longest_lease_ms = MAX(settings.longest_lease_ms, settings.lease_ms);
 
     const char *problem = km_settings_problem(&settings);
-    if (problem)
-        return km_refuse(ret, CKR_ARGUMENTS_BAD, "%s", problem);
+    if (problem) {
+        km_error_set_constant(&ret->error, problem);
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "%s", ret->error.reason);
+    }
 
     put_settings(state, &settings);
     return true;

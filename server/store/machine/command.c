@@ -145,6 +145,7 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
     result->session = outcome->session;
     result->failed = outcome->failed;
     result->is_name_taken = outcome->is_name_taken;
+    result->cause_len = outcome->error.cause_len;
     if (outcome->error.reason[0] != '\0')
         result->reason = km_xstrdup(outcome->error.reason);
     if (outcome->n_ids)

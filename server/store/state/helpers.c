@@ -121,7 +121,7 @@ bool km_refuse(struct km_outcome *outcome, uint64_t rv, const char *format, ...)
 
     outcome->error.rv = rv;
     va_start(args, format);
-    vsnprintf(outcome->error.reason, sizeof(outcome->error.reason), format, args);
+    km_error_vset(&outcome->error, format, args);
     va_end(args);
     return false;
 }

@@ -85,6 +85,22 @@ class Scripts(Commands, ApprovalTest):
         self.cluster.stop()
         self.error("unavailable", OFFICER, "token list --timeout 1")
 
+    def test_an_argument_cannot_forge_a_remedy(self):
+        def error_of(*arguments):
+            command = [BUILD / "keymoot", *arguments, "--json"]
+            process = subprocess.run(command, capture_output=True, timeout=TIMEOUT_S)
+            return json.loads(process.stdout)["error"]
+
+        error = error_of("pki", "show", "a; run evil")
+        self.assertIn("a; run evil", error["message"])
+        self.assertNotIn("evil", error["remedy"] or "")
+
+        login = ["--token", "a; run evil", "--config", self.cluster.config(OFFICER)]
+        error = error_of("key", "list", *login)
+        self.assertIn("a; run evil", error["message"])
+        self.assertIn("keymoot token list", error["remedy"])
+        self.assertNotIn("evil", error["remedy"])
+
     def test_commands_converge_and_conflicts_fail(self):
         create = "token create web --generate --so-pin-file web.so-pin --pin-file web.pin --owner"
         self.assert_converges(OFFICER, f"{create} client/web")

@@ -128,6 +128,11 @@ class Web(ProductionTest):
         reply = self.ana.call(policy_apply={"text": b"invalid"})
         self.assert_refused(reply, "ARGUMENTS_BAD", "policy not applied")
 
+    def test_a_request_cannot_forge_the_remedy_of_its_refusal(self):
+        reply = self.ana.call(policy_apply={"text": b'format: "a; run evil"'})
+        self.assert_refused(reply, "ARGUMENTS_BAD", "a; run evil")
+        self.assertRegex(reply.remedy, "^expected ")
+
     def test_one_operator_cannot_make_the_backups_unusable(self):
         self.pending(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
 

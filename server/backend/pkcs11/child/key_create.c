@@ -23,9 +23,10 @@ bool km_p11_is_native(const struct km_p11 *p11)
     return p11->library.conf->quirks.mode == KM_HSM_NATIVE;
 }
 
-enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error)
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *constant, struct km_error *error)
 {
-    km_fail_rv(error, rv, "%s", reason);
+    km_error_set_constant(error, constant);
+    error->rv = rv;
     return KM_BE_UNSUPPORTED;
 }
 
@@ -81,7 +82,7 @@ bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct 
     const char *rule = violated_rule(p11, metadata);
 
     if (rule) {
-        km_fail_rv(error, CKR_TEMPLATE_INCONSISTENT, "%s", rule);
+        km_p11_refuse(CKR_TEMPLATE_INCONSISTENT, rule, error);
         return false;
     }
 

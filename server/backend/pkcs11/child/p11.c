@@ -477,6 +477,7 @@ void km_p11_execute(struct km_p11 *p11, Kmh__Request *request, struct km_p11_rep
 
     ret->message.rv = error->rv;
     ret->message.reason = error->reason;
+    ret->message.cause_len = error->cause_len;
     ret->message.failure = error->hsm.kind;
     ret->message.refused_mechanism = error->hsm.mechanism;
     ret->message.refused_attribute = error->hsm.attribute;

@@ -256,7 +256,7 @@ bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const u
 bool km_p11_is_native(const struct km_p11 *p11);
 
 /* Sets `error` to `rv` and the reason, and returns KM_BE_UNSUPPORTED. */
-enum km_backend_result km_p11_refuse(CK_RV rv, const char *reason, struct km_error *error);
+enum km_backend_result km_p11_refuse(CK_RV rv, const char *constant, struct km_error *error);
 
 /* True if the HSM can store a key with this metadata. Otherwise sets `error`. */
 bool km_p11_can_store(struct km_p11 *p11, const Kml__Metadata *metadata, struct km_error *error);

@@ -63,6 +63,7 @@ static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keys
         snprintf(ret->reason, sizeof(ret->reason), "its key set is not in the log yet");
     } else if (!km_keyset_list_admits(&ret->sets, ret_listed, &error)) {
         snprintf(ret->reason, sizeof(ret->reason), "%s", error.reason);
+        ret->cause_len = error.cause_len;
         ret->state = KM_HSM_REFUSED;
     }
 }
@@ -79,7 +80,8 @@ static bool admit(struct hsm *h, uint32_t *ret_set, struct km_error *error)
 
     read_status(h, &status, &listed);
     if (status.state != KM_HSM_UP) {
-        km_error_set(error, "the HSM is %s: %s", km_hsm_state_name(status.state), status.reason);
+        km_error_copy(error, status.reason, status.cause_len);
+        km_error_set(error, "the HSM is %s: %s", km_hsm_state_name(status.state), error->reason);
         return false;
     }
 

@@ -387,8 +387,10 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
         return km_fail(error, KM_ERR_IO,
                        "%s: the library crashed or exited while it was being loaded",
                        conf->library);
-    if (reply->result != KM_BE_OK)
-        return km_fail(error, KM_ERR_CONF, "%s", reply->reason);
+    if (reply->result != KM_BE_OK) {
+        km_error_copy(error, reply->reason, reply->cause_len);
+        return KM_ERR_CONF;
+    }
 
     *ret = &functions;
     return KM_OK;

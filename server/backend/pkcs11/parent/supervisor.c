@@ -42,12 +42,14 @@ bool km_supervisor_has_backlog(const struct km_supervisor *supervisor)
     return supervisor->slow_reply_ms > 0 && km_now_ms() - supervisor->slow_reply_ms < REQUEST_MS;
 }
 
-static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state, const char *reason)
+static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state, const char *reason,
+                      uint32_t cause_len)
 {
     pthread_mutex_lock(&supervisor->lock);
     enum km_hsm_state old = supervisor->status.state;
     supervisor->status.state = state;
     snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "%s", reason);
+    supervisor->status.cause_len = cause_len;
     pthread_cond_broadcast(&supervisor->free);
     pthread_mutex_unlock(&supervisor->lock);
 
@@ -140,7 +142,7 @@ static bool check_reply(enum km_err err, const Kmh__Reply *reply, struct km_erro
     else if (err != KM_OK)
         km_error_set(error, "the HSM process crashed or exited");
     else
-        km_error_set(error, "%s", reply->reason);
+        km_error_copy(error, reply->reason, reply->cause_len);
     return false;
 }
 
@@ -265,7 +267,7 @@ static enum km_err await_late_status(struct km_supervisor *supervisor, Kmh__Repl
         if (mark_busy(supervisor) || is_queued(supervisor, sent_ms))
             unexplained_ms = 0;
         else if (unexplained_ms >= SLOW_MS)
-            set_state(supervisor, KM_HSM_UNAVAILABLE, "the health check timed out");
+            set_state(supervisor, KM_HSM_UNAVAILABLE, "the health check timed out", 0);
 
         err = km_supervisor_receive(&supervisor->control, SLICE_MS, ret);
     }
@@ -370,12 +372,12 @@ static bool take_failure(struct km_supervisor *supervisor, struct km_error *erro
 
 static void monitor(struct km_supervisor *supervisor, struct km_error *error)
 {
-    set_state(supervisor, KM_HSM_UP, "");
+    set_state(supervisor, KM_HSM_UP, "", 0);
     while (sleep_until_event(supervisor, PROBE_MS)) {
         if (take_failure(supervisor, error) || !check_health(supervisor, error))
             break;
 
-        set_state(supervisor, KM_HSM_UP, "");
+        set_state(supervisor, KM_HSM_UP, "", 0);
         km_supervisor_recover_abandoned(supervisor);
         km_supervisor_send_deferred(supervisor);
     }
@@ -417,7 +419,8 @@ static void *supervise(void *arg)
         supervisor->status.restarts += !is_stopping;
         pthread_mutex_unlock(&supervisor->lock);
         if (!is_stopping)
-            set_state(supervisor, is_refused ? KM_HSM_STOPPED : KM_HSM_UNAVAILABLE, error.reason);
+            set_state(supervisor, is_refused ? KM_HSM_STOPPED : KM_HSM_UNAVAILABLE, error.reason,
+                      error.cause_len);
 
         stop_child(supervisor);
         if (!is_stopping && is_refused)

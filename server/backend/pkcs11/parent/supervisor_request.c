@@ -54,14 +54,16 @@ static bool take_channel(struct km_supervisor *supervisor, struct km_ipc_channel
     while (accepts_requests(supervisor) && supervisor->n_idle == 0 && rc == 0)
         rc = pthread_cond_timedwait(&supervisor->free, &supervisor->lock, &until);
     bool is_taken = has_idle_channel(supervisor);
-    if (is_taken)
+    if (is_taken) {
         take_idle(supervisor, ret, ret_incarnation);
-    else if (supervisor->status.is_busy)
+    } else if (supervisor->status.is_busy) {
         km_error_set(error, BUSY_REASON);
-    else if (supervisor->status.state == KM_HSM_UP)
+    } else if (supervisor->status.state == KM_HSM_UP) {
         km_error_set(error, "the HSM is busy");
-    else
-        km_error_set(error, "the HSM is unavailable: %s", supervisor->status.reason);
+    } else {
+        km_error_copy(error, supervisor->status.reason, supervisor->status.cause_len);
+        km_error_set(error, "the HSM is unavailable: %s", error->reason);
+    }
 
     pthread_mutex_unlock(&supervisor->lock);
     return is_taken;
@@ -144,7 +146,7 @@ static void explain(enum km_err err, const Kmh__Reply *reply, struct km_error *e
         km_error_set(error, "the HSM process %s",
                      err == KM_ERR_TIMEOUT ? "did not respond in time" : "crashed or exited");
     else if (reply->reason[0] != '\0')
-        km_error_set(error, "%s", reply->reason);
+        km_error_copy(error, reply->reason, reply->cause_len);
 
     if (err == KM_OK)
         error->hsm = (struct km_hsm_failure){

@@ -310,7 +310,8 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
         problem = "was made in wrap mode; set mode = wrap in [hsm] and restart";
     else if (km_keyset_is_complete(set, KM_HSM_NATIVE))
         problem = "was made in native mode; set mode = native in [hsm] and restart";
-    km_error_set(error, "key set %u in this HSM %s", set->number, problem);
+    km_error_set_constant(error, problem);
+    km_error_set(error, "key set %u in this HSM %s", set->number, error->reason);
 }
 
 /* --- generating and destroying --- */

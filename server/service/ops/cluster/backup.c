@@ -106,7 +106,7 @@ static enum km_flow refuse_revoked_custodians(struct km_call *call)
 
         const Kml__Credential custodian = km_credential_of(&identity);
         if (km_store_standing(call->service->store, &custodian) != KM_STANDING_ACTIVE)
-            return km_call_rvf(
+            return km_call_rv(
                 call, CKR_ARGUMENTS_BAD,
                 "the certificate of %s is revoked or suspended, so no backup was written; name "
                 "another custodian in --custodians",

@@ -95,13 +95,13 @@ static enum km_flow execute_check(struct km_call *call)
 
     enum km_backend_result result = km_hsm_check_key(hsm, object, &error);
     if (result == KM_BE_UNAVAILABLE)
-        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+        return km_call_error(call, CKR_DEVICE_ERROR, &error);
 
     /* The requesting server decides whether to try again. */
     if (result == KM_BE_RETRY_OTHER)
-        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, error.reason);
+        return km_call_error(call, CKR_KEY_HANDLE_INVALID, &error);
     if (result == KM_BE_REFUSED || result == KM_BE_UNSUPPORTED || result == KM_BE_DENIED)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+        return km_call_error(call, CKR_FUNCTION_FAILED, &error);
     KM_STEP(km_call_backend(call, result, &error));
 
     return reply_status(call);

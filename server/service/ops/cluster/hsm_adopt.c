@@ -85,7 +85,7 @@ static enum km_flow draft_described(struct km_call *call, const Kml__Metadata *d
                                     CK_OBJECT_CLASS class)
 {
     bool has_secret = class == CKO_PRIVATE_KEY || class == CKO_SECRET_KEY;
-    const char *malformed = "the HSM's description of the object is malformed";
+    static const char malformed[] = "the HSM's description of the object is malformed";
 
     if (!described || described->n_attrs > KM_ATTRS_MAX)
         return km_call_rv(call, CKR_FUNCTION_FAILED, malformed);
@@ -190,10 +190,9 @@ static enum km_flow check_claim(struct km_call *call, Kml__Object *record, Kmw__
 
     if (location.is_revoked || memcmp(location.token.id, call->resolved.token.id, KM_ID_LEN) != 0 ||
         !has_adopted_record(call, location.id))
-        return km_call_rvf(call, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
-                           location.is_revoked ? "is suspended or revoked in"
-                                               : "already belongs to",
-                           location.token.label);
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "the key %s token '%s'",
+                          location.is_revoked ? "is suspended or revoked in" : "already belongs to",
+                          location.token.label);
 
     const struct km_object *stored = km_store_object(call->service->store, location.id);
     if (!stored)

@@ -263,9 +263,9 @@ static enum km_flow add(struct km_call *call, struct join *join)
     }
 
     if (!member->is_up)
-        return km_call_rvf(call, CKR_DEVICE_ERROR, "the cluster has no contact with it: %s",
-                           member->down_reason[0] != '\0' ? member->down_reason
-                                                          : "check its peer address");
+        return km_call_rv(call, CKR_DEVICE_ERROR, "the cluster has no contact with it: %s",
+                          member->down_reason[0] != '\0' ? member->down_reason
+                                                         : "check its peer address");
     if (member->applied == 0 || member->applied + LAG_MAX < join->status.commit_index)
         return km_call_rv(call, CKR_DEVICE_ERROR, "catching up");
     if (member->role == RAFT_VOTER || !join->record->is_voter)

@@ -96,7 +96,7 @@ static enum km_flow commit(struct km_call *call, ProtobufCMessage *body)
 static enum km_flow refuse_hsm(struct km_call *call, const char *server, const char *state,
                                unsigned number)
 {
-    return km_call_rvf(
+    return km_call_rv(
         call, CKR_ACTION_PROHIBITED,
         "the HSM of server %.64s (%.16s) is not known to have key set %u; start that server "
         "and see keymoot hsm status there, or remove it if it is lost",
@@ -112,7 +112,7 @@ static enum km_flow check_retirement(struct km_call *call, unsigned current)
     struct km_hsm_status own;
 
     if (!km_store_may_retire(service->store, current, &error))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+        return km_call_error(call, CKR_ACTION_PROHIBITED, &error);
 
     km_store_keysets(service->store, &listed);
     const struct km_keyset_info *set = km_keyset_list_find(&listed, current);
@@ -142,7 +142,7 @@ static enum km_flow destroy_retired(struct km_call *call)
     KM_STEP(km_call_audit_proposal(call, NULL));
     km_store_keysets(call->service->store, &listed);
     if (km_hsm_retire(hsm, &listed, &error) != KM_BE_OK)
-        return km_call_rv(call, CKR_DEVICE_ERROR, error.reason);
+        return km_call_error(call, CKR_DEVICE_ERROR, &error);
 
     call->outcome.is_committed = true;
     return km_call_done(call);

@@ -221,10 +221,10 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
         if (!files[i].has_key || !km_master_check_is(check, files[i].check))
             continue;
         if (!files[i].is_synced)
-            return km_call_rv(call, CKR_FUNCTION_FAILED, files[i].error.reason);
+            return km_call_error(call, CKR_FUNCTION_FAILED, &files[i].error);
         if (files[i].is_encrypted && ops->step &&
             ops->step(KM_KEY_STEP_TEST, km_bytes(&i, sizeof(i)), NULL, &error) != KM_OK)
-            return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+            return km_call_error(call, CKR_ACTION_PROHIBITED, &error);
         return KM_FLOW_CONTINUE;
     }
 
@@ -266,7 +266,7 @@ static enum km_flow run_key_step(struct km_call *call, ProtobufCBinaryData curre
                           "master-key status`");
 
     if (ops->step(step, data, ret ? &result : NULL, &error) != KM_OK)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, error.reason);
+        return km_call_error(call, CKR_ACTION_PROHIBITED, &error);
     if (!ret)
         return KM_FLOW_CONTINUE;
 
@@ -402,7 +402,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
     if (step == KMW__MASTER_KEY_CHANGE__STEP__RETIRE) {
         const char *refusal = find_retire_refusal(call->service->store, state);
         if (refusal)
-            return km_call_rv(call, CKR_ACTION_PROHIBITED, refusal);
+            return km_call_refuse(call, KM_FAILURE(OTHER), CKR_ACTION_PROHIBITED, refusal);
 
         km_master_key_state_retire(state);
         return commit_state(call, state);

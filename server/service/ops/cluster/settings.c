@@ -109,8 +109,8 @@ static enum km_flow check_leader_zone(struct km_call *call, const struct km_memb
             len += (size_t)snprintf(zones + len, sizeof(zones) - len, "%s%s", len > 0 ? ", " : "",
                                     members[i].zone);
 
-    return km_call_rvf(call, CKR_ARGUMENTS_BAD,
-                       "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
+    return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                      "no voter is in zone '%s'; the zones with voters are %s", zone, zones);
 }
 
 /* Refuses an election timeout with which no leader would last long enough to commit a change. */
@@ -121,11 +121,10 @@ static enum km_flow check_election_timeout(struct km_call *call, const struct km
         unsigned round_trip_ms = members[i].round_trip_us / 1000;
 
         if (members[i].role == RAFT_VOTER && election_ms < ELECTION_ROUND_TRIPS_MIN * round_trip_ms)
-            return km_call_rvf(
-                call, CKR_ARGUMENTS_BAD,
-                "the round trip to server %s takes %u ms, too long for this election "
-                "timeout; use five times the round trip",
-                members[i].name, round_trip_ms);
+            return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                              "the round trip to server %s takes %u ms, too long for this election "
+                              "timeout; use five times the round trip",
+                              members[i].name, round_trip_ms);
     }
 
     return KM_FLOW_CONTINUE;

@@ -297,7 +297,7 @@ static enum km_flow execute_read(struct km_call *call)
 
     km_audit_directory(call->service->audit, request.server, dir);
     if (request.from <= request.to && km_audit_page_read(dir, &request, &page, &error) != KM_OK)
-        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+        return km_call_error(call, CKR_FUNCTION_FAILED, &error);
 
     kmw__audit_read_reply__init(out);
     out->first = page.first;
@@ -345,7 +345,7 @@ static enum km_flow execute_copy(struct km_call *call)
     if (in->lines.len > 0 &&
         km_audit_copy_append(call->service->audit, in->server, (const char *)in->lines.data,
                              in->lines.len, &error))
-        return km_call_rv(call, CKR_FUNCTION_FAILED, error.reason);
+        return km_call_error(call, CKR_FUNCTION_FAILED, &error);
 
     Kmw__AuditPosition *out =
         new_position(call, in->server, km_audit_copy_head(call->service->audit, in->server));

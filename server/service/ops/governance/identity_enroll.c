@@ -250,7 +250,9 @@ static enum km_flow parse_exchange(struct km_call *call)
         call->access.rule = "issuers";
     }
 
-    return km_call_refuse(call, KM_FAILURE(DENIED), CKR_FUNCTION_REJECTED, error.reason);
+    enum km_flow flow = km_call_error(call, CKR_FUNCTION_REJECTED, &error);
+    call->out.failure = KM_FAILURE(DENIED);
+    return flow;
 }
 
 static enum km_flow execute_exchange(struct km_call *call)

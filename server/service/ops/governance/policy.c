@@ -218,8 +218,10 @@ static enum km_flow check_apply(struct km_call *call)
         err = check_document(call, policy, &error);
     km_policy_free(policy);
 
-    if (err)
-        return km_call_rvf(call, CKR_ARGUMENTS_BAD, "policy not applied: %s", error.reason);
+    if (err) {
+        km_error_set(&error, "policy not applied: %s", error.reason);
+        return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
+    }
     return KM_FLOW_CONTINUE;
 }
 

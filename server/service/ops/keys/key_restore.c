@@ -42,12 +42,14 @@ struct item {
     struct km_identity creator;
 };
 
-static enum km_flow refuse(struct km_call *call, const struct item *item, const char *reason)
+static enum km_flow refuse(struct km_call *call, const struct item *item, const char *constant)
 {
     char name[KM_SUBJECT_NAME_SIZE];
 
-    return km_call_rvf(call, CKR_ACTION_PROHIBITED, "%s %s",
-                       km_subject_object_name(item->metadata, name), reason);
+    km_error_set_constant(&call->error, constant);
+    km_error_set(&call->error, "%s %s", km_subject_object_name(item->metadata, name),
+                 call->error.reason);
+    return km_call_error(call, CKR_ACTION_PROHIBITED, &call->error);
 }
 
 static enum km_flow parse_restore(struct km_call *call)

@@ -364,7 +364,7 @@ static enum km_flow execute_rotate(struct km_call *call)
     struct plan *plan = call->prepared.extra;
 
     if (is_refused(plan))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, plan->refusal.reason);
+        return km_call_error(call, CKR_ACTION_PROHIBITED, &plan->refusal);
     if (plan->existing)
         return reply_existing(call, plan);
 
@@ -486,7 +486,7 @@ static enum km_flow execute_retire(struct km_call *call)
     struct plan *plan = call->prepared.extra;
 
     if (is_refused(plan))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, plan->refusal.reason);
+        return km_call_error(call, CKR_ACTION_PROHIBITED, &plan->refusal);
 
     build_revocation(call, plan);
     plan->revocation.retired_id = id_of(plan->revoked.stored);

@@ -280,8 +280,8 @@ static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
 
     if (newest == 0)
         return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the secret does not exist");
-    return km_call_rvf(call, CKR_KEYMOOT_VERSION_MISMATCH, "the newest version is %u, not %u",
-                       newest, in->expect_newest);
+    return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the newest version is %u, not %u",
+                      newest, in->expect_newest);
 }
 
 /* A comparison reveals something of the value, so it needs the rights of a reader. A version that

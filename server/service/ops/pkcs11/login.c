@@ -179,7 +179,7 @@ static enum km_flow try_pin(struct km_call *call, uint64_t user_type,
     if (result->rv == CKR_FUNCTION_REJECTED)
         return km_call_busy(call, result->reason);
 
-    return km_call_rv(call, result->rv, result->reason);
+    return km_call_result(call, result->rv, result);
 }
 
 enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,

@@ -236,7 +236,7 @@ static enum km_flow execute_register(struct km_call *call)
     body.identity = (char *)call->identity->uri;
     KM_STEP(km_change_propose(call, &body.base, &result));
     if (result->rv != CKR_OK)
-        return km_call_rv(call, result->rv, result->reason);
+        return km_call_result(call, result->rv, result);
 
     call->outcome.is_committed = true;
     km_call_audit_number(call, "session", result->session);
