@@ -110,6 +110,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/daemon.h \
 	cli/core/diff.c \
 	cli/core/diff.h \
+	cli/core/file_owner.c \
 	cli/core/options.c \
 	cli/core/output.c \
 	cli/core/pin.c \

@@ -7,7 +7,7 @@
 
 #include "cli/client/context.h"
 
-#include "cli/core/pin.h"
+#include "cli/core/cli.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -50,7 +50,8 @@ static const char *find_directory(void)
     else if (home && km_file_exists(home))
         snprintf(dir, sizeof(dir), "%s/.config/keymoot", home);
 
-    const char *checked = chosen || !home || cli_is_own_file(home) ? dir : home;
+    bool is_home_foreign = !chosen && home && !cli_is_own_file(home);
+    const char *checked = is_home_foreign ? home : dir;
     if (!km_file_exists(checked) || cli_is_own_file(checked))
         return dir;
 

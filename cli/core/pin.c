@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * PINs are never taken from the command line and never printed. The platform that provides a file
- * chooses its owner and mode, so those are no reason to refuse it.
+ * Reads a PIN from a file, a pipe, a variable or the terminal, and generates new ones. PINs are
+ * never taken from the command line and never printed. The platform that provides a file chooses
+ * its owner and mode, so those are no reason to refuse it.
  */
 #include "config.h"
 
@@ -20,7 +21,6 @@
 #include <openssl/rand.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
@@ -221,32 +221,6 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
 
 /* --- new PINs --- */
 
-static bool is_file_of(const char *path, uid_t uid, gid_t gid)
-{
-    struct stat status;
-
-    if (lstat(path, &status) != 0 || (status.st_uid != uid && status.st_uid != 0))
-        return false;
-    if (stat(path, &status) != 0 || status.st_uid != uid || (status.st_mode & S_IWOTH))
-        return false;
-    return !(status.st_mode & S_IWGRP) || status.st_gid == gid;
-}
-
-bool cli_is_own_file(const char *path)
-{
-    return is_file_of(path, geteuid(), getegid());
-}
-
-bool cli_is_file_of_sudo_user(const char *path)
-{
-    const char *uid = getenv("SUDO_UID");
-    const char *gid = getenv("SUDO_GID");
-
-    if (geteuid() != 0 || !uid || !gid)
-        return false;
-    return is_file_of(path, (uid_t)strtoul(uid, NULL, 10), (gid_t)strtoul(gid, NULL, 10));
-}
-
 /* The file has no final newline, because some applications would take that as part of the PIN. */
 static enum km_err generate(const char *path, struct km_error *error)
 {
@@ -262,14 +236,6 @@ static enum km_err generate(const char *path, struct km_error *error)
     km_wipe(random, sizeof(random));
     km_wipe(pin, sizeof(pin));
     return err;
-}
-
-static bool is_provided_by_root(const char *path)
-{
-    struct stat link, file;
-
-    return lstat(path, &link) == 0 && link.st_uid == 0 && stat(path, &file) == 0 &&
-           file.st_uid == 0 && !(file.st_mode & (S_IWGRP | S_IWOTH));
 }
 
 static enum km_err read_file(const char *name, const char *path, bool generates,
@@ -291,7 +257,7 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
         KM_TRY(generate(path, error));
         printf("Wrote a random %s to %s.\n", name, path);
     } else if (generates) {
-        if (!cli_is_own_file(path) && !is_provided_by_root(path))
+        if (!cli_is_own_file(path) && !cli_is_file_of_root(path))
             return km_fail(error, KM_ERR_DENIED,
                            "another user may have chosen the PIN in %s; name a new file", path);
 

@@ -59,11 +59,4 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
  * The caller frees `ret`, also after a failure. Logs errors. Returns CLI_OK or the exit status. */
 enum cli_exit pin_obtain(const char *name, const char *path, bool generates, struct km_secret *ret);
 
-/* True if the file or directory `path` belongs to the caller, and is writable by no group but the
- * caller's and by no other user. A symbolic link must belong to the caller or to root. */
-bool cli_is_own_file(const char *path);
-
-/* As cli_is_own_file, for the user who has run this command as root with sudo. */
-bool cli_is_file_of_sudo_user(const char *path);
-
 #endif
