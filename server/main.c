@@ -253,6 +253,18 @@ static bool await_tls_key(const struct km_server_conf *conf)
     return true;
 }
 
+/* Returns the exit status. */
+static int fail_to_start(const struct km_server_conf *conf, enum km_err err, struct km_error *error)
+{
+    if (err == KM_ERR_CORRUPT)
+        km_error_set(error, "%s (" KM_DAMAGED_DATA_ADVICE ")", error->reason);
+
+    km_log(KM_LOG_ERROR, "cannot start: %s", error->reason);
+    if (strcmp(conf->log, "stderr"))
+        fprintf(stderr, "keymootd: cannot start: %s\n", error->reason);
+    return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
+}
+
 static int run(struct daemon *daemon)
 {
     struct km_error error = {0};
@@ -266,22 +278,16 @@ static int run(struct daemon *daemon)
 
     raise_limits();
     err = km_server_separate(conf, true /* is_sandboxed */, &error);
-    if (!err && !await_tls_key(conf))
+    if (err)
+        return fail_to_start(conf, err, &error);
+    if (!await_tls_key(conf))
         return EXIT_SUCCESS;
 
     uv_loop_init(&daemon->loop);
-    if (!err)
-        err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon,
-                              &daemon->server, &error);
-    if (err) {
-        if (err == KM_ERR_CORRUPT)
-            km_error_set(&error, "%s (" KM_DAMAGED_DATA_ADVICE ")", error.reason);
-
-        km_log(KM_LOG_ERROR, "cannot start: %s", error.reason);
-        if (strcmp(conf->log, "stderr"))
-            fprintf(stderr, "keymootd: cannot start: %s\n", error.reason);
-        return err == KM_ERR_CONF ? EXIT_CONF : EXIT_FAILURE;
-    }
+    err = km_server_start(conf, &daemon->loop, false /* first start */, on_stopped, daemon,
+                          &daemon->server, &error);
+    if (err)
+        return fail_to_start(conf, err, &error);
 
     watch_termination(daemon, &daemon->terminate, SIGTERM);
     watch_termination(daemon, &daemon->interrupt, SIGINT);
@@ -418,9 +424,9 @@ int main(int argc, char **argv)
         return EXIT_FAILURE;
 
     disable_core_dumps();
-    int child = km_hsm_child(argv);
-    if (child >= 0)
-        return child;
+    int child_status = km_hsm_child(argv);
+    if (child_status >= 0)
+        return child_status;
     if (argc == 4 && !strcmp(argv[1], KM_STORAGE_OPTION))
         return km_storage_main(argv[2], argv[3]);
     if (argc == 3 && !strcmp(argv[1], KM_RESTART_OPTION))

@@ -266,7 +266,7 @@ static void collect_client_certificates(const struct km_metrics *metrics, struct
 
 static void collect_policy(const struct km_metrics *metrics, struct km_samples *out)
 {
-    Kml__Policy *policy = km_store_current_policy(metrics->store);
+    KM_CLEANUP(km_message_freep) Kml__Policy *policy = km_store_current_policy(metrics->store);
     uint8_t hash[KM_SHA256_LEN];
     char hex[KM_HEX_SIZE(sizeof(hash))];
 
@@ -278,7 +278,6 @@ static void collect_policy(const struct km_metrics *metrics, struct km_samples *
     km_hex_encode(hash, sizeof(hash), hex, sizeof(hex));
     km_samples_begin(out, "policy_version", "gauge", "Version and hash of the policy in force");
     km_samples_add(out, KM_LABELS("sha256", hex), policy ? (double)policy->version : 0);
-    kml__policy__free_unpacked(policy, NULL);
 }
 
 struct approval_survey {
@@ -330,6 +329,7 @@ static void collect_approvals(const struct km_metrics *metrics, struct km_sample
                      "When a pending approval expires, as a Unix time");
 
     for (size_t i = 0; i < survey.n; i++) {
+        KM_CLEANUP(km_message_freep)
         Kml__Approval *approval = km_store_approval(metrics->store, survey.ids[i]);
         char id[KM_HEX_SIZE(sizeof(approval->id))];
 
@@ -341,8 +341,6 @@ static void collect_approvals(const struct km_metrics *metrics, struct km_sample
                 km_samples_add(out, KM_LABELS("approval", id, "requester", approval->requester),
                                (double)approval->expires_ms / 1e3);
         }
-
-        kml__approval__free_unpacked(approval, NULL);
     }
 
     km_samples_gauge(out, "approvals_pending", "Changes that wait for votes or for their requester",

@@ -35,10 +35,13 @@
 
 #include <stdatomic.h>
 #include <stdlib.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #define DIR_MAX 3600
+#define DATA_PATH_SIZE (DIR_MAX + sizeof("/audit")) /* the longest part in data_path */
+#define SNAPSHOT_ENTRIES 8192                       /* between two snapshots, and kept after one */
 
 struct km_server {
     const struct km_server_conf *conf;
@@ -67,9 +70,9 @@ struct km_server {
     void *arg;
 };
 
-static void data_path(const struct km_server_conf *conf, const char *part, char ret[DIR_MAX + 16])
+static void data_path(const struct km_server_conf *conf, const char *part, char ret[DATA_PATH_SIZE])
 {
-    snprintf(ret, DIR_MAX + 16, "%.*s/%s", DIR_MAX, conf->data_dir, part);
+    snprintf(ret, DATA_PATH_SIZE, "%.*s/%s", DIR_MAX, conf->data_dir, part);
 }
 
 /* --- stopping --- */
@@ -182,8 +185,8 @@ static void on_fatal(void *arg, const char *why)
 enum km_err km_server_separate(const struct km_server_conf *conf, bool is_sandboxed,
                                struct km_error *error)
 {
-    char raft[DIR_MAX + 16];
-    char audit[DIR_MAX + 16];
+    char raft[DATA_PATH_SIZE];
+    char audit[DATA_PATH_SIZE];
     const char *log = conf->log[0] == '/' ? conf->log : NULL;
     const char *readable[] = {conf->path, conf->certificate, conf->key, conf->ca, NULL};
     const char *writable[] = {conf->data_dir, raft, audit, conf->watermark_dir, log, NULL};
@@ -262,7 +265,7 @@ static enum km_err start_from_preflight(struct km_server *server, struct km_erro
 static enum km_err open_logs(struct km_server *server, struct km_data_dir *dir)
 {
     const struct km_server_conf *conf = server->conf;
-    char audit[DIR_MAX + 16];
+    char audit[DATA_PATH_SIZE];
 
     data_path(conf, "audit", audit);
     km_disk_full_enable_waiting();
@@ -298,7 +301,7 @@ static enum km_err start_state(struct km_server *server, struct km_error *error)
 static enum km_err start_link(struct km_server *server, struct km_error *error)
 {
     const struct km_server_conf *conf = server->conf;
-    char dir[DIR_MAX + 16];
+    char dir[DATA_PATH_SIZE];
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *member_key = NULL;
 
     data_path(conf, "raft", dir);
@@ -335,8 +338,8 @@ static enum km_err start_replica(struct km_server *server, bool is_first_start,
     struct km_replica_conf replica = {.id = conf->id,
                                       .self_address = packed,
                                       .initial_election_ms = conf->initial_election_ms,
-                                      .snapshot_threshold = 8192,
-                                      .snapshot_trailing = 8192,
+                                      .snapshot_threshold = SNAPSHOT_ENTRIES,
+                                      .snapshot_trailing = SNAPSHOT_ENTRIES,
                                       .erase_period_ms = erase_period_ms(conf),
                                       .skip_boot_wait = is_first_start,
                                       .peers = conf->members,
@@ -360,7 +363,7 @@ static unsigned keygen_threads(const struct km_server_conf *conf, unsigned cores
     unsigned sessions = hsm_sessions(conf);
 
     if (sessions > 0 && sessions / 2 < 2 * cores)
-        return sessions < 4 ? 2 : sessions / 2;
+        return MAX(sessions / 2, 2);
     return 2 * cores;
 }
 

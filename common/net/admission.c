@@ -117,8 +117,11 @@ static bool is_better_victim(const struct km_admission_entry *other,
         return false;
 
     unsigned n_from_source = other->counted_in->n_entries;
-    if (other->is_active && entry->opened_ms - other->opened_ms <= SLOW_HANDSHAKE_MS &&
-        n_from_source <= entry->counted_in->n_entries)
+    bool is_slow = entry->opened_ms - other->opened_ms > SLOW_HANDSHAKE_MS;
+    bool has_larger_source = n_from_source > entry->counted_in->n_entries;
+
+    /* Let a handshake finish, unless it is slow or its source has more places than the new one. */
+    if (other->is_active && !is_slow && !has_larger_source)
         return false;
 
     if (!victim)

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Serves a fixed list of pages with libmicrohttpd, which runs one thread. nng's HTTP server is not
- * used because it has no connection limit and no timeouts.
+ * used because it has no connection limit and no timeouts. The functions for admission and for
+ * listening sockets also serve the agent and the console.
  */
 #include "common/net/http.h"
 

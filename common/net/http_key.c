@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * GnuTLS never gets the server's TLS key, only one that is derived from it one way. No CA certifies
- * that key, so nothing else accepts it. It needs no file, and lasts as long as the TLS key. No
- * state; any thread.
+ * The key and the self-signed certificate of the metrics port. GnuTLS never gets the server's TLS
+ * key, only one that is derived from it one way. No CA certifies that key, so nothing else accepts
+ * it. It needs no file, and lasts as long as the TLS key. No state; any thread.
  */
 #include "common/net/http_tls.h"
 

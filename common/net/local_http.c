@@ -1,14 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Every local user can connect, from any loopback address, so all count as one source. Only
- * UNAUTHENTICATED_MAX connections may be open without having sent the bearer token, and a new one
- * displaces the oldest.
+ * The loopback HTTP server of the agent and the console. Every local user can connect, from any
+ * loopback address, so all count as one source. Only UNAUTHENTICATED_MAX connections may be open
+ * without having sent the bearer token, and a new one displaces the oldest.
  */
 #include "common/net/local_http.h"
 
 #include "common/net/http.h"
 
-#include <netdb.h>
 #include <openssl/crypto.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -74,15 +73,9 @@ static void find_authority(struct local_http *http, int fd)
 {
     struct sockaddr_storage at = {0};
     socklen_t len = sizeof(at);
-    char host[INET6_ADDRSTRLEN] = "";
-    char port[sizeof("65535")] = "";
 
     if (getsockname(fd, (struct sockaddr *)&at, &len) == 0)
-        (void)getnameinfo((struct sockaddr *)&at, len, host, sizeof(host), port, sizeof(port),
-                          NI_NUMERICHOST | NI_NUMERICSERV);
-
-    snprintf(http->authority, sizeof(http->authority),
-             at.ss_family == AF_INET6 ? "[%s]:%s" : "%s:%s", host, port);
+        km_remote_address_format((struct sockaddr *)&at, http->authority);
 }
 
 enum km_err local_http_open(struct local_http *http, const char *address, struct km_error *error)

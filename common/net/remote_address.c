@@ -21,7 +21,7 @@ struct in6_addr km_remote_host_of(const struct sockaddr *address)
     if (address->sa_family == AF_INET6) {
         host = v6->sin6_addr;
     } else if (address->sa_family == AF_INET) {
-        memset(host.s6_addr + 10, 0xff, 2);
+        memset(host.s6_addr + 10, 0xff, 2); /* ::ffff:a.b.c.d */
         memcpy(host.s6_addr + 12, &v4->sin_addr, 4);
     }
 
@@ -33,13 +33,13 @@ struct km_remote_source km_remote_source_of(const struct sockaddr *address)
     struct in6_addr host = km_remote_host_of(address);
     struct km_remote_source source = {{0}};
 
-    /* All mapped IPv4 addresses have the same /64 prefix. */
+    /* The first byte is the IP version. Mapped addresses count as IPv4, since they share a /64. */
     if (IN6_IS_ADDR_V4MAPPED(&host)) {
         source.bytes[0] = 4;
         memcpy(source.bytes + 1, host.s6_addr + 12, 4);
     } else if (address->sa_family == AF_INET6) {
         source.bytes[0] = 6;
-        memcpy(source.bytes + 1, host.s6_addr, 8);
+        memcpy(source.bytes + 1, host.s6_addr, 8); /* the /64 prefix */
     }
 
     return source;

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A failed allocation only sets a flag, so that the code that reports metrics needs no checks.
+ * Collects metrics in an arena, and prints them in Prometheus's text format. A failed allocation
+ * only sets a flag, so that the code that reports metrics needs no checks.
  */
 #include "common/net/samples.h"
 

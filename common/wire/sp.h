@@ -18,9 +18,10 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
-#define KM_SP_GREETING_LEN 8 /* bytes that each side sends first */
-#define KM_SP_LENGTH_LEN 8   /* bytes of the length before each message */
-#define KM_SP_ID_LEN 4       /* bytes of the request id at the start of a message */
+#define KM_SP_GREETING_LEN 8   /* bytes that each side sends first */
+#define KM_SP_LENGTH_LEN 8     /* bytes of the length before each message */
+#define KM_SP_ID_LEN 4         /* bytes of the request id at the start of a message */
+#define KM_SP_LAST_ID_BIT 0x80 /* in the first byte of the last request id */
 
 /* The greetings of a REQ socket and a REP socket. */
 extern const uint8_t km_sp_greeting_req[KM_SP_GREETING_LEN];

@@ -72,7 +72,7 @@ static enum km_err each_hsm(void *target, const char *name, const char *value,
 static const struct km_conf_row rows[] = {
     {KEY(cluster, STRING), .is_required = true},
     {KEY(name, STRING), .is_required = true},
-    {KEY(id, UINT), .is_required = true, .min = 1, .max = 0x7fffffff},
+    {KEY(id, UINT), .is_required = true, .min = 1, .max = INT32_MAX},
     {KEY(zone, STRING), .is_required = true},
     {KEY(address, STRING), .is_required = true},
     {KEY(peer_address, STRING), .is_required = true},

@@ -16,8 +16,8 @@
 #define ENVIRONMENT "env."
 #define MIN_HSMS_DEFAULT 2
 
-static enum km_err keep(char **place, const char *value, const char *expected,
-                        struct km_error *error)
+static enum km_err set_text(char **place, const char *value, const char *expected,
+                            struct km_error *error)
 {
     if (value[0] == '\0')
         return km_conf_expected(error, expected);
@@ -25,8 +25,8 @@ static enum km_err keep(char **place, const char *value, const char *expected,
     return *place ? KM_OK : KM_ERR_NOMEM;
 }
 
-static enum km_err number(unsigned *place, const char *value, unsigned min, unsigned max,
-                          const char *expected, struct km_error *error)
+static enum km_err set_number(unsigned *place, const char *value, unsigned min, unsigned max,
+                              const char *expected, struct km_error *error)
 {
     char *end;
     unsigned long n = strtoul(value, &end, 10);
@@ -42,7 +42,7 @@ static enum km_err number(unsigned *place, const char *value, unsigned min, unsi
 static enum km_err append(char **list, const char *name, const char *value, struct km_error *error)
 {
     size_t n = 0;
-    size_t len = strlen(name) + strlen(value) + 2;
+    size_t len = strlen(name) + strlen(value) + sizeof("=");
 
     while (list[n])
         n++;
@@ -66,33 +66,34 @@ enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     if (!strcmp(name, "library")) {
         if (value[0] != '/')
             return km_conf_expected(error, "the absolute path of the HSM's PKCS#11 library");
-        return keep(&hsm->library, value, NULL, error);
+        return set_text(&hsm->library, value, NULL, error);
     }
 
     if (!strcmp(name, "token"))
-        return keep(&hsm->token, value, "the token's label, or serial:NUMBER", error);
+        return set_text(&hsm->token, value, "the token's label, or serial:NUMBER", error);
     if (!strcmp(name, "pin")) {
-        if (strncmp(value, "file:/", 6) && strncmp(value, "credential:", 11))
+        if (strncmp(value, "file:/", strlen("file:/")) != 0 &&
+            strncmp(value, "credential:", strlen("credential:")) != 0)
             return km_conf_expected(
                 error, "file:/path or credential:NAME, where the user PIN is read from");
-        return keep(&hsm->pin, value, NULL, error);
+        return set_text(&hsm->pin, value, NULL, error);
     }
 
     if (!strcmp(name, "preset"))
-        return keep(&hsm->preset, value, "the HSM's family", error);
+        return set_text(&hsm->preset, value, "the HSM's family", error);
     if (!strcmp(name, "cache"))
-        return number(&hsm->conf.cache, value, 16, 1000000, "a number of keys from 16 to 1000000",
-                      error);
+        return set_number(&hsm->conf.cache, value, 16, 1000000,
+                          "a number of keys from 16 to 1000000", error);
 
     if (!strcmp(name, "sessions"))
-        return number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX, "a number from 1 to 256",
-                      error);
+        return set_number(&hsm->conf.sessions, value, 1, KM_HSM_SESSIONS_MAX,
+                          "a number from 1 to 256", error);
     if (!strcmp(name, "generate_timeout_s"))
-        return number(&hsm->conf.generate_timeout_s, value, 1, 1500,
-                      "a number of seconds from 1 to 1500", error);
+        return set_number(&hsm->conf.generate_timeout_s, value, 1, 1500,
+                          "a number of seconds from 1 to 1500", error);
     if (!strcmp(name, "min_hsms"))
-        return number(&hsm->min_hsms, value, 1, 32,
-                      "a number of HSMs from 1 to 32, including this one", error);
+        return set_number(&hsm->min_hsms, value, 1, 32,
+                          "a number of HSMs from 1 to 32, including this one", error);
     if (!strcmp(name, "unsupported")) {
         hsm->falls_back_to_builtin = !strcmp(value, "builtin");
         if (hsm->falls_back_to_builtin || !strcmp(value, "refuse"))
@@ -110,6 +111,7 @@ enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     if (!strncmp(name, ENVIRONMENT, strlen(ENVIRONMENT)))
         return append(hsm->environment, name + strlen(ENVIRONMENT), value, error);
 
+    /* Any other name is a quirk. Only check it here; km_conf_hsm_check applies it. */
     KM_TRY(km_hsm_quirk_set(&scratch, name, value, error));
     return append(hsm->quirks, name, value, error);
 }

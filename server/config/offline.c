@@ -14,7 +14,7 @@
 /* Sets of commands. */
 #define FOR(command) (1u << KM_OFFLINE_##command)
 #define FOR_BACKUPS (FOR(RESTORE) | FOR(VERIFY) | FOR(REHEARSE))
-#define FOR_HSMS (~0u << KM_OFFLINE_HSM_CHECK)
+#define FOR_HSMS (~0u << KM_OFFLINE_HSM_CHECK) /* that command and all later ones */
 
 const char *const km_offline_modes[KM_OFFLINE_COMMANDS] = {
     [KM_OFFLINE_RESTORE] = "--restore",         [KM_OFFLINE_VERIFY] = "--verify",

@@ -644,10 +644,12 @@ static void on_data(struct connection *conn, const struct km_pipe_header *header
     if (conn->gets_no_share && conn->n_requests >= PRIORITIZED_REQUESTS)
         km_pipe_prioritize(conn->pipe, false);
 
+    bool is_too_old = km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL;
+    bool has_expired = !peer->is_anonymous && peer->not_after < km_certificate_time_s();
+    bool has_trust_changed = km_channel_trust_epoch(conn->channel) < conn->owner->trust_epoch;
+
     /* The client reconnects, and its certificate is then verified again. */
-    if (km_now_ms() - conn->entry.opened_ms > KM_CHANNEL_AGE_MAX_S * 1000LL ||
-        (!peer->is_anonymous && peer->not_after < km_certificate_time_s()) ||
-        km_channel_trust_epoch(conn->channel) < conn->owner->trust_epoch) {
+    if (is_too_old || has_expired || has_trust_changed) {
         close_connection(conn);
         return;
     }
@@ -803,13 +805,14 @@ static void on_tick(void *arg)
 
 /* --- the listener */
 
-/* Half of the cores. */
+/* About half of the cores, since km_listener_threads counts two threads for each. */
 static unsigned handshake_threads(void)
 {
     return MAX(km_listener_threads() / 4, 1);
 }
 
-/* Sets the limits on connections, reduced if necessary so that descriptors cannot run out. */
+/* Sets the limits on connections, reduced if necessary so that descriptors cannot run out. Under a
+ * low limit of open files, each fixed amount shrinks to a fraction of what is left. */
 static void init_limits(struct km_client_listener *listener)
 {
     struct km_client_listener_conf *conf = &listener->conf;

@@ -213,8 +213,8 @@ static bool deliver_replies(struct km_dialer *dialer)
         if (dialer->in_len < KM_SP_LENGTH_LEN + len)
             break;
 
-        /* Like its request, a reply has one id, whose top bit marks it as the last. */
-        if (!(dialer->in[KM_SP_LENGTH_LEN] & 0x80))
+        /* Like its request, a reply has only one id. */
+        if (!(dialer->in[KM_SP_LENGTH_LEN] & KM_SP_LAST_ID_BIT))
             return false;
         if (!dialer->events->on_message(dialer->arg, dialer->in + HEADER_LEN,
                                         (size_t)len - KM_SP_ID_LEN) ||

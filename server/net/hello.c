@@ -89,6 +89,7 @@ bool km_hello_encode(const struct km_hello *hello, EVP_PKEY *member_key,
     km_put(&w, hello->history.id, KM_HISTORY_LEN);
     km_put(&w, hello->keys.member_key, KM_MEMBER_KEY_LEN);
 
+    /* `ret` holds the last hello on this channel. If nothing has changed, keep its signature. */
     if (memcmp(ret, body, BODY_LEN) == 0)
         return true;
 
@@ -136,7 +137,7 @@ bool km_hello_decode(const uint8_t *data, size_t len, const struct km_channel *c
     return !r.is_bad && verify(data, ret->keys.member_key, channel);
 }
 
-static bool differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_LEN])
+static bool are_known_to_differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_LEN])
 {
     static const uint8_t unknown[KM_HISTORY_LEN];
 
@@ -146,15 +147,16 @@ static bool differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_L
 
 bool km_hello_supersedes(const struct km_link_history *newer, const struct km_link_history *older)
 {
-    return differ(newer->id, older->id) && memcmp(newer->origin, older->id, KM_HISTORY_LEN) == 0;
+    return are_known_to_differ(newer->id, older->id) &&
+           memcmp(newer->origin, older->id, KM_HISTORY_LEN) == 0;
 }
 
 enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
                                        const struct km_link_history *b)
 {
-    if (differ(a->origin, b->origin))
+    if (are_known_to_differ(a->origin, b->origin))
         return KM_HELLO_OTHER_ORIGIN;
-    return differ(a->id, b->id) ? KM_HELLO_OTHER_HISTORY : KM_HELLO_ACCEPTED;
+    return are_known_to_differ(a->id, b->id) ? KM_HELLO_OTHER_HISTORY : KM_HELLO_ACCEPTED;
 }
 
 const char *km_hello_reason(enum km_hello_verdict verdict)

@@ -42,6 +42,7 @@
 #define THREADS_MAX 32
 
 #define GROUPS 4096  /* names with the same hash share a group */
+#define UNGROUPED 0  /* the group of new pipes; no name has it */
 #define SOURCES 4093 /* likewise for sources and their queues; a prime, see source_index */
 
 /* See take_next. */
@@ -74,7 +75,7 @@ struct ring {
 struct group {
     struct km_pipe *ended; /* closed pipes that wait for on_end */
     struct ring ready[PRIORITIES];
-    struct queue own[PRIORITIES]; /* the first group has a queue for each source instead */
+    struct queue own[PRIORITIES]; /* UNGROUPED has a queue for each source instead */
     unsigned n_overtakes;         /* prioritized messages that ordinary ones have waited for */
     unsigned n_available;         /* further I/O threads that it may occupy */
     struct group *prev;           /* in the listener's `waiting`; NULL if it is not there */
@@ -99,8 +100,8 @@ struct km_listener {
     bool is_accept_done;
     bool is_stopping; /* ends the acceptor thread */
     pthread_cond_t pipe_ready;
-    struct group groups[GROUPS]; /* new pipes are in the first */
-    struct group *waiting;       /* the groups with ready pipes, in the order of their turns */
+    struct group groups[GROUPS];
+    struct group *waiting; /* the groups with ready pipes, in the order of their turns */
     struct queue sources[SOURCES][PRIORITIES];
     unsigned n_ready;
     unsigned random_state;
@@ -150,7 +151,7 @@ static void join_queue(struct km_listener *listener, struct km_pipe *pipe)
     struct ring *ring = &pipe->group->ready[pipe->priority];
     struct queue *queue = &pipe->group->own[pipe->priority];
 
-    if (pipe->group == &listener->groups[0])
+    if (pipe->group == &listener->groups[UNGROUPED])
         queue = &listener->sources[pipe->source][pipe->priority];
 
     if (queue->n_pipes++ == 0) {
@@ -362,7 +363,7 @@ static bool reserve_input(struct km_pipe *pipe, size_t size)
 static bool parse_header(const uint8_t *message, size_t len, struct km_pipe_header *ret)
 {
     for (size_t n = KM_SP_ID_LEN; n <= len && n <= KM_PIPE_HEADER_MAX; n += KM_SP_ID_LEN) {
-        if (message[n - KM_SP_ID_LEN] & 0x80) {
+        if (message[n - KM_SP_ID_LEN] & KM_SP_LAST_ID_BIT) {
             memcpy(ret->bytes, message, n);
             ret->len = n;
             return true;
@@ -505,7 +506,8 @@ static struct km_pipe *dequeue_ready(struct km_listener *listener)
         pipe = take_next(listener, prioritized, false /* is_shuffled */);
         group->n_overtakes = ordinary->queues ? group->n_overtakes + 1 : 0;
     } else {
-        pipe = take_next(listener, ordinary, group == &listener->groups[0] /* is_shuffled */);
+        pipe =
+            take_next(listener, ordinary, group == &listener->groups[UNGROUPED] /* is_shuffled */);
         group->n_overtakes = 0;
     }
 
@@ -617,7 +619,7 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     pthread_mutex_init(&pipe->lock, NULL);
     pipe->stream = stream;
     pipe->listener = listener;
-    pipe->group = &listener->groups[0];
+    pipe->group = &listener->groups[UNGROUPED];
     pipe->body_max = MIN(listener->conf.body_max, KM_PIPE_FIRST_BODY_MAX);
     pipe->in = malloc(SMALL_BUFFER);
     pipe->in_cap = SMALL_BUFFER;
@@ -778,7 +780,7 @@ static bool start_threads(struct km_listener *listener, const struct km_listener
     unsigned total = conf->n_threads + conf->n_group_threads;
 
     for (size_t i = 0; i < GROUPS; i++)
-        listener->groups[i].n_available = i == 0 ? conf->n_threads : conf->n_group_threads;
+        listener->groups[i].n_available = i == UNGROUPED ? conf->n_threads : conf->n_group_threads;
 
     while (listener->n_threads < total &&
            km_thread_start(&listener->threads[listener->n_threads], NULL, conf->thread_name,

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * getaddrinfo cannot be canceled, and blocks for many seconds if a name server is silent. Each
- * lookup therefore has a detached thread of its own, which holds a reference to the km_lookup. In a
- * shared pool such as libuv's, a few silent names would delay all others and the process's exit.
+ * Resolves the address of another server in the background. getaddrinfo cannot be canceled, and
+ * blocks for many seconds if a name server is silent. Each lookup therefore has a detached thread
+ * of its own, which holds a reference to the km_lookup. In a shared pool such as libuv's, a few
+ * silent names would delay all others and the process's exit.
  */
 #include "server/net/lookup.h"
 

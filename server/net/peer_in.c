@@ -207,6 +207,7 @@ static void report_refusal(struct peers *peers, const struct inbound *conn,
         return;
     }
 
+    /* A server that is no member is reported only for another history, under the id 0. */
     uint64_t id = km_peers_find_member(peers, conn->hello.id, conn->name) ? conn->hello.id : 0;
     if (id != 0 || verdict == KM_HELLO_OTHER_ORIGIN || verdict == KM_HELLO_OTHER_HISTORY)
         (void)!km_peers_post(peers, EVENT_MISMATCH, id, (const uint8_t *)reason,

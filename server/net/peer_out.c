@@ -43,7 +43,7 @@
 #define RETRY_MAX_MS 200u
 #define RETRY_REFUSED_MAX_MS 1000u
 
-/* A connection is replaced before the other server would close it for its age. */
+/* A connection is replaced five minutes before the other server would close it for its age. */
 #define AGE_MAX_MS ((KM_CHANNEL_AGE_MAX_S - 300) * 1000LL)
 
 struct queued_message {
@@ -367,7 +367,8 @@ static bool check_hello(struct outbound *peer, const uint8_t *data, size_t len)
     memcpy(peer->reply, data, KM_HELLO_LEN);
 
     if (peer->state == AWAITING_HELLO)
-        km_peers_notify_mismatch(peer->owner, peer->id, "", false /* is_excluded */);
+        km_peers_notify_mismatch(peer->owner, peer->id, "" /* withdraws the last one */,
+                                 false /* is_excluded */);
     if (hello.id != peer->id) {
         snprintf(reason, sizeof(reason), WRONG_ID_FORMAT, (unsigned long long)hello.id);
         report_error(peer, reason);
@@ -621,19 +622,26 @@ static unsigned reply_timeout_ms(struct outbound *peer, int64_t now)
     return is_loaded ? PING_TIMEOUT_LOADED_MS : PING_TIMEOUT_MS;
 }
 
+/* Ends or reports an attempt to connect that takes too long. */
+static void check_attempt(struct outbound *peer, int64_t elapsed_ms)
+{
+    struct km_error error;
+
+    if (elapsed_ms > CONNECT_MS)
+        disconnect(peer);
+    if (elapsed_ms <= REPORT_MS || !peer->dialer)
+        return;
+
+    /* `keymoot cluster status` shows the reason without context, so it has the address. */
+    km_error_set(&error, "cannot connect; check that keymootd is running at %s",
+                 peer->route->address);
+    report_error(peer, error.reason);
+}
+
 static void tick(struct outbound *peer, int64_t now)
 {
     if (peer->state == CONNECTING) {
-        int64_t elapsed_ms = now - peer->attempt_started_ms;
-        struct km_error error;
-
-        /* `keymoot cluster status` shows the reason without context, so it has the address. */
-        km_error_set(&error, "cannot connect; check that keymootd is running at %s",
-                     peer->route->address);
-        if (elapsed_ms > CONNECT_MS)
-            disconnect(peer);
-        if (elapsed_ms > REPORT_MS && peer->dialer)
-            report_error(peer, error.reason);
+        check_attempt(peer, now - peer->attempt_started_ms);
         return;
     }
 

@@ -124,9 +124,10 @@ enum km_err km_preflight_access(const char *path, int mode, struct km_error *err
 enum km_err km_preflight_access_or_create(const char *path, int mode, struct km_error *error)
 {
     char copy[PATH_MAX];
+    bool is_missing = !has_access(path, F_OK) && errno == ENOENT;
 
     /* open(2) creates the target of a dangling link, but mkdir(2) does not. */
-    if (has_access(path, F_OK) || errno != ENOENT || ((mode & X_OK) && km_file_exists(path)))
+    if (!is_missing || ((mode & X_OK) && km_file_exists(path)))
         return km_preflight_access(path, mode, error);
 
     snprintf(copy, sizeof(copy), "%s", path);

@@ -27,8 +27,8 @@
 #define SERVICE_USER "keymoot"
 
 struct report {
-    json_t *results; /* NULL: print text */
-    unsigned n_errors;
+    json_t *results;   /* NULL: print text */
+    unsigned n_errors; /* an uninitialized data directory counts as one */
     bool is_uninitialized;
     bool has_run_checks;
     bool is_running;

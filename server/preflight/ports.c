@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A running server holds a shared lock on byte N of its data directory for each of its ports N.
- * Another process can test such a lock without taking it, and the lock ends with the server, so
- * nothing stale remains after a crash. Main thread.
+ * Checks that the server can listen at its addresses, unless it is running and listens there
+ * already. A running server holds a shared lock on byte N of its data directory for each of its
+ * ports N. Another process can test such a lock without taking it, and the lock ends with the
+ * server, so nothing stale remains after a crash. Main thread.
  */
 #include "config.h"
 
@@ -65,10 +66,10 @@ int km_ports_announce(const struct km_server_conf *conf)
     return fd;
 }
 
-/* Port 0 stands for any port. */
-static bool is_announced(const struct km_server_conf *conf, int port)
+/* True if a server has locked any of `n_ports` ports from `first`. As in fcntl(2), 0 means all. */
+static bool is_announced(const struct km_server_conf *conf, int first, int n_ports)
 {
-    struct flock lock = {.l_type = F_WRLCK, .l_start = port, .l_len = port != 0};
+    struct flock lock = {.l_type = F_WRLCK, .l_start = first, .l_len = n_ports};
     KM_CLEANUP(km_closep) int fd = open_data_dir(conf);
 
     return fd >= 0 && fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
@@ -76,7 +77,7 @@ static bool is_announced(const struct km_server_conf *conf, int port)
 
 bool km_ports_are_announced(const struct km_server_conf *conf)
 {
-    return is_announced(conf, 0);
+    return is_announced(conf, 0 /* first */, 0 /* all ports */);
 }
 
 /* Returns 0 or an errno value. A socket that is bound but does not listen excludes no other. */
@@ -127,7 +128,8 @@ enum km_err km_ports_check(const struct km_server_conf *conf, struct km_error *e
                            error->reason);
 
         int cause = try_bind(at);
-        if (cause != 0 && !(cause == EADDRINUSE && is_announced(conf, port_of(at))))
+        bool is_own = cause == EADDRINUSE && is_announced(conf, port_of(at), 1 /* n_ports */);
+        if (cause != 0 && !is_own)
             return km_fail(error, KM_ERR_NET, "cannot listen at %s %s: %s; %s", at->purpose,
                            at->address, strerror(cause), remedy_for(cause));
 

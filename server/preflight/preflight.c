@@ -108,6 +108,7 @@ static enum km_err load_certificates(struct km_preflight *preflight, struct km_e
     const struct km_server_conf *conf = preflight->conf;
     const char *key = conf->key;
 
+    /* If the key cannot be decrypted here, load the certificates without it. */
     if (!km_monitor_is_attached() && !can_decrypt(preflight, km_tls_key_protection(key, NULL)))
         key = NULL;
 

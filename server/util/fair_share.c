@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A hash table of accounts under one lock. An account exists only while its identity holds
- * something, so the capacity also bounds the table. Any thread.
+ * Divides a resource among identities, so that none can take it all. The accounts are in a hash
+ * table under one lock. One exists only while its identity holds something, so the capacity also
+ * bounds the table. Any thread.
  */
 #include "server/util/fair_share.h"
 

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A fixed array with a hash table over it, under one lock. A name keeps its place until it has been
- * idle for KM_NAME_IDLE_MS, even if its token is deleted. Otherwise a client that creates and
- * deletes tokens in a loop could add new series to the monitoring system with each scrape.
+ * Counters for a bounded set of names, for metrics: a fixed array with a hash table over it, under
+ * one lock. A name keeps its place until it has been idle for KM_NAME_IDLE_MS, even if its token is
+ * deleted. Otherwise a client that creates and deletes tokens in a loop could add new series to the
+ * monitoring system with each scrape.
  */
 #include "server/util/named_counters.h"
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Leaky buckets in a hash table under one lock. A bucket is stored as the time at which it will be
- * empty (the generic cell rate algorithm, ITU-T I.371). An identity has at most one for each rule,
- * and drained ones are removed. Any thread.
+ * Rate limits, as leaky buckets in a hash table under one lock. A bucket is stored as the time at
+ * which it will be empty (the generic cell rate algorithm, ITU-T I.371). An identity has at most
+ * one for each rule, and drained ones are removed. Any thread.
  */
 #include "server/util/rate_counters.h"
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A new thread inherits the signal mask of its creator, so signals are blocked while it is
- * created. Any thread.
+ * Starts named threads that receive no signals, and has other small helpers for threads. A new
+ * thread inherits the signal mask of its creator, so signals are blocked while it is created. Any
+ * thread.
  */
 #define _GNU_SOURCE /* pthread_setname_np, sched_getaffinity */
 #include "server/util/thread.h"
