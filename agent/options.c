@@ -50,7 +50,7 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
     cli_parse(&usage);
     ret->kmip.timeout_s = cli_options.timeout_s;
 
-    if (!ret->kms_socket != !ret->kms_key)
+    if ((ret->kms_socket && !ret->kms_key) || (ret->kms_key && !ret->kms_socket))
         return KM_LOG_FAILURE(CLI_USAGE, "give both --kms-socket and --kms-key, or neither");
     if ((ret->kmip.address || ret->kmip.metrics_address) && !ret->kmip.certificate_file)
         return KM_LOG_FAILURE(CLI_USAGE,

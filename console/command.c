@@ -23,6 +23,7 @@
 #include <unistd.h>
 
 #define LINE_LEN_MAX ((size_t)1024 * 1024) /* a policy is one line of JSON */
+#define ADDED_ARGUMENTS 5 /* the program, --timeout, --config, its file, and the final NULL */
 
 /* The command's standard output or standard error. */
 struct output {
@@ -52,8 +53,7 @@ static bool output_open(struct output *output)
 
 static void close_fd(int *fd)
 {
-    if (*fd >= 0)
-        close(*fd);
+    km_closep(fd);
     *fd = -1;
 }
 
@@ -102,21 +102,22 @@ static enum cli_exit read_to_end(const struct console *console, struct output *o
     int64_t deadline_ms = km_now_ms() + (int64_t)limit_s * 1000;
 
     while (out->fd >= 0 || err->fd >= 0) {
-        struct pollfd fds[] = {{.fd = out->fd, .events = POLLIN},
-                               {.fd = err->fd, .events = POLLIN},
-                               {.fd = console->stop_fd, .events = POLLIN}};
+        enum { OUT, ERR, STOP, N_FDS };
+        struct pollfd fds[] = {[OUT] = {.fd = out->fd, .events = POLLIN},
+                               [ERR] = {.fd = err->fd, .events = POLLIN},
+                               [STOP] = {.fd = console->stop_fd, .events = POLLIN}};
         int64_t left_ms = deadline_ms - km_now_ms();
 
         if (left_ms <= 0)
             return CALL_FAILURE(CLI_FAILED, error, "it did not finish within %u s", limit_s);
 
-        if (poll(fds, 3, (int)left_ms) <= 0)
+        if (poll(fds, N_FDS, (int)left_ms) <= 0)
             continue;
 
-        if (fds[2].revents)
+        if (fds[STOP].revents)
             return CALL_FAILURE(CLI_FAILED, error, "the console is stopping");
 
-        if ((fds[0].revents && !output_read(out)) || (fds[1].revents && !output_read(err)))
+        if ((fds[OUT].revents && !output_read(out)) || (fds[ERR].revents && !output_read(err)))
             return CALL_FAILURE(CLI_FAILED, error, "the result is too large or malformed");
     }
 
@@ -129,7 +130,7 @@ static enum cli_exit read_to_end(const struct console *console, struct output *o
 static pid_t spawn(const struct console *console, const char *const *arguments, int out_fd,
                    int err_fd, struct km_error *error)
 {
-    const char *argv[CONSOLE_ARGUMENTS_MAX + 5] = {console->program};
+    const char *argv[CONSOLE_ARGUMENTS_MAX + ADDED_ARGUMENTS] = {console->program};
     size_t n = 1;
     char timeout[32];
 

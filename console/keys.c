@@ -179,15 +179,13 @@ static void add_key(struct console_keys *keys, const json_t *key)
 
 bool console_keys_add(void *keys, const char *line, size_t len)
 {
-    json_t *key = json_loadb(line, len, 0, NULL);
+    json_auto_t *key = json_loadb(line, len, 0, NULL);
     if (!key)
         return false;
 
     /* A pair counts once. */
     if (strcmp(cli_json_text(key, "class"), "public") != 0)
         add_key(keys, key);
-
-    json_decref(key);
     return true;
 }
 

@@ -78,7 +78,7 @@ static char *common_part(json_t *record)
 {
     static const char *const varying[] = {"seq",     "prev",    "hash", "server",
                                           "time_ms", "request", "count"};
-    json_t *copy = json_copy(record);
+    json_auto_t *copy = json_copy(record);
     char op[KM_AUDIT_FIELD_MAX];
 
     for (size_t i = 0; i < KM_COUNT(varying); i++)
@@ -90,7 +90,6 @@ static char *common_part(json_t *record)
 
     char *text = json_dumps(copy, JSON_COMPACT);
     cli_check_allocation(text != NULL);
-    json_decref(copy);
     return text;
 }
 

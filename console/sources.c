@@ -30,6 +30,9 @@ enum {
     IF_SHOWN = 16,  /* the verdict does not need it, so it runs only while a page shows it */
 };
 
+/* Indexes of `rows`. The others run only while STATUS succeeds. METRICS is sampled for charts. */
+enum { STATUS, METRICS };
+
 static const struct source_row {
     const char *name;
     const char *arguments[CONSOLE_ARGUMENTS_MAX + 1];
@@ -38,15 +41,14 @@ static const struct source_row {
     unsigned limit_s;
     unsigned flags;
 } rows[] = {
-    /* The others run only while the first one succeeds. The second one is sampled. */
-    {"status", {"cluster", "status", "--json"}, 3, 3, 120, 0},
-    {"metrics",
-     {"cluster", "metrics", "--json", "keymoot_time_seconds", "keymoot_requests_total",
-      "keymoot_request_duration_seconds", "keymoot_pin_lockouts"},
-     3,
-     3,
-     120,
-     0},
+    [STATUS] = {"status", {"cluster", "status", "--json"}, 3, 3, 120, 0},
+    [METRICS] = {"metrics",
+                 {"cluster", "metrics", "--json", "keymoot_time_seconds", "keymoot_requests_total",
+                  "keymoot_request_duration_seconds", "keymoot_pin_lockouts"},
+                 3,
+                 3,
+                 120,
+                 0},
     {"alerts", {"alerts", "list", "--json"}, 10, 3, 60, 0},
     {"approvals", {"approval", "list", "--json"}, 10, 3, 60, 0},
     {"tokens", {"token", "list", "--json"}, 30, 3, 60, 0},
@@ -196,7 +198,7 @@ static void *run_source(void *arg)
     json_decref(source->result);
     console_keys_free(source->keys);
 
-    if (source == &sources->list[0])
+    if (source == &sources->list[STATUS])
         detect_recovery(sources, data);
 
     source->result = console_result(&outcome, data);
@@ -219,13 +221,13 @@ static bool is_outdated(const struct source *source)
 {
     const struct console_sources *sources = source->console->sources;
 
-    return source != &sources->list[0] && source->code == CLI_UNREACHABLE &&
+    return source != &sources->list[STATUS] && source->code == CLI_UNREACHABLE &&
            source->started_ms < sources->recovered_ms;
 }
 
 static void start_if_due(struct source *source, const char *refresh)
 {
-    const struct source *status = &source->console->sources->list[0];
+    const struct source *status = &source->console->sources->list[STATUS];
     pthread_t thread;
 
     if (refresh && !source->is_running &&
@@ -281,7 +283,7 @@ json_t *console_sources_poll(struct console *console, const char *refresh, const
 void console_sources_sample(struct console *console)
 {
     struct console_sources *sources = console->sources;
-    struct source *metrics = &sources->list[1];
+    struct source *metrics = &sources->list[METRICS];
 
     pthread_mutex_lock(&sources->lock);
     char *text = json_dumps(json_object_get(metrics->result, "data"), JSON_COMPACT);
@@ -292,7 +294,7 @@ void console_sources_sample(struct console *console)
     if (json_array_size(sources->samples) > SAMPLES_MAX)
         json_array_remove(sources->samples, 0);
 
-    start_if_due(&sources->list[0], NULL /* refresh */);
+    start_if_due(&sources->list[STATUS], NULL /* refresh */);
     start_if_due(metrics, NULL /* refresh */);
     pthread_mutex_unlock(&sources->lock);
     free(text);

@@ -259,7 +259,7 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         Kmw__TokenInfo *token = reply->token_list->tokens[i];
-        if (strcmp(token->label, label) == 0 && token->id.len == 16) {
+        if (strcmp(token->label, label) == 0 && token->id.len == TOKEN_ID_LEN) {
             *ret = token;
             n++;
         }

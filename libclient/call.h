@@ -12,6 +12,8 @@
 #include "common/wire/message.h"
 #include "libclient/status.h"
 
+#define TOKEN_ID_LEN 16
+
 #define CLUSTER_MALFORMED_REPLY "the server's reply is malformed; check its version"
 
 /* Sets the reason in `error` as km_error_set does, and evaluates to the status `code`. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Lists the keys of a token, page by page. No state; any thread.
+ * Selects the keys of a token, lists them page by page, and sorts them. No state; any thread.
  */
 #include "libclient/key_list.h"
 
@@ -108,7 +108,7 @@ void key_list_free(struct key_list *list)
     *list = (struct key_list){0};
 }
 
-/* Sends the requests with `call` and `client` to `token` or, if `call` is NULL, through `login`. */
+/* Sends the requests through `login` or, if that is NULL, with `call` and `client` to `token`. */
 static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_client *client,
                                  ProtobufCBinaryData token, const struct key_selector *selector,
                                  struct key_list *ret, struct km_error *error)
@@ -128,9 +128,12 @@ static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_cl
 
     do {
         Kmw__Reply *reply = NULL;
-        enum cli_exit code =
-            call ? call(client, &request, &reply, error)
-                 : login_try_call(login, &request, false /* is_change */, &reply, error);
+        enum cli_exit code;
+
+        if (login)
+            code = login_try_call(login, &request, false /* is_change */, &reply, error);
+        else
+            code = call(client, &request, &reply, error);
 
         if (code == CLI_OK && !add_page(ret, reply)) {
             cluster_free_reply(&reply);
@@ -181,7 +184,7 @@ int key_compare(const void *first, const void *second)
     if (order == 0)
         order = key_compare_bytes(a->cka_id, b->cka_id);
     if (order == 0)
-        order = (a->class_ < b->class_) - (a->class_ > b->class_);
+        order = (a->class_ < b->class_) - (a->class_ > b->class_); /* private before public */
     return order != 0 ? order : key_compare_bytes(a->id, b->id);
 }
 

@@ -50,7 +50,7 @@ enum cli_exit key_request_show(struct login *login, Kmw__Key key, Kmw__Reply **r
 enum cli_exit key_request_show_confirmed(struct login *login, Kmw__Key key, Kmw__Reply **ret,
                                          struct km_error *error)
 {
-    return show(login, key, UINT64_MAX, ret, error);
+    return show(login, key, UINT64_MAX /* min_index: catch up with the leader */, ret, error);
 }
 
 const Kmw__KeyInfo *key_find_version(const Kmw__KeyShowReply *show, uint32_t number)
@@ -120,7 +120,7 @@ enum cli_exit key_request_gcm(struct login *login, struct wrapping_key *wrapping
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
-    uint8_t zeros[GCM_IV_LEN] = {0};
+    uint8_t zeros[GCM_IV_LEN] = {0}; /* gives the length of the IV to generate */
 
     mechanism.type = CKM_AES_GCM;
     mechanism.iv = iv ? *iv : km_bytes(zeros, sizeof(zeros));

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The attributes of new keys. A template sets every usage, so that the defaults of attr.def cannot
- * give a key a second purpose. No state.
+ * Builds templates from the options for a new key, and generates the key. A template sets every
+ * usage, so that the defaults of attr.def cannot give a key a second purpose. No state.
  */
 #include "libclient/key_template.h"
 
@@ -60,6 +60,7 @@ static const struct key_purpose {
     {CKK_ML_DSA, "sign", CKA_SIGN, CKA_VERIFY, NULL},
     {CKK_SLH_DSA, "sign", CKA_SIGN, CKA_VERIFY, NULL},
 };
+static_assert(KM_COUNT(purposes) <= 64, "new_key.purposes has one bit for each row");
 
 static const CK_ATTRIBUTE_TYPE usages[] = {
     CKA_ENCRYPT, CKA_DECRYPT, CKA_SIGN,        CKA_VERIFY,      CKA_WRAP,
@@ -95,7 +96,7 @@ void key_template_add_ulong(struct key_template *template, CK_ATTRIBUTE_TYPE typ
 {
     uint8_t *number = template->numbers[template->message.n_attrs];
 
-    key_template_add(template, type, number, 8);
+    key_template_add(template, type, number, sizeof(uint64_t));
     km_attr_put_u64(number, value);
 }
 
@@ -184,7 +185,7 @@ static enum km_err read_mechanisms(const char *list, struct new_key *key, struct
         const ProtobufCBinaryData listed = km_bytes(key->mechanisms, key->mechanisms_len);
         if (listed.len == 0 || !km_attr_allows(&listed, mech->type)) {
             km_attr_put_u64(&key->mechanisms[key->mechanisms_len], mech->type);
-            key->mechanisms_len += 8;
+            key->mechanisms_len += sizeof(uint64_t);
         }
 
         if (list[len] == '\0')

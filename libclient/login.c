@@ -25,7 +25,7 @@
 /* What a request needs to work in the token. */
 struct access {
     uint64_t attempt; /* the value of login->n_attempts that produced it; 0: there is none */
-    uint8_t token[16];
+    uint8_t token[TOKEN_ID_LEN];
     uint8_t ticket[TICKET_MAX];
     size_t ticket_len;
 };
@@ -206,7 +206,8 @@ static enum cli_exit renew_access(struct login *login, struct access *access,
     if (login->access.attempt == access->attempt)
         login->access = (struct access){0};
 
-    if (login->access.attempt == 0 && (login->n_attempts == n_before || login->code == CLI_OK)) {
+    bool has_just_failed = login->n_attempts != n_before && login->code != CLI_OK;
+    if (login->access.attempt == 0 && !has_just_failed) {
         login->error = (struct km_error){0};
         login->code = log_in(login, &login->access, &login->error);
         login->n_attempts++;
@@ -358,7 +359,7 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
     key_template_add(&template, CKA_LABEL, label, strlen(label));
 
     body.template_ = &template.message;
-    body.max = 2;
+    body.max = 2; /* enough to see that the label is ambiguous */
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 

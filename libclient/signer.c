@@ -218,6 +218,7 @@ static enum cli_exit fail_for_memory(struct km_error *error)
     return CLI_FAILED;
 }
 
+/* signer_input returns an empty hash if OpenSSL fails. */
 static bool lacks_hash(const struct signer *signer, ProtobufCBinaryData input)
 {
     return signer_get_hash(signer) && input.len == 0;
@@ -245,9 +246,9 @@ static size_t encode_digest_info(const EVP_MD *md, ProtobufCBinaryData hash, uin
 }
 
 /* Verifies `mac`, or signs if that is NULL. */
-static enum cli_exit request(const struct signer *signer, ProtobufCBinaryData input,
-                             const ProtobufCBinaryData *mac, Kmw__Reply **ret,
-                             struct km_error *error)
+static enum cli_exit sign_or_verify(const struct signer *signer, ProtobufCBinaryData input,
+                                    const ProtobufCBinaryData *mac, Kmw__Reply **ret,
+                                    struct km_error *error)
 {
     const struct km_mech *mech = signer->mech;
     Kmw__Key key = key_reference(signer->version->id, 0 /* version */);
@@ -294,7 +295,7 @@ enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData i
     if (lacks_hash(signer, input))
         return fail_for_memory(error);
 
-    KM_TRY(request(signer, input, NULL /* mac */, &reply, error));
+    KM_TRY(sign_or_verify(signer, input, NULL /* mac */, &reply, error));
 
     ProtobufCBinaryData value = reply->use->data;
     if (signer->mech->scheme == KM_MS_ECDSA && !signer->is_for_jwt)
@@ -327,7 +328,7 @@ enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData inp
         return CLI_OK;
     }
 
-    enum cli_exit code = request(signer, input, &signature, &reply, error);
+    enum cli_exit code = sign_or_verify(signer, input, &signature, &reply, error);
     if (code != CLI_OK && error->rv != CKR_SIGNATURE_INVALID &&
         error->rv != CKR_SIGNATURE_LEN_RANGE)
         return code;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Each text is encrypted here with a new data key, and the cluster encrypts only that key, because
- * HSMs limit the length of AES-GCM's input. No state; any thread.
+ * Envelope encryption. Each text is encrypted here with a new data key, and the cluster encrypts
+ * only that key, because HSMs limit the length of AES-GCM's input. No state; any thread.
  */
 #include "agent/core/cipher.h"
 
@@ -52,7 +52,7 @@ static struct wrapping_key wrapping_key_of(const struct agent_cipher *cipher)
 }
 
 /* Encrypts or decrypts `in` with AES-256-GCM. The tag follows the encrypted text. */
-static bool convert(bool encrypts, const struct km_secret *data_key, ProtobufCBinaryData aad,
+static bool aes_gcm(bool encrypts, const struct km_secret *data_key, ProtobufCBinaryData aad,
                     ProtobufCBinaryData in, uint8_t *out)
 {
     static const uint8_t iv[IV_LEN]; /* a data key encrypts only one text */
@@ -85,7 +85,7 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
     struct wrapped_key *wrapped = (struct wrapped_key *)output.data;
 
     if (RAND_priv_bytes(data_key.data, DATA_KEY_LEN) != 1 ||
-        !convert(true /* encrypts */, &data_key, cipher->associated_data, plaintext,
+        !aes_gcm(true /* encrypts */, &data_key, cipher->associated_data, plaintext,
                  output.data + sizeof(*wrapped)))
         return km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
     if (key_request_wrap(cipher->login, &wrapping, &data_key, wrapped, error) != CLI_OK)
@@ -113,7 +113,7 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
 
     if (key_request_unwrap(cipher->login, &wrapping, wrapped, &data_key, error) != CLI_OK)
         return login_classify(error);
-    if (!convert(false /* encrypts */, &data_key, cipher->associated_data,
+    if (!aes_gcm(false /* encrypts */, &data_key, cipher->associated_data,
                  km_bytes(wrapped + 1, output.len), output.data))
         return km_fail(error, KM_ERR_ARG,
                        "the ciphertext was modified, or was made with other associated data");

@@ -405,7 +405,7 @@ enum kmip_result kmip_draft_new(struct kmip_call *call, struct ttlv list, struct
 
 /* --- changing --- */
 
-static enum kmip_result change(struct kmip_call *call, bool adds)
+static enum kmip_result add_or_modify(struct kmip_call *call, bool adds)
 {
     uint8_t buffer[DESCRIPTION_MAX];
     struct kmip_draft draft;
@@ -445,10 +445,10 @@ static enum kmip_result change(struct kmip_call *call, bool adds)
 
 enum kmip_result kmip_add_attribute(struct kmip_call *call)
 {
-    return change(call, true /* adds */);
+    return add_or_modify(call, true /* adds */);
 }
 
 enum kmip_result kmip_modify_attribute(struct kmip_call *call)
 {
-    return change(call, false /* adds */);
+    return add_or_modify(call, false /* adds */);
 }

@@ -37,6 +37,7 @@
 #define IDLE_MS (24 * 3600 * 1000) /* Ceph fails a request if its pooled connection was closed */
 #define KEEPALIVE_IDLE_S 60
 #define TICK_MS 250
+#define ACCEPT_PAUSE_US 10000
 #define NO_DEADLINE INT64_MAX
 
 /* What the connections of one certificate share. A revoked certificate must not use up the limits
@@ -461,8 +462,7 @@ static void *run_listener(void *arg)
         if (update_certificate(listener, &error) != KM_OK)
             km_log(KM_LOG_WARN, "keeping the previous KMIP certificate: %s", error.reason);
 
-        /* Besides both kinds, there is room for dropped connections whose threads have not ended.
-         */
+        /* One share each for confirmed, unconfirmed, and dropped but unfinished connections. */
         if (!listener->is_stopping &&
             listener->metrics.n_connections < 3 * listener->connections_max)
             status = accept_connection(listener);
@@ -470,7 +470,7 @@ static void *run_listener(void *arg)
         if (status != 0 && status != EAGAIN && !listener->is_stopping)
             KM_LOG_LIMITED(KM_LOG_WARN, "cannot accept a KMIP connection: %s", strerror(status));
         if (status != 0 && incoming.revents)
-            usleep(10000); /* the socket stays readable */
+            usleep(ACCEPT_PAUSE_US); /* the socket stays readable */
     }
 
     return NULL;
@@ -532,8 +532,7 @@ static void free_listener(struct kmip_listener *listener)
         free(account);
     }
 
-    if (listener->fd >= 0)
-        close(listener->fd);
+    km_closep(&listener->fd);
     SSL_CTX_free(listener->tls);
     km_admission_fini(&listener->unconfirmed);
     km_admission_fini(&listener->confirmed);

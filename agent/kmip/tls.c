@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Unlike the cluster's own channel, this also offers TLS 1.2, which many KMIP clients need. Every
- * connection has exactly one handshake, in which the client presents its certificate. Any thread.
+ * The TLS settings and handshakes of the KMIP gateway. Unlike the cluster's own channel, this also
+ * offers TLS 1.2, which many KMIP clients need. Every connection has exactly one handshake, in
+ * which the client presents its certificate. Any thread.
  */
 #include "agent/kmip/tls.h"
 
@@ -22,7 +23,7 @@
 #define GROUPS "X25519:P-256:P-384:P-521"
 
 #define HANDSHAKE_BYTES_MAX 32768 /* from the client */
-#define N_QUEUES 251
+#define N_QUEUES 251              /* sources with the same hash share a queue */
 
 static bool configure(SSL_CTX *ctx)
 {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * ttlv_decode is the only function that sees unchecked bytes. It checks a whole message at once, so
- * the other readers cannot fail. No state; any thread.
+ * Reads and writes KMIP's TTLV encoding. Only ttlv_decode sees unchecked bytes. It checks a whole
+ * message at once, so the other readers cannot fail. No state; any thread.
  */
 #include "agent/kmip/ttlv.h"
 
@@ -10,6 +10,9 @@
 #include <assert.h>
 
 #define FIRST_TAG 0x420000
+
+/* The fields of an item's header, in bytes. The tag comes first. */
+enum { TAG_WIDTH = 3, TYPE_OFFSET = 3, LENGTH_OFFSET = 4, LENGTH_WIDTH = 4 };
 
 /* The length of a value, for the types in which it is fixed. */
 static const uint8_t widths[TTLV_INTERVAL + 1] = {
@@ -49,9 +52,10 @@ static uint64_t load_big_endian(const uint8_t *data, size_t width)
 static struct ttlv item_at(const uint8_t *header)
 {
     return (struct ttlv){
-        .tag = (uint32_t)load_big_endian(header, 3),
-        .type = header[3],
-        .value = km_bytes(header + TTLV_HEADER_LEN, load_big_endian(header + 4, 4)),
+        .tag = (uint32_t)load_big_endian(header, TAG_WIDTH),
+        .type = header[TYPE_OFFSET],
+        .value = km_bytes(header + TTLV_HEADER_LEN,
+                          load_big_endian(header + LENGTH_OFFSET, LENGTH_WIDTH)),
     };
 }
 
@@ -169,8 +173,9 @@ void ttlv_put_item(struct ttlv_writer *out, uint32_t tag, struct ttlv item)
 
     uint8_t *header = memset(out->data + out->len, 0, len);
 
-    store_big_endian(header, 4, (uint64_t)tag << 8 | item.type);
-    store_big_endian(header + 4, 4, item.value.len);
+    store_big_endian(header, TAG_WIDTH, tag);
+    header[TYPE_OFFSET] = (uint8_t)item.type;
+    store_big_endian(header + LENGTH_OFFSET, LENGTH_WIDTH, item.value.len);
     if (item.value.len > 0)
         memcpy(header + TTLV_HEADER_LEN, item.value.data, item.value.len);
     out->len += len;
@@ -209,7 +214,8 @@ struct ttlv ttlv_end(struct ttlv_writer *out, size_t start)
     if (out->is_full)
         return (struct ttlv){0};
 
-    store_big_endian(out->data + start + 4, 4, out->len - start - TTLV_HEADER_LEN);
+    store_big_endian(out->data + start + LENGTH_OFFSET, LENGTH_WIDTH,
+                     out->len - start - TTLV_HEADER_LEN);
     return item_at(out->data + start);
 }
 

@@ -10,6 +10,7 @@
 #include "common/program/values.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <errno.h>
 #include <libgen.h>
@@ -44,8 +45,7 @@ struct grpc_server {
 static void close_connection(struct grpc_server *server, size_t i)
 {
     grpc_connection_free(server->connections[i]);
-    if (server->sockets[i].fd >= 0)
-        close(server->sockets[i].fd);
+    km_closep(&server->sockets[i].fd);
 
     server->sockets[i].fd = -1;
     server->connections[i] = NULL;
@@ -109,14 +109,9 @@ static bool is_stale_socket(const struct sockaddr_un *address)
     if (lstat(address->sun_path, &st) != 0 || !S_ISSOCK(st.st_mode))
         return false;
 
-    int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
-    if (fd < 0)
-        return false;
-
-    bool is_stale = connect(fd, (const struct sockaddr *)address, sizeof(*address)) != 0 &&
-                    errno == ECONNREFUSED;
-    close(fd);
-    return is_stale;
+    KM_CLEANUP(km_closep) int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
+    return fd >= 0 && connect(fd, (const struct sockaddr *)address, sizeof(*address)) != 0 &&
+           errno == ECONNREFUSED;
 }
 
 static enum km_err listen_at(int fd, const char *path, struct km_error *error)

@@ -65,17 +65,14 @@ enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
 /* Returns Vault's response envelope around `data`, or NULL if memory runs out. */
 static json_t *envelope_of(const struct agent_route *route, json_t *data)
 {
-    json_t *body = json_pack("{s:s, s:s, s:b, s:i, s:O, s:n, s:n, s:n}", "request_id", "",
-                             "lease_id", "", "renewable", false, "lease_duration", 0, "data", data,
-                             "wrap_info", "warnings", "auth");
+    json_auto_t *body = json_pack("{s:s, s:s, s:b, s:i, s:O, s:n, s:n, s:n}", "request_id", "",
+                                  "lease_id", "", "renewable", false, "lease_duration", 0, "data",
+                                  data, "wrap_info", "warnings", "auth");
 
     /* Below sys/, Vault has some members at the top, some in `data`, and some in both places. */
-    if (strncmp(route->path, "sys/", 4) == 0 && json_object_update(body, data) != 0) {
-        json_decref(body);
+    if (strncmp(route->path, "sys/", strlen("sys/")) == 0 && json_object_update(body, data) != 0)
         return NULL;
-    }
-
-    return body;
+    return KM_TAKE(body);
 }
 
 struct agent_response agent_answer(struct agent *agent, const struct agent_input *input)
@@ -101,6 +98,7 @@ struct agent_response agent_answer(struct agent *agent, const struct agent_input
     if (!err)
         return (struct agent_response){MHD_HTTP_OK, body};
 
+    /* A failed handler may still have a body, such as the results of a batch. */
     struct agent_response response = agent_refuse(input, err, error.reason);
     if (body) {
         json_decref(response.body);

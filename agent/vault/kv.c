@@ -154,8 +154,10 @@ static enum km_err store_after_latest(struct login *login, const char *name, jso
     if (history.waiting != 0)
         return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH "; version %u waits for a backup",
                        history.waiting);
-    if (err || history.latest->key_version != update.expected_version ||
-        (history.deleted_ms != 0 && !may_be_deleted))
+
+    bool is_expected = !err && history.latest->key_version == update.expected_version;
+    bool is_deleted = history.deleted_ms != 0;
+    if (!is_expected || (is_deleted && !may_be_deleted))
         return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH);
 
     update.expected_version = history.newest;
@@ -228,7 +230,7 @@ static enum km_err patch_once(struct agent *agent, const struct agent_request *r
  * with a final slash. */
 static json_t *children_of(const struct secret_list *list, size_t directory_len)
 {
-    json_t *names = json_array();
+    json_auto_t *names = json_array();
     const char *previous = "";
 
     for (size_t i = 0; i < list->n; i++) {
@@ -238,15 +240,13 @@ static json_t *children_of(const struct secret_list *list, size_t directory_len)
 
         if (slash && strncmp(name, previous, len) == 0)
             continue;
-        if (json_array_append_new(names, json_stringn(name, len)) != 0) {
-            json_decref(names);
+        if (json_array_append_new(names, json_stringn(name, len)) != 0)
             return NULL;
-        }
 
         previous = name;
     }
 
-    return names;
+    return KM_TAKE(names);
 }
 
 static void omit_destroyed(struct secret_list *list)

@@ -64,7 +64,7 @@ enum km_err kv_history_init(struct login *login, const char *name, struct kv_his
         const Kmw__KeyInfo *version = show->versions[i];
 
         ret->newest = version->key_version;
-        if (ret->current != 0) {
+        if (ret->current != 0) { /* this version is newer than the current one */
             if (!is_destroyed(version) && version->state != KMW__KEY_STATE__KEY_COMPROMISED)
                 ret->waiting = version->key_version;
             continue;

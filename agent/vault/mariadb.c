@@ -82,7 +82,7 @@ enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *
     uint32_t version = agent_number(request->parameters, "version");
 
     enum km_err err = read_once(agent, request->name, version, ret, error);
-    if (version == 0 || !is_temporary(err))
+    if (version == SECRET_CURRENT || !is_temporary(err))
         return err;
 
     if (++agent->n_waiting <= WAITING_MAX) {

@@ -234,16 +234,9 @@ enum km_err agent_convert(json_t *object, const struct agent_parameter *table,
     return KM_OK;
 }
 
-const char *agent_text(const json_t *object, const char *name)
-{
-    const char *text = json_string_value(json_object_get(object, name));
-
-    return text ? text : "";
-}
-
 ProtobufCBinaryData agent_bytes(const json_t *object, const char *name)
 {
-    return km_bytes(agent_text(object, name), json_string_length(json_object_get(object, name)));
+    return km_bytes(cli_json_text(object, name), json_string_length(json_object_get(object, name)));
 }
 
 bool agent_flag(const json_t *object, const char *name)

@@ -118,8 +118,8 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
 
     KM_TRY(init_cipher(key, item, &cipher, error));
 
-    json_auto_t *decoded =
-        agent_decode_versioned(agent_text(item, "ciphertext"), false /* is_url */, &cipher.version);
+    json_auto_t *decoded = agent_decode_versioned(cli_json_text(item, "ciphertext"),
+                                                  false /* is_url */, &cipher.version);
     if (!decoded)
         return km_fail(error, KM_ERR_ARG, "`ciphertext` must be vault:vVERSION: and base64");
 
@@ -156,7 +156,7 @@ static enum km_err decrypt_item(struct transit_key *key, const json_t *item, jso
     KM_TRY(open_ciphertext(key, item, &plaintext, &version, error));
 
     *ret = json_pack("{s:o}", "plaintext",
-                     transit_encode(0 /* version */, plaintext, false /* is_url */));
+                     transit_encode(0 /* no prefix */, plaintext, false /* is_url */));
     return KM_OK;
 }
 
@@ -186,7 +186,7 @@ static enum km_err make_data_key(struct transit_key *key, const json_t *item, js
 
     enum km_err err = make_ciphertext(key, item, value, NULL /* rewrap */, ret, error);
     if (!err && json_object_set_new(*ret, "plaintext",
-                                    transit_encode(0 /* version */, value, false /* is_url */)))
+                                    transit_encode(0 /* no prefix */, value, false /* is_url */)))
         err = km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     km_wipe(buffer, sizeof(buffer));
@@ -256,7 +256,8 @@ static enum km_err execute_batch(const struct use *use, struct transit_key *key,
                                use->reports_valid ? json_false() : NULL);
         }
 
-        if (json_object_set_new(result, "reference", json_string(agent_text(item, "reference"))) ||
+        if (json_object_set_new(result, "reference",
+                                json_string(cli_json_text(item, "reference"))) ||
             json_array_append(results, result))
             return km_fail(error, KM_ERR_NOMEM, "out of memory");
     }

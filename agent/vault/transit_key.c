@@ -5,8 +5,8 @@
  */
 #include "agent/vault/transit.h"
 
-#include "common/program/values.h"
 #include "common/util/array.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
@@ -183,21 +183,17 @@ static json_t *encode_public_key(const EVP_PKEY *key)
 {
     uint8_t raw[ED25519_KEY_LEN];
     size_t len = sizeof(raw);
-    json_t *text = NULL;
+    char *pem = NULL;
 
     if (EVP_PKEY_is_a(key, "ED25519") && EVP_PKEY_get_raw_public_key(key, raw, &len) == 1)
-        return transit_encode(0 /* version */, km_bytes(raw, len), false /* is_url */);
+        return transit_encode(0 /* no prefix */, km_bytes(raw, len), false /* is_url */);
 
-    BIO *bio = BIO_new(BIO_s_mem());
-    if (bio && PEM_write_bio_PUBKEY(bio, key) == 1) {
-        char *pem = NULL;
-        long pem_len = BIO_get_mem_data(bio, &pem);
+    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new(BIO_s_mem());
+    if (!bio || PEM_write_bio_PUBKEY(bio, key) != 1)
+        return NULL;
 
-        text = json_stringn(pem, (size_t)pem_len);
-    }
-
-    BIO_free(bio);
-    return text;
+    long pem_len = BIO_get_mem_data(bio, &pem);
+    return json_stringn(pem, (size_t)pem_len);
 }
 
 static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *version,
@@ -294,7 +290,7 @@ enum km_err transit_key_read(struct agent *agent, const struct agent_request *re
 static enum km_err choose_algorithm(const json_t *parameters, struct key_algorithm *ret,
                                     struct km_error *error)
 {
-    const char *name = agent_text(parameters, "type");
+    const char *name = cli_json_text(parameters, "type");
     size_t len = agent_number(parameters, "key_size");
     size_t i = 0;
 

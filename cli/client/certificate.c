@@ -638,7 +638,8 @@ static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *
     return CLI_OK;
 }
 
-/* The order of the steps gives applications a complete chain at all times. */
+/* Adds the issuers, then renews the key's own certificate, and only then removes all others. This
+ * order gives applications a complete chain at all times. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
                                       const STACK_OF(X509) * chain, bool *ret_is_changed)
 {
@@ -662,7 +663,8 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
         }
     }
 
-    if (!old || same != stored.own || !km_bytes_equal(old->cka_id, version->cka_id)) {
+    bool is_up_to_date = old && same == stored.own && km_bytes_equal(old->cka_id, version->cka_id);
+    if (!is_up_to_date) {
         KM_TRY(store_own(login, version, own, old));
         is_changed = true;
     }

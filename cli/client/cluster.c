@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Connects to the cluster and sends requests as the command's options say. Logs failures. Main
- * thread.
+ * Connects to the cluster and sends requests as the command's options say. Fetches the most
+ * authoritative status, and follows a change of membership to its end. Logs failures. Main thread.
  */
 #include "cli/client/cluster.h"
 
@@ -15,11 +15,10 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 #include <unistd.h>
 
 #define DEFAULT_CONFIG CLI_CONF_DIR "/client.conf"
-#define POLL_INTERVAL_NS (200 * 1000 * 1000)
+#define POLL_INTERVAL_US (200 * 1000)
 #define LAG_POLLS_MAX 10 /* polls until a successful change must show in the status */
 
 #define ROUND_TRIP_MS 300      /* assumed until a status is known */
@@ -40,6 +39,8 @@ static bool is_dry_run_due; /* the next change is sent as a dry run */
 
 /* The longest round trip between servers in the last status. */
 static unsigned longest_round_trip_ms = ROUND_TRIP_MS;
+
+/* --- connecting --- */
 
 const char *cluster_find_config(const char *config)
 {
@@ -123,6 +124,8 @@ void cluster_connect_for_reconfigure(unsigned timeout_s)
     cluster_connect();
 }
 
+/* --- requests --- */
+
 /* As cluster_try_call, without --wait and --dry-run. Sets `*ret_approval` as call_send does. */
 static enum cli_exit send_request(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                   uint64_t *ret_approval, struct km_error *error)
@@ -167,8 +170,10 @@ static void finish_dry_run(struct km_client *client, Kmw__Request request)
 enum cli_exit cluster_try_call(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                struct km_error *error)
 {
-    if (is_dry_run_due && request->op_case != KMW__REQUEST__OP_TOKEN_LIST &&
-        request->op_case != KMW__REQUEST__OP_LOGIN)
+    bool is_part_of_login = request->op_case == KMW__REQUEST__OP_TOKEN_LIST ||
+                            request->op_case == KMW__REQUEST__OP_LOGIN;
+
+    if (is_dry_run_due && !is_part_of_login)
         finish_dry_run(client, *request);
 
     for (uint64_t previous = 0, pending;; previous = pending) {
@@ -232,6 +237,8 @@ enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
+/* --- the status, and requests to single servers --- */
+
 static void remember_round_trips(const Kmw__ClusterStatusReply *status)
 {
     longest_round_trip_ms = 0;
@@ -248,7 +255,7 @@ static void remember_round_trips(const Kmw__ClusterStatusReply *status)
  * connecting and for lost packets, but is short enough if the server is down. */
 static unsigned single_server_timeout_ms(void)
 {
-    return 1000 + 12 * longest_round_trip_ms;
+    return 1000 /* ms */ + 12 /* round trips */ * longest_round_trip_ms;
 }
 
 enum cli_exit cluster_try_status(struct km_client *client, Kmw__Reply **ret, struct km_error *error)
@@ -304,17 +311,19 @@ struct km_client *cluster_open_server(const char *config, const struct km_client
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }
 
+KM_DEFINE_CLEANUP(free_client, struct km_client, km_client_free)
+
 /* Fetches the status from `server` only. Returns NULL if it does not reply. */
 static Kmw__Reply *fetch_single_status(const struct km_client_server *server)
 {
     KM_WAITING_FOR("server %s", server->name);
+    KM_CLEANUP(free_client)
     struct km_client *client = cluster_open_server(
         cli_options.config, server, single_server_timeout_ms(), false /* is_pinned */);
     Kmw__Reply *reply = NULL;
 
     if (!client || cluster_try_status(client, &reply, NULL) != CLI_OK)
-        reply = NULL;
-    km_client_free(client);
+        return NULL;
     return reply;
 }
 
@@ -362,6 +371,7 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
     KM_WAITING_FOR("server %s", server->name);
     struct km_client_server entry = cluster_address_of(server);
     unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
+    KM_CLEANUP(free_client)
     struct km_client *client =
         cluster_open_server(cli_options.config, &entry, timeout_ms, false /* is_pinned */);
 
@@ -369,10 +379,7 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
         return CALL_FAILURE(CLI_FAILED, error, "cannot create a client for server %s",
                             server->name);
 
-    enum cli_exit code = cluster_try_call(client, request, ret, error);
-
-    km_client_free(client);
-    return code;
+    return cluster_try_call(client, request, ret, error);
 }
 
 enum cli_exit cluster_fetch_status(struct km_client *client, Kmw__Reply **ret)
@@ -453,6 +460,8 @@ Kmw__Reply *cluster_fetch_status_except(const char *name)
     return best;
 }
 
+/* --- changes of membership --- */
+
 static enum cli_exit fetch_progress(cluster_progress_fn progress_of, const void *arg,
                                     enum cluster_progress *ret)
 {
@@ -465,11 +474,28 @@ static enum cli_exit fetch_progress(cluster_progress_fn progress_of, const void 
     return CLI_OK;
 }
 
+/* After a successful change, the status may come from a server that has not applied it yet. The
+ * number of polls is bounded, because a removed server never applies it. */
+static enum cli_exit poll_while_lagging(cluster_progress_fn progress_of, const void *arg,
+                                        int64_t end_ms, enum cluster_progress *progress)
+{
+    for (int polls = 0; polls < LAG_POLLS_MAX; polls++) {
+        bool is_lagging = *progress == CLUSTER_NOT_BEGUN || *progress == CLUSTER_UNKNOWN;
+
+        if (!is_lagging || km_boot_ms() >= end_ms)
+            break;
+
+        usleep(POLL_INTERVAL_US);
+        KM_TRY(fetch_progress(progress_of, arg, progress));
+    }
+
+    return CLI_OK;
+}
+
 enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
                                   cluster_progress_fn progress_of, const void *arg)
 {
     KM_WAITING_FOR("the cluster to complete the change");
-    const struct timespec pause = {.tv_nsec = POLL_INTERVAL_NS};
     const int64_t start_ms = km_boot_ms() - approval_wait.spent_ms;
     enum cluster_progress progress = CLUSTER_UNKNOWN;
 
@@ -483,19 +509,8 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
             return cli_fail(result, &error);
 
         enum cli_exit code = fetch_progress(progress_of, arg, &progress);
-
-        /* The status may come from a server that has not applied the change yet. The number of
-         * polls is bounded, because a removed server never applies it. */
-        for (int polls = 0; polls < LAG_POLLS_MAX && code == CLI_OK && result == CLI_OK; polls++) {
-            bool is_lagging = progress == CLUSTER_NOT_BEGUN || progress == CLUSTER_UNKNOWN;
-
-            if (!is_lagging || km_boot_ms() >= end_ms)
-                break;
-
-            nanosleep(&pause, NULL);
-            code = fetch_progress(progress_of, arg, &progress);
-        }
-
+        if (code == CLI_OK && result == CLI_OK)
+            code = poll_while_lagging(progress_of, arg, end_ms, &progress);
         if (code != CLI_OK)
             return result == CLI_OK ? CLI_OK : code;
 
@@ -518,9 +533,11 @@ enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
             return result == CLI_OK ? CLI_UNREACHABLE : result;
         }
 
-        nanosleep(&pause, NULL);
+        usleep(POLL_INTERVAL_US);
     }
 }
+
+/* --- lookups, and calls that exit on failure --- */
 
 bool cluster_is_hsm_working(const Kmw__HsmStatus *hsm)
 {
@@ -608,7 +625,10 @@ static const Kmw__Server *find_last_selected(const struct cluster_selector *sele
 const Kmw__Server *cluster_require_server(const struct cluster_selector *selector,
                                           const Kmw__ClusterStatusReply **ret_status)
 {
-    if (!selector->name == (selector->id == 0))
+    bool has_name = selector->name != NULL;
+    bool has_id = selector->id != 0;
+
+    if (has_name == has_id)
         cli_exit(KM_LOG_FAILURE(
             CLI_USAGE, "give either a server's name or --id; see `keymoot cluster status`"));
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Finds and prints keys for the `keymoot key` commands. Only labels, ids, states and
- * fingerprints reach this program, never key material. Main thread.
+ * Finds and prints keys for the `keymoot key` commands, and writes their PEM files. Only labels,
+ * ids, states and fingerprints reach this program, never key material. Main thread.
  */
 #include "cli/client/key.h"
 
@@ -289,12 +289,6 @@ void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
                    key_erasure_text(key->erase_ms, erasure));
 }
 
-void key_exposure_cells(struct cli_table *table, const Kmw__KeyInfo *key)
-{
-    cli_table_bool(table, key->is_extractable);
-    cli_table_bool(table, key->is_trusted);
-}
-
 struct cli_table *key_table_new(bool has_tokens, bool is_json)
 {
     return cli_table_new("keys", has_tokens ? columns : &columns[1], is_json);
@@ -329,7 +323,8 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
     cli_table_time(table, key->next_rotation_ms);
     cli_table_time(table, key->erase_ms);
     cli_table_cell(table, "%s", key->origin);
-    key_exposure_cells(table, key);
+    cli_table_bool(table, key->is_extractable);
+    cli_table_bool(table, key->is_trusted);
 }
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
@@ -398,8 +393,9 @@ static bool has_only_blocks_of(const char *text, size_t len, const char *type)
     return state == BETWEEN && strlen(text) == len;
 }
 
-/* The key file in an application's configuration may hold the only copy of a private key. If `pem`
- * is NULL, this writes the old content again, which meets every obstacle that new content would. */
+/* Replaces a file only if all its blocks have this `type`, because the key file of an application
+ * may hold the only copy of a private key. If `pem` is NULL, this is a trial: it writes the old
+ * content again, which meets every obstacle that new content would. */
 static enum km_err replace_pem(const char *path, const ProtobufCBinaryData *pem, const char *type,
                                struct km_error *error)
 {
@@ -428,7 +424,7 @@ enum cli_exit key_check_pem_output(const char *path, const char *type)
     enum km_err err;
 
     if (km_file_exists(path)) {
-        err = replace_pem(path, NULL, type, &error);
+        err = replace_pem(path, NULL /* a trial */, type, &error);
     } else {
         struct km_file_draft draft;
 

@@ -89,9 +89,6 @@ void key_hex_cell(struct cli_table *table, const ProtobufCBinaryData *data);
 /* Adds a cell with the key's state, and whether it may process data or waits to be erased. */
 void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key);
 
-/* Adds two cells: whether the key is extractable, and whether it is trusted. */
-void key_exposure_cells(struct cli_table *table, const Kmw__KeyInfo *key);
-
 /* Creates a table for key_table_add. Free it with cli_table_free. */
 struct cli_table *key_table_new(bool has_tokens, bool is_json);
 

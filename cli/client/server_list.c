@@ -131,7 +131,7 @@ static void set_line(struct document *document, const char *section, const char 
 static void set_server(struct document *document, const char *name,
                        const struct km_client_server *server)
 {
-    char line[sizeof(*server) + 8] = "";
+    char line[sizeof(*server) + sizeof(" =  \n")] = "";
 
     if (server)
         snprintf(line, sizeof(line), "%s = %s %s\n", name, server->zone, server->address);
@@ -349,7 +349,7 @@ static void complete_zone(const struct candidate *candidate, struct document *do
  * the history and the revoked keys. */
 static void apply_survey(const struct survey *survey, struct document *document)
 {
-    char line[KM_HEX_SIZE(KM_TLS_KEY_LEN) + KM_NAME_MAX + 8];
+    char line[KM_HEX_SIZE(KM_TLS_KEY_LEN) + KM_NAME_MAX + sizeof(" = \n")];
     size_t n_lines = survey->n_configured; /* under [servers]; a replaced line counts twice */
     size_t len;
     const char *key;
@@ -357,14 +357,15 @@ static void apply_survey(const struct survey *survey, struct document *document)
 
     for (size_t i = 0; i < survey->n; i++) {
         const struct candidate *each = &survey->candidates[i];
+        bool is_in_file = i < survey->n_configured;
 
         if (each->has_notice && !is_running(each) && has_left(survey, each->server.name)) {
             set_server(document, each->server.name, NULL);
             n_lines--;
-        } else if (i >= survey->n_configured && is_serving(each) && n_lines < KM_SERVERS_MAX) {
+        } else if (!is_in_file && is_serving(each) && n_lines < KM_SERVERS_MAX) {
             set_server(document, each->server.name, &each->server);
             n_lines++;
-        } else if (i < survey->n_configured && is_serving(each) &&
+        } else if (is_in_file && is_serving(each) &&
                    strcmp(each->server.zone, SERVER_LIST_NO_ZONE) == 0) {
             complete_zone(each, document);
         }

@@ -74,7 +74,7 @@ static void print_line(const char *line)
         fputs(line[0] == '+' ? "\033[32m" : "\033[31m", stdout);
 
     for (int column = 0; *line != '\0' && *line != '\n'; column++) {
-        bool begins_character = (*line & 0xc0) != 0x80;
+        bool begins_character = (*line & 0xc0) != 0x80; /* not a UTF-8 continuation byte */
 
         if (begins_character && column >= width - 1)
             column = printf("\n(continued) ") - 1;
@@ -94,7 +94,7 @@ static enum cli_exit run_diff(const char *const *arguments, FILE *output)
     if (pid < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; install diffutils", error.reason);
 
-    int status = cli_wait(pid);
+    int status = cli_wait(pid); /* 0 if the texts are equal, 1 if they differ */
     bool is_readable = lseek(fileno(output), 0, SEEK_SET) == 0;
 
     while (is_readable && getline(&line, &size, output) > 0)

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Parses a command's options and prints its --help, both from the same table. Main thread.
+ * Parses a command's options and prints its --help, both from the same table. Also asks for
+ * confirmation, reports a failure, and exits with the command's status. Main thread.
  */
 #define CLI_DEFINING_FAIL
 #include "cli/core/cli.h"

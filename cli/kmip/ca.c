@@ -123,13 +123,14 @@ X509 *kmip_ca_ensure(void)
 void kmip_ca_issue(const struct kmip_client *subject, const char *alt_names, unsigned days,
                    struct kmip_credential *ret)
 {
+    const bool is_gateway = alt_names != NULL;
     const struct km_cert_extension extensions[] = {
         {NID_basic_constraints, "critical,CA:FALSE"},
         {NID_key_usage, "critical,digitalSignature,keyEncipherment"},
-        {NID_ext_key_usage, alt_names ? "serverAuth" : "clientAuth"},
+        {NID_ext_key_usage, is_gateway ? "serverAuth" : "clientAuth"},
         {NID_subject_key_identifier, "hash"},
         {NID_authority_key_identifier, "keyid"},
-        {alt_names ? NID_subject_alt_name : 0, alt_names},
+        {is_gateway ? NID_subject_alt_name : NID_undef /* ends the list */, alt_names},
         {0},
     };
     X509 *issuer = sk_X509_value(ca.chain, 0);

@@ -79,7 +79,7 @@ static void add_alt_name(const char *host)
     bool is_ip = km_parse_address(host, ip);
     size_t len = strlen(job.alt_names);
 
-    snprintf(address, sizeof(address), "%s:1", host);
+    snprintf(address, sizeof(address), "%s:1", host); /* km_is_address needs some port */
     if (!is_ip && (host[0] == '[' || !km_is_address(address)))
         cli_exit(KM_LOG_FAILURE(
             CLI_USAGE, "invalid --host '%s': expected a DNS name or an IP address, without a port",
@@ -139,17 +139,14 @@ static void check_old_certificate(const X509 *ca)
 /* Clients that use a name which a renewal has left out refuse the gateway. */
 static void warn_of_other_names(void)
 {
-    char *old = certificate_alt_names_text(sk_X509_value(job.old, 0));
-    char *new = certificate_alt_names_text(job.credential.cert);
+    KM_CLEANUP(km_freep) char *old = certificate_alt_names_text(sk_X509_value(job.old, 0));
+    KM_CLEANUP(km_freep) char *new = certificate_alt_names_text(job.credential.cert);
 
     if (strcmp(new, old) != 0)
         km_log(KM_LOG_WARN,
                "the old certificate was for %s; if clients use a name that is now missing, repeat "
                "the command with it",
                old);
-
-    free(new);
-    free(old);
 }
 
 static void write_file(const char *path, ProtobufCBinaryData content)
