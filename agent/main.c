@@ -63,7 +63,7 @@ static void add_directory_of(struct directories *list, const char *file)
 
     snprintf(path, sizeof(path), "%s", file);
     const char *directory = strdup(dirname(path));
-    cli_check_allocation(directory != NULL);
+    km_check_allocation(directory != NULL);
     list->paths[list->n++] = directory;
 
     if (readlink(file, target, sizeof(target) - 1) < 0)

@@ -260,7 +260,7 @@ static void complete_argument(const struct km_option *options)
     /* Take --config and --token from the line. It is unfinished, so ignore the errors. */
     cli_options.timeout_s = TIMEOUT_S;
     enum km_err err = km_options_parse(options, cli_invocation.argc, cli_invocation.argv, NULL);
-    cli_check_allocation(err != KM_ERR_NOMEM);
+    km_check_allocation(err != KM_ERR_NOMEM);
 
     if (option && option->kind != KM_OPT_FLAG && !strchr(previous, '='))
         offer_values(option);

@@ -43,7 +43,7 @@ static enum cli_exit execute_program(const struct cli_command *command, char **w
 
     snprintf(name, sizeof(name), "keymoot-%s", command->group);
     words[0] = name;
-    execvpe(cli_find_program(name, path), words, pin_get_environment());
+    execvpe(km_program_find(name, path), words, pin_get_environment());
     return KM_LOG_FAILURE(CLI_FAILED, "cannot execute %s: %s; install it beside this program", name,
                           strerror(errno));
 }

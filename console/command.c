@@ -47,7 +47,7 @@ static bool output_open(struct output *output)
     output->fd = fds[0];
     output->child_fd = fds[1];
     output->buffer = malloc(LINE_LEN_MAX);
-    cli_check_allocation(output->buffer != NULL);
+    km_check_allocation(output->buffer != NULL);
     return true;
 }
 
@@ -126,7 +126,7 @@ static enum cli_exit read_to_end(const struct console *console, struct output *o
 
 /* --- the process --- */
 
-/* Returns as cli_spawn. */
+/* Returns as km_program_spawn. */
 static pid_t spawn(const struct console *console, const char *const *arguments, int out_fd,
                    int err_fd, struct km_error *error)
 {
@@ -146,7 +146,7 @@ static pid_t spawn(const struct console *console, const char *const *arguments, 
     argv[n++] = "--config";
     argv[n++] = console->config;
 
-    return cli_spawn(argv, (struct cli_streams){CLI_DEV_NULL, out_fd, err_fd}, error);
+    return km_program_spawn(argv, (struct km_streams){KM_DEV_NULL, out_fd, err_fd}, error);
 }
 
 /* Passes on the command's lines, and returns its exit status or CLI_FAILED. */
@@ -165,11 +165,11 @@ static enum cli_exit run(const struct console *console, const char *const *argum
     close_fd(&err->child_fd);
     if (read_to_end(console, out, err, limit_s, error) != CLI_OK) {
         kill(pid, SIGKILL);
-        cli_wait(pid);
+        km_program_wait(pid);
         return CLI_FAILED;
     }
 
-    int status = cli_wait(pid);
+    int status = km_program_wait(pid);
     if (status < 0)
         return CALL_FAILURE(CLI_FAILED, error, "the command was ended by signal %d", -status);
     return (enum cli_exit)status;
@@ -210,6 +210,6 @@ json_t *console_result(const struct console_outcome *outcome, json_t *data)
     json_t *result = json_pack("{s:s, s:s, s:o?}", "state", state_of(outcome->code), "message",
                                outcome->error.reason, "data", data);
 
-    cli_check_allocation(result != NULL);
+    km_check_allocation(result != NULL);
     return result;
 }

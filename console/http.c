@@ -94,7 +94,7 @@ static enum MHD_Result send_json(struct MHD_Connection *request, json_t *value)
     char *text = json_dumps(value, JSON_COMPACT | JSON_REAL_PRECISION(15));
 
     json_decref(value);
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
 
     struct MHD_Response *response =
         MHD_create_response_from_buffer(strlen(text), text, MHD_RESPMEM_MUST_FREE);

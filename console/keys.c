@@ -74,17 +74,17 @@ struct console_keys {
 
     size_t total;
     json_t *counts[N_COUNTED]; /* from each value to its number of keys */
-    char period_ends[N_PERIODS][CLI_TIME_SIZE];
+    char period_ends[N_PERIODS][KM_TIME_SIZE];
 };
 
 struct console_keys *console_keys_new(void)
 {
-    struct console_keys *keys = cli_calloc(1, sizeof(*keys));
+    struct console_keys *keys = km_calloc(1, sizeof(*keys));
 
     for (enum field field = 0; field < N_COUNTED; field++)
-        cli_check_allocation((keys->counts[field] = json_object()) != NULL);
+        km_check_allocation((keys->counts[field] = json_object()) != NULL);
     for (size_t i = 0; i < N_PERIODS; i++)
-        cli_format_time(km_utc_ms() + periods[i].days * DAY_MS, keys->period_ends[i]);
+        km_format_time(km_utc_ms() + periods[i].days * DAY_MS, keys->period_ends[i]);
 
     return keys;
 }
@@ -141,7 +141,7 @@ static void keep(struct console_keys *keys, const char *const fields[N_FIELDS])
     }
 
     struct key_row *row = malloc(size);
-    cli_check_allocation(row && keys->rows);
+    km_check_allocation(row && keys->rows);
 
     char *at = row->text;
     for (enum field field = 0; field < N_FIELDS; field++) {
@@ -160,7 +160,7 @@ static void add_key(struct console_keys *keys, const json_t *key)
     char state[32];
 
     for (enum field field = 0; field < N_FIELDS; field++)
-        fields[field] = cli_json_text(key, field_names[field]);
+        fields[field] = km_json_text(key, field_names[field]);
 
     /* Details follow a comma: "deactivated, may process". */
     snprintf(state, sizeof(state), "%.*s", (int)strcspn(fields[FIELD_STATE], ","),
@@ -184,7 +184,7 @@ bool console_keys_add(void *keys, const char *line, size_t len)
         return false;
 
     /* A pair counts once. */
-    if (strcmp(cli_json_text(key, "class"), "public") != 0)
+    if (strcmp(km_json_text(key, "class"), "public") != 0)
         add_key(keys, key);
     return true;
 }
@@ -218,11 +218,11 @@ json_t *console_keys_finish(struct console_keys *keys)
         qsort(keys->rows, keys->n_rows, sizeof(*keys->rows), compare_rows);
 
     for (enum field field = 0; field < N_COUNTED; field++)
-        cli_check_allocation(json_object_set(counts, field_names[field], keys->counts[field]) == 0);
+        km_check_allocation(json_object_set(counts, field_names[field], keys->counts[field]) == 0);
 
     json_t *summary = json_pack("{s:I, s:I, s:o}", "total", (json_int_t)keys->total, "kept",
                                 (json_int_t)keys->n_rows, "counts", counts);
-    cli_check_allocation(summary != NULL);
+    km_check_allocation(summary != NULL);
     return summary;
 }
 
@@ -271,12 +271,12 @@ json_t *console_keys_page(const struct console_keys *keys, struct MHD_Connection
             continue;
 
         if (n >= offset && n - offset < PAGE_ROWS)
-            cli_check_allocation(json_array_append_new(rows, row_json(keys->rows[i])) == 0);
+            km_check_allocation(json_array_append_new(rows, row_json(keys->rows[i])) == 0);
         n++;
     }
 
     json_t *page = json_pack("{s:I, s:i, s:o}", "matches", (json_int_t)n, "page_rows", PAGE_ROWS,
                              "rows", rows);
-    cli_check_allocation(page != NULL);
+    km_check_allocation(page != NULL);
     return page;
 }

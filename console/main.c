@@ -143,7 +143,7 @@ static enum cli_exit run(void)
     char path[PATH_MAX];
 
     console_parse_options(&console.options);
-    console.program = cli_find_program("keymoot", path);
+    console.program = km_program_find("keymoot", path);
     console.config = cluster_find_config(cli_options.config);
 
     KM_TRY(read_identity(&console));

@@ -89,7 +89,7 @@ static char *common_part(json_t *record)
         json_object_del(copy, "args");
 
     char *text = json_dumps(copy, JSON_COMPACT);
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     return text;
 }
 
@@ -118,7 +118,7 @@ static bool add_match(void *arg, const char *line, size_t len)
 
     json_t *group = json_pack("{s:o, s:f, s:f}", "record", record, "count", (double)count,
                               "first_ms", (double)first_ms);
-    cli_check_allocation(json_object_set_new(matches->groups, key, group) == 0);
+    km_check_allocation(json_object_set_new(matches->groups, key, group) == 0);
     matches->n++;
     free(key);
     return true;
@@ -135,7 +135,7 @@ static json_t *fetch_groups(const struct console *console, const char *const *ar
     *ret_outcome = console_run(console, arguments, LIMIT_S, add_match, &matches);
     json_object_foreach(matches.groups, key, group)
     {
-        cli_check_allocation(json_array_insert(newest, 0, group) == 0);
+        km_check_allocation(json_array_insert(newest, 0, group) == 0);
         json_array_remove(newest, GROUPS_SHOWN);
     }
 

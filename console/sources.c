@@ -119,9 +119,9 @@ json_t *console_fetch_document(const struct console *console, const char *const 
     size_t len = 0;
     FILE *stream = open_memstream(&text, &len);
 
-    cli_check_allocation(stream != NULL);
+    km_check_allocation(stream != NULL);
     *ret_outcome = console_run(console, arguments, limit_s, append_line, stream);
-    cli_check_allocation(fclose(stream) == 0);
+    km_check_allocation(fclose(stream) == 0);
 
     json_t *document = json_loadb(text, len, 0, NULL);
     free(text);
@@ -253,7 +253,7 @@ static json_t *describe(const struct source *source)
     int64_t now_ms = km_boot_ms();
 
     /* clang-format off */
-    cli_check_allocation(json_object_update_new(object, json_pack("{s:I, s:I, s:I, s:b}",
+    km_check_allocation(json_object_update_new(object, json_pack("{s:I, s:I, s:I, s:b}",
         "finished_ms", (json_int_t)source->finished_ms,
         "age_ms", (json_int_t)(now_ms - source->finished_ms),
         "overdue_ms", (json_int_t)MAX(now_ms - source->due_ms, 0),
@@ -273,7 +273,7 @@ json_t *console_sources_poll(struct console *console, const char *refresh, const
 
         if (!(rows[i].flags & IF_SHOWN) || (shown && strcmp(shown, rows[i].name) == 0))
             start_if_due(source, refresh);
-        cli_check_allocation(json_object_set_new(all, rows[i].name, describe(source)) == 0);
+        km_check_allocation(json_object_set_new(all, rows[i].name, describe(source)) == 0);
     }
 
     pthread_mutex_unlock(&sources->lock);
@@ -326,7 +326,7 @@ json_t *console_sources_page(struct console *console, const char *name,
 
 void console_sources_open(struct console *console)
 {
-    struct console_sources *sources = cli_calloc(1, sizeof(*sources));
+    struct console_sources *sources = km_calloc(1, sizeof(*sources));
 
     *sources = (struct console_sources){.lock = PTHREAD_MUTEX_INITIALIZER,
                                         .has_finished = PTHREAD_COND_INITIALIZER,

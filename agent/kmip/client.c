@@ -53,7 +53,7 @@ enum km_err kmip_client_check(struct login *login, const X509 *cert, struct km_e
                        client.name);
 
     int len = i2d_X509(cert, &der);
-    cli_check_allocation(len > 0);
+    km_check_allocation(len > 0);
     kmip_client_label(client.name, label);
 
     /* Only a private object counts, because a public one can be added without the PIN. */

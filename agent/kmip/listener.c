@@ -148,7 +148,7 @@ static struct account *account_of(struct kmip_listener *listener, X509 *certific
             X509_subject_name_cmp(account->certificate, certificate) == 0)
             return account;
 
-    account = cli_calloc(1, sizeof(*account));
+    account = km_calloc(1, sizeof(*account));
     account->client = *client;
     account->certificate = certificate;
     X509_up_ref(certificate);
@@ -378,7 +378,7 @@ static int accept_connection(struct kmip_listener *listener)
     (void)setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_IDLE_S}, sizeof(int));
     (void)setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
 
-    struct connection *connection = cli_calloc(1, sizeof(*connection));
+    struct connection *connection = km_calloc(1, sizeof(*connection));
 
     connection->listener = listener;
     connection->fd = fd;
@@ -543,7 +543,7 @@ static void free_listener(struct kmip_listener *listener)
 enum cli_exit kmip_listener_open(struct login *login, struct kmip_settings *settings,
                                  struct kmip_listener **ret)
 {
-    struct kmip_listener *listener = cli_calloc(1, sizeof(*listener));
+    struct kmip_listener *listener = km_calloc(1, sizeof(*listener));
     const unsigned max = choose_connections_max();
 
     listener->login = login;

@@ -47,7 +47,7 @@ void kmip_metrics_count(struct kmip_metrics *metrics, const char *client, const 
         at = at->next;
 
     if (!at) {
-        at = cli_calloc(1, sizeof(*at));
+        at = km_calloc(1, sizeof(*at));
         *at = (struct kmip_counter){metrics->counters, client, operation, label_of(result), 0};
         metrics->counters = at;
     }

@@ -157,7 +157,7 @@ enum km_err grpc_server_open(const char *path, struct grpc_service service,
         return err;
     }
 
-    struct grpc_server *server = cli_calloc(1, sizeof(*server));
+    struct grpc_server *server = km_calloc(1, sizeof(*server));
 
     server->service = service;
     for (size_t i = 0; i < KM_COUNT(server->sockets); i++)

@@ -57,7 +57,7 @@ static void free_text(void *text)
 /* Takes the response's body. MHD_NO makes the library close the connection without writing. */
 static enum MHD_Result respond(struct MHD_Connection *connection, struct agent_response answer)
 {
-    size_t flags = JSON_COMPACT | cli_json_precision(answer.body);
+    size_t flags = JSON_COMPACT | km_json_precision(answer.body);
     char *text = answer.body ? json_dumps(answer.body, flags) : strdup("");
     struct MHD_Response *response = NULL;
 

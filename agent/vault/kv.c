@@ -92,7 +92,7 @@ static enum km_err store(struct login *login, const char *name, json_t *fields,
     if (agent_is_mariadb_name(name))
         KM_TRY(agent_mariadb_check_key(name, fields, error));
 
-    size_t flags = JSON_COMPACT | cli_json_precision(fields);
+    size_t flags = JSON_COMPACT | km_json_precision(fields);
     char *text = json_object_size(fields) > 0 ? json_dumps(fields, flags) : strdup(EMPTY_FIELDS);
     if (!text)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");

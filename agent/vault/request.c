@@ -236,7 +236,7 @@ enum km_err agent_convert(json_t *object, const struct agent_parameter *table,
 
 ProtobufCBinaryData agent_bytes(const json_t *object, const char *name)
 {
-    return km_bytes(cli_json_text(object, name), json_string_length(json_object_get(object, name)));
+    return km_bytes(km_json_text(object, name), json_string_length(json_object_get(object, name)));
 }
 
 bool agent_flag(const json_t *object, const char *name)

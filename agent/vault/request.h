@@ -87,7 +87,7 @@ enum km_err agent_convert(json_t *object, const struct agent_parameter *table,
                           struct km_error *error) KM_CHECKED;
 
 /* These return a member of a converted object (borrowed). One that is absent is empty, false or 0;
- * json_object_get tells the difference. For a string, use cli_json_text. */
+ * json_object_get tells the difference. For a string, use km_json_text. */
 ProtobufCBinaryData agent_bytes(const json_t *object, const char *name);
 bool agent_flag(const json_t *object, const char *name);
 uint32_t agent_number(const json_t *object, const char *name);

@@ -118,7 +118,7 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
 
     KM_TRY(init_cipher(key, item, &cipher, error));
 
-    json_auto_t *decoded = agent_decode_versioned(cli_json_text(item, "ciphertext"),
+    json_auto_t *decoded = agent_decode_versioned(km_json_text(item, "ciphertext"),
                                                   false /* is_url */, &cipher.version);
     if (!decoded)
         return km_fail(error, KM_ERR_ARG, "`ciphertext` must be vault:vVERSION: and base64");
@@ -257,7 +257,7 @@ static enum km_err execute_batch(const struct use *use, struct transit_key *key,
         }
 
         if (json_object_set_new(result, "reference",
-                                json_string(cli_json_text(item, "reference"))) ||
+                                json_string(km_json_text(item, "reference"))) ||
             json_array_append(results, result))
             return km_fail(error, KM_ERR_NOMEM, "out of memory");
     }

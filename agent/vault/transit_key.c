@@ -164,7 +164,7 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
         /* No path can name a label that is empty or not UTF-8, so such keys are left out. */
         json_auto_t *name = json_stringn((const char *)key->label.data, key->label.len);
         if (json_string_length(name) > 0 && key->class_ != CKO_PUBLIC_KEY)
-            cli_check_allocation(json_array_append(names, name) == 0);
+            km_check_allocation(json_array_append(names, name) == 0);
     }
 
     key_list_free(&list);
@@ -200,7 +200,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
                                json_t *versions, struct km_error *error)
 {
     char number[16];
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
     json_t *entry = NULL;
 
     if (version->class_ == CKO_SECRET_KEY) {
@@ -209,7 +209,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
         KM_TRY(transit_key_select(key, version->key_version, error));
 
         entry = json_pack("{s:s, s:s, s:o, s:s, s:s}", "name", type_of(version).public_name,
-                          "creation_time", cli_format_time(version->created_ms, time), "public_key",
+                          "creation_time", km_format_time(version->created_ms, time), "public_key",
                           encode_public_key(key->signer.public_key), "certificate_chain", "",
                           "hybrid_public_key", "");
     }
@@ -290,7 +290,7 @@ enum km_err transit_key_read(struct agent *agent, const struct agent_request *re
 static enum km_err choose_algorithm(const json_t *parameters, struct key_algorithm *ret,
                                     struct km_error *error)
 {
-    const char *name = cli_json_text(parameters, "type");
+    const char *name = km_json_text(parameters, "type");
     size_t len = agent_number(parameters, "key_size");
     size_t i = 0;
 

@@ -43,13 +43,13 @@ struct message {
 
 static bool is_on(const json_t *item, enum option option)
 {
-    return strcmp(cli_json_text(item, options[option].name), options[option].on) == 0;
+    return strcmp(km_json_text(item, options[option].name), options[option].on) == 0;
 }
 
 static enum km_err check_options(const json_t *item, struct km_error *error)
 {
     for (enum option i = 0; i < KM_COUNT(options); i++) {
-        const char *value = cli_json_text(item, options[i].name);
+        const char *value = km_json_text(item, options[i].name);
 
         if (value[0] != '\0' && strcmp(value, options[i].off) != 0 && !is_on(item, i))
             return km_fail(error, KM_ERR_ARG, "`%s` must be %s or %s", options[i].name,
@@ -61,10 +61,10 @@ static enum km_err check_options(const json_t *item, struct km_error *error)
 
 static const char *find_hash(const json_t *item)
 {
-    const char *name = cli_json_text(item, "hash_algorithm");
+    const char *name = km_json_text(item, "hash_algorithm");
 
     if (name[0] == '\0')
-        name = cli_json_text(item, "algorithm");
+        name = km_json_text(item, "algorithm");
 
     for (size_t i = 0; i < KM_COUNT(hashes); i++)
         if (strcmp(hashes[i].vault_name, name) == 0)
@@ -169,7 +169,7 @@ enum km_err transit_verify(struct transit_key *key, const json_t *item, json_t *
         return km_fail(error, KM_ERR_ARG, "expected either `signature` or `hmac`");
 
     json_auto_t *decoded =
-        agent_decode_versioned(cli_json_text(item, name), is_on(item, IS_JWS), &message.version);
+        agent_decode_versioned(km_json_text(item, name), is_on(item, IS_JWS), &message.version);
     if (!decoded)
         return km_fail(error, KM_ERR_ARG, "`%s` must be vault:vVERSION: and base64", name);
 

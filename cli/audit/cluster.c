@@ -155,7 +155,7 @@ static void add_log(struct audit_cluster *cluster, uint64_t log)
         return;
 
     cluster->logs = reallocarray(cluster->logs, cluster->n_logs + 1, sizeof(log));
-    cli_check_allocation(cluster->logs != NULL);
+    km_check_allocation(cluster->logs != NULL);
     memmove(cluster->logs + at + 1, cluster->logs + at, (cluster->n_logs++ - at) * sizeof(log));
     cluster->logs[at] = log;
 }
@@ -311,7 +311,7 @@ enum cli_exit audit_cluster_open(struct audit_cluster *cluster)
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));
 
-    cluster->sources = cli_calloc(AUDIT_SOURCES_MAX, sizeof(*cluster->sources));
+    cluster->sources = km_calloc(AUDIT_SOURCES_MAX, sizeof(*cluster->sources));
     for (size_t i = 0; i < conf.n_servers; i++)
         add_source(cluster, &conf.servers[i]);
 

@@ -23,7 +23,7 @@ struct km_audit_link *audit_cursor_position(struct audit_cursor *cursor, uint64_
             return &cursor->positions[i];
 
     cursor->positions = reallocarray(cursor->positions, cursor->n + 1, sizeof(*cursor->positions));
-    cli_check_allocation(cursor->positions != NULL);
+    km_check_allocation(cursor->positions != NULL);
     cursor->positions[cursor->n] = (struct km_audit_link){.server = log};
     return &cursor->positions[cursor->n++];
 }
@@ -137,14 +137,14 @@ enum km_err audit_cursor_write(const struct audit_cursor *cursor, const char *pa
         json_t *entry = json_pack("{s:I, s:I, s:I, s:s}", "server", (json_int_t)position->server,
                                   "seq", (json_int_t)position->self.sequence, "time_ms",
                                   (json_int_t)position->time_ms, "hash", hash);
-        cli_check_allocation(json_array_append_new(logs, entry) == 0);
+        km_check_allocation(json_array_append_new(logs, entry) == 0);
     }
 
     json_auto_t *object = json_pack("{s:I, s:I, s:o}", "inode", (json_int_t)cursor->inode, "bytes",
                                     (json_int_t)cursor->bytes, "logs", logs);
     KM_CLEANUP(km_freep) char *text = json_dumps(object, JSON_INDENT(2));
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     return km_file_write(path, 0600, text, strlen(text), KM_FILE_REPLACE, error);
 }
 

@@ -83,9 +83,9 @@ struct report {
     const char *drills;
     const char *checkpoints;
     const struct km_identity *signer;
-    char start[CLI_TIME_SIZE]; /* of this command, less CLOCK_SKEW_MS */
-    char since[CLI_TIME_SIZE];
-    char until[CLI_TIME_SIZE]; /* empty: no limit */
+    char start[KM_TIME_SIZE]; /* of this command, less CLOCK_SKEW_MS */
+    char since[KM_TIME_SIZE];
+    char until[KM_TIME_SIZE]; /* empty: no limit */
     FILE *body;
 };
 
@@ -97,7 +97,7 @@ static __attribute__((format(printf, 2, 3))) void quote(FILE *body, const char *
     va_start(args, format);
     int len = vasprintf(&text, format, args);
     va_end(args);
-    cli_check_allocation(len >= 0);
+    km_check_allocation(len >= 0);
 
     km_sanitize_text(text);
     fprintf(body, "    %s\n", text);
@@ -109,7 +109,7 @@ static FILE *open_capture(void)
 {
     FILE *file = fdopen(memfd_create("report", MFD_CLOEXEC), "r");
 
-    cli_check_allocation(file != NULL);
+    km_check_allocation(file != NULL);
     return file;
 }
 
@@ -122,7 +122,7 @@ static bool quote_capture(FILE *body, FILE *capture)
 
     for (rewind(capture); getline(&line, &size, capture) > 0; has_lines = true)
         quote(body, "%.*s", (int)strcspn(line, "\n"), line);
-    cli_check_allocation(feof(capture));
+    km_check_allocation(feof(capture));
 
     free(line);
     fclose(capture);
@@ -170,10 +170,11 @@ static int run_command(const struct report *report, const struct section *sectio
     add_option(arguments, "--timeout", cli_options.timeout_s ? timeout : NULL);
     add_option(arguments, "--config", cluster_find_config(cli_options.config));
 
-    pid_t pid = cli_spawn(arguments, (struct cli_streams){0, fileno(out), fileno(err)}, &text);
+    pid_t pid =
+        km_program_spawn(arguments, (struct km_streams){0, fileno(out), fileno(err)}, &text);
     if (pid < 0)
         cli_exit(cli_fail(CLI_FAILED, &text));
-    return cli_wait(pid);
+    return km_program_wait(pid);
 }
 
 static enum result add_command(const struct report *report, const struct section *section)
@@ -292,7 +293,7 @@ static enum result compose(struct report *report, const char *now, FILE *out)
     size_t len = 0;
 
     report->body = open_memstream(&body, &len);
-    cli_check_allocation(out && report->body);
+    km_check_allocation(out && report->body);
     fprintf(out, AUDIT_REPORT_START "Cluster:    %s\nDate:       %s\nPeriod:     %s to %s\n",
             report->signer->uri, report->signer->cluster, now, report->since,
             report->until[0] != '\0' ? report->until : now);
@@ -314,20 +315,20 @@ static enum result compose(struct report *report, const char *now, FILE *out)
         worst = MAX(worst, result);
     }
 
-    cli_check_allocation(!ferror(report->body) && fclose(report->body) == 0);
-    cli_check_allocation(fprintf(out, "\n%s", explanation) > 0 && fputs(body, out) >= 0);
+    km_check_allocation(!ferror(report->body) && fclose(report->body) == 0);
+    km_check_allocation(fprintf(out, "\n%s", explanation) > 0 && fputs(body, out) >= 0);
     return worst;
 }
 
 static enum cli_exit write_report(struct report *report, const char *path, const struct km_tls *tls)
 {
-    char now[CLI_TIME_SIZE];
+    char now[KM_TIME_SIZE];
     char dated[PATH_MAX];
     KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
 
     report->signer = &tls->self;
-    cli_format_time(km_utc_ms(), now);
+    km_format_time(km_utc_ms(), now);
     snprintf(dated, sizeof(dated), "audit-%s-%.10s.txt", tls->self.cluster, now);
     if (!path)
         path = dated;
@@ -344,7 +345,7 @@ static enum cli_exit write_report(struct report *report, const char *path, const
 
     FILE *out = open_memstream(&text, &len);
     enum result worst = compose(report, now, out);
-    cli_check_allocation(fclose(out) == 0);
+    km_check_allocation(fclose(out) == 0);
 
     if (!audit_report_write(path, text, tls))
         return CLI_FAILED;
@@ -390,13 +391,13 @@ enum cli_exit cli_audit_report(void)
     if (since_ms > km_utc_ms())
         return KM_LOG_FAILURE(CLI_USAGE, "--since %s is in the future; dates are in UTC", since);
 
-    cli_format_time(km_utc_ms() - CLOCK_SKEW_MS, report.start);
-    cli_format_time(MAX(since_ms, 1), report.since);
+    km_format_time(km_utc_ms() - CLOCK_SKEW_MS, report.start);
+    km_format_time(MAX(since_ms, 1), report.since);
     if (until_ms < km_utc_ms())
-        cli_format_time(until_ms, report.until);
+        km_format_time(until_ms, report.until);
 
     struct km_tls *tls = km_client_tls(cluster_connect());
-    cli_check_allocation(tls != NULL);
+    km_check_allocation(tls != NULL);
 
     enum cli_exit code = write_report(&report, path, tls);
     km_tls_unref(tls);

@@ -31,7 +31,7 @@ bool audit_report_write(const char *path, const char *text, const struct km_tls 
 
     SSL_CTX_get0_chain_certs(tls->ctx, &chain);
     KM_CLEANUP(km_bio_freep) BIO *content = BIO_new_mem_buf(text, -1);
-    cli_check_allocation(content != NULL);
+    km_check_allocation(content != NULL);
 
     KM_CLEANUP(cms_freep)
     CMS_ContentInfo *cms =

@@ -205,7 +205,7 @@ struct audit_merge audit_merge_of(struct audit_cluster *cluster, Kmw__AuditFilte
 {
     struct audit_merge merge = {.n = cluster->n_logs};
 
-    merge.streams = cli_calloc(merge.n + 1, sizeof(*merge.streams));
+    merge.streams = km_calloc(merge.n + 1, sizeof(*merge.streams));
 
     for (size_t i = 0; i < merge.n; i++) {
         merge.streams[i] = audit_stream_of(cluster, cluster->logs[i]);

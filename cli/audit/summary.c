@@ -89,7 +89,7 @@ bool audit_values_add(char **values, size_t *n, const char *value)
         return false;
 
     values[*n] = strdup(value);
-    cli_check_allocation(values[(*n)++] != NULL);
+    km_check_allocation(values[(*n)++] != NULL);
     return true;
 }
 
@@ -255,11 +255,11 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     if (row || HASH_COUNT(summary->rows) == ROWS_MAX)
         return row;
 
-    row = cli_calloc(1, sizeof(*row));
+    row = km_calloc(1, sizeof(*row));
     row->key = key;
     row->first_ms = UINT64_MAX;
     HASH_ADD(hh, summary->rows, key, sizeof(key), row);
-    cli_check_allocation(KM_HASH_WAS_ADDED(row));
+    km_check_allocation(KM_HASH_WAS_ADDED(row));
     return row;
 }
 

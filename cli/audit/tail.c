@@ -20,7 +20,7 @@ static void print_last(struct audit_cluster *cluster, struct audit_cursor *curso
 {
     KM_CLEANUP(audit_merge_fini)
     struct audit_merge merge = audit_merge_of(cluster, NULL /* filter */);
-    struct audit_record *ring = cli_calloc(n + 1, sizeof(*ring));
+    struct audit_record *ring = km_calloc(n + 1, sizeof(*ring));
     size_t n_read = 0;
 
     /* One more record is read, so that every log has a position. */
@@ -34,7 +34,7 @@ static void print_last(struct audit_cluster *cluster, struct audit_cursor *curso
         free((char *)entry->line);
         *entry = *record;
         entry->line = strndup(record->line, record->len);
-        cli_check_allocation(entry->line != NULL);
+        km_check_allocation(entry->line != NULL);
         *audit_cursor_position(cursor, record->link.server) = record->link;
     }
 

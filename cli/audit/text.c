@@ -126,7 +126,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
 
-    cli_check_allocation(out != NULL);
+    km_check_allocation(out != NULL);
     fprintf(out, "%s %" PRIu64 ":%" PRIu64, km_utc_format(record->link.time_ms, time),
             record->link.server, record->link.self.sequence);
     km_audit_field_who(members, who);
@@ -144,7 +144,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_member(out, "would-deny", members, "would_deny", NULL);
     print_member(out, "reason", members, "reason", NULL);
     print_member(out, "request", members, "request", NULL);
-    cli_check_allocation(fclose(out) == 0);
+    km_check_allocation(fclose(out) == 0);
 
     km_print_hanging(stdout, 4, "%s%s\n", text, members ? "" : " malformed");
 }

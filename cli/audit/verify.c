@@ -136,7 +136,7 @@ static struct km_verifier *new_verifier(struct verification *run, uint64_t serve
                                           .arg = run};
     struct km_verifier *verifier = km_verifier_new(&conf);
 
-    cli_check_allocation(verifier != NULL);
+    km_check_allocation(verifier != NULL);
     return verifier;
 }
 
@@ -238,7 +238,7 @@ static void add_anchors(struct verification *run, Kmw__AuditPosition *const *hea
                                          .source = source};
 
         memcpy(anchor.head.hash, heads[i]->hash.data, KM_AUDIT_HASH_LEN);
-        cli_check_allocation(km_audit_anchors_add(&run->anchors, &anchor) == KM_OK);
+        km_check_allocation(km_audit_anchors_add(&run->anchors, &anchor) == KM_OK);
     }
 }
 

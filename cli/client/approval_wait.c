@@ -83,11 +83,11 @@ static void cast_own_vote(struct waiter *waiter)
 
 static void report_progress(struct waiter *waiter, unsigned n_missing)
 {
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     if (n_missing != waiter->n_missing)
         km_print(stderr, "Waiting for %u more vote%s, until %s.\n", n_missing,
-                 n_missing == 1 ? "" : "s", cli_format_time(waiter->expires_ms, time));
+                 n_missing == 1 ? "" : "s", km_format_time(waiter->expires_ms, time));
     if (waiter->n_missing == 0)
         km_print(stderr,
                  "If this command is interrupted, repeat it unchanged. Each approver runs:\n"

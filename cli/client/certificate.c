@@ -36,14 +36,14 @@ static STACK_OF(X509) * new_list(void)
 {
     STACK_OF(X509) *list = sk_X509_new_null();
 
-    cli_check_allocation(list != NULL);
+    km_check_allocation(list != NULL);
     return list;
 }
 
 /* Adds a reference to `certificate`, unless the list has an equal one. */
 static void add_once(STACK_OF(X509) * list, X509 *certificate)
 {
-    cli_check_allocation(
+    km_check_allocation(
         X509_add_cert(list, certificate, X509_ADD_FLAG_UP_REF | X509_ADD_FLAG_NO_DUP) == 1);
 }
 
@@ -68,7 +68,7 @@ const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NA
 {
     KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     memset(ret, 0, CERTIFICATE_NAME_SIZE);
     X509_NAME_print_ex(text, name, 0 /* indent */, XN_FLAG_RFC2253 & ~ASN1_STRFLGS_ESC_MSB);
     BIO_read(text, ret, CERTIFICATE_NAME_SIZE - 1);
@@ -82,11 +82,11 @@ char *certificate_alt_names_text(const X509 *certificate)
     int position = X509_get_ext_by_NID(certificate, NID_subject_alt_name, -1 /* from the start */);
     KM_CLEANUP(km_bio_freep) BIO *names = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(names != NULL);
+    km_check_allocation(names != NULL);
     if (position >= 0)
         X509V3_EXT_print(names, X509_get_ext(certificate, position), 0 /* flags */, 0 /* indent */);
 
-    char *text = cli_calloc(BIO_ctrl_pending(names) + 1, 1);
+    char *text = km_calloc(BIO_ctrl_pending(names) + 1, 1);
     BIO_read(names, text, BIO_pending(names));
 
     km_sanitize_text(text);
@@ -176,7 +176,7 @@ static bool decode_pem(const uint8_t *text, long text_len, STACK_OF(X509) * list
     uint8_t *der;
     long len;
 
-    cli_check_allocation(bio != NULL);
+    km_check_allocation(bio != NULL);
     while (PEM_read_bio(bio, &type, &header, &der, &len) == 1) {
         const uint8_t *at = der;
 
@@ -220,7 +220,7 @@ enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
 
     bool is_stdin = strcmp(path, "-") == 0;
     const char *name = is_stdin ? "standard input" : path;
-    uint8_t *data = cli_calloc(CLI_PEM_FILE_MAX + 1, 1);
+    uint8_t *data = km_calloc(CLI_PEM_FILE_MAX + 1, 1);
     KM_CLEANUP(km_closep)
     int fd = is_stdin ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
     ssize_t len = fd >= 0 ? km_file_read_all(fd, data, CLI_PEM_FILE_MAX + 1) : -1;
@@ -258,9 +258,9 @@ enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * c
     KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
     char *text = NULL;
 
-    cli_check_allocation(pem != NULL);
+    km_check_allocation(pem != NULL);
     for (int i = 0; i < sk_X509_num(chain); i++)
-        cli_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
+        km_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
 
     size_t len = (size_t)BIO_get_mem_data(pem, &text);
     return key_write_pem(path, km_bytes(text, len), PEM_STRING_X509);
@@ -371,7 +371,7 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
         X509_free(certificate);
     }
 
-    cli_check_allocation(X509_add_certs(certificates, chain, X509_ADD_FLAG_UP_REF) == 1);
+    km_check_allocation(X509_add_certs(certificates, chain, X509_ADD_FLAG_UP_REF) == 1);
     return CLI_OK;
 }
 
@@ -483,7 +483,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
         if (!certificate)
             continue;
 
-        cli_check_allocation(sk_X509_push(ret->certificates, certificate) > 0);
+        km_check_allocation(sk_X509_push(ret->certificates, certificate) > 0);
         ret->objects.keys[position] = object;
         if (!is_for(certificate, version))
             continue;
@@ -558,7 +558,7 @@ enum cli_exit certificate_create(struct login *login, struct key_template *templ
     key_template_add_bool(template, CKA_TOKEN, true);
 
     for (size_t i = 0; i < KM_COUNT(types); i++) {
-        cli_check_allocation(lengths[i] > 0);
+        km_check_allocation(lengths[i] > 0);
         key_template_add(template, types[i], values[i], (size_t)lengths[i]);
     }
 

@@ -565,7 +565,7 @@ static Kmw__Reply *keep_reply(Kmw__Reply *reply)
 {
     assert(reply);
     kept_replies = reallocarray(kept_replies, n_kept_replies + 1, sizeof(*kept_replies));
-    cli_check_allocation(kept_replies != NULL);
+    km_check_allocation(kept_replies != NULL);
     kept_replies[n_kept_replies++] = reply;
     return reply;
 }

@@ -119,7 +119,7 @@ static bool find_ca(const char *path, const char *wanted, char ret[CA_SIZE])
     while (file && !is_found && (cert = PEM_read_bio_X509_AUX(file, NULL, NULL, NULL))) {
         uint8_t digest[SHA256_DIGEST_LENGTH];
 
-        cli_check_allocation(X509_pubkey_digest(cert, EVP_sha256(), digest, NULL) == 1);
+        km_check_allocation(X509_pubkey_digest(cert, EVP_sha256(), digest, NULL) == 1);
         km_hex_encode(digest, sizeof(digest), ret, CA_SIZE);
         is_found = !wanted || strcmp(ret, wanted) == 0;
         X509_free(cert);
@@ -198,13 +198,13 @@ enum km_err context_write(const char *name, const struct context *context, struc
         return km_fail(error, KM_ERR_CONF, "cannot read a CA from %s; correct %s", conf.ca, config);
 
     FILE *out = open_memstream(&text, &len);
-    cli_check_allocation(out != NULL);
+    km_check_allocation(out != NULL);
     print_setting(out, "config", config);
     print_setting(out, "token", context->token);
     print_setting(out, "pin_file", context->pin_file ? pin_file : NULL);
     print_setting(out, "cluster", conf.cluster);
     print_setting(out, "ca", ca);
-    cli_check_allocation(fclose(out) == 0);
+    km_check_allocation(fclose(out) == 0);
 
     return write_file(name, SUFFIX, text, error);
 }

@@ -269,14 +269,14 @@ void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
 
 const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE])
 {
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     if (erase_ms == 0)
         return "";
     if (erase_ms == KM_ERASE_ON_HOLD_MS)
         return "erasure on hold";
 
-    snprintf(ret, KEY_ERASURE_TEXT_SIZE, "to be erased at %s", cli_format_time(erase_ms, time));
+    snprintf(ret, KEY_ERASURE_TEXT_SIZE, "to be erased at %s", km_format_time(erase_ms, time));
     return ret;
 }
 

@@ -75,7 +75,7 @@ enum cli_exit key_check_pem_output(const char *path, const char *type);
 void key_name_cells(struct cli_table *table, const ProtobufCBinaryData *id,
                     const ProtobufCBinaryData *label, uint64_t class, uint64_t key_type);
 
-#define KEY_ERASURE_TEXT_SIZE (CLI_TIME_SIZE + 16)
+#define KEY_ERASURE_TEXT_SIZE (KM_TIME_SIZE + 16)
 
 /* Describes KeyInfo.erase_ms. Returns `ret` or a static text, which is empty for 0. */
 const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE]);

@@ -45,7 +45,7 @@ static enum km_err open_document(const char *path, struct document *ret, struct 
     KM_TRY(km_file_edit_begin(&ret->edit, path, FILE_MAX, &old, &len, error));
 
     bool has_newline = len > 0 && old[len - 1] == '\n';
-    cli_check_allocation(asprintf(&ret->text, "%s%s", old, has_newline ? "" : "\n") >= 0);
+    km_check_allocation(asprintf(&ret->text, "%s%s", old, has_newline ? "" : "\n") >= 0);
     return KM_OK;
 }
 
@@ -73,7 +73,7 @@ static void replace_text(struct document *document, const char *at, size_t len, 
     if (len == strlen(line) && memcmp(at, line, len) == 0)
         return;
 
-    cli_check_allocation(
+    km_check_allocation(
         asprintf(&document->text, "%.*s%s%s", (int)(at - old), old, line, at + len) >= 0);
     document->is_changed = true;
     free(old);
@@ -192,7 +192,7 @@ static void read_notice(struct survey *survey, const struct km_tls *tls, Protobu
         return;
 
     Kmw__Revocation *notice = kmw__revocation__unpack(NULL, packed.len, packed.data);
-    cli_check_allocation(notice && km_revoke(notice->name, notice->tls_keys) == KM_OK);
+    km_check_allocation(notice && km_revoke(notice->name, notice->tls_keys) == KM_OK);
 
     for (size_t at = 0; at + KM_TLS_KEY_LEN <= notice->tls_keys.len; at += KM_TLS_KEY_LEN) {
         km_hex_encode(notice->tls_keys.data + at, KM_TLS_KEY_LEN, key, sizeof(key));
@@ -225,7 +225,7 @@ static void ask(struct survey *survey, struct km_client *client, struct candidat
     const Kmw__ServerListReply *list = reply->server_list;
     struct km_tls *tls = km_client_tls(client);
 
-    cli_check_allocation(tls != NULL);
+    km_check_allocation(tls != NULL);
     for (size_t i = list->n_notices - MIN(list->n_notices, NOTICES_MAX); i < list->n_notices; i++)
         read_notice(survey, tls, list->notices[i]);
 

@@ -73,7 +73,7 @@ static enum cli_exit identify(const struct signer *signer, X509_ALGOR *ret)
     EVP_PKEY_CTX *ctx = NULL; /* belongs to md_ctx */
     X509_ALGOR *algorithm = NULL;
 
-    cli_check_allocation(md_ctx != NULL);
+    km_check_allocation(md_ctx != NULL);
     if (EVP_DigestVerifyInit(md_ctx, &ctx, signer_get_hash(signer), NULL, signer->public_key) > 0 &&
         signer_set_padding(signer, ctx) && EVP_PKEY_CTX_get_params(ctx, params) == 1)
         algorithm = d2i_X509_ALGOR(NULL, &cursor, (long)params[0].return_size);
@@ -83,7 +83,7 @@ static enum cli_exit identify(const struct signer *signer, X509_ALGOR *ret)
                               "OpenSSL has no X.509 identifier for %s; choose another --hash",
                               signer->mech->name);
 
-    cli_check_allocation(X509_ALGOR_copy(ret, algorithm) == 1);
+    km_check_allocation(X509_ALGOR_copy(ret, algorithm) == 1);
     X509_ALGOR_free(algorithm);
     return CLI_OK;
 }
@@ -97,7 +97,7 @@ static enum cli_exit sign_body(const struct signer *signer, uint8_t *body, int l
     uint8_t hash[EVP_MAX_MD_SIZE];
     ProtobufCBinaryData value;
 
-    cli_check_allocation(len > 0);
+    km_check_allocation(len > 0);
     enum cli_exit code =
         signer_sign(signer, signer_input(signer, km_bytes(body, (size_t)len), hash), &value);
     OPENSSL_free(body);

@@ -211,13 +211,13 @@ static void compute_content_id(struct job *job)
     const ProtobufCBinaryData *state = &job->summary->content_id;
     KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *ctx = EVP_MD_CTX_new();
 
-    cli_check_allocation(ctx && EVP_DigestInit(ctx, EVP_sha256()) &&
-                         EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
-                         EVP_DigestUpdate(ctx, state->data, state->len));
+    km_check_allocation(ctx && EVP_DigestInit(ctx, EVP_sha256()) &&
+                        EVP_DigestUpdate(ctx, numbers, sizeof(numbers)) &&
+                        EVP_DigestUpdate(ctx, state->data, state->len));
     for (size_t i = 0; i < job->n_shares; i++)
-        cli_check_allocation(
+        km_check_allocation(
             EVP_DigestUpdate(ctx, job->custodians[i].key_id, sizeof(job->custodians[i].key_id)));
-    cli_check_allocation(EVP_DigestFinal(ctx, job->content_id, NULL));
+    km_check_allocation(EVP_DigestFinal(ctx, job->content_id, NULL));
 }
 
 /* The header is derived from the snapshot itself, so a concurrent rotation cannot make the two

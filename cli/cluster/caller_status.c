@@ -25,7 +25,7 @@ static enum cli_exit read_identity(struct km_identity *ret)
         return CLI_CONF;
 
     struct km_tls *tls = km_client_tls(client);
-    cli_check_allocation(tls != NULL);
+    km_check_allocation(tls != NULL);
     *ret = *km_tls_self(tls);
 
     km_tls_unref(tls);
@@ -35,7 +35,7 @@ static enum cli_exit read_identity(struct km_identity *ret)
 static void print_caller(const struct km_identity *self)
 {
     const char *pin_file = login_pin_file(cli_options.pin_file);
-    char expiry[CLI_TIME_SIZE];
+    char expiry[KM_TIME_SIZE];
     const struct {
         const char *heading;
         const char *json_name;
@@ -45,7 +45,7 @@ static void print_caller(const struct km_identity *self)
         {"Workload:", "workload", self->is_workload ? self->workload.description : NULL},
         {"Issuer:", "issuer", self->is_workload ? self->workload.issuer : NULL},
         {"Cluster:", "cluster", self->cluster},
-        {"Expires:", "expires", cli_format_time((uint64_t)self->not_after * 1000, expiry)},
+        {"Expires:", "expires", km_format_time((uint64_t)self->not_after * 1000, expiry)},
         {"Context:", "context", cli_options.context},
         {"Config:", "config", cluster_find_config(cli_options.config)},
         {"Token:", "token", cli_options.token},

@@ -51,7 +51,7 @@ static enum km_err read_custodian(const char *path, const struct km_client_conf 
             conf->cluster, error->reason);
 
     int len = i2d_X509(ret->certificate, &ret->der.data);
-    cli_check_allocation(len > 0);
+    km_check_allocation(len > 0);
     ret->der.len = (size_t)len;
 
     /* Refusing would stop scheduled backups. */
@@ -97,7 +97,7 @@ enum km_err custodians_read(const char *paths, const struct km_client_conf *conf
         snprintf(pattern, sizeof(pattern), "%.*s", (int)len, paths);
         paths += len + (paths[len] == ',');
 
-        cli_check_allocation(glob(pattern, GLOB_NOCHECK, NULL, &found) != GLOB_NOSPACE);
+        km_check_allocation(glob(pattern, GLOB_NOCHECK, NULL, &found) != GLOB_NOSPACE);
         for (size_t i = 0; i < found.gl_pathc; i++)
             KM_TRY(add_custodian(found.gl_pathv[i], conf, ret, n++, error));
     }

@@ -24,7 +24,7 @@ static void add(json_t *results, const char *check, const char *status, json_t *
     json_t *result = json_pack("{s:s, s:s, s:o, s:s?}", "check", check, "status", status, "message",
                                message, "remedy", remedy);
 
-    cli_check_allocation(json_array_append_new(results, result) == 0);
+    km_check_allocation(json_array_append_new(results, result) == 0);
 }
 
 /* What works outside one zone. */

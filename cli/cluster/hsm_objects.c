@@ -68,7 +68,7 @@ static void take_page(Kmw__HsmListReply *page, struct hsm_objects *objects)
     Kmw__HsmObject **list =
         realloc(objects->list, (objects->n + page->n_objects + 1) * sizeof(*list));
 
-    cli_check_allocation(list != NULL);
+    km_check_allocation(list != NULL);
 
     objects->list = list;
     for (size_t i = 0; i < page->n_objects; i++)

@@ -44,7 +44,7 @@ static void add_sample(const struct metrics_listing *listing, const char *server
 
     KM_CLEANUP(km_freep) char *text = json_dumps(labels, JSON_COMPACT);
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     cli_table_cell(listing->table, "%s", server);
     cli_table_cell(listing->table, "%s", sample->name);
     cli_table_cell(listing->table, "%.15g", sample->value);
@@ -74,7 +74,7 @@ static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw
     }
 
     json_t *entry = json_pack("{s:s, s:o}", "name", server->name, "samples", samples);
-    cli_check_allocation(json_array_append_new(listing->servers, entry) == 0);
+    km_check_allocation(json_array_append_new(listing->servers, entry) == 0);
     return CLI_OK;
 }
 

@@ -25,7 +25,7 @@ static enum cli_exit run_in_daemon(enum km_offline_command command, const char *
     cli_parse(&(struct cli_usage){options, text, example});
 
     /* Two words take the place of argv[0], and NULL ends the list. */
-    char **arguments = cli_calloc(argc + 2, sizeof(*arguments));
+    char **arguments = km_calloc(argc + 2, sizeof(*arguments));
 
     arguments[0] = "keymootd";
     arguments[1] = (char *)km_offline_modes[command];

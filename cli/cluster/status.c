@@ -307,8 +307,8 @@ static void print_warnings(const json_t *warnings)
     for (size_t i = 0; i < json_array_size(warnings); i++) {
         const json_t *warning = json_array_get(warnings, i);
 
-        km_print(stdout, "\nwarning: %s\nremedy: %s\n", cli_json_text(warning, "message"),
-                 cli_json_text(warning, "remedy"));
+        km_print(stdout, "\nwarning: %s\nremedy: %s\n", km_json_text(warning, "message"),
+                 km_json_text(warning, "remedy"));
     }
 }
 
@@ -336,7 +336,7 @@ static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
 
 static void print_backup(const Kmw__ClusterStatusReply *status)
 {
-    char age[CLI_TIME_SIZE];
+    char age[KM_TIME_SIZE];
 
     if (status->backup_index == 0) {
         printf("last backup: none; keys without a backup: %" PRIu64 "\n",
@@ -345,7 +345,7 @@ static void print_backup(const Kmw__ClusterStatusReply *status)
     }
 
     printf("last backup: %s ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n",
-           cli_format_age(cluster_backup_age_s(status) * 1000, age), status->backup_index,
+           km_format_age(cluster_backup_age_s(status) * 1000, age), status->backup_index,
            status->keys_since_backup);
 }
 
@@ -517,7 +517,7 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
 /* Asks each server about itself, and prints the result. */
 static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
 {
-    struct cluster_report report = {status, cli_calloc(status->n_servers, sizeof(*report.replies))};
+    struct cluster_report report = {status, km_calloc(status->n_servers, sizeof(*report.replies))};
     struct cli_table *table = cli_table_new("servers", columns, is_json);
 
     for (size_t i = 0; i < status->n_servers; i++) {

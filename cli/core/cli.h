@@ -176,7 +176,7 @@ void cli_table_list(struct cli_table *table, const char *separator, char *const 
 /* Adds an integer cell, which right-aligns its column. */
 void cli_table_number(struct cli_table *table, json_int_t number);
 
-/* Adds a cell with the text of cli_format_time. */
+/* Adds a cell with the text of km_format_time. */
 void cli_table_time(struct cli_table *table, uint64_t utc_ms);
 
 /* Adds a cell that reads "yes" or "no", and is a boolean in JSON. */

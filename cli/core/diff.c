@@ -29,7 +29,7 @@ static void print_text(FILE *out, ProtobufCBinaryData text)
     if (text.len == 0)
         return;
 
-    KM_CLEANUP(km_freep) uint8_t *copy = cli_calloc(text.len, 1);
+    KM_CLEANUP(km_freep) uint8_t *copy = km_calloc(text.len, 1);
     memcpy(copy, text.data, text.len);
 
     km_sanitize_bytes(copy, text.len);
@@ -58,7 +58,7 @@ static FILE *open_text(ProtobufCBinaryData text, char *ret_path, size_t path_siz
         return NULL;
 
     print_text(file, text);
-    cli_check_allocation(fflush(file) == 0);
+    km_check_allocation(fflush(file) == 0);
     snprintf(ret_path, path_size, "/proc/self/fd/%d", fd);
     return file;
 }
@@ -90,11 +90,11 @@ static enum cli_exit run_diff(const char *const *arguments, FILE *output)
     KM_CLEANUP(km_freep) char *line = NULL;
     size_t size = 0;
 
-    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = fileno(output)}, &error);
+    pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = fileno(output)}, &error);
     if (pid < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; install diffutils", error.reason);
 
-    int status = cli_wait(pid); /* 0 if the texts are equal, 1 if they differ */
+    int status = km_program_wait(pid); /* 0 if the texts are equal, 1 if they differ */
     bool is_readable = lseek(fileno(output), 0, SEEK_SET) == 0;
 
     while (is_readable && getline(&line, &size, output) > 0)

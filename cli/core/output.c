@@ -43,13 +43,13 @@ struct cli_table {
 
 void cli_json_print(json_t *value)
 {
-    cli_check_allocation(value != NULL);
+    km_check_allocation(value != NULL);
     km_result_merge(value);
 }
 
 struct cli_table *cli_table_new(const char *name, const struct cli_column *columns, bool is_json)
 {
-    struct cli_table *table = cli_calloc(1, sizeof(*table));
+    struct cli_table *table = km_calloc(1, sizeof(*table));
 
     table->name = name;
     table->columns = columns;
@@ -58,12 +58,12 @@ struct cli_table *cli_table_new(const char *name, const struct cli_column *colum
         table->rows = json_array();
     if (!is_json)
         table->text = scols_new_table();
-    cli_check_allocation(table->text || (is_json && table->rows));
+    km_check_allocation(table->text || (is_json && table->rows));
 
     for (const struct cli_column *column = columns; column->json_name; column++) {
         table->n_columns++;
         if (!is_json && column->heading)
-            cli_check_allocation(scols_table_new_column(table->text, column->heading, 0, 0));
+            km_check_allocation(scols_table_new_column(table->text, column->heading, 0, 0));
     }
 
     return table;
@@ -76,11 +76,11 @@ static size_t advance(struct cli_table *table)
 
     if (column == 0 && table->rows) {
         table->row = json_object();
-        cli_check_allocation(json_array_append_new(table->rows, table->row) == 0);
+        km_check_allocation(json_array_append_new(table->rows, table->row) == 0);
     }
     if (column == 0 && table->text) {
         table->line = scols_table_new_line(table->text, NULL);
-        cli_check_allocation(table->line != NULL);
+        km_check_allocation(table->line != NULL);
     }
 
     table->next_column = (column + 1) % table->n_columns;
@@ -116,14 +116,14 @@ static void add_cell(struct cli_table *table, const char *text, json_t *value)
     const struct cli_column *column = &table->columns[i];
 
     if (table->rows)
-        cli_check_allocation(json_object_set(table->row, column->json_name, value) == 0);
+        km_check_allocation(json_object_set(table->row, column->json_name, value) == 0);
 
     if (table->text && column->heading) {
         size_t width = width_of(text);
 
         assert(i < COLUMNS_MAX);
         table->widths[i] = MAX(table->widths[i], width);
-        cli_check_allocation(scols_line_set_data(table->line, i, text) == 0);
+        km_check_allocation(scols_line_set_data(table->line, i, text) == 0);
         if (shows_state(column) && km_terminal_color_of(text))
             scols_cell_set_color(scols_line_get_cell(table->line, i), km_terminal_color_of(text));
         if (json_is_integer(value))
@@ -139,7 +139,7 @@ void cli_table_cell(struct cli_table *table, const char *format, ...)
     va_list args;
 
     va_start(args, format);
-    cli_check_allocation(vasprintf(&text, format, args) >= 0);
+    km_check_allocation(vasprintf(&text, format, args) >= 0);
     va_end(args);
 
     km_sanitize_text(text);
@@ -182,9 +182,9 @@ void cli_table_number(struct cli_table *table, json_int_t number)
 
 void cli_table_time(struct cli_table *table, uint64_t utc_ms)
 {
-    char text[CLI_TIME_SIZE];
+    char text[KM_TIME_SIZE];
 
-    cli_table_cell(table, "%s", cli_format_time(utc_ms, text));
+    cli_table_cell(table, "%s", km_format_time(utc_ms, text));
 }
 
 void cli_table_bool(struct cli_table *table, bool value)
@@ -258,7 +258,7 @@ static bool cut_labels(const struct cli_table *table, size_t excess)
         return false;
 
     struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
-    cli_check_allocation(lines != NULL);
+    km_check_allocation(lines != NULL);
     for (struct libscols_line *line; scols_table_next_line(table->text, lines, &line) == 0;) {
         const char *label = scols_cell_get_data(scols_line_get_cell(line, i));
         char text[LABEL_SIZE + sizeof("...")];
@@ -266,7 +266,7 @@ static bool cut_labels(const struct cli_table *table, size_t excess)
         snprintf(text, LABEL_SIZE, "%s", label ? label : "");
         for (size_t len = strlen(text); width_of(text) > table->widths[i] - excess;)
             memcpy(&text[--len], "...", sizeof("..."));
-        cli_check_allocation(scols_line_set_data(line, i, text) == 0);
+        km_check_allocation(scols_line_set_data(line, i, text) == 0);
     }
 
     scols_free_iter(lines);
@@ -278,7 +278,7 @@ static void print_as_lists(const struct cli_table *table, size_t limit)
     struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
     struct libscols_line *line = NULL;
 
-    cli_check_allocation(lines != NULL);
+    km_check_allocation(lines != NULL);
     for (size_t n = 0; scols_table_next_line(table->text, lines, &line) == 0; n++) {
         if (n > 0)
             putchar('\n');
@@ -320,7 +320,7 @@ void cli_table_print(const struct cli_table *table)
     /* Keep libsmartcols from fitting the table again, which would break cells across lines. */
     scols_table_set_termforce(table->text, SCOLS_TERMFORCE_NEVER);
     scols_table_enable_colors(table->text, km_terminal_has_color(stdout));
-    cli_check_allocation(scols_print_table(table->text) == 0);
+    km_check_allocation(scols_print_table(table->text) == 0);
     if (has_omitted || width > limit)
         puts("(Some columns do not fit. Output to a pipe or a file has all of them.)");
 }

@@ -48,7 +48,7 @@ void pin_init(void)
     while (environ[n])
         n++;
 
-    initial_environment = cli_calloc(n + 1, sizeof(*environ));
+    initial_environment = km_calloc(n + 1, sizeof(*environ));
     memcpy(initial_environment, environ, n * sizeof(*environ));
     unsetenv("KEYMOOT_PIN");
 }

@@ -233,11 +233,11 @@ void doctor_check_warnings(struct doctor *doctor)
     for (size_t i = 0; i < json_array_size(warnings); i++) {
         const json_t *warning = json_array_get(warnings, i);
 
-        if (cluster_is_backup_topic(cli_json_text(warning, "topic")))
+        if (cluster_is_backup_topic(km_json_text(warning, "topic")))
             continue;
 
-        doctor_add(doctor, DOCTOR_WARNING, "%s", cli_json_text(warning, "message"));
-        doctor_remedy(doctor, "%s", cli_json_text(warning, "remedy"));
+        doctor_add(doctor, DOCTOR_WARNING, "%s", km_json_text(warning, "message"));
+        doctor_remedy(doctor, "%s", km_json_text(warning, "remedy"));
     }
 
     DOCTOR_EACH_PROBE (probe, &doctor->views[DOCTOR_ADMIN]) {

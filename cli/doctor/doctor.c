@@ -65,7 +65,7 @@ __attribute__((format(printf, 1, 0))) static json_t *sanitized(const char *forma
 {
     KM_CLEANUP(km_freep) char *text = NULL;
 
-    cli_check_allocation(vasprintf(&text, format, args) >= 0);
+    km_check_allocation(vasprintf(&text, format, args) >= 0);
     km_sanitize_text(text);
     return json_string(text);
 }
@@ -79,7 +79,7 @@ void doctor_add(struct doctor *doctor, enum doctor_status status, const char *fo
                                status_names[status], "message", sanitized(format, args), "remedy");
     va_end(args);
 
-    cli_check_allocation(json_array_append_new(doctor->results, result) == 0);
+    km_check_allocation(json_array_append_new(doctor->results, result) == 0);
     doctor->worst = MAX(doctor->worst, status);
 }
 
@@ -89,7 +89,7 @@ void doctor_remedy(struct doctor *doctor, const char *format, ...)
     va_list args;
 
     va_start(args, format);
-    cli_check_allocation(json_object_set_new(last, "remedy", sanitized(format, args)) == 0);
+    km_check_allocation(json_object_set_new(last, "remedy", sanitized(format, args)) == 0);
     va_end(args);
 }
 
@@ -98,12 +98,12 @@ void doctor_add_results(struct doctor *doctor, const json_t *results)
     for (size_t i = 0; i < json_array_size(results); i++) {
         json_t *result = json_array_get(results, i);
 
-        if (strcmp(cli_json_text(result, "check"), doctor->check) != 0)
+        if (strcmp(km_json_text(result, "check"), doctor->check) != 0)
             continue;
 
-        cli_check_allocation(json_array_append(doctor->results, result) == 0);
+        km_check_allocation(json_array_append(doctor->results, result) == 0);
         for (enum doctor_status status = doctor->worst; status <= DOCTOR_ERROR; status++)
-            if (strcmp(cli_json_text(result, "status"), status_names[status]) == 0)
+            if (strcmp(km_json_text(result, "status"), status_names[status]) == 0)
                 doctor->worst = status;
     }
 }
@@ -168,7 +168,7 @@ static size_t count(const json_t *results, enum doctor_status status)
     size_t n = 0;
 
     for (size_t i = 0; i < json_array_size(results); i++)
-        n += strcmp(cli_json_text(json_array_get(results, i), "status"), status_names[status]) == 0;
+        n += strcmp(km_json_text(json_array_get(results, i), "status"), status_names[status]) == 0;
     return n;
 }
 
@@ -178,11 +178,11 @@ static void print_text(const json_t *results)
     for (size_t i = 0; i < json_array_size(results); i++) {
         const json_t *result = json_array_get(results, i);
 
-        km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, cli_json_text(result, "status"),
-                         cli_json_text(result, "check"), "", cli_json_text(result, "message"));
+        km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, km_json_text(result, "status"),
+                         km_json_text(result, "check"), "", km_json_text(result, "message"));
         if (json_is_string(json_object_get(result, "remedy")))
             km_print_hanging(stdout, RESULT_COLUMN, LINE_FORMAT, "", "",
-                             "remedy: ", cli_json_text(result, "remedy"));
+                             "remedy: ", km_json_text(result, "remedy"));
     }
 
     printf("\nerrors: %zu, warnings: %zu, skipped: %zu\n", count(results, DOCTOR_ERROR),
@@ -195,7 +195,7 @@ static void print_text(const json_t *results)
  * the certificate is unusable, the role is taken to be `presumed`. */
 static void add_client(struct doctor *doctor, const char *path, enum doctor_role presumed)
 {
-    KM_CLEANUP(km_freep) struct doctor_view *view = cli_calloc(1, sizeof(*view));
+    KM_CLEANUP(km_freep) struct doctor_view *view = km_calloc(1, sizeof(*view));
     enum doctor_role role = presumed;
 
     doctor_view_read(view, path, false /* is_server */);

@@ -59,7 +59,7 @@ static void check_listener(struct doctor *doctor, const char *address, const X50
     BIO *connection = context ? BIO_new_ssl_connect(context) : NULL;
     SSL *ssl = NULL;
 
-    cli_check_allocation(connection && BIO_get_ssl(connection, &ssl) == 1);
+    km_check_allocation(connection && BIO_get_ssl(connection, &ssl) == 1);
 
     /* OpenSSL may write an alert to a closed connection, which must not end the report. */
     signal(SIGPIPE, SIG_IGN);

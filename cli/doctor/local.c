@@ -57,7 +57,7 @@ json_t *doctor_run_server_check(const char *path, const char *user)
     if (pipe2(ends, O_CLOEXEC) != 0)
         return NULL;
 
-    pid_t child = cli_spawn(arguments, (struct cli_streams){.out = ends[1]}, &error);
+    pid_t child = km_program_spawn(arguments, (struct km_streams){.out = ends[1]}, &error);
     if (child < 0)
         km_log(KM_LOG_ERROR, "%s", error.reason);
 
@@ -65,7 +65,7 @@ json_t *doctor_run_server_check(const char *path, const char *user)
     json_t *output = json_loadfd(ends[0], 0, NULL);
     close(ends[0]);
     if (child > 0)
-        cli_wait(child);
+        km_program_wait(child);
     return output;
 }
 
@@ -112,7 +112,7 @@ static bool has_server_errors(const struct doctor *doctor)
     json_t *results = json_object_get(doctor->server_check, "results");
 
     for (size_t i = 0; i < json_array_size(results); i++)
-        if (strcmp(cli_json_text(json_array_get(results, i), "status"), "error") == 0)
+        if (strcmp(km_json_text(json_array_get(results, i), "status"), "error") == 0)
             return true;
     return false;
 }
@@ -140,7 +140,7 @@ void doctor_check_server(struct doctor *doctor)
             doctor, DOCTOR_OK,
             "the server is running, and passes `keymootd --check` as user %s (which does not "
             "try an HSM's PIN)",
-            cli_json_text(check, "user"));
+            km_json_text(check, "user"));
     }
 }
 
@@ -272,10 +272,10 @@ static bool report_expiry(struct doctor *doctor, const char *what, long long sta
                           long long end_s, enum doctor_status if_invalid, long long *first_end_s)
 {
     long long now_s = (long long)(km_utc_ms() / 1000);
-    char end[CLI_TIME_SIZE];
+    char end[KM_TIME_SIZE];
 
     *first_end_s = MIN(*first_end_s, end_s);
-    cli_format_time((uint64_t)end_s * 1000, end);
+    km_format_time((uint64_t)end_s * 1000, end);
     if (now_s < start_s)
         doctor_add(doctor, if_invalid, "%s is not valid yet, or this machine's clock is wrong",
                    what);
@@ -391,7 +391,7 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
 void doctor_check_certificates(struct doctor *doctor)
 {
     long long first_end_s = LLONG_MAX;
-    char end[CLI_TIME_SIZE];
+    char end[KM_TIME_SIZE];
 
     DOCTOR_EACH_VIEW (view, doctor) {
         if (view->tls)
@@ -404,7 +404,7 @@ void doctor_check_certificates(struct doctor *doctor)
         check_server_certificates(doctor, &first_end_s);
     if (doctor->worst == DOCTOR_OK && first_end_s != LLONG_MAX)
         doctor_add(doctor, DOCTOR_OK, "none has expired; the first one expires at %s",
-                   cli_format_time((uint64_t)first_end_s * 1000, end));
+                   km_format_time((uint64_t)first_end_s * 1000, end));
 
     doctor_require_answer(doctor, "the servers' certificates");
 }

@@ -147,7 +147,7 @@ static char *copy_text(const char *text)
 {
     char *copied = strdup(text);
 
-    cli_check_allocation(copied != NULL);
+    km_check_allocation(copied != NULL);
     return copied;
 }
 
@@ -369,7 +369,7 @@ static void find_expiries(struct doctor_view *view, unsigned timeout_ms)
 static void start_task(struct task *ret, struct task task, void *(*run)(void *))
 {
     *ret = task;
-    cli_check_allocation(pthread_create(&ret->thread, NULL, run, ret) == 0);
+    km_check_allocation(pthread_create(&ret->thread, NULL, run, ret) == 0);
 }
 
 /* Runs the probes of each view from index `done[role]` on, and advances that index. */

@@ -285,7 +285,7 @@ static int wait_for_command(pid_t pid, unsigned timeout_s)
     /* The shell may have become a program that this user cannot kill, such as sudo. */
     kill_command(pid);
     if (kill(pid, SIGKILL) == 0)
-        cli_wait(pid);
+        km_program_wait(pid);
     return TIMED_OUT;
 }
 
@@ -296,7 +296,7 @@ static int run_shell(const char *line, unsigned timeout_s)
     const char *arguments[] = {"/bin/sh", "-c", line, NULL};
     struct km_error error = {0};
 
-    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
+    pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = STDERR_FILENO}, &error);
     if (pid < 0)
         return KM_LOG_REASON(-1, &error);
     return wait_for_command(pid, timeout_s);
@@ -341,10 +341,10 @@ static bool run_on_target(const struct drill_fault *fault, size_t i, const char 
     size_t len = 0;
     FILE *out = open_memstream(&line, &len);
 
-    cli_check_allocation(out != NULL);
+    km_check_allocation(out != NULL);
     fputs(IGNORE_INTERRUPTS, out);
     write_command(out, fault, i, function, false /* is_preview */);
-    cli_check_allocation(!ferror(out) && fclose(out) == 0);
+    km_check_allocation(!ferror(out) && fclose(out) == 0);
 
     int status;
     if (strcmp(function, fault->drill->undo) == 0)

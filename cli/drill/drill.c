@@ -114,7 +114,7 @@ static enum km_err prepare_fault(const struct session *session, const struct dri
 
 static struct drill_report new_report(size_t n, bool is_all)
 {
-    struct drill_result *results = cli_calloc(n, sizeof(*results));
+    struct drill_result *results = km_calloc(n, sizeof(*results));
 
     return (struct drill_report){.results = results, .n = n, .is_all = is_all};
 }

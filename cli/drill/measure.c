@@ -43,7 +43,7 @@ static struct load_call *collect(const struct drill_load *load, enum drill_kind 
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
         max += log->n;
 
-    struct load_call *calls = cli_calloc(max, sizeof(*calls));
+    struct load_call *calls = km_calloc(max, sizeof(*calls));
 
     *ret_n = 0;
     for (unsigned i = 0; (log = drill_load_log(load, i)); i++)
@@ -117,8 +117,8 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind,
 
     /* The end times and durations of the successful calls. */
     KM_CLEANUP(km_freep) struct load_call *calls = collect(load, kind, &n_calls);
-    KM_CLEANUP(km_freep) uint64_t *ends = cli_calloc(n_calls + 1, sizeof(*ends));
-    KM_CLEANUP(km_freep) uint64_t *durations = cli_calloc(n_calls + 1, sizeof(*durations));
+    KM_CLEANUP(km_freep) uint64_t *ends = km_calloc(n_calls + 1, sizeof(*ends));
+    KM_CLEANUP(km_freep) uint64_t *durations = km_calloc(n_calls + 1, sizeof(*durations));
 
     for (const struct load_call *call = calls; call < calls + n_calls; call++) {
         stats->longest_ms = MAX(stats->longest_ms, drill_ms(call->start_ns, call->end_ns));

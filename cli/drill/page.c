@@ -388,7 +388,7 @@ bool drill_write_page(const struct drill_report *report, const char *path)
 {
     const struct drill_result *first = report->results;
     const char *name = report->is_all ? "all" : first->drill;
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
     FILE *out = fopen(path, "w");
 
     if (!out)
@@ -407,7 +407,7 @@ bool drill_write_page(const struct drill_report *report, const char *path)
     fprintf(out,
             "</span></div></header>\n<main><div class='heading'><h1>Drill: %s</h1>"
             "<span class='muted'>%s</span></div>\n",
-            name, cli_format_time(first->time_ms, time));
+            name, km_format_time(first->time_ms, time));
 
     if (report->is_all)
         put_all(out, report);

@@ -22,7 +22,7 @@ void drill_result_init(struct drill_result *ret, const char *drill, const char *
                                  .description = description,
                                  .time_ms = km_utc_ms(),
                                  .details = json_object()};
-    cli_check_allocation(ret->details != NULL);
+    km_check_allocation(ret->details != NULL);
 }
 
 void drill_add_objective(struct drill_result *result, const char *id, const char *name, bool is_met,
@@ -123,7 +123,7 @@ static json_t *result_json(const struct drill_result *result)
     static const char *const outcomes[] = {"passed", "failed", "skipped"};
     const enum drill_outcome outcome = drill_outcome_of(result);
     json_t *missed = json_array();
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
     char reason[DRILL_TEXT_SIZE];
 
     for (size_t i = 0; i < result->n_objectives; i++)
@@ -134,14 +134,14 @@ static json_t *result_json(const struct drill_result *result)
     json_t *object = json_pack("{s:s, s:o?, s:s, s:s, s:o, s:o, s:o?}",
         "drill", result->drill,
         "cluster", text_or_null(result->cluster),
-        "time", cli_format_time(result->time_ms, time),
+        "time", km_format_time(result->time_ms, time),
         "outcome", outcomes[outcome],
         "met", outcome == DRILL_SKIPPED ? json_null() : json_boolean(outcome == DRILL_PASSED),
         "failed_objectives", missed,
         "reason", text_or_null(outcome == DRILL_PASSED ? "" : drill_explain(result, reason)));
     /* clang-format on */
 
-    cli_check_allocation(json_object_update(object, result->details) == 0);
+    km_check_allocation(json_object_update(object, result->details) == 0);
     return object;
 }
 

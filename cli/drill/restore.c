@@ -54,7 +54,7 @@ struct comparison {
 
 /* --- running keymootd --- */
 
-/* Returns as cli_spawn. */
+/* Returns as km_program_spawn. */
 static pid_t start_rehearsal(const struct drill_options *options, const char *ca, int result_fd,
                              struct km_error *error)
 {
@@ -79,19 +79,19 @@ static pid_t start_rehearsal(const struct drill_options *options, const char *ca
 
     arguments[n++] = "--"; /* the file's name may begin with a dash */
     arguments[n] = options->from;
-    return cli_spawn(arguments, (struct cli_streams){.out = result_fd}, error);
+    return km_program_spawn(arguments, (struct km_streams){.out = result_fd}, error);
 }
 
 static void name_failed_keys(const json_t *problems, struct drill_result *result)
 {
     for (size_t i = 0, n = 0; i < json_array_size(problems) && n < NAMES_MAX; i++) {
         const json_t *problem = json_array_get(problems, i);
-        const char *verdict = cli_json_text(problem, "verdict");
+        const char *verdict = km_json_text(problem, "verdict");
 
         if (strcmp(verdict, "unusable") != 0 && strcmp(verdict, "not in this HSM") != 0)
             continue;
 
-        drill_add_fact(result, "Problem", "%s", cli_json_text(problem, "message"));
+        drill_add_fact(result, "Problem", "%s", km_json_text(problem, "message"));
         n++;
     }
 }
@@ -99,7 +99,7 @@ static void name_failed_keys(const json_t *problems, struct drill_result *result
 static bool read_result(struct rehearsal *ret, struct drill_result *result)
 {
     name_failed_keys(json_object_get(ret->json, "problems"), result);
-    km_error_set(&ret->error, "%s", cli_json_text(json_object_get(ret->json, "error"), "message"));
+    km_error_set(&ret->error, "%s", km_json_text(json_object_get(ret->json, "error"), "message"));
 
     /* clang-format off */
     return json_unpack(ret->json, "{s:s, s:s, s:s, s:s, s:I, s:I, s:I, s:I, s:I, s:I, s:I}",
@@ -139,7 +139,7 @@ static bool rehearse(const struct drill_options *options, const char *ca, struct
         if (!drill_interrupts)
             ret->json = json_loadfd(output[0], 0, NULL);
         kill(pid, SIGKILL);
-        cli_wait(pid);
+        km_program_wait(pid);
     }
 
     /* The prompt for a share turns the echo off. */
@@ -220,7 +220,7 @@ static uint64_t count_by_status(const Kmw__ClusterStatusReply *status,
 static json_int_t count_newer_keys(const struct rehearsal *rehearsal, struct drill_result *result)
 {
     const size_t n_ids = strlen(rehearsal->ids_hex) / 2 / ID_LEN;
-    KM_CLEANUP(km_freep) uint8_t *ids = cli_calloc(n_ids + 1, ID_LEN);
+    KM_CLEANUP(km_freep) uint8_t *ids = km_calloc(n_ids + 1, ID_LEN);
     KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct comparison comparison = {result, ids, .n_ids = n_ids};
@@ -249,9 +249,9 @@ static void report_loss(const struct drill_options *options, const struct rehear
     const uint64_t age_ms = km_utc_ms() - MIN(km_utc_ms(), (uint64_t)rehearsal->time_ms);
     const bool is_future = (uint64_t)rehearsal->time_ms > km_utc_ms() + KM_CLOCK_TOLERANCE_MS;
     char limit[KM_DURATION_TEXT_MAX];
-    char age[CLI_TIME_SIZE];
+    char age[KM_TIME_SIZE];
 
-    cli_format_age(age_ms, age);
+    km_format_age(age_ms, age);
     if (options->max_age_ms != 0)
         drill_add_objective(result, "max_age", "Age of the backup (RPO)",
                             !is_future && age_ms <= options->max_age_ms,
@@ -274,9 +274,9 @@ static void report_loss(const struct drill_options *options, const struct rehear
 
 static void report_restore(const struct rehearsal *rehearsal, struct drill_result *result)
 {
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
-    cli_format_time((uint64_t)rehearsal->time_ms, time);
+    km_format_time((uint64_t)rehearsal->time_ms, time);
     snprintf(result->cluster, sizeof(result->cluster), "%s", rehearsal->cluster);
     drill_add_fact(result, "Taken", "%s (index %lld, fingerprint %.16s)", time,
                    (long long)rehearsal->index, rehearsal->fingerprint);

@@ -223,7 +223,7 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
 
 enum cli_exit drill_load_start(const struct drill_load_options *options, struct drill_load **ret)
 {
-    struct drill_load *load = cli_calloc(1, sizeof(*load));
+    struct drill_load *load = km_calloc(1, sizeof(*load));
 
     enum cli_exit code = prepare(load, options);
     if (code != CLI_OK) {

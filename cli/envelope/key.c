@@ -162,7 +162,7 @@ static ProtobufCBinaryData new_associated_data(const struct envelope_header *hea
                                                const char *aad)
 {
     size_t aad_len = aad ? strlen(aad) : 0;
-    uint8_t *data = cli_calloc(ENVELOPE_ASSOCIATED_LEN + aad_len, 1);
+    uint8_t *data = km_calloc(ENVELOPE_ASSOCIATED_LEN + aad_len, 1);
 
     memcpy(data, header, ENVELOPE_ASSOCIATED_LEN);
     if (aad)

@@ -141,7 +141,7 @@ static json_t *json_of_texts(char *const *texts, size_t n)
     json_t *array = json_array();
 
     for (size_t i = 0; i < n; i++)
-        cli_check_allocation(json_array_append_new(array, json_string(texts[i])) == 0);
+        km_check_allocation(json_array_append_new(array, json_string(texts[i])) == 0);
     return array;
 }
 
@@ -164,7 +164,7 @@ static void print_json(Kmw__ApprovalInfo *approval)
             "approved_by", json_of_texts(quorum->approved_by, quorum->n_approved_by), "may_approve",
             json_of_texts(quorum->may_approve, quorum->n_may_approve));
 
-        cli_check_allocation(json_array_append_new(quorums, row) == 0);
+        km_check_allocation(json_array_append_new(quorums, row) == 0);
     }
 
     json_t *details = json_pack("{s:o, s:o, s:o, s:o?, s:o?}", "description",
@@ -173,7 +173,7 @@ static void print_json(Kmw__ApprovalInfo *approval)
                                 "quorums", quorums, "policy", json_of_policy(approval->new_policy),
                                 "old_policy", json_of_policy(approval->old_policy));
 
-    cli_check_allocation(json_object_update_new(object, details) == 0);
+    km_check_allocation(json_object_update_new(object, details) == 0);
     cli_table_free(table);
     cli_json_print(object);
 }
@@ -186,15 +186,15 @@ static void print_names(const char *heading, char *const *names, size_t n)
 
 static enum cli_exit print_text(const Kmw__ApprovalInfo *approval)
 {
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     printf("approval    " ID_FORMAT "\n", approval->id);
     printf("state       %s%s%s\n", approval->state,
            approval->rejected_by[0] != '\0' ? "; rejected by " : "", approval->rejected_by);
     printf("requester   %s, from %s\n", approval->requester, approval->source);
-    printf("requested   %s\n", cli_format_time(approval->created_ms, time));
+    printf("requested   %s\n", km_format_time(approval->created_ms, time));
     if (is_open(approval))
-        printf("expires     %s\n", cli_format_time(approval->expires_ms, time));
+        printf("expires     %s\n", km_format_time(approval->expires_ms, time));
     else
         print_names("approved by ", approval->voters, approval->n_voters);
 
@@ -248,7 +248,7 @@ enum cli_exit cli_approval_list(void)
 
     const Kmw__ApprovalListReply *list = fetch_all();
     KM_CLEANUP(km_freep)
-    Kmw__ApprovalInfo **shown = cli_calloc(list->n_approvals + 1, sizeof(*shown));
+    Kmw__ApprovalInfo **shown = km_calloc(list->n_approvals + 1, sizeof(*shown));
     size_t n = 0;
 
     for (size_t i = 0; i < list->n_approvals; i++)

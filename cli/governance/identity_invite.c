@@ -72,15 +72,15 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
     /* pin_init has hidden this variable from children. pin_read does so again. */
     const char *pin = pin_get_variable("KEYMOOT_PIN");
     if (pin && strcmp(opt->pin_file, "env:KEYMOOT_PIN") == 0)
-        cli_check_allocation(setenv("KEYMOOT_PIN", pin, 1) == 0);
+        km_check_allocation(setenv("KEYMOOT_PIN", pin, 1) == 0);
 
     snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
 
-    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = STDERR_FILENO}, &error);
+    pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = STDERR_FILENO}, &error);
     if (pid < 0)
         return cli_fail(CLI_FAILED, &error);
 
-    int status = cli_wait(pid);
+    int status = km_program_wait(pid);
     return status < 0 ? CLI_FAILED : (enum cli_exit)status;
 }
 

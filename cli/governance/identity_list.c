@@ -59,7 +59,7 @@ static enum cli_exit fetch(const char *only, struct listing *listing)
         KM_TRY(cluster_call(cluster_connect(), &request, &reply));
 
         listing->pages = reallocarray(listing->pages, listing->n_pages + 1, sizeof(reply));
-        cli_check_allocation(listing->pages != NULL);
+        km_check_allocation(listing->pages != NULL);
         listing->pages[listing->n_pages++] = reply;
 
         const Kmw__IdentityListReply *page = reply->identity_list;
@@ -68,7 +68,7 @@ static enum cli_exit fetch(const char *only, struct listing *listing)
 
         listing->entries =
             reallocarray(listing->entries, listing->n + page->n_entries + 1, sizeof(void *));
-        cli_check_allocation(listing->entries != NULL);
+        km_check_allocation(listing->entries != NULL);
         for (size_t i = 0; i < page->n_entries; i++)
             listing->entries[listing->n++] = page->entries[i];
 
@@ -142,7 +142,7 @@ enum cli_exit identity_list_names(json_t *names)
                         json_is_true(json_object_get(names, who));
 
         if (km_parse_who(who, &role) && role != KM_ROLE_SERVER)
-            cli_check_allocation(json_object_set_new(names, who, json_boolean(is_valid)) == 0);
+            km_check_allocation(json_object_set_new(names, who, json_boolean(is_valid)) == 0);
     }
 
     return code;

@@ -92,7 +92,7 @@ static void grant_unrecorded(struct draft *draft, const struct usage *usage)
 
     json_object_foreach(usage->tokens, id, token)
     {
-        const char *owner = cli_json_text(token, "owner");
+        const char *owner = km_json_text(token, "owner");
 
         if (json_is_true(json_object_get(usage->identities, owner)))
             grant(draft, usage_token_query(owner, token), NULL);
@@ -296,22 +296,22 @@ static enum cli_exit write_policy(struct draft *draft, const struct km_node *nod
 static enum cli_exit print_draft(struct draft *draft, const struct usage *usage)
 {
     const struct km_node *root = NULL;
-    char first[CLI_TIME_SIZE];
+    char first[KM_TIME_SIZE];
     KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
 
     draft->out = open_memstream(&text, &len);
-    cli_check_allocation(draft->out && km_yaml_parse(draft->text, strlen(draft->text),
-                                                     &draft->arena, &root, NULL) == KM_OK);
+    km_check_allocation(draft->out && km_yaml_parse(draft->text, strlen(draft->text), &draft->arena,
+                                                    &root, NULL) == KM_OK);
 
-    cli_format_time(usage->first_ms, first);
+    km_format_time(usage->first_ms, first);
     km_result_set("records_since=%s incomplete=%s", first, usage->gap);
     fprintf(draft->out, HEADER "covers the use since %s. Add what is rarer.\n", first);
     if (usage->gap)
         fprintf(draft->out, HEADER "INCOMPLETE: %s.\n", usage->gap);
 
     enum cli_exit code = write_policy(draft, km_node_get(root, "rules")->children);
-    cli_check_allocation(fclose(draft->out) == 0);
+    km_check_allocation(fclose(draft->out) == 0);
     KM_TRY(code);
 
     cli_print_document("policy", km_bytes(text, len));
@@ -347,7 +347,7 @@ enum cli_exit cli_policy_draft(void)
 
     ProtobufCBinaryData text = policy_fetch(POLICY_IN_FORCE)->text;
     cli_exit_on_failure(policy_parse("the policy in force", text.data, text.len, &draft.policy));
-    draft.text = memcpy(cli_calloc(text.len + 1, 1), text.data, text.len);
+    draft.text = memcpy(km_calloc(text.len + 1, 1), text.data, text.len);
     draft.grants = json_object();
     draft.used = json_object();
     km_arena_init(&draft.arena);

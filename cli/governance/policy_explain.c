@@ -196,7 +196,7 @@ static struct km_verdict fetch_denial(const struct km_policy *policy, const char
 
 static void append(json_t *rows, json_t *row)
 {
-    cli_check_allocation(json_array_append_new(rows, row) == 0);
+    km_check_allocation(json_array_append_new(rows, row) == 0);
 }
 
 static const char *cause_of(enum km_condition condition, const struct km_query *query)
@@ -338,8 +338,8 @@ static void print_further_effects(const json_t *rows)
     for (size_t i = 0; i < json_array_size(rows); i++) {
         const json_t *row = json_array_get(rows, i);
 
-        printf("  %s %s: %s (%s)\n", cli_json_text(row, "action"), cli_json_text(row, "condition"),
-               cli_json_text(row, "decision"), cli_json_text(row, "rule"));
+        printf("  %s %s: %s (%s)\n", km_json_text(row, "action"), km_json_text(row, "condition"),
+               km_json_text(row, "decision"), km_json_text(row, "rule"));
     }
 }
 
@@ -380,8 +380,8 @@ static void print_text(const struct km_policy *policy, const char *source,
     for (size_t i = 0; i < json_array_size(explanation->near); i++) {
         const json_t *row = json_array_get(explanation->near, i);
 
-        printf("  %s (line %d): %s\n", cli_json_text(row, "rule"),
-               (int)json_integer_value(json_object_get(row, "line")), cli_json_text(row, "cause"));
+        printf("  %s (line %d): %s\n", km_json_text(row, "rule"),
+               (int)json_integer_value(json_object_get(row, "line")), km_json_text(row, "cause"));
     }
 }
 

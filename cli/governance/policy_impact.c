@@ -212,7 +212,7 @@ bool policy_print_impact(const struct km_policy *in_force, const struct km_polic
         .receive = compare_request,
         .arg = &impact,
     };
-    char first[CLI_TIME_SIZE];
+    char first[KM_TIME_SIZE];
     const char *who;
     json_t *is_valid;
 
@@ -232,7 +232,7 @@ bool policy_print_impact(const struct km_policy *in_force, const struct km_polic
     bool has_losses = json_object_size(impact.losses) > 0;
 
     cli_json_print(json_pack("{s:[]}", "losses"));
-    km_result_set("records_since=%s incomplete=%s", cli_format_time(usage.first_ms, first),
+    km_result_set("records_since=%s incomplete=%s", km_format_time(usage.first_ms, first),
                   usage.gap);
     if (has_losses)
         fputs("Warning: this policy takes access away:\n", stderr);

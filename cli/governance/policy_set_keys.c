@@ -41,7 +41,7 @@ static void normalize_number(json_t *value, bool strips_zeros)
         start++;
 
     sodium_bin2base64(text, sizeof(text), bytes + start, len - start, url_safe);
-    cli_check_allocation(json_string_set(value, text) == 0);
+    km_check_allocation(json_string_set(value, text) == 0);
 }
 
 /* Returns a new JWK with only the members that the servers read. */
@@ -56,8 +56,8 @@ static json_t *reduce(json_t *published)
         if (json_string_length(value) == 0)
             continue;
         if (strlen(names[i]) == 1) /* the numbers */
-            normalize_number(value, strcmp(cli_json_text(published, "kty"), "RSA") == 0);
-        cli_check_allocation(json_object_set(key, names[i], value) == 0);
+            normalize_number(value, strcmp(km_json_text(published, "kty"), "RSA") == 0);
+        km_check_allocation(json_object_set(key, names[i], value) == 0);
     }
 
     return key;
@@ -67,7 +67,7 @@ static json_t *reduce(json_t *published)
 static bool is_for_signatures(const json_t *key)
 {
     const json_t *operations = json_object_get(key, "key_ops");
-    const char *use = cli_json_text(key, "use");
+    const char *use = km_json_text(key, "use");
     json_auto_t *verify = json_string("verify");
     bool may_verify = json_array_size(operations) == 0;
 
@@ -85,7 +85,7 @@ static bool is_supported(json_t *key)
     KM_CLEANUP(km_freep) char *text = json_dumps(trial, 0);
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     return km_policy_parse(text, strlen(text), &policy, NULL) == KM_OK;
 }
 
@@ -94,17 +94,17 @@ static bool is_supported(json_t *key)
 static void add_key(json_t *keys, json_t *published, size_t number)
 {
     json_auto_t *key = reduce(published);
-    const char *id = cli_json_text(key, "kid");
+    const char *id = km_json_text(key, "kid");
     size_t at = 0;
 
-    if (*cli_json_text(published, "d") || *cli_json_text(published, "k"))
+    if (*km_json_text(published, "d") || *km_json_text(published, "k"))
         cli_exit(KM_LOG_FAILURE(
             CLI_CONF, "key %zu of the set is private or symmetric; use the public set", number));
     if (!is_for_signatures(published))
         return;
 
     while (at < json_array_size(keys) &&
-           strcmp(cli_json_text(json_array_get(keys, at), "kid"), id) < 0)
+           strcmp(km_json_text(json_array_get(keys, at), "kid"), id) < 0)
         at++;
 
     if (!is_supported(key))
@@ -112,8 +112,8 @@ static void add_key(json_t *keys, json_t *published, size_t number)
                "skipped key %zu of the set: it is unsupported, damaged or lacks a "
                "kid; JWTs that it signs are refused",
                number);
-    else if (strcmp(cli_json_text(json_array_get(keys, at), "kid"), id) != 0)
-        cli_check_allocation(json_array_insert(keys, at, key) == 0);
+    else if (strcmp(km_json_text(json_array_get(keys, at), "kid"), id) != 0)
+        km_check_allocation(json_array_insert(keys, at, key) == 0);
     else if (!json_equal(json_array_get(keys, at), key))
         km_log(KM_LOG_WARN, "skipped key %zu of the set: an earlier key has its kid", number);
 }
@@ -206,7 +206,7 @@ static char *replace_lines(const char *text, struct lines lines, const json_t *k
     size_t len = 0;
     FILE *out = open_memstream(&replaced, &len);
 
-    cli_check_allocation(out != NULL);
+    km_check_allocation(out != NULL);
 
     fprintf(out, "%.*skeys:\n", (int)(lines.start + lines.indent - text), text);
     for (size_t i = 0; i < json_array_size(keys); i++) {
@@ -216,7 +216,7 @@ static char *replace_lines(const char *text, struct lines lines, const json_t *k
     }
 
     fputs(lines.end, out);
-    cli_check_allocation(!ferror(out) && fclose(out) == 0);
+    km_check_allocation(!ferror(out) && fclose(out) == 0);
     return replaced;
 }
 

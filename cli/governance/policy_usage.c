@@ -28,7 +28,7 @@
 
 static void set(json_t *parent, const char *name, json_t *value)
 {
-    cli_check_allocation(json_object_set_new(parent, name, value) == 0);
+    km_check_allocation(json_object_set_new(parent, name, value) == 0);
 }
 
 json_t *usage_child(json_t *parent, const char *name)
@@ -48,7 +48,7 @@ json_t *usage_sorted(const json_t *tree)
     KM_CLEANUP(km_freep) char *text = json_dumps(tree, JSON_SORT_KEYS);
     json_t *sorted = json_loads(text, 0, NULL);
 
-    cli_check_allocation(sorted != NULL);
+    km_check_allocation(sorted != NULL);
     return sorted;
 }
 
@@ -66,7 +66,7 @@ struct km_query usage_classify(const struct km_policy *policy, struct km_query q
 
     /* An object keeps its class for as long as the policy has it. */
     for (size_t i = 0; i < policy->n_classes; i++)
-        if (strcmp(policy->classes[i].name, cli_json_text(object, "class")) == 0)
+        if (strcmp(policy->classes[i].name, km_json_text(object, "class")) == 0)
             class = &policy->classes[i];
 
     query.class = class ? class->name : "";
@@ -78,8 +78,8 @@ struct km_query usage_token_query(const char *who, const json_t *token)
     return (struct km_query){
         .who = who,
         .action = KM_ACTION_NONE,
-        .token = cli_json_text(token, "label"),
-        .is_owner = strcmp(who, cli_json_text(token, "owner")) == 0,
+        .token = km_json_text(token, "label"),
+        .is_owner = strcmp(who, km_json_text(token, "owner")) == 0,
         .now_ms = km_utc_ms(),
     };
 }
@@ -97,7 +97,7 @@ static uint64_t own_action(const json_t *record)
 #include "common/policy/operations.def"
 #undef KM_OPERATION_TYPE
     };
-    const char *name = cli_json_text(record, "op");
+    const char *name = km_json_text(record, "op");
     uint64_t action = 0;
 
     for (size_t i = 0; i < KM_COUNT(operations); i++)
@@ -140,7 +140,7 @@ static const json_t *object_of(const json_t *record, enum km_action action)
         role = "new";
 
     for (size_t i = 0; i < json_array_size(objects); i++)
-        if (strcmp(cli_json_text(json_array_get(objects, i), "role"), role) == 0)
+        if (strcmp(km_json_text(json_array_get(objects, i), "role"), role) == 0)
             return json_array_get(objects, i);
     return json_array_get(objects, 0);
 }
@@ -152,7 +152,7 @@ static void pass_actions(struct usage *usage, const json_t *record, struct km_qu
     uint64_t listed = parse_actions(record, "actions");
     uint64_t actions = recorded_actions(record, listed, own);
     bool needs_no_rule = implied && implied == listed;
-    const char *outcome = cli_json_text(record, "outcome");
+    const char *outcome = km_json_text(record, "outcome");
 
     /* If its server failed, a change has only the record of its proposal. */
     if (strcmp(outcome, "answer") != 0 && strcmp(outcome, "proposed") != 0)
@@ -178,14 +178,14 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     uint8_t address[KM_ADDRESS_LEN];
     enum km_role role;
 
-    if (strcmp(cli_json_text(record, "op"), "cluster.restore") == 0)
+    if (strcmp(km_json_text(record, "op"), "cluster.restore") == 0)
         usage->gap = "the records from before a restore may be missing";
 
     km_audit_field_who(record, who);
     if (km_audit_is_denial(record) || km_audit_field_number(record, "rv") != 0 ||
         json_is_false(json_object_get(usage->identities, who)))
         return;
-    if (!record || strcmp(cli_json_text(record, "op"), "*") == 0)
+    if (!record || strcmp(km_json_text(record, "op"), "*") == 0)
         usage->gap = "some requests were only counted, without their actions";
     if (!km_parse_who(who, &role) || role == KM_ROLE_SERVER)
         return;
@@ -196,7 +196,7 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     km_sanitize_text(label);
 
     /* A token that is not listed may have been the client's own. */
-    const json_t *token = json_object_get(usage->tokens, cli_json_text(record, "token"));
+    const json_t *token = json_object_get(usage->tokens, km_json_text(record, "token"));
     struct km_query query = {.who = who, .is_owner = role == KM_ROLE_CLIENT};
     if (token)
         query = usage_token_query(who, token);
@@ -204,7 +204,7 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
         query.token = label;
 
     query.now_ms = time_ms;
-    if (km_parse_address(cli_json_text(record, "address"), address))
+    if (km_parse_address(km_json_text(record, "address"), address))
         query.address = address;
     pass_actions(usage, record, query);
 }

@@ -136,7 +136,7 @@ static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
     bool enters_service = job->promotes || job->out || job->version->is_current;
     long long now_s = (long long)(km_utc_ms() / 1000);
     char name[CERTIFICATE_NAME_SIZE];
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     certificate_name_text(X509_get_subject_name(certificate), name);
     if ((enters_service || job->version->is_prepared) && validity.end_s < now_s)
@@ -144,11 +144,11 @@ static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
                               "'%s' in the chain of %s expired at %s; get a current chain from the "
                               "CA, leave out an old root, or start with `keymoot key csr`",
                               name, job->file,
-                              cli_format_time((uint64_t)validity.end_s * 1000, time));
+                              km_format_time((uint64_t)validity.end_s * 1000, time));
     if (enters_service && validity.start_s > now_s + CLOCK_TOLERANCE_S)
         return KM_LOG_FAILURE(
             CLI_FAILED, "'%s' in the chain of %s is not valid before %s; import it then", name,
-            job->file, cli_format_time((uint64_t)validity.start_s * 1000, time));
+            job->file, km_format_time((uint64_t)validity.start_s * 1000, time));
     return CLI_OK;
 }
 
@@ -156,7 +156,7 @@ static enum cli_exit store(struct job *job)
 {
     const Kmw__KeyInfo *version = job->version;
     char label[CERTIFICATE_NAME_SIZE];
-    char expiry[CLI_TIME_SIZE];
+    char expiry[KM_TIME_SIZE];
     bool is_changed = false;
 
     KM_TRY(certificate_chain_store(job->login, version, job->chain, &is_changed));
@@ -165,7 +165,7 @@ static enum cli_exit store(struct job *job)
 
     snprintf(label, sizeof(label), "%.*s", (int)version->label.len,
              version->label.len > 0 ? (const char *)version->label.data : "");
-    cli_format_time(certificate_chain_end_ms(job->chain), expiry);
+    km_format_time(certificate_chain_end_ms(job->chain), expiry);
 
     km_result_set("label=%s version=%u issuers=%u expires=%s changed=%d is_current=%d", label,
                   version->key_version, n_issuers, expiry, is_changed, version->is_current);

@@ -63,7 +63,7 @@ static void add_properties(struct cli_table *table, const X509 *certificate)
     uint8_t hash[SHA256_DIGEST_LENGTH];
     char name[CERTIFICATE_NAME_SIZE];
 
-    cli_check_allocation(X509_digest(certificate, EVP_sha256(), hash, NULL) == 1);
+    km_check_allocation(X509_digest(certificate, EVP_sha256(), hash, NULL) == 1);
 
     cli_table_cell(table, "%s", certificate_name_text(X509_get_subject_name(certificate), name));
     cli_table_cell(table, "%s", certificate_name_text(X509_get_issuer_name(certificate), name));

@@ -72,13 +72,13 @@ static char *copy_text(const char *text, size_t len)
 {
     char *copy = strndup(text, len);
 
-    cli_check_allocation(copy != NULL);
+    km_check_allocation(copy != NULL);
     return copy;
 }
 
 static void set_variable(const char *name, const char *value)
 {
-    cli_check_allocation(setenv(name, value, 1) == 0);
+    km_check_allocation(setenv(name, value, 1) == 0);
 }
 
 /* --- options --- */
@@ -133,7 +133,7 @@ static bool add_binding(struct job *job, enum binding_kind kind, const char *opt
 
 static bool parse_bindings(struct job *job, const struct km_option_list options[N_KINDS])
 {
-    job->bindings = cli_calloc((size_t)cli_invocation.argc, sizeof(*job->bindings));
+    job->bindings = km_calloc((size_t)cli_invocation.argc, sizeof(*job->bindings));
 
     for (enum binding_kind kind = 0; kind < N_KINDS; kind++)
         for (size_t i = 0; i < options[kind].n; i++)
@@ -234,7 +234,7 @@ static bool switch_user(const struct job *job)
 
 static struct cached *add_to_cache(struct job *job)
 {
-    struct cached *entry = cli_calloc(1, sizeof(*entry));
+    struct cached *entry = km_calloc(1, sizeof(*entry));
 
     entry->next = job->cache;
     job->cache = entry;
@@ -403,7 +403,7 @@ static char *expand(const struct job *job, const char *argument)
     size_t size = 0;
     FILE *out = open_memstream(&result, &size);
 
-    cli_check_allocation(out != NULL);
+    km_check_allocation(out != NULL);
 
     for (const char *at = argument; *at != '\0'; at++) {
         bool is_opening = *at == '{' && (at == argument || at[-1] != '$');
@@ -418,7 +418,7 @@ static char *expand(const struct job *job, const char *argument)
         }
     }
 
-    cli_check_allocation(fclose(out) == 0);
+    km_check_allocation(fclose(out) == 0);
     return result;
 }
 

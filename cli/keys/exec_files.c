@@ -114,13 +114,13 @@ static bool start_companion(bool (*run)(pid_t program, int pipe_fd))
         if (companion == 0)
             _exit(write(started[1], "", 1) != 1 || !run(program, ends[0]));
         if (companion > 0 && is_init && detach(ends[0]))
-            (void)cli_wait(companion);
+            (void)km_program_wait(companion);
         _exit(0);
     }
 
     close(started[1]);
     if (child > 0 && !is_init)
-        (void)cli_wait(child);
+        (void)km_program_wait(child);
 
     bool is_started = read(started[0], &(char){0}, 1) == 1 && fcntl(ends[1], F_DUPFD, FD_MIN) >= 0;
     close(started[0]);
@@ -155,8 +155,8 @@ bool exec_files_use_directory(const char *parent)
     if (cli_disable_core_dumps() != CLI_OK)
         return false;
 
-    cli_check_allocation(RAND_bytes((uint8_t *)&id, sizeof(id)) == 1 &&
-                         asprintf(&directory, "%s/keymoot-%016" PRIx64, absolute, id) > 0);
+    km_check_allocation(RAND_bytes((uint8_t *)&id, sizeof(id)) == 1 &&
+                        asprintf(&directory, "%s/keymoot-%016" PRIx64, absolute, id) > 0);
 
     /* The owner of the files must be able to enter the directory, but not to change it. */
     mode_t mask = umask(0);
@@ -205,7 +205,7 @@ char *exec_file_publish(int fd, const char *name, uid_t uid)
             strerror(errno));
 
     if (directory) {
-        cli_check_allocation(asprintf(&path, "%s/%s", directory, name) > 0);
+        km_check_allocation(asprintf(&path, "%s/%s", directory, name) > 0);
         return path;
     }
 
@@ -214,6 +214,6 @@ char *exec_file_publish(int fd, const char *name, uid_t uid)
     if (inherited < 0)
         return KM_LOG_FAILURE(NULL, "cannot pass on the file for %s: %s", name, strerror(errno));
 
-    cli_check_allocation(asprintf(&path, "/dev/fd/%d", inherited) > 0);
+    km_check_allocation(asprintf(&path, "/dev/fd/%d", inherited) > 0);
     return path;
 }

@@ -78,7 +78,7 @@ static bool add_name_entry(X509_NAME *name, const char *type, const char *value)
 /* Parses "/TYPE=VALUE/TYPE=VALUE...", as `openssl req -subj` takes it. */
 static enum cli_exit parse_subject(const char *text, X509_NAME *ret)
 {
-    KM_CLEANUP(km_freep) char *type = cli_calloc(strlen(text) + 1, 1);
+    KM_CLEANUP(km_freep) char *type = km_calloc(strlen(text) + 1, 1);
 
     while (*text != '\0') {
         bool has_slash = *text++ == '/';
@@ -129,7 +129,7 @@ static enum cli_exit parse_alt_names(const struct km_option_list *texts, GENERAL
                                   "invalid --san '%s': expected one DNS:NAME, IP:ADDRESS, "
                                   "email:ADDRESS or URI:URI in ASCII; repeat --san for each name",
                                   texts->items[i]);
-        cli_check_allocation(sk_GENERAL_NAME_push(ret, name) > 0);
+        km_check_allocation(sk_GENERAL_NAME_push(ret, name) > 0);
     }
 
     return CLI_OK;
@@ -179,7 +179,7 @@ static void copy_names(const X509 *certificate, struct names *names)
     free_names(names);
     names->subject = X509_NAME_dup(X509_get_subject_name(certificate));
     names->alt_names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
-    cli_check_allocation(names->subject != NULL);
+    km_check_allocation(names->subject != NULL);
 }
 
 /* Takes the names from the certificate of the current version, or else of the last one before it
@@ -217,7 +217,7 @@ static X509_EXTENSION *encode_alt_names(const struct names *names)
     bool is_critical = X509_NAME_entry_count(names->subject) == 0;
     X509_EXTENSION *extension = X509V3_EXT_i2d(NID_subject_alt_name, is_critical, names->alt_names);
 
-    cli_check_allocation(extension != NULL);
+    km_check_allocation(extension != NULL);
     return extension;
 }
 
@@ -234,17 +234,17 @@ static enum cli_exit write_request(const struct csr_options *opt, const struct s
     KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
 
     /* Set the version, because a new request has none and OpenSSL 3.5 refuses to verify that. */
-    cli_check_allocation(csr && extensions && pem &&
-                         X509_REQ_set_version(csr, X509_REQ_VERSION_1) == 1 &&
-                         X509_REQ_set_subject_name(csr, names->subject) == 1 &&
-                         X509_REQ_set_pubkey(csr, signer->public_key) == 1);
+    km_check_allocation(csr && extensions && pem &&
+                        X509_REQ_set_version(csr, X509_REQ_VERSION_1) == 1 &&
+                        X509_REQ_set_subject_name(csr, names->subject) == 1 &&
+                        X509_REQ_set_pubkey(csr, signer->public_key) == 1);
     if (alt_names)
-        cli_check_allocation(sk_X509_EXTENSION_push(extensions, alt_names) > 0 &&
-                             X509_REQ_add_extensions(csr, extensions) == 1);
+        km_check_allocation(sk_X509_EXTENSION_push(extensions, alt_names) > 0 &&
+                            X509_REQ_add_extensions(csr, extensions) == 1);
     sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
 
     KM_TRY(signer_sign_request(signer, csr));
-    cli_check_allocation(PEM_write_bio_X509_REQ(pem, csr) == 1);
+    km_check_allocation(PEM_write_bio_X509_REQ(pem, csr) == 1);
     return key_write_pem(opt->out, identity_bio_bytes(pem), PEM_STRING_X509_REQ);
 }
 
@@ -258,9 +258,9 @@ static enum cli_exit self_sign(const struct signer *signer, const struct names *
     };
     X509_EXTENSION *alt_names = encode_alt_names(names);
 
-    cli_check_allocation(X509_set_subject_name(cert, names->subject) == 1 &&
-                         km_issuer_fill(cert, cert, extensions, signer->public_key, days) &&
-                         (!alt_names || X509_add_ext(cert, alt_names, -1) == 1));
+    km_check_allocation(X509_set_subject_name(cert, names->subject) == 1 &&
+                        km_issuer_fill(cert, cert, extensions, signer->public_key, days) &&
+                        (!alt_names || X509_add_ext(cert, alt_names, -1) == 1));
     X509_EXTENSION_free(alt_names);
 
     return signer_sign_certificate(signer, cert);
@@ -309,7 +309,7 @@ static enum cli_exit write_certificate(const struct csr_options *opt, const stru
     KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = sk_X509_new_null();
     X509 *cert = X509_new();
 
-    cli_check_allocation(chain && cert && sk_X509_push(chain, cert) > 0);
+    km_check_allocation(chain && cert && sk_X509_push(chain, cert) > 0);
 
     KM_TRY(self_sign(signer, names, opt->days > 0 ? (int)opt->days : DEFAULT_DAYS, cert));
     if (!opt->is_forced)
@@ -437,7 +437,7 @@ enum cli_exit cli_key_csr(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--days and --force do not apply to a request; omit them");
 
     names = (struct names){X509_NAME_new(), GENERAL_NAMES_new()};
-    cli_check_allocation(names.subject && names.alt_names);
+    km_check_allocation(names.subject && names.alt_names);
 
     enum cli_exit code = run(&opt, &names);
 

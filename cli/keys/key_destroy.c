@@ -268,7 +268,7 @@ static void explain(const struct options *opt, const struct target *target)
 static enum cli_exit destroy(struct login *login, const struct options *opt,
                              const struct target *target)
 {
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     KM_TRY(check_whole_key(opt, target));
     KM_TRY(check_version(opt, target));
@@ -281,13 +281,13 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     uint64_t erase_ms = send_request(login, opt, target);
     struct counts before = count_versions(opt, target->show);
 
-    km_result_set("erase_at=%s changed=%d", cli_format_time(erase_ms, time),
+    km_result_set("erase_at=%s changed=%d", km_format_time(erase_ms, time),
                   erase_ms == 0 || before.waiting < before.selected);
     if (erase_ms == 0)
         printf("Destroyed %s.\n", target->name);
     else
         printf("Disabled %s. It will be erased at %s.\n", target->name,
-               cli_format_time(erase_ms, time));
+               km_format_time(erase_ms, time));
 
     /* The servers decide which certificates go with the key. */
     if (target->listed->class_ == CKO_PRIVATE_KEY)
@@ -308,7 +308,7 @@ static void confirm_label(struct login *login, const struct target *target)
     const struct key_selector selector = {.label = label, .is_by_key = true};
     size_t n = 0;
 
-    cli_check_allocation(label != NULL);
+    km_check_allocation(label != NULL);
     cli_exit_on_failure(key_find_with_login(login, &selector, &list));
 
     for (size_t i = 0; i < list.n; i++) {

@@ -118,7 +118,7 @@ static enum cli_exit describe_pair(struct import *import)
             "the file has no complete private key; check it with `openssl pkey -check -noout`");
 
     import->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
-    cli_check_allocation(import->secrets != NULL);
+    km_check_allocation(import->secrets != NULL);
     return CLI_OK;
 }
 
@@ -133,7 +133,7 @@ static enum cli_exit read_chain(struct import *import)
         if (certificate_read_file(import->certificate_file, &all) != CLI_OK)
             return CLI_FAILED;
 
-        cli_check_allocation(X509_add_certs(all, bundle->certificates, X509_ADD_FLAG_UP_REF));
+        km_check_allocation(X509_add_certs(all, bundle->certificates, X509_ADD_FLAG_UP_REF));
         certificate_chain_free(bundle->certificates);
         bundle->certificates = all;
     }

@@ -92,7 +92,7 @@ static void read_entries(struct migration *migration)
 {
     const struct softhsm_token *token = &migration->token;
 
-    migration->entries = cli_calloc(token->n_files, sizeof(struct entry));
+    migration->entries = km_calloc(token->n_files, sizeof(struct entry));
     for (size_t i = 0; i < token->n_files; i++) {
         struct entry *entry = &migration->entries[i];
         KM_CLEANUP(softhsm_object_fini) struct softhsm_object object = {0};

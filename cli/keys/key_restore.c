@@ -88,7 +88,7 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
     if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK)
         return KM_LOG_FAILURE(KM_ERR_IO, "--reseal: %s", error.reason);
 
-    cli_check_allocation(km_builtin_open(&key, &job->new_backend) == KM_OK);
+    km_check_allocation(km_builtin_open(&key, &job->new_backend) == KM_OK);
     km_secret_free(&key);
     if (!job->master_key)
         return KM_OK;
@@ -166,7 +166,7 @@ static bool is_key_selected(const struct job *job, const struct km_object *key)
     KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, key->metadata_len, key->metadata);
 
-    cli_check_allocation(metadata != NULL);
+    km_check_allocation(metadata != NULL);
     return is_selected(job, metadata, km_store_version_of(job->store, key->id).number);
 }
 
@@ -193,7 +193,7 @@ static void add_object(struct job *job, const Kml__BackupObject *source, Kml__Me
 
     object.packed.data = malloc(kml__backup_object__get_packed_size(source));
     job->objects = reallocarray(job->objects, job->n + 1, sizeof(object));
-    cli_check_allocation(object.packed.data && job->objects);
+    km_check_allocation(object.packed.data && job->objects);
     object.packed.len = kml__backup_object__pack(source, object.packed.data);
     job->objects[job->n++] = object;
 }
@@ -211,7 +211,7 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
 
     Kml__Metadata *metadata =
         kml__metadata__unpack(NULL, record.metadata.len, record.metadata.data);
-    cli_check_allocation(metadata != NULL);
+    km_check_allocation(metadata != NULL);
 
     const struct km_object *key = NULL;
     if (metadata->class_ == CKO_CERTIFICATE)
@@ -535,7 +535,7 @@ static void print_all_obstacles(const struct job *job)
 
     /* A dry run warns of the objects that it would have added, too. */
     list.keys = reallocarray(list.keys, list.n + job->n, sizeof(*list.keys));
-    cli_check_allocation(list.keys != NULL);
+    km_check_allocation(list.keys != NULL);
     for (size_t i = 0; i < job->n && cli_options.confirm.dry_run; i++) {
         const struct object *object = &job->objects[i];
 

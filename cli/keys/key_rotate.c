@@ -385,7 +385,7 @@ enum cli_exit cli_key_promote(void)
 static void confirm_retirement(const struct command *command)
 {
     const Kmw__KeyInfo *version = key_find_version(command->before, command->version);
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return;
@@ -394,7 +394,7 @@ static void confirm_retirement(const struct command *command)
              "Version %u and its copies would no longer sign, encrypt or wrap. This cannot be "
              "undone. Its last recorded use: %s.\n",
              command->version,
-             version->last_use_ms > 0 ? cli_format_time(version->last_use_ms, time) : "none");
+             version->last_use_ms > 0 ? km_format_time(version->last_use_ms, time) : "none");
     warn_of_derivation(command);
     km_result_set("version=%u", command->version);
     cluster_confirm_or_exit("Retire this version?");

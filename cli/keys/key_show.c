@@ -47,7 +47,7 @@ static struct cli_table *add(struct properties *all, const char *heading, const 
 static void mechanisms_cell(struct cli_table *table, const ProtobufCBinaryData *list)
 {
     size_t n = list->len / sizeof(uint64_t);
-    KM_CLEANUP(km_freep) const char **names = cli_calloc(n + 1, sizeof(*names));
+    KM_CLEANUP(km_freep) const char **names = km_calloc(n + 1, sizeof(*names));
 
     for (size_t i = 0; i < n; i++) {
         const struct km_mech *mech = km_mech(km_attr_get_u64(&list->data[sizeof(uint64_t) * i]));
@@ -65,7 +65,7 @@ static void destruction_cell(struct cli_table *table, const Kmw__KeyShowReply *s
 {
     uint64_t first_ms = 0;
     size_t n = 0;
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
 
     for (size_t i = 0; i < show->n_versions; i++) {
         uint64_t erase_ms = show->versions[i]->erase_ms;
@@ -81,7 +81,7 @@ static void destruction_cell(struct cli_table *table, const Kmw__KeyShowReply *s
         cli_table_cell(table, "on hold since a restore; repeat or cancel it");
     else
         cli_table_cell(table, "%zu version%s will be erased, starting at %s", n, n == 1 ? "" : "s",
-                       cli_format_time(first_ms, time));
+                       km_format_time(first_ms, time));
 }
 
 static uint64_t last_use_ms(const Kmw__KeyShowReply *show)
@@ -149,7 +149,7 @@ static json_t *take_values(struct properties *all)
     for (size_t i = 0; i < all->n; i++) {
         json_t *row = json_array_get(cli_table_get_json(all->values[i]), 0);
 
-        cli_check_allocation(json_object_update(object, row) == 0);
+        km_check_allocation(json_object_update(object, row) == 0);
         cli_table_free(all->values[i]);
     }
 
@@ -229,7 +229,7 @@ static void print_key(const Kmw__KeyShowReply *show, const STACK_OF(X509) * chai
         key_versions_add(versions, show->versions[i], cli_options.is_json);
 
     if (cli_options.is_json) {
-        cli_check_allocation(json_object_set(key, "versions", cli_table_get_json(versions)) == 0);
+        km_check_allocation(json_object_set(key, "versions", cli_table_get_json(versions)) == 0);
         cli_json_print(json_incref(key));
     } else {
         key_print_properties(properties.names, key);

@@ -44,7 +44,7 @@ static ProtobufCBinaryData pack(const Kmw__KeyInfo *key)
 {
     ProtobufCBinaryData packed = {0};
 
-    cli_check_allocation(km_message_pack(&key->base, &packed) == KM_OK);
+    km_check_allocation(km_message_pack(&key->base, &packed) == KM_OK);
     return packed;
 }
 
@@ -53,7 +53,7 @@ static Kmw__KeyInfo *unpack(ProtobufCBinaryData packed)
 {
     Kmw__KeyInfo *key = kmw__key_info__unpack(NULL, packed.len, packed.data);
 
-    cli_check_allocation(key != NULL);
+    km_check_allocation(key != NULL);
     free(packed.data);
     return key;
 }
@@ -69,7 +69,7 @@ static Kmw__KeyInfo *read_key(FILE *file)
         return NULL;
     }
 
-    packed.data = cli_calloc(packed.len, 1);
+    packed.data = km_calloc(packed.len, 1);
     check_file(fread(packed.data, 1, packed.len, file) == packed.len);
     return unpack(packed);
 }
@@ -111,14 +111,14 @@ static void write_run(struct key_sorter *sorter)
 
     check_file(fseek(file, 0, SEEK_SET) == 0);
     sorter->runs = realloc(sorter->runs, (sorter->n_runs + 1) * sizeof(*sorter->runs));
-    cli_check_allocation(sorter->runs != NULL);
+    km_check_allocation(sorter->runs != NULL);
     sorter->runs[sorter->n_runs++] = (struct key_run){file, read_key(file)};
 }
 
 void key_sorter_add(struct key_sorter *sorter, const Kmw__KeyInfo *key)
 {
     if (!sorter->keys)
-        sorter->keys = cli_calloc(RUN_KEYS, sizeof(*sorter->keys));
+        sorter->keys = km_calloc(RUN_KEYS, sizeof(*sorter->keys));
     if (sorter->n_keys == RUN_KEYS)
         write_run(sorter);
 

@@ -44,7 +44,7 @@ Kml__Metadata *key_describe(EVP_PKEY *pkey, CK_OBJECT_CLASS class)
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     Kml__Metadata *metadata = NULL;
 
-    cli_check_allocation(km_metadata_new(&metadata) == KM_OK);
+    km_check_allocation(km_metadata_new(&metadata) == KM_OK);
     metadata->class_ = class;
     metadata->key_type = param_set ? param_set->key_type : CKK_RSA;
     if (km_pubkey_describe(pkey, metadata, NULL) == CKR_OK)

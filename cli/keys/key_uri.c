@@ -52,7 +52,7 @@ static char *format_uri(const char *token, const Kmw__KeyInfo *key, bool has_id,
     size_t len = 0;
     FILE *uri = open_memstream(&text, &len);
 
-    cli_check_allocation(uri != NULL);
+    km_check_allocation(uri != NULL);
     fputs("pkcs11:token=", uri);
     put_text(uri, token, strlen(token), UNRESERVED);
 
@@ -73,7 +73,7 @@ static char *format_uri(const char *token, const Kmw__KeyInfo *key, bool has_id,
         put_text(uri, pin_path, strlen(pin_path), UNRESERVED "/");
     }
 
-    cli_check_allocation(fclose(uri) == 0);
+    km_check_allocation(fclose(uri) == 0);
     return text;
 }
 
@@ -101,11 +101,11 @@ static enum cli_exit write_pem(const char *path, const char *uri)
     KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
     uint8_t *end = der;
 
-    cli_check_allocation(der && pem);
+    km_check_allocation(der && pem);
     ASN1_put_object(&end, 1 /* constructed */, content_len, V_ASN1_SEQUENCE, V_ASN1_UNIVERSAL);
     put_der_string(&end, PEM_DESCRIPTION, V_ASN1_VISIBLESTRING);
     put_der_string(&end, uri, V_ASN1_UTF8STRING);
-    cli_check_allocation(PEM_write_bio(pem, PEM_TYPE, "", der, len) > 0);
+    km_check_allocation(PEM_write_bio(pem, PEM_TYPE, "", der, len) > 0);
 
     return key_write_pem(path, identity_bio_bytes(pem), PEM_TYPE);
 }

@@ -26,7 +26,7 @@ enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct
 
 static bool copy_json(const json_t *json, struct km_secret *ret)
 {
-    const size_t flags = JSON_COMPACT | JSON_ENCODE_ANY | cli_json_precision(json);
+    const size_t flags = JSON_COMPACT | JSON_ENCODE_ANY | km_json_precision(json);
     const char *text = json_string_value(json);
     size_t len = text ? json_string_length(json) : json_dumpb(json, NULL, 0, flags);
 
@@ -36,7 +36,7 @@ static bool copy_json(const json_t *json, struct km_secret *ret)
     if (text)
         memcpy(ret->data, text, len);
     else
-        cli_check_allocation(len > 0 && json_dumpb(json, (char *)ret->data, len, flags) == len);
+        km_check_allocation(len > 0 && json_dumpb(json, (char *)ret->data, len, flags) == len);
 
     km_secret_shrink(ret, len);
     return true;

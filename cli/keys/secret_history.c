@@ -104,7 +104,7 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
 {
     struct km_error error = {0};
     uint64_t erase_ms = 0;
-    char time[CLI_TIME_SIZE];
+    char time[KM_TIME_SIZE];
     char subject[32] = "all versions";
 
     enum km_err err =
@@ -116,7 +116,7 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
         snprintf(subject, sizeof(subject), "version %u", options->version);
 
     km_result_set("name=%s canceled=%d erase_at=%s", options->name, options->cancels,
-                  cli_format_time(erase_ms, time));
+                  km_format_time(erase_ms, time));
     if (options->cancels)
         printf("Canceled the deletion; see `keymoot secret history`.\n");
     else if (erase_ms == 0)
@@ -124,7 +124,7 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     else
         km_print(stdout,
                  "Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
-                 subject, options->name, cli_format_time(erase_ms, time));
+                 subject, options->name, km_format_time(erase_ms, time));
     return CLI_OK;
 }
 

@@ -93,12 +93,12 @@ static void create_certificate(void)
     km_hex_encode(ca.key->id.data, ca.key->id.len, name + strlen(name),
                   sizeof(name) - strlen(name));
 
-    cli_check_allocation(cert && sk_X509_push(ca.chain, cert) > 0 &&
-                         add_to_subject(cert, "CN", name) &&
-                         km_issuer_fill(cert, cert, extensions, public_key, CA_DAYS) &&
-                         ASN1_INTEGER_set(X509_get_serialNumber(cert), 1) == 1 &&
-                         ASN1_TIME_set(X509_getm_notBefore(cert), start) &&
-                         ASN1_TIME_adj(X509_getm_notAfter(cert), start, CA_DAYS, 0));
+    km_check_allocation(cert && sk_X509_push(ca.chain, cert) > 0 &&
+                        add_to_subject(cert, "CN", name) &&
+                        km_issuer_fill(cert, cert, extensions, public_key, CA_DAYS) &&
+                        ASN1_INTEGER_set(X509_get_serialNumber(cert), 1) == 1 &&
+                        ASN1_TIME_set(X509_getm_notBefore(cert), start) &&
+                        ASN1_TIME_adj(X509_getm_notAfter(cert), start, CA_DAYS, 0));
 
     cli_exit_on_failure(signer_sign_certificate(get_signer(), cert));
 

@@ -62,7 +62,7 @@ static void fetch_entries(struct login *login)
     const struct key_selector selector = {.wants_certificates = true};
 
     cli_exit_on_failure(key_find_with_login(login, &selector, &objects));
-    entries = cli_calloc(objects.n, sizeof(*entries));
+    entries = km_calloc(objects.n, sizeof(*entries));
 
     for (size_t i = 0; i < objects.n; i++) {
         struct entry entry = {.object = objects.keys[i], certificate_decode(objects.keys[i])};
@@ -171,7 +171,7 @@ static void prepare_files(X509 *ca)
     files[KEY_FILE].pem = identity_key_pem(job.credential.key);
 
     BIO *both = files[COMBINED_FILE].pem = BIO_new(BIO_s_secmem());
-    cli_check_allocation(
+    km_check_allocation(
         both && PEM_write_bio_X509(both, job.credential.cert) == 1 &&
         PEM_write_bio_PKCS8PrivateKey(both, job.credential.key, NULL, NULL, 0, NULL, NULL) == 1);
 

@@ -185,8 +185,8 @@ static void write_files(X509 *ca)
     kmip_ca_issue(&subject, job.alt_names, job.days, &job.credential);
 
     job.pem = identity_key_pem(job.credential.key);
-    cli_check_allocation(PEM_write_bio_X509(job.pem, job.credential.cert) == 1 &&
-                         PEM_write_bio_X509(job.pem, ca) == 1);
+    km_check_allocation(PEM_write_bio_X509(job.pem, job.credential.cert) == 1 &&
+                        PEM_write_bio_X509(job.pem, ca) == 1);
     write_file(job.certificate_file, identity_bio_bytes(job.pem));
 
     snprintf(settings, sizeof(settings), "# Written by keymoot kmip setup.\nTOKEN=%s%s%s\n",

@@ -41,7 +41,7 @@ static enum km_err add(struct credentials *list, const char *cert, const char *k
     snprintf(item.ca, PKI_PATH_MAX, "%s", ca);
 
     list->items = reallocarray(list->items, list->n + 1, sizeof(item));
-    cli_check_allocation(list->items != NULL);
+    km_check_allocation(list->items != NULL);
     list->items[list->n++] = item;
     return KM_OK;
 }
@@ -87,7 +87,7 @@ static void add_custodians(struct credentials *list)
     KM_CLEANUP(globfree) glob_t paths = {0};
 
     snprintf(pattern, sizeof(pattern), "%s/custodians/*.crt", list->dir);
-    cli_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
+    km_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
         if (add(list, paths.gl_pathv[i], "" /* key */, list->conf.ca, &error) != KM_OK)
@@ -108,7 +108,7 @@ enum cli_exit credentials_read(struct credentials *list)
         return KM_LOG_FAILURE(CLI_USAGE, "invalid --server-dir: avoid $ \\ and quotes");
 
     snprintf(pattern, sizeof(pattern), "%s/{admin/,}*.conf", list->dir);
-    cli_check_allocation(glob(pattern, GLOB_BRACE, NULL, &paths) != GLOB_NOSPACE);
+    km_check_allocation(glob(pattern, GLOB_BRACE, NULL, &paths) != GLOB_NOSPACE);
 
     for (size_t i = 0; i < paths.gl_pathc; i++) {
         const char *path = paths.gl_pathv[i];
@@ -172,7 +172,7 @@ static bool exchange(FILE *pipe, BIO *input, BIO *output)
 
     do {
         len = fread(buffer, 1, sizeof(buffer), pipe);
-        cli_check_allocation(len == 0 || BIO_write(output, buffer, (int)len) > 0);
+        km_check_allocation(len == 0 || BIO_write(output, buffer, (int)len) > 0);
     } while (len == sizeof(buffer) && BIO_pending(output) < OUTPUT_MAX);
 
     return feof(pipe);
@@ -186,12 +186,12 @@ enum cli_exit credentials_run(const struct credentials *list, size_t i, const ch
     size_t len = 0;
     FILE *text = open_memstream(&line, &len);
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     expand(text, list->run, server);
     fprintf(text, " 'keymoot pki %s --dir \"", arguments);
     expand(text, list->server_dir, server);
     fputs("\"'", text);
-    cli_check_allocation(fclose(text) == 0);
+    km_check_allocation(fclose(text) == 0);
 
     /* A server that cannot be reached closes the pipe, which must not end this process. */
     signal(SIGPIPE, SIG_IGN);

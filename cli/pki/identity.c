@@ -31,7 +31,7 @@ ProtobufCBinaryData identity_public_key(EVP_PKEY *key)
     uint8_t *der = NULL;
     int len = i2d_PUBKEY(key, &der);
 
-    cli_check_allocation(len > 0);
+    km_check_allocation(len > 0);
     return km_bytes(der, (size_t)len);
 }
 
@@ -106,7 +106,7 @@ BIO *identity_certificate_pem(X509 *cert)
 {
     BIO *pem = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(pem && PEM_write_bio_X509(pem, cert) == 1);
+    km_check_allocation(pem && PEM_write_bio_X509(pem, cert) == 1);
     return pem;
 }
 
@@ -114,8 +114,8 @@ BIO *identity_key_pem(EVP_PKEY *key)
 {
     BIO *pem = BIO_new(BIO_s_secmem());
 
-    cli_check_allocation(pem &&
-                         PEM_write_bio_PKCS8PrivateKey(pem, key, NULL, NULL, 0, NULL, NULL) == 1);
+    km_check_allocation(pem &&
+                        PEM_write_bio_PKCS8PrivateKey(pem, key, NULL, NULL, 0, NULL, NULL) == 1);
     return pem;
 }
 

@@ -38,7 +38,7 @@ static void add_answers(struct job *job, BIO *file)
 {
     KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = pki_parse_certs(file);
 
-    cli_check_allocation(
+    km_check_allocation(
         X509_add_certs(job->answers, certs, X509_ADD_FLAG_UP_REF | X509_ADD_FLAG_NO_DUP) == 1);
     BIO_free(file);
 }
@@ -50,7 +50,7 @@ static void read_answers(struct job *job)
 
     assert(job->source); /* the operand is required */
     snprintf(pattern, sizeof(pattern), "%s/*", job->source);
-    cli_check_allocation((job->answers = sk_X509_new_null()) != NULL);
+    km_check_allocation((job->answers = sk_X509_new_null()) != NULL);
     if (strcmp(job->source, "-") == 0)
         add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE));
     else if (glob(pattern, 0, NULL, &paths) != 0) /* not a directory with files */
@@ -285,7 +285,7 @@ static enum cli_exit install_all(const struct job *job)
         struct km_identity id;
         char subject[256];
 
-        cli_check_allocation(text && PEM_write_bio_X509(text, cert) == 1);
+        km_check_allocation(text && PEM_write_bio_X509(text, cert) == 1);
 
         bool is_ca = X509_check_ca(cert) != 0;
         bool has_identity = km_identity_of(cert, &id) == KM_OK;

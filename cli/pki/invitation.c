@@ -60,10 +60,10 @@ static enum cli_exit read_ca(struct invitation_draft *draft)
     X509 *cert = NULL;
 
     draft->ca = BIO_new(BIO_s_mem());
-    cli_check_allocation(draft->ca != NULL);
+    km_check_allocation(draft->ca != NULL);
 
     while (file && (cert = PEM_read_bio_X509_AUX(file, NULL, NULL, NULL))) {
-        cli_check_allocation(PEM_write_bio_X509(draft->ca, cert) == 1);
+        km_check_allocation(PEM_write_bio_X509(draft->ca, cert) == 1);
         X509_free(cert);
     }
 
@@ -109,7 +109,7 @@ static enum km_err create_pending_key(const char *path, char *passphrase, EVP_PK
     const EVP_CIPHER *cipher = passphrase[0] != '\0' ? EVP_aes_256_cbc() : NULL;
     KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_secmem());
 
-    cli_check_allocation(
+    km_check_allocation(
         pem && PEM_write_bio_PKCS8PrivateKey(pem, *ret, cipher, NULL, 0, NULL, passphrase) == 1);
 
     ProtobufCBinaryData text = identity_bio_bytes(pem);
@@ -190,7 +190,7 @@ enum cli_exit invitation_draft_write(struct invitation_draft *draft, X509 *cert,
 
     file.certificate = identity_bio_bytes(cert_pem);
     file.key = identity_bio_bytes(key_pem);
-    cli_check_allocation(text && km_invitation_encode(&file, text) == KM_OK);
+    km_check_allocation(text && km_invitation_encode(&file, text) == KM_OK);
 
     ProtobufCBinaryData bytes = identity_bio_bytes(text);
     KM_CLEANUP(km_closep)
@@ -218,7 +218,7 @@ void invitation_draft_close(struct invitation_draft *draft)
 
 static enum km_err decode(FILE *file, Kmw__InvitationFile **ret, struct km_identity *ret_holder)
 {
-    char *text = cli_calloc(KM_INVITATION_TEXT_MAX, 1);
+    char *text = km_calloc(KM_INVITATION_TEXT_MAX, 1);
 
     setbuf(file, NULL);
     size_t len = fread(text, 1, KM_INVITATION_TEXT_MAX, file);
@@ -326,7 +326,7 @@ BIO *client_settings_format(const struct client_settings *settings)
 {
     BIO *text = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     bool is_written = BIO_printf(text, "# %s\ncluster = %s\ncertificate = %s\nkey = %s\nca = %s\n",
                                  settings->comment, settings->cluster, settings->certificate,
                                  settings->key, settings->ca) > 0;
@@ -347,7 +347,7 @@ BIO *client_settings_format(const struct client_settings *settings)
             BIO_printf(text, "%s = %s %s\n", server->name, server->zone, server->address) > 0;
     }
 
-    cli_check_allocation(is_written);
+    km_check_allocation(is_written);
     return text;
 }
 

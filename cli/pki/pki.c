@@ -143,9 +143,9 @@ STACK_OF(X509) * pki_parse_certs(BIO *pem)
     STACK_OF(X509) *certs = sk_X509_new_null();
     X509 *cert;
 
-    cli_check_allocation(certs != NULL);
+    km_check_allocation(certs != NULL);
     while (pem && (cert = PEM_read_bio_X509(pem, NULL, NULL, (char *)"")))
-        cli_check_allocation(sk_X509_push(certs, cert) > 0);
+        km_check_allocation(sk_X509_push(certs, cert) > 0);
 
     ERR_clear_error();
     return certs;
@@ -188,7 +188,7 @@ static BIO *encode_chain(STACK_OF(X509) * chain)
 
     for (int i = 1; i < sk_X509_num(chain); i++)
         if (X509_self_signed(sk_X509_value(chain, i), 0 /* verify_signature */) != 1)
-            cli_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
+            km_check_allocation(PEM_write_bio_X509(pem, sk_X509_value(chain, i)) == 1);
     return pem;
 }
 
@@ -200,8 +200,8 @@ enum km_err pki_build_chain(const char *ca, X509 *cert, STACK_OF(X509) * others,
     struct km_identity id;
     enum km_err err = KM_OK;
 
-    cli_check_allocation(trusted && context &&
-                         X509_STORE_set_flags(trusted, X509_V_FLAG_PARTIAL_CHAIN) == 1);
+    km_check_allocation(trusted && context &&
+                        X509_STORE_set_flags(trusted, X509_V_FLAG_PARTIAL_CHAIN) == 1);
     if (km_identity_of(cert, &id) != KM_OK)
         err = km_fail(error, KM_ERR_IDENTITY, "it has no spiffe:// URI");
     else if (X509_STORE_load_file(trusted, ca) != 1)

@@ -27,10 +27,10 @@ struct renewal {
 
 static void report(const struct renewal *renewal, long long end_s)
 {
-    char expiry[CLI_TIME_SIZE];
+    char expiry[KM_TIME_SIZE];
 
     km_print(stdout, "Renewed %s, valid until %s.\n", renewal->identity.who,
-             cli_format_time((uint64_t)end_s * 1000, expiry));
+             km_format_time((uint64_t)end_s * 1000, expiry));
     km_result_append("renewed", "identity=%s expires=%s certificate=%s", renewal->identity.who,
                      expiry, renewal->path);
 }

@@ -52,13 +52,13 @@ static X509_REQ *draft_request(const struct km_identity *id, EVP_PKEY *key)
     char names[KM_IDENTITY_MAX + sizeof("URI:")];
 
     snprintf(names, sizeof(names), "URI:%s", id->uri);
-    cli_check_allocation(extensions && request && X509_REQ_set_pubkey(request, key) == 1 &&
-                         add_subject_entry(request, NID_organizationName, id->cluster) &&
-                         add_subject_entry(request, NID_commonName, id->name) &&
-                         add_extension(extensions, NID_ext_key_usage,
-                                       is_server ? "serverAuth,clientAuth" : "clientAuth") &&
-                         add_extension(extensions, NID_subject_alt_name, names) &&
-                         X509_REQ_add_extensions(request, extensions) == 1);
+    km_check_allocation(extensions && request && X509_REQ_set_pubkey(request, key) == 1 &&
+                        add_subject_entry(request, NID_organizationName, id->cluster) &&
+                        add_subject_entry(request, NID_commonName, id->name) &&
+                        add_extension(extensions, NID_ext_key_usage,
+                                      is_server ? "serverAuth,clientAuth" : "clientAuth") &&
+                        add_extension(extensions, NID_subject_alt_name, names) &&
+                        X509_REQ_add_extensions(request, extensions) == 1);
 
     sk_X509_EXTENSION_pop_free(extensions, X509_EXTENSION_free);
     return request;
@@ -83,7 +83,7 @@ static enum km_err write_request(const char *path, X509_REQ *request, struct km_
 {
     BIO *pem = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(pem && PEM_write_bio_X509_REQ(pem, request) == 1);
+    km_check_allocation(pem && PEM_write_bio_X509_REQ(pem, request) == 1);
     return pki_write_text(path, pem, error);
 }
 
@@ -119,7 +119,7 @@ static void print_new_request(const struct km_identity *id, X509_REQ *request, c
     const uint8_t *bits = NULL;
     int len = 0;
 
-    cli_check_allocation(
+    km_check_allocation(
         X509_PUBKEY_get0_param(NULL, &bits, &len, NULL, X509_REQ_get_X509_PUBKEY(request)) == 1);
     km_sha256(bits, (size_t)len, digest);
 
@@ -170,12 +170,12 @@ static enum cli_exit format_requests(const struct credentials *list, BIO *text)
             continue;
 
         if (sign_request(&item->identity, item->paths.key, &request, &error) == KM_OK)
-            cli_check_allocation(PEM_write_bio_X509_REQ(text, request) == 1);
+            km_check_allocation(PEM_write_bio_X509_REQ(text, request) == 1);
         else
             code = cli_fail_in(CLI_FAILED, &error, "no request for %s", item->identity.who);
 
         for (int i = 0; i < sk_X509_num(item->chain); i++)
-            cli_check_allocation(PEM_write_bio_X509(text, sk_X509_value(item->chain, i)) == 1);
+            km_check_allocation(PEM_write_bio_X509(text, sk_X509_value(item->chain, i)) == 1);
     }
 
     return code;
@@ -206,7 +206,7 @@ static bool renews(const struct collection *job, X509_REQ *request, X509 *cert,
     STACK_OF(X509) *chain = sk_X509_dup(certs);
     KM_CLEANUP(pki_request_freep) X509_REQ *expected = draft_request(ret, key);
 
-    cli_check_allocation(chain && sk_X509_unshift(chain, cert) > 0);
+    km_check_allocation(chain && sk_X509_unshift(chain, cert) > 0);
     bool is_valid = has_same_content(request, expected) &&
                     km_backup_check_chain(chain, job->own->ca, job->own->identity.cluster,
                                           ret->role, ret, &(struct km_error){0}) == KM_OK;
@@ -249,7 +249,7 @@ static enum cli_exit save_request(const struct collection *job, const char *sour
     if (km_directory_create(job->out, &error) || write_request(path, request, &error))
         return cli_fail(CLI_FAILED, &error);
 
-    cli_check_allocation(json_object_set_new(job->written, strrchr(path, '/'), json_true()) == 0);
+    km_check_allocation(json_object_set_new(job->written, strrchr(path, '/'), json_true()) == 0);
     printf("Wrote %s\n", path);
     km_result_append("requests", "identity=%s request=%s", id.who, path);
     return CLI_OK;
@@ -265,7 +265,7 @@ static enum cli_exit save_requests(const struct collection *job, const char *sou
     /* Read the text twice: first the certificates, and then the requests. */
     BIO_set_flags(text, BIO_FLAGS_NONCLEAR_RST);
     KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = pki_parse_certs(text);
-    cli_check_allocation(BIO_reset(text) == 1);
+    km_check_allocation(BIO_reset(text) == 1);
 
     for (; (request = PEM_read_bio_X509_REQ(text, NULL, NULL, (char *)"")); n++) {
         if (save_request(job, source, request, certs) != CLI_OK)
@@ -289,7 +289,7 @@ static enum cli_exit request_existing(const struct credentials *list, const char
     struct collection job = {.out = out, .own = &list->items[0], .written = written};
     KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(text && job.written);
+    km_check_allocation(text && job.written);
     bool is_complete = format_requests(list, text) == CLI_OK;
     if (strcmp(out, "-") == 0)
         cli_print_document("pem", identity_bio_bytes(text));
@@ -300,7 +300,7 @@ static enum cli_exit request_existing(const struct credentials *list, const char
         char source[KM_NAME_MAX + 16];
 
         BIO_free(text);
-        cli_check_allocation((text = BIO_new(BIO_s_mem())) != NULL);
+        km_check_allocation((text = BIO_new(BIO_s_mem())) != NULL);
         job.server = list->conf.servers[i].name;
         snprintf(source, sizeof(source), "server %s", job.server);
         is_complete &= credentials_run(list, i, "request --out -", NULL, text) == CLI_OK;

@@ -99,7 +99,7 @@ static enum km_err read_own_key(const char *path, EVP_PKEY **ret, struct km_erro
                        strerror(errno));
 
     KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_fd(fd, BIO_CLOSE);
-    cli_check_allocation(file != NULL);
+    km_check_allocation(file != NULL);
 
     if (fstat(fd, &st) != 0 || st.st_uid != geteuid())
         return km_fail(error, KM_ERR_DENIED,

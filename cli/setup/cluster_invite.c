@@ -103,8 +103,8 @@ static enum cli_exit issue_certificate(struct invite *job, const char *dir, STAC
     if (pki_certify(&ca, job->draft.conf.cluster, "server", job->server.name, job->tls_key, &cert,
                     &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
-    cli_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
-                         X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
+    km_check_allocation((*ret = sk_X509_new_null()) && sk_X509_push(*ret, cert) > 0 &&
+                        X509_add_cert(*ret, ca.cert, X509_ADD_FLAG_UP_REF) == 1);
     return CLI_OK;
 }
 
@@ -196,7 +196,7 @@ static enum cli_exit register_invitation(struct invite *job, EVP_PKEY *key, X509
     KM_CLEANUP(identity_der_free) ProtobufCBinaryData public_key = identity_public_key(key);
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    cli_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);
+    km_check_allocation(km_master_key_check(&job->master_key, check) == KM_OK);
     body.server = &job->server;
     body.public_key = public_key;
     body.valid_s = job->valid_ms / 1000;

@@ -139,8 +139,8 @@ static enum cli_exit write_pending_conf(const struct job *job, const char *ca, c
 
     /* The text ends with the heading [servers]. */
     for (size_t i = 0; i < job->n_servers; i++)
-        cli_check_allocation(BIO_printf(text, "%s = " SERVER_LIST_NO_ZONE " %s\n",
-                                        job->servers[i].name, job->servers[i].address) > 0);
+        km_check_allocation(BIO_printf(text, "%s = " SERVER_LIST_NO_ZONE " %s\n",
+                                       job->servers[i].name, job->servers[i].address) > 0);
 
     return write_file(job->pending, job->config, identity_bio_bytes(text));
 }
@@ -179,9 +179,9 @@ static enum km_err lock_directory(const struct job *job, const char *dir, struct
 
 static void report(const struct job *job)
 {
-    char expiry[CLI_TIME_SIZE];
+    char expiry[KM_TIME_SIZE];
 
-    cli_format_time((uint64_t)job->identity.not_after * 1000, expiry);
+    km_format_time((uint64_t)job->identity.not_after * 1000, expiry);
     km_print(stdout, "Enrolled %s, valid until %s.\nThe configuration is %s.\n", job->identity.who,
              expiry, job->config);
     km_result_set("identity=%s expires=%s config=%s", job->identity.who, expiry, job->config);

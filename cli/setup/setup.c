@@ -57,7 +57,7 @@ __attribute__((format(printf, 2, 3))) static void append(BIO *text, const char *
     va_list args;
 
     va_start(args, format);
-    cli_check_allocation(BIO_vprintf(text, format, args) > 0);
+    km_check_allocation(BIO_vprintf(text, format, args) > 0);
     va_end(args);
 }
 
@@ -120,7 +120,7 @@ static BIO *format_conf(const struct setup *setup, Kmw__Server *const *members, 
     const Kmw__Server *self = setup->self;
     BIO *text = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     append(text, "# Written by keymoot. The sample server.conf describes all settings.\n");
     append_setting(text, "cluster", setup->cluster);
     append_setting(text, "name", self->name);
@@ -597,7 +597,7 @@ enum cli_exit setup_finish(struct setup *setup, Kmw__Server *const *members, siz
         return advise_repetition(&error);
     KM_TRY(setup_store_keys(setup));
 
-    if (!cli_run_program(init)) {
+    if (!km_program_run(init)) {
         km_error_set(&error, "cannot create the data directory %s", setup->data_dir);
         return advise_repetition(&error);
     }
@@ -632,7 +632,7 @@ enum cli_exit setup_update_members(const struct setup *setup, Kmw__Server *const
     const char *next = strstr(section + 1, "\n[");
     KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     append(text, "%.*s", (int)(section - old), old);
     append_members(text, setup->self, members, n_members);
     if (next)

@@ -195,7 +195,7 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
         return CLI_OK;
     }
 
-    if (!cli_run_program(start))
+    if (!km_program_run(start))
         return KM_LOG_FAILURE(CLI_FAILED,
                               "cannot start keymootd.service; see %s, and repeat this command",
                               log_hint(setup));

@@ -69,10 +69,10 @@ static json_t *parse_object(ProtobufCBinaryData text)
 json_t *jwt_encode(ProtobufCBinaryData data)
 {
     size_t size = sodium_base64_encoded_len(data.len, BASE64URL);
-    KM_CLEANUP(km_freep) char *text = cli_calloc(size, 1);
+    KM_CLEANUP(km_freep) char *text = km_calloc(size, 1);
     json_t *string = json_string(sodium_bin2base64(text, size, data.data, data.len, BASE64URL));
 
-    cli_check_allocation(string != NULL);
+    km_check_allocation(string != NULL);
     return string;
 }
 
@@ -83,9 +83,9 @@ json_t *jwt_key_id(const Kmw__KeyInfo *version)
 
 static json_t *encode_object(const json_t *object)
 {
-    KM_CLEANUP(km_freep) char *text = json_dumps(object, JSON_COMPACT | cli_json_precision(object));
+    KM_CLEANUP(km_freep) char *text = json_dumps(object, JSON_COMPACT | km_json_precision(object));
 
-    cli_check_allocation(text != NULL);
+    km_check_allocation(text != NULL);
     return jwt_encode(km_text_bytes(text));
 }
 
@@ -96,7 +96,7 @@ static json_t *join(json_t *first, json_t *second)
 
     json_decref(first);
     json_decref(second);
-    cli_check_allocation(string != NULL);
+    km_check_allocation(string != NULL);
     return string;
 }
 
@@ -121,7 +121,7 @@ enum cli_exit jwt_sign(const struct signer *signer, ProtobufCBinaryData claims, 
     if (valid_ms > 0) {
         json_t *times = json_pack("{s:I, s:I}", "iat", now, "exp", now + valid_ms / 1000);
 
-        cli_check_allocation(json_object_update_new(payload, times) == 0);
+        km_check_allocation(json_object_update_new(payload, times) == 0);
     }
 
     json_auto_t *header = json_pack("{s:s, s:s, s:o}", "alg", algorithm, "typ", "JWT", "kid",
@@ -145,7 +145,7 @@ enum cli_exit jwt_sign(const struct signer *signer, ProtobufCBinaryData claims, 
 static ProtobufCBinaryData decode_part(const char *start, const char *end)
 {
     size_t len = (size_t)(end - start);
-    ProtobufCBinaryData part = {.data = cli_calloc(len, 1)};
+    ProtobufCBinaryData part = {.data = km_calloc(len, 1)};
 
     if (sodium_base642bin(part.data, len, start, len, NULL, &part.len, NULL, BASE64URL) != 0)
         part.len = 0;

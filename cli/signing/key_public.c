@@ -70,9 +70,9 @@ static ProtobufCBinaryData get_integer(const struct signer *key, const char *nam
 {
     KM_CLEANUP(km_bn_freep) BIGNUM *number = NULL;
 
-    cli_check_allocation(EVP_PKEY_get_bn_param(key->public_key, name, &number) == 1);
+    km_check_allocation(EVP_PKEY_get_bn_param(key->public_key, name, &number) == 1);
     int len = (BN_num_bits(number) + sign_bits + 7) / 8;
-    cli_check_allocation(len <= COMPONENT_MAX && BN_bn2binpad(number, buffer, len) == len);
+    km_check_allocation(len <= COMPONENT_MAX && BN_bn2binpad(number, buffer, len) == len);
     return km_bytes(buffer, (size_t)len);
 }
 
@@ -81,8 +81,8 @@ static ProtobufCBinaryData get_value(const struct signer *key, uint8_t buffer[CO
 {
     size_t len = 0;
 
-    cli_check_allocation(EVP_PKEY_get_octet_string_param(key->public_key, OSSL_PKEY_PARAM_PUB_KEY,
-                                                         buffer, COMPONENT_MAX, &len) == 1);
+    km_check_allocation(EVP_PKEY_get_octet_string_param(key->public_key, OSSL_PKEY_PARAM_PUB_KEY,
+                                                        buffer, COMPONENT_MAX, &len) == 1);
     return km_bytes(buffer, len);
 }
 
@@ -90,13 +90,13 @@ static ProtobufCBinaryData get_value(const struct signer *key, uint8_t buffer[CO
 
 static enum cli_exit write_pem(const struct command *command, BIO *out)
 {
-    cli_check_allocation(PEM_write_bio_PUBKEY(out, command->key.public_key) == 1);
+    km_check_allocation(PEM_write_bio_PUBKEY(out, command->key.public_key) == 1);
     return CLI_OK;
 }
 
 static enum cli_exit write_der(const struct command *command, BIO *out)
 {
-    cli_check_allocation(i2d_PUBKEY_bio(out, command->key.public_key) == 1);
+    km_check_allocation(i2d_PUBKEY_bio(out, command->key.public_key) == 1);
     return CLI_OK;
 }
 
@@ -104,8 +104,8 @@ static void put_ssh_string(BIO *blob, ProtobufCBinaryData value)
 {
     uint32_t len = htonl((uint32_t)value.len);
 
-    cli_check_allocation(BIO_write(blob, &len, sizeof(len)) > 0 &&
-                         BIO_write(blob, value.data, (int)value.len) > 0);
+    km_check_allocation(BIO_write(blob, &len, sizeof(len)) > 0 &&
+                        BIO_write(blob, value.data, (int)value.len) > 0);
 }
 
 /* RFC 4253 6.6, RFC 5656 3.1 and RFC 8709 4 */
@@ -133,13 +133,13 @@ static enum cli_exit write_openssh(const struct command *command, BIO *out)
     }
 
     KM_CLEANUP(km_freep) char *text = output_base64(identity_bio_bytes(blob));
-    cli_check_allocation(BIO_printf(out, "%s %s\n", type, text) > 0);
+    km_check_allocation(BIO_printf(out, "%s %s\n", type, text) > 0);
     return CLI_OK;
 }
 
 static void put_member(json_t *jwk, const char *name, ProtobufCBinaryData value)
 {
-    cli_check_allocation(json_object_set_new(jwk, name, jwt_encode(value)) == 0);
+    km_check_allocation(json_object_set_new(jwk, name, jwt_encode(value)) == 0);
 }
 
 /* RFC 7518 6 and RFC 8037 2 */
@@ -171,7 +171,7 @@ static enum cli_exit append_jwk(const struct signer *key, json_t *keys)
         put_member(jwk, names->jwk_curve ? "x" : "pub", get_value(key, buffer));
     }
 
-    cli_check_allocation(json_array_append_new(keys, jwk) == 0);
+    km_check_allocation(json_array_append_new(keys, jwk) == 0);
     return CLI_OK;
 }
 
@@ -193,7 +193,7 @@ static enum cli_exit write_jwks(const struct command *command, BIO *out)
     }
 
     KM_CLEANUP(km_freep) char *text = json_dumps(set, JSON_INDENT(2));
-    cli_check_allocation(text && BIO_printf(out, "%s\n", text) > 0);
+    km_check_allocation(text && BIO_printf(out, "%s\n", text) > 0);
     return CLI_OK;
 }
 

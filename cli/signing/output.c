@@ -40,7 +40,7 @@ enum cli_exit output_open(struct envelope_io *io, struct envelope_io_options *op
 
 char *output_base64(ProtobufCBinaryData data)
 {
-    uint8_t *text = cli_calloc(EVP_ENCODE_LENGTH(data.len), 1);
+    uint8_t *text = km_calloc(EVP_ENCODE_LENGTH(data.len), 1);
 
     (void)EVP_EncodeBlock(text, data.data, (int)data.len);
     return (char *)text;

@@ -73,7 +73,7 @@ static enum cli_exit copy_input(struct envelope_io *io, BIO *sink, const char *r
             return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", io->input_name,
                                   strerror(errno));
 
-        cli_check_allocation(BIO_write(sink, chunk, (int)len) == len);
+        km_check_allocation(BIO_write(sink, chunk, (int)len) == len);
         progress_add(&io->progress, (size_t)len);
     }
 
@@ -95,12 +95,12 @@ static enum cli_exit read_input(struct command *command, BIO *ret)
         return copy_input(&command->io, ret, "with this key, sign and verify it with --prehash");
 
     BIO *filter = BIO_push(BIO_new(BIO_f_md()), BIO_new(BIO_s_null()));
-    cli_check_allocation(BIO_set_md(filter, md ? md : EVP_sha512()) == 1);
+    km_check_allocation(BIO_set_md(filter, md ? md : EVP_sha512()) == 1);
 
     enum cli_exit code = copy_input(&command->io, filter, "" /* it holds nothing */);
     int len = BIO_gets(filter, hash, sizeof(hash));
 
-    cli_check_allocation(len > 0 && BIO_write(ret, hash, len) == len);
+    km_check_allocation(len > 0 && BIO_write(ret, hash, len) == len);
     BIO_free_all(filter);
     return code;
 }
@@ -132,7 +132,7 @@ static enum cli_exit run(struct command *command, enum output_kind kind,
     KM_TRY(output_open(&command->io, &command->files, kind));
 
     KM_CLEANUP(km_bio_freep) BIO *input = BIO_new(BIO_s_mem());
-    cli_check_allocation(input != NULL);
+    km_check_allocation(input != NULL);
     KM_TRY(read_input(command, input));
 
     enum cli_exit code = step(command, get_content(input));
@@ -279,7 +279,7 @@ static enum cli_exit verify_file(struct command *command, ProtobufCBinaryData in
     KM_CLEANUP(envelope_io_close) struct envelope_io io = {0};
     uint32_t version = 0;
 
-    cli_check_allocation(signature != NULL);
+    km_check_allocation(signature != NULL);
 
     KM_TRY(envelope_io_open(&io, &command->signature_file));
     KM_TRY(copy_input(&io, signature, "give --signature the signature, not the data"));
@@ -317,10 +317,10 @@ static enum cli_exit verify_jwt(struct command *command, ProtobufCBinaryData tex
     KM_TRY(check_jwt(command, &jwt));
 
     if (cli_options.is_json) {
-        km_result_set_precision(cli_json_precision(jwt.claims));
+        km_result_set_precision(km_json_precision(jwt.claims));
         cli_json_print(json_pack("{s:O}", "claims", jwt.claims));
     } else {
-        json_dumpf(jwt.claims, stdout, JSON_ENSURE_ASCII | cli_json_precision(jwt.claims));
+        json_dumpf(jwt.claims, stdout, JSON_ENSURE_ASCII | km_json_precision(jwt.claims));
         putchar('\n');
     }
 

@@ -23,7 +23,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-const char *cli_find_program(const char *name, char ret[PATH_MAX])
+const char *km_program_find(const char *name, char ret[PATH_MAX])
 {
     static const char *const places[] = {"", "../sbin/"};
     char self[PATH_MAX] = "";
@@ -40,17 +40,17 @@ const char *cli_find_program(const char *name, char ret[PATH_MAX])
     return name;
 }
 
-const char *cli_find_daemon(void)
+const char *km_find_daemon(void)
 {
     static char path[PATH_MAX];
     const char *named = getenv("KEYMOOTD");
 
-    return named && named[0] != '\0' ? named : cli_find_program("keymootd", path);
+    return named && named[0] != '\0' ? named : km_program_find("keymootd", path);
 }
 
 static bool redirect(posix_spawn_file_actions_t *files, int stream, int fd)
 {
-    if (fd == CLI_DEV_NULL)
+    if (fd == KM_DEV_NULL)
         return posix_spawn_file_actions_addopen(files, stream, "/dev/null", O_RDWR, 0) == 0;
 
     assert(fd >= 0);
@@ -68,7 +68,8 @@ static void reset_signals(posix_spawnattr_t *attributes)
     posix_spawnattr_setflags(attributes, POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF);
 }
 
-pid_t cli_spawn(const char *const *arguments, struct cli_streams streams, struct km_error *error)
+pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
+                       struct km_error *error)
 {
     const char *program = arguments[0];
     const bool is_daemon = strcmp(program, "keymootd") == 0;
@@ -77,11 +78,11 @@ pid_t cli_spawn(const char *const *arguments, struct cli_streams streams, struct
     pid_t pid;
 
     if (is_daemon)
-        program = cli_find_daemon();
+        program = km_find_daemon();
     else if (strcmp(program, "keymoot") == 0)
         program = "/proc/self/exe";
 
-    cli_check_allocation(
+    km_check_allocation(
         posix_spawn_file_actions_init(&files) == 0 && redirect(&files, STDIN_FILENO, streams.in) &&
         redirect(&files, STDOUT_FILENO, streams.out) &&
         redirect(&files, STDERR_FILENO, streams.err) && posix_spawnattr_init(&attributes) == 0);
@@ -96,11 +97,11 @@ pid_t cli_spawn(const char *const *arguments, struct cli_streams streams, struct
         return pid;
 
     km_error_set(error, "cannot execute %s: %s%s", program, strerror(failure),
-                 is_daemon ? "; " CLI_NO_DAEMON_REMEDY : "");
+                 is_daemon ? "; " KM_NO_DAEMON_REMEDY : "");
     return -1;
 }
 
-int cli_wait(pid_t pid)
+int km_program_wait(pid_t pid)
 {
     int status;
 
@@ -112,13 +113,13 @@ int cli_wait(pid_t pid)
     return WIFEXITED(status) ? WEXITSTATUS(status) : -WTERMSIG(status);
 }
 
-bool cli_run_program(const char *const *arguments)
+bool km_program_run(const char *const *arguments)
 {
     KM_WAITING_FOR("%s", arguments[0]);
     struct km_error error = {0};
-    pid_t pid = cli_spawn(arguments, (struct cli_streams){.out = CLI_DEV_NULL}, &error);
+    pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = KM_DEV_NULL}, &error);
 
     if (pid < 0)
         return KM_LOG_FAILURE(false, "%s", error.reason);
-    return cli_wait(pid) == 0;
+    return km_program_wait(pid) == 0;
 }

@@ -10,18 +10,18 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#define CLI_DEV_NULL (-2)
-#define CLI_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
+#define KM_DEV_NULL (-2)
+#define KM_NO_DAEMON_REMEDY "install keymootd, or set KEYMOOTD to its path"
 
 /* Writes the path of the program `name` in this program's directory, or in sbin next to that, and
  * returns `ret`. If there is none, returns `name`, for a search in PATH. */
-const char *cli_find_program(const char *name, char ret[PATH_MAX]);
+const char *km_program_find(const char *name, char ret[PATH_MAX]);
 
-/* Returns $KEYMOOTD, or else what cli_find_program finds for keymootd; static storage. */
-const char *cli_find_daemon(void);
+/* Returns $KEYMOOTD, or else what km_program_find finds for keymootd; static storage. */
+const char *km_find_daemon(void);
 
-/* A child's standard streams. Each is a descriptor, CLI_DEV_NULL, or 0 to inherit the stream. */
-struct cli_streams {
+/* A child's standard streams. Each is a descriptor, KM_DEV_NULL, or 0 to inherit the stream. */
+struct km_streams {
     int in;
     int out;
     int err;
@@ -29,13 +29,14 @@ struct cli_streams {
 
 /* Starts arguments[0], which is "keymoot", "keymootd", a path, or a program in PATH. `arguments`
  * ends with NULL. The child blocks no signal and does not ignore SIGPIPE. Returns its id, or -1. */
-pid_t cli_spawn(const char *const *arguments, struct cli_streams streams, struct km_error *error);
+pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
+                       struct km_error *error);
 
 /* Waits for a child. Returns its exit status, or the negated number of the signal that ended it. */
-int cli_wait(pid_t pid);
+int km_program_wait(pid_t pid);
 
 /* Runs a program without its standard output. Returns true if it succeeds, and logs an error if it
  * cannot be started. */
-bool cli_run_program(const char *const *arguments);
+bool km_program_run(const char *const *arguments);
 
 #endif

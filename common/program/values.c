@@ -12,16 +12,16 @@
 #include <sys/param.h>
 #include <time.h>
 
-void cli_out_of_memory(void)
+void km_out_of_memory(void)
 {
     exit(KM_LOG_FAILURE(EXIT_FAILURE, "out of memory"));
 }
 
-void *cli_calloc(size_t n, size_t size)
+void *km_calloc(size_t n, size_t size)
 {
     void *memory = calloc(MAX(n, 1), size);
 
-    cli_check_allocation(memory != NULL);
+    km_check_allocation(memory != NULL);
     return memory;
 }
 
@@ -45,7 +45,7 @@ static bool is_exact(json_t *value, int digits)
     return true;
 }
 
-size_t cli_json_precision(const json_t *value)
+size_t km_json_precision(const json_t *value)
 {
     int digits = DBL_DIG;
 
@@ -54,35 +54,35 @@ size_t cli_json_precision(const json_t *value)
     return JSON_REAL_PRECISION(digits);
 }
 
-const char *cli_json_text(const json_t *object, const char *name)
+const char *km_json_text(const json_t *object, const char *name)
 {
     const char *text = json_string_value(json_object_get(object, name));
 
     return text ? text : "";
 }
 
-const char *cli_format_time(uint64_t utc_ms, char ret[CLI_TIME_SIZE])
+const char *km_format_time(uint64_t utc_ms, char ret[KM_TIME_SIZE])
 {
     time_t seconds = (time_t)(utc_ms / 1000);
     struct tm utc;
 
     if (utc_ms == 0 || !gmtime_r(&seconds, &utc) ||
-        strftime(ret, CLI_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &utc) == 0)
+        strftime(ret, KM_TIME_SIZE, "%Y-%m-%dT%H:%M:%SZ", &utc) == 0)
         ret[0] = '\0';
     return ret;
 }
 
-const char *cli_format_age(uint64_t age_ms, char ret[CLI_TIME_SIZE])
+const char *km_format_age(uint64_t age_ms, char ret[KM_TIME_SIZE])
 {
     const uint64_t minutes = age_ms / 60000;
 
     if (minutes < 2)
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " s", age_ms / 1000);
+        snprintf(ret, KM_TIME_SIZE, "%" PRIu64 " s", age_ms / 1000);
     else if (minutes < 120)
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " minutes", minutes);
+        snprintf(ret, KM_TIME_SIZE, "%" PRIu64 " minutes", minutes);
     else if (minutes < 48 * 60)
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " hours", minutes / 60);
+        snprintf(ret, KM_TIME_SIZE, "%" PRIu64 " hours", minutes / 60);
     else
-        snprintf(ret, CLI_TIME_SIZE, "%" PRIu64 " days", minutes / 60 / 24);
+        snprintf(ret, KM_TIME_SIZE, "%" PRIu64 " days", minutes / 60 / 24);
     return ret;
 }

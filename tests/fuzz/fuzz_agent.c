@@ -68,7 +68,7 @@ static char *take_line(const uint8_t **data, size_t *len)
 
 static void check(const struct agent_request *request, size_t body_len)
 {
-    const char *text = cli_json_text(request->parameters, "ciphertext");
+    const char *text = km_json_text(request->parameters, "ciphertext");
     const json_t *versions = json_object_get(request->parameters, "versions");
     uint32_t version = 0;
 
