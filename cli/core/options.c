@@ -260,9 +260,13 @@ enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error)
 {
     struct km_error copy = *error;
 
-    km_result_set_error(error->reason, km_error_remedy(error), &error->request);
+    /* Callers may add a better remedy up to here, so add the general one last. */
+    if (copy.lacks_file && !km_error_remedy(&copy))
+        km_error_set(&copy, "%s; check the path", copy.reason);
+
+    km_result_set_error(copy.reason, km_error_remedy(&copy), &copy.request);
     if (code != CLI_PENDING)
-        return KM_LOG_FAILURE(code, "%s", error->reason);
+        return KM_LOG_FAILURE(code, "%s", copy.reason);
 
     /* A request for approval is a normal step, although the command has not had its effect. */
     km_sanitize_text(copy.reason);

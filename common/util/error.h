@@ -82,6 +82,7 @@ struct km_error {
     unsigned long rv; /* the CK_RV for the application; 0 (CKR_OK) if the function chose none */
     char reason[KM_ERROR_REASON_MAX]; /* one line for a person; never contains a secret */
     uint32_t cause_len; /* if the reason has the form "CAUSE; REMEDY", and otherwise 0 */
+    bool lacks_file;    /* a file or directory that the reason names does not exist */
     struct km_failed_request request;
     struct km_hsm_failure hsm;
 };

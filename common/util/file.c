@@ -36,6 +36,8 @@
 
 static enum km_err fail(const char *verb, const char *path, struct km_error *error)
 {
+    if (error)
+        error->lacks_file = errno == ENOENT;
     return km_fail(error, KM_ERR_IO, "cannot %s %s: %s", verb, path, strerror(errno));
 }
 

@@ -67,7 +67,7 @@ class Messages(ApprovalTest):
             (OFFICER, "key list --token none", 9, "no token 'none', or the policy hides it.*; see"),
             (OPERATOR, "cluster remove --id 9", 9, "no server 9; see"),
             (APP, f"key csr k --subject /CN=k {login}", 11, "suspended; see"),
-            (OFFICER, "policy apply /none", 5, "cannot read /none: No such file"),
+            (OFFICER, "policy apply /none", 5, "cannot read /none: .*; check the path"),
         ):
             self.check_error(who, command, status, "error: .*" + pattern)
 
