@@ -53,6 +53,9 @@ static const char default_section[] = "default";
 
 enum km_err km_conf_expected(struct km_error *error, const char *what)
 {
+    if (!error)
+        return KM_ERR_CONF;
+
     km_error_set_constant(error, what);
     return km_fail(error, KM_ERR_CONF, "expected %s", error->reason);
 }

@@ -625,7 +625,7 @@ static unsigned reply_timeout_ms(struct outbound *peer, int64_t now)
 /* Ends or reports an attempt to connect that takes too long. */
 static void check_attempt(struct outbound *peer, int64_t elapsed_ms)
 {
-    struct km_error error;
+    struct km_error error = {0};
 
     if (elapsed_ms > CONNECT_MS)
         disconnect(peer);
