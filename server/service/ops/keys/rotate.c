@@ -191,6 +191,19 @@ static const struct km_resolved_object *find_existing(const struct plan *plan)
     return is_replaced ? &rotation->current : NULL;
 }
 
+/* True if a client may know the value of `version`, but could not know that of a new one: it was
+ * imported, or was made before the key became sensitive or unextractable. */
+static bool is_more_exposed(const Kml__Metadata *version, const Kml__Metadata *model)
+{
+    if (!km_lineage_is_generated(version))
+        return true;
+    if (km_metadata_bool(model, CKA_SENSITIVE, false) &&
+        !km_metadata_bool(version, CKA_ALWAYS_SENSITIVE, false))
+        return true;
+    return !km_metadata_bool(model, CKA_EXTRACTABLE, true) &&
+           !km_metadata_bool(version, CKA_NEVER_EXTRACTABLE, false);
+}
+
 /* A new version would let applications go on with a key that an administrator has disabled. */
 static void check_state(const struct km_call *call, struct plan *plan)
 {
@@ -225,10 +238,11 @@ static enum km_flow prepare_rotate(struct km_call *call)
         return KM_FLOW_CONTINUE;
     }
 
-    /* A client may know the value of an imported version, so it cannot stand for a new one. */
+    /* A version that a client may know cannot stand for a new one. */
     plan->existing = find_existing(plan);
     if (plan->existing && !in->imported &&
-        !km_lineage_is_generated(plan->existing->policy_object.metadata))
+        is_more_exposed(plan->existing->policy_object.metadata,
+                        plan->rotation.model.policy_object.metadata))
         plan->existing = NULL;
 
     if (plan->existing && in->imported)
