@@ -306,7 +306,7 @@ void context_set_up(const char *cluster, const char *name, const struct context 
     if (chosen && chosen[0] == '\0') /* the user has turned contexts off */
         return;
 
-    snprintf(full, sizeof(full), "%.31s-%.32s", cluster, name);
+    snprintf(full, sizeof(full), CONTEXT_NAME_FORMAT, cluster, name);
 
     enum km_err err = add_or_update(full, context, &error);
     if (!err && context_current()[0] == '\0' && context_is_default(context->config))

@@ -7,6 +7,8 @@
 
 #include "cli/client/cluster.h"
 
+#define CONTEXT_NAME_FORMAT "%.31s-%.32s" /* the names of a cluster and of an identity */
+
 struct context {
     const char *config;
     const char *token;    /* or NULL */

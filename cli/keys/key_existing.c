@@ -48,6 +48,10 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
     if (key->mechanisms_len == 0)
         key_template_add(&template, CKA_ALLOWED_MECHANISMS, "", 0);
 
+    /* Dates would let the key stop working, and no option sets them. */
+    key_template_add(&template, CKA_START_DATE, "", 0);
+    key_template_add(&template, CKA_END_DATE, "", 0);
+
     if (!login_is_client(login))
         return check_by_search(login, &template, stored);
 

@@ -53,7 +53,8 @@ struct enrollment {
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
     uint64_t history;
-    bool keeps_conf; /* client.conf existed, and has kept its settings */
+    bool keeps_conf;   /* client.conf existed, and has kept its settings */
+    bool is_unchanged; /* an earlier run has written all files */
 };
 
 static void enrollment_fini(struct enrollment *job)
@@ -353,8 +354,8 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
         replace_servers(job);
 
     unlink(job->pending);
-    km_result_set("changed=%d",
-                  !(keeps_certificate && keeps_ca && keeps_servers && has_key && has_pin));
+    job->is_unchanged = keeps_certificate && keeps_ca && keeps_servers && has_key && has_pin;
+    km_result_set("changed=%d", !job->is_unchanged);
     return KM_OK;
 }
 
@@ -392,6 +393,12 @@ static void print_outcome(const struct enrollment *job)
 static void add_context(const struct enrollment *job)
 {
     struct context context = {.config = job->paths[CONFIG]};
+    char name[KM_NAME_MAX + 1];
+
+    /* Keep the context of an earlier run, because it may have been edited since. */
+    snprintf(name, sizeof(name), CONTEXT_NAME_FORMAT, job->invitation->cluster, job->identity.name);
+    if (job->is_unchanged && context_exists(name))
+        return;
 
     if (job->invitation->token[0] != '\0')
         context.token = job->invitation->token;

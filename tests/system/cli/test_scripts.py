@@ -179,6 +179,31 @@ class Scripts(Commands, ApprovalTest):
             for who in APP, OFFICER:
                 self.error("conflict", who, f"key create {label} {LOGIN}")
 
+    def test_a_version_that_was_prepared_while_readable_does_not_stand_for_a_new_one(self):
+        self.result(APP, f"key create read --readable {LOGIN}")
+        self.assertEqual(self.result(APP, f"key rotate read --yes {LOGIN}")["version"], 2)
+        (key,) = self.user.find(LABEL=b"read").objects.objects
+        self.assert_ok(self.user.set(key, SENSITIVE=True, EXTRACTABLE=False))
+        self.assert_converges(OFFICER, "key rotate read --yes --token shared")
+
+    def test_a_key_with_dates_is_not_accepted(self):
+        for date in "START_DATE", "END_DATE":
+            self.result(APP, f"key create {date} {LOGIN}")
+            (key,) = self.user.find(LABEL=date.encode()).objects.objects
+            self.assert_ok(self.user.set(key, **{date: b"20990101"}))
+            for who in APP, OFFICER:
+                self.error("conflict", who, f"key create {date} {LOGIN}")
+
+    def test_a_repeated_enroll_keeps_an_edited_context(self):
+        self.result(OFFICER, "identity invite client/web --token shared --pin-file pin")
+        with mock.patch.dict(os.environ, KEYMOOT_CONTEXT_DIR=str(Path("contexts").absolute())):
+            self.result(None, "enroll web.invitation --dir web")
+            (context,) = self.result(None, "context list")["contexts"]
+            edit = f"context add {context['name']} --config web/client.conf --token other --force"
+            self.result(None, edit)
+            self.result(None, "enroll web.invitation --dir web")
+            self.assertFalse(self.result(None, edit)["changed"])
+
     def test_a_repeated_enroll_repairs_its_files_and_reports_a_refusal(self):
         self.result(OFFICER, "identity invite client/web")
         enroll = "enroll web.invitation --dir web"
