@@ -35,7 +35,7 @@ static enum cli_exit read_identity(struct console *console)
 
     KM_TRY(cluster_read_conf(cli_options.config, &conf));
     if (pki_read_certs(conf.certificate, &chain, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return KM_LOG_REASON(CLI_CONF, &error);
 
     enum km_err err = km_identity_of(sk_X509_value(chain, 0), &console->identity);
     sk_X509_pop_free(chain, X509_free);

@@ -20,6 +20,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log_limiter.h"
+#include "common/util/result.h"
 #include "common/util/secret.h"
 
 #include <errno.h>
@@ -494,7 +495,7 @@ static enum cli_exit start(struct kmip_listener *listener, struct kmip_settings 
     struct km_error error = {0};
 
     if (update_certificate(listener, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_CONF, "%s", error.reason);
+        return KM_LOG_REASON(CLI_CONF, &error);
 
     /* An IPv6 socket also accepts IPv4, but the kernel may lack IPv6. */
     if (!settings->address)

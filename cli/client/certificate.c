@@ -618,7 +618,7 @@ static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *obj
     if (code == CLI_OK || error.rv == CKR_OBJECT_HANDLE_INVALID)
         return CLI_OK;
 
-    km_log(KM_LOG_ERROR, "%s", error.reason);
+    (void)KM_LOG_REASON(code, &error);
     return KM_LOG_FAILURE(code, "the new chain is stored, but an old certificate remains; repeat "
                                 "the command as a client that may destroy it, or leave it behind "
                                 "with `keymoot key csr --new-version`");

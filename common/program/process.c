@@ -10,6 +10,7 @@
 #include "common/program/values.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/result.h"
 #include "common/util/wait.h"
 
 #include <assert.h>
@@ -96,8 +97,9 @@ pid_t km_program_spawn(const char *const *arguments, struct km_streams streams,
     if (failure == 0)
         return pid;
 
-    km_error_set(error, "cannot execute %s: %s%s", program, strerror(failure),
-                 is_daemon ? "; " KM_NO_DAEMON_REMEDY : "");
+    km_error_set(error, "cannot execute %s: %s", program, strerror(failure));
+    if (is_daemon && error)
+        km_error_set(error, "%s; " KM_NO_DAEMON_REMEDY, error->reason);
     return -1;
 }
 
@@ -120,6 +122,6 @@ bool km_program_run(const char *const *arguments)
     pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = KM_DEV_NULL}, &error);
 
     if (pid < 0)
-        return KM_LOG_FAILURE(false, "%s", error.reason);
+        return KM_LOG_REASON(false, &error);
     return km_program_wait(pid) == 0;
 }
