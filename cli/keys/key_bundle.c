@@ -425,8 +425,10 @@ enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, si
     for (size_t i = 0; i < KM_COUNT(foreign_formats); i++) {
         if (!memmem(data, len, foreign_formats[i].marker, foreign_formats[i].len))
             continue;
-        if (!has_pem_key || strcmp(foreign_formats[i].reason, NO_KEY) != 0)
-            return km_fail(&bundle->error, KM_ERR_ARG, "%s", foreign_formats[i].reason);
+        if (!has_pem_key || strcmp(foreign_formats[i].reason, NO_KEY) != 0) {
+            km_error_set_constant(&bundle->error, foreign_formats[i].reason);
+            return KM_ERR_ARG;
+        }
 
         key_bundle_skip(bundle, "an SSH public key"); /* harmless beside a private key in PEM */
     }

@@ -50,9 +50,11 @@ static enum cli_exit log_in_as_so(const Kmw__TokenInfo *token, const char *pin_f
     Kmw__Login body = KMW__LOGIN__INIT;
     Kmw__Request request = km_request_of(&body.base);
 
-    if (pin_read("SO PIN of the token", pin_file, &pin, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s%s", error.reason,
-                              pin_file ? "" : "; use --so-pin-file");
+    if (pin_read("SO PIN of the token", pin_file, &pin, &error) != KM_OK) {
+        if (!pin_file)
+            km_error_set(&error, "%s; use --so-pin-file", error.reason);
+        return KM_LOG_REASON(CLI_FAILED, &error);
+    }
 
     body.user_type = CKU_SO;
     body.pin = km_bytes(pin.data, pin.len);

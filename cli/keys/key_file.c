@@ -72,8 +72,9 @@ static const struct km_secret *get_passphrase(void *arg, struct km_error *error)
         pin_read("passphrase of the key", passphrase->file, &passphrase->value, error) == KM_OK)
         return &passphrase->value;
 
-    km_error_set(error, "it is encrypted: %s%s", error->reason,
-                 passphrase->file ? "" : "; use --passphrase-file");
+    km_error_set(error, "it is encrypted: %s", error->reason);
+    if (!passphrase->file)
+        km_error_set(error, "%s; use --passphrase-file", error->reason);
     return NULL;
 }
 

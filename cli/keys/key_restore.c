@@ -85,8 +85,10 @@ static enum km_err read_master_keys(struct job *job, const Kmw__BackupHeader *he
 
     snprintf(source, sizeof(source), "%s%s", is_passphrase ? "" : "file:", job->reseal);
     cli_prepare_key_file(strchr(source, ':') + 1, job->server_config);
-    if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK)
-        return KM_LOG_FAILURE(KM_ERR_IO, "--reseal: %s", error.reason);
+    if (km_master_key_read(source, header->cluster, &key, &error) != KM_OK) {
+        km_error_set(&error, "--reseal: %s", error.reason);
+        return KM_LOG_REASON(KM_ERR_IO, &error);
+    }
 
     km_check_allocation(km_builtin_open(&key, &job->new_backend) == KM_OK);
     km_secret_free(&key);

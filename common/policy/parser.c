@@ -33,9 +33,16 @@ bool km_parser_fail(struct km_parser *parser, const struct km_node *node, const 
     va_start(args, format);
     km_error_vset(&cause, format, args);
     va_end(args);
+    return km_parser_fail_from(parser, node, &cause);
+}
 
-    km_fail_at(&cause, node->position, "%.64s: %s", node->name, cause.reason);
-    parser->err = km_fail_from(parser->error, KM_ERR_CONF, &cause);
+bool km_parser_fail_from(struct km_parser *parser, const struct km_node *node,
+                         const struct km_error *cause)
+{
+    struct km_error error = *cause;
+
+    km_fail_at(&error, node->position, "%.64s: %s", node->name, error.reason);
+    parser->err = km_fail_from(parser->error, KM_ERR_CONF, &error);
     return false;
 }
 

@@ -77,6 +77,10 @@ struct km_field {
 bool km_parser_fail(struct km_parser *parser, const struct km_node *node, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
+/* As km_parser_fail, with the reason and the remedy of `cause`. */
+bool km_parser_fail_from(struct km_parser *parser, const struct km_node *node,
+                         const struct km_error *cause);
+
 /* Records that `node` is not `expected`, such as "true or false", and returns false. */
 bool km_parser_expected(struct km_parser *parser, const struct km_node *node, const char *expected);
 

@@ -268,7 +268,7 @@ bool km_read_issuers(struct km_parser *parser, const struct km_node *node, void 
     struct km_error error = {0};
 
     if (km_libjose_load(&error) != KM_OK)
-        return km_parser_fail(parser, node, "%s", error.reason);
+        return km_parser_fail_from(parser, node, &error);
 
     policy->issuers = km_read_entries(parser, node, KM_NODE_MAPPING, read_issuer,
                                       sizeof(*policy->issuers), &policy->n_issuers);

@@ -71,7 +71,7 @@ static bool read_test(struct km_parser *parser, const struct km_node *node, void
     if (!km_read_fields(parser, node, fields, test))
         return false;
     if (km_query_complete(&test->query, &cause) != KM_OK)
-        return km_parser_fail(parser, node, "%s", cause.reason);
+        return km_parser_fail_from(parser, node, &cause);
     return true;
 }
 
