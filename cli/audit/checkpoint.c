@@ -55,7 +55,7 @@ static bool is_valid(struct audit_source *source, const struct km_client_conf *c
     const char *line = heads->checkpoint.len > 0 ? (const char *)heads->checkpoint.data : "";
 
     if (km_checkpoint_read(line, heads->checkpoint.len, trusted, &anchors, &signer, &error))
-        audit_source_fail(source, error.reason);
+        audit_source_fail_from(source, &error);
     else if (strcmp(signer.cluster, conf->cluster) != 0 ||
              strcmp(signer.name, source->server.name) != 0 ||
              anchors.list[0].witness != heads->own->server)

@@ -63,9 +63,15 @@ static void warn_once(struct audit_source *source)
     source->has_warned = true;
 }
 
-void audit_source_fail(struct audit_source *source, const char *reason)
+void audit_source_fail(struct audit_source *source, const char *constant)
 {
-    km_error_set(&source->error, "%s", reason);
+    km_error_set_constant(&source->error, constant);
+    audit_source_fail_from(source, &source->error);
+}
+
+void audit_source_fail_from(struct audit_source *source, const struct km_error *cause)
+{
+    km_error_copy(&source->error, cause->reason, cause->cause_len);
     source->is_up = false;
     warn_once(source);
 }
@@ -100,7 +106,7 @@ Kmw__Reply *audit_source_call(struct audit_source *source, Kmw__Request *request
     Kmw__Reply *reply = call(source, request);
 
     if (!reply)
-        audit_source_fail(source, source->error.reason);
+        audit_source_fail_from(source, &source->error);
     return reply;
 }
 

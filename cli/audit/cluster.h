@@ -52,8 +52,11 @@ enum cli_exit audit_cluster_close(struct audit_cluster *cluster, enum cli_exit c
  * returns NULL. The caller frees the reply. */
 Kmw__Reply *audit_source_call(struct audit_source *source, Kmw__Request *request);
 
-/* Warns that a source cannot be used because of `reason`, and marks it as down. */
-void audit_source_fail(struct audit_source *source, const char *reason);
+/* Warns that a source cannot be used, and marks it as down. `constant` is the reason. */
+void audit_source_fail(struct audit_source *source, const char *constant);
+
+/* The same with the reason and the remedy of `cause`, which may be the source's own error. */
+void audit_source_fail_from(struct audit_source *source, const struct km_error *cause);
 
 /* Returns the end of the source's own log or of its copy, or NULL if it is down or has neither. */
 const Kmw__AuditPosition *audit_source_head(const struct audit_source *source, uint64_t log);

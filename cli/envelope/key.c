@@ -245,6 +245,6 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
     if (error->rv != CKR_ENCRYPTED_DATA_INVALID && error->rv != CKR_AEAD_DECRYPT_FAILED)
         return code;
 
-    km_error_set(error, "%s", explain_wrong_tag(header, key));
+    km_error_set_constant(error, explain_wrong_tag(header, key));
     return CLI_FAILED;
 }

@@ -241,9 +241,11 @@ static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
     struct stat st;
 
     if (fd < 0) {
-        km_error_set(error, "cannot open it for writing: %s",
-                     errno == ELOOP ? "it is a symbolic link; name the file itself"
-                                    : strerror(errno));
+        if (errno == ELOOP)
+            km_error_set(error,
+                         "cannot open it for writing: it is a symbolic link; name the file itself");
+        else
+            km_error_set(error, "cannot open it for writing: %s", strerror(errno));
         return CLI_FAILED;
     }
 

@@ -247,10 +247,11 @@ size_t km_policy_report_errors(const struct km_policy *policy, uint64_t now_ms,
     return all.n;
 }
 
-/* A km_finding_fn that keeps the last message in a km_error. */
+/* A km_finding_fn that keeps the last message about a shadowed class in a km_error. The names of
+ * classes have no semicolon, so the first one begins the remedy. */
 static void keep_finding(void *error, const char *message)
 {
-    km_error_set(error, "%s", message);
+    km_error_set_constant(error, message);
 }
 
 enum km_err km_policy_check(const struct km_policy *policy, uint64_t now_ms, struct km_error *error)
