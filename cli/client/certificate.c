@@ -62,8 +62,6 @@ void certificate_chain_free(STACK_OF(X509) * chain)
     sk_X509_pop_free(chain, X509_free);
 }
 
-KM_DEFINE_CLEANUP(free_list, STACK_OF(X509), certificate_chain_free)
-
 const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NAME_SIZE])
 {
     KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
@@ -195,7 +193,7 @@ static bool decode_pem(const uint8_t *text, long text_len, STACK_OF(X509) * list
 static enum cli_exit decode_file(const char *name, const uint8_t *data, long len,
                                  STACK_OF(X509) * *ret)
 {
-    KM_CLEANUP(free_list) STACK_OF(X509) *list = new_list();
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *list = new_list();
     bool is_intact = decode_der(data, len, list);
 
     if (sk_X509_num(list) == 0)
@@ -346,7 +344,7 @@ static void extend_chain(STACK_OF(X509) * chain, const STACK_OF(X509) * candidat
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
                                       const char *source)
 {
-    KM_CLEANUP(free_list) STACK_OF(X509) *chain = new_list();
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = new_list();
     char name[CERTIFICATE_NAME_SIZE];
     X509 *certificate;
 

@@ -311,13 +311,11 @@ struct km_client *cluster_open_server(const char *config, const struct km_client
     return open_conf(config, &conf, &client) == CLI_OK ? client : NULL;
 }
 
-KM_DEFINE_CLEANUP(free_client, struct km_client, km_client_free)
-
 /* Fetches the status from `server` only. Returns NULL if it does not reply. */
 static Kmw__Reply *fetch_single_status(const struct km_client_server *server)
 {
     KM_WAITING_FOR("server %s", server->name);
-    KM_CLEANUP(free_client)
+    KM_CLEANUP(cluster_free_client)
     struct km_client *client = cluster_open_server(
         cli_options.config, server, single_server_timeout_ms(), false /* is_pinned */);
     Kmw__Reply *reply = NULL;
@@ -371,7 +369,7 @@ enum cli_exit cluster_try_call_server(const Kmw__Server *server, Kmw__Request *r
     KM_WAITING_FOR("server %s", server->name);
     struct km_client_server entry = cluster_address_of(server);
     unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : single_server_timeout_ms();
-    KM_CLEANUP(free_client)
+    KM_CLEANUP(cluster_free_client)
     struct km_client *client =
         cluster_open_server(cli_options.config, &entry, timeout_ms, false /* is_pinned */);
 
