@@ -245,22 +245,22 @@ static bool recover(struct run *run)
     char limit[32];
 
     fprintf(stderr, "%s: waiting for full health\n", result->drill);
-    bool is_healthy = wait_for_health(run, 1 /* the first one only ends the fault */, &error);
+    snprintf(limit, sizeof(limit), "%u s", run->fault->options->timeout_s);
 
-    if (is_healthy) {
-        result->healthy_ns = load_now_ns();
-        km_error_set(&error, "%.1f s after the fault ended",
-                     drill_ms(result->undo_ns, result->healthy_ns) / 1000);
-    } else {
+    if (!wait_for_health(run, 1 /* the first interrupt only ends the fault */, &error)) {
         run->may_persist = true;
         km_log(KM_LOG_ERROR,
                "drill: the cluster has not recovered: %s; see `keymoot cluster status`",
                error.reason);
+        drill_add_objective(result, "recovery", "Full health", false, limit, "%s", error.reason);
+        return false;
     }
 
-    snprintf(limit, sizeof(limit), "%u s", run->fault->options->timeout_s);
-    drill_add_objective(result, "recovery", "Full health", is_healthy, limit, "%s", error.reason);
-    return is_healthy;
+    result->healthy_ns = load_now_ns();
+    drill_add_objective(result, "recovery", "Full health", true, limit,
+                        "%.1f s after the fault ended",
+                        drill_ms(result->undo_ns, result->healthy_ns) / 1000);
+    return true;
 }
 
 /* --- the drill --- */

@@ -9,7 +9,6 @@
 #include "cli/core/pin.h"
 #include "common/util/log.h"
 
-#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -24,44 +23,24 @@ static const char fault_names[] =
 #undef DRILL
     "or " DRILL_ALL;
 
-struct table {
-    struct km_option rows[KM_OPTIONS_MAX + 1];
-    size_t n;
-};
+/* The options of the restore rehearsal and of the report, which both commands take. */
+/* clang-format off */
+#define SHARED_OPTIONS(opt) \
+    {"master-key", KM_OPT_TEXT, &(opt)->master_key, "FILE", \
+     .help = "master key file, if the backup does not include it"}, \
+    {"server-config", KM_OPT_TEXT, &(opt)->server_config, "FILE", \
+     .help = "server.conf that names the CA, master key and HSM to restore with"}, \
+    {"ca", KM_OPT_TEXT, &(opt)->ca, "FILE", \
+     .help = "CA certificate of the backup's signer (default: from --server-config or --config)"}, \
+    {"fingerprint", KM_OPT_TEXT, &(opt)->fingerprint, "HEX", \
+     .help = "trust the backup with this fingerprint, regardless of its signer"}, \
+    {"max-age", KM_OPT_DURATION, &(opt)->max_age_ms, "DURATION", \
+     .help = "objective: greatest age of the backup, such as 26h (default: no limit)", .min = 1, \
+     .max = 45u * 24 * 3600 * 1000}, \
+    {"html", KM_OPT_PATH, &(opt)->html, "FILE", .help = "also write an HTML report"}
+/* clang-format on */
 
-/* `rows` ends with {0}. */
-static void add_rows(struct table *table, const struct km_option *rows)
-{
-    for (; rows->target; rows++) {
-        assert(table->n < KM_OPTIONS_MAX);
-        table->rows[table->n++] = *rows;
-    }
-}
-
-/* Adds the options of the restore rehearsal and of the report, which both commands take. */
-static void add_shared_options(struct table *table, struct drill_options *opt)
-{
-    const struct km_option rows[] = {
-        {"master-key", KM_OPT_TEXT, &opt->master_key, "FILE",
-         .help = "master key file, if the backup does not include it"},
-        {"server-config", KM_OPT_TEXT, &opt->server_config, "FILE",
-         .help = "server.conf that names the CA, master key and HSM to restore with"},
-        {"ca", KM_OPT_TEXT, &opt->ca, "FILE",
-         .help =
-             "CA certificate of the backup's signer (default: from --server-config or --config)"},
-        {"fingerprint", KM_OPT_TEXT, &opt->fingerprint, "HEX",
-         .help = "trust the backup with this fingerprint, regardless of its signer"},
-        {"max-age", KM_OPT_DURATION, &opt->max_age_ms, "DURATION",
-         .help = "objective: greatest age of the backup, such as 26h (default: no limit)", .min = 1,
-         .max = 45u * 24 * 3600 * 1000},
-        {"html", KM_OPT_PATH, &opt->html, "FILE", .help = "also write an HTML report"},
-        {0},
-    };
-
-    add_rows(table, rows);
-}
-
-static void add_fault_options(struct table *table, struct drill_options *opt)
+static void parse_run_options(struct drill_options *opt)
 {
     const struct km_option rows[] = {
         {NULL, KM_OPT_TEXT, &opt->fault, "FAULT", .help = fault_names, .is_required = true},
@@ -116,23 +95,35 @@ static void add_fault_options(struct table *table, struct drill_options *opt)
          .help = "with all: leave out this fault; may be repeated"},
         {"from", KM_OPT_TEXT, &opt->from, "FILE",
          .help = "with all: also rehearse the restore of this backup, with the next five options"},
+        SHARED_OPTIONS(opt),
         {0},
+    };
+    const struct cli_usage usage = {
+        .options = rows,
+        .text = "The drill signs and updates an object continuously, as an application would, "
+                "while it injects the fault. It reports the recovery time (RTO), the number of "
+                "lost changes (RPO), elections, and which objectives were met. It requires an "
+                "operator certificate and root access to the servers. --dry-run describes the "
+                "fault and shows its commands. Ctrl-C ends the fault and prints the report.\n"
+                "lose-quorum causes an outage, so by default any number of calls may fail, and "
+                "the delays may include the fault's duration.\n"
+                "`all` chooses the targets and injects each fault that is safe for the cluster, "
+                "including expire-cert if --ca-dir is given. It waits for full health between "
+                "them, and stops if the cluster does not recover.",
+        .example = "kill-server --server b --client-context prod-drill --run 'ssh root@{host}'",
     };
     const char *module = getenv("KEYMOOT_MODULE");
 
-    add_rows(table, rows);
     opt->load.module = module ? module : KM_MODULE_FILE;
     opt->load.threads = 8;
     opt->seconds = 5;
     opt->timeout_s = 60;
     opt->limits.errors = DRILL_ERRORS_ANY; /* until the fault is known */
+    cli_parse(&usage);
 }
 
-static void parse(struct table *table, struct cli_usage usage, struct drill_options *opt)
+static void apply_server_defaults(struct drill_options *opt)
 {
-    usage.options = table->rows;
-    cli_parse(&usage);
-
     /* A server that is started in another way may share its machine with keymootd.service, so
      * nothing defaults to the commands or files of that unit. */
     opt->is_unit = !opt->start;
@@ -147,8 +138,6 @@ static void parse(struct table *table, struct cli_usage usage, struct drill_opti
     if (!opt->check)
         cli_exit(KM_LOG_FAILURE(
             CLI_USAGE, "--start needs a check too; add --check 'keymootd --config FILE --check'"));
-    if (opt->html && !drill_may_write_page(opt->html))
-        cli_exit(CLI_FAILED);
 }
 
 /* Exits unless the client is a workload, because only a workload may log in without a PIN. This
@@ -216,24 +205,10 @@ static void check_drill(const struct drill *drill, const struct drill_options *o
 
 const struct drill *drill_parse_run(struct drill_options *ret)
 {
-    const struct cli_usage usage = {
-        .text = "The drill signs and updates an object continuously, as an application would, "
-                "while it injects the fault. It reports the recovery time (RTO), the number of "
-                "lost changes (RPO), elections, and which objectives were met. It requires an "
-                "operator certificate and root access to the servers. --dry-run describes the "
-                "fault and shows its commands. Ctrl-C ends the fault and prints the report.\n"
-                "lose-quorum causes an outage, so by default any number of calls may fail, and "
-                "the delays may include the fault's duration.\n"
-                "`all` chooses the targets and injects each fault that is safe for the cluster, "
-                "including expire-cert if --ca-dir is given. It waits for full health between "
-                "them, and stops if the cluster does not recover.",
-        .example = "kill-server --server b --client-context prod-drill --run 'ssh root@{host}'",
-    };
-    struct table table = {0};
-
-    add_fault_options(&table, ret);
-    add_shared_options(&table, ret);
-    parse(&table, usage, ret);
+    parse_run_options(ret);
+    apply_server_defaults(ret);
+    if (ret->html && !drill_may_write_page(ret->html))
+        cli_exit(CLI_FAILED);
 
     const struct drill *drill = drill_find(ret->fault);
     if (drill) {
@@ -260,18 +235,19 @@ void drill_parse_restore(struct drill_options *ret)
         {NULL, KM_OPT_TEXT, &ret->from, "FILE", .help = "backup file", .is_required = true},
         {"offline", KM_OPT_FLAG, &ret->is_offline, NULL,
          .help = "do not ask the cluster for its newer keys"},
+        SHARED_OPTIONS(ret),
         {0},
     };
     const struct cli_usage usage = {
+        .options = rows,
         .text = "The command reads the shares from standard input, one per line, restores the "
                 "backup in memory and tests every key. It reports how long that took, the "
                 "backup's age, and the keys that the cluster has gained since. It changes nothing "
                 "in the cluster, and writes no key to a file.",
         .example = "monday.kmb --context prod-operator --max-age 26h --html restore.html",
     };
-    struct table table = {0};
 
-    add_rows(&table, rows);
-    add_shared_options(&table, ret);
-    parse(&table, usage, ret);
+    cli_parse(&usage);
+    if (ret->html && !drill_may_write_page(ret->html))
+        cli_exit(CLI_FAILED);
 }

@@ -250,6 +250,7 @@ static void report_loss(const struct drill_options *options, const struct rehear
     const bool is_future = (uint64_t)rehearsal->time_ms > km_utc_ms() + KM_CLOCK_TOLERANCE_MS;
     char limit[KM_DURATION_TEXT_MAX];
     char age[KM_TIME_SIZE];
+    char newer[32] = "unknown";
 
     km_format_age(age_ms, age);
     if (options->max_age_ms != 0)
@@ -260,12 +261,9 @@ static void report_loss(const struct drill_options *options, const struct rehear
 
     const json_int_t n_newer = options->is_offline ? -1 : count_newer_keys(rehearsal, result);
     if (n_newer >= 0)
-        drill_add_fact(result, "Would lose",
-                       "the changes of the last %s; newer keys and secrets: %lld", age,
-                       (long long)n_newer);
-    else
-        drill_add_fact(result, "Would lose",
-                       "the changes of the last %s; newer keys and secrets: unknown", age);
+        snprintf(newer, sizeof(newer), "%lld", (long long)n_newer);
+    drill_add_fact(result, "Would lose", "the changes of the last %s; newer keys and secrets: %s",
+                   age, newer);
 
     json_object_update_new(result->details,
                            json_pack("{s:I, s:o?}", "age_s", (json_int_t)(age_ms / 1000),

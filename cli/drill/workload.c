@@ -27,7 +27,6 @@
 
 struct worker {
     pthread_t thread;
-    void *(*run)(void *worker);
     struct drill_load *load;
     CK_SESSION_HANDLE session;
     struct load_log log;
@@ -210,9 +209,7 @@ static enum cli_exit prepare(struct drill_load *load, const struct drill_load_op
             return failed("cannot open a session", rv);
 
         load->workers[i].load = load;
-        load->workers[i].run = run_signer;
     }
-    load->workers[options->threads].run = run_writer;
 
     CK_SESSION_HANDLE session = load->workers[0].session;
 
@@ -231,8 +228,9 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
         return code;
     }
 
-    for (struct worker *w = load->workers; w < load->workers + load->n; w++)
-        if (pthread_create(&w->thread, NULL, w->run, w) != 0)
+    struct worker *writer = &load->workers[options->threads];
+    for (struct worker *w = load->workers; w <= writer; w++)
+        if (pthread_create(&w->thread, NULL, w == writer ? run_writer : run_signer, w) != 0)
             return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot start a thread");
 
     *ret = load;
