@@ -199,8 +199,7 @@ struct expiries {
     uint64_t n; /* including those that did not fit */
 };
 
-/* Expired certificates have their own list, so that abandoned ones cannot hide the next to expire.
- */
+/* Expired certificates have their own list, so that they cannot hide the next to expire. */
 struct certificate_survey {
     uint64_t now_s;
     struct expiries valid;

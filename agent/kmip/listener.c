@@ -119,8 +119,7 @@ static void evict(struct km_admission_entry *entry, enum km_close_cause cause)
     drop((struct connection *)entry, "it has too many connections");
 }
 
-/* Makes `connection` the newest of its certificate in `admission`, and so the last to be evicted.
- */
+/* Makes `connection` the newest of its certificate in `admission`, so it is evicted last. */
 static void move_to(struct connection *connection, struct km_admission *admission)
 {
     const uintptr_t account = (uintptr_t)connection->account;

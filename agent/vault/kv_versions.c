@@ -10,7 +10,6 @@
 #include "common/util/clock.h"
 #include "common/util/try.h"
 
-#include <openssl/crypto.h>
 #include <string.h>
 
 /* Clients refuse to write beyond `max_versions`, because Vault then drops the oldest version. The
@@ -329,8 +328,7 @@ static enum km_err check_differs(const struct change *change, uint32_t named, ui
     if (!err)
         err = secret_get(change->login, change->name, kept, &second, error);
 
-    bool is_same = !err && first.bytes.len == second.bytes.len &&
-                   CRYPTO_memcmp(first.bytes.data, second.bytes.data, first.bytes.len) == 0;
+    bool is_same = !err && km_secret_equal(&first.bytes, &second.bytes);
     km_secret_free(&first.bytes);
     km_secret_free(&second.bytes);
 

@@ -344,9 +344,9 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
         return km_fail(error, KM_ERR_NOT_FOUND,
                        "no such path; see Transit in docs/reference/vault.md");
 
-    enum km_err err = choose_algorithm(request->parameters, &algorithm, error);
-    if (!err)
-        err = load(&key, error);
+    KM_TRY(choose_algorithm(request->parameters, &algorithm, error));
+
+    enum km_err err = load(&key, error);
     if (err == KM_ERR_NOT_FOUND)
         err = generate(&key, &algorithm, error);
     if (err)

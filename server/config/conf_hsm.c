@@ -118,13 +118,12 @@ enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
 
 static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
 {
-    const char *const *names = km_hsm_presets();
     if (km_hsm_preset(hsm->preset ? hsm->preset : "", &hsm->conf.quirks) == KM_OK)
         return true;
 
     km_error_set(error, "hsm: preset: %s, expected one of",
                  hsm->preset ? hsm->preset : "is missing");
-    for (; *names; names++)
+    for (const char *const *names = km_hsm_presets(); *names; names++)
         km_error_set(error, "%s %s", error->reason, *names);
     return false;
 }

@@ -5,10 +5,10 @@
  */
 #include "config.h"
 
-#include "common/util/try.h"
 #include "server/config/service_user.h"
 
 #include "common/util/file.h"
+#include "common/util/try.h"
 
 #include <dirent.h>
 #include <errno.h>

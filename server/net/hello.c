@@ -12,7 +12,6 @@
 #include "common/wire/statement.h"
 
 #include <limits.h>
-#include <openssl/err.h>
 #include <openssl/rand.h>
 #include <stdio.h>
 #include <stdlib.h>

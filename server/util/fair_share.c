@@ -64,7 +64,6 @@ struct km_fair_share *km_fair_share_new(size_t capacity, size_t reserve)
         return NULL;
 
     km_cond_init_monotonic(&share->waiter_charged);
-
     pthread_mutex_init(&share->lock, NULL);
     TAILQ_INIT(&share->waiters);
 
