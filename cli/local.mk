@@ -77,6 +77,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/key.h \
 	cli/client/login.c \
 	cli/client/login.h \
+	cli/client/new_token.c \
+	cli/client/new_token.h \
 	cli/client/server_list.c \
 	cli/client/server_list.h \
 	cli/client/signer.c \

@@ -238,7 +238,7 @@ static enum km_err generate(const char *path, struct km_error *error)
     return err;
 }
 
-static enum km_err read_file(const char *name, const char *path, bool generates,
+static enum km_err read_file(const char *name, const char *path, bool generates, FILE *messages,
                              struct km_secret *ret, struct km_error *error)
 {
     if (km_conf_variable(path))
@@ -255,13 +255,13 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
                            pin_source_name(path), name);
 
         KM_TRY(generate(path, error));
-        printf("Wrote a random %s to %s.\n", name, path);
+        fprintf(messages, "Wrote a random %s to %s.\n", name, path);
     } else if (generates) {
         if (!cli_is_own_file(path) && !cli_is_file_of_root(path))
             return km_fail(error, KM_ERR_DENIED,
                            "another user may have chosen the PIN in %s; name a new file", path);
 
-        printf("Using the %s that %s already contains.\n", name, path);
+        fprintf(messages, "Using the %s that %s already contains.\n", name, path);
     }
 
     return pin_read(name, path, ret, error);
@@ -291,7 +291,17 @@ enum cli_exit pin_obtain(const char *name, const char *path, bool generates, str
     if (generates && !path)
         return KM_LOG_FAILURE(CLI_USAGE, "--generate needs a file for the %s; see --help", name);
 
-    enum km_err err =
-        path ? read_file(name, path, generates, ret, &error) : read_terminal(name, ret, &error);
+    enum km_err err = path ? read_file(name, path, generates, stdout, ret, &error)
+                           : read_terminal(name, ret, &error);
     return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
+}
+
+enum cli_exit pin_read_or_generate(const char *name, const char *path, FILE *messages,
+                                   struct km_secret *ret)
+{
+    struct km_error error = {0};
+
+    if (read_file(name, path, true /* generates */, messages, ret, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
+    return CLI_OK;
 }

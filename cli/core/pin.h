@@ -59,4 +59,8 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
  * The caller frees `ret`, also after a failure. Logs errors. Returns CLI_OK or the exit status. */
 enum cli_exit pin_obtain(const char *name, const char *path, bool generates, struct km_secret *ret);
 
+/* As pin_obtain with a `path` and `generates`, but reports to `messages`, not standard output. */
+enum cli_exit pin_read_or_generate(const char *name, const char *path, FILE *messages,
+                                   struct km_secret *ret);
+
 #endif

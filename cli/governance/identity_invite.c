@@ -5,9 +5,9 @@
  */
 #include "cli/pki/invitation.h"
 
+#include "cli/client/new_token.h"
 #include "cli/core/pin.h"
 #include "cli/governance/policy_access.h"
-#include "common/program/process.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
@@ -16,9 +16,8 @@
 #include <fnmatch.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <unistd.h>
 
-#define ARGUMENT_SIZE 128
+#define FILE_NAME_SIZE 128
 
 struct invite_options {
     const char *who;
@@ -31,31 +30,21 @@ struct invite_options {
     bool may_replace;
     bool is_forced;
 
-    char new_pin_file[ARGUMENT_SIZE];
+    char new_pin_file[FILE_NAME_SIZE];
 };
 
 /* The name includes the cluster, so that tokens of two clusters do not get the same PIN. */
 static void name_pin_file(struct invite_options *opt, const char *cluster)
 {
-    snprintf(opt->new_pin_file, ARGUMENT_SIZE, "%s-%s.pin", cluster, opt->token);
+    snprintf(opt->new_pin_file, FILE_NAME_SIZE, "%s-%s.pin", cluster, opt->token);
     if (!opt->pin_file)
         opt->pin_file = opt->new_pin_file;
 }
 
 /* Its messages go to standard error, because the invitation may go to standard output. */
-static enum cli_exit run_token_create(const struct invite_options *opt)
+static enum cli_exit create_token(const struct invite_options *opt)
 {
-    struct km_error error = {0};
-    char timeout[ARGUMENT_SIZE];
-
-    /* clang-format off */
-    const char *const arguments[] = {
-        "keymoot", "token", "create", opt->token, "--owner", opt->who, "--generate",
-        "--pin-file", opt->pin_file,
-        "--config", cluster_find_config(cli_options.config),
-        cli_options.timeout_s ? timeout : NULL, NULL,
-    };
-    /* clang-format on */
+    KM_CLEANUP(new_token_fini) struct new_token token = {.label = opt->token, .owner = opt->who};
 
     /* This may be the PIN of a destroyed token, or of a cluster with the same name. */
     if (km_file_exists(opt->new_pin_file))
@@ -63,25 +52,14 @@ static enum cli_exit run_token_create(const struct invite_options *opt)
             CLI_FAILED, "%s exists, but the token does not; move it away, and repeat this command",
             opt->new_pin_file);
 
-    /* Both commands read the PIN, so this one would find a pipe empty. */
+    /* add_token and a repeated command read the PIN again, and would find a pipe empty. */
     struct stat st;
     if (stat(opt->pin_file, &st) == 0 && !S_ISREG(st.st_mode))
         return KM_LOG_FAILURE(CLI_USAGE, "--create-token cannot read the PIN from a pipe or "
                                          "device; give --pin-file a file or env:VARIABLE");
 
-    /* pin_init has hidden this variable from children. pin_read does so again. */
-    const char *pin = pin_get_variable("KEYMOOT_PIN");
-    if (pin && strcmp(opt->pin_file, "env:KEYMOOT_PIN") == 0)
-        km_check_allocation(setenv("KEYMOOT_PIN", pin, 1) == 0);
-
-    snprintf(timeout, sizeof(timeout), "--timeout=%u", cli_options.timeout_s);
-
-    pid_t pid = km_program_spawn(arguments, (struct km_streams){.out = STDERR_FILENO}, &error);
-    if (pid < 0)
-        return cli_fail(CLI_FAILED, &error);
-
-    int status = km_program_wait(pid);
-    return status < 0 ? CLI_FAILED : (enum cli_exit)status;
+    KM_TRY(pin_read_or_generate("user PIN", opt->pin_file, stderr, &token.user_pin));
+    return new_token_create(&token, stderr);
 }
 
 /* Checks that the token exists, or creates it. */
@@ -101,7 +79,7 @@ static enum cli_exit provide_token(const struct invite_options *opt,
     enum cli_exit code =
         call_find_token(cluster_try_call, draft->client, opt->token, &reply, &token, &error);
     if (code == CLI_NOT_FOUND && opt->creates_token)
-        return run_token_create(opt);
+        return create_token(opt);
     if (code != CLI_OK)
         return cli_fail(code, &error);
     if (!opt->creates_token)
@@ -191,7 +169,7 @@ static const char *fetch_state(const struct km_identity *holder)
 /* Reports and returns true if the output file has the requested invitation already. */
 static bool accept_existing(const struct invite_options *opt, const char *name)
 {
-    char usual[ARGUMENT_SIZE];
+    char usual[FILE_NAME_SIZE];
     const char *path = opt->out ? opt->out : usual;
     const char *state = NULL;
     Kmw__InvitationFile *file = NULL;

@@ -2,12 +2,11 @@
  *
  * keymoot token create: creates a token that is ready for its owner to log in. Main thread.
  */
-#include "cli/client/cluster.h"
+#include "cli/client/new_token.h"
 #include "cli/core/pin.h"
 
 #include "common/util/log.h"
 #include "common/util/try.h"
-#include "common/wire/message.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -22,39 +21,19 @@ struct options {
 
 static enum cli_exit create(const struct options *opt)
 {
-    KM_CLEANUP(km_secret_free) struct km_secret so_pin = KM_SECRET_EMPTY;
-    KM_CLEANUP(km_secret_free) struct km_secret user_pin = KM_SECRET_EMPTY;
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    Kmw__TokenCreate body = KMW__TOKEN_CREATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(new_token_fini) struct new_token token = {.label = opt->label, .owner = opt->owner};
 
     if (opt->so_pin_file)
-        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &so_pin));
-    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, &user_pin));
+        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &token.so_pin));
+    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, &token.user_pin));
 
     /* The application could otherwise erase the token. */
-    if (km_secret_equal(&so_pin, &user_pin))
+    if (km_secret_equal(&token.so_pin, &token.user_pin))
         return KM_LOG_FAILURE(CLI_FAILED, "the user PIN equals the SO PIN; choose two PINs");
 
-    body.label = (char *)opt->label;
-    body.owner = (char *)opt->owner;
-    body.so_pin = km_bytes(so_pin.data, so_pin.len);
-    body.user_pin = km_bytes(user_pin.data, user_pin.len);
-
-    KM_TRY(cluster_call_once(cluster_connect(), &request, &reply));
-    if (!reply->token_init->token)
-        return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
-
-    printf("Created token '%s' for %s in slot %" PRIu64 ".\n", opt->label, opt->owner,
-           reply->token_init->token->slot);
+    KM_TRY(new_token_create(&token, stdout));
     km_result_set("token=%s owner=%s slot=%" PRIu64 " changed=%d", opt->label, opt->owner,
-                  reply->token_init->token->slot, true);
-    if (reply->token_init->is_owner_revoked)
-        km_log(KM_LOG_WARN,
-               "%s is revoked, and cannot use the token until it has enrolled again; see `keymoot "
-               "identity invite`",
-               opt->owner);
-
+                  token.slot, true);
     return CLI_OK;
 }
 
