@@ -274,6 +274,15 @@ enum km_err km_data_dir_inspect(const struct km_server_conf *conf, struct km_dis
                            error);
 }
 
+static enum km_err apply_entry(struct km_store *store, uint64_t index,
+                               const struct raft_buffer *command, struct km_error *error)
+{
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
+
+    KM_TRY(km_store_check(store, command->base, command->len, error));
+    return km_store_apply(store, index, command->base, command->len, &result);
+}
+
 enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_store *store,
                                struct km_error *error)
 {
@@ -287,14 +296,11 @@ enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_stor
     for (size_t i = 0; i < state->n_entries; i++) {
         const struct raft_entry *entry = &state->entries[i];
         uint64_t index = state->start_index + i;
-        KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
         if (entry->type != RAFT_COMMAND || index <= km_store_index(store))
             continue;
 
-        err = km_store_check(store, entry->buf.base, entry->buf.len, error);
-        if (!err)
-            err = km_store_apply(store, index, entry->buf.base, entry->buf.len, &result);
+        err = apply_entry(store, index, &entry->buf, error);
         if (err)
             return km_fail(error, KM_ERR_VERSION,
                            "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
@@ -348,29 +354,34 @@ enum km_err km_data_dir_load(struct km_data_dir *dir, struct km_disk_state *ret)
     return err;
 }
 
-/* Writes the configuration of `snapshot`, and its content if it has any. */
+/* Writes the configuration of `snapshot`, and queues its content if it has any. */
+static enum km_err put_snapshot(struct km_data_dir *dir, struct km_disk *disk,
+                                const struct raft_snapshot *snapshot)
+{
+    KM_CLEANUP(km_disk_state_free) struct km_disk_state state = {0};
+
+    enum km_err err = disk->ops->bootstrap(disk, &snapshot->configuration);
+    if (err)
+        return km_fail(&dir->error, err, "%s: cannot write the members: %s", dir->conf->data_dir,
+                       km_err_text(err));
+    if (snapshot->n_bufs == 0)
+        return KM_OK;
+
+    /* A disk accepts a snapshot only after it has been loaded. */
+    KM_TRY(disk->ops->load(disk, &state, &dir->error));
+    disk->ops->snapshot_put(disk, 0 /* trailing entries */, snapshot, NULL, NULL);
+    return KM_OK;
+}
+
 static enum km_err write_database(struct km_data_dir *dir, const char *staging,
                                   const struct raft_snapshot *snapshot)
 {
-    struct km_disk_state state = {0};
     struct database database;
 
     KM_TRY(database_open(dir, staging, &database));
 
-    struct km_disk *disk = database.disk;
-    enum km_err err = disk->ops->bootstrap(disk, &snapshot->configuration);
-    if (err)
-        km_error_set(&dir->error, "%s: cannot write the members: %s", dir->conf->data_dir,
-                     km_err_text(err));
-
-    if (!err && snapshot->n_bufs > 0) {
-        err = disk->ops->load(disk, &state, &dir->error);
-        if (!err)
-            disk->ops->snapshot_put(disk, 0 /* trailing entries */, snapshot, NULL, NULL);
-    }
-
+    enum km_err err = put_snapshot(dir, database.disk, snapshot);
     database_close(&database);
-    km_disk_state_free(&state);
     return err;
 }
 
@@ -544,6 +555,17 @@ enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir)
     return km_file_rename(staging_path(dir, KM_ORIGIN_RECOVER, staging), dir->log, &dir->error);
 }
 
+/* The caller closes `dir`, also after a failure. */
+static enum km_err open_and_create(const struct km_server_conf *conf, struct km_data_dir *dir,
+                                   const struct km_new_log *log, bool *ret_is_repeat)
+{
+    KM_TRY(km_data_dir_open(conf, dir));
+    KM_TRY(km_data_dir_check(dir, log, ret_is_repeat));
+    if (*ret_is_repeat)
+        return KM_OK;
+    return km_data_dir_create(dir, log);
+}
+
 enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat,
                              struct km_error *error)
 {
@@ -555,12 +577,7 @@ enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bo
         log.n_members = conf->n_members;
     }
 
-    enum km_err err = km_data_dir_open(conf, &dir);
-    if (!err)
-        err = km_data_dir_check(&dir, &log, ret_is_repeat);
-    if (!err && !*ret_is_repeat)
-        err = km_data_dir_create(&dir, &log);
-
+    enum km_err err = open_and_create(conf, &dir, &log, ret_is_repeat);
     if (err)
         km_error_copy(error, dir.error.reason, dir.error.cause_len);
     km_data_dir_close(&dir);
