@@ -19,12 +19,12 @@ static void preview_snapshot(struct km_state *state, ProtobufCBinaryData snapsho
     uint64_t value;
 
     while (km_varint_read(&at, end, &tag) && km_varint_read(&at, end, &value)) {
-        if ((tag & 7) == KM_WIRE_VARINT)
+        if (KM_WIRE_TYPE_OF(tag) == KM_WIRE_VARINT)
             continue;
         if (value > (uint64_t)(end - at))
             return;
 
-        if (tag >> 3 == KM_SNAPSHOT_CLUSTER) {
+        if (KM_WIRE_FIELD_OF(tag) == KM_SNAPSHOT_CLUSTER) {
             Kml__ClusterState *cluster = kml__cluster_state__unpack(&km_xallocator, value, at);
             if (cluster)
                 km_cluster_put(state, cluster);

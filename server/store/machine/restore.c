@@ -292,7 +292,7 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
         if (!km_varint_read(&at, end, &tag) || !km_varint_read(&at, end, &value))
             return KM_ERR_CORRUPT;
 
-        uint64_t field = tag >> 3;
+        uint64_t field = KM_WIRE_FIELD_OF(tag);
         if (field > KM_SNAPSHOT_BACKUP_TAGS)
             return KM_ERR_VERSION;
 
@@ -302,10 +302,10 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return KM_ERR_CORRUPT;
 
         r->last_field = field;
-        if ((tag & 7) == KM_WIRE_VARINT) {
+        if (KM_WIRE_TYPE_OF(tag) == KM_WIRE_VARINT) {
             KM_TRY(restore_scalar(r, field, value));
         } else {
-            if ((tag & 7) != KM_WIRE_BYTES || value > (uint64_t)(end - at))
+            if (KM_WIRE_TYPE_OF(tag) != KM_WIRE_BYTES || value > (uint64_t)(end - at))
                 return KM_ERR_CORRUPT;
 
             KM_TRY(restore_record(r, field, at, (size_t)value));

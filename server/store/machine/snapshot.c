@@ -55,7 +55,7 @@ static void put(struct writer *w, const void *data, size_t len)
 static void put_tag(struct writer *w, unsigned field, size_t len)
 {
     uint8_t head[TAG_MAX];
-    size_t tag_len = km_varint_write(head, field << 3 | KM_WIRE_BYTES);
+    size_t tag_len = km_varint_write(head, KM_WIRE_TAG(field, KM_WIRE_BYTES));
 
     put(w, head, tag_len + km_varint_write(head + tag_len, len));
 }

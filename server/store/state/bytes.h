@@ -12,6 +12,11 @@
 
 enum { KM_WIRE_VARINT = 0, KM_WIRE_FIXED64 = 1, KM_WIRE_BYTES = 2 };
 
+/* A tag precedes each field. It has the field's number above three bits for the wire type. */
+#define KM_WIRE_TAG(field, type) ((field) << 3 | (type))
+#define KM_WIRE_FIELD_OF(tag) ((tag) >> 3)
+#define KM_WIRE_TYPE_OF(tag) ((tag) & 7)
+
 static const char km_snapshot_magic[6] __attribute__((unused)) = {'K', 'M', 'S', 'N', 'A', 'P'};
 
 /* Field numbers of kml.Snapshot */

@@ -39,11 +39,11 @@ static inline bool read_field(struct km_packed *c, uint64_t *ret_number,
     if (!km_varint_read(&c->at, c->end, &tag) || !km_varint_read(&c->at, c->end, ret_value))
         return false;
 
-    *ret_number = tag >> 3;
+    *ret_number = KM_WIRE_FIELD_OF(tag);
     *ret_bytes = (ProtobufCBinaryData){0};
-    if ((tag & 7) == KM_WIRE_VARINT)
+    if (KM_WIRE_TYPE_OF(tag) == KM_WIRE_VARINT)
         return true;
-    if ((tag & 7) != KM_WIRE_BYTES || *ret_value > (uint64_t)(c->end - c->at))
+    if (KM_WIRE_TYPE_OF(tag) != KM_WIRE_BYTES || *ret_value > (uint64_t)(c->end - c->at))
         return false;
 
     *ret_bytes = km_bytes(c->at, *ret_value);
@@ -216,7 +216,7 @@ static inline bool take_field(struct km_packed *c, uint8_t tag, uint64_t *ret)
 /* Consumes the next field if it is an attribute, encoded exactly as protobuf-c would pack it. */
 static bool take_canonical_attr(struct km_packed *metadata, struct km_stored_attr *ret)
 {
-    const uint8_t tag = METADATA_ATTRS << 3 | KM_WIRE_BYTES;
+    const uint8_t tag = KM_WIRE_TAG(METADATA_ATTRS, KM_WIRE_BYTES);
     struct km_packed c = *metadata;
     uint64_t len = 0;
 
@@ -226,9 +226,9 @@ static bool take_canonical_attr(struct km_packed *metadata, struct km_stored_att
         return false;
 
     c.end = c.at + len;
-    if (!take_field(&c, ATTR_TYPE << 3 | KM_WIRE_VARINT, &ret->type))
+    if (!take_field(&c, KM_WIRE_TAG(ATTR_TYPE, KM_WIRE_VARINT), &ret->type))
         ret->type = 0;
-    if (!take_field(&c, ATTR_VALUE << 3 | KM_WIRE_BYTES, &len))
+    if (!take_field(&c, KM_WIRE_TAG(ATTR_VALUE, KM_WIRE_BYTES), &len))
         len = 0;
     if (len != (uint64_t)(c.end - c.at))
         return false;
@@ -328,7 +328,7 @@ static enum km_err read_stored(ProtobufCBinaryData packed, uint8_t *rest,
     KM_TRY(check_fields(ret->fields, error));
     KM_TRY(check_attrs(ret, error));
 
-    bool is_in_order = tail.at == tail.end || *tail.at >> 3 > METADATA_ATTRS;
+    bool is_in_order = tail.at == tail.end || KM_WIRE_FIELD_OF(*tail.at) > METADATA_ATTRS;
     if (!is_in_order || ret->fields->n_attrs != 0 ||
         kml__metadata__get_packed_size(ret->fields) != len ||
         memcmp(again, rest, kml__metadata__pack(ret->fields, again)) != 0)

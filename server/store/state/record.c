@@ -54,7 +54,7 @@ static void put_tag(struct km_writer *w, unsigned field, size_t len)
 {
     uint8_t varint[10];
 
-    km_put(w, varint, km_varint_write(varint, field << 3 | KM_WIRE_BYTES));
+    km_put(w, varint, km_varint_write(varint, KM_WIRE_TAG(field, KM_WIRE_BYTES)));
     km_put(w, varint, km_varint_write(varint, len));
 }
 
@@ -115,7 +115,7 @@ void km_record_set_created(struct km_record *record, uint64_t index)
     uint8_t *field = record->bytes + record->len - CREATED_INDEX_LEN;
     uint64_t value = htole64(index);
 
-    field += km_varint_write(field, OBJECT_CREATED_INDEX << 3 | KM_WIRE_FIXED64);
+    field += km_varint_write(field, KM_WIRE_TAG(OBJECT_CREATED_INDEX, KM_WIRE_FIXED64));
     assert(field + sizeof(value) == record->bytes + record->len);
     memcpy(field, &value, sizeof(value));
     record->created_index = index;
