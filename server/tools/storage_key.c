@@ -79,12 +79,17 @@ static bool is_pin_in_doubt(void)
     return km_proxy_is_login_unanswered() && note.state != PIN_ACCEPTED;
 }
 
+static void print_reason(const struct km_error *error)
+{
+    km_file_write_all(STDERR_FILENO, error->reason, strlen(error->reason));
+    km_file_write_all(STDERR_FILENO, "\n", 1);
+}
+
 /* Gives the parent the reason on standard error, and its cause_len in place of the output. A signal
  * handler may call this. */
 static void report_failure(const struct km_error *error)
 {
-    km_file_write_all(STDERR_FILENO, error->reason, strlen(error->reason));
-    km_file_write_all(STDERR_FILENO, "\n", 1);
+    print_reason(error);
     km_file_write_all(STDOUT_FILENO, &error->cause_len, sizeof(error->cause_len));
 }
 
@@ -255,13 +260,17 @@ int km_storage_main(const char *verb, const char *config)
 {
     struct km_server_conf conf;
     struct km_error error = {0};
+    bool is_filter = strcmp(verb, "encrypt") == 0 || strcmp(verb, "decrypt") == 0;
     enum km_err err;
+
+    /* The output of the other verbs goes to the journal, which must get only text. */
+    void (*report)(const struct km_error *) = is_filter ? report_failure : print_reason;
 
     signal(SIGPIPE, SIG_IGN);
     if (km_server_conf_read(config, &conf, &error) != KM_OK) {
         km_error_set(&error, "%s; correct that server.conf, or name another (see --help)",
                      error.reason);
-        report_failure(&error);
+        report(&error);
         return EX_CONFIG;
     }
 
@@ -269,7 +278,7 @@ int km_storage_main(const char *verb, const char *config)
         err = for_each_storage_key(&conf, km_storage_key_hand_over, &error);
     else if (strcmp(verb, "test-tpm") == 0)
         err = test_tpm(&conf, &error);
-    else if (strcmp(verb, "encrypt") == 0 || strcmp(verb, "decrypt") == 0)
+    else if (is_filter)
         err = filter(&conf, strcmp(verb, "decrypt") == 0, &error);
     else
         err = km_fail(&error, KM_ERR_ARG, KM_STORAGE_OPTION " is for internal use by keymoot");
@@ -278,7 +287,7 @@ int km_storage_main(const char *verb, const char *config)
     if (!err)
         return EXIT_SUCCESS;
 
-    report_failure(&error);
+    report(&error);
     return err == KM_ERR_DENIED ? EX_NOPERM : EXIT_FAILURE;
 }
 
