@@ -108,7 +108,7 @@ void key_list_free(struct key_list *list)
     *list = (struct key_list){0};
 }
 
-/* Sends the requests through `login` or, if that is NULL, with `call` and `client` to `token`. */
+/* Sends the requests with `call` and `client` to `token` or, if `call` is NULL, through `login`. */
 static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_client *client,
                                  ProtobufCBinaryData token, const struct key_selector *selector,
                                  struct key_list *ret, struct km_error *error)
@@ -130,10 +130,10 @@ static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_cl
         Kmw__Reply *reply = NULL;
         enum cli_exit code;
 
-        if (login)
-            code = login_try_call(login, &request, false /* is_change */, &reply, error);
-        else
+        if (call)
             code = call(client, &request, &reply, error);
+        else
+            code = login_try_call(login, &request, false /* is_change */, &reply, error);
 
         if (code == CLI_OK && !add_page(ret, reply)) {
             cluster_free_reply(&reply);

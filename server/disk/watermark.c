@@ -180,7 +180,7 @@ static enum km_err open_files(int dir_fd, const char *copy_dir, int copy_flags,
         .state = slots.state,
         .is_damaged = slots.n_readable < 2,
     };
-    fd = -1;
+    fd = -1; /* NOLINT(clang-analyzer-deadcode.DeadStores): it keeps the cleanup from closing it */
 
     if (copy_dir)
         open_copy(copy_dir, copy_flags, ret);

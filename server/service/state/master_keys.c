@@ -101,8 +101,8 @@ void km_master_keys_promote(struct km_master_keys *keys, ProtobufCBinaryData cur
     struct km_error error = {0};
 
     km_master_keys_files(keys, files);
-    if (!ops->step || !files[KM_NEXT_MASTER_KEY_FILE].has_key ||
-        !km_master_check_is(current, files[KM_NEXT_MASTER_KEY_FILE].check))
+    if (!ops->step || !files[KM_KEY_FILE_NEXT].has_key ||
+        !km_master_check_is(current, files[KM_KEY_FILE_NEXT].check))
         return;
 
     enum km_err err = ops->step(KM_KEY_STEP_PROMOTE, current, NULL, &error);
@@ -115,7 +115,7 @@ bool km_master_keys_own_check(struct km_master_keys *keys, uint8_t ret[KM_MASTER
     static const uint8_t unknown[KM_MASTER_CHECK_LEN];
 
     pthread_mutex_lock(&keys->lock);
-    const struct km_key_file *file = &keys->files[KM_MASTER_KEY_FILE];
+    const struct km_key_file *file = &keys->files[KM_KEY_FILE_CURRENT];
     memcpy(ret, file->has_key ? file->check : keys->check, KM_MASTER_CHECK_LEN);
     pthread_mutex_unlock(&keys->lock);
     return memcmp(ret, unknown, sizeof(unknown)) != 0;
@@ -136,7 +136,7 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys)
         return false;
 
     pthread_mutex_lock(&keys->lock);
-    bool lacks_file = keys->has_read_files && keys->sources[KM_MASTER_KEY_FILE][0] != '\0' &&
+    bool lacks_file = keys->has_read_files && keys->sources[KM_KEY_FILE_CURRENT][0] != '\0' &&
                       !km_key_files_hold(keys->files, keys->check);
     pthread_mutex_unlock(&keys->lock);
     return lacks_file;

@@ -15,9 +15,6 @@
     "the server; put the key back from a copy or with `keymoot restore --master-key-only`, or "  \
     "run `keymoot master-key rotate` with a new key on all servers"
 
-/* Indices into the arrays of KM_KEY_FILES elements: master_key and next_master_key. */
-enum { KM_MASTER_KEY_FILE, KM_NEXT_MASTER_KEY_FILE };
-
 struct km_master_keys;
 
 /* Borrows all arguments for its lifetime; a NULL source has no file. Reads nothing yet. Returns

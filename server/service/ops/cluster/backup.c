@@ -426,8 +426,8 @@ static enum km_flow record_backup(struct km_call *call)
     body.key_sets = in->key_sets;
     body.n_key_sets = in->n_key_sets;
     body.has_master_key = in->has_master_key;
-    body.is_key_file_plain = files[KM_MASTER_KEY_FILE].has_key &&
-                             !files[KM_MASTER_KEY_FILE].is_encrypted &&
+    body.is_key_file_plain = files[KM_KEY_FILE_CURRENT].has_key &&
+                             !files[KM_KEY_FILE_CURRENT].is_encrypted &&
                              !km_master_keys_is_only_in_memory(call->service->master_keys);
     return km_change_require(call, &body.base);
 }

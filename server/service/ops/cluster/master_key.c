@@ -63,8 +63,8 @@ static void add_files(struct status *status, struct km_service *service)
             message->check = km_bytes(file->check, sizeof(file->check));
     }
 
-    status->reply.file = &status->file_messages[KM_MASTER_KEY_FILE];
-    status->reply.next_file = &status->file_messages[KM_NEXT_MASTER_KEY_FILE];
+    status->reply.file = &status->file_messages[KM_KEY_FILE_CURRENT];
+    status->reply.next_file = &status->file_messages[KM_KEY_FILE_NEXT];
 }
 
 static void add_old_keys(struct status *status, const Kml__MasterKeyState *state)
@@ -217,13 +217,15 @@ static enum km_flow sync_key_file(struct km_call *call, ProtobufCBinaryData chec
     struct km_error error = {0};
 
     km_master_keys_read_files(call->service->master_keys, files);
-    for (uint8_t i = 0; i < KM_KEY_FILES; i++) {
+    for (size_t i = 0; i < KM_KEY_FILES; i++) {
+        uint8_t number = (uint8_t)i;
+
         if (!files[i].has_key || !km_master_check_is(check, files[i].check))
             continue;
         if (!files[i].is_synced)
             return km_call_error(call, CKR_FUNCTION_FAILED, &files[i].error);
         if (files[i].is_encrypted && ops->step &&
-            ops->step(KM_KEY_STEP_TEST, km_bytes(&i, sizeof(i)), NULL, &error) != KM_OK)
+            ops->step(KM_KEY_STEP_TEST, km_bytes(&number, sizeof(number)), NULL, &error) != KM_OK)
             return km_call_error(call, CKR_ACTION_PROHIBITED, &error);
         return KM_FLOW_CONTINUE;
     }
@@ -259,8 +261,8 @@ static enum km_flow run_key_step(struct km_call *call, ProtobufCBinaryData curre
     /* An interrupted command may be repeated before the job has finished the last rotation. */
     km_master_keys_promote(call->service->master_keys, current);
     km_master_keys_read_files(call->service->master_keys, files);
-    if (!ops->step || !files[KM_MASTER_KEY_FILE].has_key ||
-        !km_master_check_is(current, files[KM_MASTER_KEY_FILE].check))
+    if (!ops->step || !files[KM_KEY_FILE_CURRENT].has_key ||
+        !km_master_check_is(current, files[KM_KEY_FILE_CURRENT].check))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the cluster's key is not in this server's master_key; see `keymoot "
                           "master-key status`");
@@ -320,7 +322,7 @@ static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState 
     const struct km_service_conf *conf = &call->service->conf;
     const struct km_key_envelope *envelopes = (const void *)state->envelopes.data;
     ProtobufCBinaryData offered = km_master_key_report_of(state, conf->server_id)->public_key;
-    const char *source = conf->master_keys[KM_MASTER_KEY_FILE];
+    const char *source = conf->master_keys[KM_KEY_FILE_CURRENT];
     bool is_written = source && km_master_key_has_copy(source, check.data);
 
     for (size_t i = 0; i < state->envelopes.len / sizeof(*envelopes); i++) {

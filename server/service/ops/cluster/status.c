@@ -203,7 +203,7 @@ static enum km_flow execute_status(struct km_call *call)
 
     struct km_key_file key_files[KM_KEY_FILES];
     km_master_keys_files(service->master_keys, key_files);
-    out->is_master_key_encrypted = key_files[KM_MASTER_KEY_FILE].is_encrypted;
+    out->is_master_key_encrypted = key_files[KM_KEY_FILE_CURRENT].is_encrypted;
 
     const struct km_backup_status backups = km_store_backup_status(service->store);
     out->backup_index = backups.index;
