@@ -81,7 +81,7 @@ class VersionStates(ClusterTest):
 
         self.change("suspend")
         self.change("revoke", "--yes")
-        self.change("resume")
+        self.assertEqual(self.attempt("resume", *SELECTOR).returncode, 4)
         self.assert_states(key, "COMPROMISED", "COMPROMISED", "COMPROMISED")
 
     def test_an_operator_cannot_resume_versions(self):
