@@ -1,22 +1,53 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Envelope encryption. Each text is encrypted here with a new data key, and the cluster encrypts
- * only that key, because HSMs limit the length of AES-GCM's input. No state; any thread.
+ * only that key, because HSMs limit the length of AES-GCM's input. Whoever may decrypt learns a
+ * data key, so the cluster also authenticates the hashes of what that key protects. No state; any
+ * thread.
  */
 #include "agent/core/cipher.h"
 
+#include "common/pkcs11/cryptoki.h"
+#include "common/util/hex.h"
 #include "common/util/openssl_cleanup.h"
 #include "libclient/key_request.h"
 
 #include <openssl/evp.h>
 #include <openssl/rand.h>
+#include <openssl/sha.h>
 #include <string.h>
 
 #define IV_LEN 12
 #define TAG_LEN 16
-#define OVERHEAD (sizeof(struct wrapped_key) + TAG_LEN)
+#define FORMAT_LEN 6
+#define SERIES_LEN 16
+#define OVERHEAD (sizeof(struct header) + TAG_LEN)
 
-#define TOO_SHORT "the ciphertext is too short, or is from another version of keymoot"
+#define TOO_SHORT "the ciphertext is too short"
+
+static const char *const formats[] = {
+    [AGENT_FORMAT_TRANSIT] = "KMTRN2",
+    [AGENT_FORMAT_KUBERNETES] = "KMKUB2",
+};
+
+struct origin {
+    uint8_t format[FORMAT_LEN];
+    uint8_t series[SERIES_LEN]; /* does not select the key, which may have been imported again */
+};
+
+/* The start of a ciphertext. The encrypted text and its tag follow. */
+struct header {
+    struct origin origin;
+    struct wrapped_key wrapped_key;
+};
+
+/* The associated data of a data key. A GCM tag could not replace the hashes, because whoever knows
+ * the data key can find another text with the same tag. */
+struct binding {
+    struct origin origin;
+    uint8_t text_hash[SHA256_DIGEST_LENGTH];
+    uint8_t associated_data_hash[SHA256_DIGEST_LENGTH];
+};
 
 void agent_bytes_free(ProtobufCBinaryData *bytes)
 {
@@ -46,14 +77,27 @@ static struct wrapping_key wrapping_key_of(const struct agent_cipher *cipher)
     return (struct wrapping_key){
         .key = key_reference(cipher->key->id, cipher->version),
         .needs_hsm = cipher->key->needs_hsm,
-        .aad = km_bytes(cipher->domain, strlen(cipher->domain)),
         .rewrap = cipher->rewrap,
     };
 }
 
+static enum km_err make_binding(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
+                                struct binding *ret, struct km_error *error)
+{
+    const struct header *header = (const struct header *)ciphertext.data;
+    const ProtobufCBinaryData aad = cipher->associated_data;
+
+    ret->origin = header->origin;
+    if (!SHA256(ciphertext.data + sizeof(*header), ciphertext.len - sizeof(*header),
+                ret->text_hash) ||
+        !SHA256(aad.data, aad.len, ret->associated_data_hash))
+        return km_fail(error, KM_ERR_CRYPTO, "cannot hash the text: OpenSSL failed");
+    return KM_OK;
+}
+
 /* Encrypts or decrypts `in` with AES-256-GCM. The tag follows the encrypted text. */
-static bool aes_gcm(bool encrypts, const struct km_secret *data_key, ProtobufCBinaryData aad,
-                    ProtobufCBinaryData in, uint8_t *out)
+static bool aes_gcm(bool encrypts, const struct km_secret *data_key, ProtobufCBinaryData in,
+                    uint8_t *out)
 {
     static const uint8_t iv[IV_LEN]; /* a data key encrypts only one text */
     KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
@@ -61,7 +105,6 @@ static bool aes_gcm(bool encrypts, const struct km_secret *data_key, ProtobufCBi
 
     if (!ctx ||
         EVP_CipherInit_ex2(ctx, EVP_aes_256_gcm(), data_key->data, iv, encrypts, NULL) != 1 ||
-        EVP_CipherUpdate(ctx, NULL, &n, aad.data, (int)aad.len) != 1 ||
         EVP_CipherUpdate(ctx, out, &n, in.data, (int)in.len) != 1)
         return false;
 
@@ -78,17 +121,27 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
     struct wrapping_key wrapping = wrapping_key_of(cipher);
     KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
+    struct binding binding;
+
+    if (cipher->key->series.len != SERIES_LEN)
+        return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     KM_TRY(allocate(plaintext.len + OVERHEAD, &output, error));
     KM_TRY(new_data_key(&data_key, error));
 
-    struct wrapped_key *wrapped = (struct wrapped_key *)output.data;
+    struct header *header = (struct header *)output.data;
 
+    memcpy(header->origin.format, formats[cipher->format], FORMAT_LEN);
+    memcpy(header->origin.series, cipher->key->series.data, SERIES_LEN);
     if (RAND_priv_bytes(data_key.data, DATA_KEY_LEN) != 1 ||
-        !aes_gcm(true /* encrypts */, &data_key, cipher->associated_data, plaintext,
-                 output.data + sizeof(*wrapped)))
+        !aes_gcm(true /* encrypts */, &data_key, plaintext, output.data + sizeof(*header)))
         return km_fail(error, KM_ERR_CRYPTO, "cannot encrypt the text: OpenSSL failed");
-    if (key_request_wrap(cipher->login, &wrapping, &data_key, wrapped, error) != CLI_OK)
+
+    KM_TRY(make_binding(cipher, output, &binding, error));
+
+    wrapping.aad = km_bytes(&binding, sizeof(binding));
+    if (key_request_wrap(cipher->login, &wrapping, &data_key, &header->wrapped_key, error) !=
+        CLI_OK)
         return login_classify(error);
 
     cipher->version = wrapping.key.version;
@@ -97,26 +150,54 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
     return KM_OK;
 }
 
+bool agent_has_format(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext)
+{
+    return ciphertext.len >= FORMAT_LEN &&
+           memcmp(ciphertext.data, formats[cipher->format], FORMAT_LEN) == 0;
+}
+
+static enum km_err explain_failed_unwrap(const struct agent_cipher *cipher,
+                                         const struct origin *origin, struct km_error *error)
+{
+    char hex[KM_HEX_SIZE(SERIES_LEN)];
+
+    if (error->rv != CKR_ENCRYPTED_DATA_INVALID && error->rv != CKR_AEAD_DECRYPT_FAILED)
+        return login_classify(error);
+    if (km_bytes_equal(cipher->key->series, km_bytes(origin->series, SERIES_LEN)))
+        return km_fail(error, KM_ERR_ARG,
+                       "the ciphertext was modified, or was made with other associated data");
+
+    return km_fail(error, KM_ERR_ARG,
+                   "the ciphertext names another key; see `keymoot key show --object %s`",
+                   km_hex_encode(origin->series, SERIES_LEN, hex, sizeof(hex)));
+}
+
 enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
                           ProtobufCBinaryData *ret, struct km_error *error)
 {
-    const struct wrapped_key *wrapped = (const struct wrapped_key *)ciphertext.data;
+    const struct header *header = (const struct header *)ciphertext.data;
     struct wrapping_key wrapping = wrapping_key_of(cipher);
     KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData output = {0};
+    struct binding binding;
 
+    if (!agent_has_format(cipher, ciphertext))
+        return km_fail(
+            error, KM_ERR_ARG,
+            "the ciphertext is damaged, or is from another program or another version of keymoot");
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
 
     KM_TRY(allocate(ciphertext.len - OVERHEAD, &output, error));
     KM_TRY(new_data_key(&data_key, error));
+    KM_TRY(make_binding(cipher, ciphertext, &binding, error));
 
-    if (key_request_unwrap(cipher->login, &wrapping, wrapped, &data_key, error) != CLI_OK)
-        return login_classify(error);
-    if (!aes_gcm(false /* encrypts */, &data_key, cipher->associated_data,
-                 km_bytes(wrapped + 1, output.len), output.data))
-        return km_fail(error, KM_ERR_ARG,
-                       "the ciphertext was modified, or was made with other associated data");
+    wrapping.aad = km_bytes(&binding, sizeof(binding));
+    if (key_request_unwrap(cipher->login, &wrapping, &header->wrapped_key, &data_key, error) !=
+        CLI_OK)
+        return explain_failed_unwrap(cipher, &header->origin, error);
+    if (!aes_gcm(false /* encrypts */, &data_key, km_bytes(header + 1, output.len), output.data))
+        return km_fail(error, KM_ERR_ARG, "the ciphertext's data key does not fit its text");
 
     *ret = output;
     output.data = NULL;
@@ -136,12 +217,11 @@ enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
     const ProtobufCBinaryData iv = km_bytes(ciphertext.data, IV_LEN);
     const ProtobufCBinaryData data = km_bytes(ciphertext.data + IV_LEN, ciphertext.len - IV_LEN);
 
-    /* A caller who chose the associated data could unwrap the data keys of every domain. */
-    wrapping.aad.len = 0;
+    /* A caller who chose the associated data could unwrap the data keys of every format. */
     if (cipher->associated_data.len > 0)
         return km_fail(error, KM_ERR_ARG,
-                       "the ciphertext was modified, was made with other associated data, or is "
-                       "in Vault's format, which is accepted only without associated data");
+                       "a ciphertext in Vault's format is accepted only without associated data; "
+                       "decrypt it with Vault, and encrypt the text again");
 
     if (key_request_gcm(cipher->login, &wrapping, &iv, data, &reply, error) != CLI_OK)
         return login_classify(error);

@@ -9,15 +9,17 @@
 
 #include "libclient/login.h"
 
+/* Each API has its own format, so that its callers cannot decrypt the data of another API, of a
+ * file or of another application. */
+enum agent_format { AGENT_FORMAT_TRANSIT, AGENT_FORMAT_KUBERNETES };
+
 /* All data is borrowed. */
 struct agent_cipher {
     struct login *login;
     const Kmw__Object *key; /* from login_try_find */
     uint32_t version;       /* 0: the current one, which agent_encrypt then stores here */
 
-    /* The associated data of the data key. Each API has its own, so that its callers cannot decrypt
-     * the data of another API, of a file or of another application. */
-    const char *domain;
+    enum agent_format format;
     ProtobufCBinaryData associated_data; /* of the text; may be empty */
     Kmw__Rewrap *rewrap;                 /* as in struct wrapping_key */
 };
@@ -30,11 +32,14 @@ void agent_bytes_free(ProtobufCBinaryData *bytes);
 enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
                           ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
 
+/* True if `ciphertext` begins with the name of the cipher's format. */
+bool agent_has_format(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext);
+
 /* Decrypts the result of agent_encrypt. Fails with KM_ERR_ARG if it is not authentic. */
 enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext,
                           ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
 
-/* As agent_decrypt, for what Vault has encrypted directly with the key. That has no domain. */
+/* As agent_decrypt, for what Vault has encrypted directly with the key. */
 enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
                                        ProtobufCBinaryData ciphertext, ProtobufCBinaryData *ret,
                                        struct km_error *error) KM_CHECKED;

@@ -20,7 +20,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define DOMAIN "KMKUBERNETES"
+#define FORMAT AGENT_FORMAT_KUBERNETES
 #define PLAINTEXT_MAX 512 /* a seed has 32 bytes, and Kubernetes accepts ciphertexts of 1024 */
 #define SERIES_LEN ((size_t)16)
 #define KEY_ID_SIZE 64
@@ -98,7 +98,7 @@ static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,
 
     struct agent_cipher cipher = {.login = kms->login,
                                   .key = key,
-                                  .domain = DOMAIN,
+                                  .format = FORMAT,
                                   .version = choose_version(shown->key_show)};
     enum km_err err = agent_encrypt(&cipher, seed, ret, error);
     if (err)
@@ -114,8 +114,8 @@ static enum km_err decrypt_seed(const struct kms *kms, const char *key_id,
                                 struct km_error *error)
 {
     uint8_t series[SERIES_LEN];
-    const Kmw__Object key = {.id = {sizeof(series), series}};
-    struct agent_cipher cipher = {.login = kms->login, .key = &key, .domain = DOMAIN};
+    const Kmw__Object key = {.id = {sizeof(series), series}, .series = {sizeof(series), series}};
+    struct agent_cipher cipher = {.login = kms->login, .key = &key, .format = FORMAT};
 
     if (!decode_key_id(key_id, series, &cipher.version))
         return km_fail(error, KM_ERR_ARG,

@@ -7,7 +7,6 @@
 
 #include "agent/core/cipher.h"
 #include "common/util/try.h"
-#include "libclient/wrapped_key.h"
 #include "common/pkcs11/attr.h"
 
 #include <openssl/rand.h>
@@ -23,10 +22,6 @@
 /* `rewrap` accepts longer texts, so that existing ciphertexts can move to a new key version. Its
  * result must still fit a `decrypt` request that has no JSON escapes. */
 #define REWRAP_MAX_KIB 95
-
-/* Distinguishes the agent's ciphertexts from Vault's, which begin with random bytes. */
-#define MAGIC "KMTRN1"
-#define MAGIC_LEN (sizeof(MAGIC) - 1)
 
 json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url)
 {
@@ -57,7 +52,7 @@ static enum km_err init_cipher(const struct transit_key *key, const json_t *item
         .login = key->agent->login,
         .key = key->object,
         .version = agent_number(item, "key_version"),
-        .domain = "KMTRANSIT",
+        .format = AGENT_FORMAT_TRANSIT,
         .associated_data = agent_bytes(item, "associated_data"),
     };
 
@@ -87,27 +82,9 @@ static enum km_err make_ciphertext(const struct transit_key *key, const json_t *
     cipher.rewrap = rewrap;
     KM_TRY(agent_encrypt(&cipher, plaintext, &ciphertext, error));
 
-    size_t len = MAGIC_LEN + ciphertext.len;
-    KM_CLEANUP(agent_bytes_free)
-    ProtobufCBinaryData marked = {.len = len, .data = OPENSSL_malloc(len)};
-    if (!marked.data)
-        return km_fail(error, KM_ERR_NOMEM, "out of memory");
-
-    memcpy(marked.data, MAGIC, MAGIC_LEN);
-    memcpy(marked.data + MAGIC_LEN, ciphertext.data, ciphertext.len);
-
-    json_t *text = transit_encode(cipher.version, marked, false /* is_url */);
+    json_t *text = transit_encode(cipher.version, ciphertext, false /* is_url */);
     *ret = json_pack("{s:o, s:I}", "ciphertext", text, "key_version", (json_int_t)cipher.version);
     return KM_OK;
-}
-
-/* True if `data` can be one of the agent's earlier ciphertexts, which lack MAGIC. */
-static bool begins_with_wrapped_key(ProtobufCBinaryData data, size_t iv_len)
-{
-    const struct wrapped_key *wrapped = (const struct wrapped_key *)data.data;
-
-    return data.len >= sizeof(*wrapped) && wrapped->iv_len == iv_len &&
-           sodium_is_zero(wrapped->iv + iv_len, sizeof(wrapped->iv) - iv_len);
 }
 
 static enum km_err open_ciphertext(const struct transit_key *key, const json_t *item,
@@ -127,17 +104,14 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
     *ret_version = cipher.version;
 
     /* Alerts count a wrong guess as a failed decryption, so recognize the format first. */
-    if (data.len >= MAGIC_LEN && memcmp(data.data, MAGIC, MAGIC_LEN) == 0)
-        return agent_decrypt(&cipher, km_bytes(data.data + MAGIC_LEN, data.len - MAGIC_LEN), ret,
-                             error);
-    if (!key->agent->decrypts_vault_format || begins_with_wrapped_key(data, 12 /* iv_len */))
+    if (agent_has_format(&cipher, data))
         return agent_decrypt(&cipher, data, ret, error);
+    if (key->agent->decrypts_vault_format)
+        return agent_decrypt_vault_format(&cipher, data, ret, error);
 
-    /* An IV without padding matches 1 in 256 of Vault's ciphertexts, so try that last. */
-    enum km_err err = agent_decrypt_vault_format(&cipher, data, ret, error);
-    if (err == KM_ERR_ARG && begins_with_wrapped_key(data, 16 /* iv_len */))
-        return agent_decrypt(&cipher, data, ret, error);
-    return err;
+    return km_fail(error, KM_ERR_ARG,
+                   "the ciphertext is not in the format of this version of keymoot; if Vault has "
+                   "made it, see docs/guides/migrate-from-vault.md");
 }
 
 static enum km_err encrypt_item(struct transit_key *key, const json_t *item, json_t **ret,

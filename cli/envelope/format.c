@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Reads and writes encrypted files. The header and the chunks have fixed sizes, so no value in a
- * file decides how much is read or allocated. Any thread.
+ * file decides how much is read or allocated. Whoever may decrypt a file learns its data key, so
+ * each chunk is also signed with a key that exists only while the file is written. Any thread.
  */
 #include "config.h"
 
@@ -16,13 +17,15 @@
 #include <endian.h>
 #include <errno.h>
 #include <inttypes.h>
+#include <openssl/sha.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define MAGIC "KMCIPHER"
-#define FORMAT 2
+#define FORMAT 3
 
-#define OVERHEAD crypto_secretstream_xchacha20poly1305_ABYTES
+#define CIPHER_OVERHEAD crypto_secretstream_xchacha20poly1305_ABYTES
+#define OVERHEAD (CIPHER_OVERHEAD + crypto_sign_BYTES)
 #define TAG_MESSAGE crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
 #define TAG_FINAL crypto_secretstream_xchacha20poly1305_TAG_FINAL
 
@@ -31,13 +34,13 @@ static_assert(ENVELOPE_KEY_LEN == DATA_KEY_LEN, "the data key fits the cipher");
 
 struct chunk {
     uint8_t plaintext[ENVELOPE_CHUNK_LEN];
-    uint8_t ciphertext[ENVELOPE_CHUNK_LEN + OVERHEAD];
-    size_t plaintext_len; /* the ciphertext is longer by OVERHEAD */
-    uint64_t number;      /* from 0 */
+    uint8_t ciphertext[ENVELOPE_CHUNK_LEN + OVERHEAD]; /* ends with the signature */
+    size_t plaintext_len;                              /* the ciphertext is longer by OVERHEAD */
+    uint64_t number;                                   /* from 0 */
 };
 
 /* Reads the next chunk, and encrypts or decrypts it. */
-typedef enum km_err (*chunk_fn)(void *state, const struct envelope_stream *stream,
+typedef enum km_err (*chunk_fn)(struct envelope_state *state, const struct envelope_stream *stream,
                                 struct chunk *chunk, struct km_error *error);
 
 /* --- the header --- */
@@ -54,14 +57,17 @@ enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
                             struct km_error *error)
 {
     if (envelope_new_secret(ret_data_key, ENVELOPE_KEY_LEN, error) ||
-        envelope_new_secret(ret_state, crypto_secretstream_xchacha20poly1305_statebytes(), error))
+        envelope_new_secret(ret_state, sizeof(struct envelope_state), error))
         return KM_ERR_NOMEM;
 
     *ret_header = (struct envelope_header){.format = FORMAT, .has_aad = has_aad};
     memcpy(ret_header->magic, MAGIC, sizeof(ret_header->magic));
 
+    struct envelope_state *state = (struct envelope_state *)ret_state->data;
+
+    crypto_sign_keypair(ret_header->writer, state->signing_key);
     crypto_secretstream_xchacha20poly1305_keygen(ret_data_key->data);
-    crypto_secretstream_xchacha20poly1305_init_push((void *)ret_state->data, ret_header->stream,
+    crypto_secretstream_xchacha20poly1305_init_push(&state->cipher, ret_header->stream,
                                                     ret_data_key->data);
     return KM_OK;
 }
@@ -149,24 +155,45 @@ static uint8_t tag_of(const struct chunk *chunk)
     return is_last(chunk) ? TAG_FINAL : TAG_MESSAGE;
 }
 
-static enum km_err encrypt_chunk(void *state, const struct envelope_stream *stream,
+static size_t signed_len_of(const struct chunk *chunk)
+{
+    return chunk->plaintext_len + CIPHER_OVERHEAD;
+}
+
+/* Ed25519 would hash the whole chunk twice, and with a slower function. */
+static enum km_err hash_chunk(const struct chunk *chunk, uint8_t ret[SHA256_DIGEST_LENGTH],
+                              struct km_error *error)
+{
+    if (!SHA256(chunk->ciphertext, signed_len_of(chunk), ret))
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    return KM_OK;
+}
+
+static enum km_err encrypt_chunk(struct envelope_state *state, const struct envelope_stream *stream,
                                  struct chunk *chunk, struct km_error *error)
 {
     ssize_t len = read_input(stream, chunk->plaintext, sizeof(chunk->plaintext), error);
+    uint8_t hash[SHA256_DIGEST_LENGTH];
 
     if (len < 0)
         return KM_ERR_IO;
 
     chunk->plaintext_len = (size_t)len;
-    crypto_secretstream_xchacha20poly1305_push(state, chunk->ciphertext, NULL, chunk->plaintext,
-                                               chunk->plaintext_len, NULL, 0, tag_of(chunk));
+    crypto_secretstream_xchacha20poly1305_push(&state->cipher, chunk->ciphertext, NULL,
+                                               chunk->plaintext, chunk->plaintext_len, NULL, 0,
+                                               tag_of(chunk));
+    KM_TRY(hash_chunk(chunk, hash, error));
+
+    crypto_sign_detached(chunk->ciphertext + signed_len_of(chunk), NULL, hash, sizeof(hash),
+                         state->signing_key);
     return KM_OK;
 }
 
-static enum km_err decrypt_chunk(void *state, const struct envelope_stream *stream,
+static enum km_err decrypt_chunk(struct envelope_state *state, const struct envelope_stream *stream,
                                  struct chunk *chunk, struct km_error *error)
 {
     ssize_t len = read_input(stream, chunk->ciphertext, sizeof(chunk->ciphertext), error);
+    uint8_t hash[SHA256_DIGEST_LENGTH];
     uint8_t tag;
 
     if (len < 0)
@@ -175,8 +202,14 @@ static enum km_err decrypt_chunk(void *state, const struct envelope_stream *stre
         return km_fail(error, KM_ERR_CORRUPT, "it is truncated; use another copy");
 
     chunk->plaintext_len = (size_t)len - OVERHEAD;
-    if (crypto_secretstream_xchacha20poly1305_pull(state, chunk->plaintext, NULL, &tag,
-                                                   chunk->ciphertext, (size_t)len, NULL, 0) == 0 &&
+    KM_TRY(hash_chunk(chunk, hash, error));
+
+    /* The signature fixes the chunk's bytes, and the stream its position. */
+    if (crypto_sign_verify_detached(chunk->ciphertext + signed_len_of(chunk), hash, sizeof(hash),
+                                    state->writer) == 0 &&
+        crypto_secretstream_xchacha20poly1305_pull(&state->cipher, chunk->plaintext, NULL, &tag,
+                                                   chunk->ciphertext, signed_len_of(chunk), NULL,
+                                                   0) == 0 &&
         tag == tag_of(chunk))
         return KM_OK;
 
@@ -200,7 +233,7 @@ static enum km_err process_chunks(chunk_fn process_chunk, struct km_secret *stat
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     do {
-        KM_TRY(process_chunk(state->data, stream, chunk, error));
+        KM_TRY(process_chunk((struct envelope_state *)state->data, stream, chunk, error));
         if (stream->write_plaintext)
             KM_TRY(stream->write_plaintext(stream->arg, chunk->plaintext, chunk->plaintext_len,
                                            error));
@@ -222,11 +255,13 @@ enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stre
 enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
                              const struct envelope_stream *stream, struct km_error *error)
 {
-    KM_CLEANUP(km_secret_free) struct km_secret state = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
 
-    KM_TRY(envelope_new_secret(&state, crypto_secretstream_xchacha20poly1305_statebytes(), error));
+    KM_TRY(envelope_new_secret(&secret, sizeof(struct envelope_state), error));
 
-    crypto_secretstream_xchacha20poly1305_init_pull((void *)state.data, header->stream,
-                                                    data_key->data);
-    return process_chunks(decrypt_chunk, &state, stream, error);
+    struct envelope_state *state = (struct envelope_state *)secret.data;
+
+    memcpy(state->writer, header->writer, sizeof(state->writer));
+    crypto_secretstream_xchacha20poly1305_init_pull(&state->cipher, header->stream, data_key->data);
+    return process_chunks(decrypt_chunk, &secret, stream, error);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The format of encrypted files: a header with the wrapped data key, followed by the data as a
- * libsodium secretstream. See PROTOCOL.md, "Encrypted files". Nothing here uses the cluster. The
- * reasons of errors do not name the file, so the caller adds its name. Call sodium_init first.
+ * signed libsodium secretstream. See PROTOCOL.md, "Encrypted files". Nothing here uses the cluster.
+ * The reasons of errors do not name the file, so the caller adds its name. Call sodium_init first.
  */
 #ifndef KM_CLI_ENVELOPE_FORMAT_H
 #define KM_CLI_ENVELOPE_FORMAT_H
@@ -18,7 +18,7 @@
 #define ENVELOPE_KEY_LEN crypto_secretstream_xchacha20poly1305_KEYBYTES
 #define ENVELOPE_SERIES_LEN 16
 #define ENVELOPE_TOKEN_LEN 32
-#define ENVELOPE_LABEL_LEN 105
+#define ENVELOPE_LABEL_LEN 73
 
 /* The header as it is stored. Labels are padded with zero bytes, and may contain anything. */
 struct envelope_header {
@@ -27,6 +27,7 @@ struct envelope_header {
     uint8_t has_aad;
     uint8_t token[ENVELOPE_TOKEN_LEN];
     uint8_t label[ENVELOPE_LABEL_LEN];
+    uint8_t writer[crypto_sign_PUBLICKEYBYTES]; /* verifies the chunks */
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint8_t version[4];
     uint8_t stream[crypto_secretstream_xchacha20poly1305_HEADERBYTES];
@@ -43,6 +44,13 @@ struct envelope_key {
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint32_t version;
     bool is_current; /* false for a key from a header, or if the current version was destroyed */
+};
+
+/* The secret state of one file's encryption. */
+struct envelope_state {
+    crypto_secretstream_xchacha20poly1305_state cipher;
+    uint8_t signing_key[crypto_sign_SECRETKEYBYTES]; /* is never stored */
+    uint8_t writer[crypto_sign_PUBLICKEYBYTES];      /* instead of that, to decrypt */
 };
 
 /* Receives the next `len` bytes of a result. `data` is borrowed. */
@@ -62,7 +70,7 @@ struct envelope_stream {
 enum km_err envelope_new_secret(struct km_secret *ret, size_t len,
                                 struct km_error *error) KM_CHECKED;
 
-/* Generates the data key of a new file, and the cipher state for envelope_encrypt. Fills in the
+/* Generates the data key of a new file, and the envelope_state for envelope_encrypt. Fills in the
  * header except for the cluster key and the wrapped key. The caller frees both secrets, also after
  * a failure. Errors: KM_ERR_NOMEM. */
 enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,

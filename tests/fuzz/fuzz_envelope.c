@@ -19,9 +19,9 @@
 static struct km_secret data_key;
 static struct envelope_header genuine_header;
 static uint8_t genuine[sizeof(genuine_header) + sizeof(PLAINTEXT) +
-                       crypto_secretstream_xchacha20poly1305_ABYTES];
+                       crypto_secretstream_xchacha20poly1305_ABYTES + crypto_sign_BYTES];
 
-/* The key and the stream's header are constant, so that the file is the same in every run. */
+/* The keys and the stream's header are constant, so that the file is the same in every run. */
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
     const struct envelope_key key = {.token = "token", .label = "label", .version = 7};
@@ -40,6 +40,15 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         (void *)state.data, genuine + sizeof(genuine_header), NULL, (const uint8_t *)PLAINTEXT,
         sizeof(PLAINTEXT), NULL, 0, crypto_secretstream_xchacha20poly1305_TAG_FINAL);
     km_secret_free(&state);
+
+    uint8_t *signature = genuine + sizeof(genuine) - crypto_sign_BYTES;
+    const uint8_t *chunk = genuine + sizeof(genuine_header);
+    uint8_t signing_key[crypto_sign_SECRETKEYBYTES];
+    uint8_t hash[crypto_hash_sha256_BYTES];
+
+    crypto_sign_seed_keypair(genuine_header.writer, signing_key, data_key.data);
+    crypto_hash_sha256(hash, chunk, (size_t)(signature - chunk));
+    crypto_sign_detached(signature, NULL, hash, sizeof(hash), signing_key);
 
     memcpy(genuine, &genuine_header, sizeof(genuine_header));
     add(genuine, sizeof(genuine));
@@ -62,6 +71,7 @@ static bool has_genuine_data(const struct envelope_header *header, const uint8_t
     size_t start = sizeof(*header);
 
     return len == sizeof(genuine) && memcmp(data + start, genuine + start, len - start) == 0 &&
+           memcmp(header->writer, genuine_header.writer, sizeof(header->writer)) == 0 &&
            memcmp(header->stream, genuine_header.stream, sizeof(header->stream)) == 0;
 }
 

@@ -11,9 +11,10 @@ from fixture.environment import TIMEOUT_S
 # See "Encrypted files" in PROTOCOL.md.
 HEADER_LEN = 256
 CHUNK_LEN = 65536
-OVERHEAD = 17
+SIGNATURE_LEN = 64
+OVERHEAD = 17 + SIGNATURE_LEN
 TOKEN_FIELD = slice(10, 42)
-LABEL_FIELD = slice(42, 147)
+LABEL_FIELD = slice(42, 115)
 
 DATA = os.urandom(2 * CHUNK_LEN + 1000)
 

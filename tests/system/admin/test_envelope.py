@@ -2,6 +2,7 @@
 """keymoot encrypt, decrypt and inspect."""
 
 import ctypes
+import hashlib
 import os
 import pty
 import select
@@ -9,9 +10,10 @@ import signal
 import subprocess
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from .envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, TOKEN_FIELD
-from .envelope_case import EnvelopeCase, with_field, with_flipped_bit
+from .envelope_case import SIGNATURE_LEN, EnvelopeCase, with_field, with_flipped_bit
 from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, wait_until
 from fixture.backup import restore, take_backup
 from fixture.environment import TIMEOUT_S
@@ -56,7 +58,7 @@ class Encryption(EnvelopeCase):
     def test_a_program_that_follows_the_protocol_document_can_decrypt(self):
         self.start()
         file = self.encrypt("--associated-data", "row 7")
-        self.assertEqual(file[:10], b"KMCIPHER\2\1")
+        self.assertEqual(file[:10], b"KMCIPHER\3\1")
         self.assertEqual(file[147:167], self.key.id + (1).to_bytes(4, "little"))
 
         sodium = ctypes.CDLL("libsodium.so")
@@ -64,15 +66,39 @@ class Encryption(EnvelopeCase):
         key = self.unwrap(file, b"row 7")
         sodium.crypto_secretstream_xchacha20poly1305_init_pull(state, file[167:191], key)
 
+        writer = Ed25519PublicKey.from_public_bytes(file[115:147])
         plaintext = b""
         for start in range(HEADER_LEN, len(file), SEALED_CHUNK_LEN):
-            chunk = file[start : start + SEALED_CHUNK_LEN]
-            out = ctypes.create_string_buffer(len(chunk) - OVERHEAD)
+            signed = file[start : start + SEALED_CHUNK_LEN]
+            chunk, signature = signed[:-SIGNATURE_LEN], signed[-SIGNATURE_LEN:]
+            writer.verify(signature, hashlib.sha256(chunk).digest())
+
+            out = ctypes.create_string_buffer(len(signed) - OVERHEAD)
             lengths = ctypes.c_ulonglong(len(chunk)), None, ctypes.c_ulonglong(0)
             pull = sodium.crypto_secretstream_xchacha20poly1305_pull
             self.assertEqual(pull(state, out, None, None, chunk, *lengths), 0)
             plaintext += out.raw
         self.assertEqual(plaintext, DATA)
+
+    def test_a_data_key_does_not_make_other_files(self):
+        self.start()
+        file = self.encrypt(data=b"pay 1")
+        sodium = ctypes.CDLL("libsodium.so")
+
+        def with_data(text):
+            # Both directions of a stream start from the same state.
+            state = ctypes.create_string_buffer(64)
+            key = self.unwrap(file)
+            sodium.crypto_secretstream_xchacha20poly1305_init_pull(state, file[167:191], key)
+
+            out = ctypes.create_string_buffer(len(text) + 17)
+            rest = ctypes.c_ulonglong(len(text)), None, ctypes.c_ulonglong(0), 3  # FINAL
+            sodium.crypto_secretstream_xchacha20poly1305_push(state, out, None, text, *rest)
+            return file[:HEADER_LEN] + out.raw + file[HEADER_LEN + len(out.raw) :]
+
+        self.assertEqual(with_data(b"pay 1"), file)
+        self.assertEqual(self.refuse("modified", "decrypt", stdin=with_data(b"pay 9")).stdout, b"")
+        self.refuse("modified", "rewrap", stdin=with_data(b"pay 9"))
 
     def check_context(self):
         path = self.encrypt_to("with", "--associated-data", "tenant 1")
@@ -196,10 +222,10 @@ class HostileFiles(EnvelopeCase):
             ("truncated, extended or modified", self.file[:-1]),
             ("truncated, extended or modified", self.file + b"\0"),
             ("truncated, extended or modified", header + first + last),
-            ("modified after byte 131362", self.file + self.file),
+            ("modified after byte 131490", self.file + self.file),
             ("modified after byte 256", header + second + first + last),
             ("modified after byte 256", header + self.encrypt()[HEADER_LEN:]),
-            ("modified after byte 65809", with_flipped_bit(self.file, 100000)),
+            ("modified after byte 65873", with_flipped_bit(self.file, 100000)),
         ]
 
         (self.files / "old").write_text("old")
@@ -239,7 +265,7 @@ class HostileFiles(EnvelopeCase):
         self.refuse("another key with the same label", "decrypt", "--key", "other", stdin=forged)
 
     def test_labels_cannot_control_the_terminal(self):
-        forged = with_field(self.file, LABEL_FIELD, b"\x1b[2J\r\xff".ljust(105, b"x"))
+        forged = with_field(self.file, LABEL_FIELD, b"\x1b[2J\r\xff".ljust(73, b"x"))
         forged = with_field(forged, TOKEN_FIELD, b"\x1b]0;title\x07".ljust(32, b"x"))
 
         self.refuse("token '?]0;title?xx", "decrypt", stdin=forged)

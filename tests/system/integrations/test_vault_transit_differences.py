@@ -260,7 +260,7 @@ class TransitDifferences(Differential):
 
         texts = self.post("encrypt/moved", plaintext=TEXT)["ciphertext"]
         lengths = texts.map(lambda text: len(base64.b64decode(text.split(":")[2])))
-        self.assertEqual(lengths.agent - lengths.vault, 59)
+        self.assertEqual(lengths.agent - lengths.vault, 75)
         self.post("decrypt/moved", status("format", 200), ciphertext=texts.agent)
 
         rewrapped = self.post("rewrap/moved", ciphertext=texts.vault)["ciphertext"]

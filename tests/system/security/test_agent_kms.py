@@ -6,6 +6,7 @@ tests/system/integrations/test_kubernetes.py runs the real API server.
 
 import base64
 import contextlib
+import hashlib
 import os
 import socket
 import subprocess
@@ -13,8 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from fixture import ClusterTest, wait_until
+from fixture import ClusterTest, made, mechanism, wait_until
 from fixture.backup import restore, take_backup
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.kms import KmsAgent, snippet, with_kms
@@ -43,6 +45,11 @@ def begin_call(stream, method):
 
 def framed(message):
     return len(message).to_bytes(5, "big") + message
+
+
+def bound_data(ciphertext):
+    """The associated data of a ciphertext's data key, as in PROTOCOL.md."""
+    return ciphertext[:22] + hashlib.sha256(ciphertext[87:]).digest() + hashlib.sha256().digest()
 
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS)
@@ -200,16 +207,36 @@ class Keys(KmsTest):
             return agent.status("POST", "kubernetes/decrypt/etcd", body)
 
         text = agent.data("POST", "kubernetes/encrypt/etcd", {"plaintext": "YQ=="})["ciphertext"]
-        of_transit = base64.b64decode(text.split(":")[2]).removeprefix(b"KMTRN1")
+        of_transit = base64.b64decode(text.split(":")[2])
         self.assertEqual(len(of_transit) - 1, len(stored.ciphertext) - len(SEED), "the same format")
         self.assertEqual(transit_status(of_transit), 200)
-        with self.fails("INVALID_ARGUMENT"):
-            self.decrypt(stored, ciphertext=of_transit)
+        for name in b"KMTRN2", b"KMKUB2":
+            with self.fails("INVALID_ARGUMENT"):
+                self.decrypt(stored, ciphertext=name + of_transit[6:])
+            self.assertEqual(transit_status(name + stored.ciphertext[6:]), 400)
 
-        data_key_in_vault_format = stored.ciphertext[1:13] + stored.ciphertext[17:65]
-        for ciphertext in stored.ciphertext, data_key_in_vault_format:
-            for associated_data in b"", b"KMKUBERNETES":
-                self.assertEqual(transit_status(ciphertext, associated_data), 400)
+        data_key_in_vault_format = stored.ciphertext[23:35] + stored.ciphertext[39:87]
+        for associated_data in b"", bound_data(stored.ciphertext):
+            self.assertEqual(transit_status(data_key_in_vault_format, associated_data), 400)
+
+    def test_a_data_key_does_not_make_other_seeds(self):
+        self.set_up()
+        self.start_agent()
+        stored = self.round_trip()
+        head = stored.ciphertext[:87]
+        self.assertEqual(head[:22], b"KMKUB2" + bytes.fromhex(stored.key_id[:32]))
+
+        reader = self.cluster.connect("client/kubernetes-owner")
+        (reader.token,) = reader.list_tokens().tokens
+        reader.login((self.cluster.directory / "kubernetes.pin").read_bytes().strip())
+        aad = bound_data(stored.ciphertext)
+        gcm = mechanism("AES_GCM", iv=head[23:35], aad=aad, tag_bits=128)
+        reply = reader.use("DECRYPT", made(reader.find(LABEL=b"etcd")), gcm, head[39:])
+        data_key = AESGCM(self.assert_ok(reply).use.data)
+
+        self.assertEqual(head + data_key.encrypt(bytes(12), SEED, None), stored.ciphertext)
+        with self.fails("INVALID_ARGUMENT", "modified"):
+            self.decrypt(stored, ciphertext=head + data_key.encrypt(bytes(12), bytes(32), None))
 
     @pytest.mark.root
     def test_no_seed_stays_in_memory(self):

@@ -2,12 +2,13 @@
 """The agent's transit API obeys the policy and the states of keys, and never hides an outage."""
 
 import base64
+import hashlib
 import re
 from concurrent.futures import ThreadPoolExecutor
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from fixture import SO_PIN, USER_PIN
+from fixture import SO_PIN, USER_PIN, made, mechanism
 from fixture.agent import Agent, encode
 from fixture.backup import Backup, confirm_spares, take_backup, verify
 from fixture.production_case import ProductionCase
@@ -21,21 +22,24 @@ rules:
   - {id: machine, who: client/app, token: db, allow: [%s]}
 """
 
-# TEXT in the format of PROTOCOL.md without KMTRN1, under a key of 32 zero bytes.
-STORED = (
+# TEXT in an earlier format, whose data key was not bound to it, under a key of 32 zero bytes.
+UNBOUND = (
     "vault:v1:DJ+4Zq141JR/pnMO/QAAAACN8d7ZvLZAsNE5rd4pyxdQ8+hsnpxuUc0i"
     "5OfPwEZ/i8J1SF2LNbN/a2p7e1xYCLYwvoUvdU8iOSmwVD3TKg0KLbT/aBVR"
 )
-STORED_WITH_LONG_IV = (
-    "vault:v1:ENKmpcv48HF+QI+yCGBUDBiStLv7xjgDPATr7UozCHMLuLYC7GcqJyajE"
-    "ESJdoGgxrNyswiQe0MJs6rlRh3c6MzZQ/qoPWm+o7pJL+7k+ydEGuhgrndJ"
-)
 
-# 60 zero bytes in Vault's format under that key. It has the same first byte as the one above.
-FROM_VAULT = (
-    "vault:v1:EMOqjG4p4rLL9GoLHqjCrX9EeYj3AAH0Tx16CGhAiVaudA6IYSj+2vcQs"
-    "E7a+UopYaSwMOC0S4h9V2O/wjc1aLLSazUS+EV0JhmLOxfiFzoHKypuCPtiJA=="
-)
+
+def bound_data(header, text, associated_data=b""):
+    """The associated data of a data key, as in PROTOCOL.md."""
+    return header + hashlib.sha256(text).digest() + hashlib.sha256(associated_data).digest()
+
+
+def as_documented(iv):
+    """Encrypts TEXT as PROTOCOL.md says. The key and its series are zeros."""
+    header, data_key = b"KMTRN2" + bytes(16), b"k" * 32
+    text = AESGCM(data_key).encrypt(bytes(12), base64.b64decode(TEXT), None)
+    wrapped = AESGCM(bytes(32)).encrypt(iv, data_key, bound_data(header, text))
+    return "vault:v1:" + encode(header + bytes([len(iv)]) + iv.ljust(16, b"\0") + wrapped + text)
 
 
 def zeros_from_vault(length):
@@ -47,7 +51,7 @@ def zeros_from_vault(length):
 class Transit(ProductionCase):
     def set_up(self, **options):
         self.cluster = self.start_cluster()
-        self.cluster.new_token("db")
+        self.user = self.cluster.new_token("db")
         self.agent = Agent(self, self.cluster).start(**options)
         self.create_keys()
 
@@ -153,18 +157,47 @@ class Transit(ProductionCase):
 
     def test_vaults_ciphertexts_are_told_apart_without_a_failed_decryption(self):
         self.set_up_imported_key()
-        opened = self.post("decrypt/old", ciphertext=STORED_WITH_LONG_IV)
-        self.assertEqual(opened, {"plaintext": TEXT})
-
         alert = "alerts: [{id: oracle, when: failed-decryptions, rate: 5/h, block: true}]"
         self.cluster.apply_policy(POLICY % "decrypt" + alert)
-        marked = STORED_WITH_LONG_IV.replace("v1:", "v1:" + encode(b"KMTRN1"))
-        for text in [FROM_VAULT] * 60 + [STORED, marked] * 30:
+        for text in [zeros_from_vault(60), as_documented(b"i" * 12), as_documented(b"i" * 16)] * 30:
             self.post("decrypt/old", ciphertext=text)
 
         # Real failures do trigger the alert.
-        request = ("POST", "db/decrypt/old", {"ciphertext": FROM_VAULT.replace("EMOq", "AAAA")})
-        self.assertIn(403, (self.agent.status(*request) for _ in range(60)))
+        body = {"ciphertext": as_documented(bytes(12)), "associated_data": TEXT}
+        self.assertIn(403, (self.agent.status("POST", "db/decrypt/old", body) for _ in range(60)))
+
+    def test_a_data_key_does_not_make_other_ciphertexts(self):
+        self.set_up()
+        row = {"associated_data": encode(b"row 1")}
+        genuine = self.post("encrypt/aes", plaintext=TEXT, **row)["ciphertext"]
+        data = base64.b64decode(genuine[9:])
+        head, text = data[:87], data[87:]
+
+        self.cluster.apply_policy(POLICY % "decrypt")
+        key = made(self.user.find(LABEL=b"aes"))
+        self.assertEqual(head[:22], b"KMTRN2" + key.series)
+        aad = bound_data(head[:22], text, b"row 1")
+        gcm = mechanism("AES_GCM", iv=head[23:35], aad=aad, tag_bits=128)
+        data_key = AESGCM(self.assert_ok(self.user.use("DECRYPT", key, gcm, head[39:])).use.data)
+
+        self.cluster.apply_policy(POLICY % "encrypt, decrypt")
+        for plaintext, status in (b"a text", 200), (b"forged", 400):
+            forged = "vault:v1:" + encode(head + data_key.encrypt(bytes(12), plaintext, None))
+            for path in "decrypt/aes", "rewrap/aes":
+                self.post(path, status, ciphertext=forged, **row)
+                self.post(path, 400, ciphertext=forged, associated_data=encode(b"row 2"))
+
+        for offset in range(len(data)):
+            changed = data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :]
+            self.post("decrypt/aes", 400, ciphertext="vault:v1:" + encode(changed), **row)
+
+    def test_earlier_formats_are_refused_and_another_key_is_named(self):
+        self.set_up_imported_key()
+        for text in UNBOUND, UNBOUND.replace("v1:", "v1:" + encode(b"KMTRN1")):
+            self.post("decrypt/old", 400, ciphertext=text)
+
+        (reason,) = self.post("decrypt/old", 400, **self.encrypted)
+        self.assertIn(made(self.user.find(LABEL=b"aes")).series.hex(), reason)
 
     def test_the_longest_text_can_be_decrypted(self):
         self.set_up()
@@ -188,11 +221,13 @@ class Transit(ProductionCase):
 
         # An imported key is rotated in stages.
         self.assertEqual(self.post("keys/old/rotate")["latest_version"], 2)
-        self.assertEqual(self.post("decrypt/old", ciphertext=STORED), {"plaintext": TEXT})
+        stored = as_documented(bytes(12))
+        self.assertEqual(self.post("decrypt/old", ciphertext=stored), {"plaintext": TEXT})
 
-        data = base64.b64decode(STORED[9:])
-        wrapped_key = "vault:v1:" + encode(data[1:13] + data[17:65])
-        self.post("decrypt/old", 400, ciphertext=wrapped_key, associated_data=encode(b"KMTRANSIT"))
+        data = base64.b64decode(stored[9:])
+        wrapped_key = "vault:v1:" + encode(data[23:35] + data[39:87])
+        for aad in b"", bound_data(data[:22], data[87:]):
+            self.post("decrypt/old", 400, ciphertext=wrapped_key, associated_data=encode(aad))
 
         results = self.post("encrypt/old", batch_input=[{"plaintext": ""}], associated_data=TEXT)
         bound = results["batch_results"][0]["ciphertext"]
