@@ -2,6 +2,7 @@
 """A mechanism counts as every action that a caller can compute with it."""
 
 import os
+import struct
 
 from fixture import GCM_NEW_IV, READABLE, ck, is_ok, made, mechanism
 from fixture.application import Application
@@ -60,6 +61,18 @@ class Mechanisms(GrantsTest):
                 mech = mechanism(name, iv=bytes(12), tag_bits=bits, **fields)
                 data = self.assert_ok(self.user.encrypt(key, mech)).use.data
                 self.assertEqual(is_ok(reader.use("DECRYPT", key, mech, data)), bits >= enough)
+
+    def test_no_other_mode_of_decryption_helps_to_forge_with_gcm(self):
+        self.start()
+        reader = self.client("only-decrypt")
+        modes = [mechanism("AES_ECB"), mechanism("AES_CTR", iv=ZERO, counter_bits=128)]
+        modes += [mechanism(f"AES_{name}", iv=ZERO) for name in ("CBC", "CTS", "OFB", "CFB128")]
+
+        for mode in modes:
+            allowed = struct.pack("<2Q", ck.CKM_AES_GCM, mode.type)
+            key = self.user.generate_aes(ALLOWED_MECHANISMS=allowed)
+            self.assert_ok(self.user.use("DECRYPT", key, mode, 2 * ZERO))
+            self.assert_refused(reader.use("DECRYPT", key, mode, 2 * ZERO), DENIED, "action encrypt")
 
     def test_only_the_allowed_mechanisms_of_a_key_count(self):
         self.start()
