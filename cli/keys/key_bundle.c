@@ -416,6 +416,26 @@ static bool decode_pem(struct key_bundle *bundle, const uint8_t *text, size_t te
     return is_ok;
 }
 
+/* --- Ed25519 as Vault, Go and libsodium store it: the seed, then the public key --- */
+
+static EVP_PKEY *decode_ed25519_seed(const uint8_t *seed)
+{
+    return EVP_PKEY_new_raw_private_key(EVP_PKEY_ED25519, NULL, seed, crypto_sign_SEEDBYTES);
+}
+
+static bool is_raw_ed25519(const uint8_t *data, size_t len)
+{
+    uint8_t public_key[crypto_sign_PUBLICKEYBYTES];
+    size_t public_len = sizeof(public_key);
+
+    if (len != crypto_sign_SEEDBYTES + sizeof(public_key))
+        return false;
+
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = decode_ed25519_seed(data);
+    return pkey && EVP_PKEY_get_raw_public_key(pkey, public_key, &public_len) == 1 &&
+           CRYPTO_memcmp(public_key, data + crypto_sign_SEEDBYTES, sizeof(public_key)) == 0;
+}
+
 /* --- any format --- */
 
 enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, size_t len)
@@ -438,7 +458,9 @@ enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, si
     bool is_ok = false;
 
     km_openssl_clear_errors();
-    if (json || count_occurrences(data, len, "\"kty\"") > 0)
+    if (is_raw_ed25519(data, len))
+        is_ok = key_bundle_add_key(bundle, decode_ed25519_seed(data));
+    else if (json || count_occurrences(data, len, "\"kty\"") > 0)
         is_ok = key_bundle_decode_jwk(bundle, json);
     else if (is_der(data, len))
         is_ok = decode_der(bundle, data, len);

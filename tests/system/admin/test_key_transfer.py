@@ -155,6 +155,7 @@ class Formats(TransferTest):
             ("ec", ec, jwk(**curve, d=scalar, x5c=[b.replace("\n", "") for b in blocks])),
             ("set", edwards, jwk(keys=[dict(kty="OKP", crv="Ed25519", x=public, d=seed)])),
             ("v2", edwards, b"\x30\x51\2\1\1" + pkcs8_of(edwards)[5:] + b"\x81\x21\0" + public),
+            ("vault", edwards, seed + public),
         ):
             self.ok(*self.importing(label, content))
             self.assert_pair(label, pem)
