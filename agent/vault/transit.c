@@ -299,8 +299,15 @@ DEFINE_USE(handle_verify, transit_verify, .input = "input", .takes_hash = true,
 #define MAC NAME, BATCH, {"input", AGENT_BYTES}, {"algorithm", AGENT_TEXT}
 #define SIGNATURE MAC, {"hash_algorithm", AGENT_TEXT}, {"prehashed", AGENT_FLAG}, \
     {"signature_algorithm", AGENT_TEXT}, {"marshaling_algorithm", AGENT_TEXT}, \
-    {"salt_length", AGENT_TEXT}
+    {"salt_length", AGENT_TEXT}, \
+    {"marshalling_algorithm", AGENT_ANY} /* SPIRE's misspelling, which Vault ignores too */
 #define DATA_KEY NAME, VERSION, {"bits", AGENT_NUMBER}, {"associated_data", AGENT_BYTES}
+
+/* Members of results, which clients may send back. They select nothing, as in Vault. */
+#define USED_VERSION {"key_version", AGENT_ANY}
+#define PROPERTIES NAME, {"type", AGENT_ANY}, {"key_size", AGENT_ANY}, {"keys", AGENT_ANY}, \
+    {"latest_version", AGENT_ANY}, {"imported_key", AGENT_ANY}, {"supports_signing", AGENT_ANY}, \
+    {"supports_encryption", AGENT_ANY}, {"supports_decryption", AGENT_ANY}
 
 #define PARAMETERS(...) (const struct agent_parameter[]){__VA_ARGS__, {0}}
 /* clang-format on */
@@ -308,6 +315,10 @@ DEFINE_USE(handle_verify, transit_verify, .input = "input", .takes_hash = true,
 const struct agent_route agent_transit_routes[] = {
     {"LIST", "@/keys", transit_key_list, NULL},
     {"GET", "@/keys/*", transit_key_read, NULL},
+    {"DELETE", "@/keys/*", transit_key_delete, NULL},
+    {"POST", "@/keys/*/config", transit_key_configure,
+     PARAMETERS(PROPERTIES, {"min_decryption_version", AGENT_NUMBER}, {"exportable", AGENT_FLAG},
+                {"deletion_allowed", AGENT_FLAG})},
     {"POST", "@/keys/*/rotate", transit_key_rotate, PARAMETERS(NAME)},
     {"POST", "@/keys/*", transit_key_create,
      PARAMETERS(NAME, {"type", AGENT_TEXT}, {"key_size", AGENT_NUMBER})},
@@ -315,7 +326,8 @@ const struct agent_route agent_transit_routes[] = {
     /* `type` only matters if the request creates the key, which it never does here. */
     {"POST", "@/encrypt/*", handle_encrypt,
      PARAMETERS(CIPHER, VERSION, {"plaintext", AGENT_BYTES}, {"type", AGENT_ANY})},
-    {"POST", "@/decrypt/*", handle_decrypt, PARAMETERS(CIPHER, {"ciphertext", AGENT_TEXT})},
+    {"POST", "@/decrypt/*", handle_decrypt,
+     PARAMETERS(CIPHER, USED_VERSION, {"ciphertext", AGENT_TEXT}, {"plaintext", AGENT_ANY})},
     {"POST", "@/rewrap/*", handle_rewrap, PARAMETERS(CIPHER, VERSION, {"ciphertext", AGENT_TEXT})},
     {"POST", "@/datakey/plaintext/*", handle_data_key, PARAMETERS(DATA_KEY)},
     {"POST", "@/datakey/wrapped/*", handle_wrapped_data_key, PARAMETERS(DATA_KEY)},
@@ -323,6 +335,6 @@ const struct agent_route agent_transit_routes[] = {
     {"POST", "@/hmac/*", handle_hmac, PARAMETERS(MAC, VERSION)},
     {"POST", "@/sign/*", handle_sign, PARAMETERS(SIGNATURE, VERSION)},
     {"POST", "@/verify/*", handle_verify,
-     PARAMETERS(SIGNATURE, {"signature", AGENT_TEXT}, {"hmac", AGENT_TEXT})},
+     PARAMETERS(SIGNATURE, USED_VERSION, {"signature", AGENT_TEXT}, {"hmac", AGENT_TEXT})},
     {0},
 };

@@ -37,7 +37,9 @@ enum km_err transit_key_select(struct transit_key *key, uint32_t number,
 agent_handler_fn transit_key_list;
 agent_handler_fn transit_key_read;
 agent_handler_fn transit_key_create;
+agent_handler_fn transit_key_configure;
 agent_handler_fn transit_key_rotate;
+agent_handler_fn transit_key_delete;
 
 /* --- transit.c --- */
 

@@ -161,6 +161,10 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
     for (size_t i = 0; i < list.n; i++) {
         const Kmw__KeyInfo *key = list.keys[i];
 
+        /* Clients such as SPIRE read each listed key, and do not start if that fails. */
+        if (!is_usable(key))
+            continue;
+
         /* No path can name a label that is empty or not UTF-8, so such keys are left out. */
         json_auto_t *name = json_stringn((const char *)key->label.data, key->label.len);
         if (json_string_length(name) > 0 && key->class_ != CKO_PUBLIC_KEY)
@@ -220,7 +224,8 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
     return KM_OK;
 }
 
-/* Returns a new object, or NULL if memory runs out. */
+/* Returns a new object, or NULL if memory runs out. It lacks `deletion_allowed`, because only the
+ * policy decides that, and Terraform would report either value as a change for ever. */
 static json_t *describe_properties(const struct transit_key *key, json_t *versions, uint32_t oldest)
 {
     const Kmw__KeyInfo *current = key->shown->key_show->key;
@@ -235,7 +240,7 @@ static json_t *describe_properties(const struct transit_key *key, json_t *versio
 
     /* clang-format off */
     return json_pack("{s:s, s:s, s:o*, s:O, s:I, s:I, s:b, s:b, s:b, s:b, s:b,"
-                     " s:b, s:b, s:b, s:b, s:i, s:i, s:i}",
+                     " s:b, s:b, s:b, s:i, s:i, s:i}",
         "name", key->label, "type", type_of(current).name, "key_size", size, "keys", versions,
         "latest_version", (json_int_t)current->key_version,
         "min_decryption_version", (json_int_t)oldest,
@@ -244,7 +249,7 @@ static json_t *describe_properties(const struct transit_key *key, json_t *versio
         "supports_encryption", is_aes && km_attr_bool(attrs, n, CKA_ENCRYPT, false),
         "supports_decryption", is_aes && km_attr_bool(attrs, n, CKA_DECRYPT, false),
         "supports_signing", is_pair && km_attr_bool(attrs, n, CKA_SIGN, false),
-        "supports_derivation", false, "derived", false, "deletion_allowed", false,
+        "supports_derivation", false, "derived", false,
         "allow_plaintext_backup", false, "auto_rotate_period", 0, "min_available_version", 0,
         "min_encryption_version", 0);
     /* clang-format on */
@@ -339,7 +344,7 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
     KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
     struct key_algorithm algorithm = {0};
 
-    /* Vault has more endpoints here, such as keys/NAME/config. They must not create a key. */
+    /* Vault has more endpoints here, such as keys/NAME/trim. They must not create a key. */
     if (strchr(key.label, '/'))
         return km_fail(error, KM_ERR_NOT_FOUND,
                        "no such path; see Transit in docs/reference/vault.md");
@@ -360,7 +365,43 @@ enum km_err transit_key_create(struct agent *agent, const struct agent_request *
     return describe(&key, ret, error);
 }
 
-/* --- rotating --- */
+/* --- configuring, rotating and deleting --- */
+
+/* As load. Vault answers a change of a missing key with status 400. */
+static enum km_err load_to_change(struct transit_key *key, struct km_error *error)
+{
+    enum km_err err = load(key, error);
+
+    return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err;
+}
+
+/* The policy and the states of keys replace Vault's settings, so this only accepts those in force.
+ */
+enum km_err transit_key_configure(struct agent *agent, const struct agent_request *request,
+                                  json_t **ret, struct km_error *error)
+{
+    KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
+    uint32_t wanted = agent_number(request->parameters, "min_decryption_version");
+    json_auto_t *description = NULL;
+
+    KM_TRY(load_to_change(&key, error));
+    KM_TRY(describe(&key, &description, error));
+
+    uint32_t oldest = agent_number(description, "min_decryption_version");
+    if (wanted != 0 && wanted != oldest)
+        return km_fail(error, KM_ERR_ARG,
+                       "the oldest usable version of key '%s' is %u; set `min_decryption_version` "
+                       "to that, or first disable versions with `keymoot key revoke --version`",
+                       key.label, oldest);
+    if (agent_flag(request->parameters, "exportable") && !agent_flag(description, "exportable"))
+        return km_fail(error, KM_ERR_ARG,
+                       "key '%s' cannot become `exportable`; omit that, or use a key from `keymoot "
+                       "key create --extractable`",
+                       key.label);
+
+    *ret = KM_TAKE(description);
+    return KM_OK;
+}
 
 /* Sends a change, and loads the key again. */
 static enum km_err change(struct transit_key *key, ProtobufCMessage *body, struct km_error *error)
@@ -399,9 +440,7 @@ enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *
     KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
 
-    enum km_err err = load(&key, error);
-    if (err)
-        return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err; /* as in Vault */
+    KM_TRY(load_to_change(&key, error));
 
     const Kmw__KeyInfo *current = key.shown->key_show->key;
     Kmw__Key reference = key_reference(current->series, current->key_version);
@@ -412,4 +451,21 @@ enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *
     KM_TRY(promote_newest(&key, error));
 
     return describe(&key, ret, error);
+}
+
+enum km_err transit_key_delete(struct agent *agent, const struct agent_request *request,
+                               json_t **ret, struct km_error *error)
+{
+    KM_CLEANUP(transit_key_close) struct transit_key key = {.agent = agent, .label = request->name};
+    uint64_t erase_ms;
+
+    KM_TRY(load_to_change(&key, error));
+
+    Kmw__Key reference = key_reference(key.object->id, 0 /* all versions */);
+    if (key_request_destroy(agent->login, reference, false /* cancels */, &erase_ms, error) !=
+        CLI_OK)
+        return login_classify(error);
+
+    *ret = json_null();
+    return KM_OK;
 }

@@ -59,12 +59,19 @@ static enum km_err check_options(const json_t *item, struct km_error *error)
     return KM_OK;
 }
 
-static const char *find_hash(const json_t *item)
+static const char *find_hash(const json_t *item, CK_KEY_TYPE type)
 {
     const char *name = km_json_text(item, "hash_algorithm");
+    char by_length[32];
 
     if (name[0] == '\0')
         name = km_json_text(item, "algorithm");
+
+    /* SPIRE names no hash for ECDSA, whose signatures do not depend on the hash's name. */
+    if (type == CKK_EC && strcmp(name, "none") == 0 && agent_flag(item, "prehashed")) {
+        snprintf(by_length, sizeof(by_length), "sha2-%zu", 8 * agent_bytes(item, "input").len);
+        name = by_length;
+    }
 
     for (size_t i = 0; i < KM_COUNT(hashes); i++)
         if (strcmp(hashes[i].vault_name, name) == 0)
@@ -76,7 +83,8 @@ static enum km_err choose_mechanism(struct transit_key *key, const json_t *item,
                                     struct km_error *error)
 {
     CK_KEY_TYPE type = key->signer.version->key_type;
-    struct signer_choice choice = {find_hash(item), type == CKK_RSA && !is_on(item, IS_PKCS1)};
+    struct signer_choice choice = {find_hash(item, type),
+                                   type == CKK_RSA && !is_on(item, IS_PKCS1)};
 
     if (!choice.hash)
         return km_fail(error, KM_ERR_ARG,

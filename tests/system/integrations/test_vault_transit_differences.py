@@ -22,7 +22,6 @@ SIGNATURE_OPTIONS = [
     {"signature_algorithm": "pss", "salt_length": "hash"},
     *({"hash_algorithm": name} for name in HASHES),
 ]
-ED25519_PKCS8_PREFIX = bytes.fromhex("302e020100300506032b657004220420")
 
 INVALID = {"transit-input": "status=400"}
 NO_ENCRYPTION = {"transit-purpose": "data.supports_??cryption"}
@@ -37,7 +36,7 @@ class TransitDifferences(Differential):
     ENGINE = {"type": "transit"}
     PREFIXES = ("transit-",)
     RANDOM = "*.ciphertext *.signature *.hmac *.public_key *.error data.keys.?"
-    ANYWHERE = {"transit-types": "data.supports_derivation"}
+    ANYWHERE = {"transit-types": "data.supports_derivation", "transit-delete": "*.deletion_allowed"}
 
     def post(self, path, differs=None, **body):
         return self.compare("POST", f"db/{path}", body, differs).map(lambda r: r and r.get("data"))
@@ -48,8 +47,6 @@ class TransitDifferences(Differential):
         value = self.vault.data("GET", f"db/export/{kind}-key/{label}")["keys"]["1"].encode()
         if not value.startswith(b"-----"):
             value = base64.b64decode(value)
-        if parameters.get("type") == "ed25519":
-            value = ED25519_PKCS8_PREFIX + value[:32]
 
         path = self.agent.directory / label
         path.write_bytes(value)
@@ -91,10 +88,25 @@ class TransitDifferences(Differential):
         self.post("keys/derived", status("types"), derived=True)
         self.post("keys/open", {"api-parameters": "status=400"}, exportable=True)
 
-        self.compare("DELETE", "db/keys/aes", differs=status("paths", 405))
         self.compare("GET", "db/export/public-key/ed25519", differs=status("paths", 404))
-        for path in "keys/aes/config", "keys/aes/trim", "random", "hash", "datakey/other/aes":
+        for path in "keys/aes/trim", "random", "hash", "datakey/other/aes":
             self.post(path, status("paths", 404))
+
+    def case_settings_and_deletion(self):
+        self.post("keys/absent/config")
+        self.compare("DELETE", "db/keys/absent")
+
+        for key in "allowed", "not-allowed":
+            self.post(f"keys/{key}")
+        self.post("keys/allowed/config", deletion_allowed="true", min_decryption_version=1)
+        self.post("keys/allowed/config", min_decryption_version=2)
+        self.post("keys/allowed/rotate")
+        for setting in {"min_decryption_version": 2}, {"exportable": 1}, {"auto_rotate_period": "9h"}:
+            self.post("keys/allowed/config", status("config"), **setting)
+
+        self.compare("DELETE", "db/keys/allowed")
+        self.compare("GET", "db/keys/allowed")
+        self.compare("DELETE", "db/keys/not-allowed", differs=status("delete", 204))
 
     def case_encryption(self):
         for text in "", TEXT, "Y\r\nQ==\n", 1234, encode(bytes(60000)):
@@ -207,6 +219,12 @@ class TransitDifferences(Differential):
                 self.post(f"verify/{key}/sha2-384", hash_algorithm="sha2-512", **body)
                 self.post(f"verify/{key}", **body)
             self.post(f"sign/{key}", INVALID, input=TEXT, prehashed=True)
+
+        as_spire = {"prehashed": True, "signature_algorithm": "pkcs1v15", "input": digest}
+        signatures = self.post("sign/shared-ecdsa-p384/none", **as_spire)["signature"]
+        for signature in signatures.vault, signatures.agent:
+            self.post("verify/shared-ecdsa-p384/sha2-384", input=TEXT, signature=signature)
+        self.post("sign/rsa-2048/none", status("signatures"), **as_spire)
 
         for path in "absent", "aes", "hmac", "ed25519", "ecdsa-p256/md5", "ecdsa-p256/none":
             self.post(f"sign/{path}", input="")

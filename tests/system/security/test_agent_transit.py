@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from fixture import SO_PIN, USER_PIN, made, mechanism
 from fixture.agent import Agent, encode
+from fixture.approval import entry, id_in
 from fixture.backup import Backup, confirm_spares, take_backup, verify
 from fixture.production_case import ProductionCase
 from fixture.vault import PAGE
@@ -86,6 +87,7 @@ class Transit(ProductionCase):
         requests = [
             ("keys/new", {}, {"create"}),
             ("keys/ec/rotate", {}, {"rotate"}),
+            ("keys/ec/config", {"deletion_allowed": True}, set()),
             ("encrypt/aes", {"plaintext": TEXT}, {"encrypt"}),
             ("decrypt/aes", self.encrypted, {"decrypt"}),
             ("rewrap/aes", self.encrypted, {"decrypt", "encrypt"}),
@@ -100,6 +102,53 @@ class Transit(ProductionCase):
             self.cluster.apply_policy(POLICY % allowed)
             for path, body, needed in requests:
                 self.post(path, 200 if needed <= set(allowed.split(",")) else 403, **body)
+            self.assertEqual(self.agent.status("DELETE", "db/keys/ec"), 403)
+
+    def test_a_deletion_has_the_approval_and_the_waiting_period_of_a_destruction(self):
+        self.set_up()
+        self.post("keys/aes/rotate")
+        self.demand(entry("destroy"))
+        waiting = "{label: aes, destruction: {wait: 30d}}"
+        self.cluster.apply_policy(self.policy.replace("{label: card-*}", waiting))
+
+        response = self.agent.request("DELETE", "db/keys/aes")
+        self.assertEqual(response.status, 403)
+        self.check_version_1(200)
+
+        self.approve(id_in(response.body["errors"][0]))
+        self.assertEqual(self.agent.status("DELETE", "db/keys/aes"), 204)
+        self.assertEqual(self.agent.data("LIST", "db/keys")["keys"], ["ec", "mac"])
+        self.assertEqual(self.agent.status("GET", "db/keys/aes"), 404)
+        self.assertEqual(self.agent.status("DELETE", "db/keys/aes"), 400)
+        self.post("decrypt/aes", 400, **self.encrypted)
+        self.assertIn("--cancel", self.post("keys/aes", 403)[0])
+
+        cancel = ("destroy", "aes", "--cancel", "--token", "db", "--pin-file", self.agent.pin_file)
+        self.succeeds("client/app", "key", *cancel)
+        self.check_version_1(200)
+
+    def test_results_can_be_sent_back_and_no_setting_changes(self):
+        self.set_up()
+        self.key_command("create", "open", "--extractable")
+        self.post("keys/ec/rotate")
+        self.key_command("revoke", "ec", "--version", "1", "--yes")
+
+        for key in self.agent.data("LIST", "db/keys")["keys"]:
+            description = self.agent.data("GET", f"db/keys/{key}")
+            self.assertEqual(self.post(f"keys/{key}/config", **description), description)
+
+        for name in "exportable", "allow_plaintext_backup", "auto_rotate_period":
+            self.assertIn(name, self.post("keys/ec/config", 400, **{name: 1})[0])
+        for version in 1, 3:
+            self.post("keys/ec/config", 400, min_decryption_version=version)
+            self.post("keys/ec/config", 400, min_encryption_version=version)
+
+        batch = self.post("encrypt/aes", batch_input=[{"plaintext": TEXT}])["batch_results"]
+        batch = self.post("rewrap/aes", batch_input=batch)["batch_results"]
+        self.post("decrypt/aes", batch_input=batch)
+        self.post("decrypt/aes", **self.post("datakey/plaintext/aes"))
+        signed = self.post("sign/ec", input=TEXT)
+        self.assertTrue(self.post("verify/ec", input=TEXT, **signed)["valid"])
 
     def test_a_retired_version_verifies_and_a_revoked_one_does_not(self):
         self.set_up()
@@ -142,7 +191,7 @@ class Transit(ProductionCase):
         results = self.post("encrypt/aes", 400, batch_input=batch, plaintext="")["batch_results"]
         self.assertEqual(["error" in each for each in results], [True] * 4 + [False])
 
-        self.post("keys/aes/config", 404)
+        self.post("keys/aes/trim", 404)
         with ThreadPoolExecutor() as pool:
             list(pool.map(self.post, ["keys/raced"] * 6))
         names = ["aes", "cmac", "ec", "kdf", "mac", "raced"]
@@ -197,7 +246,8 @@ class Transit(ProductionCase):
             self.post("decrypt/old", 400, ciphertext=text)
 
         (reason,) = self.post("decrypt/old", 400, **self.encrypted)
-        self.assertIn(made(self.user.find(LABEL=b"aes")).series.hex(), reason)
+        command = re.search("`keymoot (.*)`", reason)[1].split()
+        self.assertRegex(self.succeeds("officer/officer", *command, "--token", "db"), r"\baes\s")
 
     def test_the_longest_text_can_be_decrypted(self):
         self.set_up()
