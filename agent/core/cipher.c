@@ -182,9 +182,7 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     struct binding binding;
 
     if (!agent_has_format(cipher, ciphertext))
-        return km_fail(
-            error, KM_ERR_ARG,
-            "the ciphertext is damaged, or is from another program or another version of keymoot");
+        return km_fail(error, KM_ERR_ARG, "the ciphertext is not from this version of keymoot");
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
 
