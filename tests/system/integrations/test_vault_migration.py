@@ -15,6 +15,7 @@ from fixture.vault import Vault, recipe
 pytestmark = [pytest.mark.conda, pytest.mark.minutes]
 
 TEXT = encode(b"a text")
+OPENED = {"plaintext": TEXT}
 SECRETS = {"plain": {"data": "x\n"}, "shop/a b/c": {"user": "é", "port": 5, "tags": [None]}}
 NOT_COPIED = {"4711": {"data": "00" * 32}, "large": {"a": "x" * 70000}, "deleted": {"a": "b"}}
 
@@ -51,8 +52,9 @@ class Migration(ClusterTest):
 
     def test_secrets_move_or_are_reported(self):
         for name, fields in (SECRETS | NOT_COPIED).items():
+            path = "secret/data/" + name.replace(" ", "%20")
             for version in {"old": "value"}, fields:
-                self.vault.data("POST", "secret/data/" + name.replace(" ", "%20"), {"data": version})
+                self.vault.data("POST", path, {"data": version})
         self.assertEqual(self.vault.status("DELETE", "secret/data/deleted"), 204)
 
         for _ in range(2):
@@ -69,7 +71,7 @@ class Migration(ClusterTest):
 
     def check(self, name, result):
         if "ciphertext" in result:
-            self.assertEqual(self.agent.data("POST", f"db/decrypt/{name}", result)["plaintext"], TEXT)
+            self.assertEqual(self.agent.data("POST", f"db/decrypt/{name}", result), OPENED)
         else:
             body = result | {"input": TEXT}
             self.assertTrue(self.agent.data("POST", f"db/verify/{name}", body)["valid"], name)

@@ -101,8 +101,9 @@ class TransitDifferences(Differential):
         self.post("keys/allowed/config", deletion_allowed="true", min_decryption_version=1)
         self.post("keys/allowed/config", min_decryption_version=2)
         self.post("keys/allowed/rotate")
-        for setting in {"min_decryption_version": 2}, {"exportable": 1}, {"auto_rotate_period": "9h"}:
-            self.post("keys/allowed/config", status("config"), **setting)
+        settings = {"min_decryption_version": 2, "exportable": True, "auto_rotate_period": "9h"}
+        for name, value in settings.items():
+            self.post("keys/allowed/config", status("config"), **{name: value})
 
         self.compare("DELETE", "db/keys/allowed")
         self.compare("GET", "db/keys/allowed")

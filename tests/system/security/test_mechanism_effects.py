@@ -72,7 +72,8 @@ class Mechanisms(GrantsTest):
             allowed = struct.pack("<2Q", ck.CKM_AES_GCM, mode.type)
             key = self.user.generate_aes(ALLOWED_MECHANISMS=allowed)
             self.assert_ok(self.user.use("DECRYPT", key, mode, 2 * ZERO))
-            self.assert_refused(reader.use("DECRYPT", key, mode, 2 * ZERO), DENIED, "action encrypt")
+            reply = reader.use("DECRYPT", key, mode, 2 * ZERO)
+            self.assert_refused(reply, DENIED, "action encrypt")
 
     def test_only_the_allowed_mechanisms_of_a_key_count(self):
         self.start()
