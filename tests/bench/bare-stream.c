@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The bare cipher of `keymoot encrypt`, for tests/bench/envelope: a signed secretstream from
- * standard input to standard output, with constant keys and the same size of chunks.
+ * The bare cipher of `keymoot encrypt`, for tests/bench/envelope: libsodium's secretstream from
+ * standard input to standard output, with a constant key and the same size of chunks.
  *
  * Usage: bare-stream encrypt|decrypt
  */
@@ -9,7 +9,6 @@
 
 #include "common/util/file.h"
 
-#include <openssl/sha.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -17,11 +16,7 @@ static crypto_secretstream_xchacha20poly1305_state state;
 static uint8_t key[ENVELOPE_KEY_LEN];
 static uint8_t header[crypto_secretstream_xchacha20poly1305_HEADERBYTES];
 static uint8_t plaintext[ENVELOPE_CHUNK_LEN];
-static uint8_t ciphertext[ENVELOPE_CHUNK_LEN + crypto_secretstream_xchacha20poly1305_ABYTES +
-                          crypto_sign_BYTES];
-static uint8_t signing_key[crypto_sign_SECRETKEYBYTES];
-static uint8_t public_key[crypto_sign_PUBLICKEYBYTES];
-static uint8_t hash[SHA256_DIGEST_LENGTH];
+static uint8_t ciphertext[ENVELOPE_CHUNK_LEN + crypto_secretstream_xchacha20poly1305_ABYTES];
 
 static bool encrypt_input(void)
 {
@@ -35,9 +30,7 @@ static bool encrypt_input(void)
     while ((len = km_file_read_all(STDIN_FILENO, plaintext, sizeof(plaintext))) > 0) {
         crypto_secretstream_xchacha20poly1305_push(&state, ciphertext, &out_len, plaintext,
                                                    (size_t)len, NULL, 0, 0);
-        SHA256(ciphertext, out_len, hash);
-        crypto_sign_detached(ciphertext + out_len, NULL, hash, sizeof(hash), signing_key);
-        if (!km_file_write_all(STDOUT_FILENO, ciphertext, out_len + crypto_sign_BYTES))
+        if (!km_file_write_all(STDOUT_FILENO, ciphertext, out_len))
             return false;
     }
 
@@ -53,12 +46,7 @@ static bool decrypt_input(void)
         return false;
     crypto_secretstream_xchacha20poly1305_init_pull(&state, header, key);
 
-    while ((len = km_file_read_all(STDIN_FILENO, ciphertext, sizeof(ciphertext))) >
-           (ssize_t)crypto_sign_BYTES) {
-        len -= crypto_sign_BYTES;
-        SHA256(ciphertext, (size_t)len, hash);
-        if (crypto_sign_verify_detached(ciphertext + len, hash, sizeof(hash), public_key) != 0)
-            return false;
+    while ((len = km_file_read_all(STDIN_FILENO, ciphertext, sizeof(ciphertext))) > 0) {
         if (crypto_secretstream_xchacha20poly1305_pull(&state, plaintext, &out_len, NULL,
                                                        ciphertext, (size_t)len, NULL, 0) != 0)
             return false;
@@ -73,8 +61,6 @@ int main(int argc, char **argv)
 {
     if (argc != 2 || sodium_init() < 0)
         return 2;
-
-    crypto_sign_seed_keypair(public_key, signing_key, key);
 
     bool is_done = strcmp(argv[1], "encrypt") == 0 ? encrypt_input() : decrypt_input();
     return is_done ? 0 : 1;
