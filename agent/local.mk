@@ -18,8 +18,10 @@ keymoot_agent_SOURCES = \
 	agent/kmip/attributes.c \
 	agent/kmip/call.h \
 	agent/kmip/cipher.c \
+	agent/kmip/identifier.c \
 	agent/kmip/listener.c \
 	agent/kmip/listener.h \
+	agent/kmip/locate.c \
 	agent/kmip/message.c \
 	agent/kmip/message.h \
 	agent/kmip/metrics.c \

@@ -66,7 +66,7 @@ static const struct rule {
     {"Revocation Reason", TTLV_STRUCTURE, NEVER, ON_REQUEST},
     {"Sensitive", TTLV_BOOLEAN, PARAMETER, 4},
     {"State", TTLV_ENUMERATION, NEVER, 0},
-    {"Unique Identifier", TTLV_TEXT, NEVER, 0},
+    {"Unique Identifier", TTLV_TEXT, PARAMETER, 0},
     {"Usage Limits", TTLV_STRUCTURE, UNENFORCED, 0},
 };
 
@@ -129,15 +129,16 @@ int64_t kmip_now(struct ttlv stored)
     return MAX(now, changed);
 }
 
-static bool is_valid_name(struct ttlv text)
+bool kmip_is_text(ProtobufCBinaryData text, size_t len_max)
 {
     char copy[KMIP_NAME_MAX + 1] = "";
 
-    if (!text.tag || text.value.len == 0 || text.value.len > KMIP_NAME_MAX)
+    assert(len_max < sizeof(copy));
+    if (text.len == 0 || text.len > len_max)
         return false;
 
-    memcpy(copy, text.value.data, text.value.len);
-    return strlen(copy) == text.value.len && km_is_printable(copy);
+    memcpy(copy, text.data, text.len);
+    return strlen(copy) == text.len && km_is_printable(copy);
 }
 
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
@@ -155,10 +156,8 @@ enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an attribute lacks its name or its value");
         if (rule.type != TTLV_ANY && value.type != rule.type)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has the wrong type", rule.name);
-        if (rule.access != ANY_NUMBER && index_in(list, attribute) > 0)
-            return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
-                             "several values of '%s' are not supported", rule.name);
-        if (is_named(attribute, "Name") && !is_valid_name(ttlv_find(value, TAG_NAME_VALUE)))
+        if (is_named(attribute, "Name") &&
+            !kmip_is_text(ttlv_find(value, TAG_NAME_VALUE).value, KMIP_NAME_MAX))
             return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                              "a name must be 1 to %d bytes of printable UTF-8", KMIP_NAME_MAX);
     }
@@ -206,7 +205,17 @@ bool kmip_has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type)
     return km_attr_bool(object->key->attrs, object->key->n_attrs, type, false /* absent */);
 }
 
-/* Returns the list of all attributes, in `buffer`. */
+bool kmip_is_readable(const struct kmip_object *object)
+{
+    return kmip_has_flag(object, CKA_EXTRACTABLE) && !kmip_has_flag(object, CKA_SENSITIVE);
+}
+
+bool kmip_is_fresh(const struct kmip_object *object)
+{
+    return ttlv_number(kmip_attribute(object->stored, "Fresh"), false);
+}
+
+/* Returns the list of all attributes except Digest, in `buffer`. */
 static struct ttlv describe(const struct kmip_object *object, uint8_t buffer[DESCRIPTION_MAX])
 {
     const struct ttlv uid = {TAG_ATTRIBUTE_VALUE, TTLV_TEXT, km_text_bytes(object->uid)};
@@ -258,6 +267,28 @@ static bool satisfies(struct ttlv attribute, struct ttlv wanted)
     return true;
 }
 
+/* True if the date `name` in `list` is between the earliest and the latest such date in `wanted`.
+ * An absent date counts as the largest one. */
+static bool is_in_range(struct ttlv list, struct ttlv wanted, ProtobufCBinaryData name)
+{
+    const struct ttlv value = value_of(find_instance(list, name, 0 /* index */));
+    const int64_t date = ttlv_number(value, INT64_MAX);
+    bool is_after_one = false;
+    bool is_before_one = false;
+
+    if (value.tag && value.type != TTLV_DATE)
+        return false;
+
+    for (struct ttlv limit = {0}; ttlv_next(wanted, TAG_ATTRIBUTE, &limit);) {
+        if (km_bytes_equal(name_of(limit), name)) {
+            is_after_one |= date >= ttlv_number(value_of(limit), INT64_MAX);
+            is_before_one |= date <= ttlv_number(value_of(limit), INT64_MIN);
+        }
+    }
+
+    return is_after_one && is_before_one;
+}
+
 bool kmip_matches(const struct kmip_object *object, struct ttlv wanted)
 {
     uint8_t buffer[DESCRIPTION_MAX];
@@ -271,11 +302,37 @@ bool kmip_matches(const struct kmip_object *object, struct ttlv wanted)
         while (ttlv_next(list, TAG_ATTRIBUTE, &attribute))
             if (km_bytes_equal(name_of(attribute), name) && satisfies(attribute, value))
                 break;
-        if (!attribute.tag)
+        if (!attribute.tag && !(value.type == TTLV_DATE && is_in_range(list, wanted, name)))
             return false;
     }
 
     return true;
+}
+
+static bool is_asked_for(const struct kmip_call *call, ProtobufCBinaryData name)
+{
+    for (struct ttlv asked = {0}; ttlv_next(call->payload, TAG_ATTRIBUTE_NAME, &asked);)
+        if (km_bytes_equal(asked.value, name))
+            return true;
+    return false;
+}
+
+/* A hash confirms a guess of the value, and the servers can derive keys by hashing. Digest is
+ * therefore never stored, and only a client that may fetch the value gets it. */
+static enum kmip_result put_digest(struct kmip_call *call)
+{
+    if (!kmip_is_readable(&call->object))
+        return KMIP_OK;
+
+    size_t attribute = ttlv_begin(call->out, TAG_ATTRIBUTE);
+    ttlv_put_bytes(call->out, TAG_ATTRIBUTE_NAME, km_text_bytes("Digest"));
+
+    size_t value = ttlv_begin(call->out, TAG_ATTRIBUTE_VALUE);
+    KMIP_STEP(kmip_put_digest(call));
+
+    ttlv_end(call->out, value);
+    ttlv_end(call->out, attribute);
+    return KMIP_OK;
 }
 
 enum kmip_result kmip_get_attributes(struct kmip_call *call)
@@ -288,14 +345,13 @@ enum kmip_result kmip_get_attributes(struct kmip_call *call)
         const ProtobufCBinaryData name = name_of(attribute);
 
         /* Old clients fail on attributes that their version lacks, so omit those by default. */
-        bool is_wanted = wants_all && rule_of(attribute).minor <= call->minor;
-
-        for (struct ttlv asked = {0}; ttlv_next(call->payload, TAG_ATTRIBUTE_NAME, &asked);)
-            is_wanted |= km_bytes_equal(asked.value, name);
-        if (is_wanted)
+        if (is_asked_for(call, name) || (wants_all && rule_of(attribute).minor <= call->minor))
             put_attribute(call->out, name, index_in(list, attribute), value_of(attribute));
     }
 
+    /* Reading all attributes must not count as an export, so Digest has to be named. */
+    if (is_asked_for(call, km_text_bytes("Digest")))
+        return put_digest(call);
     return KMIP_OK;
 }
 
@@ -379,6 +435,13 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
     if (rule.access == NEVER)
         return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "only the server sets '%s'", rule.name);
 
+    /* The standard allows several names, so it has another code for a server's limit. */
+    if (index > 0 && is_named(attribute, "Name"))
+        return KMIP_FAIL(call, KMIP_INDEX_OUT_OF_BOUNDS,
+                         "an object can have only one name; change it with Modify Attribute");
+    if (index > 0 && rule.access != ANY_NUMBER)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an object can have only one '%s'", rule.name);
+
     if (is_named(attribute, "Name"))
         draft->name = ttlv_find(value_of(attribute), TAG_NAME_VALUE).value;
     else if (rule.access != PARAMETER)
@@ -427,11 +490,11 @@ static enum kmip_result add_or_modify(struct kmip_call *call, bool adds)
         (rule.access == UNTIL_ACTIVE && call->object.state >= KMIP_ACTIVE) ||
         (rule.access == UNTIL_DEACTIVATED && call->object.state >= KMIP_DEACTIVATED))
         return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "'%s' can no longer be changed", rule.name);
-    if (adds && n > 0 && rule.access != ANY_NUMBER)
+    if (adds && n > 0 && rule.access != ANY_NUMBER && !is_named(attribute, "Name"))
         return KMIP_FAIL(call, KMIP_ILLEGAL_OPERATION,
                          "the object can have only one '%s'; use Modify Attribute", rule.name);
     if (!adds && (index < 0 || index >= n))
-        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+        return KMIP_FAIL(call, n == 0 ? KMIP_INVALID_FIELD : KMIP_ITEM_NOT_FOUND,
                          "the object has no '%.*s' with this index; use Add Attribute",
                          NAME_OF(attribute));
 

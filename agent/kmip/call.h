@@ -8,11 +8,11 @@
 
 #include "agent/kmip/message.h"
 #include "common/pkcs11/attr.h"
-#include "common/util/hex.h"
 
-#define KMIP_ID_MAX 32    /* bytes of a CKA_ID, which in hexadecimal is the Unique Identifier */
+#define KMIP_UID_MAX 128  /* bytes of a Unique Identifier */
 #define KMIP_NAME_MAX 255 /* bytes */
-#define KMIP_UID_SIZE KM_HEX_SIZE(KMIP_ID_MAX)
+#define KMIP_UID_SIZE (KMIP_UID_MAX + 1)
+#define KMIP_AES_BITS_MAX 256
 
 /* Bytes of a key's stored attributes. Clients cannot use the reserve, so Revoke always fits. */
 #define KMIP_ATTRIBUTES_MAX 8192
@@ -42,6 +42,13 @@ struct kmip_draft {
     int64_t date;             /* of the change, in seconds since 1970 */
     struct ttlv_writer out;   /* an open structure at position 0 */
     uint8_t buffer[KMIP_ATTRIBUTES_MAX];
+};
+
+/* A search in the caller's namespace. An empty field matches every key. */
+struct kmip_search {
+    ProtobufCBinaryData name;
+    ProtobufCBinaryData id;
+    size_t position; /* in call->page; starts at 0 */
 };
 
 struct kmip_call {
@@ -87,11 +94,41 @@ enum kmip_result kmip_decrypt(struct kmip_call *call);
 
 /* --- objects.c --- */
 
+/* Loads the next object of `search` that is not destroyed. At the end, call->object.key is NULL. */
+enum kmip_result kmip_load_next(struct kmip_call *call, struct kmip_search *search);
+
 /* Loads call->object, as the payload or the placeholder names it. Errors: KMIP_ITEM_NOT_FOUND only
  * if the cluster confirms that the namespace has no such key. */
 enum kmip_result kmip_load(struct kmip_call *call);
 
+/* Appends the members of the Digest of call->object to the response (KMIP 1.4 3.17). To the
+ * cluster, this is an export of the key. */
+enum kmip_result kmip_put_digest(struct kmip_call *call);
+
+/* --- identifier.c --- */
+
+/* The content of a CKA_ID. */
+struct kmip_id {
+    uint8_t data[256];
+    size_t len;
+};
+
+/* Writes the Unique Identifier of `key`, a key of the namespace. False if it has no valid one. */
+bool kmip_uid_of(const struct kmip_call *call, const Kmw__Object *key, char ret[KMIP_UID_SIZE]);
+
+/* Sets `*ret` to the key that has `uid` and is not destroyed, or to NULL. It points into
+ * call->page. */
+enum kmip_result kmip_uid_find(struct kmip_call *call, ProtobufCBinaryData uid,
+                               const Kmw__Object **ret);
+
+/* Chooses the CKA_ID of a new object, and makes its Unique Identifier the placeholder. That is the
+ * text `wanted`, which must be unused, or a random one if `wanted` is absent. */
+enum kmip_result kmip_uid_assign(struct kmip_call *call, struct ttlv wanted, struct kmip_id *ret);
+
 /* --- attributes.c --- */
+
+/* True if `text` has 1 to `len_max` bytes, at most KMIP_NAME_MAX, of printable UTF-8. */
+bool kmip_is_text(ProtobufCBinaryData text, size_t len_max);
 
 /* Returns the value of the first Attribute in `list` that has `name`, or an absent item. */
 struct ttlv kmip_attribute(struct ttlv list, const char *name);
@@ -105,6 +142,12 @@ enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
 
 /* True if the key has the CK_BBOOL attribute `type` set. */
 bool kmip_has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type);
+
+/* True if the client may read the value of `object`, as far as its attributes tell. */
+bool kmip_is_readable(const struct kmip_object *object);
+
+/* True if `object` was created with the attribute Fresh set, and has not been fetched since. */
+bool kmip_is_fresh(const struct kmip_object *object);
 
 /* True if `object` has all Attributes in `wanted`, by the rules of Locate (KMIP 1.4 4.9). */
 bool kmip_matches(const struct kmip_object *object, struct ttlv wanted);
@@ -121,13 +164,6 @@ void kmip_draft_set_date(struct kmip_draft *draft, const char *name, int64_t dat
 
 /* --- store.c: the requests to the cluster. A failure is never KMIP_ITEM_NOT_FOUND. --- */
 
-/* A search in the caller's namespace. An empty field matches every key. */
-struct kmip_search {
-    ProtobufCBinaryData name;
-    ProtobufCBinaryData id;
-    size_t position; /* in call->page; starts at 0 */
-};
-
 /* Sets `*ret` to the next key, which points into call->page, or to NULL at the end. Its label
  * begins with the namespace and a slash. Keys that wait to be erased have the state KEY_DESTROYED.
  */
@@ -137,7 +173,7 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
 struct kmip_new_key {
     ProtobufCBinaryData id;
     ProtobufCBinaryData value; /* without `data`, the cluster generates `len` bytes */
-    enum kmip_type type;
+    bool is_aes;               /* otherwise a generic secret, which can only be fetched */
     bool is_sensitive;
     bool is_extractable;
     int64_t usage_mask;

@@ -35,6 +35,9 @@ static enum kmip_result read_mechanism(struct kmip_call *call, Kmw__Mechanism *r
 
     if (call->object.type != KMIP_SYMMETRIC_KEY)
         return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "secret data cannot be used as a key");
+    if (call->object.bits > KMIP_AES_BITS_MAX)
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
+                         "key %s is too long for AES, and can only be fetched", call->object.uid);
     if (mode == 0 || !ttlv_find(call->payload, TAG_DATA).tag)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request needs Data and a Block Cipher Mode");
 
@@ -148,7 +151,7 @@ enum kmip_result kmip_decrypt(struct kmip_call *call)
         return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "key %s is not active yet; activate it",
                          call->object.uid);
     if (mechanism.iv.len == 0)
-        return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no IV");
+        return KMIP_FAIL(call, KMIP_INVALID_MESSAGE, "the request has no IV");
 
     km_put(&input, data.data, data.len);
     km_put(&input, tag.data, tag.len);

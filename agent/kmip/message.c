@@ -59,7 +59,6 @@ static const struct {
     const char *feature;
 } unsupported_fields[] = {
     {TAG_KEY_WRAPPING_SPECIFICATION, "key wrapping"},
-    {TAG_KEY_COMPRESSION_TYPE, "key compression"},
     {TAG_INIT_INDICATOR, "encryption in several parts"},
     {TAG_CORRELATION_VALUE, "encryption in several parts"},
 };

@@ -28,6 +28,8 @@ static const char *label_of(enum kmip_result result)
         return "not_found";
     case KMIP_AUTHENTICATION_FAILED:
     case KMIP_PERMISSION_DENIED:
+    case KMIP_SENSITIVE:
+    case KMIP_NOT_EXTRACTABLE:
         return "denied";
     case KMIP_GENERAL_FAILURE:
         return "unavailable";

@@ -6,21 +6,16 @@
  */
 #include "agent/kmip/call.h"
 
-#include "common/util/clock.h"
-
-#include <openssl/rand.h>
+#include <openssl/sha.h>
 #include <sys/param.h>
 
-#define NEW_ID_LEN 16
 #define KEYS_PER_NAMESPACE_MAX 10000
 #define CREATIONS_PER_COUNT 100
-#define LOCATE_TIME_MAX_MS 10000
 
 enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
 enum { KEY_COMPROMISE = 2, CA_COMPROMISE };
 enum { PASSWORD = 1 };
-enum { ONLINE_STORAGE = 1 };
-enum { FRESH_MEMBER = 1 };
+enum { HASH_SHA_256 = 6 };
 
 /* --- finding --- */
 
@@ -53,7 +48,6 @@ static ProtobufCBinaryData bytes_of(const Kmw__Object *key, CK_ATTRIBUTE_TYPE ty
 /* Applications can add keys to the token too, so nothing about `key` is taken for granted. */
 static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *key)
 {
-    const ProtobufCBinaryData id = bytes_of(key, CKA_ID);
     const ProtobufCBinaryData label = bytes_of(key, CKA_LABEL);
     const ProtobufCBinaryData stored = bytes_of(key, CKA_KEYMOOT_KMIP);
     const CK_KEY_TYPE type = km_attr_ulong(key->attrs, key->n_attrs, CKA_KEY_TYPE, 0 /* absent */);
@@ -70,7 +64,7 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
 
     if (type != CKK_AES && type != CKK_GENERIC_SECRET)
         defect = "is neither an AES key nor a generic secret";
-    else if (id.len == 0 || id.len > KMIP_ID_MAX || object->name.len > KMIP_NAME_MAX)
+    else if (!kmip_uid_of(call, key, object->uid) || object->name.len > KMIP_NAME_MAX)
         defect = "has no id, or too long an id or label";
     else if (stored.len > 0 &&
              (stored.len > KMIP_ATTRIBUTES_MAX || ttlv_decode(stored, &object->stored, NULL) ||
@@ -81,13 +75,14 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
                          "key '%.*s' %s; give it a label outside of the namespace",
                          (int)MIN(label.len, KMIP_NAME_MAX), (char *)label.data, defect);
 
+    if (ttlv_find_number(object->stored, TAG_OBJECT_TYPE, 0) == KMIP_SYMMETRIC_KEY)
+        object->type = KMIP_SYMMETRIC_KEY;
+
     object->state = state_of(key, object->stored);
-    km_hex_encode(id.data, id.len, object->uid, sizeof(object->uid));
     return KMIP_OK;
 }
 
-/* Loads the next object that is not destroyed. At the end, call->object.key is NULL. */
-static enum kmip_result load_next(struct kmip_call *call, struct kmip_search *search)
+enum kmip_result kmip_load_next(struct kmip_call *call, struct kmip_search *search)
 {
     const Kmw__Object *key = NULL;
 
@@ -103,75 +98,17 @@ enum kmip_result kmip_load(struct kmip_call *call)
 {
     const struct ttlv field = ttlv_find(call->payload, TAG_UNIQUE_IDENTIFIER);
     const ProtobufCBinaryData uid = field.tag ? field.value : km_text_bytes(call->placeholder);
-    uint8_t id[KMIP_ID_MAX];
-    struct kmip_search search = {.id = km_bytes(id, uid.len / 2)};
+    const Kmw__Object *key = NULL;
 
     if (uid.len == 0)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no Unique Identifier");
-    if (uid.len % 2 != 0 || uid.len > 2 * sizeof(id) ||
-        !km_hex_decode((const char *)uid.data, id, search.id.len))
-        return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "this Unique Identifier is not from keymoot");
 
-    KMIP_STEP(load_next(call, &search));
-    if (!call->object.key)
+    KMIP_STEP(kmip_uid_find(call, uid, &key));
+    if (!key)
         return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "namespace '%s' has no object %.*s",
-                         call->caller->name_space, (int)uid.len, (char *)uid.data);
-
-    /* An application's key can have any id. Refuse to guess which key is meant. */
-    for (size_t i = search.position; i < call->page->objects->n_objects; i++)
-        if (call->page->objects->objects[i]->state != KMW__KEY_STATE__KEY_DESTROYED)
-            return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
-                             "several keys have the id %s; see `keymoot key list`",
-                             call->object.uid);
-    return KMIP_OK;
-}
-
-enum kmip_result kmip_locate(struct kmip_call *call)
-{
-    const int64_t deadline_ms = km_now_ms() + LOCATE_TIME_MAX_MS;
-    const int64_t n_max = ttlv_find_number(call->payload, TAG_MAXIMUM_ITEMS, 0);
-    const int64_t storage = ttlv_find_number(call->payload, TAG_STORAGE_STATUS_MASK, 0);
-    int64_t n_skipped = ttlv_find_number(call->payload, TAG_OFFSET_ITEMS, 0);
-    int64_t n = 0;
-    struct kmip_search search = {
-        .name = ttlv_find(kmip_attribute(call->payload, "Name"), TAG_NAME_VALUE).value,
-    };
-
-    if (n_max < 0 || n_skipped < 0)
-        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "Maximum Items or Offset Items is negative");
-    if (storage != 0 && !(storage & ONLINE_STORAGE))
-        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "archival storage is not supported");
-
-    /* Percona's client always asks for the default member of a group, and expects all of them. */
-    if (ttlv_find_number(call->payload, TAG_OBJECT_GROUP_MEMBER, 0) == FRESH_MEMBER)
-        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "Group Member Fresh is not supported");
-
-    /* Some clients wrap their conditions. To ignore those would give them the wrong key. */
-    for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);)
-        if (field.tag != TAG_ATTRIBUTE && field.tag != TAG_MAXIMUM_ITEMS &&
-            field.tag != TAG_OFFSET_ITEMS && field.tag != TAG_STORAGE_STATUS_MASK &&
-            field.tag != TAG_OBJECT_GROUP_MEMBER)
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                             "Locate needs its Attributes directly in the payload");
-
-    while (n_max == 0 || n < n_max) {
-        if (km_now_ms() >= deadline_ms)
-            return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "the search took too long");
-
-        KMIP_STEP(load_next(call, &search));
-        if (!call->object.key)
-            break;
-        if (!kmip_matches(&call->object, call->payload) || n_skipped-- > 0)
-            continue;
-
-        ttlv_put_bytes(call->out, TAG_UNIQUE_IDENTIFIER, km_text_bytes(call->object.uid));
-        memcpy(call->placeholder, call->object.uid, sizeof(call->placeholder));
-        n++;
-    }
-
-    if (n != 1)
-        call->placeholder[0] = '\0';
-    return KMIP_OK;
+                         call->caller->name_space, (int)MIN(uid.len, KMIP_UID_MAX),
+                         (char *)uid.data);
+    return read_object(call, key);
 }
 
 /* --- creating --- */
@@ -203,22 +140,21 @@ static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
                                    ProtobufCBinaryData value, struct kmip_draft *draft)
 {
     const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
-    uint8_t id[NEW_ID_LEN];
+    struct kmip_id id;
+
+    KMIP_STEP(kmip_uid_assign(call, kmip_attribute(list, "Unique Identifier"), &id));
+
     const struct kmip_new_key key = {
-        .id = km_bytes(id, sizeof(id)),
+        .id = km_bytes(id.data, id.len),
         .value = value,
-        .type = type,
+        .is_aes = type == KMIP_SYMMETRIC_KEY && 8 * value.len <= KMIP_AES_BITS_MAX,
         .is_sensitive = ttlv_number(kmip_attribute(list, "Sensitive"), false),
         .is_extractable = ttlv_number(kmip_attribute(list, "Extractable"), true),
         .usage_mask = ttlv_number(kmip_attribute(list, "Cryptographic Usage Mask"),
                                   KMIP_MAY_ENCRYPT | KMIP_MAY_DECRYPT),
     };
 
-    if (RAND_bytes(id, sizeof(id)) != 1)
-        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "cannot generate random bytes");
-
     /* Each key needs a label of its own, so the identifier is the default name. */
-    km_hex_encode(id, sizeof(id), call->placeholder, sizeof(call->placeholder));
     if (draft->name.len == 0)
         draft->name = km_text_bytes(call->placeholder);
 
@@ -249,6 +185,8 @@ enum kmip_result kmip_create(struct kmip_call *call)
 
     if (ttlv_find_number(call->payload, TAG_OBJECT_TYPE, 0) != KMIP_SYMMETRIC_KEY)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "Create supports only symmetric keys");
+    if (kmip_attribute(list, "Unique Identifier").tag)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "only Register takes a Unique Identifier");
 
     KMIP_STEP(kmip_draft_new(call, list, &draft));
     KMIP_STEP(check_aes(call, algorithm, bits));
@@ -262,9 +200,9 @@ static uint32_t tag_of(int64_t type)
     return type == KMIP_SECRET_DATA ? TAG_SECRET_DATA : TAG_SYMMETRIC_KEY;
 }
 
-static enum kmip_result check_format(struct kmip_call *call, int64_t type, int64_t format)
+static enum kmip_result check_format(struct kmip_call *call, int64_t format)
 {
-    if (format == FORMAT_RAW || (format == FORMAT_OPAQUE && type == KMIP_SECRET_DATA))
+    if (format == FORMAT_RAW || format == FORMAT_OPAQUE)
         return KMIP_OK;
     return KMIP_FAIL(call, KMIP_KEY_FORMAT_NOT_SUPPORTED,
                      "this key format is not supported; use Raw");
@@ -287,16 +225,23 @@ enum kmip_result kmip_register(struct kmip_call *call)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
                          "a Key Value that is wrapped or has attributes is not supported");
 
-    KMIP_STEP(check_format(call, type, ttlv_find_number(block, TAG_KEY_FORMAT_TYPE, FORMAT_RAW)));
+    KMIP_STEP(check_format(call, ttlv_find_number(block, TAG_KEY_FORMAT_TYPE, FORMAT_RAW)));
     if (material.type != TTLV_BYTES || material.value.len == 0)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the object has no Key Material");
 
     KMIP_STEP(kmip_draft_new(call, list, &draft));
     if (type == KMIP_SYMMETRIC_KEY) {
+        const int64_t bits = 8 * (int64_t)material.value.len;
         int64_t algorithm = ttlv_number(kmip_attribute(list, "Cryptographic Algorithm"), 0);
 
         algorithm = ttlv_find_number(block, TAG_CRYPTOGRAPHIC_ALGORITHM, algorithm);
-        KMIP_STEP(check_aes(call, algorithm, 8 * (int64_t)material.value.len));
+
+        /* XTS keys and Rook's passphrases come as AES keys too. They are stored like secret data,
+         * so only this field tells their type. */
+        if (algorithm == KMIP_AES && (bits == 512 || bits == 1024))
+            ttlv_put_number(&draft.out, TAG_OBJECT_TYPE, KMIP_SYMMETRIC_KEY);
+        else
+            KMIP_STEP(check_aes(call, algorithm, bits));
     }
 
     /* Clients check that they get these fields back, so store them beside the attributes. */
@@ -308,33 +253,46 @@ enum kmip_result kmip_register(struct kmip_call *call)
 /* --- reading --- */
 
 /* Clients know no versions, so give the key a CKA_KEYMOOT_KMIP, which ends its rotation, before its
- * value leaves the cluster. A key that only encrypts in the cluster can still be rotated. */
+ * value leaves the cluster. A key that only encrypts in the cluster can still be rotated.
+ * Likewise, a key stops being fresh first, so that it is never fresh once it has been served. */
 static enum kmip_result prepare_export(struct kmip_call *call)
 {
+    const bool is_fresh = kmip_is_fresh(&call->object);
     struct kmip_draft draft;
+    uint8_t bytes[8];
 
-    if (call->object.stored.tag || kmip_has_flag(&call->object, CKA_SENSITIVE) ||
-        !kmip_has_flag(&call->object, CKA_EXTRACTABLE))
+    if (!kmip_is_readable(&call->object) || (call->object.stored.tag && !is_fresh))
         return KMIP_OK;
 
     kmip_draft_copy(&call->object, &draft);
+    if (is_fresh)
+        kmip_draft_set(&draft, "Fresh", ttlv_of_number(TTLV_BOOLEAN, false, bytes));
 
     enum kmip_result result = kmip_store_update(call, &draft);
     if (result != KMIP_OK)
-        return KMIP_FAIL(call, result, "cannot mark the key as one of KMIP: %s",
+        return KMIP_FAIL(call, result, "cannot mark the key as fetched through KMIP: %s",
                          call->error.reason);
     return KMIP_OK;
+}
+
+static int64_t format_of(const struct kmip_object *object)
+{
+    const int64_t usual = object->type == KMIP_SECRET_DATA ? FORMAT_OPAQUE : FORMAT_RAW;
+
+    return ttlv_find_number(object->stored, TAG_KEY_FORMAT_TYPE, usual);
 }
 
 enum kmip_result kmip_get(struct kmip_call *call)
 {
     const struct kmip_object *object = &call->object;
+    const int64_t format = ttlv_find_number(call->payload, TAG_KEY_FORMAT_TYPE, format_of(object));
     struct ttlv_writer *out = call->out;
-    int64_t format = object->type == KMIP_SECRET_DATA ? FORMAT_OPAQUE : FORMAT_RAW;
 
-    format = ttlv_find_number(object->stored, TAG_KEY_FORMAT_TYPE, format);
-    format = ttlv_find_number(call->payload, TAG_KEY_FORMAT_TYPE, format);
-    KMIP_STEP(check_format(call, object->type, format));
+    if (ttlv_find(call->payload, TAG_KEY_COMPRESSION_TYPE).tag)
+        return KMIP_FAIL(call, KMIP_KEY_COMPRESSION_NOT_SUPPORTED,
+                         "key compression is not supported");
+
+    KMIP_STEP(check_format(call, format));
     KMIP_STEP(prepare_export(call));
 
     size_t start = ttlv_begin(out, tag_of(object->type));
@@ -356,6 +314,28 @@ enum kmip_result kmip_get(struct kmip_call *call)
 
     ttlv_end(out, block);
     ttlv_end(out, start);
+    return KMIP_OK;
+}
+
+enum kmip_result kmip_put_digest(struct kmip_call *call)
+{
+    uint8_t digest[SHA256_DIGEST_LENGTH];
+
+    /* The value passes through the response's buffer, which is made for keys, and is wiped. */
+    size_t start = ttlv_begin(call->out, TAG_KEY_VALUE);
+    KMIP_STEP(kmip_store_export(call));
+
+    const struct ttlv material = ttlv_find(ttlv_end(call->out, start), TAG_KEY_MATERIAL);
+    if (!material.tag)
+        return KMIP_FAIL(call, KMIP_RESPONSE_TOO_LARGE, "the response is full; ask for less");
+    if (!SHA256(material.value.data, material.value.len, digest))
+        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "cannot compute the digest");
+    ttlv_truncate(call->out, start);
+
+    ttlv_put_number(call->out, TAG_HASHING_ALGORITHM, HASH_SHA_256);
+    ttlv_put_bytes(call->out, TAG_DIGEST_VALUE, km_bytes(digest, sizeof(digest)));
+    if (call->minor >= 1)
+        ttlv_put_number(call->out, TAG_KEY_FORMAT_TYPE, format_of(&call->object));
     return KMIP_OK;
 }
 

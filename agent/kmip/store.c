@@ -135,13 +135,15 @@ static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
     /* The policy's denials have the same code, so look whether the name is in use. */
     struct kmip_search search = {.name = draft->name};
     const Kmw__Object *other = NULL;
+    const bool is_renaming = body->descriptor == &kmw__object_set__descriptor;
+    const enum kmip_result conflict = is_renaming ? KMIP_ILLEGAL_OPERATION : KMIP_INVALID_FIELD;
 
     KMIP_STEP(kmip_store_next(call, &search, &other));
     if (other && other->state == KMW__KEY_STATE__KEY_DESTROYED)
-        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+        return KMIP_FAIL(call, conflict,
                          "key '%s' keeps its name until it is erased; choose another name", label);
     if (other)
-        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+        return KMIP_FAIL(call, conflict,
                          "key '%s' exists already; locate it, or choose another name", label);
     return result;
 }
@@ -149,7 +151,7 @@ static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
 enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new_key *key,
                                    struct kmip_draft *draft)
 {
-    const bool is_aes = key->type == KMIP_SYMMETRIC_KEY;
+    const bool is_aes = key->is_aes;
     struct key_template template;
 
     key_template_init(&template);
@@ -165,6 +167,10 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
     key_template_add_bool(&template, CKA_SIGN, false);
     key_template_add_bool(&template, CKA_VERIFY, false);
     key_template_add_bool(&template, CKA_COPYABLE, is_aes); /* see is_secret_data in the server */
+
+    /* The value may be a password, and a check value would confirm a guess without an export. */
+    if (!is_aes)
+        key_template_add(&template, CKA_CHECK_VALUE, "", 0);
 
     if (key->value.data) {
         Kmw__ObjectCreate import = KMW__OBJECT_CREATE__INIT;
@@ -221,6 +227,13 @@ enum kmip_result kmip_store_destroy(struct kmip_call *call)
 
 /* --- uses --- */
 
+static enum kmip_result refusal_of_export(const struct kmip_call *call)
+{
+    if (call->minor < 4)
+        return KMIP_PERMISSION_DENIED;
+    return kmip_has_flag(&call->object, CKA_EXTRACTABLE) ? KMIP_SENSITIVE : KMIP_NOT_EXTRACTABLE;
+}
+
 enum kmip_result kmip_store_export(struct kmip_call *call)
 {
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
@@ -239,7 +252,7 @@ enum kmip_result kmip_store_export(struct kmip_call *call)
     const Kmw__Object *object = reply->objects->objects[0];
     const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, CKA_VALUE);
     if (!attr)
-        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
+        return KMIP_FAIL(call, refusal_of_export(call),
                          "key %s cannot leave the cluster; use Encrypt and Decrypt, or a key that "
                          "was created with --readable",
                          call->object.uid);

@@ -18,6 +18,7 @@
 
 #define NAMESPACE "app"
 #define KEYS_MAX 8
+#define RANDOM_ID_LEN 8
 
 enum { ID, LABEL, TYPE, VALUE_LEN, STORED, N_ATTRS };
 
@@ -100,8 +101,12 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
     if (!call->page)
         call->page = kmw__reply__unpack(NULL, kmw__reply__pack(&page, packed), packed);
 
-    assert(search->name.len <= KMIP_NAME_MAX && search->id.len <= KMIP_ID_MAX);
+    assert(search->name.len <= KMIP_NAME_MAX && search->id.len <= sizeof(struct kmip_id));
     *ret = search->position < n_keys ? &keys[n_keys - ++search->position].object : NULL;
+
+    /* The gateway searches for both forms of an identifier, and only one of them may match. */
+    if (search->id.len > 0 && search->id.len != RANDOM_ID_LEN && search->id.data[0] != 'k')
+        *ret = NULL;
     return KMIP_OK;
 }
 
@@ -111,8 +116,7 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
     if (n_keys == KEYS_MAX)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "full");
 
-    struct key *added =
-        add_key(key->type == KMIP_SYMMETRIC_KEY ? CKK_AES : CKK_GENERIC_SECRET, key->value.len);
+    struct key *added = add_key(key->is_aes ? CKK_AES : CKK_GENERIC_SECRET, key->value.len);
 
     set(added, ID, key->id.data, key->id.len);
     return commit(call, added, draft);

@@ -97,7 +97,8 @@ tests_fuzz_fuzz_kms_SOURCES = tests/fuzz/fuzz_kms.c agent/kms/grpc.c agent/kms/k
 nodist_tests_fuzz_fuzz_kms_SOURCES = $(kms_generated)
 tests_fuzz_fuzz_kms_LDADD = $(fuzz_libs) $(NGHTTP2_LIBS)
 tests_fuzz_fuzz_kmip_SOURCES = tests/fuzz/fuzz_kmip.c agent/kmip/attributes.c agent/kmip/cipher.c \
-	agent/kmip/message.c agent/kmip/objects.c agent/kmip/ttlv.c $(fuzz_main)
+	agent/kmip/identifier.c agent/kmip/locate.c agent/kmip/message.c agent/kmip/objects.c \
+	agent/kmip/ttlv.c $(fuzz_main)
 tests_fuzz_fuzz_kmip_LDADD = $(fuzz_libs)
 tests_fuzz_fuzz_kmip_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=RAND_bytes
 tests_fuzz_fuzz_sp_SOURCES = tests/fuzz/fuzz_sp.c $(fuzz_main)

@@ -69,7 +69,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     out->version = metadata->version;
     out->state = km_reply_state(object);
     out->may_verify = km_policy_state_allows(object, KM_ACTION_VERIFY);
-    out->created_ms = km_metadata_is_named_secret(metadata) ? metadata->created_ms : 0;
+    out->created_ms = metadata->created_ms;
     out->attrs = list;
 
     if (object->version.number > 0) {

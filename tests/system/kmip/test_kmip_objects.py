@@ -2,6 +2,7 @@
 """KMIP objects are ordinary keys, and a failure never looks like a missing key."""
 
 import contextlib
+import hashlib
 import json
 import os
 import secrets
@@ -22,7 +23,8 @@ from fixture.kms import STARTER_POLICY
 from fixture.members import PEER_PORT_OFFSET
 from fixture.network import Network
 from fixture.production_case import ProductionCase
-from fixture.ttlv import KmipClient, KmipError, attributes, creation, date, enums, operation, result
+from fixture.ttlv import KmipClient, KmipError, attributes, creation, date, enums, operation
+from fixture.ttlv import registration, result
 
 ACTIVE = {"Activation Date": date(0)}
 
@@ -170,6 +172,24 @@ class Objects(SharedGatewayTest, ApprovalTest):
                 with self.fails("PERMISSION_DENIED", "rule no"):
                     step()
             step()
+
+    def test_a_digest_needs_what_the_value_needs(self):
+        client = self.client
+        uid = client.register(b"guessable", "ruled-password", None, PASSWORD)
+
+        with self.forbidden("[export]", "class: ruled"):
+            self.assertNotIn("Digest", client.attributes(uid))
+            with self.fails("PERMISSION_DENIED", "rule no"):
+                client.attributes(uid, "Digest")
+
+        (digest,) = client.attributes(uid, "Digest")["Digest"]
+        self.assertEqual(digest["DIGEST_VALUE"], hashlib.sha256(b"guessable").digest())
+
+    def test_a_kept_identifier_is_taken_until_its_key_is_erased(self):
+        values = {"Unique Identifier": "42"}
+        self.client.call("DESTROY", self.client.register(os.urandom(32), "kept-moved", values))
+        with self.fails("INVALID_FIELD", "waits to be erased"):
+            self.client.register(os.urandom(32), "successor", values)
 
     def test_get_revoke_and_destroy_wait_for_approvals(self):
         client = self.client
@@ -398,27 +418,32 @@ class ThreeServers(KmipTest):
         clients = [self.connect(gateway) for gateway in (self.gateway, second) * 3]
         pool = self.enterContext(ThreadPoolExecutor(len(clients)))
 
-        def assert_one_wins(name, items):
+        def assert_one_wins(name, items, reason):
             futures = [pool.submit(client.send, item) for client, item in zip(clients, items)]
             winners = []
             for future in futures:
                 try:
                     winners.append(future.result()["UNIQUE_IDENTIFIER"])
                 except KmipError as error:
-                    self.assertRegex(str(error), "^INVALID_FIELD: .*exists already")
+                    self.assertRegex(str(error), f"^{reason}: .*exists already")
 
             self.assertEqual(len(winners), 1)
             self.assertEqual([client.locate(name) for client in clients[:2]], [winners] * 2)
 
         uids = [client.create() for client in clients]
         for n in range(4):
-            assert_one_wins(f"new-{n}", [creation(f"new-{n}")] * len(clients))
+            assert_one_wins(f"new-{n}", [creation(f"new-{n}")] * len(clients), "INVALID_FIELD")
 
             name = attributes({"Name": f"renamed-{n}"})
             renames = [operation("MODIFY_ATTRIBUTE", uid, ATTRIBUTE=name) for uid in uids]
-            assert_one_wins(f"renamed-{n}", renames)
+            assert_one_wins(f"renamed-{n}", renames, "ILLEGAL_OPERATION")
 
         numbers = range(len(clients))
+        same = {"Unique Identifier": "3"}
+        items = [registration(os.urandom(32), f"moved-{n}", same) for n in numbers]
+        results = pool.map(lambda client, item: result(*client.batch(item)), clients, items)
+        self.assertEqual(list(results).count("OK"), 1)
+
         list(pool.map(lambda n: clients[n].add(uids[0], "x-host", n), numbers))
         self.assertCountEqual(clients[0].attributes(uids[0])["x-host"], numbers)
 
@@ -493,7 +518,7 @@ class Production(ProductionCase, KmipTest):
         client.call("ACTIVATE", uid)
         for iv in (None, os.urandom(12)):
             self.assertEqual(decrypt(client, encrypt(client, uid, IV_COUNTER_NONCE=iv)), b"text")
-        with self.fails("PERMISSION_DENIED"):
+        with self.fails("SENSITIVE"):
             client.get(uid)
 
         keys = listed(self.cluster)

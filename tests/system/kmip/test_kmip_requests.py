@@ -74,8 +74,7 @@ class Requests(SharedGatewayTest):
         keys = {f"INNODBKey-{n}": os.urandom(32) for n in range(18)}
         for name, value in keys.items():
             client.call("ACTIVATE", client.register(value, name, AES_256 | group))
-        index = f"MySQLReplicationKey_{uuid.uuid4()}"
-        secret = client.register(b"password", index, group, PASSWORD)
+        secret = client.register(b"password", "secret", group, PASSWORD)
         client.register(os.urandom(32), "ungrouped", AES_256 | {"Object Group": ""})
 
         client.version = (1, 0)
@@ -88,7 +87,47 @@ class Requests(SharedGatewayTest):
         client.call("DESTROY", secret)
         default = enums.ObjectGroupMember.GROUP_MEMBER_DEFAULT
         self.assertEqual(self.pages(group, OBJECT_GROUP_MEMBER=default), found)
-        client.register(b"a new password", index, group, PASSWORD)
+
+    def test_mysql_servers_store_equal_numbers_of_their_binary_log_keys(self):
+        """The number is stored as an AES key, and each rotation replaces it under the same name."""
+        clients = [self.client, self.connect("db-2", namespace="db"), self.connect("billing")]
+        servers = {f"MySQLReplicationKey_{uuid.uuid4()}": client for client in clients}
+        stored = {}
+
+        for number in (1, 2):
+            for name, client in servers.items():
+                for uid in client.locate(name):
+                    client.revoke(uid, "UNSPECIFIED")
+                    client.call("DESTROY", uid)
+
+                stored[name] = number.to_bytes(16, "little")
+                client.call("ACTIVATE", client.register(stored[name], name))
+                for other, value in stored.items():
+                    (uid,) = servers[other].locate(other, {"State": enums.State.ACTIVE})
+                    self.assertEqual(servers[other].get(uid), value)
+
+    def test_rook_stores_a_passphrase_as_an_aes_key(self):
+        client, formats = self.client, enums.KeyFormatType
+        export = {"Cryptographic Usage Mask": enums.CryptographicUsageMask.EXPORT.value}
+
+        for form, bits in [(formats.OPAQUE, 256), (formats.RAW, 1024)]:
+            value = os.urandom(128)
+            fields = {"KEY_FORMAT_TYPE": form, "CRYPTOGRAPHIC_LENGTH": bits}
+            uid = client.register(value, None, export, **fields)
+
+            block = client.call("GET", uid)["SYMMETRIC_KEY"]["KEY_BLOCK"]
+            self.assertEqual(block["KEY_VALUE"], {"KEY_MATERIAL": value})
+            self.assertEqual(block["KEY_FORMAT_TYPE"], form.value)
+            client.call("DESTROY", uid)
+
+    def test_an_xts_key_can_only_be_fetched(self):
+        value = os.urandom(64)
+        uid = self.client.register(value, "xts", USAGE | {"Activation Date": date(0)})
+
+        self.assertEqual(self.client.locate("xts", {"Object Type": SYMMETRIC_KEY}), [uid])
+        self.assertEqual(self.client.get(uid), value)
+        with self.fails("PERMISSION_DENIED", "only be fetched"):
+            encrypt(self.client, uid)
 
     def test_a_search_continues_after_a_page_of_the_cluster(self):
         group = {"Object Group": "many"}
@@ -137,7 +176,7 @@ class Requests(SharedGatewayTest):
     def test_a_key_can_get_its_name_later(self):
         uid = self.client.create()
         self.client.add(uid, "Name", "later")
-        with self.fails("ILLEGAL_OPERATION"):
+        with self.fails("INDEX_OUT_OF_BOUNDS"):
             self.client.add(uid, "Name", "second")
         self.assertEqual(self.client.locate("later"), [uid])
 

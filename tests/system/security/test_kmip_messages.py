@@ -2,10 +2,12 @@
 """Malformed and unsupported KMIP messages, limits, and the isolation of namespaces."""
 
 import os
+import uuid
 
 from kmip.core.messages.messages import ResponseMessage
 from kmip.core.utils import BytearrayStream
 
+from fixture import ck
 from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest, decrypt, encrypt
 from fixture.ttlv import Raw, attributes, creation, date, decode, encode, enums, message
 from fixture.ttlv import operation, protocol_version, registration, result
@@ -151,8 +153,7 @@ class Messages(SharedGatewayTest):
             operation("GET", uid) | {"MESSAGE_EXTENSION": {"CRITICALITY_INDICATOR": True}},
             operation("ENCRYPT", uid, **BLOCK, INIT_INDICATOR=True),
             operation("ENCRYPT", uid, **BLOCK | {"CRYPTOGRAPHIC_PARAMETERS": ecb}),
-            operation("LOCATE", STORAGE_STATUS_MASK=2),
-            operation("LOCATE", OBJECT_GROUP_MEMBER=enums.ObjectGroupMember.GROUP_MEMBER_FRESH),
+            operation("LOCATE", ATTRIBUTE=attributes({"Digest": {"DIGEST_VALUE": bytes(32)}})),
             operation("REGISTER", OBJECT_TYPE=enums.ObjectType.PRIVATE_KEY),
             registration(bytes(32), KEY_WRAPPING_DATA={}),
             creation(None, {"Cryptographic Algorithm": enums.CryptographicAlgorithm.TRIPLE_DES}),
@@ -238,9 +239,60 @@ class Messages(SharedGatewayTest):
         sealed = encrypt(self.client, uid)
         with self.fails("PERMISSION_DENIED"):
             decrypt(self.client, sealed)
-        for protected in (uid, self.client.create(None, {"Extractable": False})):
-            with self.fails("PERMISSION_DENIED"):
-                self.client.get(protected)
+
+        unextractable = self.client.create(None, {"Extractable": False})
+        for protected, reason in [(uid, "SENSITIVE"), (unextractable, "NOT_EXTRACTABLE")]:
+            for minor, expected in [(3, "PERMISSION_DENIED"), (4, reason)]:
+                self.client.version = (1, minor)
+                with self.fails(expected):
+                    self.client.get(protected)
+                self.assertEqual(self.client.attributes(protected, "Digest"), {})
+
+    def test_secret_data_has_no_check_value(self):
+        self.client.register(b"guessable", "password", None, PASSWORD)
+        (key,) = self.user.find(LABEL=b"db/password").objects.objects
+        self.assertNotIn(ck.CKA_CHECK_VALUE, [attr.type for attr in key.attrs])
+
+    def test_a_key_of_another_server_keeps_its_identifier_in_each_namespace(self):
+        clients = [self.client, self.connect("db2")]
+        random = uuid.uuid4()
+
+        for uid in ("3", "10", "AB", "ab", str(random), random.hex, "a/é %s", "u" * 128):
+            values = [os.urandom(32) for _ in clients]
+            for client, value in zip(clients, values):
+                self.assertEqual(client.register(value, None, {"Unique Identifier": uid}), uid)
+
+            self.assertEqual([client.get(uid) for client in clients], values)
+            self.assertEqual(self.client.locate(None, {"Unique Identifier": uid}), [uid])
+            self.assertEqual(self.results(search(uid), operation("DESTROY")), ["OK", "OK"])
+            self.assertEqual(clients[1].get(uid), values[1])
+
+    def test_a_client_cannot_take_the_identifier_of_another_object(self):
+        client, value = self.client, os.urandom(32)
+        self.gateway.keymoot("key", "create", "db/chosen", "--readable", "--id", "5ea1")
+        self.gateway.keymoot("key", "create", "db/erased", "--readable")
+        client.register(value, "moved", {"Unique Identifier": "77"})
+
+        erased = [client.create(), *client.locate("erased")]
+        for uid in erased:
+            client.revoke(uid)
+            client.call("DESTROY", uid)
+
+        for uid in (client.create(), "5ea1", "77", *erased, "", "7\0", "u" * 129):
+            with self.fails("INVALID_FIELD"):
+                client.register(os.urandom(32), "thief", {"Unique Identifier": uid})
+        with self.fails("INVALID_FIELD", "only Register"):
+            client.create(None, {"Unique Identifier": "78"})
+
+        # Another spelling names another object.
+        for uid in ("5EA1", b"kmip:db/77".hex()):
+            client.register(os.urandom(32), None, {"Unique Identifier": uid})
+        self.assertEqual(client.attributes("5ea1", "Name")["Name"][0]["NAME_VALUE"], "chosen")
+        self.assertEqual(client.get("77"), value)
+
+        self.gateway.keymoot("key", "create", "db/later", "--readable", "--id", "77")
+        with self.fails("GENERAL_FAILURE"):
+            client.get("77")
 
     def test_no_operation_reaches_another_namespace(self):
         owner, replica = self.connect("db2"), self.connect("replica", namespace="db2")
