@@ -15,6 +15,7 @@ prometheusexamplesdir = $(examplesdir)/prometheus
 p11kit_DATA = contrib/keymoot.module
 pkgdata_DATA = contrib/openssl.cnf
 dist_examples_DATA = conf/backup.conf conf/client.conf conf/server.conf
+dist_examples_SCRIPTS = contrib/move-kmip-keys
 dist_policyexamples_DATA = conf/policy/kmip.yaml conf/policy/migration.yaml \
 	conf/policy/production.yaml conf/policy/starter.yaml conf/policy/workloads.yaml
 dist_grafanaexamples_DATA = contrib/grafana/keymoot.json

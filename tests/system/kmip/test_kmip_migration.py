@@ -1,0 +1,123 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Follows docs/guides/migrate-from-pykmip.md with PyKMIP's server."""
+
+import os
+import subprocess
+import sys
+
+from kmip.core import enums
+
+from fixture.cluster import BASE_PORT
+from fixture.daemon import start_daemon
+from fixture.environment import SOURCE
+from fixture.guide import GuideTest
+from fixture.kmip import Gateway
+from fixture.kmip_case import PASSWORD
+from fixture.kms import snippet
+from fixture.ttlv import KmipClient
+
+GUIDE = "guides/migrate-from-pykmip.md"
+USAGE = {"Cryptographic Usage Mask": 12}
+TAPE = {"APPLICATION_NAMESPACE": "LIBRARY-LTO", "APPLICATION_DATA": "1"}
+KEPT = ("State", "Object Type", "Object Group", "Application Specific Information", *USAGE)
+
+# Debian's server calls ssl.wrap_socket, which Python 3.12 has removed. Its two helper processes,
+# which watch for new policies, would outlive the test.
+SERVER = """
+import multiprocessing.dummy, os, ssl, sys
+from kmip.services.server import KmipServer, monitor
+
+def wrap_socket(socket, certfile, keyfile, ca_certs, **_):
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca_certs)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(certfile, keyfile)
+    return context.wrap_socket(socket, server_side=True, do_handshake_on_connect=False)
+
+ssl.wrap_socket = wrap_socket
+multiprocessing.Manager = multiprocessing.dummy.Manager
+monitor.PolicyDirectoryMonitor.start = lambda self: None
+
+os.chdir(sys.argv[1])
+server = KmipServer(
+    hostname=sys.argv[2], port=int(sys.argv[3]), auth_suite="TLS1.2", config_path=None,
+    certificate_path=os.path.abspath("nas.crt"), key_path=os.path.abspath("nas.key"),
+    ca_path=os.path.abspath("ca.crt"), log_path=os.path.abspath("server.log"),
+    policy_path=os.getcwd(), database_path=os.path.abspath("pykmip.db"),
+    enable_tls_client_auth=False, tls_cipher_suites=[])
+server.start()
+server.serve()
+"""
+
+
+class FromPyKmip(GuideTest):
+    def start_old_server(self, directory, address):
+        """One self-signed certificate serves as the CA's, the server's and the client's."""
+        directory.mkdir()
+        command = "openssl req -x509 -newkey rsa:2048 -noenc -keyout nas.key -out nas.crt"
+        command += f" -subj /CN=nas -addext subjectAltName=IP:{address[0]}"
+        command += " && cp nas.crt ca.crt && cp nas.crt ca.pem && cat nas.crt nas.key >client.pem"
+        subprocess.run(command, shell=True, cwd=directory, check=True, capture_output=True)
+
+        command = [sys.executable, "-c", SERVER, directory, address[0], str(address[1])]
+        start_daemon(self, directory, command, address)
+
+    def setUp(self):
+        self.cluster = self.start_cluster()
+        self.cluster.new_token("kmip")
+        gateway = Gateway.under_sample_policy(self, self.cluster).start()
+        files = gateway.add_client("nas")
+
+        host, port = gateway.address
+        old_files, old_port = self.cluster.directory / "pykmip", BASE_PORT + 80
+        self.start_old_server(old_files, (host, old_port))
+
+        text = snippet("move.conf", GUIDE)
+        text = text.replace("pykmip.example.com\nport = 5696", f"{host}\nport = {old_port}")
+        text = text.replace("kmip.example.com\nport = 5696", f"{host}\nport = {port}")
+        text = text.replace("/etc/pykmip", str(old_files)).replace("/etc/kmip", str(files))
+        (self.cluster.directory / "move.conf").write_text(text)
+        (self.cluster.directory / "move-kmip-keys").symlink_to(SOURCE / "contrib/move-kmip-keys")
+
+        self.old = self.enterContext(KmipClient((host, old_port), old_files, version=(1, 2)))
+        self.new = self.enterContext(KmipClient(gateway.address, files, version=(1, 2)))
+
+    def fill_old_server(self):
+        old, disks = self.old, USAGE | {"Object Group": "disks"}
+
+        old.create("pool", USAGE)
+        old.create("pool", USAGE | {"Application Specific Information": TAPE})
+        old.register(b"password", "disk-password", USAGE, PASSWORD)
+        old.register(os.urandom(64), "xts", USAGE)
+        uids = [old.create(None, disks) for _ in range(6)]
+
+        for uid in uids[:3]:
+            old.call("ACTIVATE", uid)
+        old.revoke(uids[0])
+        old.revoke(uids[1], "KEY_COMPROMISE")
+
+    def test_keys_keep_their_identifiers_values_and_states(self):
+        old, new = self.old, self.new
+        self.fill_old_server()
+        uids = [str(number) for number in range(1, 11)]
+
+        for _ in ("first run", "repetition"):
+            self.run_guide(f"docs/{GUIDE}")
+            self.assertCountEqual(new.locate(), uids)
+            for uid in uids:
+                self.assertEqual(new.get(uid), old.get(uid))
+                self.assertEqual(new.attributes(uid, *KEPT), old.attributes(uid, *KEPT))
+        self.assertEqual(new.locate("pool"), ["2"])
+
+        # Neither an unsupported key nor another key under the same identifier passes for moved.
+        weak = {"Cryptographic Algorithm": enums.CryptographicAlgorithm.TRIPLE_DES}
+        old.create(None, USAGE | weak | {"Cryptographic Length": 192})
+        new.register(os.urandom(32), None, {"Unique Identifier": old.create(None, USAGE)})
+
+        opaque = {"OPAQUE_DATA_TYPE": enums.OpaqueDataType.NONE, "OPAQUE_DATA_VALUE": b"data"}
+        kind = enums.ObjectType.OPAQUE_DATA
+        old.call("REGISTER", OBJECT_TYPE=kind, TEMPLATE_ATTRIBUTE={}, OPAQUE_OBJECT=opaque)
+
+        result = self.run_command("./move-kmip-keys move.conf")
+        self.assertEqual(result.status, 1)
+        self.assertRegex(result.output, "11: LEFT OUT: .*only AES.*\n12: LEFT OUT: .*another value")
+        self.assertRegex(result.output, "13: LEFT OUT: only symmetric.*\n10 of 13 objects")
