@@ -15,6 +15,16 @@ static void print_finding(void *name, const char *message)
     km_print_hanging(stderr, 2, "%s:%s\n", *(const char **)name, message);
 }
 
+/* A km_finding_fn like print_finding, which also records the error for --json. */
+static void print_error(void *name, const char *message)
+{
+    char text[PATH_MAX + KM_ERROR_REASON_MAX];
+
+    snprintf(text, sizeof(text), "%s:%s", *(const char **)name, message);
+    km_result_set_error(text, NULL /* remedy */, NULL /* request */);
+    print_finding(name, message);
+}
+
 enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)
 {
     struct km_error error = {0};
@@ -32,7 +42,7 @@ enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
     if (km_policy_parse((const char *)text, len, ret, &error) == KM_OK)
         return CLI_OK;
 
-    print_finding(&name, error.reason);
+    print_error(&name, error.reason);
     return CLI_CONF;
 }
 
@@ -47,7 +57,7 @@ enum cli_exit policy_file_load(const char *path, struct km_policy **ret)
 
 static enum cli_exit check(const char *name, const struct km_policy *policy)
 {
-    return km_policy_report_errors(policy, km_utc_ms(), print_finding, &name) ? CLI_FAILED : CLI_OK;
+    return km_policy_report_errors(policy, km_utc_ms(), print_error, &name) ? CLI_FAILED : CLI_OK;
 }
 
 enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len)

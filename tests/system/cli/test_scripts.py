@@ -78,6 +78,10 @@ class Scripts(Commands, ApprovalTest):
         self.assertEqual(error["rule"], "two")
         self.assertEqual(self.show(error["approval_id"])["state"], "pending")
 
+        Path("invalid.yaml").write_text("format: 1\nrulez: []\n")
+        error = self.result(None, "policy check invalid.yaml", status=5)["error"]
+        self.assertRegex(error["message"], "^invalid.yaml:2:1: ")
+
         # The words of a message decide nothing.
         process = self.cluster.keymoot("policy", "check", "approval 0123456789abcdef is pending .")
         self.assertRegex(process.stderr, "^keymoot: error: ")
