@@ -138,6 +138,7 @@ static bool discard_pending_reply(struct km_conn *conn, int64_t now)
         km_channel_open(conn->channel, frame, len, &part, &len, &has_more) != KM_OK || has_more)
         return false;
 
+    km_channel_wipe(conn->channel);
     conn->discard_until = 0;
     return true;
 }

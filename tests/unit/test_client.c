@@ -14,6 +14,7 @@
 #include "common/client/hedging.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/wire/tls.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
 
@@ -268,6 +269,31 @@ static void a_slow_server_is_hedged_then_avoided_then_used_again(void **state)
     assert_int_equal(net_random(client, 32), KM_OK);
     assert_int_equal(servers[0].n_calls, 5);
 
+    km_client_free(client);
+    net_stop_three(servers);
+}
+
+static void the_losing_reply_of_a_hedged_request_is_wiped(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+    net_start_three(servers);
+
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
+    struct km_conn *loser = NULL;
+
+    servers[0].holds_replies = true;
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_late == 1);
+    manual_clock_advance(HEDGE_USE_MS);
+    assert_int_equal(call_finish(&call), KM_OK);
+
+    servers[0].holds_replies = false;
+    WAIT_UNTIL(loser || (loser = km_pool_take(client->pool, 0)));
+    assert_int_equal(loser->channel->plain_len, 0);
+
+    km_pool_put(client->pool, loser);
     km_client_free(client);
     net_stop_three(servers);
 }
@@ -847,6 +873,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_stalled_handshake_starts_a_parallel_connection),
         MANUAL_CLOCK_TEST(the_tls_handshake_starts_before_the_server_greets),
         MANUAL_CLOCK_TEST(a_slow_server_is_hedged_then_avoided_then_used_again),
+        MANUAL_CLOCK_TEST(the_losing_reply_of_a_hedged_request_is_wiped),
         MANUAL_CLOCK_TEST(a_late_reply_is_accepted_while_the_hedge_connects),
         MANUAL_CLOCK_TEST(a_futile_hedge_is_not_repeated),
         MANUAL_CLOCK_TEST(a_slow_reply_after_a_pause_does_not_restore_the_long_hedging_delay),
