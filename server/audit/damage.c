@@ -8,17 +8,17 @@
  * every number that was ever used, committed or not, and it makes the record easy to find again.
  * Verification starts at the newest such record, so each damage is reported once.
  */
+#include "common/audit/fields.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/sanitize.h"
 #include "common/util/try.h"
 
 #include "server/audit/audit_private.h"
 
 #include <inttypes.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/param.h>
 
 #define DAMAGE_STEP UINT64_C(1000000000)
@@ -125,7 +125,6 @@ bool km_audit_write_damage(struct km_audit *audit)
 
 static void load_damage_record(struct km_audit *audit, uint64_t sequence)
 {
-    static const char member[] = ",\"reason\":\"";
     KM_CLEANUP(km_segment_closep) struct km_segment_reader *reader = NULL;
     struct km_audit_record record;
     struct km_audit_link link;
@@ -136,16 +135,16 @@ static void load_damage_record(struct km_audit *audit, uint64_t sequence)
         link.self.sequence != sequence || !km_audit_line_has_op(record.line, record.len, DAMAGE_OP))
         return;
 
-    const char *reason = strstr(record.line, member);
-    int len = 0;
+    json_auto_t *fields = km_audit_fields_parse(record.line, record.len);
+    char reason[KM_ERROR_REASON_MAX];
 
-    reason = reason ? reason + strlen(member) : "";
-    while (reason[len] >= ' ' && reason[len] <= '~' && reason[len] != '"')
-        len++;
+    /* The record may be forged, and its reason is shown in a warning. */
+    km_audit_field_text(fields, "reason", reason, sizeof(reason));
+    km_sanitize_text(reason);
 
     audit->damage.sequence = sequence;
     audit->damage.utc_ms = link.time_ms;
-    km_error_set(&audit->damage.cause, "%.*s", len, reason);
+    km_error_set(&audit->damage.cause, "%s", reason);
 }
 
 void km_audit_load_damage(struct km_audit *audit)
@@ -253,14 +252,12 @@ bool km_audit_compare(struct km_audit *audit, const struct km_audit_chain *commi
 
 static void note_drop(struct km_audit_verifier *verifier, const struct km_audit_record *record)
 {
-    static const char member[] = ",\"last\":";
-
     if (verifier->unexplained == 0 ||
         !km_audit_line_has_op(record->line, record->len, "audit.drop"))
         return;
 
-    const char *last = strstr(record->line, member);
-    if (last && strtoull(last + strlen(member), NULL, 10) >= verifier->unexplained)
+    json_auto_t *fields = km_audit_fields_parse(record->line, record->len);
+    if (km_audit_field_number(json_object_get(fields, "args"), "last") >= verifier->unexplained)
         verifier->unexplained = 0;
 }
 

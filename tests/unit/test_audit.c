@@ -816,6 +816,23 @@ static void a_cut_log_does_not_reuse_sequence_numbers(void **state)
     assert_contains(read_dir(dir, "audit.damage").match, hash);
 }
 
+static void the_reason_for_damage_is_the_same_after_a_restart(void **state)
+{
+    (void)state;
+    static const char reason[] = "the file \"a\\b\" is missing";
+
+    open_log();
+    put(3);
+    km_audit_report_damage(audit, reason, NULL);
+    maintain_in(0);
+    put(1);
+    open_log();
+
+    struct km_audit_status now = status();
+    assert_int_not_equal(now.damage_ms, 0);
+    assert_contains(now.warnings[now.n_warnings - 1].reason, reason);
+}
+
 static void an_edited_record_is_not_taken_for_a_torn_tail(void **state)
 {
     (void)state;
@@ -984,6 +1001,7 @@ int main(void)
         TEST(a_rebuilt_server_keeps_the_old_log_as_a_copy),
         TEST(an_incomplete_tail_is_not_damage),
         TEST(a_cut_log_does_not_reuse_sequence_numbers),
+        TEST(the_reason_for_damage_is_the_same_after_a_restart),
         TEST(an_edited_record_is_not_taken_for_a_torn_tail),
         TEST(a_rewritten_log_is_not_committed),
         TEST(a_rewritten_log_of_the_same_length_is_found),
