@@ -23,6 +23,7 @@
 #define DATA_MAX 65536 /* bytes of a label, shared data, info or salt */
 #define PARTS_MAX 64   /* data parameters of SP 800-108 */
 #define PASSWORD_MAX 4096
+#define ADDRESS_MIN 65536 /* no process keeps a variable at a lower address */
 
 CK_RV km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len)
 {
@@ -302,13 +303,13 @@ static CK_RV read_sp800_feedback(const void *p, Kmw__Mechanism *param)
 }
 
 /* PKCS#11 v2.40 declares ulPasswordLen as a pointer by mistake; later versions store the length
- * itself in the same place. A value above PASSWORD_MAX is taken to be the pointer. */
+ * itself in the same place. A value that can be an address is taken to be the pointer. */
 static CK_RV read_pbkdf2(const void *p, Kmw__Mechanism *param)
 {
     const CK_PKCS5_PBKD2_PARAMS2 *kdf = p;
     CK_ULONG len = kdf->ulPasswordLen;
 
-    if (len > PASSWORD_MAX)
+    if (len >= ADDRESS_MIN)
         len = *((const CK_PKCS5_PBKD2_PARAMS *)p)->ulPasswordLen;
     KM_REQUIRE(kdf->saltSource == CKZ_SALT_SPECIFIED && kdf->iterations > 0,
                CKR_MECHANISM_PARAM_INVALID);

@@ -484,6 +484,13 @@ static void pbkdf2_derives_keys_from_passwords(void **state)
     RV(C_GenerateKey(s, &m, t, 4, &key), CKR_KEY_SIZE_RANGE);
     old.iterations = 0;
     RV(C_GenerateKey(s, &m, t, 4, &key), CKR_MECHANISM_PARAM_INVALID);
+
+    /* The length of a password that is too long is not taken for a pointer. */
+    static CK_UTF8CHAR long_password[5000];
+    p.pPassword = long_password;
+    p.ulPasswordLen = sizeof(long_password);
+    m.pParameter = &p;
+    RV(C_GenerateKey(s, &m, t, 4, &key), CKR_MECHANISM_PARAM_INVALID);
 }
 
 static void simple_derivations_give_the_expected_values(void **state)
