@@ -443,7 +443,7 @@ CK_RV km_remote_use(struct km_session *session, struct km_operation *op, const u
         use.generation = op->pin_generation;
     }
 
-    if (op->kind == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA)
+    if (km_operation_base_kind(op) == KM_OP_SIGN && op->mech->key_type == CKK_SLH_DSA)
         request.timeout_ms = KM_SLOW_TIMEOUT_MS;
     request.needs_hsm = op->key->object->needs_hsm;
 
