@@ -95,8 +95,11 @@ static CK_RV copy_to_local(struct km_session *session, const struct km_cached_ob
     Kmw__Object *object = NULL;
     KM_CLEANUP(km_secret_reply_freep) Kmw__Reply *reply = NULL;
 
-    if (is_sealed)
+    if (is_sealed) {
         KM_TRY(km_remote_get_secrets(session, source, &reply));
+        km_session_end_export(session);
+    }
+
     KM_TRY(km_session_object_copy(is_sealed ? reply->objects->objects[0] : source->object, template,
                                   is_so, &object));
     return add_local_object(session, object, NULL, ret);
