@@ -20,7 +20,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define BLOCK 16
 #define CHACHA20_BLOCK 64
 #define SEMIBLOCK 8            /* of AES key wrap */
 #define CHUNK (1024u * 1024)   /* maximum bytes per request; a multiple of every unit */
@@ -53,16 +52,16 @@ static const struct rule {
     unsigned len_min;  /* SAME: the minimum length of a message */
     unsigned multiple; /* SAME: its length is a multiple of this */
 } rules[KM_MS_COUNT] = {
-    [KM_MS_ECB] = {INDEPENDENT, BLOCK, SAME, 0, BLOCK},
-    [KM_MS_CBC] = {CIPHERTEXT, BLOCK, SAME, 0, BLOCK},
-    [KM_MS_CBC_PAD] = {CIPHERTEXT, BLOCK, PADDED, 0, 0},
+    [KM_MS_ECB] = {INDEPENDENT, KM_BLOCK, SAME, 0, KM_BLOCK},
+    [KM_MS_CBC] = {CIPHERTEXT, KM_BLOCK, SAME, 0, KM_BLOCK},
+    [KM_MS_CBC_PAD] = {CIPHERTEXT, KM_BLOCK, PADDED, 0, 0},
     [KM_MS_CFB8] = {CIPHERTEXT, 1, SAME, 0, 1},
-    [KM_MS_CFB128] = {CIPHERTEXT, BLOCK, SAME, 0, 1},
-    [KM_MS_OFB] = {KEY_STREAM, BLOCK, SAME, 0, 1},
+    [KM_MS_CFB128] = {CIPHERTEXT, KM_BLOCK, SAME, 0, 1},
+    [KM_MS_OFB] = {KEY_STREAM, KM_BLOCK, SAME, 0, 1},
     [KM_MS_CTR] = {COUNTER, 1, SAME, 0, 1},
     [KM_MS_CHACHA20] = {COUNTER, 1, SAME, 0, 1},
-    [KM_MS_CTS] = {WHOLE, 0, SAME, BLOCK, 1},
-    [KM_MS_XTS] = {WHOLE, 0, SAME, BLOCK, 1},
+    [KM_MS_CTS] = {WHOLE, 0, SAME, KM_BLOCK, 1},
+    [KM_MS_XTS] = {WHOLE, 0, SAME, KM_BLOCK, 1},
     [KM_MS_GCM] = {WHOLE, 0, TAGGED, 0, 0},
     [KM_MS_CCM] = {WHOLE, 0, TAGGED, 0, 0},
     [KM_MS_CHACHA20_POLY1305] = {WHOLE, 0, TAGGED, 0, 0},
@@ -160,9 +159,9 @@ static CK_RV last_len(const struct km_operation *op, size_t len, size_t *ret, bo
         is_valid = len % rule->multiple == 0 && len >= rule->len_min;
         break;
     case PADDED:
-        *ret = is_encrypting(op) ? (len / BLOCK + 1) * BLOCK : len;
+        *ret = is_encrypting(op) ? (len / KM_BLOCK + 1) * KM_BLOCK : len;
         *ret_is_exact = is_encrypting(op);
-        is_valid = is_encrypting(op) || (len > 0 && len % BLOCK == 0);
+        is_valid = is_encrypting(op) || (len > 0 && len % KM_BLOCK == 0);
         break;
     case TAGGED:
         is_valid = tagged_len(op, len, ret);
@@ -182,10 +181,10 @@ static CK_RV last_len(const struct km_operation *op, size_t len, size_t *ret, bo
     return is_valid ? CKR_OK : km_cipher_length_error(op);
 }
 
-void km_cipher_advance_counter(uint8_t block[BLOCK], unsigned bits, uint64_t blocks)
+void km_cipher_advance_counter(uint8_t block[KM_BLOCK], unsigned bits, uint64_t blocks)
 {
-    for (unsigned i = 0; i < BLOCK && bits > 0 && blocks > 0; i++) {
-        uint8_t *byte = &block[BLOCK - 1 - i];
+    for (unsigned i = 0; i < KM_BLOCK && bits > 0 && blocks > 0; i++) {
+        uint8_t *byte = &block[KM_BLOCK - 1 - i];
         uint8_t mask = bits >= 8 ? 0xff : (uint8_t)((1u << bits) - 1);
         uint64_t sum = (*byte & mask) + (blocks & 0xff);
         *byte = (uint8_t)((*byte & ~mask) | (sum & mask));
@@ -199,7 +198,7 @@ void km_cipher_advance_counter(uint8_t block[BLOCK], unsigned bits, uint64_t blo
 /* Returns the number of key stream bytes per counter value. */
 static size_t stream_block(const struct km_operation *op)
 {
-    return op->mech->scheme == KM_MS_CHACHA20 ? CHACHA20_BLOCK : BLOCK;
+    return op->mech->scheme == KM_MS_CHACHA20 ? CHACHA20_BLOCK : KM_BLOCK;
 }
 
 /* Returns ChaCha20's counter, which is stored little-endian in the first bytes of the IV. */
@@ -252,16 +251,16 @@ static void advance_iv(struct km_operation *op, const uint8_t *in, const uint8_t
 {
     const uint8_t *ciphertext = is_encrypting(op) ? out : in;
     uint8_t *iv = op->param->iv.data;
-    size_t n = MIN(len, BLOCK);
+    size_t n = MIN(len, KM_BLOCK);
 
     switch (rule_of(op)->chaining) {
     case CIPHERTEXT:
-        memmove(iv, iv + n, BLOCK - n);
-        memcpy(iv + BLOCK - n, ciphertext + len - n, n);
+        memmove(iv, iv + n, KM_BLOCK - n);
+        memcpy(iv + KM_BLOCK - n, ciphertext + len - n, n);
         break;
     case KEY_STREAM:
-        for (size_t i = 0; n == BLOCK && i < BLOCK; i++)
-            iv[i] = in[len - BLOCK + i] ^ out[len - BLOCK + i];
+        for (size_t i = 0; n == KM_BLOCK && i < KM_BLOCK; i++)
+            iv[i] = in[len - KM_BLOCK + i] ^ out[len - KM_BLOCK + i];
         break;
     case COUNTER:
         advance_key_stream(op, len);
@@ -417,7 +416,7 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
-    KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + BLOCK - in_len,
+    KM_REQUIRE(in_len <= KM_BUFFERED_MAX && op->text.len <= KM_BUFFERED_MAX + KM_BLOCK - in_len,
                km_cipher_length_error(op));
     size_t usable = ready_len(op, op->text.len + in_len);
     if (!out || *out_len < usable)
@@ -428,10 +427,10 @@ static CK_RV update(struct km_session *session, struct km_operation *op, const C
         KM_TRY(process_direct(session, op, in, usable, false /* last */, out, usable, &is_done));
     if (is_done) {
         *out_len = usable;
-        return km_buffer_add(&op->text, in + usable, in_len - usable, BLOCK);
+        return km_buffer_add(&op->text, in + usable, in_len - usable, KM_BLOCK);
     }
 
-    KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX + BLOCK));
+    KM_TRY(km_buffer_add(&op->text, in, in_len, KM_BUFFERED_MAX + KM_BLOCK));
     if (usable > 0)
         KM_TRY(process(session, op, op->text.data, usable, false /* last */, &result));
     km_buffer_drop_front(&op->text, usable);
