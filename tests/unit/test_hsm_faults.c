@@ -8,14 +8,17 @@
 
 #include "common/util/clock.h"
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
+#include "server/backend/process/sandbox.h"
 
 #include <linux/landlock.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #define LOAD_THREADS 6
@@ -535,6 +538,23 @@ static void the_sandbox_protects_the_parent_process(void **state)
     backend->ops->close(backend);
 }
 
+static void system_calls_are_filtered_after_another_restriction_failed(void **state)
+{
+    int status;
+
+    (void)state;
+
+    pid_t pid = fork();
+    if (pid == 0) {
+        close(STDERR_FILENO); /* so that standard output cannot be redirected to it */
+        km_sandbox_enter_key_process();
+        _exit(socket(AF_INET, SOCK_STREAM, 0) >= 0);
+    }
+
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_int_equal(status, 0);
+}
+
 static void the_sandbox_hides_the_servers_files(void **state)
 {
     char directory[96];
@@ -660,6 +680,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_slow_tpm_key_generation_causes_no_restart),
         cmocka_unit_test(a_key_destroyed_while_the_hsm_is_busy_is_removed_later),
         cmocka_unit_test(the_sandbox_protects_the_parent_process),
+        cmocka_unit_test(system_calls_are_filtered_after_another_restriction_failed),
         cmocka_unit_test(the_sandbox_hides_the_servers_files),
         cmocka_unit_test(signing_survives_cache_evictions_and_kills),
     };

@@ -42,9 +42,16 @@ static bool restrict_process(enum km_sandbox_role role)
     static const struct rlimit none = {0, 0};
 
     prctl(PR_SET_NAME, role == KM_SANDBOX_HSM ? "keymoot-hsm" : "keymoot-keys");
-    return prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
-           setrlimit(RLIMIT_CORE, &none) == 0 && restrict_output() &&
-           km_sandbox_restrict_calls(role);
+    bool is_restricted = prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && prctl(PR_SET_DUMPABLE, 0) == 0 &&
+                         setrlimit(RLIMIT_CORE, &none) == 0 && restrict_output();
+    int saved_errno = errno;
+
+    /* The caller may continue after a failure, so the filter is installed in any case. */
+    if (!km_sandbox_restrict_calls(role))
+        return false;
+
+    errno = saved_errno;
+    return is_restricted;
 }
 
 /* Returns true if the library may be loaded although `part` failed with errno. */
