@@ -185,14 +185,13 @@ static size_t param_set_strength(const struct km_param_set *param_set)
 {
     if (!param_set)
         return 0;
-    if (param_set->ckp == 0) /* an elliptic curve */
+
+    /* An elliptic curve has half the strength of its size, and so has an SLH-DSA public key. */
+    if (param_set->ckp == 0 || param_set->key_type == CKK_SLH_DSA)
         return (param_set->bits + 1) / 2;
 
     /* The lattice parameter sets 1, 2 and 3 are as strong as AES-128, AES-192 and AES-256. */
-    if (param_set->ckp <= 3)
-        return 64 + 64 * param_set->ckp;
-
-    return STRONGEST;
+    return 64 + 64 * param_set->ckp;
 }
 
 unsigned km_lineage_strength(const Kml__Metadata *metadata)

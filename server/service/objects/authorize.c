@@ -90,8 +90,8 @@ enum km_flow km_authorize_list_effects(struct km_call *call)
     return list_queries(call);
 }
 
-/* Orders the keys of one type. km_lineage_strength does not tell all sizes of XTS, RSA and SLH-DSA
- * keys apart. */
+/* Orders the keys of one type. km_lineage_strength does not tell all sizes of XTS and RSA keys
+ * apart. */
 static size_t size_of(const Kml__Metadata *key)
 {
     const struct km_param_set *param_set = km_metadata_param_set(key);
