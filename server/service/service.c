@@ -277,12 +277,14 @@ Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_ident
 
     request->version = KM_WIRE_VERSION;
 
-    uint8_t *packed = malloc(kmw__request__get_packed_size(request));
+    size_t len = kmw__request__get_packed_size(request);
+    uint8_t *packed = malloc(len);
     if (!packed)
         return NULL;
 
-    km_service_call(service, identity, packed, kmw__request__pack(request, packed), &packed_reply,
-                    &reply_len);
+    kmw__request__pack(request, packed);
+    km_service_call(service, identity, packed, len, &packed_reply, &reply_len);
+    km_wipe(packed, len); /* the request may contain a PIN */
     free(packed);
 
     Kmw__Reply *reply = packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;

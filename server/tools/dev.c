@@ -295,7 +295,6 @@ static int serve(struct dev *dev)
         watch(dev, &dev->interrupt, SIGINT);
         dev->token_work.data = dev;
         uv_queue_work(&dev->loop, &dev->token_work, create_token, on_token_created);
-        uv_run(&dev->loop, UV_RUN_DEFAULT);
     }
 
     uv_run(&dev->loop, UV_RUN_DEFAULT);

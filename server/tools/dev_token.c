@@ -10,7 +10,6 @@
 #include "common/wire/message.h"
 #include "server/service/service.h"
 
-#include <stdlib.h>
 #include <time.h>
 
 #define ATTEMPTS_MAX 100
@@ -35,7 +34,6 @@ static Kmw__Reply *call(struct local_client *client, ProtobufCMessage *op, bool 
 
     sent.token = client->token;
     sent.ticket = client->ticket;
-    sent.version = KM_WIRE_VERSION;
     sent.program = (char *)"keymootd --dev";
     if (is_change) {
         change.session = client->session;
@@ -44,36 +42,23 @@ static Kmw__Reply *call(struct local_client *client, ProtobufCMessage *op, bool 
         sent.change = &change;
     }
 
-    size_t len = kmw__request__get_packed_size(&sent);
-    size_t reply_len;
-    uint8_t *packed = malloc(len);
-    uint8_t *reply_packed;
-    Kmw__Reply *reply = NULL;
-
-    if (!packed)
-        return NULL;
-
-    kmw__request__pack(&sent, packed);
     for (unsigned i = 0; i < ATTEMPTS_MAX; i++) {
-        km_service_call(client->service, &client->identity, packed, len, &reply_packed, &reply_len);
-        reply = reply_packed ? kmw__reply__unpack(NULL, reply_len, reply_packed) : NULL;
-        free(reply_packed);
-        if (!reply || reply->verdict == KMW__REPLY__VERDICT__ANSWER)
-            break;
+        KM_CLEANUP(km_message_freep)
+        Kmw__Reply *reply = km_service_call_as(client->service, &client->identity, &sent);
+        if (!reply) {
+            km_error_set(client->error, "no answer from the server");
+            return NULL;
+        }
+
+        bool is_answer = reply->verdict == KMW__REPLY__VERDICT__ANSWER;
+        if (is_answer && reply->rv == CKR_OK)
+            return KM_TAKE(reply);
 
         km_error_set(client->error, "%s", reply->reason);
-        kmw__reply__free_unpacked(reply, NULL);
-        reply = NULL;
+        if (is_answer)
+            return NULL;
+
         nanosleep(&(struct timespec){.tv_nsec = RETRY_DELAY_NS}, NULL);
-    }
-
-    km_wipe(packed, len);
-    free(packed);
-    if (reply && reply->rv == CKR_OK)
-        return reply;
-    if (reply) {
-        km_error_set(client->error, "%s", reply->reason);
-        kmw__reply__free_unpacked(reply, NULL);
     }
 
     return NULL;
@@ -126,8 +111,8 @@ enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, 
 {
     struct local_client client = {.service = service, .error = error};
 
-    km_error_set(error, "no answer from the server");
-    KM_TRY(km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity));
+    if (km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity) != KM_OK)
+        return km_fail(error, KM_ERR_DENIED, "the client's identity is invalid");
 
     return create_token(&client, so_pin, pin) ? KM_OK : KM_ERR_DENIED;
 }
