@@ -6,6 +6,7 @@
  */
 #include "server/backend/builtin/derive_wrap.h"
 
+#include "common/crypto/mech_param.h"
 #include "common/util/openssl_cleanup.h"
 
 #include <openssl/core_names.h>
@@ -190,7 +191,8 @@ static EVP_MAC_CTX *new_keyed_prf(CK_ULONG type, const struct km_secret *key)
     return ctx && EVP_MAC_init(ctx, key->data, key->len, params) == 1 ? KM_TAKE(ctx) : NULL;
 }
 
-/* Fills `ret` with the blocks K(1), K(2), ... (SP 800-108 4.1 to 4.3). */
+/* Fills `ret` with the blocks K(1), K(2), ... (SP 800-108 4.1 to 4.3). Each key starts with a
+ * new block, because keys must not share one (PKCS#11 v3.2, "Deriving Additional Keys"). */
 static bool compute_blocks(const struct sp800 *s, struct km_secret *ret)
 {
     bool is_double = s->mech->scheme == KM_MS_SP800_DOUBLE;
@@ -199,10 +201,14 @@ static bool compute_blocks(const struct sp800 *s, struct km_secret *ret)
     const uint8_t *chain = s->param->salt.data; /* feedback: K(0) is the IV */
     size_t chain_len = s->param->salt.len;
     size_t done = 0;
+    size_t key_end = 0;
     bool is_ok = true;
 
-    for (uint64_t i = 1; done < ret->len && is_ok; i++) {
-        size_t part = ret->len - done < s->prf_len ? ret->len - done : s->prf_len;
+    for (uint64_t i = 1, n_keys = 0; done < ret->len && is_ok; i++) {
+        if (done == key_end)
+            key_end += s->lens[n_keys++];
+
+        size_t part = key_end - done < s->prf_len ? key_end - done : s->prf_len;
         if (is_double) { /* A(1) is the PRF of the fixed data, A(i) that of A(i-1) */
             is_ok = i == 1 ? compute_prf(s, i, NULL, 0, previous)
                            : mac_of(s, previous, s->prf_len, previous);
@@ -236,7 +242,13 @@ CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
 
     if (keyed) {
         s.prf_len = EVP_MAC_CTX_get_mac_size(keyed);
-        rv = compute_blocks(&s, ret) ? CKR_OK : CKR_FUNCTION_FAILED;
+
+        /* The unused bytes between the keys count too, or a counter could wrap around. */
+        const Kmw__KdfPart whole = {.method = CK_SP800_108_DKM_LENGTH_SUM_OF_SEGMENTS};
+        size_t len = output_bits(&whole, lens, n - 1, s.prf_len) / 8 + lens[n - 1];
+        rv = km_mech_check_work(mech, param, len, NULL);
+        if (rv == CKR_OK && !compute_blocks(&s, ret))
+            rv = CKR_FUNCTION_FAILED;
     }
 
     ERR_clear_error();

@@ -47,7 +47,7 @@ CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key,
                   const ProtobufCBinaryData *salt, struct km_secret *ret);
 
 /* SP 800-108, for `n` keys with the lengths `lens`. Also fails with CKR_MECHANISM_PARAM_INVALID if
- * `key` does not suit the pseudorandom function. */
+ * `key` does not suit the pseudorandom function, and as km_mech_check_work does. */
 CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
                        const struct km_secret *key, const size_t *lens, size_t n,
                        struct km_secret *ret);

@@ -410,7 +410,27 @@ static void sp800_108_derives_several_keys(void **state)
     prf("base key", (const CK_BYTE *)"\0\0\0\1label\0\0\1\x40", 13, out); /* 320 bits */
     prf("base key", (const CK_BYTE *)"\0\0\0\2label\0\0\1\x40", 13, out + 32);
     assert_value(key, out, 16);
-    assert_value(second, out + 16, 24);
+    assert_value(second, out + 32, 24); /* each key starts a new segment */
+
+    /* 16 keys of 500 bytes take 256 segments, so an 8-bit counter would wrap around. */
+    CK_KEY_TYPE generic_type = CKK_GENERIC_SECRET;
+    CK_ULONG long_len = 500;
+    CK_ATTRIBUTE long_key[] = {t[0],
+                               {CKA_KEY_TYPE, &generic_type, sizeof(generic_type)},
+                               {CKA_VALUE_LEN, &long_len, sizeof(long_len)},
+                               t[3],
+                               t[4]};
+    CK_DERIVED_KEY many[15];
+    for (size_t i = 0; i < 15; i++)
+        many[i] = (CK_DERIVED_KEY){long_key, 5, &second};
+
+    p = (CK_SP800_108_KDF_PARAMS){CKM_SHA256_HMAC, 3, parts, 14, many};
+    counter.ulWidthInBits = 8;
+    assert_int_equal(derive(CKM_SP800_108_COUNTER_KDF, &p, sizeof(p), base, 500, &key), CKR_OK);
+    p.ulAdditionalDerivedKeys = 15;
+    assert_int_equal(derive(CKM_SP800_108_COUNTER_KDF, &p, sizeof(p), base, 500, &key),
+                     CKR_MECHANISM_PARAM_INVALID);
+    counter.ulWidthInBits = 32;
 
     assert_int_equal(derive(CKM_SP800_108_FEEDBACK_KDF, &f, sizeof(f), base, 40, &key), CKR_OK);
     prf("base key", (const CK_BYTE *)"init\0\0\0\1label", 13, out);
