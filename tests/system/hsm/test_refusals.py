@@ -55,6 +55,19 @@ class Ceremonies(VendorTest):
         self.prepare(imitated("generic", profile="softhsm"))
         self.assert_fails(self.first, ["init"], "C_WrapKey .*_KWP.*run keymoot hsm check")
 
+    def test_a_failed_login_leaves_no_transport_key_with_the_sponsor(self):
+        self.prepare(lambda server: None, softhsm)
+        a, b = self.servers
+        fake_hsm.install(a)
+        fake_hsm.path(a, "other-model").touch()  # a login to SoftHSMv2 would be repeated
+        sponsor = keyset.request(self.cluster, a, b)
+        before = keyset.labels(a)
+
+        # The user logs in to list the key sets, and again after the SO has created the key.
+        with fake_hsm.setting(a, "error", "C_Login 3"):
+            self.assert_fails(a, sponsor, "CKR_GENERAL_ERROR")
+        self.assertEqual(keyset.labels(a), before)
+
     def test_a_join_is_diagnosed_without_the_real_keys(self):
         self.prepare(lambda server: None, softhsm)
         a, b = self.servers

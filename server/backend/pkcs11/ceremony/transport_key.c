@@ -218,10 +218,15 @@ enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__Transpo
                                    "trusting the transport key", error));
     }
 
-    KM_TRY(km_library_login(ret, CKU_USER, conf->pin, error));
-    KM_TRY(km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error));
-    if (conf->quirks.has_trusted)
-        return KM_OK;
+    enum km_err err = km_library_login(ret, CKU_USER, conf->pin, error);
+    if (!err)
+        err = km_ceremony_rv(km_keysets_find(ret, NULL, ret_sets), "looking for key sets", error);
+
+    /* The trusted key is a token object, and a public one, so destroying it needs no login. */
+    if (err && conf->quirks.has_trusted)
+        (void)km_object_destroy(ret, *ret_public);
+    if (err || conf->quirks.has_trusted)
+        return err;
 
     return km_ceremony_rv(import_transport_key(ret, key, ret_public), "importing the transport key",
                           error);

@@ -37,7 +37,8 @@ enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char
                                       struct km_error *error) KM_CHECKED;
 
 /* Like km_ceremony_open, and imports `key` as `*ret_public`, trusted by the SO where the HSM
- * requires it. Call km_transport_clean before closing the library. */
+ * requires it. After a success, call km_transport_clean before closing the library. After a
+ * failure, it has tried to destroy the key itself. */
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,
                               const char *so_pin, struct km_library *ret,
                               struct km_keysets *ret_sets, CK_OBJECT_HANDLE *ret_public,
