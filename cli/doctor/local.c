@@ -421,11 +421,11 @@ static bool is_only_for_administration(const struct doctor *doctor)
 /* Lists the directories in which the deployment guide leaves secrets. */
 static glob_t list_usual_files(const struct doctor *doctor)
 {
-    char pattern[2 * PATH_MAX];
+    char pattern[3 * PATH_MAX];
     glob_t files = {0};
 
     snprintf(pattern, sizeof(pattern), "{%s{,/server,/admin,/admin/pki},~,/run/custodians}/*",
-             doctor->dir);
+             km_glob_escape(doctor->dir).text);
     glob(pattern, GLOB_BRACE | GLOB_TILDE, NULL, &files);
     return files;
 }
@@ -502,14 +502,14 @@ void doctor_check_ca_key(struct doctor *doctor)
 
     DOCTOR_EACH_VIEW (view, doctor) {
         char copy[PATH_MAX];
-        char beside_ca[PATH_MAX + 2];
+        char beside_ca[3 * PATH_MAX];
 
         if (!view->conf.ca)
             continue;
 
         KM_CLEANUP(globfree) glob_t files = list_usual_files(doctor);
         snprintf(copy, sizeof(copy), "%s", view->conf.ca);
-        snprintf(beside_ca, sizeof(beside_ca), "%s/*", dirname(copy));
+        snprintf(beside_ca, sizeof(beside_ca), "%s/*", km_glob_escape(dirname(copy)).text);
         glob(beside_ca, GLOB_APPEND, NULL, &files);
 
         for (size_t i = 0; i < files.gl_pathc; i++)

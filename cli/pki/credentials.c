@@ -12,6 +12,7 @@
 
 #include "cli/client/server_list.h"
 #include "cli/core/daemon.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "server/config/conf.h"
@@ -83,10 +84,10 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
 static void add_custodians(struct credentials *list)
 {
     struct km_error error = {0};
-    char pattern[PATH_MAX];
+    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
-    snprintf(pattern, sizeof(pattern), "%s/custodians/*.crt", list->dir);
+    snprintf(pattern, sizeof(pattern), "%s/custodians/*.crt", km_glob_escape(list->dir).text);
     km_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
@@ -97,7 +98,7 @@ static void add_custodians(struct credentials *list)
 enum cli_exit credentials_read(struct credentials *list)
 {
     struct km_error error = {0};
-    char pattern[PATH_MAX];
+    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
     if (!list->dir)
@@ -107,7 +108,7 @@ enum cli_exit credentials_read(struct credentials *list)
     if (strpbrk(list->server_dir, "'\"\\$`"))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid --server-dir: avoid $ \\ and quotes");
 
-    snprintf(pattern, sizeof(pattern), "%s/{admin/,}*.conf", list->dir);
+    snprintf(pattern, sizeof(pattern), "%s/{admin/,}*.conf", km_glob_escape(list->dir).text);
     km_check_allocation(glob(pattern, GLOB_BRACE, NULL, &paths) != GLOB_NOSPACE);
 
     for (size_t i = 0; i < paths.gl_pathc; i++) {

@@ -10,6 +10,7 @@
 #include "cli/pki/credentials.h"
 #include "cli/pki/invitation.h"
 
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
@@ -45,11 +46,11 @@ static void add_answers(struct job *job, BIO *file)
 
 static void read_answers(struct job *job)
 {
-    char pattern[PATH_MAX];
+    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
     assert(job->source); /* the operand is required */
-    snprintf(pattern, sizeof(pattern), "%s/*", job->source);
+    snprintf(pattern, sizeof(pattern), "%s/*", km_glob_escape(job->source).text);
     km_check_allocation((job->answers = sk_X509_new_null()) != NULL);
     if (strcmp(job->source, "-") == 0)
         add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE));

@@ -9,6 +9,7 @@
 #include "cli/pki/pki.h"
 #include "cli/pki/workload.h"
 
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 
@@ -137,10 +138,10 @@ static enum cli_exit renew(struct renewal *renewal)
 static enum cli_exit renew_directory(const struct renewal *options, const char *dir)
 {
     enum cli_exit result = CLI_OK;
-    char pattern[PATH_MAX];
+    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
-    snprintf(pattern, sizeof(pattern), "%s/{client,admin/*}.conf", dir);
+    snprintf(pattern, sizeof(pattern), "%s/{client,admin/*}.conf", km_glob_escape(dir).text);
     if (glob(pattern, GLOB_BRACE, NULL, &paths) != 0)
         return KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir",
                               dir);

@@ -578,6 +578,19 @@ bool km_path_absolute(const char *path, char ret[PATH_MAX])
     return false;
 }
 
+struct km_glob_text km_glob_escape(const char *path)
+{
+    struct km_glob_text ret = {""};
+
+    for (size_t len = 0; *path != '\0' && len + 2 < sizeof(ret.text); path++) {
+        if (strchr("\\*?[{,}", *path))
+            ret.text[len++] = '\\';
+        ret.text[len++] = *path;
+    }
+
+    return ret;
+}
+
 enum km_err km_file_rename(const char *from, const char *to, struct km_error *error)
 {
     if (rename(from, to) != 0)

@@ -128,6 +128,13 @@ bool km_file_is_recent(const char *path, unsigned seconds);
  * they can be changed later. Returns false with errno set. */
 bool km_path_absolute(const char *path, char ret[PATH_MAX]) KM_CHECKED;
 
+struct km_glob_text {
+    char text[2 * PATH_MAX];
+};
+
+/* Returns a pattern for glob(3) that matches only `path`, with or without GLOB_BRACE. */
+struct km_glob_text km_glob_escape(const char *path);
+
 /* rename(2) within one directory, made durable. Errors: KM_ERR_IO. */
 enum km_err km_file_rename(const char *from, const char *to, struct km_error *error) KM_CHECKED;
 

@@ -63,7 +63,7 @@ enum km_err km_master_key_write(const char *path, const struct km_secret *key,
 static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *ret,
                               struct km_error *error)
 {
-    char text[COPY_PATH_SIZE];
+    char text[PATH_MAX + COPY_PATH_SIZE];
 
     *ret = (struct files){.lock_fd = -1};
     for (size_t i = 0; i < KM_KEY_FILES; i++)
@@ -79,8 +79,11 @@ static enum km_err files_open(char *const sources[KM_KEY_FILES], struct files *r
     if (ret->lock_fd < 0 || flock(ret->lock_fd, LOCK_EX) != 0)
         return km_fail(error, KM_ERR_IO, "cannot lock %s: %s", directory, strerror(errno));
 
-    snprintf(text, sizeof(text), "%s." CHECK_PATTERN, ret->current);
-    glob(text, 0, NULL, &ret->copies);
+    snprintf(text, sizeof(text), "%s." CHECK_PATTERN, km_glob_escape(ret->current).text);
+    int rc = glob(text, GLOB_ERR, NULL, &ret->copies);
+    if (rc != 0 && rc != GLOB_NOMATCH)
+        return km_fail(error, KM_ERR_IO, "cannot list %s.*: %s", ret->current, strerror(errno));
+
     return km_master_key_file_storage(ret->current, &ret->storage, error);
 }
 

@@ -17,6 +17,7 @@
 #include "server/store/store_members.h"
 
 #include <glob.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -49,8 +50,14 @@ static enum km_err check_last_match(const char *data_dir, const char *pattern, i
     char path[PATH_MAX];
     KM_CLEANUP(globfree) glob_t found = {0};
 
-    if (glob(km_disk_path(data_dir, pattern, path), GLOB_NOESCAPE, NULL, &found) != 0)
+    int rc =
+        glob(km_disk_path(km_glob_escape(data_dir).text, pattern, path), GLOB_ERR, NULL, &found);
+    if (rc == GLOB_NOMATCH || (rc == GLOB_ABORTED && errno == ENOENT))
         return KM_OK;
+    if (rc != 0)
+        return km_fail(error, KM_ERR_IO, "cannot list %s/%s: %s", data_dir, pattern,
+                       strerror(errno));
+
     return km_preflight_access_in(data_dir, found.gl_pathv[found.gl_pathc - 1], mode, error);
 }
 

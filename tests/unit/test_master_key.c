@@ -5,6 +5,7 @@
 #include "tests/unit/unit.h"
 
 #include "server/backend/backend.h"
+#include "server/backend/master_key_file.h"
 #include "server/backend/secret_source.h"
 
 #include <fcntl.h>
@@ -16,6 +17,7 @@
 #include <unistd.h>
 
 #define HEX "000102030405060708090a0b0c0d0e0f101112131415161718191A1B1C1D1E1F"
+#define COPY "[k].0123456789abcdef0123456789abcdef"
 
 static char directory[64];
 static struct km_error error;
@@ -121,6 +123,29 @@ static void a_passphrase_gives_each_cluster_its_own_key(void **state)
     assert_int_equal(read_from("passphrase-file:", file("p", "short\n", 0600), &a), KM_ERR_CONF);
 }
 
+/* The copy is damaged, so the error shows that it was found. */
+static void copies_are_found_beside_a_name_with_wildcards(void **state)
+{
+    char current[PATH_MAX + 8];
+    char next[PATH_MAX + 8];
+    char *const sources[KM_KEY_FILES] = {current, next};
+    char cwd[PATH_MAX / 2];
+    bool was_plain = false;
+
+    (void)state;
+
+    assert_non_null(getcwd(cwd, sizeof(cwd)));
+    snprintf(current, sizeof(current), "file:%s/%s/[k]", cwd, directory);
+    snprintf(next, sizeof(next), "file:%s/%s/next", cwd, directory);
+    file("[k]", HEX, 0600);
+    file(COPY, "damaged", 0600);
+
+    assert_int_equal(
+        km_master_key_protect(sources, KM_PROTECTION_NONE, false /* renews */, &was_plain, &error),
+        KM_ERR_CONF);
+    assert_non_null(strstr(error.reason, COPY));
+}
+
 static int set_up(void **state)
 {
     (void)state;
@@ -130,7 +155,7 @@ static int set_up(void **state)
 
 static int tear_down(void **state)
 {
-    static const char *const names[] = {"k", "p", "master"};
+    static const char *const names[] = {"k", "p", "master", "[k]", COPY};
     char path[PATH_MAX];
 
     (void)state;
@@ -150,6 +175,7 @@ int main(void)
         cmocka_unit_test(readable_or_malformed_files_are_refused),
         cmocka_unit_test(a_credential_is_found_by_name),
         cmocka_unit_test(a_passphrase_gives_each_cluster_its_own_key),
+        cmocka_unit_test(copies_are_found_beside_a_name_with_wildcards),
     };
 
     return cmocka_run_group_tests(tests, set_up, tear_down);

@@ -65,6 +65,7 @@ MISTAKES = [
     ("chown root data/raft/raft.db", REFUSES, "raft.db"),
     ("chown root data/raft/member.key", REFUSES, "member.key"),
     ("chown root data/audit/*.jsonl", REFUSES, ".jsonl"),
+    ("chown root data/audit/*.jsonl; mv data 'd[1]'; conf data_dir 'd[1]'", REFUSES, ".jsonl"),
     ("rm -r data/audit; touch data/audit", REFUSES, "Not a directory"),
     ("rm -r data/audit; ln -s missing data/audit", REFUSES, "dangling"),
     ("conf data_dir /var/lib", REFUSES, "cannot write /var/lib; correct the path"),

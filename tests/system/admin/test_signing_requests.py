@@ -63,6 +63,15 @@ class People(RequestTest):
         succeeded(self.keymoot(*backup, "--config", "otto/otto.conf"))
         succeeded(self.keymoot("backup", "share", "b.kmb", "--key-file", "carl/carl.key"))
 
+    def test_a_directory_name_is_not_a_pattern(self):
+        self.create()
+        self.certify("officer", "dora")
+        options = ["--ca", self.admin / "ca.crt", "--server", "a=%s:%d" % self.a.address]
+        succeeded(self.pki("install", "dora.crt", "--dir", "dora", *options))
+        self.path("dora").rename(self.path("a[1]{b,c}"))
+
+        succeeded(self.pki("install", "a[1]{b,c}", "--dir", "a[1]{b,c}"))
+
     def test_no_key_on_a_server_can_certify_a_server_or_an_administrator(self):
         self.create()
         stolen = self.a.directory / "server"
