@@ -10,6 +10,7 @@
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 #include "server/backend/process/sandbox.h"
 
+#include <fcntl.h>
 #include <linux/landlock.h>
 #include <pthread.h>
 #include <signal.h>
@@ -516,6 +517,24 @@ static pid_t child_of_this_process(void)
     return (pid_t)atoi(line);
 }
 
+/* The HSM may have counted the PIN of a login that ends without a reply. */
+static void a_changed_pin_is_not_taken_for_one_that_has_worked(void **state)
+{
+    (void)state;
+
+    backend = open_bad("other-model", "");
+    hsm_wait(backend, KM_HSM_UP);
+
+    /* The same file is tried again. */
+    fake_hsm_set(&bad, "abort-login", "");
+    assert_int_equal(kill(child_of_this_process(), SIGKILL), 0);
+    WAIT_UNTIL(restarts() >= 3);
+
+    assert_int_equal(utimensat(AT_FDCWD, bad.conf.pin + strlen("file:"), NULL, 0), 0);
+    hsm_wait(backend, KM_HSM_STOPPED);
+    backend->ops->close(backend);
+}
+
 static void the_sandbox_protects_the_parent_process(void **state)
 {
     char path[64];
@@ -676,6 +695,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_library_that_hangs_is_started_again),
         cmocka_unit_test(an_unresponsive_hsm_is_unavailable),
         cmocka_unit_test(a_rejected_pin_is_not_retried),
+        cmocka_unit_test(a_changed_pin_is_not_taken_for_one_that_has_worked),
         cmocka_unit_test(a_failed_key_generation_is_retried),
         cmocka_unit_test(a_slow_tpm_key_generation_causes_no_restart),
         cmocka_unit_test(a_key_destroyed_while_the_hsm_is_busy_is_removed_later),

@@ -178,7 +178,9 @@ static bool log_in(struct km_supervisor *supervisor, bool *ret_refused, struct k
     set_logging_in(supervisor, false);
 
     /* Without a reply, the HSM may have counted a wrong PIN, unless this one has worked before. */
-    *ret_refused = err == KM_OK ? reply->is_pin_refused : !supervisor->did_log_in;
+    bool has_worked =
+        supervisor->did_log_in && km_source_stamp(supervisor->copy->pin) == supervisor->pin_stamp;
+    *ret_refused = err == KM_OK ? reply->is_pin_refused : !has_worked;
     return check_reply(err, reply, error);
 }
 
@@ -407,6 +409,10 @@ static void *supervise(void *arg)
 
     while (!is_stopping) {
         const uint64_t pin_stamp = km_source_stamp(supervisor->copy->pin);
+
+        /* A changed file may hold a PIN that has never worked. */
+        supervisor->did_log_in &= pin_stamp == supervisor->pin_stamp;
+        supervisor->pin_stamp = pin_stamp;
 
         if (open_hsm(supervisor, &is_refused, &error)) {
             back_off = BACK_OFF_MIN_MS;

@@ -71,7 +71,8 @@ struct km_supervisor {
 
     /* Used only by the supervisor thread. */
     struct km_ipc_channel control;
-    bool did_log_in;
+    uint64_t pin_stamp; /* of the PIN's file, before the child was started */
+    bool did_log_in;    /* with the file in that state */
     bool is_listing_slow;
 };
 
