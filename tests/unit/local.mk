@@ -148,6 +148,7 @@ tests_unit_test_hsm_ceremony_SOURCES = tests/unit/test_hsm_ceremony.c $(hsm_fixt
 tests_unit_test_hsm_ceremony_LDADD = $(unit_libs)
 
 tests_unit_test_hsm_faults_SOURCES = tests/unit/test_hsm_faults.c $(hsm_fixture)
+tests_unit_test_hsm_faults_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_library_session_take
 tests_unit_test_hsm_faults_LDADD = $(unit_libs)
 EXTRA_tests_unit_test_hsm_faults_DEPENDENCIES = $(fake_hsm)
 

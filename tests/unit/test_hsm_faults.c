@@ -336,6 +336,64 @@ static void a_rejected_pin_is_not_retried(void **state)
     b->ops->close(b);
 }
 
+__typeof__(km_library_session_take) __real_km_library_session_take, __wrap_km_library_session_take;
+
+/* In the child, fails once for a request after the setting "no-session" was written. The library
+ * cannot do that, because idle sessions are reused. */
+CK_RV __wrap_km_library_session_take(struct km_library *library, CK_SESSION_HANDLE *ret)
+{
+    const char *settings = getenv("FAKE_HSM_SETTINGS");
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%s/no-session", settings ? settings : "/nonexistent");
+    if (syscall(SYS_gettid) != getpid() && unlink(path) == 0)
+        return CKR_GENERAL_ERROR;
+    return __real_km_library_session_take(library, ret);
+}
+
+/* Unwraps the example of RFC 3394 4.1, and discards the key. */
+static enum km_backend_result unwrap_example(const Kml__Object *kek)
+{
+    uint8_t bytes[24];
+    ProtobufCBinaryData wrapped =
+        BYTES(bytes, unhex("1FA68B0A8112B447AEF34BD8FB5A7B829D3E862371D2CFE5", bytes));
+    Kmw__Template *t = TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES));
+    Kmw__Mechanism none = KMW__MECHANISM__INIT;
+    Kml__Object key = KML__OBJECT__INIT;
+    Kml__Metadata *metadata = NULL;
+    struct km_error error = {0};
+
+    assert_int_equal(new_metadata(t, KM_PHASE_UNWRAP, 0, 0, &metadata, NULL, NULL), CKR_OK);
+    enum km_backend_result result = backend->ops->unwrap(backend, kek, km_mech(CKM_AES_KEY_WRAP),
+                                                         &none, &wrapped, metadata, &key, &error);
+
+    kml__metadata__free_unpacked(metadata, NULL);
+    object_free(&key);
+    return result;
+}
+
+static void an_unwrap_without_a_session_does_not_blame_the_input(void **state)
+{
+    Kml__Object kek = KML__OBJECT__INIT;
+
+    (void)state;
+
+    backend = open_bad("other-model", "");
+    hsm_wait(backend, KM_HSM_UP);
+    assert_int_equal(import(TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY), A_ULONG(CKA_KEY_TYPE, CKK_AES),
+                                 A_BOOL(CKA_UNWRAP, 1), A_BOOL(CKA_SENSITIVE, 1),
+                                 A_STR(CKA_VALUE, "\0\1\2\3\4\5\6\7\10\11\12\13\14\15\16\17")),
+                            &kek),
+                     CKR_OK);
+    assert_int_equal(unwrap_example(&kek), KM_BE_OK);
+
+    fake_hsm_set(&bad, "no-session", "");
+    assert_int_equal(unwrap_example(&kek), KM_BE_UNAVAILABLE);
+
+    backend->ops->close(backend);
+    object_free(&kek);
+}
+
 static void a_failed_key_generation_is_retried(void **state)
 {
     Kml__Object public = KML__OBJECT__INIT;
@@ -696,6 +754,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_unresponsive_hsm_is_unavailable),
         cmocka_unit_test(a_rejected_pin_is_not_retried),
         cmocka_unit_test(a_changed_pin_is_not_taken_for_one_that_has_worked),
+        cmocka_unit_test(an_unwrap_without_a_session_does_not_blame_the_input),
         cmocka_unit_test(a_failed_key_generation_is_retried),
         cmocka_unit_test(a_slow_tpm_key_generation_causes_no_restart),
         cmocka_unit_test(a_key_destroyed_while_the_hsm_is_busy_is_removed_later),

@@ -583,7 +583,7 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
     const struct km_mech *mech = km_mech(request->mechanism);
-    struct km_loaded_key *wrapping_key = NULL;
+    KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *wrapping_key = NULL;
     CK_SESSION_HANDLE session;
 
     error->rv = CKR_MECHANISM_INVALID;
@@ -604,11 +604,10 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     KM_TRY(km_p11_load(p11, request->object, &wrapping_key, error));
 
     CK_RV rv = km_library_session_take(&p11->library, &session);
-    if (rv == CKR_OK) {
-        rv = unwrap(p11, session, &(struct unwrapping){mech, wrapping_key, request}, ret, error);
-        km_library_session_release(&p11->library, session, rv);
-    }
+    if (rv != CKR_OK)
+        return km_p11_map_error(p11, rv, "unwrapping a key", KM_BE_UNAVAILABLE, error);
 
-    km_loaded_key_release(wrapping_key);
+    rv = unwrap(p11, session, &(struct unwrapping){mech, wrapping_key, request}, ret, error);
+    km_library_session_release(&p11->library, session, rv);
     return km_p11_map_error(p11, rv, "unwrapping a key", KM_BE_ARG, error);
 }
