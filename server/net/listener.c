@@ -374,7 +374,7 @@ static bool parse_header(const uint8_t *message, size_t len, struct km_pipe_head
 }
 
 /* Sets pipe->message_len if the input starts with a complete message. Returns the protocol
- * violation, or NULL. */
+ * violation or "out of memory", or NULL. */
 static const char *parse_input(struct km_pipe *pipe)
 {
     static const char too_large[] = "message exceeds the size limit";
@@ -394,8 +394,10 @@ static const char *parse_input(struct km_pipe *pipe)
         return NULL;
 
     uint64_t len = km_sp_get_length(pipe->in);
-    if (len > body_max + KM_PIPE_HEADER_MAX || !reserve_input(pipe, KM_SP_LENGTH_LEN + (size_t)len))
+    if (len > body_max + KM_PIPE_HEADER_MAX)
         return too_large;
+    if (!reserve_input(pipe, KM_SP_LENGTH_LEN + (size_t)len))
+        return "out of memory";
     if (pipe->in_len < KM_SP_LENGTH_LEN + len)
         return NULL;
 

@@ -57,7 +57,7 @@ struct km_pipe_events {
                        size_t len);
 
     /* The pipe's last event; a request may still be in progress. `violation` is static text that
-     * names the protocol violation that closed the pipe, or NULL. Runs on an I/O thread. */
+     * names the protocol violation or lack of memory that closed the pipe, or NULL. I/O thread. */
     void (*on_end)(void *pipe_arg, const char *violation);
 
     /* Runs on the acceptor thread every KM_LISTENER_TICK_MS. */

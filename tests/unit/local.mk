@@ -171,6 +171,7 @@ tests_unit_test_lineage_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_param_set_of_objec
 tests_unit_test_lineage_LDADD = $(unit_libs)
 
 tests_unit_test_listener_SOURCES = tests/unit/test_listener.c $(net_fixture)
+tests_unit_test_listener_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=realloc
 tests_unit_test_listener_LDADD = $(net_libs)
 
 tests_unit_test_log_LDADD = $(common_libs)

@@ -19,6 +19,7 @@
 #define FLOOD 3000
 #define EARLY_CLIENTS 3
 #define CROWD_PIPES 15
+#define BODY_MAX 4096 /* more than the buffer that a pipe starts with */
 
 /* The bodies of the messages. */
 enum { PRIORITIZED = 'p', ORDINARY = 'o', CROWD = 'c', SINGLE = 's', BLOCKING = 'b' };
@@ -39,6 +40,9 @@ static struct km_pipe *_Atomic last_opened;
 static atomic_int n_numbered;
 static atomic_int n_in_order;
 
+static atomic_bool is_memory_short;
+static const char *_Atomic last_violation;
+
 static int early_port;
 static int early_clients[EARLY_CLIENTS];
 
@@ -51,6 +55,14 @@ __attribute__((visibility("default"))) int listen(int fd, int backlog)
         early_clients[i] = net_connect(early_port, 0 /* host */);
     early_port = 0;
     return rc;
+}
+
+void *__real_realloc(void *old, size_t size);
+void *__wrap_realloc(void *old, size_t size);
+
+void *__wrap_realloc(void *old, size_t size)
+{
+    return is_memory_short ? NULL : __real_realloc(old, size);
 }
 
 static void *on_open(void *arg, struct km_pipe *pipe, const struct sockaddr *from)
@@ -105,7 +117,7 @@ static void on_message(void *pipe, const struct km_pipe_header *header, const ui
 
 static void on_end(void *pipe, const char *violation)
 {
-    (void)violation;
+    last_violation = violation;
     km_pipe_unref(pipe);
     n_ended++;
 }
@@ -138,7 +150,7 @@ static struct km_listener *open_listener(int port)
     const struct km_listener_conf conf = {.address = address,
                                           .thread_name = "test",
                                           .n_threads = 1,
-                                          .body_max = 16,
+                                          .body_max = BODY_MAX,
                                           .is_reply_optional = true};
     struct km_listener *listener;
     struct km_error error = {0};
@@ -285,6 +297,33 @@ static void the_first_connections_get_the_short_keepalive_too(void **state)
     close_listener(listener, EARLY_CLIENTS + 1);
 }
 
+static void a_lack_of_memory_is_not_reported_as_an_oversized_message(void **state)
+{
+    static const struct {
+        size_t len;
+        const char *reason;
+    } rows[] = {{BODY_MAX, "out of memory"}, {2 * BODY_MAX, "message exceeds the size limit"}};
+    int port = net_free_port();
+    struct km_listener *listener = open_listener(port);
+
+    (void)state;
+    for (int i = 0; i < 2; i++) {
+        uint8_t length[KM_SP_LENGTH_LEN];
+        int fd = send_messages(port, ORDINARY, 0);
+
+        km_sp_put_length(length, rows[i].len);
+        is_memory_short = true;
+        assert_int_equal(write(fd, length, sizeof(length)), sizeof(length));
+        WAIT_UNTIL(n_ended > i);
+        is_memory_short = false;
+
+        assert_string_equal(last_violation, rows[i].reason);
+        close(fd);
+    }
+
+    close_listener(listener, 2);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -293,6 +332,7 @@ int main(void)
         cmocka_unit_test(a_source_gets_one_turn_for_all_its_pipes),
         cmocka_unit_test(a_long_queue_is_not_served_oldest_first),
         cmocka_unit_test(the_first_connections_get_the_short_keepalive_too),
+        cmocka_unit_test(a_lack_of_memory_is_not_reported_as_an_oversized_message),
     };
 
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
