@@ -9,12 +9,19 @@
 
 #include "common/util/clock.h"
 #include "common/util/log_limiter.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 
 #include <inttypes.h>
 #include <openssl/rand.h>
 #include <string.h>
+
+/* For KM_CLEANUP. A proof contains a private key that is derived from the PIN. */
+static void wipe_proof(struct km_pin_proof *proof)
+{
+    km_wipe(proof, sizeof(*proof));
+}
 
 static enum km_err prove_pin(struct km_call *call, uint64_t user_type,
                              const ProtobufCBinaryData *pin, struct km_pin_proof *ret)
@@ -255,7 +262,7 @@ static enum km_flow parse_login(struct km_call *call)
 static enum km_flow execute_login(struct km_call *call)
 {
     const Kmw__Login *in = call->in->login;
-    struct km_pin_proof proof;
+    KM_CLEANUP(wipe_proof) struct km_pin_proof proof = {0};
 
     KM_STEP(km_pin_verify(call, in->user_type, &in->pin, in->generation));
 
@@ -293,14 +300,13 @@ enum km_flow km_pin_change(struct km_call *call, uint64_t user_type, const Proto
 enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
                            bool *ret)
 {
-    struct km_pin_proof proof = {0};
+    KM_CLEANUP(wipe_proof) struct km_pin_proof proof = {0};
 
     enum km_err err = prove_pin(call, user_type, pin, &proof);
     if (err)
         return km_call_err(call, err, "comparing the PIN");
 
     *ret = proof.is_right;
-    km_wipe(&proof, sizeof(proof));
     return KM_FLOW_CONTINUE;
 }
 
@@ -363,7 +369,7 @@ static enum km_flow reply_pin_set(struct km_call *call, const Kml__Result *resul
 {
     const Kmw__PinSet *in = call->in->pin_set;
     struct km_ticket next = call->resolved.ticket;
-    struct km_pin_proof proof;
+    KM_CLEANUP(wipe_proof) struct km_pin_proof proof = {0};
     bool is_ahead;
 
     (void)result;
