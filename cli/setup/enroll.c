@@ -53,6 +53,7 @@ struct enrollment {
     bool is_retry; /* `key` is the installed one, which an earlier run may have enrolled */
     X509 *cert;
     uint64_t history;
+    bool keeps_pin;    /* the PIN file was changed after a finished run */
     bool keeps_conf;   /* client.conf existed, and has kept its settings */
     bool is_unchanged; /* an earlier run has written all files */
 };
@@ -76,6 +77,13 @@ static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData co
     if (err && err != KM_ERR_NOT_FOUND)
         return err;
     return pki_file_write(&file, mode, content, error);
+}
+
+static bool has_content(const char *path)
+{
+    struct stat st;
+
+    return stat(path, &st) == 0 && st.st_size > 0;
 }
 
 /* Checked first, so that the invitation is not used up. */
@@ -118,11 +126,21 @@ static enum cli_exit prepare_directory(struct enrollment *job)
 static enum cli_exit choose_pin_file(struct enrollment *job)
 {
     snprintf(job->pin_file, PATH_MAX, "%.*s/%.32s.pin", DIR_MAX, job->dir, job->invitation->token);
-    if (km_file_exists(job->pin_file) && !setup_file_equals(job->pin_file, job->invitation->pin))
-        return KM_LOG_FAILURE(CLI_CONFLICT,
-                              "%s differs from the invitation's PIN; move the file away, and "
-                              "repeat this command",
-                              job->pin_file);
+    if (!km_file_exists(job->pin_file) || setup_file_equals(job->pin_file, job->invitation->pin))
+        return CLI_OK;
+
+    /* After a finished run and `keymoot token reset-pin`, the invitation has the wrong PIN. */
+    job->keeps_pin = !job->is_forced && km_file_exists(job->paths[KEY]) &&
+                     !km_file_exists(job->pending) && has_content(job->pin_file);
+    if (!job->keeps_pin)
+        return KM_LOG_FAILURE(
+            CLI_CONFLICT,
+            "%s differs from the invitation's PIN; if the PIN has been reset since, "
+            "ask for a new invitation, and otherwise move the file away and repeat "
+            "this command",
+            job->pin_file);
+
+    km_log(KM_LOG_WARN, "%s differs from the invitation's PIN and is left as it is", job->pin_file);
     return CLI_OK;
 }
 
@@ -334,13 +352,13 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
     /* Keep what a finished run wrote, because it may have been edited since. */
     bool was_finished = job->is_retry && !km_file_exists(job->pending);
     bool keeps_certificate = was_finished && keep_certificate(job);
-    bool keeps_ca = was_finished && km_file_exists(job->paths[CA]);
-    bool keeps_servers = was_finished && km_file_exists(job->paths[CONFIG]);
+    bool keeps_ca = was_finished && has_content(job->paths[CA]);
+    bool keeps_servers = was_finished && has_content(job->paths[CONFIG]);
     bool has_key = has_private_file(job, job->paths[KEY]);
     bool has_pin = job->pin_file[0] == '\0' || has_private_file(job, job->pin_file);
 
     KM_TRY(install_private(job, job->paths[KEY], identity_bio_bytes(key), error));
-    if (job->pin_file[0] != '\0')
+    if (job->pin_file[0] != '\0' && !job->keeps_pin)
         KM_TRY(install_private(job, job->pin_file, job->invitation->pin, error));
     if (!keeps_certificate)
         KM_TRY(install(job->paths[CERTIFICATE], 0644, identity_bio_bytes(cert), error));

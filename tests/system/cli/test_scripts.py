@@ -214,7 +214,8 @@ class Scripts(Commands, ApprovalTest):
         self.result(None, enroll)
 
         self_signed = "openssl req -x509 -key web/client.key -subj /CN=x -out web/client.crt"
-        for damage in "rm web/ca.crt", "rm web/client.conf", self_signed:
+        emptied = "truncate -s 0 web/ca.crt", "truncate -s 0 web/client.conf"
+        for damage in "rm web/ca.crt", "rm web/client.conf", *emptied, self_signed:
             subprocess.run(damage.split(), check=True)
             self.assert_converges(None, enroll)
             self.result(None, "status --config web/client.conf")
@@ -223,6 +224,19 @@ class Scripts(Commands, ApprovalTest):
         self.error("conflict", None, "enroll second.invitation --dir web")
         self.result(OFFICER, "identity suspend client/web")
         self.assertNotIn("--force", self.result(None, enroll, status=11)["error"]["message"])
+
+    def test_a_repeated_enroll_keeps_a_pin_that_was_reset(self):
+        self.result(OFFICER, "identity invite client/web --token shared --pin-file pin")
+        enroll = "enroll web.invitation --dir web"
+        self.result(None, enroll)
+        self.result(OFFICER, "token reset-pin shared --generate --pin-file new.pin --yes")
+        new_pin = Path("new.pin").read_bytes()
+        Path("new.pin").replace("web/shared.pin")
+
+        self.assertFalse(self.result(None, enroll)["changed"])
+        forced = self.error("conflict", None, f"{enroll} --force")
+        self.assertIn("ask for a new invitation", json.dumps(forced))
+        self.assertEqual(Path("web/shared.pin").read_bytes(), new_pin)
 
     def test_a_revoked_key_with_versions_cannot_be_resumed(self):
         for line in "create key", "rotate key --yes":
