@@ -154,6 +154,36 @@ void server_list_set(const char *path, const char *name, const struct km_client_
     close_document(&document);
 }
 
+static void set_history(struct document *document, uint64_t history)
+{
+    char line[32];
+
+    snprintf(line, sizeof(line), "history = %016" PRIx64 "\n", bswap_64(history));
+    if (history != 0)
+        set_line(document, "default", "history", line);
+}
+
+enum km_err server_list_replace(const char *path, Kmw__Server *const *servers, size_t n,
+                                uint64_t history, struct km_error *error)
+{
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf old = {0};
+    KM_CLEANUP(close_document) struct document document;
+
+    KM_TRY(open_document(path, &document, error));
+    KM_TRY(km_client_conf_read(path, &old, error));
+
+    for (size_t i = 0; i < old.n_servers; i++)
+        set_server(&document, old.servers[i].name, NULL);
+    for (size_t i = 0; i < n; i++) {
+        struct km_client_server server = cluster_address_of(servers[i]);
+
+        set_server(&document, server.name, &server);
+    }
+
+    set_history(&document, history);
+    return save_document(&document, error);
+}
+
 /* --- asking the servers --- */
 
 struct candidate {
@@ -371,10 +401,7 @@ static void apply_survey(const struct survey *survey, struct document *document)
         }
     }
 
-    uint64_t history = prevailing_history(survey);
-    snprintf(line, sizeof(line), "history = %016" PRIx64 "\n", bswap_64(history));
-    if (history != 0)
-        set_line(document, "default", "history", line);
+    set_history(document, prevailing_history(survey));
 
     json_object_foreach(survey->revoked, key, name)
     {

@@ -15,6 +15,10 @@
  * removes it if `server` is NULL. Logs a warning if that fails. */
 void server_list_set(const char *path, const char *name, const struct km_client_server *server);
 
+/* Replaces [servers] in the file `path`, and its history unless `history` is 0, in one write. */
+enum km_err server_list_replace(const char *path, Kmw__Server *const *servers, size_t n,
+                                uint64_t history, struct km_error *error) KM_CHECKED;
+
 /* Asks the servers, and brings the file `config` (as for cluster_open) up to date. It stays as it
  * is if none answers, which is only a warning. Logs errors. Returns CLI_OK or the exit status. If
  * the file `is_new`, it prints nothing on success, and fails if no server answers. */

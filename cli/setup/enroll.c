@@ -254,32 +254,6 @@ static bool conf_fits(const struct enrollment *job)
            is_same_file(conf.ca, job->paths[CA]);
 }
 
-/* Makes [servers] in an existing client.conf that of the invitation. The servers are added first,
- * so that an interruption never leaves the list empty. */
-static void replace_servers(const struct enrollment *job)
-{
-    const Kmw__InvitationFile *invitation = job->invitation;
-    KM_CLEANUP(km_client_conf_fini) struct km_client_conf old = {0};
-
-    if (km_client_conf_read(job->paths[CONFIG], &old, NULL) != KM_OK)
-        return;
-
-    for (size_t i = 0; i < invitation->n_servers; i++) {
-        struct km_client_server server = cluster_address_of(invitation->servers[i]);
-
-        server_list_set(job->paths[CONFIG], server.name, &server);
-    }
-
-    for (size_t i = 0; i < old.n_servers; i++) {
-        bool is_member = false;
-
-        for (size_t j = 0; j < invitation->n_servers; j++)
-            is_member |= strcmp(old.servers[i].name, invitation->servers[j]->name) == 0;
-        if (!is_member)
-            server_list_set(job->paths[CONFIG], old.servers[i].name, NULL);
-    }
-}
-
 /* Returns the text of client.conf. Free it with BIO_free. */
 static BIO *format_conf(const struct enrollment *job)
 {
@@ -369,7 +343,8 @@ static enum km_err write_files(struct enrollment *job, struct km_error *error)
     if (!job->keeps_conf)
         KM_TRY(install(job->paths[CONFIG], 0644, identity_bio_bytes(conf), error));
     else if (!keeps_servers)
-        replace_servers(job);
+        KM_TRY(server_list_replace(job->paths[CONFIG], job->invitation->servers,
+                                   job->invitation->n_servers, job->history, error));
 
     unlink(job->pending);
     job->is_unchanged = keeps_certificate && keeps_ca && keeps_servers && has_key && has_pin;

@@ -2,6 +2,7 @@
 """`keymoot renew` keeps [servers] and [revoked] current."""
 
 import configparser
+import re
 
 from fixture import wait_until
 from fixture.bootstrap import BootstrapTest
@@ -51,12 +52,15 @@ class ServerList(BootstrapTest):
         self.wait_for(self.a.directory, "admin/officer.conf", ["b", "c"], ["a"])
         succeeded(self.keymoot("token", "list", "--config", config, "--timeout", "100"))
 
-        # A new enrollment corrects the list too.
-        config.write_text(config.read_text().replace("\nb = ", "\ngone = "))
+        # A new enrollment corrects the list and the history too.
+        history = re.search(r"history = \w+", config.read_text())[0]
+        stale = config.read_text().replace(history, "history = 0123456789abcdef")
+        config.write_text(stale.replace("\nb = ", "\ngone = "))
         invite = ["identity", "invite", "client/web", "--replace", "--force"]
         succeeded(self.administer("officer", *invite))
         succeeded(self.keymoot("enroll", "web.invitation", "--dir", web, "--force"))
         self.assertEqual(sections(config), (["b", "c"], ["a"]))
+        self.assertIn(history, config.read_text())
 
         self.assertEqual(self.renew(web), "")
         self.assertIn("# the owner's note\n", config.read_text())
