@@ -253,6 +253,7 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
                               Kmw__Reply **ret_reply, Kmw__TokenInfo **ret, struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    Kmw__TokenInfo *found = NULL;
     size_t n = 0;
 
     KM_TRY(call_list_tokens(call, client, label, &reply, error));
@@ -260,7 +261,7 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         Kmw__TokenInfo *token = reply->token_list->tokens[i];
         if (strcmp(token->label, label) == 0 && token->id.len == TOKEN_ID_LEN) {
-            *ret = token;
+            found = token;
             n++;
         }
     }
@@ -274,5 +275,6 @@ enum cli_exit call_find_token(call_fn call, struct km_client *client, const char
         return CALL_FAILURE(CLI_REFUSED, error, "more than one token has the label '%s'", label);
 
     *ret_reply = KM_TAKE(reply);
+    *ret = found;
     return CLI_OK;
 }

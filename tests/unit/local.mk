@@ -30,7 +30,8 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_store_last_use tests/unit/test_store_memory tests/unit/test_store_quota \
 	tests/unit/test_store_series tests/unit/test_store_destruction tests/unit/test_store_work \
 	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
-	tests/unit/test_transfer tests/unit/test_watermark tests/unit/test_fork_barrier
+	tests/unit/test_transfer tests/unit/test_watermark tests/unit/test_fork_barrier \
+	tests/unit/test_call
 check_PROGRAMS += $(unit_programs)
 TESTS += $(unit_programs)
 endif
@@ -58,6 +59,8 @@ tests_unit_test_admission_LDADD = $(net_libs)
 tests_unit_test_attr_LDADD = $(unit_libs)
 
 tests_unit_test_audit_LDADD = $(unit_libs)
+
+tests_unit_test_call_LDADD = libclient/libkmclient.a $(net_libs)
 
 tests_unit_test_backend_input_SOURCES = tests/unit/test_backend_input.c $(hsm_fixture)
 tests_unit_test_backend_input_LDADD = $(unit_libs)
