@@ -21,6 +21,7 @@
 #include <openssl/rand.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 #define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
@@ -195,6 +196,9 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
 {
     KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
+    /* Callers copy the PIN into requests, in memory that a core dump would include. */
+    if (prctl(PR_SET_DUMPABLE, 0) != 0)
+        return km_fail(error, KM_ERR_IO, "cannot disable core dumps: %s", strerror(errno));
     if (!source)
         return km_prompt_secret(name, ret, error);
 

@@ -111,7 +111,7 @@ static enum cli_exit add_token(const struct invite_options *opt, Kmw__Invitation
         return cli_fail(CLI_FAILED, &error);
 
     file->pin = km_bytes(ret_pin->data, ret_pin->len);
-    return cli_disable_core_dumps();
+    return CLI_OK;
 }
 
 static enum cli_exit certify_key(const struct invite_options *opt, struct km_client *client,

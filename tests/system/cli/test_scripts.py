@@ -4,9 +4,13 @@
 import contextlib
 import json
 import os
+import resource
+import signal
 import subprocess
 from pathlib import Path
 from unittest import mock
+
+import pytest
 
 from fixture import BUILD, USER_PIN, ck, master_key
 from fixture.approval import ApprovalTest, entry
@@ -197,6 +201,22 @@ class Scripts(Commands, ApprovalTest):
             self.assert_ok(self.user.set(key, **{date: b"20990101"}))
             for who in APP, OFFICER:
                 self.error("conflict", who, f"key create {date} {LOGIN}")
+
+    @pytest.mark.core_dumps
+    def test_an_invitation_that_reads_a_pin_dumps_no_core(self):
+        os.mkfifo("fifo", 0o600)
+        limit = resource.getrlimit(resource.RLIMIT_CORE)[1]
+        command = ["env", "--default-signal=QUIT", BUILD / "keymoot", "identity", "invite"]
+        command += ["client/web", "--token", "shared", "--pin-file", "fifo"]
+        command += ["--config", self.cluster.config(OFFICER)]
+
+        # Opening the pipe returns once the command is reading it.
+        with subprocess.Popen(command) as process, open("fifo", "w"):
+            resource.prlimit(process.pid, resource.RLIMIT_CORE, (limit, limit))
+            process.send_signal(signal.SIGQUIT)
+            ended = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+
+        self.assertEqual((ended.si_status, ended.si_code), (signal.SIGQUIT, os.CLD_KILLED))
 
     def test_a_repeated_enroll_keeps_an_edited_context(self):
         self.result(OFFICER, "identity invite client/web --token shared --pin-file pin")
