@@ -368,6 +368,17 @@ class Objects(ApprovalTest):
         self.assert_ok(self.user.rotate(victim, "STAGED"))
         self.pending(self.officer.call(key_state=body | {"ids": [victim.id]}))
 
+    def test_the_audit_record_names_no_fingerprint_of_another_key(self):
+        decoy = self.fingerprint_of(self.user.generate_aes())
+        key = self.user.generate_aes()
+        self.assert_ok(self.user.rotate(key, "STAGED"))
+        self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, fingerprint=decoy))
+
+        search = ["audit", "search", "--operation", "key.suspend", "--json"]
+        shown = self.succeeds("auditor/auditor", *search)
+        self.assertNotIn(decoy.hex(), shown)
+        self.assertIn(self.fingerprint_of(key).hex(), shown)
+
     def test_destroying_the_version_that_an_officer_saw_does_not_prevent_a_suspension(self):
         key = self.user.generate_aes()
         self.assert_ok(self.user.rotate(key, "STAGED"))

@@ -38,8 +38,10 @@ static enum km_flow parse_state(struct km_call *call)
     call->parsed.operation = operations[in->state];
     km_call_audit_number(call, "may_process", in->may_process);
 
-    if (in->fingerprint.len == KM_FINGERPRINT_LEN)
+    if (in->fingerprint.len == KM_FINGERPRINT_LEN && in->n_ids == 0)
         return km_call_audit_hex(call, "fingerprint", in->fingerprint);
+    if (in->fingerprint.len == KM_FINGERPRINT_LEN)
+        return KM_FLOW_CONTINUE;
     if (in->fingerprint.len > 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
 
@@ -130,6 +132,13 @@ static enum km_flow prepare_state(struct km_call *call)
             !km_metadata_is_named_secret(key->policy_object.metadata))
             return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a key");
         KM_STEP(add_key(call, key->stored->state_name, key->stored));
+    }
+
+    /* The ids may have selected the versions of a key with another fingerprint than the caller's.
+     */
+    if (call->in->key_state->fingerprint.len > 0 && call->in->key_state->n_ids > 0) {
+        struct km_fingerprint actual = km_state_name_fingerprint(plan->keys[0].name);
+        KM_STEP(km_call_audit_hex(call, "fingerprint", km_bytes(actual.data, actual.len)));
     }
 
     if (plan->series)
