@@ -8,15 +8,26 @@
 #include "common/util/try.h"
 
 #include <fcntl.h>
+#include <signal.h>
 #include <termios.h>
 
 #define LINE_LEN_MAX 1024
+
+static int terminal_fd;
+static struct termios old; /* its settings before the prompt */
+
+static void restore_and_die(int number)
+{
+    tcsetattr(terminal_fd, TCSAFLUSH, &old);
+    signal(number, SIG_DFL);
+    raise(number);
+}
 
 enum km_err km_prompt_secret(const char *name, struct km_secret *ret, struct km_error *error)
 {
     KM_CLEANUP(km_closep) int fd = open("/dev/tty", O_RDWR | O_CLOEXEC | O_NOCTTY);
     KM_CLEANUP(km_secret_free) struct km_secret typed = KM_SECRET_EMPTY;
-    struct termios old;
+    struct sigaction action = {0};
 
     if (fd < 0 || tcgetattr(fd, &old) != 0)
         return km_fail(error, KM_ERR_CONF, "cannot prompt for the %s: no terminal", name);
@@ -25,6 +36,11 @@ enum km_err km_prompt_secret(const char *name, struct km_secret *ret, struct km_
                        "cannot read the %s: cannot allocate locked memory; raise the memlock limit",
                        name);
 
+    /* A program that ignores or handles Ctrl-C keeps doing so. */
+    terminal_fd = fd;
+    if (sigaction(SIGINT, NULL, &action) == 0 && action.sa_handler == SIG_DFL)
+        signal(SIGINT, restore_and_die);
+
     struct termios hidden = old;
     hidden.c_lflag &= ~(tcflag_t)ECHO;
     tcsetattr(fd, TCSAFLUSH, &hidden); /* first, because it discards what has been typed */
@@ -32,6 +48,7 @@ enum km_err km_prompt_secret(const char *name, struct km_secret *ret, struct km_
 
     ssize_t n = read(fd, typed.data, typed.len);
     tcsetattr(fd, TCSAFLUSH, &old);
+    sigaction(SIGINT, &action, NULL);
     dprintf(fd, "\n");
 
     if (n > 0 && typed.data[n - 1] == '\n')

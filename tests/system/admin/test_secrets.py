@@ -209,6 +209,15 @@ class Commands(SecretCommandTest):
         for name in "tmp/file", "team/file", "tmp/planted/file", "tmp/link/file":
             self.assertEqual(replace(name), (0, 0, True), name)
 
+    def test_ctrl_c_at_a_prompt_restores_the_echo(self):
+        self.start()
+        options = ["--config", self.variables["KEYMOOT_CONF"], "--token", "shop"]
+        terminal = Terminal("secret", "get", "a", *options, KEYMOOT_PIN_FILE="")
+
+        terminal.answer(b": ", b"\x03")
+        self.assertEqual(terminal.finish(), -signal.SIGINT)
+        self.assertTrue(terminal.echoes)
+
     def test_the_prompt_hides_the_value_and_a_terminal_gets_only_text(self):
         self.start()
 
