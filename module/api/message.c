@@ -95,7 +95,7 @@ static CK_RV process_single_part(CK_SESSION_HANDLE handle, enum km_operation_kin
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_REQUIRE_BYTES(in, in_len);
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_TRY(km_message_param_read(op, param, param_len, &given));
+    KM_TRY(km_message_param_read(op->mech, param, param_len, &given));
     KM_TRY(check_len(op, given.data_len, in_len));
     if (!out || *out_len < in_len)
         return km_copy_out(NULL, in_len, out, out_len);
@@ -117,7 +117,7 @@ static CK_RV begin_multipart(struct km_operation *op, void *param, CK_ULONG para
 
     KM_REQUIRE(!op->is_in_message, CKR_OPERATION_ACTIVE);
     KM_REQUIRE_BYTES(aad, aad_len);
-    KM_TRY(km_message_param_read(op, param, param_len, &given));
+    KM_TRY(km_message_param_read(op->mech, param, param_len, &given));
     KM_TRY(begin_message(op, &given, aad, aad_len));
     op->is_in_message = true;
     return CKR_OK;
@@ -141,7 +141,7 @@ static CK_RV add_part(struct km_operation *op, const CK_BYTE *in, CK_ULONG in_le
 static CK_RV check_last_part(const struct km_operation *op, const void *param, CK_ULONG param_len,
                              CK_ULONG in_len, struct km_message_param *ret)
 {
-    KM_TRY(km_message_param_read(op, param, param_len, ret));
+    KM_TRY(km_message_param_read(op->mech, param, param_len, ret));
     KM_REQUIRE(in_len <= KM_BUFFERED_MAX, km_cipher_length_error(op)); /* the sum cannot overflow */
     return check_len(op, op->param->data_len, op->text.len + in_len);
 }

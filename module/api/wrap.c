@@ -21,18 +21,15 @@
 /* The mechanism parameter of a wrap or unwrap request. */
 struct wrap_param {
     Kmw__Mechanism *param;
-    CK_BYTE *iv; /* receives an IV that the server generates; NULL if the application chose it */
+    CK_BYTE *iv;    /* receives an IV that the server generates; NULL if the application chose it */
+    CK_BYTE *tag;   /* the application's buffer, if the tag is not appended to the wrapped key */
+    size_t tag_len; /* of that buffer, or 0 */
 };
 
 static CK_RV set_aad(Kmw__Mechanism *param, const void *aad, CK_ULONG len)
 {
     KM_REQUIRE(aad || len == 0, CKR_ARGUMENTS_BAD);
     KM_REQUIRE(len <= KM_AAD_MAX, CKR_DATA_LEN_RANGE);
-    if (len == 0)
-        return CKR_OK;
-
-    free(param->aad.data);
-    param->aad = (ProtobufCBinaryData){0, NULL};
     return km_param_bytes(&param->aad, aad, len);
 }
 
@@ -72,6 +69,15 @@ static void wrap_param_fini(struct wrap_param *w)
     kmw__mechanism__free_unpacked(w->param, NULL);
 }
 
+static CK_RV new_param(const struct km_mech *mech, struct wrap_param *w)
+{
+    w->param = malloc(sizeof(*w->param));
+    KM_REQUIRE(w->param, CKR_HOST_MEMORY);
+    kmw__mechanism__init(w->param);
+    w->param->type = mech->type;
+    return CKR_OK;
+}
+
 /* The size tells CK_GCM_WRAP_PARAMS and CK_CCM_WRAP_PARAMS from the parameters for encryption,
  * which are accepted too. */
 static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanism, bool is_wrap,
@@ -86,24 +92,35 @@ static CK_RV read_param(const struct km_mech *mech, const CK_MECHANISM *mechanis
         return km_mechanism_read(mech, mechanism, &w->param);
 
     KM_REQUIRE(mechanism->pParameter, CKR_MECHANISM_PARAM_INVALID);
-    w->param = malloc(sizeof(*w->param));
-    KM_REQUIRE(w->param, CKR_HOST_MEMORY);
-    kmw__mechanism__init(w->param);
-    w->param->type = mech->type;
+    KM_TRY(new_param(mech, w));
     if (is_gcm)
         return km_mechanism_explain(mech, read_gcm(mechanism->pParameter, is_wrap, w));
     return km_mechanism_explain(mech, read_ccm(mechanism->pParameter, is_wrap, w));
 }
 
-static bool is_authenticating(const struct km_mech *mech)
+/* The authenticated functions take the parameters of C_EncryptMessage (PKCS#11 v3.2 6.13). */
+static CK_RV read_message_param(const struct km_mech *mech, const CK_MECHANISM *mechanism,
+                                bool is_wrap, const CK_BYTE *aad, CK_ULONG aad_len,
+                                struct wrap_param *w)
 {
-    return mech->param == KM_MP_GCM || mech->param == KM_MP_CCM;
+    struct km_message_param p;
+
+    KM_REQUIRE(mech->param == KM_MP_GCM || mech->param == KM_MP_CCM, CKR_MECHANISM_INVALID);
+    KM_TRY(km_message_param_read(mech, mechanism->pParameter, mechanism->ulParameterLen, &p));
+    KM_TRY(new_param(mech, w));
+
+    w->tag = p.tag;
+    w->tag_len = p.tag_len;
+    w->param->tag_bits = (uint32_t)(8 * p.tag_len);
+    KM_TRY(
+        km_mechanism_explain(mech, set_iv(w, p.iv, p.iv_len, p.fixed_bits, p.generator, is_wrap)));
+    return set_aad(w->param, aad, aad_len);
 }
 
 /* --- wrapping --- */
 
 /* Returns the length in bytes of the wrapped key, or 0 if only a server can determine it. */
-static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *param,
+static size_t wrapped_len(const struct km_mech *mech, const struct wrap_param *w,
                           const struct km_cached_object *wrapping_key,
                           const struct km_cached_object *key)
 {
@@ -124,7 +141,7 @@ static size_t wrapped_len(const struct km_mech *mech, const Kmw__Mechanism *para
         return (len / KM_BLOCK + 1) * KM_BLOCK;
     case KM_MS_GCM:
     case KM_MS_CCM:
-        return len + param->tag_bits / 8;
+        return len + w->param->tag_bits / 8 - w->tag_len;
     case KM_MS_KW:
         return len + SEMIBLOCK;
     case KM_MS_KW_PKCS7:
@@ -152,9 +169,11 @@ static CK_RV wrap_remote(struct km_session *session, const struct km_input_key *
     KM_TRY(
         km_remote_call(session->token, &request, KM_REMOTE_READ, KMW__REPLY__RESULT_USE, &reply));
 
-    const ProtobufCBinaryData *data = &reply->use->data; /* any generated IV, then the key */
-    KM_REQUIRE(data->len > iv_len, CKR_DEVICE_ERROR);
-    KM_TRY(km_copy_out(data->data + iv_len, data->len - iv_len, out, out_len));
+    const ProtobufCBinaryData *data = &reply->use->data; /* any generated IV, the key, any tag */
+    KM_REQUIRE(data->len > iv_len + w->tag_len, CKR_DEVICE_ERROR);
+    KM_TRY(km_copy_out(data->data + iv_len, data->len - iv_len - w->tag_len, out, out_len));
+    if (out && w->tag)
+        memcpy(w->tag, data->data + data->len - w->tag_len, w->tag_len);
     if (out && w->iv)
         memcpy(w->iv, data->data, iv_len);
     if (out)
@@ -174,14 +193,15 @@ static CK_RV wrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
 
     KM_REQUIRE(out_len, CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(mechanism, CKF_WRAP, &mech));
-    KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
-    KM_TRY(read_param(mech, mechanism, true /* wrap */, &w));
-    KM_TRY(set_aad(w.param, aad, aad_len));
+    if (is_authenticated)
+        KM_TRY(read_message_param(mech, mechanism, true /* wrap */, aad, aad_len, &w));
+    else
+        KM_TRY(read_param(mech, mechanism, true /* wrap */, &w));
     KM_TRY(km_input_key_init(session, wrapping_handle, CKR_WRAPPING_KEY_HANDLE_INVALID, CKA_WRAP,
                              &wrapping_key));
     KM_TRY(km_input_key_init(session, handle, CKR_KEY_HANDLE_INVALID, CKA_EXTRACTABLE, &key));
 
-    size_t len = wrapped_len(mech, w.param, wrapping_key.cached, key.cached);
+    size_t len = wrapped_len(mech, &w, wrapping_key.cached, key.cached);
     if (len > 0 && (!out || *out_len < len))
         return km_copy_out(NULL, len, out, out_len);
     return wrap_remote(session, &wrapping_key, &key, &w, out, out_len);
@@ -215,6 +235,7 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
     KM_CLEANUP(km_input_key_fini) struct km_input_key wrapping_key = {0};
     KM_CLEANUP(wrap_param_fini) struct wrap_param w = {0};
     KM_CLEANUP(km_message_freep) Kmw__Template *attributes = NULL;
+    KM_CLEANUP(km_buffer_free) struct km_buffer with_tag = {0};
     Kmw__KeyUnwrap op = KMW__KEY_UNWRAP__INIT;
     Kmw__Request request = km_request_of(&op.base);
     const struct km_mech *mech = NULL;
@@ -222,19 +243,23 @@ static CK_RV unwrap(CK_SESSION_HANDLE hSession, const CK_MECHANISM *mechanism,
 
     KM_REQUIRE(ret && wrapped && (template || n == 0), CKR_ARGUMENTS_BAD);
     KM_TRY(km_mechanism_find(mechanism, CKF_UNWRAP, &mech));
-    KM_REQUIRE(!is_authenticated || is_authenticating(mech), CKR_MECHANISM_INVALID);
     KM_REQUIRE(wrapped_size > 0 && wrapped_size <= KM_ATTR_VALUE_MAX, CKR_WRAPPED_KEY_LEN_RANGE);
-    KM_TRY(read_param(mech, mechanism, false /* wrap */, &w));
-    KM_TRY(set_aad(w.param, aad, aad_len));
+    if (is_authenticated)
+        KM_TRY(read_message_param(mech, mechanism, false /* wrap */, aad, aad_len, &w));
+    else
+        KM_TRY(read_param(mech, mechanism, false /* wrap */, &w));
     KM_TRY(km_new_template_read(template, n, &attributes));
     KM_TRY(km_key_creation_check_destination(session, attributes, &is_on_token));
     KM_TRY(km_input_key_init(session, unwrapping_handle, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
                              CKA_UNWRAP, &wrapping_key));
 
+    KM_TRY(km_buffer_add(&with_tag, wrapped, wrapped_size, wrapped_size));
+    KM_TRY(km_buffer_add(&with_tag, w.tag, w.tag_len, wrapped_size + w.tag_len));
+
     op.template_ = attributes;
     op.unwrapping_key = &wrapping_key.key;
     op.mechanism = w.param;
-    op.wrapped = km_bytes(wrapped, wrapped_size);
+    op.wrapped = km_bytes(with_tag.data, with_tag.len);
     return km_key_creation_call(session, &request, is_on_token, CKR_UNWRAPPING_KEY_HANDLE_INVALID,
                                 1, &ret);
 }

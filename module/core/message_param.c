@@ -94,14 +94,14 @@ CK_RV km_message_param_check(const CK_MECHANISM *mechanism)
     return CKR_OK;
 }
 
-CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK_ULONG param_len,
+CK_RV km_message_param_read(const struct km_mech *mech, const void *param, CK_ULONG param_len,
                             struct km_message_param *ret)
 {
-    const struct reader *reader = find_reader(op->mech->type);
+    const struct reader *reader = find_reader(mech->type);
 
     bool is_valid = reader && param && param_len == reader->len &&
                     reader->read(param, ret) == CKR_OK && ret->iv && ret->tag;
-    return is_valid ? CKR_OK : km_mechanism_explain(op->mech, CKR_MECHANISM_PARAM_INVALID);
+    return is_valid ? CKR_OK : km_mechanism_explain(mech, CKR_MECHANISM_PARAM_INVALID);
 }
 
 /* --- IV generation --- */

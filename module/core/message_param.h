@@ -23,7 +23,7 @@ struct km_message_param {
 CK_RV km_message_param_check(const CK_MECHANISM *mechanism);
 
 /* Validates the application's parameter and fills `ret`. Errors: CKR_MECHANISM_PARAM_INVALID. */
-CK_RV km_message_param_read(const struct km_operation *op, const void *param, CK_ULONG param_len,
+CK_RV km_message_param_read(const struct km_mech *mech, const void *param, CK_ULONG param_len,
                             struct km_message_param *ret);
 
 /* True if a server can generate this IV of `len` bytes. It must be entirely random. */

@@ -151,7 +151,9 @@ static CK_RV wrap_authenticated(unsigned which, CK_OBJECT_HANDLE by)
 {
     static CK_BYTE wrapped[128];
     static CK_ULONG wrapped_len;
-    CK_GCM_WRAP_PARAMS p = {iv, 12, 0, rarely() ? take_below(5) : CKG_NO_GENERATE, NULL, 0, 128};
+    static CK_BYTE wrap_tag[16];
+    CK_GCM_MESSAGE_PARAMS p = {iv,       12, 0, rarely() ? take_below(5) : CKG_NO_GENERATE,
+                               wrap_tag, 128};
     CK_MECHANISM *mech = mechanism_or_any(
         (CK_MECHANISM){CKM_AES_GCM, &p, rarely() ? take_below(sizeof(p)) : sizeof(p)});
     struct in aad = rarely() ? data(true) : (struct in){iv, 16};

@@ -110,7 +110,8 @@ static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE with, CK_MECHANISM *me
 
 static const struct key_creator unwrapping = {wrap, unwrap, &kw};
 
-static CK_GCM_WRAP_PARAMS gcm_params = {iv, sizeof(iv), 0, CKG_NO_GENERATE, NULL, 0, 128};
+static CK_BYTE gcm_tag[16];
+static CK_GCM_MESSAGE_PARAMS gcm_params = {iv, sizeof(iv), 0, CKG_NO_GENERATE, gcm_tag, 128};
 static CK_MECHANISM gcm = {CKM_AES_GCM, &gcm_params, sizeof(gcm_params)};
 static CK_OBJECT_HANDLE wrap_authenticated(CK_SESSION_HANDLE s)
 {

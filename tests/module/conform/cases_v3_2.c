@@ -144,17 +144,18 @@ CASE(C_VerifySignatureUpdate, CKR_ARGUMENTS_BAD, "the part is NULL with a nonzer
 
 /* --- C_WrapKeyAuthenticated --- */
 
-static CK_GCM_WRAP_PARAMS *params(void)
+static CK_GCM_MESSAGE_PARAMS *params(void)
 {
-    static CK_GCM_WRAP_PARAMS p;
+    static CK_BYTE wrap_tag[16];
+    static CK_GCM_MESSAGE_PARAMS p;
 
-    p = (CK_GCM_WRAP_PARAMS){iv, sizeof(iv), 0, CKG_NO_GENERATE, NULL, 0, 128};
+    p = (CK_GCM_MESSAGE_PARAMS){iv, sizeof(iv), 0, CKG_NO_GENERATE, wrap_tag, 128};
     return &p;
 }
 
 static CK_RV wrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE by, CK_OBJECT_HANDLE key)
 {
-    CK_MECHANISM mech = {CKM_AES_GCM, params(), sizeof(CK_GCM_WRAP_PARAMS)};
+    CK_MECHANISM mech = {CKM_AES_GCM, params(), sizeof(CK_GCM_MESSAGE_PARAMS)};
 
     REQUIRE(CKM_AES_GCM, CKF_WRAP | CKF_UNWRAP);
     len = sizeof(wrapped);
@@ -163,7 +164,7 @@ static CK_RV wrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE by, CK_OBJECT_HANDLE key
 
 static CK_RV unwrap(CK_SESSION_HANDLE s, CK_OBJECT_HANDLE by, CK_ULONG aad_len)
 {
-    CK_MECHANISM mech = {CKM_AES_GCM, params(), sizeof(CK_GCM_WRAP_PARAMS)};
+    CK_MECHANISM mech = {CKM_AES_GCM, params(), sizeof(CK_GCM_MESSAGE_PARAMS)};
     CK_ATTRIBUTE template[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
                                {CKA_KEY_TYPE, &aes_type, sizeof(aes_type)},
                                {CKA_ENCRYPT, &yes, 1}};

@@ -214,8 +214,13 @@ static void authenticated_wrapping_generates_its_iv(void **state)
     CK_BYTE iv[2][12] = {{0}};
     CK_BYTE blob[2][64];
     CK_BYTE nonce[13] = {0};
-    CK_GCM_WRAP_PARAMS gcm = {iv[0], 12, 0, CKG_GENERATE_RANDOM, NULL, 0, 128};
-    CK_CCM_WRAP_PARAMS ccm = {0, nonce, 13, 0, CKG_GENERATE, NULL, 0, 16};
+    CK_BYTE tag[16] = {0};
+    CK_GCM_MESSAGE_PARAMS gcm = {iv[0], 12, 0, CKG_GENERATE_RANDOM, tag, 128};
+    CK_CCM_MESSAGE_PARAMS ccm = {0, nonce, 13, 0, CKG_GENERATE, tag, 16};
+    CK_GCM_WRAP_PARAMS gcm_wrap = {iv[1], 12, 0, CKG_GENERATE, (CK_BYTE *)"for A", 5, 128};
+    CK_CCM_WRAP_PARAMS ccm_wrap = {0, nonce, 13, 0, CKG_GENERATE, NULL, 0, 16};
+    CK_MECHANISM plain[] = {{CKM_AES_GCM, &gcm_wrap, sizeof(gcm_wrap)},
+                            {CKM_AES_CCM, &ccm_wrap, sizeof(ccm_wrap)}};
     CK_MECHANISM m = {CKM_AES_GCM, &gcm, sizeof(gcm)};
     CK_MECHANISM c = {CKM_AES_CCM, &ccm, sizeof(ccm)};
     CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
@@ -232,7 +237,7 @@ static void authenticated_wrapping_generates_its_iv(void **state)
         assert_int_equal(
             N->C_WrapKeyAuthenticated(s, &m, with, key, (CK_BYTE *)"for A", 5, NULL, &n[i]),
             CKR_OK);
-        assert_int_equal(n[i], 48);
+        assert_int_equal(n[i], 32);
         assert_int_equal(
             N->C_WrapKeyAuthenticated(s, &m, with, key, (CK_BYTE *)"for A", 5, blob[i], &n[i]),
             CKR_OK);
@@ -248,6 +253,19 @@ static void authenticated_wrapping_generates_its_iv(void **state)
     assert_int_equal(N->C_UnwrapKeyAuthenticated(s, &m, with, blob[0], n[0], t, 2,
                                                  (CK_BYTE *)"for A", 5, &again),
                      CKR_WRAPPED_KEY_INVALID);
+
+    /* C_WrapKey and C_UnwrapKey have the tag after the key, and their own parameters. */
+    memcpy(blob[1] + 32, tag, 16);
+    RV(C_UnwrapKey(s, &plain[0], with, blob[1], 48, t, 2, &again), CKR_OK);
+    for (int i = 0; i < 2; i++) {
+        n[1] = 64;
+        RV(C_WrapKey(s, &plain[i], with, key, blob[1], &n[1]), CKR_OK);
+        assert_int_equal(n[1], 48);
+        RV(C_UnwrapKey(s, &plain[i], with, blob[1], n[1], t, 2, &again), CKR_OK);
+        assert_int_equal(N->C_WrapKeyAuthenticated(s, &plain[i], with, key, NULL, 0, NULL, &n[1]),
+                         CKR_MECHANISM_PARAM_INVALID);
+    }
+
     gcm.ivGenerator = CKG_NO_GENERATE;
     assert_int_equal(N->C_WrapKeyAuthenticated(s, &m, with, key, NULL, 0, blob[0], &n[0]),
                      CKR_KEY_NOT_WRAPPABLE);
