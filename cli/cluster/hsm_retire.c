@@ -11,6 +11,7 @@
 #include <string.h>
 
 #define TIMEOUT_S 30 /* a server waits for peers that are down before it replies */
+#define RETIRE_QUESTION "Destroy these key sets?"
 
 /* Parses the options, surveys the HSMs and calls `action` if the log has key sets. */
 static enum cli_exit run(const char *help,
@@ -159,11 +160,14 @@ static enum cli_exit retire(const Kmw__HsmSurveyReply *survey)
            "Every spare HSM must have key set %u: check each with keymoot backup verify.\n",
            body.current);
 
-    cluster_confirm_or_exit("Destroy these key sets?");
-
-    body.step = KMW__HSM_RETIRE__STEP__COMMIT;
-    if (needs_commit)
+    if (needs_commit) {
+        cluster_confirm_or_exit(RETIRE_QUESTION);
+        body.step = KMW__HSM_RETIRE__STEP__COMMIT;
         cluster_call_or_exit(&body.base);
+    } else {
+        /* The servers have accepted the retirement, so a dry run has nothing to ask them. */
+        cli_confirm_or_exit(RETIRE_QUESTION);
+    }
 
     km_result_set("changed=%d", true);
     body.step = KMW__HSM_RETIRE__STEP__DESTROY;

@@ -251,6 +251,17 @@ class Rotation(KeySetTest):
         self.assertIn("Nothing to retire", keyset.retire(self.cluster))
         self.keys.check()
 
+    def test_an_interrupted_retirement_has_a_dry_run(self):
+        self.prepare()
+        keyset.rotate(self.cluster)
+        backup.take_backup(self.cluster)
+        self.assert_ok(self.cluster.operator().call(hsm_retire={"step": "COMMIT", "current": 2}))
+        before = labels(self.a)
+
+        preview = self.cluster.run("hsm", "retire", "--dry-run")
+        self.assertIn("Destroy key set 1 in the HSM of server a", preview)
+        self.assertEqual(labels(self.a), before)
+
     def test_a_key_that_is_generated_during_a_retirement_is_not_lost(self):
         self.prepare()
         self.cluster.restart()
