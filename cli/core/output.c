@@ -22,7 +22,6 @@
 #define COLUMNS_MAX 40 /* of a text table; one has a column for each server */
 #define LABEL_SIZE 128
 #define LABEL_WIDTH_MIN 16
-#define LIST_SIZE 1024
 
 struct cli_table {
     const char *name;
@@ -149,27 +148,31 @@ void cli_table_cell(struct cli_table *table, const char *format, ...)
 
 void cli_table_label(struct cli_table *table, const void *data, size_t len)
 {
-    char text[LABEL_SIZE] = "";
+    if (!table->rows)
+        len = MIN(len, LABEL_SIZE - 1);
 
-    if (len >= sizeof(text))
-        len = sizeof(text) - 1;
+    char *text = km_calloc(len + 1, 1);
     if (len > 0)
         memcpy(text, data, len);
 
     km_sanitize_bytes(text, len);
     cli_table_cell(table, "%s", text);
+    free(text);
 }
 
 void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n)
 {
-    char text[LIST_SIZE] = "";
+    char *text = NULL;
     size_t len = 0;
+    FILE *out = open_memstream(&text, &len);
 
-    for (size_t i = 0; i < n && len < sizeof(text); i++)
-        len += (size_t)snprintf(&text[len], sizeof(text) - len, "%s%s", i > 0 ? separator : "",
-                                items[i]);
+    km_check_allocation(out != NULL);
+    for (size_t i = 0; i < n; i++)
+        fprintf(out, "%s%s", i > 0 ? separator : "", items[i]);
+    km_check_allocation(fclose(out) == 0);
 
     cli_table_cell(table, "%s", text);
+    free(text);
 }
 
 void cli_table_number(struct cli_table *table, json_int_t number)

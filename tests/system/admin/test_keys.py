@@ -351,6 +351,11 @@ class Listing(KeyTest):
         self.assertRegex(self.list_on_terminal(80), r" x{20,}\.\.\. +secret ")
         self.assertEqual(self.ok("list", "pay"), "no keys with the label 'pay'\n")
 
+    def test_json_has_the_whole_of_a_long_label(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"x" * 200)
+        self.assertIn(f'"{"x" * 200}"', self.ok("list", "--json"))
+
     def test_dates_show_in_the_state(self):
         self.start()
         self.user.generate_aes(LABEL=b"early", START_DATE=b"29990101")
