@@ -97,6 +97,12 @@ enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
     if (conf.jwt && conf.jwt[0] != '/' && !km_conf_variable(conf.jwt))
         return km_fail(error, KM_ERR_CONF, "%s: jwt: expected an absolute path or env:VARIABLE",
                        path);
+    if (conf.history &&
+        (strspn(conf.history, "0123456789abcdefABCDEF") != 16 || conf.history[16] != '\0'))
+        return km_fail(error, KM_ERR_CONF,
+                       "%s: history: expected 16 hexadecimal digits; remove the line, and run "
+                       "`keymoot renew`",
+                       path);
 
     *ret = conf;
     conf = (struct km_client_conf){0};

@@ -845,6 +845,10 @@ static void client_conf_is_parsed_and_errors_name_the_file(void **state)
         "127.0.0.1:7101\n",
         "cluster = c1\ncertificate = x\nkey = x\nca = x\ntimeout_ms = soon\n[servers]\na = a "
         "127.0.0.1:7101\n",
+        "cluster = c1\ncertificate = x\nkey = x\nca = x\nhistory = 5c0e7d1a9b3f42e\n[servers]\n"
+        "a = a 127.0.0.1:7101\n",
+        "cluster = c1\ncertificate = x\nkey = x\nca = x\nhistory = xc0e7d1a9b3f42e6\n[servers]\n"
+        "a = a 127.0.0.1:7101\n",
     };
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++) {
         error.reason[0] = '\0';
