@@ -31,6 +31,7 @@ struct km_process_state {
     unsigned generation[KM_SERVERS_MAX];
     struct km_batch_queue batch_queues[KM_HEDGING_KINDS];
     struct km_fd_block fds; /* updated without the lock, so that a child can always read it */
+    struct km_process_state *inherited; /* the parent's, emptied; or NULL */
 };
 
 /* Returns an empty state for this process, or NULL if out of memory. */

@@ -40,20 +40,27 @@ void km_conn_free(struct km_conn *conn)
     free(conn);
 }
 
+/* Frees the idle connections, the tickets, and the state that `process` has inherited. */
+static void free_contents(struct km_process_state *process)
+{
+    for (int i = 0; i < KM_SERVERS_MAX; i++) {
+        for (struct km_conn *conn = KM_TAKE(process->idle[i]), *next; conn; conn = next) {
+            next = conn->next;
+            km_conn_free(conn);
+        }
+
+        SSL_SESSION_free(KM_TAKE(process->ticket[i]));
+    }
+
+    km_process_state_free(KM_TAKE(process->inherited));
+}
+
 void km_process_state_free(struct km_process_state *process)
 {
     if (!process)
         return;
 
-    for (int i = 0; i < KM_SERVERS_MAX; i++) {
-        for (struct km_conn *conn = process->idle[i], *next; conn; conn = next) {
-            next = conn->next;
-            km_conn_free(conn);
-        }
-
-        SSL_SESSION_free(process->ticket[i]);
-    }
-
+    free_contents(process);
     for (struct km_fd_block *block = process->fds.next, *next; block; block = next) {
         next = block->next;
         free(block);
@@ -114,7 +121,12 @@ static void inherit(struct km_process_state *process, struct km_process_state *o
         return; /* `old` was being modified during the fork, so it is leaked */
 
     pthread_mutex_unlock(&old->lock);
-    km_process_state_free(old);
+    free_contents(old);
+
+    /* Other threads may be about to read old->pid, so `old` itself lives as long as `process`. */
+    pthread_mutex_lock(&process->lock);
+    process->inherited = old;
+    pthread_mutex_unlock(&process->lock);
 }
 
 struct km_process_state *km_process_state_get(_Atomic(struct km_process_state *) *at)

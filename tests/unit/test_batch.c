@@ -15,6 +15,7 @@
 #include "tests/unit/manual_clock.h"
 #include "tests/unit/net_fixture.h"
 
+#include <malloc.h>
 #include <signal.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -251,6 +252,25 @@ static void a_child_starts_with_an_empty_batch_queue(void **state)
     km_process_state_free(process);
 }
 
+/* Another thread of the child may have loaded the pointer just before it was replaced. */
+static void the_inherited_state_stays_readable_in_a_child(void **state)
+{
+    (void)state;
+    struct km_process_state *process = km_process_state_new();
+    _Atomic(struct km_process_state *) at = process;
+    int status;
+
+    pid_t pid = fork();
+    if (pid == 0) {
+        mallopt(M_PERTURB, 0xff); /* free overwrites the memory */
+        _exit(km_process_state_get(&at) == process || process->pid != getppid());
+    }
+
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_int_equal(status, 0);
+    km_process_state_free(process);
+}
+
 static void a_request_that_has_waited_too_long_takes_the_others_along(void **state)
 {
     struct km_batch_entry other = {0};
@@ -329,6 +349,7 @@ int main(void)
         cmocka_unit_test(a_request_that_has_waited_too_long_takes_the_others_along),
         MANUAL_CLOCK_TEST(a_refused_batch_is_split_after_half_of_its_time),
         cmocka_unit_test(a_child_starts_with_an_empty_batch_queue),
+        cmocka_unit_test(the_inherited_state_stays_readable_in_a_child),
     };
     return cmocka_run_group_tests(tests, net_fixture_setup, net_fixture_teardown);
 }
