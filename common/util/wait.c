@@ -70,6 +70,11 @@ bool km_wait_begin(const char *format, ...)
     end_fd = eventfd(0, EFD_CLOEXEC);
     bool is_timed = end_fd >= 0 && pthread_create(&timer, NULL, run_timer, NULL) == 0;
     pthread_sigmask(SIG_SETMASK, &before, NULL);
+
+    if (!is_timed && end_fd >= 0) {
+        close(end_fd);
+        end_fd = -1;
+    }
     return is_timed;
 }
 
