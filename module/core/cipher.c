@@ -399,9 +399,10 @@ CK_RV km_cipher_once(struct km_session *session, struct km_operation *op, const 
     if (rv != CKR_OK)
         return km_operation_complete_call(op, rv, false /* stays_active */);
 
+    size_t tag_max = is_encrypting(op) ? 0 : KM_BLOCK; /* follows the longest message */
     if (!out_len || (!in && in_len > 0))
         rv = CKR_ARGUMENTS_BAD;
-    else if (in_len > (is_whole(op) ? KM_BUFFERED_MAX : ONCE_MAX))
+    else if (in_len > (is_whole(op) ? KM_BUFFERED_MAX + tag_max : ONCE_MAX))
         rv = km_cipher_length_error(op);
     else
         rv = finish(session, op, in, in_len, out, out_len);

@@ -762,6 +762,9 @@ static void an_aead_message_is_limited_to_64_mib(void **state)
     OK(C_EncryptInit(s, &m, key));
     OK(C_Encrypt(s, in, max, out, &n));
     assert_int_equal(n, max + 16);
+    OK(C_DecryptInit(s, &m, key));
+    OK(C_Decrypt(s, out, max + 16, in, &n));
+    assert_int_equal(n, max);
     OK(C_EncryptInit(s, &m, key));
     RV(C_Encrypt(s, in, max + 1, out, &n), CKR_DATA_LEN_RANGE);
     n = 0;
