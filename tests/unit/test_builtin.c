@@ -4,9 +4,14 @@
  */
 #include "tests/unit/builtin_fixture.h"
 
+#include "server/backend/builtin/builtin.h"
+
 #include <pthread.h>
 #include <stdio.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
 #include <time.h>
+#include <unistd.h>
 
 static void any_change_to_metadata_or_seal_is_detected(void **state)
 {
@@ -272,12 +277,57 @@ static void print_signature_timings(void **state)
     object_free(&private);
 }
 
+/* Loads `n` keys with locked memory for fewer. Returns an exit status. */
+static int load_with_little_memory(const Kml__Object *keys, size_t n)
+{
+    const rlim_t len = n / 2 * (rlim_t)sysconf(_SC_PAGESIZE);
+
+    /* The limit does not apply to root. */
+    if (setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){len, len}) != 0 ||
+        (geteuid() == 0 && setuid(65534) != 0))
+        return 0;
+
+    for (size_t i = 0; i < n; i++) {
+        struct km_error error = {0};
+
+        if (km_builtin_check_key(backend, &keys[i], &error) != KM_BE_OK)
+            return 1;
+    }
+
+    return 0;
+}
+
+static void cached_keys_give_up_their_locked_memory(void **state)
+{
+    Kml__Object keys[32];
+    int status;
+
+    (void)state;
+
+    for (size_t i = 0; i < 32; i++)
+        assert_int_equal(import(TMPL(A_ULONG(CKA_CLASS, CKO_SECRET_KEY),
+                                     A_ULONG(CKA_KEY_TYPE, CKK_GENERIC_SECRET), A_BOOL(CKA_SIGN, 1),
+                                     A_STR(CKA_VALUE, "01234567890123456789012345678901")),
+                                &keys[i]),
+                         CKR_OK);
+
+    pid_t pid = fork();
+    if (pid == 0)
+        _exit(load_with_little_memory(keys, 32));
+    assert_int_equal(waitpid(pid, &status, 0), pid);
+    assert_int_equal(status, 0);
+
+    for (size_t i = 0; i < 32; i++)
+        object_free(&keys[i]);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(any_change_to_metadata_or_seal_is_detected),
         cmocka_unit_test(new_metadata_requires_a_new_seal),
         cmocka_unit_test(macs_depend_on_purpose_data_and_master_key),
+        cmocka_unit_test(cached_keys_give_up_their_locked_memory),
         cmocka_unit_test(one_key_signs_on_many_threads),
         cmocka_unit_test(operations_are_classified_by_cost),
         cmocka_unit_test(print_signature_timings),

@@ -116,8 +116,12 @@ static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
 
     KM_TRY(unseal(b, object, &secret));
-    if (km_key_load(metadata, &secret, ret) != CKR_OK)
-        return KM_ERR_CRYPTO;
+    enum km_err err = km_key_load(metadata, &secret, ret);
+    if (err == KM_ERR_NOMEM) { /* as in unseal */
+        km_key_cache_evict_all(b->cache);
+        err = km_key_load(metadata, &secret, ret);
+    }
+    KM_TRY(err);
 
     (*ret)->has_ancestors = metadata->n_ancestors > 0;
     km_key_cache_put(b->cache, object, *ret);

@@ -112,10 +112,10 @@ CK_RV km_key_encode(const EVP_PKEY *pkey, struct km_secret *ret);
 /* Like km_key_encode, for the CKA_VALUE of a secret key or data object. */
 CK_RV km_value_encode(const struct km_secret *value, struct km_secret *ret);
 
-/* Decodes the plaintext of a seal into a key with one reference. Errors: CKR_FUNCTION_FAILED,
- * CKR_HOST_MEMORY. */
-CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
-                  struct km_loaded_key **ret);
+/* Decodes the plaintext of a seal into a key with one reference. Errors: KM_ERR_CRYPTO,
+ * KM_ERR_NOMEM. */
+enum km_err km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
+                        struct km_loaded_key **ret);
 
 /* Builds a key with one reference from the public attributes of a public or private key. Errors:
  * KM_ERR_CORRUPT, KM_ERR_NOMEM. */

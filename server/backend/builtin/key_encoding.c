@@ -252,42 +252,40 @@ static bool load_private_key(const Kml__Metadata *metadata, const Kmw__Template 
     return key->pkey != NULL;
 }
 
-static bool load_key(const Kml__Metadata *metadata, const Kmw__Template *t,
-                     struct km_loaded_key *key)
+static enum km_err load_key(const Kml__Metadata *metadata, const Kmw__Template *t,
+                            struct km_loaded_key *key)
 {
     const Kmw__Attr *value = km_attr_find(t->attrs, t->n_attrs, CKA_VALUE);
 
     if (metadata->class_ == CKO_PRIVATE_KEY)
-        return load_private_key(metadata, t, key);
+        return load_private_key(metadata, t, key) ? KM_OK : KM_ERR_CRYPTO;
     if (metadata->class_ != CKO_SECRET_KEY || !value ||
-        !km_secret_len_is_valid(metadata->key_type, value->value.len) ||
-        km_secret_new(&key->raw, value->value.len) != KM_OK)
-        return false;
+        !km_secret_len_is_valid(metadata->key_type, value->value.len))
+        return KM_ERR_CRYPTO;
 
+    KM_TRY(km_secret_new(&key->raw, value->value.len));
     memcpy(key->raw.data, value->value.data, value->value.len);
     key->len = value->value.len;
-    return true;
+    return KM_OK;
 }
 
-CK_RV km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
-                  struct km_loaded_key **ret)
+enum km_err km_key_load(const Kml__Metadata *metadata, const struct km_secret *encoded,
+                        struct km_loaded_key **ret)
 {
     KM_CLEANUP(km_secret_free) struct km_secret memory = KM_SECRET_EMPTY;
 
-    if (km_secret_new(&memory, 2 * encoded->len + ARENA_EXTRA) != KM_OK)
-        return CKR_HOST_MEMORY;
+    KM_TRY(km_secret_new(&memory, 2 * encoded->len + ARENA_EXTRA));
 
     ProtobufCAllocator allocator = {arena_alloc, arena_free, &(struct arena){.memory = memory}};
     Kmw__Template *t = kmw__template__unpack(&allocator, encoded->len, encoded->data);
     KM_CLEANUP(km_loaded_key_releasep)
     struct km_loaded_key *key = km_loaded_key_new(metadata->class_, metadata->key_type);
     if (!t || !key)
-        return CKR_HOST_MEMORY;
-    if (!load_key(metadata, t, key))
-        return CKR_FUNCTION_FAILED;
+        return KM_ERR_NOMEM;
 
+    KM_TRY(load_key(metadata, t, key));
     *ret = KM_TAKE(key);
-    return CKR_OK;
+    return KM_OK;
 }
 
 enum km_err km_public_key_load(const Kml__Metadata *metadata, struct km_loaded_key **ret)
