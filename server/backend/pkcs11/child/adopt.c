@@ -267,12 +267,12 @@ static CK_RV mirror_private_key(const struct km_hsm_object *key,
 }
 
 static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Request *request,
-                           Kmh__Description *description)
+                           Kmh__Description *description, struct km_error *error)
 {
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *public_key = NULL;
     struct km_hsm_object public_object;
 
-    KM_TRY(km_private_identify(key, description->object, &request->data, &public_key));
+    KM_TRY(km_private_identify(key, description->object, &request->data, &public_key, error));
     KM_TRY(km_pubkey_describe(public_key, description->object, NULL));
     KM_TRY(new_metadata(CKO_PUBLIC_KEY, request->token_object->key_type, &description->public_key));
     KM_TRY(find_public_object(key, request->token_object, public_key, &public_object));
@@ -292,7 +292,7 @@ static CK_RV describe_pair(const struct km_hsm_object *key, const Kmh__Request *
 
 /* Refuses a copy of one of this cluster's key set keys under another name. */
 static CK_RV check_not_in_key_set(const struct km_hsm_object *key,
-                                  const Kmh__Description *description)
+                                  const Kmh__Description *description, struct km_error *error)
 {
     struct km_p11 *p11 = key->p11;
     struct km_keysets sets;
@@ -308,7 +308,8 @@ static CK_RV check_not_in_key_set(const struct km_hsm_object *key,
         if (names.message.key_type == description->object->key_type)
             KM_TRY(km_key_matches(&original, description->object, description->locator, &is_match));
         if (is_match)
-            return CKR_ACTION_PROHIBITED;
+            return km_fail_rv(error, CKR_ACTION_PROHIBITED,
+                              "it is a copy of a key in this cluster's key set");
     }
 
     return CKR_OK;
@@ -325,27 +326,29 @@ static bool is_supported(const Kml__Metadata *metadata)
 }
 
 static CK_RV describe_key(const struct km_hsm_object *key, const Kmh__Request *request,
-                          Kmh__Description *description)
+                          Kmh__Description *description, struct km_error *error)
 {
     Kml__Metadata *metadata = description->object;
     Kmh__Locator *locator = description->locator;
 
     if (!is_supported(metadata))
-        return CKR_KEY_TYPE_INCONSISTENT;
+        return km_fail_rv(error, CKR_KEY_TYPE_INCONSISTENT,
+                          "keymoot does not support this key type or curve");
     if (metadata->class_ == CKO_PRIVATE_KEY && km_object_flag(key, CKA_ALWAYS_AUTHENTICATE))
-        return CKR_FUNCTION_REJECTED;
+        return km_fail_rv(error, CKR_FUNCTION_REJECTED,
+                          "keys with CKA_ALWAYS_AUTHENTICATE are not supported");
 
     KM_TRY(copy_uses(key, metadata));
 
     if (metadata->class_ == CKO_PRIVATE_KEY) {
-        KM_TRY(describe_pair(key, request, description));
+        KM_TRY(describe_pair(key, request, description, error));
     } else {
         locator->check_value.len = KM_CHECK_VALUE_LEN;
         KM_TRY(km_secret_identify(key, metadata->key_type, &locator->check_method,
-                                  locator->check_value.data));
+                                  locator->check_value.data, error));
     }
 
-    return check_not_in_key_set(key, description);
+    return check_not_in_key_set(key, description, error);
 }
 
 static void free_metadata(Kmh__Description *description)
@@ -372,7 +375,7 @@ static CK_RV describe(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Reques
         locator.label = listed->cka_label;
         locator.check_value.data = check_value;
         description.locator = &locator;
-        KM_TRY(describe_key(&object, request, &description));
+        KM_TRY(describe_key(&object, request, &description, &ret->error));
     }
 
     return km_p11_reply_pack(ret, &description.base);
@@ -382,28 +385,17 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
                                        struct km_p11_reply *ret, struct km_error *error)
 {
     char rv_text[KM_FAULT_TEXT_SIZE];
-
-    static const struct {
-        CK_RV rv;
-        const char *reason;
-    } refusals[] = {
-        {CKR_OBJECT_HANDLE_INVALID, "the object has changed or is gone; repeat the command"},
-        {CKR_KEY_TYPE_INCONSISTENT, "keymoot does not support this key type or curve"},
-        {CKR_FUNCTION_REJECTED, "keys with CKA_ALWAYS_AUTHENTICATE are not supported"},
-        {CKR_KEY_FUNCTION_NOT_PERMITTED,
-         "the key permits no operation that identifies it; see docs/reference/hsm.md"},
-        {CKR_KEY_NEEDED, "the HSM has no supported public key or certificate for it; store one "
-                         "there, or use --public-key"},
-        {CKR_ACTION_PROHIBITED, "it is a copy of a key in this cluster's key set"},
-    };
-
     CK_RV rv = km_object_request_run(p11, describe, request, ret);
 
-    for (size_t i = 0; i < KM_COUNT(refusals); i++)
-        if (rv == refusals[i].rv)
-            return km_p11_refuse(rv, refusals[i].reason, error);
+    /* Only keymoot's own refusals come with a reason. */
+    if (error->reason[0] != '\0')
+        return KM_BE_UNSUPPORTED;
+    if (rv == CKR_OBJECT_HANDLE_INVALID)
+        return km_p11_refuse(rv, "the object has changed or is gone; repeat the command", error);
 
-    km_error_set(error, "cannot read the object: %s", km_fault_text(rv, rv_text));
+    /* km_p11_map_error leaves most input errors without a reason. */
+    if (km_fault_of(rv) == KM_FAULT_INPUT)
+        km_error_set(error, "cannot read the object: %s", km_fault_text(rv, rv_text));
     return km_p11_map_error(p11, rv, "reading the object", KM_BE_DENIED, error);
 }
 
@@ -432,7 +424,8 @@ static CK_RV check_description(struct km_p11 *p11, CK_SESSION_HANDLE session,
     if (metadata->class_ == CKO_PRIVATE_KEY && km_pubkey_complete(metadata, NULL) != CKR_OK)
         return CKR_KEY_TYPE_INCONSISTENT;
 
-    return check_not_in_key_set(&(struct km_hsm_object){p11, session, KM_NO_OBJECT}, &description);
+    return check_not_in_key_set(&(struct km_hsm_object){p11, session, KM_NO_OBJECT}, &description,
+                                NULL);
 }
 
 static CK_RV adopt(struct km_p11 *p11, Kmh__Request *request, Kmh__Locator *locator,

@@ -56,9 +56,9 @@ CK_RV km_object_request_run(struct km_p11 *p11, km_object_request_fn *run, Kmh__
 /* --- identify.c --- */
 
 /* Computes a secret key's check value by the first method that the key permits.
- * CKR_KEY_FUNCTION_NOT_PERMITTED: it permits none. */
+ * CKR_KEY_FUNCTION_NOT_PERMITTED: it permits none. Only that error sets a reason. */
 CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint32_t *ret_method,
-                         uint8_t ret[KM_CHECK_VALUE_LEN]);
+                         uint8_t ret[KM_CHECK_VALUE_LEN], struct km_error *error);
 
 /* Returns the public key in the attributes of a key of `type`, unproven, or NULL. The caller frees
  * it. */
@@ -66,9 +66,9 @@ EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE t
 
 /* Finds and proves the public key of a private key. `metadata` has its type and curve; `hint` is a
  * DER SubjectPublicKeyInfo or empty. The caller frees `*ret`. CKR_KEY_FUNCTION_NOT_PERMITTED: the
- * key permits no proof. CKR_KEY_NEEDED: no candidate fits. */
+ * key permits no proof. CKR_KEY_NEEDED: no candidate fits. Only these errors set a reason. */
 CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata,
-                          const ProtobufCBinaryData *hint, EVP_PKEY **ret);
+                          const ProtobufCBinaryData *hint, EVP_PKEY **ret, struct km_error *error);
 
 /* Sets `*ret` if `key` has the content that `metadata` and `locator` describe. */
 CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metadata,

@@ -43,6 +43,12 @@ static bool is_refusal(CK_RV rv)
            rv == CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
 
+static CK_RV refuse_unidentifiable(struct km_error *error)
+{
+    return km_fail_rv(error, CKR_KEY_FUNCTION_NOT_PERMITTED,
+                      "the key permits no operation that identifies it; see docs/reference/hsm.md");
+}
+
 /* Signs, encrypts or decrypts, as `use` says. */
 static CK_RV operate(const struct km_hsm_object *key, CK_ATTRIBUTE_TYPE use, CK_MECHANISM mechanism,
                      uint8_t *input, size_t len, struct output *ret)
@@ -155,7 +161,7 @@ static CK_RV compute_check_value(const struct km_hsm_object *key, const struct m
 }
 
 CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint32_t *ret_method,
-                         uint8_t ret[KM_CHECK_VALUE_LEN])
+                         uint8_t ret[KM_CHECK_VALUE_LEN], struct km_error *error)
 {
     for (uint32_t i = 0; i < KM_COUNT(methods); i++) {
         if (methods[i].is_aes != (type == CKK_AES))
@@ -170,7 +176,7 @@ CK_RV km_secret_identify(const struct km_hsm_object *key, CK_KEY_TYPE type, uint
         }
     }
 
-    return CKR_KEY_FUNCTION_NOT_PERMITTED;
+    return refuse_unidentifiable(error);
 }
 
 static CK_RV match_secret(const struct km_hsm_object *key, const Kmh__Locator *locator, bool *ret)
@@ -410,14 +416,14 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
 }
 
 CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *metadata,
-                          const ProtobufCBinaryData *hint, EVP_PKEY **ret)
+                          const ProtobufCBinaryData *hint, EVP_PKEY **ret, struct km_error *error)
 {
     struct proof proof;
 
     CK_RV rv = make_proof(key, metadata, &proof);
 
     if (rv != CKR_OK)
-        return is_refusal(rv) ? CKR_KEY_FUNCTION_NOT_PERMITTED : rv;
+        return is_refusal(rv) ? refuse_unidentifiable(error) : rv;
 
     EVP_PKEY *found = proof.public_key;
     if (!found)
@@ -432,8 +438,13 @@ CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *
         found = keep_if_proven(&proof, decode_public_key(hint));
 
     ERR_clear_error();
+    if (rv == CKR_OK && !found)
+        return km_fail_rv(error, CKR_KEY_NEEDED,
+                          "the HSM has no supported public key or certificate for it; store one "
+                          "there, or use --public-key");
+
     *ret = found;
-    return rv == CKR_OK && !found ? CKR_KEY_NEEDED : rv;
+    return rv;
 }
 
 static CK_RV match_private(const struct km_hsm_object *key, const Kml__Metadata *metadata,
