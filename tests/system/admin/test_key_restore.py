@@ -194,6 +194,18 @@ class Versions(RestoreTest):
         self.assertEqual(self.versions(b"old")[1].key_class, "cards")
         self.assert_ok(self.user.encrypt(keys[0]))
 
+    def test_data_objects_do_not_hide_the_key_that_has_a_label(self):
+        self.start()
+        old = self.user.generate_aes(LABEL=b"plain")
+        backup = take_backup(self.cluster)
+        self.assert_ok(self.user.destroy(old))
+
+        self.user.generate_aes(LABEL=b"plain")
+        for _ in range(500):  # many pages of the search, which is in the order of the random ids
+            self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, LABEL=b"plain"))
+
+        self.assertIn("--new-label", self.refusal(backup, "--label", "plain"))
+
     def test_names_that_are_taken_stay_with_the_live_objects(self):
         self.start()
 

@@ -24,7 +24,7 @@
 
 #define NEW_LABEL_MAX 255
 #define NEW_ID_LEN 16
-#define HOLDERS_MAX 64 /* of one label or CKA_ID, that are examined */
+#define HOLDERS_MAX 64 /* of one label or CKA_ID, that are fetched at a time */
 
 /* call->prepared.extra is an array of these, one for each object of the request. */
 struct item {
@@ -256,24 +256,29 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
     const struct km_object *found[HOLDERS_MAX];
     size_t n_same_class = 0;
     bool has_rival = false;
-    bool has_more;
+    bool has_more = true;
+    uint8_t cursor[KM_ID_LEN];
+    const uint8_t *after = NULL;
 
     /* The versions of a secret share its name, and an issuer's CKA_ID names its key. */
     if (!name || name->value.len == 0 || km_metadata_is_named_secret(item->metadata) ||
         is_issuer(item))
         return false;
 
-    size_t n = km_store_find(call->service->store, call->resolved.token.id, &name, 1,
-                             true /* with_private */, NULL, found, HOLDERS_MAX, &has_more);
-    for (size_t i = 0; i < n; i++) {
-        KM_CLEANUP(km_message_freep) Kml__Metadata *holder = km_stored_metadata(found[i]);
+    while (has_more && !has_rival) {
+        size_t n = km_store_find(call->service->store, call->resolved.token.id, &name, 1,
+                                 true /* with_private */, after, found, HOLDERS_MAX, &has_more);
+        for (size_t i = 0; i < n; i++) {
+            KM_CLEANUP(km_message_freep) Kml__Metadata *holder = km_stored_metadata(found[i]);
 
-        has_rival |= !holder || is_rival(call, item, type, found[i], holder);
-        n_same_class += holder && holder->class_ == item->metadata->class_;
-        km_object_unref(found[i]);
+            has_rival |= !holder || is_rival(call, item, type, found[i], holder);
+            n_same_class += holder && holder->class_ == item->metadata->class_;
+            after = memcpy(cursor, found[i]->id, KM_ID_LEN);
+            km_object_unref(found[i]);
+        }
     }
 
-    item->is_label_free |= type == CKA_LABEL && n == 0;
+    item->is_label_free |= type == CKA_LABEL && !after;
 
     /* A key that has its label to itself may be in use under it, whatever the backup had. */
     if (type == CKA_LABEL && km_metadata_is_secret_or_private_key(item->metadata))
