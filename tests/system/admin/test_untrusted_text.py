@@ -94,6 +94,13 @@ class HonestServer(ClusterTest):
             reply = operator.call(cluster_add={"server": member(2, **fields)})
             self.assert_refused(reply, "ARGUMENTS_BAD", "invalid server")
 
+    def test_an_unknown_role_makes_no_voter(self):
+        operator = self.start_cluster().operator()
+
+        for role in "spare", "Standby":
+            reply = operator.call_once(cluster_add={"server": member(2, role=role)})
+            self.assert_refused(reply, "ARGUMENTS_BAD", "voter or standby")
+
     def test_labels_keep_only_printable_utf8(self):
         cluster = self.start_cluster()
         user = cluster.new_token()

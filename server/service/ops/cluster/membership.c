@@ -108,10 +108,22 @@ enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *serve
     return km_call_audit_hex(call, "tls_key", server->first_key);
 }
 
+static enum km_flow parse_role(struct km_call *call, const char *text, int *ret)
+{
+    if (strcmp(text, km_member_role_text(RAFT_VOTER)) == 0)
+        *ret = RAFT_VOTER;
+    else if (strcmp(text, km_member_role_text(RAFT_STANDBY)) == 0)
+        *ret = RAFT_STANDBY;
+    else
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
+
+    return KM_FLOW_CONTINUE;
+}
+
 enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server,
                                  struct km_member *ret, char ret_packed[KM_MEMBER_PACKED_MAX])
 {
-    *ret = (struct km_member){.id = server->id};
+    *ret = (struct km_member){.id = server->id, .role = RAFT_VOTER};
     if (!copy_text(ret->name, sizeof(ret->name), server->name) ||
         !copy_text(ret->zone, sizeof(ret->zone), server->zone) ||
         !copy_text(ret->address, sizeof(ret->address), server->address) ||
@@ -119,8 +131,9 @@ enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a server needs a name, a zone and two addresses");
 
-    ret->role =
-        strcmp(server->role, km_member_role_text(RAFT_STANDBY)) == 0 ? RAFT_STANDBY : RAFT_VOTER;
+    if (server->role[0] != '\0')
+        KM_STEP(parse_role(call, server->role, &ret->role));
+
     ret->has_first_key = server->first_key.len > 0;
     if (ret->has_first_key)
         memcpy(ret->first_key, server->first_key.data, KM_TLS_KEY_LEN);
@@ -347,11 +360,9 @@ static void describe_assign(struct km_subject *subject)
 static enum km_flow execute_assign(struct km_call *call)
 {
     const Kmw__ClusterAssign *in = call->in->cluster_assign;
-    int role = strcmp(in->role, km_member_role_text(RAFT_VOTER)) == 0 ? RAFT_VOTER : RAFT_STANDBY;
+    int role = RAFT_VOTER;
 
-    if (strcmp(in->role, km_member_role_text(role)) != 0)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a server's role must be voter or standby");
-
+    KM_STEP(parse_role(call, in->role, &role));
     KM_STEP(km_call_await_quorum(call, in->id, role == RAFT_VOTER, CKR_FUNCTION_REJECTED));
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(

@@ -15,7 +15,7 @@
 enum km_flow km_call_audit_server(struct km_call *call, const Kmw__Server *server);
 
 /* Converts a server that km_call_audit_server has accepted to a member and to its address string.
- * Errors: CKR_ARGUMENTS_BAD. */
+ * Without a role, it is a voter. Errors: CKR_ARGUMENTS_BAD. */
 enum km_flow km_call_read_member(struct km_call *call, const Kmw__Server *server,
                                  struct km_member *ret, char ret_packed[KM_MEMBER_PACKED_MAX]);
 
