@@ -61,9 +61,12 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
 {
     struct km_client_conf conf;
 
-    /* Skip the other kinds of files, such as backup.conf. */
-    if (km_client_conf_read(path, &conf, NULL) != KM_OK)
+    /* The file may belong to another program, so this is not an error. */
+    if (km_client_conf_read(path, &conf, error) != KM_OK) {
+        if (strcmp(basename(path), "backup.conf") != 0)
+            km_log(KM_LOG_WARN, "skipped an invalid client configuration: %s", error->reason);
         return KM_OK;
+    }
 
     /* --run uses the servers of the first configuration, so update that one and read it again. */
     if (list->updates_servers) {

@@ -72,6 +72,15 @@ class People(RequestTest):
 
         succeeded(self.pki("install", "a[1]{b,c}", "--dir", "a[1]{b,c}"))
 
+    def test_a_configuration_that_is_skipped_is_named(self):
+        self.create()
+        (self.admin / "mistyped.conf").write_text("clustr = prod\n")
+        (self.admin / "backup.conf").write_text("QUORUM=2\n")
+
+        messages = succeeded(self.pki("request", "--dir", self.admin)).stderr
+        self.assertIn("mistyped.conf", messages)
+        self.assertNotIn("backup.conf", messages)
+
     def test_no_key_on_a_server_can_certify_a_server_or_an_administrator(self):
         self.create()
         stolen = self.a.directory / "server"
