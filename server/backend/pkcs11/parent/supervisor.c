@@ -141,6 +141,8 @@ static bool check_reply(enum km_err err, const Kmh__Reply *reply, struct km_erro
         km_error_set(error, "the library did not respond in time");
     else if (err != KM_OK)
         km_error_set(error, "the HSM process crashed or exited");
+    else if (reply->result == KM_BE_NO_MEMORY && reply->reason[0] == '\0')
+        km_error_set(error, "the HSM process is out of memory");
     else
         km_error_copy(error, reply->reason, reply->cause_len);
     return false;
@@ -310,7 +312,7 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     unsigned n = supervisor->conf.sessions;
     struct km_ipc_channel channels[KM_CHILD_CHANNELS_MAX];
     Kmh__Request request = KMH__REQUEST__INIT;
-    Kmh__Reply *reply = NULL;
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
 
     *ret_refused = false;
     if (start_child(supervisor, channels, n + 1, error) != KM_OK)
@@ -335,12 +337,12 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     int64_t start_ms = km_now_ms();
     unsigned timeout_ms = OPEN_MS + TRIAL_KEYS * 1000 * supervisor->conf.generate_timeout_s;
     request.op = KMH__REQUEST__OP__MECHANISMS;
-    if (km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply) != KM_OK)
-        return check_reply(KM_ERR_CLOSED, NULL, error);
+    enum km_err err = km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply);
+    if (!check_reply(err, reply, error))
+        return false;
 
     supervisor->is_listing_slow = km_now_ms() - start_ms > REQUEST_MS;
     store_mechanisms(supervisor, reply);
-    km_child_reply_free(reply);
     return check_health(supervisor, error);
 }
 
