@@ -118,7 +118,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
 
     KM_CLEANUP(free_replicap) struct km_replica *replica = calloc(1, sizeof(*replica));
     if (!replica)
-        return KM_ERR_NOMEM;
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     pthread_mutex_init(&replica->lock, NULL);
     replica->conf = *conf;
@@ -130,7 +130,7 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     replica->self_address = strdup(conf->self_address);
     replica->configured_peers = calloc(conf->n_peers + 1, sizeof(*replica->configured_peers));
     if (!replica->raft || !replica->self_address || !replica->configured_peers)
-        return KM_ERR_NOMEM;
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     for (size_t i = 0; i < conf->n_peers; i++)
         replica->configured_peers[i] = conf->peers[i];
@@ -166,12 +166,13 @@ enum km_err km_replica_start(const struct km_replica_conf *conf, struct km_platf
     /* These servers must accept our watermark before libraft starts. */
     replica->learned_index = km_io_configuration(&state, &replica->learned);
     km_member_keys_init(replica, &state);
-    KM_TRY(km_io_new(platform, disk, &state, &io_events, replica, &replica->io));
+    if (km_io_new(platform, disk, &state, &io_events, replica, &replica->io) != KM_OK)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     km_fsm_init(replica);
     if (raft_init(replica->raft, km_io_raft(replica->io), &replica->fsm, conf->id,
                   conf->self_address) != 0)
-        return KM_ERR_NOMEM;
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     km_raft_set_user_data(replica->raft, replica);
 

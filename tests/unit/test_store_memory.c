@@ -5,6 +5,7 @@
  * Linked with --wrap for malloc, calloc and realloc.
  */
 #include "server/raft/io.h"
+#include "server/raft/replica.h"
 #include "tests/unit/store_fixture.h"
 
 #include <signal.h>
@@ -178,6 +179,30 @@ static void creating_a_store_fails_without_memory(void **state)
     }
 }
 
+static enum km_err load_nothing(struct km_disk *disk, struct km_disk_state *ret,
+                                struct km_error *error)
+{
+    (void)disk;
+    (void)error;
+    *ret = (struct km_disk_state){.start_index = 1};
+    return KM_OK;
+}
+
+static void a_replica_that_cannot_start_without_memory_says_so(void **state)
+{
+    (void)state;
+    const struct km_disk_ops ops = {.load = load_nothing};
+    const struct km_replica_conf conf = {.id = 1, .self_address = "a"};
+    struct km_disk disk = {.ops = &ops};
+    struct km_replica *replica = NULL;
+    struct km_error error = {0};
+
+    calloc_left = 0;
+    assert_int_equal(km_replica_start(&conf, NULL, &disk, NULL, NULL, NULL, NULL, &replica, &error),
+                     KM_ERR_NOMEM);
+    assert_string_equal(error.reason, "out of memory");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -185,6 +210,7 @@ int main(void)
         cmocka_unit_test(a_failed_allocation_in_libraft_stops_the_process),
         cmocka_unit_test(a_snapshot_can_be_retried_after_running_out_of_memory),
         cmocka_unit_test(creating_a_store_fails_without_memory),
+        cmocka_unit_test(a_replica_that_cannot_start_without_memory_says_so),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
