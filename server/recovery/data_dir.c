@@ -278,9 +278,18 @@ static enum km_err apply_entry(struct km_store *store, uint64_t index,
                                const struct raft_buffer *command, struct km_error *error)
 {
     KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
+    struct km_error cause = {0};
 
-    KM_TRY(km_store_check(store, command->base, command->len, error));
-    return km_store_apply(store, index, command->base, command->len, &result);
+    if (km_store_check(store, command->base, command->len, &cause) != KM_OK)
+        return km_fail(error, KM_ERR_VERSION,
+                       "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
+                       "wrote it, install that release",
+                       index, cause.reason);
+
+    enum km_err err = km_store_apply(store, index, command->base, command->len, &result);
+    if (err)
+        return km_fail(error, err, "cannot apply entry %" PRIu64 ": %s", index, km_err_text(err));
+    return KM_OK;
 }
 
 enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_store *store,
@@ -297,15 +306,8 @@ enum km_err km_data_dir_replay(const struct km_disk_state *state, struct km_stor
         const struct raft_entry *entry = &state->entries[i];
         uint64_t index = state->start_index + i;
 
-        if (entry->type != RAFT_COMMAND || index <= km_store_index(store))
-            continue;
-
-        err = apply_entry(store, index, &entry->buf, error);
-        if (err)
-            return km_fail(error, KM_ERR_VERSION,
-                           "cannot apply entry %" PRIu64 " of the log: %s; if a newer release "
-                           "wrote it, install that release",
-                           index, km_err_text(err));
+        if (entry->type == RAFT_COMMAND && index > km_store_index(store))
+            KM_TRY(apply_entry(store, index, &entry->buf, error));
     }
 
     return KM_OK;

@@ -25,6 +25,11 @@ the_server_stops_and_names_the_remedy() {
     grep "entry $bad of the log cannot be applied.*keymoot recover" "$c/a/log"
 }
 
+the_check_names_the_cause() {
+    ! "$bin/keymootd" --check --config "$c/a/server.conf" >"$output" 2>&1 || fail "the check passed"
+    tr -s ' \n' ' ' <"$output" | grep "entry $bad of the log: unknown field in an object"
+}
+
 recover_shows_the_entry_without_its_content() {
     ! recover no || fail "recover continued"
     grep "Entry $bad of the log" "$output"
@@ -64,6 +69,7 @@ bad=$("$build/tests/system/cluster/poison_log" "$c/a/server.conf") || exit 1
 
 run_tests \
     the_server_stops_and_names_the_remedy \
+    the_check_names_the_cause \
     recover_shows_the_entry_without_its_content \
     declining_changes_nothing \
     skipping_keeps_earlier_and_later_entries
