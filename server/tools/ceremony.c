@@ -467,8 +467,10 @@ static int run_command(struct work *w, int (*run)(struct work *w))
     if (fd < 0)
         return failed("cannot open %s: %s", w->options->config, strerror(errno));
 
-    if ((run != check_token && !unlock_tls_key(w, &error)) ||
-        !km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
+    if (run != check_token && !unlock_tls_key(w, &error))
+        return failed("%s", error.reason);
+
+    if (!km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
         code = failed("%s", error.reason);
     else if (run != status && flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
         code = failed("another keymoot hsm command is using %s; wait for it to finish",
