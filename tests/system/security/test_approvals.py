@@ -704,6 +704,10 @@ class Coverage(ApprovalTest):
                 impostor = cluster.connect("server/e", server=server)
                 self.assertFalse(is_ok(impostor.call(token_list={})))
 
+        self.assert_refused(add(first_key=key, id=0), "ARGUMENTS_BAD", "needs an id")
+        self.assert_refused(add(first_key=key, address="h"), "ARGUMENTS_BAD", "invalid server")
+        assignment = cluster.operator().call(cluster_assign={"id": 1, "role": "spare"})
+        self.assert_refused(assignment, "ARGUMENTS_BAD", "voter or standby")
         self.assert_refused(add(), "ARGUMENTS_BAD", "--certificate")
         self.assert_refused(add(first_key=key[1:]), "ARGUMENTS_BAD", "32 bytes")
         approval = self.pending(add(first_key=key))

@@ -159,7 +159,7 @@ class Requests:
         addresses = {"address": "127.0.0.1:1", "peer_address": "127.0.0.1:2"}
         invitation = {"server": server | addresses, "valid_s": 60}
 
-        yield "membership", "operator", "cluster_add", {"server": server}
+        yield "membership", "operator", "cluster_add", {"server": server | addresses | {"id": 9}}
         yield "membership", "operator", "cluster_invite", invitation
         yield "membership", "operator", "cluster_remove", {"id": 9}
         yield "membership", "operator", "cluster_move", {"id": 9, **addresses}

@@ -48,7 +48,11 @@ static enum km_flow parse_invite(struct km_call *call)
 
     if (in->server->first_key.len == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation must name the server's key");
-    return km_call_audit_server(call, in->server);
+
+    /* Officers must not be asked to approve a server that cannot be added. */
+    KM_STEP(km_call_audit_server(call, in->server));
+    return km_call_read_member(call, in->server, &(struct km_member){0},
+                               (char[KM_MEMBER_PACKED_MAX]){""});
 }
 
 /* Issues the invitation's certificate, which outlasts it. The call owns `*ret_der`. */

@@ -203,29 +203,36 @@ static enum km_flow parse_add(struct km_call *call)
     return km_call_audit_server(call, call->in->cluster_add->server);
 }
 
-static enum km_flow execute_add(struct km_call *call)
+/* Sets call->prepared.extra to the new member. */
+static enum km_flow check_add(struct km_call *call)
 {
     const Kmw__Server *server = call->in->cluster_add->server;
-    struct km_member member;
+    struct km_member *member = call->prepared.extra = km_call_alloc(call, 1, sizeof(*member));
     char packed[KM_MEMBER_PACKED_MAX];
 
+    KM_CHECK_MEMORY(call, member);
     if (server->id == 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a server needs an id, a name, a zone and two addresses");
 
-    KM_STEP(km_call_read_member(call, server, &member, packed));
+    return km_call_read_member(call, server, member, packed);
+}
+
+static enum km_flow execute_add(struct km_call *call)
+{
+    const struct km_member *member = call->prepared.extra;
 
     /* A repeated addition promotes a standby. That may still be starting, so the client retries. */
-    if (member.role == RAFT_VOTER)
-        KM_STEP(km_call_await_quorum(call, member.id, true /* will_vote */, CKR_DEVICE_ERROR));
+    if (member->role == RAFT_VOTER)
+        KM_STEP(km_call_await_quorum(call, member->id, true /* will_vote */, CKR_DEVICE_ERROR));
 
     KM_STEP(km_call_audit_proposal(call, NULL));
     return km_call_member_result(
-        call, km_replica_add(call->service->replica, &member, km_call_step_ms(call)),
+        call, km_replica_add(call->service->replica, member, km_call_step_ms(call)),
         "adding the server");
 }
 
-KM_DEFINE_OP(km_op_cluster_add, km_effects_of_operation, .parse = parse_add,
+KM_DEFINE_OP(km_op_cluster_add, km_effects_of_operation, .parse = parse_add, .check = check_add,
              .describe = describe_add, .execute = execute_add);
 
 static enum km_flow parse_move(struct km_call *call)
@@ -348,6 +355,11 @@ static enum km_flow parse_assign(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static enum km_flow check_assign(struct km_call *call)
+{
+    return parse_role(call, call->in->cluster_assign->role, &(int){0});
+}
+
 static void describe_assign(struct km_subject *subject)
 {
     const Kmw__ClusterAssign *in = subject->call->in->cluster_assign;
@@ -371,7 +383,7 @@ static enum km_flow execute_assign(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_cluster_assign, km_effects_of_operation, .parse = parse_assign,
-             .describe = describe_assign, .execute = execute_assign);
+             .check = check_assign, .describe = describe_assign, .execute = execute_assign);
 
 static enum km_flow parse_transfer(struct km_call *call)
 {
