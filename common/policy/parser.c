@@ -241,7 +241,8 @@ bool km_read_id(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     if (!km_read_name(parser, node, ret))
         return false;
-    if (strcmp(node->text, KM_RULE_DEFAULT) == 0 || strcmp(node->text, KM_RULE_ROLE) == 0)
+    if (strcmp(node->text, KM_RULE_DEFAULT) == 0 || strcmp(node->text, KM_RULE_ROLE) == 0 ||
+        strcmp(node->text, KM_RULE_DESTRUCTION) == 0)
         return km_parser_fail(parser, node, "\"%s\" is a built-in rule; choose another id",
                               node->text);
 

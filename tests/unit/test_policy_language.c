@@ -418,6 +418,17 @@ static void a_failing_test_is_refused(void **state)
                        "got approval by rule a");
 }
 
+static void the_id_destruction_is_reserved(void **state)
+{
+    static const char text[] = HEAD "- {id: destruction, who: client/a, allow: all}";
+    struct km_policy *policy = NULL;
+    struct km_error error = {0};
+
+    (void)state;
+    assert_int_not_equal(km_policy_parse(text, strlen(text), &policy, &error), KM_OK);
+    assert_non_null(strstr(error.reason, "built-in rule"));
+}
+
 static void a_policy_that_locks_out_the_officers_is_refused(void **state)
 {
     static const char *const texts[] = {
@@ -483,6 +494,7 @@ int main(void)
         cmocka_unit_test(a_caller_sees_only_where_it_may_act),
         cmocka_unit_test(the_first_entry_gives_the_class_and_each_setting),
         cmocka_unit_test(a_failing_test_is_refused),
+        cmocka_unit_test(the_id_destruction_is_reserved),
         cmocka_unit_test(a_policy_that_locks_out_the_officers_is_refused),
         cmocka_unit_test(restrictions_that_leave_one_way_in_are_accepted),
     };
