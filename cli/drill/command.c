@@ -93,6 +93,7 @@ struct command {
 
     FILE *out;
     bool is_quoted; /* inside the single quotes of the argument for --run */
+    unsigned depth; /* of the placeholders whose values are being written */
     bool is_defined[KM_COUNT(functions)];
 };
 
@@ -138,13 +139,13 @@ static void expand(struct command *command, const char *text)
         const char *name;
         const char *value;
     } placeholders[] = {
+        {"{server}", server->name},
+        {"{host}", cluster_host_of(server->address, host)},
         {"{check}", options->check},
         {"{pid-file}", options->pid_file ? options->pid_file : ""},
         {"{stop}", options->stop ? options->stop : "true"},
         {"{port}", port_of(server->address)},
         {"{ports}", ports},
-        {"{server}", server->name},
-        {"{host}", cluster_host_of(server->address, host)},
         {"{seconds}", seconds},
         {"{data}", options->data ? options->data : ""},
         {"{start}", options->start},
@@ -152,7 +153,7 @@ static void expand(struct command *command, const char *text)
         {"{expired-cert}", command->is_preview ? "(expired certificate)" : fault->expired_cert},
         {"{expired-key}", command->is_preview ? "(its key)" : fault->expired_key},
     };
-    const size_t n = KM_COUNT(placeholders);
+    const size_t n = command->depth == 0 ? KM_COUNT(placeholders) : 2 /* {server} and {host} */;
 
     for (const char *at = text; *at;) {
         size_t i = 0;
@@ -160,7 +161,9 @@ static void expand(struct command *command, const char *text)
         while (i < n && strncmp(at, placeholders[i].name, strlen(placeholders[i].name)) != 0)
             i++;
         if (i < n) {
+            command->depth++;
             expand(command, placeholders[i].value);
+            command->depth--;
             at += strlen(placeholders[i].name);
         } else if (*at == '\'' && command->is_quoted) {
             fputs("'\\''", command->out);

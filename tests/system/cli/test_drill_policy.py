@@ -114,6 +114,15 @@ class Drill(ProductionCase):
         subprocess.run(output.rpartition("for server b: ")[2], shell=True, check=True)
         self.assert_resumed(output)
 
+    def test_only_the_host_and_the_server_are_replaced_in_an_option(self):
+        command = self.prepare("drill", "drill")
+        command[command.index("--pid-file") + 1] = "/{pid-file}/{server}"
+
+        process = subprocess.run(
+            [*command, "--dry-run"], capture_output=True, text=True, timeout=TIMEOUT_S
+        )
+        self.assertIn("cat /{pid-file}/b\n", process.stderr)
+
     def test_the_identity_for_drills_has_what_it_needs_and_removes_only_its_own_object(self):
         process = self.drill("drill", "drill")
 
