@@ -229,9 +229,14 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
     }
 
     struct worker *writer = &load->workers[options->threads];
-    for (struct worker *w = load->workers; w <= writer; w++)
-        if (pthread_create(&w->thread, NULL, w == writer ? run_writer : run_signer, w) != 0)
+    for (struct worker *w = load->workers; w <= writer; w++) {
+        if (pthread_create(&w->thread, NULL, w == writer ? run_writer : run_signer, w) != 0) {
+            load->n = (unsigned)(w - load->workers); /* the threads that have started */
+            drill_load_stop(load);
+            drill_load_free(load);
             return KM_LOG_FAILURE(CLI_FAILED, "drill: cannot start a thread");
+        }
+    }
 
     *ret = load;
     return CLI_OK;
