@@ -372,6 +372,7 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct key_template template;
+    uint8_t after[KM_OBJECT_ID_LEN];
 
     if (name.len == 0 || object->class_ == CKO_DATA)
         return CLI_OK;
@@ -380,20 +381,29 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
     key_template_add(&template, type, name.data, name.len);
     body.template_ = &template.message;
 
-    KM_TRY(login_try_call(migration->login, &request, false /* is_change */, &reply, error));
-    for (size_t i = 0; i < reply->objects->n_objects; i++) {
-        const Kmw__Object *other = reply->objects->objects[i];
-        bool competes =
-            km_attr_ulong(other->attrs, other->n_attrs, CKA_CLASS, CKO_DATA) == object->class_ ||
-            (is_key && km_attr_find(other->attrs, other->n_attrs, CKA_KEY_TYPE)) ||
-            differs(object, other, CKA_PUBLIC_KEY_INFO);
+    do {
+        cluster_free_reply(&reply);
+        reply = NULL;
 
-        if (competes && !is_from_source(migration, other)) {
-            km_error_set(error, "another object in the token has its %s; import into another token",
-                         km_attr_name(type));
-            return CLI_REFUSED;
+        KM_TRY(login_try_call(migration->login, &request, false /* is_change */, &reply, error));
+        for (size_t i = 0; i < reply->objects->n_objects; i++) {
+            const Kmw__Object *other = reply->objects->objects[i];
+            bool competes = km_attr_ulong(other->attrs, other->n_attrs, CKA_CLASS, CKO_DATA) ==
+                                object->class_ ||
+                            (is_key && km_attr_find(other->attrs, other->n_attrs, CKA_KEY_TYPE)) ||
+                            differs(object, other, CKA_PUBLIC_KEY_INFO);
+
+            if (competes && !is_from_source(migration, other)) {
+                km_error_set(error,
+                             "another object in the token has its %s; import into another token",
+                             km_attr_name(type));
+                return CLI_REFUSED;
+            }
+
+            if (other->id.len == sizeof(after))
+                body.after = km_bytes(memcpy(after, other->id.data, sizeof(after)), sizeof(after));
         }
-    }
+    } while (reply->objects->more);
 
     return CLI_OK;
 }

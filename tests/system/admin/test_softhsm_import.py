@@ -307,6 +307,16 @@ class Tokens(Importing, ClusterTest):
         adopt(self.cluster, "--id", "07")
         self.assertIn("only as an adopted one", self.left_out(web)["adopted"])
 
+    def test_a_competing_key_is_found_among_several_pages_of_namesakes(self):
+        self.start()
+        for _ in range(1000):
+            self.assert_ok(self.user.create(LABEL=b"orders", VALUE=b"", **DATA))
+        self.user.generate_aes(LABEL=b"orders", ID=b"1")
+        old = self.old_token()
+        old.create_secret(os.urandom(32), LABEL=b"orders", ID=b"2")
+
+        self.assertIn("another object in the token has its CKA_LABEL", self.left_out(old)["orders"])
+
     def test_a_dry_run_writes_nothing_to_an_hsm_in_native_mode(self):
         self.start(hsm=True, sections="[hsm]\nmode = native\n")
         old = self.old_token()
