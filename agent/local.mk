@@ -15,6 +15,8 @@ EXTRA_DIST += agent/kms/kms.proto
 keymoot_agent_SOURCES = \
 	agent/core/cipher.c \
 	agent/core/cipher.h \
+	agent/core/unix_socket.c \
+	agent/core/unix_socket.h \
 	agent/kmip/attributes.c \
 	agent/kmip/call.h \
 	agent/kmip/cipher.c \
@@ -38,6 +40,8 @@ keymoot_agent_SOURCES = \
 	agent/kms/kms.c \
 	agent/kms/kms.h \
 	agent/main.c \
+	agent/mounts.c \
+	agent/mounts.h \
 	agent/vault/agent.h \
 	agent/vault/answer.c \
 	agent/vault/http.c \

@@ -7,10 +7,11 @@
 #include "agent/kmip/listener.h"
 #include "agent/kms/grpc_server.h"
 #include "agent/kms/kms.h"
+#include "agent/mounts.h"
 #include "agent/options.h"
 #include "agent/vault/agent.h"
 
-#include "cli/client/login.h"
+#include "cli/client/cluster.h"
 #include "cli/core/pin.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/workload.h"
@@ -34,7 +35,7 @@
 #define CHECK_INTERVAL_S 1
 #define CHECKS_PER_PROBE 5 /* of an available cluster, for the metrics */
 #define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
-#define DIRECTORIES_MAX 64 /* also ends a loop of links */
+#define DIRECTORIES_MAX 128 /* also ends a loop of links */
 
 /* --- the sandbox --- */
 
@@ -85,7 +86,8 @@ static void warn_without(const char *part)
 /* Confines the process permanently, so call it before the process has threads. It can then open no
  * Unix stream socket, and besides system files only those in the directories of its configured
  * files. SECURITY.md lists the limits. */
-static enum cli_exit enter_sandbox(const struct agent_options *options)
+static enum cli_exit enter_sandbox(const struct agent_server *server,
+                                   const struct agent_options *options)
 {
     KM_CLEANUP(directories_fini) struct directories readable = {0};
     KM_CLEANUP(directories_fini) struct directories writable = {0};
@@ -100,10 +102,11 @@ static enum cli_exit enter_sandbox(const struct agent_options *options)
 
     add_directory_of(&readable, conf.ca);
     add_directory_of(&readable, conf.jwt);
-    add_directory_of(&readable, login_pin_file(cli_options.pin_file));
     add_directory_of(&readable, options->kmip.certificate_file);
     add_directory_of(&readable, "/etc/resolv.conf");
     add_directory_of(&readable, "/etc/hosts");
+    for (size_t i = 0; i < server->n_agents; i++)
+        add_directory_of(&readable, server->agents[i].pin_file);
 
     if (!km_sandbox_restrict_calls(KM_SANDBOX_AGENT))
         warn_without("seccomp");
@@ -143,10 +146,10 @@ static void check_cluster(struct agent *agent, struct km_error *last)
 
     if (agent_check_cluster(agent, &error) == KM_OK) {
         if (last->reason[0] != '\0')
-            printf("Token '%s' is available again.\n", agent->mount);
+            printf("Token '%s' is available again.\n", agent->token);
         *last = (struct km_error){0};
     } else if (!cluster_is_same_error(&error, last)) {
-        km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->mount, error.reason);
+        km_log(KM_LOG_WARN, "token '%s' is unavailable: %s", agent->token, error.reason);
         *last = error;
     }
 
@@ -154,13 +157,16 @@ static void check_cluster(struct agent *agent, struct km_error *last)
         kmip_listener_set_available(agent->kmip, !agent->is_cluster_unavailable);
 }
 
-static enum cli_exit run_until(const sigset_t *signals, struct agent *agent, bool has_metrics)
+static enum cli_exit run_until(const sigset_t *signals, struct agent_server *server,
+                               bool has_metrics)
 {
     const struct timespec interval = {.tv_sec = CHECK_INTERVAL_S};
-    struct km_error last_error = {0};
+    struct km_error last_errors[AGENT_MOUNTS_MAX] = {0};
     int64_t checked_ms = 0;
 
-    check_cluster(agent, &last_error);
+    for (size_t j = 0; j < server->n_agents; j++)
+        check_cluster(&server->agents[j], &last_errors[j]);
+
     for (unsigned i = 1; sigtimedwait(signals, NULL, &interval) < 0; i++) {
         /* A certificate expires by the time of day, so a step of that clock also causes a check. */
         int64_t now_ms = (int64_t)km_utc_ms();
@@ -171,9 +177,10 @@ static enum cli_exit run_until(const sigset_t *signals, struct agent *agent, boo
                                   "the policy now gives this workload another name; restart the "
                                   "agent and the programs that use the module");
 
-        if (agent->is_cluster_unavailable || last_error.reason[0] != '\0' ||
-            (has_metrics && i % CHECKS_PER_PROBE == 0))
-            check_cluster(agent, &last_error);
+        for (size_t j = 0; j < server->n_agents; j++)
+            if (server->agents[j].is_cluster_unavailable || last_errors[j].reason[0] != '\0' ||
+                (has_metrics && i % CHECKS_PER_PROBE == 0))
+                check_cluster(&server->agents[j], &last_errors[j]);
 
         if (is_due) {
             (void)identity_renew_if_due();
@@ -184,18 +191,26 @@ static enum cli_exit run_until(const sigset_t *signals, struct agent *agent, boo
     return CLI_OK;
 }
 
+static void report_mounts(const struct agent_server *server, const char *address)
+{
+    bool is_tcp = server->http.authority[0] != '\0';
+
+    for (const struct agent_mount *mount = server->mounts; mount->path; mount++)
+        printf("Serving token '%s' as the mount %s/ at %s%s.\n", mount->agent->token, mount->path,
+               is_tcp ? "http://" : "", address);
+}
+
 static void report_ready(const struct agent *agent, const struct agent_options *options)
 {
     if (options->address)
-        printf("Serving token '%s' at http://%s/v1/%s.\n", agent->mount, options->address,
-               agent->mount);
+        report_mounts(agent->server, options->address);
     if (options->kms_socket)
         printf("Serving key '%s' of token '%s' to Kubernetes at %s.\n", options->kms_key,
-               agent->mount, options->kms_socket);
+               agent->token, options->kms_socket);
     if (agent->kmip)
-        printf("Serving token '%s' to KMIP clients at %s.\n", agent->mount, options->kmip.address);
+        printf("Serving token '%s' to KMIP clients at %s.\n", agent->token, options->kmip.address);
 
-    km_result_set("token=%s address=%s kms_socket=%s kmip_address=%s", agent->mount,
+    km_result_set("token=%s address=%s kms_socket=%s kmip_address=%s", agent->token,
                   options->address, options->kms_socket, options->kmip.address);
     km_result_close(CLI_OK, NULL);
     sd_notify(0, "READY=1");
@@ -203,8 +218,9 @@ static void report_ready(const struct agent *agent, const struct agent_options *
 
 KM_DEFINE_CLEANUP(close_kms_server, struct grpc_server, grpc_server_close)
 
-static enum cli_exit serve(struct agent *agent, struct agent_options *options)
+static enum cli_exit serve(struct agent_server *server, struct agent_options *options)
 {
+    struct agent *agent = &server->agents[0];
     struct kms kms = {agent->login, options->kms_key};
     KM_CLEANUP(close_kms_server) struct grpc_server *kms_server = NULL;
     struct km_error error = {0};
@@ -221,14 +237,16 @@ static enum cli_exit serve(struct agent *agent, struct agent_options *options)
         grpc_server_open(options->kms_socket, kms_service(&kms), &kms_server, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s: %s; choose another --kms-socket",
                               options->kms_socket, error.reason);
+    if (options->address && agent_http_listen(server, options->address, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
+                              error.reason);
 
-    KM_TRY(enter_sandbox(options));
+    KM_TRY(enter_sandbox(server, options));
 
     if (kms_server && !grpc_server_start(kms_server))
         return KM_LOG_FAILURE(CLI_FAILED, "cannot start a thread");
-    if (options->address && agent_http_open(agent, options->address, &error) != KM_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot listen on %s; choose another --listen",
-                              error.reason);
+    if (options->address && agent_http_start(server, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
 
     enum cli_exit code = CLI_OK;
     if (options->kmip.certificate_file)
@@ -236,42 +254,43 @@ static enum cli_exit serve(struct agent *agent, struct agent_options *options)
 
     if (code == CLI_OK) {
         report_ready(agent, options);
-        code = run_until(&signals, agent, options->kmip.metrics_address != NULL);
+        code = run_until(&signals, server, options->kmip.metrics_address != NULL);
     }
 
     sd_notify(0, "STOPPING=1");
     kmip_listener_close(agent->kmip);
     if (options->address)
-        local_http_close(&agent->http);
+        local_http_close(&server->http);
     return code;
 }
 
-static void agent_fini(struct agent *agent)
+static void server_fini(struct agent_server *server)
 {
-    km_secret_free(&agent->bearer_token);
-    login_close(agent->login);
+    km_secret_free(&server->bearer_token);
+    mounts_close(server);
+}
+
+static void options_fini(struct agent_options *options)
+{
+    free(options->mounts.items);
 }
 
 static enum cli_exit run(void)
 {
-    struct agent_options options = {0};
-    KM_CLEANUP(agent_fini) struct agent agent = {0};
+    KM_CLEANUP(options_fini) struct agent_options options = {0};
+    KM_CLEANUP(server_fini) struct agent_server server = {0};
 
     KM_TRY(agent_parse_options(&options));
-    agent.decrypts_vault_format = options.decrypts_vault_format;
 
     /* Secrets pass through JSON values and the HTTP library's buffers. */
     json_set_alloc_funcs(malloc, wipe_and_free);
     setvbuf(stdout, NULL, _IOLBF, 0);
 
-    agent.mount = cli_options.token;
-    KM_TRY(login_open(cli_options.token, cli_options.pin_file, &agent.login));
-    if (!login_is_client(agent.login))
-        return KM_LOG_FAILURE(CLI_DENIED, "the agent needs a client's certificate; check --config");
+    KM_TRY(mounts_open(&server, &options));
     if (options.bearer_file)
-        KM_TRY(read_bearer_token(&options, &agent.bearer_token));
+        KM_TRY(read_bearer_token(&options, &server.bearer_token));
 
-    return serve(&agent, &options);
+    return serve(&server, &options);
 }
 
 int main(int argc, char **argv)

@@ -18,8 +18,10 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
          .alternatives = "@(kms|kmip)-*"},
         {"generate", KM_OPT_FLAG, &ret->generates, NULL,
          .help = "if that file does not exist, create it with a random token and mode 0600"},
-        {"listen", KM_OPT_TEXT, &ret->address, "HOST:PORT",
-         .help = "a loopback address (default: " DEFAULT_ADDRESS ")"},
+        {"listen", KM_OPT_TEXT, &ret->address, "ADDRESS",
+         .help = "a loopback HOST:PORT, or unix:///PATH (default: " DEFAULT_ADDRESS ")"},
+        {"mount", KM_OPT_LIST, &ret->mounts, "PATH=TOKEN",
+         .help = "also serve TOKEN at this mount; add ,PIN_FILE for another token than --token"},
         {"vault-ciphertexts", KM_OPT_FLAG, &ret->decrypts_vault_format, NULL,
          .help = "also decrypt what Vault has encrypted with keys that were imported from it"},
         {"kms-socket", KM_OPT_PATH, &ret->kms_socket, "PATH",
@@ -37,7 +39,7 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
     const struct cli_usage usage = {
         options,
         "Serves the token's secrets through Vault's KV API, version 2, and its keys through "
-        "the transit API. The mount is the token's label. With --kms-socket, it is the KMS v2 "
+        "the transit API. The token's label is a mount. With --kms-socket, it is the KMS v2 "
         "plugin of Kubernetes' API server. With --kmip-certificate, it is a KMIP gateway. It "
         "needs a client certificate, and renews it if it was enrolled.\n"
         "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
@@ -55,8 +57,8 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
     if ((ret->kmip.address || ret->kmip.metrics_address) && !ret->kmip.certificate_file)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "--kmip-listen and --kmip-metrics need --kmip-certificate");
-    if (ret->address && !ret->bearer_file)
-        return KM_LOG_FAILURE(CLI_USAGE, "--listen needs --bearer-file");
+    if ((ret->address || ret->mounts.n > 0) && !ret->bearer_file)
+        return KM_LOG_FAILURE(CLI_USAGE, "--listen and --mount need --bearer-file");
     if (ret->bearer_file && !ret->address)
         ret->address = DEFAULT_ADDRESS;
 

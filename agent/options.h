@@ -6,10 +6,12 @@
 #define KM_AGENT_OPTIONS_H
 
 #include "agent/kmip/listener.h"
+#include "common/util/options.h"
 #include "libclient/status.h"
 
 struct agent_options {
     const char *address; /* NULL: Vault's API is off */
+    struct km_option_list mounts;
     const char *bearer_file;
     bool generates;
     bool decrypts_vault_format;
@@ -18,7 +20,8 @@ struct agent_options {
     struct kmip_settings kmip;
 };
 
-/* Calls cli_parse, and fills the zeroed `ret`. Logs errors. Returns CLI_OK or CLI_USAGE. */
+/* Calls cli_parse, and fills the zeroed `ret`. The caller frees ret->mounts.items. Logs errors.
+ * Returns CLI_OK or CLI_USAGE. */
 enum cli_exit agent_parse_options(struct agent_options *ret);
 
 #endif

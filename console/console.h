@@ -31,7 +31,7 @@ struct console {
 /* Returns a parameter of the HTTP request, or NULL if it is absent or empty. */
 const char *console_parameter(struct MHD_Connection *request, const char *name);
 
-/* Starts serving on `address`. Errors are as for local_http_open; stop with local_http_close. */
+/* Starts serving on `address`. Errors are as for local_http_listen; stop with local_http_close. */
 enum km_err console_http_open(struct console *console, const char *address,
                               struct km_error *error) KM_CHECKED;
 

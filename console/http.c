@@ -8,6 +8,7 @@
 #include "console/console.h"
 
 #include "common/util/array.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -216,5 +217,8 @@ enum km_err console_http_open(struct console *console, const char *address, stru
 {
     console->http = (struct local_http){
         .on_request = on_request, .arg = console, .bearer_token = &console->bearer_token};
-    return local_http_open(&console->http, address, error);
+
+    KM_TRY(local_http_listen(&console->http, address, error));
+
+    return local_http_start(&console->http, error);
 }

@@ -7,21 +7,19 @@
 
 #include "agent/kms/grpc_server.h"
 
+#include "agent/core/unix_socket.h"
 #include "common/program/values.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 
 #include <errno.h>
-#include <libgen.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <sys/stat.h>
-#include <sys/un.h>
 #include <unistd.h>
 
 #define CONNECTIONS_MAX 16
@@ -102,60 +100,12 @@ static void *run(void *arg)
 
 /* --- the socket --- */
 
-static bool is_stale_socket(const struct sockaddr_un *address)
-{
-    struct stat st;
-
-    if (lstat(address->sun_path, &st) != 0 || !S_ISSOCK(st.st_mode))
-        return false;
-
-    KM_CLEANUP(km_closep) int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
-    return fd >= 0 && connect(fd, (const struct sockaddr *)address, sizeof(*address)) != 0 &&
-           errno == ECONNREFUSED;
-}
-
-static enum km_err listen_at(int fd, const char *path, struct km_error *error)
-{
-    struct sockaddr_un address = {.sun_family = AF_UNIX};
-    struct stat st;
-
-    if (strlen(path) >= sizeof(address.sun_path))
-        return km_fail(error, KM_ERR_ARG, "the path is too long for a socket");
-    memcpy(address.sun_path, path, strlen(path));
-
-    if (is_stale_socket(&address))
-        (void)unlink(path);
-
-    /* The file gets the socket's mode, so it is never open to others, whatever the umask. */
-    if (fchmod(fd, 0600) != 0 || bind(fd, (struct sockaddr *)&address, sizeof(address)) != 0 ||
-        listen(fd, SOMAXCONN) != 0) {
-        if (errno == EADDRINUSE)
-            return km_fail(error, KM_ERR_EXISTS,
-                           "another program listens there, or it is not a socket of this user");
-        return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
-    }
-
-    /* Only warn, because a pod's private volume has this mode too. */
-    if (stat(dirname(address.sun_path), &st) == 0 && (st.st_mode & S_IWOTH))
-        km_log(KM_LOG_WARN,
-               "every user can write to the directory of %s, and so impersonate the agent; "
-               "choose a private directory",
-               path);
-    return KM_OK;
-}
-
 enum km_err grpc_server_open(const char *path, struct grpc_service service,
                              struct grpc_server **ret, struct km_error *error)
 {
-    int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
-    if (fd < 0)
-        return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
+    int fd = -1;
 
-    enum km_err err = listen_at(fd, path, error);
-    if (err) {
-        close(fd);
-        return err;
-    }
+    KM_TRY(unix_socket_listen(path, 0600, &fd, error));
 
     struct grpc_server *server = km_calloc(1, sizeof(*server));
 

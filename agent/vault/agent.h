@@ -15,23 +15,45 @@
 
 #include <stdatomic.h>
 
+#define AGENT_MOUNTS_MAX 16
+#define AGENT_UNIX_SCHEME "unix://" /* as in VAULT_ADDR */
+
+/* One token that the agent serves. */
 struct agent {
     struct login *login;
-    const char *mount; /* the token's label */
-    struct km_secret bearer_token;
-    struct local_http http;
+    const char *token;    /* its label */
+    const char *pin_file; /* may be NULL */
+    struct agent_server *server;
     struct kmip_listener *kmip; /* may be NULL */
     bool decrypts_vault_format;
     atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
-    atomic_uint n_waiting;              /* requests that agent_mariadb_read is retrying */
+};
+
+/* What all tokens share. The first token and the first mount are those of --token. */
+struct agent_server {
+    struct agent agents[AGENT_MOUNTS_MAX];
+    size_t n_agents;
+    struct agent_mount mounts[AGENT_MOUNTS_MAX + 1];
+
+    struct km_secret bearer_token;
+    struct local_http http;
+    atomic_uint n_waiting; /* requests that agent_mariadb_read is retrying */
+
+    /* For agent_public_health. */
+    _Atomic int64_t next_probe_ms;
+    atomic_bool is_healthy;
 };
 
 /* --- http.c --- */
 
-/* Starts serving on the loopback `address`. Its threads inherit the caller's signal mask. Stop it
- * with local_http_close. Errors: KM_ERR_NET, KM_ERR_NOMEM. */
-enum km_err agent_http_open(struct agent *agent, const char *address,
-                            struct km_error *error) KM_CHECKED;
+/* Opens the socket for `address`: a loopback HOST:PORT, or unix://PATH. Call it before the process
+ * has threads. Errors: KM_ERR_NET. */
+enum km_err agent_http_listen(struct agent_server *server, const char *address,
+                              struct km_error *error) KM_CHECKED;
+
+/* Starts serving on that socket. Its threads inherit the caller's signal mask. Stop it with
+ * local_http_close. Errors: KM_ERR_NOMEM. */
+enum km_err agent_http_start(struct agent_server *server, struct km_error *error) KM_CHECKED;
 
 /* --- answer.c --- */
 
@@ -43,7 +65,7 @@ struct agent_response {
 };
 
 /* Executes an authenticated request. Logs failures. */
-struct agent_response agent_answer(struct agent *agent, const struct agent_input *input);
+struct agent_response agent_answer(struct agent_server *server, const struct agent_input *input);
 
 /* Logs a request that failed with `err`, and returns the response to it. */
 struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
@@ -52,6 +74,12 @@ struct agent_response agent_refuse(const struct agent_input *input, enum km_err 
 /* Checks that the cluster answers and accepts the login, and updates is_cluster_unavailable.
  * Errors: KM_ERR_NET. */
 enum km_err agent_check_cluster(struct agent *agent, struct km_error *error) KM_CHECKED;
+
+/* --- sys.c --- */
+
+/* Answers a health check without the bearer token. However many arrive, only one in five seconds
+ * contacts the cluster, and the others get its result. */
+struct agent_response agent_public_health(struct agent_server *server);
 
 /* --- endpoints --- */
 

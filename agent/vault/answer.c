@@ -69,13 +69,16 @@ static json_t *envelope_of(const struct agent_route *route, json_t *data)
                                   "lease_id", "", "renewable", false, "lease_duration", 0, "data",
                                   data, "wrap_info", "warnings", "auth");
 
-    /* Below sys/, Vault has some members at the top, some in `data`, and some in both places. */
-    if (strncmp(route->path, "sys/", strlen("sys/")) == 0 && json_object_update(body, data) != 0)
+    /* Below sys/, Vault has some members at the top, some in `data`, and some in both places. The
+     * reply with a token has all of them at the top, and its null replaces `data`. */
+    bool is_at_top = strncmp(route->path, "sys/", strlen("sys/")) == 0 ||
+                     strcmp(route->path, "auth/token/create") == 0;
+    if (is_at_top && json_object_update(body, data) != 0)
         return NULL;
     return KM_TAKE(body);
 }
 
-struct agent_response agent_answer(struct agent *agent, const struct agent_input *input)
+struct agent_response agent_answer(struct agent_server *server, const struct agent_input *input)
 {
     static const struct agent_route *const tables[] = {agent_sys_routes, agent_kv_routes,
                                                        agent_transit_routes, NULL};
@@ -84,9 +87,9 @@ struct agent_response agent_answer(struct agent *agent, const struct agent_input
     json_auto_t *data = NULL;
     json_t *body = NULL;
 
-    enum km_err err = agent_request_parse(input, agent->mount, tables, &request, &error);
+    enum km_err err = agent_request_parse(input, server->mounts, tables, &request, &error);
     if (!err)
-        err = request.route->handle(agent, &request, &data, &error);
+        err = request.route->handle(request.mount->agent, &request, &data, &error);
     if (json_is_object(data))
         body = envelope_of(request.route, data);
     agent_request_fini(&request);

@@ -5,6 +5,7 @@
  */
 #include "agent/vault/agent.h"
 
+#include "agent/core/unix_socket.h"
 #include "common/program/values.h"
 
 #include <stdlib.h>
@@ -12,6 +13,7 @@
 
 #define BEARER "Bearer "
 #define BODY_MAX ((size_t)128 * 1024)
+#define SOCKET_MODE 0660 /* programs have other users than the agent, and join its group */
 
 /* The body of an authenticated request. */
 struct upload {
@@ -27,7 +29,7 @@ static const char *header(struct MHD_Connection *connection, const char *name)
     return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
 }
 
-static enum km_err check_headers(struct agent *agent, struct MHD_Connection *connection,
+static enum km_err check_headers(struct agent_server *server, struct MHD_Connection *connection,
                                  struct km_error *error)
 {
     const char *token = header(connection, "X-Vault-Token");
@@ -38,7 +40,7 @@ static enum km_err check_headers(struct agent *agent, struct MHD_Connection *con
 
     if (header(connection, "Origin"))
         return km_fail(error, KM_ERR_IDENTITY, "web pages may not use the agent");
-    if (!local_http_authenticate(&agent->http, connection, token))
+    if (!local_http_authenticate(&server->http, connection, token))
         return km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
 
     /* The client would pass the response on, in the belief that it contains no secret. */
@@ -81,12 +83,20 @@ static enum MHD_Result respond(struct MHD_Connection *connection, struct agent_r
     return result;
 }
 
-static enum MHD_Result begin_request(struct agent *agent, struct MHD_Connection *connection,
+static bool is_health_check(struct MHD_Connection *connection, const struct agent_input *input)
+{
+    return strcmp(input->path, "/v1/sys/health") == 0 && !header(connection, "Origin") &&
+           (strcmp(input->method, "GET") == 0 || strcmp(input->method, "HEAD") == 0);
+}
+
+static enum MHD_Result begin_request(struct agent_server *server, struct MHD_Connection *connection,
                                      const struct agent_input *input, void **ret_upload)
 {
     struct km_error error = {0};
 
-    enum km_err err = check_headers(agent, connection, &error);
+    enum km_err err = check_headers(server, connection, &error);
+    if (err == KM_ERR_IDENTITY && is_health_check(connection, input))
+        return respond(connection, agent_public_health(server));
     if (err)
         return respond(connection, agent_refuse(input, err, error.reason));
 
@@ -116,14 +126,14 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
                                   const char *method, const char *http_version, const char *piece,
                                   size_t *piece_len, void **state)
 {
-    struct agent *agent = arg;
+    struct agent_server *server = arg;
     struct upload *upload = *state;
     struct agent_input input = {.method = method, .path = path};
     size_t len = *piece_len;
 
     (void)http_version;
     if (!upload)
-        return begin_request(agent, connection, &input, state);
+        return begin_request(server, connection, &input, state);
 
     *piece_len = 0;
     if (len > 0)
@@ -136,7 +146,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     input.body = upload->data;
     input.body_len = upload->len;
     input.fd = local_http_socket(connection);
-    return respond(connection, agent_answer(agent, &input));
+    return respond(connection, agent_answer(server, &input));
 }
 
 static void on_request_end(void *arg, struct MHD_Connection *connection, void **state,
@@ -158,11 +168,25 @@ static void on_request_end(void *arg, struct MHD_Connection *connection, void **
 
 /* --- the server --- */
 
-enum km_err agent_http_open(struct agent *agent, const char *address, struct km_error *error)
+enum km_err agent_http_listen(struct agent_server *server, const char *address,
+                              struct km_error *error)
 {
-    agent->http = (struct local_http){.on_request = on_request,
-                                      .on_request_end = on_request_end,
-                                      .arg = agent,
-                                      .bearer_token = &agent->bearer_token};
-    return local_http_open(&agent->http, address, error);
+    if (strncmp(address, AGENT_UNIX_SCHEME, strlen(AGENT_UNIX_SCHEME)) != 0)
+        return local_http_listen(&server->http, address, error);
+
+    const char *path = address + strlen(AGENT_UNIX_SCHEME);
+    if (path[0] != '/')
+        return km_fail(error, KM_ERR_NET, "%s: the path is not absolute", address);
+    if (unix_socket_listen(path, SOCKET_MODE, &server->http.fd, error) != KM_OK)
+        return km_fail(error, KM_ERR_NET, "%s: %s", address, error->reason);
+    return KM_OK;
+}
+
+enum km_err agent_http_start(struct agent_server *server, struct km_error *error)
+{
+    server->http.on_request = on_request;
+    server->http.on_request_end = on_request_end;
+    server->http.arg = server;
+    server->http.bearer_token = &server->bearer_token;
+    return local_http_start(&server->http, error);
 }

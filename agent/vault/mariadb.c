@@ -85,7 +85,7 @@ enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *
     if (version == SECRET_CURRENT || !is_temporary(err))
         return err;
 
-    if (++agent->n_waiting <= WAITING_MAX) {
+    if (++agent->server->n_waiting <= WAITING_MAX) {
         KM_LOG_LIMITED(KM_LOG_WARN, "MariaDB is waiting for version %u of key %s: %s", version,
                        request->name, error->reason);
 
@@ -95,6 +95,6 @@ enum km_err agent_mariadb_read(struct agent *agent, const struct agent_request *
         }
     }
 
-    agent->n_waiting--;
+    agent->server->n_waiting--;
     return err;
 }

@@ -265,7 +265,7 @@ static const char *method_of(const struct agent_input *input)
 static const char *match(const char *pattern, const char *path, const char *mount, size_t *ret_len)
 {
     path = skip(path, "/v1/");
-    for (; *pattern != '\0' && *pattern != '*'; pattern++) {
+    for (; path && *pattern != '\0' && *pattern != '*'; pattern++) {
         const char literal[] = {*pattern, '\0'};
 
         path = skip(path, *pattern == '@' ? mount : literal);
@@ -287,15 +287,29 @@ static const char *match(const char *pattern, const char *path, const char *moun
     return strcmp(path + *ret_len, suffix) == 0 ? path : NULL;
 }
 
-static enum km_err find_route(const struct agent_route *const *tables, const char *mount,
-                              struct agent_request *request, struct km_error *error)
+/* As match, with the first of `mounts` that fits, which becomes request->mount. */
+static const char *match_any(const char *pattern, const struct agent_mount *mounts,
+                             struct agent_request *request, size_t *ret_len)
+{
+    for (request->mount = mounts; request->mount->path; request->mount++) {
+        const char *name = match(pattern, request->input->path, request->mount->path, ret_len);
+        if (name)
+            return name;
+    }
+
+    return NULL;
+}
+
+static enum km_err find_route(const struct agent_route *const *tables,
+                              const struct agent_mount *mounts, struct agent_request *request,
+                              struct km_error *error)
 {
     bool is_known = false;
 
     for (; *tables; tables++) {
         for (const struct agent_route *route = *tables; route->method; route++) {
             size_t len = 0;
-            const char *name = match(route->path, request->input->path, mount, &len);
+            const char *name = match_any(route->path, mounts, request, &len);
 
             is_known = is_known || name;
             if (!name || strcmp(route->method, method_of(request->input)) != 0)
@@ -309,8 +323,8 @@ static enum km_err find_route(const struct agent_route *const *tables, const cha
 
     if (is_known)
         return km_fail(error, KM_ERR_UNSUPPORTED, "this path does not support the method");
-    return km_fail(error, KM_ERR_NOT_FOUND, "no such path; this agent serves the mount '%s'",
-                   mount);
+    return km_fail(error, KM_ERR_NOT_FOUND,
+                   "no such path or mount; see `vault secrets list` and docs/reference/vault.md");
 }
 
 /* Returns NULL if the input is malformed. Jansson's own message would quote the body. */
@@ -329,7 +343,7 @@ static json_t *parameters_of(const struct agent_input *input, const struct agent
     return json_is_null(body) ? json_object() : body;
 }
 
-enum km_err agent_request_parse(const struct agent_input *input, const char *mount,
+enum km_err agent_request_parse(const struct agent_input *input, const struct agent_mount *mounts,
                                 const struct agent_route *const *tables, struct agent_request *ret,
                                 struct km_error *error)
 {
@@ -338,7 +352,7 @@ enum km_err agent_request_parse(const struct agent_input *input, const char *mou
     if (!km_is_printable(input->path))
         return km_fail(error, KM_ERR_ARG, "the path contains control characters or invalid UTF-8");
 
-    KM_TRY(find_route(tables, mount, ret, error));
+    KM_TRY(find_route(tables, mounts, ret, error));
 
     ret->parameters = parameters_of(input, ret->route);
     return agent_convert(ret->parameters, ret->route->parameters, error);

@@ -48,6 +48,12 @@ struct agent_parameter {
 struct agent;
 struct agent_request;
 
+/* A path below /v1/ at which a token is served. */
+struct agent_mount {
+    char *path;          /* without a slash at either end; NULL ends a table */
+    struct agent *agent; /* of the token */
+};
+
 /* Executes a request. `*ret` becomes the member `data` of Vault's response envelope, also after an
  * error. After success, json_null() stands for status 204, and NULL for a lack of memory. The
  * errors are those of login_classify, from which answer.c chooses the status. */
@@ -57,7 +63,7 @@ typedef enum km_err agent_handler_fn(struct agent *agent, const struct agent_req
 /* An endpoint. The first row that matches is used. */
 struct agent_route {
     const char *method; /* NULL ends a table. POST includes PUT, and LIST includes ?list=true. */
-    const char *path;   /* after /v1/; '@' is the mount, and one '*' is a name that is not empty */
+    const char *path;   /* after /v1/; '@' is a mount, and one '*' is a name that is not empty */
     agent_handler_fn *handle;
     const struct agent_parameter *parameters; /* may be NULL */
 };
@@ -65,6 +71,7 @@ struct agent_route {
 struct agent_request {
     const struct agent_input *input;
     const struct agent_route *route;
+    const struct agent_mount *mount; /* what '@' matched, or else the first one */
     char *name;         /* what '*' matched, or an empty string; it may contain slashes */
     json_t *parameters; /* the result of agent_convert for the body, or for a GET's query */
 };
@@ -73,7 +80,7 @@ struct agent_request {
  * `input`. Call agent_request_fini afterwards, also after a failure. The reason never quotes a
  * value. Errors: KM_ERR_NOT_FOUND (no such endpoint), KM_ERR_UNSUPPORTED (not with this method),
  * KM_ERR_ARG, KM_ERR_NOMEM. */
-enum km_err agent_request_parse(const struct agent_input *input, const char *mount,
+enum km_err agent_request_parse(const struct agent_input *input, const struct agent_mount *mounts,
                                 const struct agent_route *const *tables, struct agent_request *ret,
                                 struct km_error *error) KM_CHECKED;
 

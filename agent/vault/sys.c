@@ -7,12 +7,15 @@
 #include "agent/vault/agent.h"
 
 #include "common/util/clock.h"
+#include "common/util/try.h"
 
-/* --- the mount --- */
+#define PROBE_INTERVAL_MS 5000
 
-static json_t *mount_of(const struct agent *agent)
+/* --- mounts --- */
+
+static json_t *mount_of(const struct agent_mount *mount)
 {
-    return json_pack("{s:s+, s:s, s:s, s:{s:s}}", "path", agent->mount, "/", "type", "kv",
+    return json_pack("{s:s+, s:s, s:s, s:{s:s}}", "path", mount->path, "/", "type", "kv",
                      "description", "", "options", "version", "2");
 }
 
@@ -20,9 +23,7 @@ static json_t *mount_of(const struct agent *agent)
 static enum km_err describe_mount(struct agent *agent, const struct agent_request *request,
                                   json_t **ret, struct km_error *error)
 {
-    (void)request;
-
-    *ret = mount_of(agent);
+    *ret = mount_of(request->mount);
     return agent_check_cluster(agent, error);
 }
 
@@ -30,23 +31,64 @@ static enum km_err describe_mount(struct agent *agent, const struct agent_reques
 static enum km_err refuse_mount(struct agent *agent, const struct agent_request *request,
                                 json_t **ret, struct km_error *error)
 {
+    (void)agent;
     (void)request;
     (void)ret;
 
-    return km_fail(error, KM_ERR_DENIED, "no such mount; this agent serves '%s'", agent->mount);
+    return km_fail(error, KM_ERR_DENIED,
+                   "no such mount; see `vault secrets list`, or start the agent with --mount");
 }
 
 static enum km_err list_mounts(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
-    (void)request;
-    (void)error;
+    json_auto_t *mounts = json_object();
 
-    *ret = json_pack("{s+:o}", agent->mount, "/", mount_of(agent));
+    (void)request;
+    for (const struct agent_mount *mount = agent->server->mounts; mount->path; mount++)
+        if (json_object_update_new(mounts, json_pack("{s+:o}", mount->path, "/", mount_of(mount))))
+            return km_fail(error, KM_ERR_NOMEM, "out of memory");
+
+    *ret = KM_TAKE(mounts);
     return KM_OK;
 }
 
 /* --- the server --- */
+
+static enum km_err check_tokens(struct agent_server *server, struct km_error *error)
+{
+    for (size_t i = 0; i < server->n_agents; i++)
+        KM_TRY(agent_check_cluster(&server->agents[i], error));
+
+    return KM_OK;
+}
+
+/* Spring needs all of these members. Returns a new object, or NULL if memory runs out. */
+static json_t *health_of(bool is_sealed)
+{
+    return json_pack("{s:b, s:b, s:b, s:b, s:I}", "initialized", true, "sealed", is_sealed,
+                     "standby", false, "performance_standby", false, "server_time_utc",
+                     (json_int_t)(km_utc_ms() / 1000));
+}
+
+struct agent_response agent_public_health(struct agent_server *server)
+{
+    int64_t now_ms = km_now_ms();
+    int64_t due_ms = server->next_probe_ms;
+    struct km_error ignored = {0}; /* the main thread logs an outage */
+
+    /* Only the thread that claims the probe waits for the cluster, so an outage does not let
+     * strangers occupy the connections. */
+    if (now_ms >= due_ms &&
+        atomic_compare_exchange_strong(&server->next_probe_ms, &due_ms, INT64_MAX)) {
+        server->is_healthy = check_tokens(server, &ignored) == KM_OK;
+        server->next_probe_ms = km_now_ms() + PROBE_INTERVAL_MS;
+    }
+
+    if (server->is_healthy)
+        return (struct agent_response){MHD_HTTP_OK, health_of(false /* is_sealed */)};
+    return (struct agent_response){MHD_HTTP_SERVICE_UNAVAILABLE, health_of(true /* is_sealed */)};
+}
 
 /* Clients expect a status other than 200 during an outage, and get none, as for other paths. */
 static enum km_err describe_health(struct agent *agent, const struct agent_request *request,
@@ -54,10 +96,10 @@ static enum km_err describe_health(struct agent *agent, const struct agent_reque
 {
     (void)request;
 
-    *ret = json_pack("{s:b, s:b, s:b, s:s, s:I}", "initialized", true, "sealed", false, "standby",
-                     false, "version", PACKAGE_VERSION, "server_time_utc",
-                     (json_int_t)(km_utc_ms() / 1000));
-    return agent_check_cluster(agent, error);
+    *ret = health_of(false /* is_sealed */);
+    if (json_object_set_new(*ret, "version", json_string(PACKAGE_VERSION)) != 0)
+        return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    return check_tokens(agent->server, error);
 }
 
 /* A sealed Vault runs but cannot serve, like an agent whose token is unavailable. */
@@ -67,7 +109,7 @@ static enum km_err describe_seal(struct agent *agent, const struct agent_request
     (void)request;
 
     *ret = json_pack("{s:s, s:b, s:b, s:s, s:s}", "type", PACKAGE_NAME, "initialized", true,
-                     "sealed", agent_check_cluster(agent, error) != KM_OK, "version",
+                     "sealed", check_tokens(agent->server, error) != KM_OK, "version",
                      PACKAGE_VERSION, "storage_type", PACKAGE_NAME);
     return KM_OK;
 }
@@ -85,19 +127,50 @@ static enum km_err describe_leader(struct agent *agent, const struct agent_reque
     return KM_OK;
 }
 
+/* --- the bearer token --- */
+
 /* The bearer token never expires. `vault login` stores `id`, which the caller has just sent. */
 static enum km_err describe_token(struct agent *agent, const struct agent_request *request,
                                   json_t **ret, struct km_error *error)
 {
+    const struct km_secret *token = &agent->server->bearer_token;
+
     (void)request;
     (void)error;
 
     *ret = json_pack("{s:s%, s:s, s:s, s:s, s:[], s:n, s:b, s:i, s:i, s:n}", "id",
-                     (const char *)agent->bearer_token.data, agent->bearer_token.len, "accessor",
-                     "", "display_name", "token", "type", "service", "policies", "meta",
-                     "renewable", false, "ttl", 0, "num_uses", 0, "expire_time");
+                     (const char *)token->data, token->len, "accessor", "", "display_name", "token",
+                     "type", "service", "policies", "meta", "renewable", false, "ttl", 0,
+                     "num_uses", 0, "expire_time");
     return KM_OK;
 }
+
+/* Terraform asks for a short-lived token for its own use, and stops if it gets none. The agent has
+ * only one, so the reply has that, without a lease and with a warning. */
+static enum km_err create_token(struct agent *agent, const struct agent_request *request,
+                                json_t **ret, struct km_error *error)
+{
+    const struct km_secret *token = &agent->server->bearer_token;
+
+    /* Another caller would pass the token on, in the belief that it expires or can be revoked. */
+    if (strcmp(km_json_text(request->parameters, "display_name"), "terraform") != 0)
+        return km_fail(error, KM_ERR_ARG,
+                       "the agent cannot create tokens; start another agent for another program, "
+                       "or omit token_name in Terraform's provider");
+
+    *ret = json_pack("{s:n, s:[s], s:{s:s%, s:s, s:[], s:i, s:b}}", "data", "warnings",
+                     "this is the agent's own bearer token, which does not expire", "auth",
+                     "client_token", (const char *)token->data, token->len, "accessor", "",
+                     "policies", "lease_duration", 0, "renewable", false);
+    return KM_OK;
+}
+
+/* `vault token create` sends all of these unasked, and must get the refusal above. */
+static const struct agent_parameter token_parameters[] = {
+    {"display_name", AGENT_TEXT},    {"type", AGENT_ANY},
+    {"renewable", AGENT_ANY},        {"ttl", AGENT_ANY},
+    {"explicit_max_ttl", AGENT_ANY}, {0},
+};
 
 const struct agent_route agent_sys_routes[] = {
     {"GET", "sys/mounts", list_mounts, NULL},
@@ -112,5 +185,6 @@ const struct agent_route agent_sys_routes[] = {
     {"GET", "sys/seal-status", describe_seal, NULL},
     {"GET", "sys/leader", describe_leader, NULL},
     {"GET", "auth/token/lookup-self", describe_token, NULL},
+    {"POST", "auth/token/create", create_token, token_parameters},
     {0},
 };

@@ -174,7 +174,7 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
     key_list_free(&list);
     if (json_array_size(names) == 0)
         return km_fail(error, KM_ERR_NOT_FOUND, "token '%s' has no keys, or the policy hides them",
-                       agent->mount);
+                       agent->token);
 
     *ret = json_pack("{s:O}", "keys", names);
     return KM_OK;

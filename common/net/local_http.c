@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The loopback HTTP server of the agent and the console. Every local user can connect, from any
+ * The local HTTP server of the agent and the console. Every local user can connect, from any
  * loopback address, so all count as one source. Only UNAUTHENTICATED_MAX connections may be open
  * without having sent the bearer token, and a new one displaces the oldest.
  */
@@ -78,7 +78,7 @@ static void find_authority(struct local_http *http, int fd)
         km_remote_address_format((struct sockaddr *)&at, http->authority);
 }
 
-enum km_err local_http_open(struct local_http *http, const char *address, struct km_error *error)
+enum km_err local_http_listen(struct local_http *http, const char *address, struct km_error *error)
 {
     int fd = km_tcp_listen(address, error);
     if (fd < 0)
@@ -92,13 +92,19 @@ enum km_err local_http_open(struct local_http *http, const char *address, struct
     }
 
     find_authority(http, fd);
+    http->fd = fd;
+    return KM_OK;
+}
+
+enum km_err local_http_start(struct local_http *http, struct km_error *error)
+{
     km_admission_init(&http->admission, UNAUTHENTICATED_MAX, UNAUTHENTICATED_MAX, km_http_evict);
 
     /* clang-format off */
     http->daemon = MHD_start_daemon(
         MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_THREAD_PER_CONNECTION | MHD_USE_ITC,
         0 /* port */, NULL, NULL, http->on_request, http->arg,
-        MHD_OPTION_LISTEN_SOCKET, fd,
+        MHD_OPTION_LISTEN_SOCKET, http->fd,
         MHD_OPTION_CONNECTION_LIMIT, CONNECTIONS_MAX,
         MHD_OPTION_CONNECTION_TIMEOUT, IDLE_TIMEOUT_S,
         MHD_OPTION_CONNECTION_MEMORY_LIMIT, CONNECTION_BYTES,
@@ -108,7 +114,7 @@ enum km_err local_http_open(struct local_http *http, const char *address, struct
         MHD_OPTION_END);
     /* clang-format on */
     if (!http->daemon)
-        return km_fail(error, KM_ERR_NOMEM, "%s: cannot start the HTTP server", address);
+        return km_fail(error, KM_ERR_NOMEM, "cannot start the HTTP server");
 
     return KM_OK;
 }

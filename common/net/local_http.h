@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The HTTP server of the agent and the console. It listens on loopback, has a thread for each
- * connection, and authenticates requests by a bearer token.
+ * The HTTP server of the agent and the console. It listens on loopback or on a Unix socket, has a
+ * thread for each connection, and authenticates requests by a bearer token.
  */
 #ifndef KM_NET_LOCAL_HTTP_H
 #define KM_NET_LOCAL_HTTP_H
@@ -19,15 +19,20 @@ struct local_http {
     void *arg;                                   /* of on_request */
     const struct km_secret *bearer_token;        /* borrowed */
 
+    int fd;             /* the listening socket: from local_http_listen, or a Unix socket */
     char authority[64]; /* the numeric HOST:PORT that it listens on */
     struct MHD_Daemon *daemon;
     struct km_admission admission;
 };
 
-/* Starts serving on `address` (HOST:PORT; port 0 stands for any). `http` must not move until
- * local_http_close. Errors: KM_ERR_NET (cannot listen, or not a loopback address), KM_ERR_NOMEM. */
-enum km_err local_http_open(struct local_http *http, const char *address,
-                            struct km_error *error) KM_CHECKED;
+/* Sets `fd` and `authority` for `address` (HOST:PORT; port 0 stands for any). Errors: KM_ERR_NET
+ * (cannot listen, or not a loopback address). */
+enum km_err local_http_listen(struct local_http *http, const char *address,
+                              struct km_error *error) KM_CHECKED;
+
+/* Starts serving on `fd`, and takes it. `http` must not move until local_http_close. Errors:
+ * KM_ERR_NOMEM. */
+enum km_err local_http_start(struct local_http *http, struct km_error *error) KM_CHECKED;
 
 /* Waits for the requests in progress, and stops the server. */
 void local_http_close(struct local_http *http);

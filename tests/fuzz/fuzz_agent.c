@@ -25,6 +25,7 @@ static const struct agent_route routes[] = {
     {"POST", "@/*", NULL, parameters},        {0},
 };
 static const struct agent_route *const tables[] = {routes, NULL};
+static const struct agent_mount mounts[] = {{.path = "db"}, {.path = "team/kv"}, {0}};
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
@@ -34,6 +35,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
         "GET\n/v1/db/data/1\n4294967295\n\n",
         "GET\n/v1/db/metadata/a/b\n\ntrue\n",
         "LIST\n/v1/db/metadata\n\n\n",
+        "LIST\n/v1/team/kv/metadata\n\n\n",
         "POST\n/v1/db/keys/k/rotate\n\n\n{\"a\":\"0s\",\"b\":null,\"c\":[],\"d\":1}",
         "POST\n/v1/db/a\n\n\n{\"versions\":\"1,2\",\"prehashed\":\"true\",\"version\":true}",
         "POST\n/v1/db/a\n\n\n{\"versions\":[1,\"2\"],\"batch_input\":[{}]}",
@@ -115,7 +117,7 @@ int fuzz_input(const uint8_t *data, size_t len)
     };
 
     (void)agent_is_mariadb_read(&input);
-    if (agent_request_parse(&input, "db", tables, &request, &error) == KM_OK)
+    if (agent_request_parse(&input, mounts, tables, &request, &error) == KM_OK)
         check(&request, len);
     else
         assert(error.reason[0] != '\0');

@@ -92,7 +92,7 @@ class KvClients(ProductionCase):
         vault("login " + self.agent.bearer_token())
         self.assertRegex(vault("token lookup"), "renewable +false")
         self.assertRegex(vault("secrets list"), "db/ +kv")
-        self.assertIn("this agent serves 'db'", vault("kv get other/a", status=2))
+        self.assertIn("no such mount", vault("kv get other/a", status=2))
 
         self.cluster.leader().kill()
         path = "db/shop/account"
@@ -114,6 +114,25 @@ class KvClients(ProductionCase):
         self.assertIn("max_versions", vault(f"kv metadata put -max-versions=2 {path}", status=2))
         vault(f"kv metadata delete {path}")
         self.assertIn("No value found", vault(f"kv get {path}", status=2))
+
+    @pytest.mark.conda
+    @pytest.mark.minutes
+    def test_the_vault_command_with_its_usual_mounts_on_a_socket(self):
+        self.set_up()
+        self.agent.stop()
+        self.agent.address = self.agent.directory / "socket"
+        self.agent.start(options=("--mount", "secret=db", "--mount", "transit=db"))
+        variables = {"VAULT_ADDR": self.agent.url(), "VAULT_TOKEN": self.agent.bearer_token()}
+
+        def vault(arguments, status=0):
+            command = (conda.program("vault"), *arguments.split())
+            return self.execute(*command, status=status, **variables)
+
+        vault("kv put secret/shop user=shop")
+        self.assertEqual(vault("kv get -field=user secret/shop"), "shop")
+        vault("write -force transit/keys/orders")
+        self.assertIn("vault:v1:", vault("write transit/encrypt/orders plaintext=YQ=="))
+        self.assertIn("cannot create", vault("token create -ttl=1m", status=2))
 
     @pytest.mark.npm
     @pytest.mark.minutes

@@ -208,7 +208,8 @@ class KvDifferences(Differential):
 
         self.refused("api-wrapping", 400, *request, headers=bearer | {"X-Vault-Wrap-TTL": "1m"})
         self.refused("api-browsers", 403, *request, headers=bearer | {"Origin": "http://a.example"})
-        self.refused("sys-token", 403, "GET", "sys/health", headers={})
+        self.refused("sys-token", 403, "GET", "sys/seal-status", headers={})
+        self.compare("GET", "sys/health", differs={"sys-members": SERVER}, headers={})
 
     def case_discovery(self):
         for path, members, layout in (
@@ -227,6 +228,7 @@ class KvDifferences(Differential):
         self.compare("HEAD", "sys/health")
         self.compare("GET", "sys/internal/ui/mounts/dbx/a")
         self.compare("GET", "auth/token/lookup-self", differs={"sys-members": TOKEN})
+        self.refused("sys-child-token", 400, "POST", "auth/token/create", {"ttl": "1m"})
 
     def case_restore(self):
         self.write("restore")

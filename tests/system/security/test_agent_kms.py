@@ -395,7 +395,7 @@ class Socket(KmsTest):
         self.assertNotIn(f"pid={agent.process.pid},", listeners)
 
         self.assert_does_not_start("another program listens")
-        self.assert_does_not_start("needs --bearer-file", "--listen", "127.0.0.1:1")
+        self.assert_does_not_start("need --bearer-file", "--listen", "127.0.0.1:1")
         stored = self.round_trip()
 
         with agent.process:
