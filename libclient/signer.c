@@ -32,17 +32,22 @@ static const struct scheme {
 
 /* --- the key --- */
 
-static const Kmw__Object *get_object(const struct signer *signer)
+CK_KEY_TYPE signer_get_key_type(const struct signer *signer)
 {
-    return signer->reply->objects->objects[0];
+    return km_attr_subtype(signer->object->attrs, signer->object->n_attrs);
 }
 
 static ProtobufCBinaryData get_attribute(const struct signer *signer, CK_ATTRIBUTE_TYPE type)
 {
-    const Kmw__Object *object = get_object(signer);
+    const Kmw__Object *object = signer->object;
     const Kmw__Attr *attr = km_attr_find(object->attrs, object->n_attrs, type);
 
     return attr ? attr->value : (ProtobufCBinaryData){0};
+}
+
+void signer_init(struct login *login, const Kmw__Object *object, struct signer *ret)
+{
+    *ret = (struct signer){.login = login, .object = object};
 }
 
 enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
@@ -51,6 +56,8 @@ enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, 
     *ret = (struct signer){.login = login, .version = version};
 
     KM_TRY(key_request_get(login, key_reference(version->id, 0 /* version */), &ret->reply, error));
+
+    ret->object = ret->reply->objects->objects[0];
     if (version->class_ == CKO_SECRET_KEY)
         return CLI_OK;
 
@@ -92,7 +99,7 @@ static bool allows(const struct signer *signer, CK_MECHANISM_TYPE type)
 
 static bool is_for_signatures(const struct signer *signer)
 {
-    const Kmw__Object *object = get_object(signer);
+    const Kmw__Object *object = signer->object;
 
     return km_attr_bool(object->attrs, object->n_attrs, CKA_SIGN, false) ||
            km_attr_bool(object->attrs, object->n_attrs, CKA_VERIFY, false);
@@ -102,7 +109,7 @@ static bool is_candidate(const struct signer *signer, const struct km_mech *mech
 {
     const struct scheme *scheme = find_scheme(mech);
 
-    if (!scheme || !km_mech_accepts_key_type(mech, signer->version->key_type))
+    if (!scheme || !km_mech_accepts_key_type(mech, signer_get_key_type(signer)))
         return false;
     if (mech->type == scheme->bare || mech->param == KM_MP_MAC_LEN || mech->digest == CKM_SHA_1)
         return false;
@@ -117,7 +124,8 @@ static bool has_hash(const struct km_mech *mech, const char *hash)
 
 static const char *usual_hash(const struct signer *signer)
 {
-    int bits = signer->version->key_type == CKK_EC ? EVP_PKEY_get_bits(signer->public_key) : 0;
+    bool has_curve = signer->public_key && signer_get_key_type(signer) == CKK_EC;
+    int bits = has_curve ? EVP_PKEY_get_bits(signer->public_key) : 0;
 
     if (bits > 384)
         return "SHA512";
@@ -251,7 +259,7 @@ static enum cli_exit sign_or_verify(const struct signer *signer, ProtobufCBinary
                                     struct km_error *error)
 {
     const struct km_mech *mech = signer->mech;
-    Kmw__Key key = key_reference(signer->version->id, 0 /* version */);
+    Kmw__Key key = key_reference(signer->object->id, 0 /* version */);
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
     Kmw__CryptoRequest body = KMW__CRYPTO_REQUEST__INIT;
     uint8_t *digest_info = NULL;
@@ -281,7 +289,7 @@ static enum cli_exit sign_or_verify(const struct signer *signer, ProtobufCBinary
     }
 
     enum cli_exit code =
-        key_request_use(signer->login, &body, get_object(signer)->needs_hsm, ret, error);
+        key_request_use(signer->login, &body, signer->object->needs_hsm, ret, error);
     OPENSSL_free(digest_info);
     return code;
 }

@@ -19,13 +19,19 @@ struct signer_choice {
 
 struct signer {
     struct login *login;
-    const Kmw__KeyInfo *version;
-    Kmw__Reply *reply;          /* has the version's attributes */
-    EVP_PKEY *public_key;       /* NULL for a secret key */
-    const struct km_mech *mech; /* the caller sets it; see signer_find_mechanism */
-    bool is_for_jwt;            /* an ECDSA signature is r and s instead of DER */
-    bool accepts_any_salt;      /* when verifying with PSS */
+    const Kmw__Object *object;   /* has the version's attributes */
+    const Kmw__KeyInfo *version; /* NULL after signer_init, like the next two */
+    Kmw__Reply *reply;           /* owns `object` */
+    EVP_PKEY *public_key;        /* NULL for a secret key */
+    const struct km_mech *mech;  /* the caller sets it; see signer_find_mechanism */
+    bool is_for_jwt;             /* an ECDSA signature is r and s instead of DER */
+    bool accepts_any_salt;       /* when verifying with PSS */
 };
+
+/* Prepares to sign with `object` (borrowed), without a request. It leaves out the public key, since
+ * decoding that and verifying cost more than a signature. So signer_try_sign does not check its
+ * result, and the default hash is SHA-256 for every curve. */
+void signer_init(struct login *login, const Kmw__Object *object, struct signer *ret);
 
 /* Reads the attributes of `version`, which is borrowed. Close `ret` also after a failure. */
 enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, struct signer *ret,
@@ -33,6 +39,9 @@ enum cli_exit signer_try_open(struct login *login, const Kmw__KeyInfo *version, 
 
 /* Frees the content of `signer`. A zeroed struct is fine. */
 void signer_close(struct signer *signer);
+
+/* Returns the key's CKA_KEY_TYPE. */
+CK_KEY_TYPE signer_get_key_type(const struct signer *signer);
 
 /* Returns the mechanism that the key allows and `choice` demands, or NULL. */
 const struct km_mech *signer_find_mechanism(const struct signer *signer,

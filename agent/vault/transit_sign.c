@@ -6,6 +6,7 @@
 #include "agent/core/cipher.h"
 #include "agent/vault/transit.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/try.h"
 
@@ -36,7 +37,6 @@ static const struct {
 /* What is signed or verified. */
 struct message {
     bool is_for_hmac;
-    uint32_t version;
     ProtobufCBinaryData input; /* points into the item or to `hash` */
     uint8_t hash[EVP_MAX_MD_SIZE];
 };
@@ -82,7 +82,7 @@ static const char *find_hash(const json_t *item, CK_KEY_TYPE type)
 static enum km_err choose_mechanism(struct transit_key *key, const json_t *item, bool is_for_hmac,
                                     struct km_error *error)
 {
-    CK_KEY_TYPE type = key->signer.version->key_type;
+    CK_KEY_TYPE type = signer_get_key_type(&key->signer);
     struct signer_choice choice = {find_hash(item, type),
                                    type == CKK_RSA && !is_on(item, IS_PKCS1)};
 
@@ -91,7 +91,8 @@ static enum km_err choose_mechanism(struct transit_key *key, const json_t *item,
                        "the hash must be sha2-N or sha3-N, where N is 224, 256, 384 or 512");
 
     /* Clients name a hash even for keys that sign the whole message, such as Ed25519. */
-    if (key->signer.public_key && type != CKK_RSA && type != CKK_EC)
+    uint64_t class = km_attr_ulong(key->object->attrs, key->object->n_attrs, CKA_CLASS, 0);
+    if (class == CKO_PRIVATE_KEY && type != CKK_RSA && type != CKK_EC)
         choice.hash = NULL;
 
     const struct km_mech *mech = signer_find_mechanism(&key->signer, choice);
@@ -108,12 +109,11 @@ static enum km_err choose_mechanism(struct transit_key *key, const json_t *item,
     return KM_OK;
 }
 
-/* Prepares key->signer, and sets message->input. */
+/* Sets the mechanism of key->signer, which is open, and message->input. */
 static enum km_err prepare(struct transit_key *key, const json_t *item, struct message *message,
                            struct km_error *error)
 {
     KM_TRY(check_options(item, error));
-    KM_TRY(transit_key_select(key, message->version, error));
     KM_TRY(choose_mechanism(key, item, message->is_for_hmac, error));
 
     const EVP_MD *md = signer_get_hash(&key->signer);
@@ -131,20 +131,31 @@ static enum km_err prepare(struct transit_key *key, const json_t *item, struct m
     return KM_OK;
 }
 
+/* The search by label has returned the current version with its attributes, and the server checks
+ * its state when it signs. So only another version needs further requests. */
+static enum km_err select_for_signing(struct transit_key *key, uint32_t number,
+                                      struct km_error *error)
+{
+    if (number != 0 && number != key->object->key_version)
+        return transit_key_select(key, number, error);
+
+    signer_close(&key->signer);
+    signer_init(key->agent->login, key->object, &key->signer);
+    return KM_OK;
+}
+
 static enum km_err sign(struct transit_key *key, const json_t *item, bool is_for_hmac, json_t **ret,
                         struct km_error *error)
 {
-    struct message message = {
-        .is_for_hmac = is_for_hmac,
-        .version = agent_number(item, "key_version"),
-    };
+    struct message message = {.is_for_hmac = is_for_hmac};
     KM_CLEANUP(agent_bytes_free) ProtobufCBinaryData signature = {0};
 
+    KM_TRY(select_for_signing(key, agent_number(item, "key_version"), error));
     KM_TRY(prepare(key, item, &message, error));
     if (signer_try_sign(&key->signer, message.input, &signature, error) != CLI_OK)
         return login_classify(error);
 
-    uint32_t version = key->signer.version->key_version;
+    uint32_t version = key->signer.object->key_version;
     json_t *text = transit_encode(version, signature, is_on(item, IS_JWS));
 
     if (is_for_hmac)
@@ -171,16 +182,18 @@ enum km_err transit_verify(struct transit_key *key, const json_t *item, json_t *
 {
     struct message message = {.is_for_hmac = agent_bytes(item, "hmac").len > 0};
     const char *name = message.is_for_hmac ? "hmac" : "signature";
+    uint32_t version = 0;
     bool is_valid = false;
 
     if (message.is_for_hmac == (agent_bytes(item, "signature").len > 0))
         return km_fail(error, KM_ERR_ARG, "expected either `signature` or `hmac`");
 
     json_auto_t *decoded =
-        agent_decode_versioned(km_json_text(item, name), is_on(item, IS_JWS), &message.version);
+        agent_decode_versioned(km_json_text(item, name), is_on(item, IS_JWS), &version);
     if (!decoded)
         return km_fail(error, KM_ERR_ARG, "`%s` must be vault:vVERSION: and base64", name);
 
+    KM_TRY(transit_key_select(key, version, error));
     KM_TRY(prepare(key, item, &message, error));
 
     ProtobufCBinaryData value = km_bytes(json_string_value(decoded), json_string_length(decoded));

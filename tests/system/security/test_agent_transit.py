@@ -174,6 +174,30 @@ class Transit(ProductionCase):
         self.post("verify/ec", 400, **self.signed)
         self.assertEqual(self.post("keys/aes/rotate")["min_decryption_version"], 2)
 
+    def test_signing_costs_two_requests_and_follows_each_change_at_once(self):
+        self.set_up()
+
+        for path, key in ("sign/ec", "ec"), ("hmac/mac", "mac"):
+            before = self.cluster.count_requests()
+            self.post(path, input=TEXT)
+            self.assertEqual((self.cluster.count_requests() - before).total(), 2)
+
+            self.key_command("suspend", key)
+            self.post(path, 403, input=TEXT)
+            self.key_command("resume", key)
+            self.post(f"keys/{key}/rotate")
+
+            items = [{"input": TEXT, "key_version": version} for version in (0, 1, 2, 0)]
+            results = self.post(path, batch_input=items)["batch_results"]
+            values = [result.get("signature") or result["hmac"] for result in results]
+            self.assertEqual([value.split(":")[1] for value in values], ["v2", "v1", "v2", "v2"])
+            for result in results:
+                result.pop("key_version", None)
+                self.assertTrue(self.post(f"verify/{key}", input=TEXT, **result)["valid"])
+
+            self.key_command("revoke", key, "--version", "2", "--yes")
+            self.post(path, 403, input=TEXT)
+
     def test_a_key_has_one_purpose_and_odd_requests_change_nothing(self):
         self.set_up()
         self.key_command("create", "cmac", "--usage", "sign")
