@@ -7,7 +7,7 @@ check_PROGRAMS += tests/bench/disk tests/bench/net-echo
 endif
 EXTRA_DIST += tests/bench/run tests/bench/summary.jq tests/bench/keys tests/bench/gaps \
 	tests/bench/recovery tests/bench/regions tests/bench/envelope tests/bench/bench.sh \
-	tests/bench/capacity tests/bench/idle-connections
+	tests/bench/capacity tests/bench/idle-connections tests/bench/agent tests/bench/kmip
 
 # Parts of tests/bench/run.
 EXTRA_DIST += tests/bench/chart tests/bench/usage tests/bench/vault.sh
@@ -41,6 +41,8 @@ bench-programs: all
 
 bench: bench-programs
 	$(run_test)/bench/run
+	$(run_test)/bench/agent
+	$(run_test)/bench/kmip
 	$(run_test)/bench/recovery
 	$(run_test)/bench/envelope
 	$(run_test)/bench/overload

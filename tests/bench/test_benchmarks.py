@@ -2,10 +2,13 @@
 """Runs each benchmark for a moment. It must end well and report figures, which are not judged."""
 
 import json
+import os
 import re
 from xml.etree import ElementTree
 
 import pytest
+
+from fixture import conda
 
 pytestmark = pytest.mark.no_sanitizer
 
@@ -51,6 +54,22 @@ def test_run(run_suite, tmp_path):
 
     (rate,) = (row["P-256 16t/s"] for row in summary["medians"] if row["side"] == "keymoot-3")
     assert f"{rate:,}" in ElementTree.parse(tmp_path / "bench.svg").getroot().itertext()
+
+
+@pytest.mark.conda
+@pytest.mark.program("wrk")
+def test_agent(run_suite):
+    path = os.path.dirname(conda.program("vault")) + os.pathsep + os.environ["PATH"]
+    output = run_suite("tests/bench/agent", env=SMALLEST | {"PATH": path})
+
+    assert_reports(output, "sign, P-256 16 # # #", "encrypt 16 # # #", "KV read 1 # # #")
+
+
+@pytest.mark.program("pykmip-server")
+def test_kmip(run_suite):
+    output = run_suite("tests/bench/kmip", env=SMALLEST)
+
+    assert_reports(output, "Get 1 # # #", "Locate 8 # # #", "Create and Destroy 8 # # #")
 
 
 def test_gaps(run_suite):

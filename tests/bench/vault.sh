@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 # shellcheck shell=bash disable=SC2154 # tests/support/lib.sh sets the variables
-# Vault's transit engine as a side of tests/bench/run, under the same conditions as keymoot: three
-# servers with integrated storage, TLS, a file audit device, and a token with a policy. wrk sends
-# digests straight to the active server, on connections that it keeps open.
+# Vault as a side of tests/bench/run and tests/bench/agent, under the same conditions as keymoot:
+# three servers with integrated storage, TLS, a file audit device, and a token with a policy. wrk
+# sends requests straight to the active server, on connections that it keeps open.
 
 vault_dir=$scratch/vault
 vault_pids=()
 vault_token=
+vault_secret='{"data": {"user": "shop", "password": "0123456789abcdef0123456789abcdef"}}'
 
 # vault_api SERVER PATH [BODY]: SERVER is 1, 2 or 3.
 vault_api() {
@@ -64,7 +65,7 @@ vault_form_cluster() {
     wait_until vault_has_three_voters
 }
 
-# Starts the cluster, and creates the keys "ecdsa" and "rsa".
+# Starts the cluster, and creates the keys "ecdsa", "rsa" and "aes" and the secret "password".
 vault_start() {
     local server
 
@@ -82,23 +83,15 @@ vault_start() {
     vault_api 1 sys/mounts/transit '{"type": "transit"}'
     vault_api 1 transit/keys/ecdsa '{"type": "ecdsa-p256"}'
     vault_api 1 transit/keys/rsa '{"type": "rsa-2048"}'
-    vault_api 1 sys/policies/acl/sign \
-        '{"policy": "path \"transit/sign/*\" { capabilities = [\"update\"] }"}'
-    vault_token=$(vault_api 1 auth/token/create '{"policies": ["sign"]}' | json client_token)
+    vault_api 1 sys/mounts/secret '{"type": "kv", "options": {"version": "2"}}'
+    vault_api 1 transit/keys/aes '{}'
+    wait_until vault_api 1 secret/data/password "$vault_secret"
 
-    cat >"$vault_dir/sign.lua" <<END
-wrk.method = "POST"
-wrk.headers["X-Vault-Token"] = "$vault_token"
-wrk.body = '{"input": "$(openssl rand -base64 32)", "prehashed": true, ' ..
-    '"signature_algorithm": "pkcs1v15"}'
-
-function done(summary, latency)
-    local errors = summary.requests == 0 and 1 or 0
-    for _, count in pairs(summary.errors) do errors = errors + count end
-    print(string.format('{"per_s": %.1f, "p50_us": %d, "errors": %d}',
-        summary.requests / summary.duration * 1e6, latency:percentile(50), errors))
-end
-END
+    vault_api 1 sys/policies/acl/bench "$(jq -n --arg policy '
+        path "transit/sign/*" { capabilities = ["update"] }
+        path "transit/encrypt/*" { capabilities = ["update"] }
+        path "secret/data/*" { capabilities = ["read"] }' '{$policy}')"
+    vault_token=$(vault_api 1 auth/token/create '{"policies": ["bench"]}' | json client_token)
 } >/dev/null
 
 vault_stop() {
@@ -107,9 +100,35 @@ vault_stop() {
     wait "${vault_pids[@]}"
 } 2>/dev/null
 
-# vault_sign KEY CONNECTIONS WHOLE_SECONDS: prints the result as JSON.
-vault_sign() {
-    wrk --threads 1 --connections "$2" --duration "$3" --timeout 60 --script "$vault_dir/sign.lua" \
-        "$(vault_api 1 sys/leader | json leader_address)/v1/transit/sign/$1" | grep '^{' ||
-        echo '{"errors": 1}'
+vault_leader() { vault_api 1 sys/leader | json leader_address; }
+
+# vault_load ADDRESS TOKEN OP CONNECTIONS WHOLE_SECONDS: loads Vault or the agent, and prints the
+# result as JSON. OP is ecdsa, rsa, encrypt or read.
+vault_load() {
+    local script=$scratch/load.lua input method=POST path body
+
+    input=$(openssl rand -base64 32)
+    case $3 in
+    read) method=GET path=secret/data/password body=nil ;;
+    encrypt) path=transit/encrypt/aes body="'{\"plaintext\": \"$input\"}'" ;;
+    *)
+        path=transit/sign/$3
+        body="'{\"input\": \"$input\", \"prehashed\": true, \"signature_algorithm\": \"pkcs1v15\"}'"
+        ;;
+    esac
+
+    cat >"$script" <<END
+wrk.method = "$method"
+wrk.headers["X-Vault-Token"] = "$2"
+wrk.body = $body
+
+function done(summary, latency)
+    local errors = summary.requests == 0 and 1 or 0
+    for _, count in pairs(summary.errors) do errors = errors + count end
+    print(string.format('{"per_s": %.1f, "p50_us": %d, "errors": %d}',
+        summary.requests / summary.duration * 1e6, latency:percentile(50), errors))
+end
+END
+    wrk --threads 1 --connections "$4" --duration "$5" --timeout 60 --script "$script" \
+        "$1/v1/$path" | grep '^{' || echo '{"errors": 1}'
 }
