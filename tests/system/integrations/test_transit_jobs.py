@@ -31,8 +31,6 @@ terraform {
   }
 }
 
-provider "vault" { skip_child_token = true }
-
 resource "vault_transit_secret_backend_key" "key" {
   backend = "db"
   name    = "orders"
