@@ -179,7 +179,7 @@ class Clients(AgentTest):
             body = {"ciphertext": "vault:v1:" + base64.b64encode(data).decode()}
             return self.agent.status("PUT", "db/decrypt/key", body)
 
-        self.assertEqual((len(genuine), status(genuine)), (6 + 65 + 4 + 16, 200))
+        self.assertEqual((len(genuine), status(genuine)), (6 + 16 + 65 + 4 + 16, 200))
         for offset in range(len(genuine)):
             changed = bytearray(genuine)
             changed[offset] ^= 1
