@@ -47,7 +47,8 @@ keymoot_agent_SOURCES = \
 	agent/vault/http.c \
 	agent/vault/kv.c \
 	agent/vault/kv.h \
-	agent/vault/kv_versions.c \
+	agent/vault/kv_delete.c \
+	agent/vault/kv_metadata.c \
 	agent/vault/mariadb.c \
 	agent/vault/request.c \
 	agent/vault/request.h \

@@ -20,6 +20,7 @@ static const char *const states[] = {
     [KMW__KEY_STATE__KEY_COMPROMISED] = "compromised",
     [KMW__KEY_STATE__KEY_PRE_ACTIVATION] = "pre-activation",
     [KMW__KEY_STATE__KEY_DESTROYED] = "destroyed",
+    [KMW__KEY_STATE__KEY_DELETED] = "deleted",
 };
 
 bool key_read_hex(const char *text, uint8_t *ret, size_t max, size_t *ret_len)

@@ -56,13 +56,6 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
         return km_fail(error, KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     ret->version = object->key_version;
-    ret->created_ms = object->created_ms;
-    ret->is_deleted =
-        km_attr_bool(object->attrs, object->n_attrs, CKA_KEYMOOT_DELETED, false /* absent */);
-    if (ret->is_deleted)
-        return km_fail(error, KM_ERR_NOT_FOUND,
-                       "version %u marks the secret as deleted; see `keymoot secret history`",
-                       ret->version);
 
     enum km_err err = km_secret_new(&ret->bytes, attr->value.len + 1);
     if (!err) {
@@ -76,8 +69,9 @@ static enum km_err take_value(const Kmw__Reply *reply, struct secret_value *ret,
     return err ? km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY) : KM_OK;
 }
 
-enum km_err secret_get(struct login *login, const char *name, uint32_t version,
-                       struct secret_value *ret, struct km_error *error)
+enum km_err secret_get_described(struct login *login, const char *name, uint32_t version,
+                                 struct secret_value *ret, Kmw__Reply **ret_reply,
+                                 const Kmw__Object **ret_object, struct km_error *error)
 {
     Kmw__Key key;
     Kmw__ObjectGet body = KMW__OBJECT_GET__INIT;
@@ -90,7 +84,20 @@ enum km_err secret_get(struct login *login, const char *name, uint32_t version,
 
     KM_TRY(name_secret(name, version, &key, error));
     KM_TRY(send_request(login, &request, false /* is_change */, &reply, error));
-    return take_value(reply, ret, error);
+    KM_TRY(take_value(reply, ret, error));
+
+    *ret_object = object_of(reply);
+    *ret_reply = KM_TAKE(reply);
+    return KM_OK;
+}
+
+enum km_err secret_get(struct login *login, const char *name, uint32_t version,
+                       struct secret_value *ret, struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const Kmw__Object *object = NULL;
+
+    return secret_get_described(login, name, version, ret, &reply, &object, error);
 }
 
 /* --- put --- */
@@ -158,11 +165,11 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
 
         entries[list->n++] = (struct secret_entry){
             .name = name,
-            .number = version->key_version,
             .version = is_current ? version->key_version : 0,
             .created_ms = is_current ? version->created_ms : 0,
             .erase_ms = version->erase_ms,
             .is_destroyed = version->erase_ms != 0,
+            .is_deleted = !is_current || version->deleted_ms != 0,
             .is_overdue = version->n_violations > 0,
         };
     }
@@ -207,11 +214,8 @@ static void keep_one_entry_per_name(struct secret_list *list)
     list->n = n;
 }
 
-/* Considers only the versions in which the attribute `flag` is true. If `is_one_secret`,
- * `prefix` is its name, and each version keeps its entry. */
-static enum km_err list_flagged(struct login *login, const char *prefix, bool is_one_secret,
-                                CK_ATTRIBUTE_TYPE flag, struct secret_list *ret,
-                                struct km_error *error)
+enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
+                        struct km_error *error)
 {
     struct key_template template;
     Kmw__KeyList body = KMW__KEY_LIST__INIT;
@@ -221,9 +225,7 @@ static enum km_err list_flagged(struct login *login, const char *prefix, bool is
 
     key_template_init(&template);
     key_template_add_ulong(&template, CKA_CLASS, CKO_DATA);
-    key_template_add_bool(&template, flag, true);
-    if (is_one_secret)
-        key_template_add(&template, CKA_LABEL, prefix, strlen(prefix));
+    key_template_add_bool(&template, CKA_KEYMOOT_SECRET, true);
 
     body.template_ = &template.message;
 
@@ -235,29 +237,10 @@ static enum km_err list_flagged(struct login *login, const char *prefix, bool is
         body.after = page->key_list->next;
     } while (body.after.len > 0);
 
-    if (!is_one_secret)
-        keep_one_entry_per_name(&list);
+    keep_one_entry_per_name(&list);
     *ret = list;
     list = (struct secret_list){0};
     return KM_OK;
-}
-
-enum km_err secret_list(struct login *login, const char *prefix, struct secret_list *ret,
-                        struct km_error *error)
-{
-    return list_flagged(login, prefix, false /* is_one_secret */, CKA_KEYMOOT_SECRET, ret, error);
-}
-
-enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
-                                struct km_error *error)
-{
-    return list_flagged(login, prefix, false /* is_one_secret */, CKA_KEYMOOT_DELETED, ret, error);
-}
-
-enum km_err secret_list_markers(struct login *login, const char *name, struct secret_list *ret,
-                                struct km_error *error)
-{
-    return list_flagged(login, name, true /* is_one_secret */, CKA_KEYMOOT_DELETED, ret, error);
 }
 
 /* --- history --- */
@@ -272,10 +255,62 @@ enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
     return key_request_show(login, key, ret, error) == CLI_OK ? KM_OK : login_classify(error);
 }
 
-/* --- delete --- */
+/* --- custom metadata --- */
 
-enum km_err secret_delete(struct login *login, const char *name, uint32_t version, bool cancels,
-                          uint64_t *ret_erase_ms, struct km_error *error)
+static enum km_err send_change(struct login *login, ProtobufCMessage *body, struct km_error *error)
+{
+    Kmw__Request request = km_request_of(body);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    return send_request(login, &request, true /* is_change */, &reply, error);
+}
+
+enum km_err secret_annotate(struct login *login, const char *name, const char *custom_metadata,
+                            struct km_error *error)
+{
+    Kmw__SecretAnnotate body = KMW__SECRET_ANNOTATE__INIT;
+
+    body.name = (char *)name;
+    body.custom_metadata = km_text_bytes(custom_metadata);
+    return send_change(login, &body.base, error);
+}
+
+enum km_err secret_check_access(struct login *login, const char *name, struct km_error *error)
+{
+    Kmw__SecretAnnotate body = KMW__SECRET_ANNOTATE__INIT;
+
+    body.name = (char *)name;
+    body.only_authorizes = true;
+    return send_change(login, &body.base, error);
+}
+
+/* --- delete and destroy --- */
+
+enum km_err secret_delete(struct login *login, const char *name, uint32_t version,
+                          struct km_error *error)
+{
+    Kmw__Key key;
+    Kmw__SecretDelete body = KMW__SECRET_DELETE__INIT;
+
+    body.key = &key;
+    KM_TRY(name_secret(name, version, &key, error));
+    return send_change(login, &body.base, error);
+}
+
+enum km_err secret_undelete(struct login *login, const char *name, uint32_t version,
+                            struct km_error *error)
+{
+    Kmw__Key key;
+    Kmw__SecretDelete body = KMW__SECRET_DELETE__INIT;
+
+    body.key = &key;
+    body.cancels = true;
+    KM_TRY(name_secret(name, version, &key, error));
+    return send_change(login, &body.base, error);
+}
+
+enum km_err secret_destroy(struct login *login, const char *name, uint32_t version, bool cancels,
+                           uint64_t *ret_erase_ms, struct km_error *error)
 {
     Kmw__Key key;
 

@@ -18,15 +18,19 @@
 struct secret_value {
     struct km_secret bytes; /* followed by a NUL byte that `len` does not count */
     bool has_fields;        /* `bytes` is a JSON object, as Vault's KV API writes it */
-    bool is_deleted;        /* the version marks the secret as deleted, and has no `bytes` */
     uint32_t version;
-    uint64_t created_ms; /* UTC */
 };
 
 /* Reads a version of the secret `name` into the zeroed `ret`. Free `ret->bytes` with
- * km_secret_free. A version that marks a deletion fills `ret`, but is KM_ERR_NOT_FOUND. */
+ * km_secret_free. A deleted version is KM_ERR_NOT_FOUND. */
 enum km_err secret_get(struct login *login, const char *name, uint32_t version,
                        struct secret_value *ret, struct km_error *error) KM_CHECKED;
+
+/* As secret_get, but also returns the version's description without its value. `*ret_object` points
+ * into `*ret_reply`, which the caller frees. */
+enum km_err secret_get_described(struct login *login, const char *name, uint32_t version,
+                                 struct secret_value *ret, Kmw__Reply **ret_reply,
+                                 const Kmw__Object **ret_object, struct km_error *error) KM_CHECKED;
 
 /* A new version. */
 struct secret_update {
@@ -53,10 +57,10 @@ enum km_err secret_put(struct login *login, const char *name, const struct secre
 
 struct secret_entry {
     char *name;
-    uint32_t number;     /* of the version; only for secret_list_markers */
     uint32_t version;    /* the current one; 0 if that is destroyed */
     uint64_t created_ms; /* of that version; UTC */
     bool is_overdue;     /* for rotation */
+    bool is_deleted;     /* the current version is deleted or destroyed */
     uint64_t erase_ms;   /* the earliest KeyInfo.erase_ms of its versions, or 0 */
     bool is_destroyed;   /* all its versions wait to be erased */
 };
@@ -74,24 +78,33 @@ enum km_err secret_list(struct login *login, const char *prefix, struct secret_l
 /* Frees the entries and leaves `list` empty. */
 void secret_list_fini(struct secret_list *list);
 
-/* As secret_list, but only the secrets of which some version marks a deletion. `version` is 0
- * unless the current one does. */
-enum km_err secret_list_deleted(struct login *login, const char *prefix, struct secret_list *ret,
-                                struct km_error *error) KM_CHECKED;
-
-/* As secret_list, but has an entry for each version of the secret `name` that marks a deletion. */
-enum km_err secret_list_markers(struct login *login, const char *name, struct secret_list *ret,
-                                struct km_error *error) KM_CHECKED;
-
 /* Lists the versions of the secret `name`. The reply's `key_show` has at least one, oldest first.
  * The caller frees it. */
 enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
                         struct km_error *error) KM_CHECKED;
 
+/* Deletes a version of the secret `name`, which only disables it. KM_ERR_NOT_FOUND if it is
+ * missing, hidden or destroyed. */
+enum km_err secret_delete(struct login *login, const char *name, uint32_t version,
+                          struct km_error *error) KM_CHECKED;
+
+/* Undoes secret_delete, with the same errors. */
+enum km_err secret_undelete(struct login *login, const char *name, uint32_t version,
+                            struct km_error *error) KM_CHECKED;
+
+/* Replaces the custom metadata of the secret `name`, which need not exist. */
+enum km_err secret_annotate(struct login *login, const char *name, const char *custom_metadata,
+                            struct km_error *error) KM_CHECKED;
+
+/* Fails with KM_ERR_DENIED unless the caller may modify a secret `name`, whether or not there is
+ * one. After success, a secret that was not found is missing, and not hidden by the policy. */
+enum km_err secret_check_access(struct login *login, const char *name,
+                                struct km_error *error) KM_CHECKED;
+
 /* Destroys version `version` of the secret `name`, or all versions if that is 0. If its class has a
  * waiting period, `*ret_erase_ms` is the end of it (UTC), and otherwise 0. `cancels` instead undoes
  * that during the period. */
-enum km_err secret_delete(struct login *login, const char *name, uint32_t version, bool cancels,
-                          uint64_t *ret_erase_ms, struct km_error *error) KM_CHECKED;
+enum km_err secret_destroy(struct login *login, const char *name, uint32_t version, bool cancels,
+                           uint64_t *ret_erase_ms, struct km_error *error) KM_CHECKED;
 
 #endif

@@ -357,6 +357,8 @@ server_only_sources = \
 	server/service/ops/keys/key_state_versions.c \
 	server/service/ops/keys/rotate.c \
 	server/service/ops/keys/secret.c \
+	server/service/ops/keys/secret_annotate.c \
+	server/service/ops/keys/secret_delete.c \
 	server/service/ops/keys/token_admin.c \
 	server/service/ops/operations.h \
 	server/service/ops/pkcs11/crypto.c \

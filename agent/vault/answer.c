@@ -12,11 +12,8 @@
 #include <microhttpd.h>
 #include <string.h>
 
-static unsigned status_of(const struct agent_input *input, enum km_err err)
+static unsigned status_of(enum km_err err)
 {
-    if (agent_is_mariadb_read(input))
-        return AGENT_NO_STATUS;
-
     switch (err) {
     case KM_ERR_ARG:
     case KM_ERR_EXISTS:
@@ -35,11 +32,9 @@ static unsigned status_of(const struct agent_input *input, enum km_err err)
     }
 }
 
-struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
-                                   const char *reason)
+static struct agent_response refuse(const struct agent_input *input, unsigned status,
+                                    enum km_err err, const char *reason)
 {
-    unsigned status = status_of(input, err);
-
     /* Unauthenticated clients have their own limit, so that they cannot suppress other lines. */
     if (err == KM_ERR_IDENTITY)
         KM_LOG_LIMITED(KM_LOG_WARN, "refused a request: %s", reason);
@@ -47,6 +42,14 @@ struct agent_response agent_refuse(const struct agent_input *input, enum km_err 
         KM_LOG_LIMITED(KM_LOG_WARN, "%.16s %.256s: %s", input->method, input->path, reason);
 
     return (struct agent_response){status, json_pack("{s:[s]}", "errors", reason)};
+}
+
+struct agent_response agent_refuse(const struct agent_input *input, enum km_err err,
+                                   const char *reason)
+{
+    unsigned status = agent_may_be_mariadb_read(input) ? AGENT_NO_STATUS : status_of(err);
+
+    return refuse(input, status, err, reason);
 }
 
 enum km_err agent_check_cluster(struct agent *agent, struct km_error *error)
@@ -92,6 +95,8 @@ struct agent_response agent_answer(struct agent_server *server, const struct age
         err = request.route->handle(request.mount->agent, &request, &data, &error);
     if (json_is_object(data))
         body = envelope_of(request.route, data);
+
+    unsigned error_status = agent_is_mariadb_read(&request) ? AGENT_NO_STATUS : status_of(err);
     agent_request_fini(&request);
 
     if (!err && json_is_null(data))
@@ -102,7 +107,7 @@ struct agent_response agent_answer(struct agent_server *server, const struct age
         return (struct agent_response){MHD_HTTP_OK, body};
 
     /* A failed handler may still have a body, such as the results of a batch. */
-    struct agent_response response = agent_refuse(input, err, error.reason);
+    struct agent_response response = refuse(input, error_status, err, error.reason);
     if (body) {
         json_decref(response.body);
         response.body = body;

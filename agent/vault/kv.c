@@ -18,8 +18,6 @@
 #define ATTEMPTS_MAX 16 /* of a change that conflicts with other writers */
 #define TURN_WAIT_S 30
 
-#define EMPTY_FIELDS "{ }" /* without the space, it would be KM_SECRET_NO_FIELDS */
-
 /* Percona Server for MongoDB looks for these words, and then tries again. */
 #define VERSION_MISMATCH "check-and-set parameter did not match the current version"
 
@@ -38,9 +36,11 @@ static json_t *fields_of(const struct secret_value *value)
 enum km_err kv_read(struct login *login, const char *name, uint32_t version, json_t **ret,
                     struct km_error *error)
 {
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const Kmw__Object *object = NULL;
     struct secret_value value = {0};
 
-    KM_TRY(secret_get(login, name, version, &value, error));
+    KM_TRY(secret_get_described(login, name, version, &value, &reply, &object, error));
 
     json_t *fields = fields_of(&value);
     km_secret_free(&value.bytes);
@@ -48,8 +48,7 @@ enum km_err kv_read(struct login *login, const char *name, uint32_t version, jso
         return km_fail(error, KM_ERR_ARG,
                        "the secret is binary; store it in hexadecimal or base64");
 
-    *ret = json_pack("{s:o, s:o}", "data", fields, "metadata",
-                     kv_describe(value.version, value.created_ms));
+    *ret = json_pack("{s:o, s:o}", "data", fields, "metadata", kv_describe(object));
     return *ret ? KM_OK : km_fail(error, KM_ERR_NOMEM, "out of memory");
 }
 
@@ -57,26 +56,18 @@ static enum km_err handle_read(struct agent *agent, const struct agent_request *
                                json_t **ret, struct km_error *error)
 {
     uint32_t version = agent_number(request->parameters, "version");
-    json_t *metadata = NULL;
-    enum km_err err;
 
-    if (agent_is_mariadb_read(request->input))
+    if (agent_is_mariadb_name(request->name))
         return agent_mariadb_read(agent, request, ret, error);
 
-    /* The usual read takes one request to the cluster; only the others need the history. */
-    if (version == SECRET_CURRENT) {
-        err = kv_read(agent->login, request->name, version, ret, error);
-        if (err != KM_ERR_NOT_FOUND)
-            return err;
-    }
-
-    err = kv_check_not_deleted(agent->login, request->name, version, &metadata, error);
-    if (metadata)
-        *ret = json_pack("{s:n, s:o}", "data", "metadata", metadata);
-    if (err)
+    enum km_err err = kv_read(agent->login, request->name, version, ret, error);
+    if (err != KM_ERR_NOT_FOUND)
         return err;
 
-    return kv_read(agent->login, request->name, version, ret, error);
+    json_t *metadata = kv_describe_deleted(agent->login, request->name, version);
+    if (metadata)
+        *ret = json_pack("{s:n, s:o}", "data", "metadata", metadata);
+    return err;
 }
 
 /* --- writing --- */
@@ -93,7 +84,7 @@ static enum km_err store(struct login *login, const char *name, json_t *fields,
         KM_TRY(agent_mariadb_check_key(name, fields, error));
 
     size_t flags = JSON_COMPACT | km_json_precision(fields);
-    char *text = json_object_size(fields) > 0 ? json_dumps(fields, flags) : strdup(EMPTY_FIELDS);
+    char *text = json_dumps(fields, flags);
     if (!text)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
@@ -109,9 +100,9 @@ static enum km_err store(struct login *login, const char *name, json_t *fields,
     free(text);
 
     if (err == KM_ERR_EXISTS)
-        return km_fail(error, err, VERSION_MISMATCH);
+        return km_fail(error, err, VERSION_MISMATCH ": %s", error->reason);
     if (!err)
-        *ret = kv_describe(stored->key_version, stored->created_ms);
+        *ret = kv_describe(stored);
     return err;
 }
 
@@ -135,35 +126,6 @@ static enum km_err parse_write(const struct agent_request *request, json_t **ret
     return KM_OK;
 }
 
-/* As store, but `update` expects what Vault calls the current version. The cluster also counts a
- * marker and abandoned versions after that one, so a mismatch is retried with the number of the
- * cluster's newest version. */
-static enum km_err store_after_latest(struct login *login, const char *name, json_t *fields,
-                                      struct secret_update update, bool may_be_deleted,
-                                      json_t **ret, struct km_error *error)
-{
-    KM_CLEANUP(kv_history_fini) struct kv_history history = {0};
-
-    enum km_err err = store(login, name, fields, update, ret, error);
-    if (err != KM_ERR_EXISTS)
-        return err;
-
-    err = kv_history_init(login, name, &history, error);
-    if (err && err != KM_ERR_NOT_FOUND)
-        return err;
-    if (history.waiting != 0)
-        return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH "; version %u waits for a backup",
-                       history.waiting);
-
-    bool is_expected = !err && history.latest->key_version == update.expected_version;
-    bool is_deleted = history.deleted_ms != 0;
-    if (!is_expected || (is_deleted && !may_be_deleted))
-        return km_fail(error, KM_ERR_EXISTS, VERSION_MISMATCH);
-
-    update.expected_version = history.newest;
-    return store(login, name, fields, update, ret, error);
-}
-
 static enum km_err handle_write(struct agent *agent, const struct agent_request *request,
                                 json_t **ret, struct km_error *error)
 {
@@ -172,13 +134,11 @@ static enum km_err handle_write(struct agent *agent, const struct agent_request 
 
     KM_TRY(parse_write(request, &fields, &update, error));
 
-    return store_after_latest(agent->login, request->name, fields, update,
-                              true /* may_be_deleted */, ret, error);
+    return store(agent->login, request->name, fields, update, ret, error);
 }
 
-/* Merges `patch` into `target`, which may be NULL (RFC 7386). Returns a new reference, or NULL if
- * memory runs out. Jansson's parser limits the depth. */
-static json_t *merge(json_t *target, json_t *patch)
+/* Jansson's parser limits the depth of the recursion. */
+json_t *kv_merge(json_t *target, json_t *patch)
 {
     const char *name = NULL;
     json_t *value = NULL;
@@ -191,8 +151,8 @@ static json_t *merge(json_t *target, json_t *patch)
     {
         if (json_is_null(value))
             (void)json_object_del(result, name);
-        else if (json_object_set_new(result, name, merge(json_object_get(result, name), value)) !=
-                 0)
+        else if (json_object_set_new(result, name,
+                                     kv_merge(json_object_get(result, name), value)) != 0)
             return NULL;
     }
 
@@ -207,21 +167,24 @@ static enum km_err patch_once(struct agent *agent, const struct agent_request *r
     json_t *patch = NULL;
 
     KM_TRY(parse_write(request, &patch, &update, error));
-    KM_TRY(kv_check_not_deleted(agent->login, request->name, SECRET_CURRENT, ret, error));
-    KM_TRY(kv_read(agent->login, request->name, SECRET_CURRENT, &old, error));
+
+    enum km_err err = kv_read(agent->login, request->name, SECRET_CURRENT, &old, error);
+    if (err == KM_ERR_NOT_FOUND)
+        *ret = kv_describe_deleted(agent->login, request->name, SECRET_CURRENT);
+    if (err)
+        return err;
 
     uint32_t version = agent_number(json_object_get(old, "metadata"), "version");
     if (update.checks_version && update.expected_version != version)
         return km_fail(error, KM_ERR_ARG, VERSION_MISMATCH);
 
-    json_auto_t *fields = merge(json_object_get(old, "data"), patch);
+    json_auto_t *fields = kv_merge(json_object_get(old, "data"), patch);
     if (!fields)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
     update.checks_version = true;
     update.expected_version = version;
-    return store_after_latest(agent->login, request->name, fields, update,
-                              false /* may_be_deleted */, ret, error);
+    return store(agent->login, request->name, fields, update, ret, error);
 }
 
 /* --- listing --- */
@@ -307,28 +270,16 @@ static enum km_err run_exclusively(agent_handler_fn *attempt, struct agent *agen
     return err;
 }
 
-#define DEFINE_EXCLUSIVE(name, attempt)                                               \
-    static enum km_err name(struct agent *agent, const struct agent_request *request, \
-                            json_t **ret, struct km_error *error)                     \
-    {                                                                                 \
-        return run_exclusively(attempt, agent, request, ret, error);                  \
-    }
-
-DEFINE_EXCLUSIVE(handle_patch, patch_once)
-DEFINE_EXCLUSIVE(handle_delete, kv_handle_delete)
-DEFINE_EXCLUSIVE(handle_undelete, kv_handle_undelete)
-DEFINE_EXCLUSIVE(handle_destroy, kv_handle_destroy)
-
-/* There are no settings to change, and agent_convert has refused all but Vault's defaults. */
-static enum km_err handle_settings(struct agent *agent, const struct agent_request *request,
-                                   json_t **ret, struct km_error *error)
+static enum km_err handle_patch(struct agent *agent, const struct agent_request *request,
+                                json_t **ret, struct km_error *error)
 {
-    (void)agent;
-    (void)request;
-    (void)error;
+    return run_exclusively(patch_once, agent, request, ret, error);
+}
 
-    *ret = json_null();
-    return KM_OK;
+static enum km_err handle_patch_metadata(struct agent *agent, const struct agent_request *request,
+                                         json_t **ret, struct km_error *error)
+{
+    return run_exclusively(kv_handle_patch_metadata, agent, request, ret, error);
 }
 
 static const struct agent_parameter version_parameters[] = {{"versions", AGENT_NUMBERS}, {0}};
@@ -336,23 +287,36 @@ static const struct agent_parameter read_parameters[] = {{"version", AGENT_NUMBE
 static const struct agent_parameter write_parameters[] = {
     {"data", AGENT_OBJECT},
     {"options", AGENT_OBJECT},
+    {"metadata", AGENT_ANY}, /* from a read that is sent back */
+    {0},
+};
+static const struct agent_parameter config_parameters[] = {{"max_versions", AGENT_NUMBER}, {0}};
+static const struct agent_parameter metadata_parameters[] = {
+    {"custom_metadata", AGENT_OBJECT},
+
+    /* From a read that is sent back: */
+    {"created_time", AGENT_ANY},
+    {"updated_time", AGENT_ANY},
+    {"current_version", AGENT_ANY},
+    {"oldest_version", AGENT_ANY},
+    {"versions", AGENT_ANY},
     {0},
 };
 
 const struct agent_route agent_kv_routes[] = {
-    {"GET", "@/config", kv_handle_config, NULL},
-    {"POST", "@/config", handle_settings, NULL},
+    {"GET", "@/config", kv_handle_read_config, NULL},
+    {"POST", "@/config", kv_handle_write_config, config_parameters},
     {"GET", "@/data/*", handle_read, read_parameters},
     {"POST", "@/data/*", handle_write, write_parameters},
     {"PATCH", "@/data/*", handle_patch, write_parameters},
-    {"DELETE", "@/data/*", handle_delete, NULL},
-    {"POST", "@/delete/*", handle_delete, version_parameters},
-    {"POST", "@/undelete/*", handle_undelete, version_parameters},
-    {"POST", "@/destroy/*", handle_destroy, version_parameters},
-    {"GET", "@/metadata/*", kv_handle_metadata, NULL},
-    {"POST", "@/metadata/*", handle_settings, NULL},
-    {"PATCH", "@/metadata/*", handle_settings, NULL},
-    {"DELETE", "@/metadata/*", handle_destroy, NULL},
+    {"DELETE", "@/data/*", kv_handle_delete_current, NULL},
+    {"POST", "@/delete/*", kv_handle_delete, version_parameters},
+    {"POST", "@/undelete/*", kv_handle_undelete, version_parameters},
+    {"POST", "@/destroy/*", kv_handle_destroy, version_parameters},
+    {"GET", "@/metadata/*", kv_handle_read_metadata, NULL},
+    {"POST", "@/metadata/*", kv_handle_write_metadata, metadata_parameters},
+    {"PATCH", "@/metadata/*", handle_patch_metadata, metadata_parameters},
+    {"DELETE", "@/metadata/*", kv_handle_destroy_all, NULL},
     {"LIST", "@/metadata", handle_list, NULL},
     {"LIST", "@/metadata/*", handle_list, NULL},
     {0},

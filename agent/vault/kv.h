@@ -13,43 +13,38 @@
 
 /* --- kv.c --- */
 
-/* Reads a version as the cluster has it, and returns its `data` and `metadata` in a new object. */
+/* Reads a version, and returns its `data` and `metadata` in a new object. */
 enum km_err kv_read(struct login *login, const char *name, uint32_t version, json_t **ret,
                     struct km_error *error) KM_CHECKED;
 
-/* --- kv_versions.c --- */
+/* Merges `patch` into `target`, which may be NULL (RFC 7386). Returns a new reference, or NULL if
+ * memory runs out. */
+json_t *kv_merge(json_t *target, json_t *patch);
 
-/* The versions of a secret. A marker is a version that marks the secret as deleted. */
-struct kv_history {
-    Kmw__Reply *reply; /* of secret_show */
-    struct secret_list markers;
-    const Kmw__KeyInfo *latest; /* what Vault calls the current version: markers do not count */
-    uint32_t current;           /* the number that the cluster calls so */
-    uint32_t newest;            /* the number that the cluster's check-and-set expects */
-    uint32_t waiting;           /* a version that can still become current, or 0 */
-    uint64_t deleted_ms;        /* UTC; 0 unless `current` is a marker */
-};
+/* --- kv_delete.c --- */
 
-/* Fills the zeroed `ret` without reading a value. Call kv_history_fini also after a failure. */
-enum km_err kv_history_init(struct login *login, const char *name, struct kv_history *ret,
-                            struct km_error *error) KM_CHECKED;
-void kv_history_fini(struct kv_history *history);
-
-/* Returns Vault's metadata of a readable version, or NULL if memory runs out. */
-json_t *kv_describe(uint32_t number, uint64_t created_ms);
-
-/* Fails with KM_ERR_NOT_FOUND, and stores new metadata in `*ret`, if version `number` (or
- * SECRET_CURRENT) is deleted or destroyed. */
-enum km_err kv_check_not_deleted(struct login *login, const char *name, uint32_t number,
-                                 json_t **ret, struct km_error *error) KM_CHECKED;
-
-/* These serve the paths that docs/reference/vault.md describes. Those that change a secret make one
- * attempt, and fail with KM_ERR_EXISTS if another writer comes between. */
-agent_handler_fn kv_handle_config;
-agent_handler_fn kv_handle_metadata;
+/* These serve the paths that docs/reference/vault.md describes. */
+agent_handler_fn kv_handle_delete_current;
 agent_handler_fn kv_handle_delete;
 agent_handler_fn kv_handle_undelete;
 agent_handler_fn kv_handle_destroy;
+agent_handler_fn kv_handle_destroy_all;
+
+/* --- kv_metadata.c --- */
+
+/* Returns Vault's metadata of a readable version, or NULL if memory runs out. */
+json_t *kv_describe(const Kmw__Object *version);
+
+/* Returns Vault's metadata of version `number` (or SECRET_CURRENT) if that is deleted or destroyed.
+ * Returns NULL otherwise, and after any failure. */
+json_t *kv_describe_deleted(struct login *login, const char *name, uint32_t number);
+
+/* These serve the paths MOUNT/config and MOUNT/metadata/NAME. */
+agent_handler_fn kv_handle_read_config;
+agent_handler_fn kv_handle_write_config;
+agent_handler_fn kv_handle_read_metadata;
+agent_handler_fn kv_handle_write_metadata;
+agent_handler_fn kv_handle_patch_metadata;
 
 /* --- mariadb.c --- */
 

@@ -372,10 +372,21 @@ bool agent_is_mariadb_name(const char *name)
     return is_number(name, &key_id);
 }
 
-bool agent_is_mariadb_read(const struct agent_input *input)
+bool agent_may_be_mariadb_read(const struct agent_input *input)
 {
     const char *mount = skip(input->path, "/v1/");
     const char *name = mount ? skip(strstr(mount, "/data/"), "/data/") : NULL;
 
     return strcmp(input->method, "GET") == 0 && agent_is_mariadb_name(name);
+}
+
+bool agent_is_mariadb_read(const struct agent_request *request)
+{
+    const struct agent_route *route = request->route;
+
+    if (!route)
+        return agent_may_be_mariadb_read(request->input);
+
+    return strcmp(route->method, "GET") == 0 && strcmp(route->path, "@/data/*") == 0 &&
+           agent_is_mariadb_name(request->name);
 }

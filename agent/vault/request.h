@@ -106,7 +106,11 @@ json_t *agent_decode_versioned(const char *text, bool is_url, uint32_t *ret_vers
 /* True if `name`, which may be NULL, is a number, as the names of MariaDB's keys are. */
 bool agent_is_mariadb_name(const char *name);
 
-/* True for a read of such a secret, in any mount. That is all that a running MariaDB sends. */
-bool agent_is_mariadb_read(const struct agent_input *input);
+/* True if `input` looks like a read of such a secret, which is all that a running MariaDB sends.
+ * This is for a request without a route, as with a wrong token or mount. */
+bool agent_may_be_mariadb_read(const struct agent_input *input);
+
+/* The same after agent_request_parse. It is exact if that has found the route. */
+bool agent_is_mariadb_read(const struct agent_request *request);
 
 #endif

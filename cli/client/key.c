@@ -282,11 +282,12 @@ const char *key_erasure_text(uint64_t erase_ms, char ret[KEY_ERASURE_TEXT_SIZE])
 
 void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
 {
+    bool is_also_deleted = key->deleted_ms != 0 && key->state != KMW__KEY_STATE__KEY_DELETED;
     char erasure[KEY_ERASURE_TEXT_SIZE];
 
-    cli_table_cell(table, "%s%s%s%s", key_state_name(key->state),
-                   key->may_process ? ", may process" : "", key->erase_ms != 0 ? ", " : "",
-                   key_erasure_text(key->erase_ms, erasure));
+    cli_table_cell(table, "%s%s%s%s%s", key_state_name(key->state),
+                   is_also_deleted ? ", deleted" : "", key->may_process ? ", may process" : "",
+                   key->erase_ms != 0 ? ", " : "", key_erasure_text(key->erase_ms, erasure));
 }
 
 struct cli_table *key_table_new(bool has_tokens, bool is_json)

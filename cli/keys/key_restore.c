@@ -155,7 +155,7 @@ static bool is_selected(const struct job *job, const Kml__Metadata *metadata, ui
 
     if (job->version > 0 && (number != job->version || metadata->class_ == CKO_CERTIFICATE))
         return false;
-    if (label && (km_metadata_is_named_secret(metadata) != (job->secret != NULL) ||
+    if (label && (km_metadata_belongs_to_secret(metadata) != (job->secret != NULL) ||
                   !has_value(metadata, CKA_LABEL, label, strlen(label))))
         return false;
     if (object && !has_value(metadata, CKA_UNIQUE_ID, object, strlen(object)))

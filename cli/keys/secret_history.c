@@ -108,7 +108,7 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     char subject[32] = "all versions";
 
     enum km_err err =
-        secret_delete(login, options->name, options->version, options->cancels, &erase_ms, &error);
+        secret_destroy(login, options->name, options->version, options->cancels, &erase_ms, &error);
     if (err)
         return secret_log_failure(options->name, err, &error);
 

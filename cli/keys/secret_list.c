@@ -15,17 +15,14 @@ static const struct cli_column columns[] = {
     {"NAME", "name"}, {"VERSION", "version"}, {"UPDATED", "updated"}, {"STATUS", "status"}, {0},
 };
 
-static const char *status_of(const struct secret_entry *entry, const struct secret_list *deleted)
+static const char *status_of(const struct secret_entry *entry)
 {
-    for (size_t i = 0; i < deleted->n; i++)
-        if (deleted->entries[i].version > 0 && strcmp(deleted->entries[i].name, entry->name) == 0)
-            return "deleted";
-
+    if (entry->is_deleted)
+        return "deleted";
     return entry->is_overdue ? "overdue" : "ok";
 }
 
-static void status_cell(struct cli_table *table, const struct secret_entry *entry,
-                        const struct secret_list *deleted)
+static void status_cell(struct cli_table *table, const struct secret_entry *entry)
 {
     char text[KEY_ERASURE_TEXT_SIZE];
     const char *erasure = key_erasure_text(entry->erase_ms, text);
@@ -33,20 +30,17 @@ static void status_cell(struct cli_table *table, const struct secret_entry *entr
     if (entry->is_destroyed)
         cli_table_cell(table, "%s", erasure);
     else if (entry->erase_ms != 0)
-        cli_table_cell(table, "%s; a version: %s", status_of(entry, deleted), erasure);
+        cli_table_cell(table, "%s; a version: %s", status_of(entry), erasure);
     else
-        cli_table_cell(table, "%s", status_of(entry, deleted));
+        cli_table_cell(table, "%s", status_of(entry));
 }
 
 static enum cli_exit print_list(struct login *login, const char *prefix, bool is_json)
 {
     struct km_error error = {0};
     KM_CLEANUP(secret_list_fini) struct secret_list list = {0};
-    KM_CLEANUP(secret_list_fini) struct secret_list deleted = {0};
 
     enum km_err err = secret_list(login, prefix, &list, &error);
-    if (!err)
-        err = secret_list_deleted(login, prefix, &deleted, &error);
     if (err)
         return secret_log_failure(NULL, err, &error);
 
@@ -59,7 +53,7 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
         else
             cli_table_cell(table, "%s", "");
         cli_table_time(table, list.entries[i].created_ms);
-        status_cell(table, &list.entries[i], &deleted);
+        status_cell(table, &list.entries[i]);
     }
 
     if (list.n > 0 || is_json)

@@ -196,10 +196,10 @@ static void visit_object(struct round *round, const struct km_object *object)
     if (!metadata)
         return;
 
-    if (key.stored.state == KML__KEY_STATUS__STATE__ACTIVE &&
+    if (key.effective.state == KML__KEY_STATUS__STATE__ACTIVE &&
         !km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
         rotate_if_due(round, object, metadata);
-    if (!km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
+    if (km_metadata_deleted_ms(metadata) == 0)
         count_violations(round, object, metadata);
 
     kml__metadata__free_unpacked(metadata, NULL);

@@ -175,6 +175,19 @@ bool km_metadata_is_named_secret(const Kml__Metadata *metadata)
     return km_metadata_find(metadata, CKA_KEYMOOT_SECRET) != NULL;
 }
 
+bool km_metadata_belongs_to_secret(const Kml__Metadata *metadata)
+{
+    return km_metadata_is_named_secret(metadata) ||
+           km_metadata_find(metadata, CKA_KEYMOOT_CUSTOM_METADATA);
+}
+
+uint64_t km_metadata_deleted_ms(const Kml__Metadata *metadata)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_KEYMOOT_DELETED_MS);
+
+    return value && value->len == sizeof(uint64_t) ? km_attr_get_u64(value->data) : 0;
+}
+
 bool km_metadata_is_readable(const Kml__Metadata *metadata)
 {
     return !km_metadata_bool(metadata, CKA_SENSITIVE, true) &&

@@ -76,6 +76,12 @@ bool km_metadata_has_sealed_value(const Kml__Metadata *metadata);
 /* True for a version of a secret (common/pkcs11/secret_object.h). */
 bool km_metadata_is_named_secret(const Kml__Metadata *metadata);
 
+/* True for a version of a secret, and for the object that holds its custom metadata. */
+bool km_metadata_belongs_to_secret(const Kml__Metadata *metadata);
+
+/* Returns the cluster time at which a version of a secret was deleted, or 0. */
+uint64_t km_metadata_deleted_ms(const Kml__Metadata *metadata);
+
 /* True if applications may read the key's secret: it is CKA_EXTRACTABLE and not CKA_SENSITIVE. */
 bool km_metadata_is_readable(const Kml__Metadata *metadata);
 

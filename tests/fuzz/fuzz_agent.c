@@ -116,12 +116,12 @@ int fuzz_input(const uint8_t *data, size_t len)
         .body_len = len,
     };
 
-    (void)agent_is_mariadb_read(&input);
     if (agent_request_parse(&input, mounts, tables, &request, &error) == KM_OK)
         check(&request, len);
     else
         assert(error.reason[0] != '\0');
 
+    (void)agent_is_mariadb_read(&request);
     agent_request_fini(&request);
     for (size_t i = 0; i < ARRAY_LEN(lines); i++)
         free(lines[i]);

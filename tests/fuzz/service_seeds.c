@@ -756,6 +756,9 @@ static void seed_administration(void)
                  "secret_put { name: 'a/b' generate { alphabet: ALPHANUMERIC len: 22 } }");
     send_request(user, CHANGE,
                  "secret_put { name: 'a/b' rotates: 1 has_expectation: 1 expect_newest: 2 }");
+    send_request(user, CHANGE, "secret_delete { key { secret: 'a/b' } }");
+    send_request(user, CHANGE, "secret_delete { key { secret: 'a/b' version: 3 } cancels: 1 }");
+    send_request(user, CHANGE, "secret_annotate { name: 'a/b' custom_metadata: '{}' }");
     send_request(user, PLAIN, "object_get { key { secret: 'a/b' } with_secrets: 1 }");
     send_request(user, LAST, "object_get { key { secret: 'a/b' version: 1 } with_secrets: 1 }");
 

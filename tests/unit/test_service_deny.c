@@ -275,6 +275,14 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->secret_put->value = key.id;
         return request;
 
+    case KMW__REQUEST__OP_SECRET_DELETE:
+        request->secret_delete->key = &key;
+        return request;
+
+    case KMW__REQUEST__OP_SECRET_ANNOTATE:
+        request->secret_annotate->name = (char *)(uintptr_t)"password";
+        return request;
+
     case KMW__REQUEST__OP_POLICY_APPLY:
         request->policy_apply->is_report_only = true; /* without a text, this ends a trial */
         return request;

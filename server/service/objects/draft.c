@@ -5,6 +5,8 @@
  */
 #include "server/service/objects/draft.h"
 
+#include "common/pkcs11/attr.h"
+#include "common/util/array.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
@@ -320,6 +322,35 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
 
     km_lineage_inherit_limits(previous, draft);
     return check_memory(call, km_class_inherit(previous, draft));
+}
+
+enum km_flow km_draft_for_secret(struct km_call *call, const char *name)
+{
+    uint8_t class[8];
+    uint8_t yes = CK_TRUE;
+    uint8_t no = CK_FALSE;
+    const struct {
+        CK_ATTRIBUTE_TYPE type;
+        ProtobufCBinaryData value;
+    } rows[] = {
+        {CKA_CLASS, {sizeof(class), class}},
+        {CKA_LABEL, km_text_bytes(name)},
+        {CKA_TOKEN, {1, &yes}},
+        {CKA_PRIVATE, {1, &yes}},
+        {CKA_MODIFIABLE, {1, &no}},
+        {CKA_COPYABLE, {1, &no}},
+    };
+    Kmw__Template *template = NULL;
+
+    km_attr_put_u64(class, CKO_DATA);
+    KM_STEP(km_draft_template(call, &template));
+    for (size_t i = 0; i < KM_COUNT(rows); i++)
+        km_draft_template_add(template, rows[i].type, &rows[i].value);
+
+    enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
+
+    call->prepared.templates[0] = NULL; /* its values do not outlive this function */
+    return flow;
 }
 
 /* Some programs label only the private key, but a unique label must name both halves. */

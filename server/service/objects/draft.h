@@ -31,6 +31,9 @@ enum km_flow km_draft_new(struct km_call *call, const Kmw__Template *template,
 enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *template,
                                 CK_OBJECT_CLASS class, const Kml__Metadata *previous);
 
+/* Drafts a private data object with the label `name`, which can be neither changed nor copied. */
+enum km_flow km_draft_for_secret(struct km_call *call, const char *name);
+
 /* Makes the call's two drafts, the public key first, a key pair with one class and lineage. Errors:
  * out of memory. */
 enum km_flow km_drafts_pair(struct km_call *call);

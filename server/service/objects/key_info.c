@@ -244,6 +244,7 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     KM_STEP(put_version(call, &key->version, info));
 
     info->erase_ms = key->erase_ms;
+    info->deleted_ms = km_metadata_deleted_ms(metadata);
     info->state = km_reply_state(key);
     info->may_process = key->may_process;
     info->may_verify = km_policy_state_allows(key, KM_ACTION_VERIFY);
@@ -318,8 +319,7 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
 
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */
     if (info->is_current && object->seal_len > 0 && info->erase_ms == 0 &&
-        key.state <= KML__KEY_STATUS__STATE__SUSPENDED &&
-        !km_metadata_bool(metadata, CKA_KEYMOOT_DELETED, false))
+        key.state <= KML__KEY_STATUS__STATE__SUSPENDED && info->deleted_ms == 0)
         KM_STEP(put_compliance(call, object, metadata, info));
 
     *ret = info;

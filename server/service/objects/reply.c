@@ -12,6 +12,7 @@
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"
+#include "server/service/objects/secret_lookup.h"
 #include "server/service/state/state_private.h"
 
 #include <string.h>
@@ -41,6 +42,9 @@ Kmw__KeyState km_reply_state(const struct km_policy_object *object)
 {
     if (object->state == KML__KEY_STATUS__STATE__ACTIVE && object->version.awaits_backup)
         return KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+    if (object->stored_status.state == KML__KEY_STATUS__STATE__ACTIVE &&
+        km_metadata_deleted_ms(object->metadata) != 0)
+        return KMW__KEY_STATE__KEY_DELETED;
 
     return (Kmw__KeyState)object->state;
 }
@@ -71,6 +75,9 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     out->may_verify = km_policy_state_allows(object, KM_ACTION_VERIFY);
     out->created_ms = metadata->created_ms;
     out->attrs = list;
+
+    if (call->row->op != KMW__REQUEST__OP_OBJECT_FIND)
+        KM_STEP(km_named_secret_get_custom_metadata(call, metadata, &out->custom_metadata));
 
     if (object->version.number > 0) {
         out->series = km_bytes(series, KM_ID_LEN);

@@ -6,7 +6,7 @@
  */
 #include "server/service/objects/search.h"
 
-#include "common/pkcs11/attr.h"
+#include "common/pkcs11/secret_object.h"
 #include "common/util/clock.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
@@ -120,6 +120,13 @@ static bool is_in_namespace(const Kml__Metadata *object, const char *name)
     return object->class_ == CKO_SECRET_KEY && label && km_is_in_namespace(*label, name);
 }
 
+/* Of a secret, applications find only the versions that are not deleted. */
+static bool is_hidden_part_of_secret(const Kml__Metadata *object)
+{
+    return km_metadata_deleted_ms(object) != 0 ||
+           km_metadata_find(object, CKA_KEYMOOT_CUSTOM_METADATA);
+}
+
 static bool is_match(struct km_call *call, const struct query *query,
                      const struct km_object *object, const Kml__Metadata *metadata,
                      struct km_omission *omission)
@@ -129,6 +136,8 @@ static bool is_match(struct km_call *call, const struct query *query,
     if (query->has_only_keys && (object->class == CKO_DATA || object->class == CKO_CERTIFICATE))
         return false;
     if (query->key_namespace && !is_in_namespace(metadata, query->key_namespace))
+        return false;
+    if (call->in->op_case == KMW__REQUEST__OP_OBJECT_FIND && is_hidden_part_of_secret(metadata))
         return false;
     if (!is_version_found(call, query, object, &policy_object))
         return false;

@@ -7,6 +7,8 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
+#include "common/wire/message.h"
+#include "server/object/metadata.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
@@ -49,6 +51,50 @@ enum km_flow km_named_secret_lookup(struct km_call *call, const char *name,
     ret->newest = series->newest;
     ret->current = series->current;
     ret->last_existing = last->number;
+    return KM_FLOW_CONTINUE;
+}
+
+/* The hash covers the token's label and not its id, so that the object can be restored to a token
+ * that was created again. */
+void km_named_secret_annotation_id(const struct km_call *call, ProtobufCBinaryData name,
+                                   uint8_t ret[KM_ID_LEN])
+{
+    const char *token = call->resolved.token.label;
+    uint8_t hashes[2][KM_SHA256_LEN];
+    uint8_t digest[KM_SHA256_LEN];
+
+    km_sha256(token, strlen(token), hashes[0]);
+    km_sha256(name.data, name.len, hashes[1]);
+    km_sha256(hashes, sizeof(hashes), digest);
+    memcpy(ret, digest, KM_ID_LEN);
+}
+
+enum km_flow km_named_secret_resolve_annotation(struct km_call *call, ProtobufCBinaryData name,
+                                                struct km_resolved_object *ret)
+{
+    uint8_t id[KM_ID_LEN];
+
+    km_named_secret_annotation_id(call, name, id);
+    KM_STEP(km_resolve_id(call, id, ret));
+
+    /* A restore keeps the ids of objects, also if it puts them into another token. */
+    if (ret->stored && memcmp(ret->stored->token, call->resolved.token.id, KM_ID_LEN) != 0)
+        *ret = (struct km_resolved_object){0};
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_named_secret_get_custom_metadata(struct km_call *call, const Kml__Metadata *object,
+                                                 ProtobufCBinaryData *ret)
+{
+    struct km_resolved_object annotation;
+
+    if (!km_metadata_is_named_secret(object))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_named_secret_resolve_annotation(call, *km_metadata_value(object, CKA_LABEL),
+                                               &annotation));
+    if (annotation.stored)
+        *ret = *km_metadata_value(annotation.policy_object.metadata, CKA_KEYMOOT_CUSTOM_METADATA);
     return KM_FLOW_CONTINUE;
 }
 
@@ -105,5 +151,10 @@ enum km_flow km_named_secret_resolve(struct km_call *call, const Kmw__Key *key, 
 
     KM_STEP(km_named_secret_lookup(call, key->secret, &secret));
     KM_STEP(km_resolve_version(call, secret.id, select_version(call, key, &secret), ret));
+
+    /* Custom metadata can exist without a version, and must not be left behind. */
+    if (secret.newest == 0 && key->version == 0 && call->row->op == KMW__REQUEST__OP_KEY_DESTROY)
+        KM_STEP(km_named_secret_resolve_annotation(call, km_text_bytes(key->secret), ret));
+
     return km_named_secret_require_visible(call, ret, invalid);
 }

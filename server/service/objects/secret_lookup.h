@@ -31,4 +31,17 @@ enum km_flow km_named_secret_require_visible(struct km_call *call,
                                              const struct km_resolved_object *version,
                                              CK_RV invalid);
 
+/* Computes the id of the object that holds the custom metadata of the secret `name`. */
+void km_named_secret_annotation_id(const struct km_call *call, ProtobufCBinaryData name,
+                                   uint8_t ret[KM_ID_LEN]);
+
+/* Resolves that object; ret->stored is NULL if there is none. Errors: out of memory. */
+enum km_flow km_named_secret_resolve_annotation(struct km_call *call, ProtobufCBinaryData name,
+                                                struct km_resolved_object *ret);
+
+/* If `object` is a version of a secret that has custom metadata, sets `*ret` to those, which the
+ * call owns. Errors: out of memory. */
+enum km_flow km_named_secret_get_custom_metadata(struct km_call *call, const Kml__Metadata *object,
+                                                 ProtobufCBinaryData *ret);
+
 #endif

@@ -29,7 +29,7 @@ struct km_key_state km_key_state(const struct km_state *state, const struct km_o
     own.may_process = true;
 
     ret.effective = km_status_tighten(ret.stored, own);
-    if (ret.erase_ms != 0) {
+    if (ret.erase_ms != 0 || ((const struct km_record *)object)->is_deleted) {
         ret.effective.may_process = false;
         if (ret.effective.state == ACTIVE)
             ret.effective.state = SUSPENDED;

@@ -107,6 +107,18 @@ static bool is_well_formed(const Kml__NewVersion *version, struct km_record *con
     return is_in_token(records[n - 1], records[0]->object.token);
 }
 
+static bool is_wholly_scheduled(const struct km_state *state, const Kml__Series *series)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        if (version->n_ids > 0 && !km_destruction_is_scheduled(state, version->ids, version->n_ids))
+            return false;
+    }
+
+    return true;
+}
+
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret)
 {
@@ -137,11 +149,17 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     if (is_suspended && !version->replaces_current)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the key is suspended; an officer must resume or revoke it first");
-    if (current && km_destruction_is_scheduled(state, current->ids, current->n_ids))
+    if (version->first && current &&
+        km_destruction_is_scheduled(state, current->ids, current->n_ids))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "the current version is scheduled for destruction; `keymoot %s --cancel` "
-                         "restores it",
-                         version->first ? "key destroy" : "secret destroy");
+                         "the current version is scheduled for destruction; `keymoot key destroy "
+                         "--cancel` restores it");
+
+    /* Unlike that of a key, the current version of a secret can be destroyed alone. */
+    if (!version->first && series && is_wholly_scheduled(state, series))
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "the secret is scheduled for destruction; `keymoot secret destroy "
+                         "--cancel` restores it");
 
     if (!series) {
         if (version->first && !can_be_first(state, version->first, version->series, token))

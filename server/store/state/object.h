@@ -16,8 +16,9 @@ struct km_record {
     atomic_bool is_removed;
     bool has_cka_id : 1; /* bits, so that these fields share eight bytes with `refs` */
     bool has_label : 1;
-    bool is_kmip : 1;   /* it has CKA_KEYMOOT_KMIP */
-    uint8_t revocation; /* CKA_KEYMOOT_REVOCATION, or 0 */
+    bool is_deleted : 1; /* by CKA_KEYMOOT_DELETED_MS */
+    bool is_kmip : 1;    /* it has CKA_KEYMOOT_KMIP */
+    uint8_t revocation;  /* CKA_KEYMOOT_REVOCATION, or 0 */
     uint64_t cka_id_hash;
     uint64_t label_hash;
     uint64_t created_index;

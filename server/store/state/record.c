@@ -4,6 +4,7 @@
  * A record holds its object in snapshot format, so that a snapshot need not copy it. See
  * state.h for the locking rules.
  */
+#include "common/pkcs11/secret_object.h"
 #include "common/util/bytes.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
@@ -39,6 +40,8 @@ static void index_attr(struct km_record *record, const struct km_stored_attr *at
     if (attr->type == CKA_ID) {
         record->has_cka_id = true;
         record->cka_id_hash = km_name_hash(attr->value.data, attr->value.len);
+    } else if (attr->type == CKA_KEYMOOT_DELETED_MS && attr->value.len == sizeof(uint64_t)) {
+        record->is_deleted = km_attr_get_u64(attr->value.data) != 0;
     } else if (attr->type == CKA_LABEL) {
         record->has_label = true;
         record->label_hash = km_name_hash(attr->value.data, attr->value.len);

@@ -103,9 +103,9 @@ class Clients(AgentTest):
         self.assertEqual((deleted.status, deleted.body["data"]["data"]), (404, None))
         self.assertNotEqual(deleted.body["data"]["metadata"]["deletion_time"], "")
         self.assertEqual(agent.status("GET", f"db/data/mysql/{name}?version=1"), 404)
-        self.assertEqual(agent.write(f"mysql/{name}", **fields), 3)
+        self.assertEqual(agent.write(f"mysql/{name}", **fields), 2)
 
-        self.assertEqual(agent.status("DELETE", "db/data/absent"), 404)
+        self.assertEqual(agent.status("DELETE", "db/data/absent"), 204)
         self.assertEqual(agent.status("GET", "db/metadata/absent"), 404)
 
     def check_percona_mongodb(self):
@@ -125,7 +125,8 @@ class Clients(AgentTest):
 
         metadata = agent.data("GET", "db/metadata/dc/mongo")
         self.assertEqual((metadata["oldest_version"], metadata["current_version"]), (1, 2))
-        self.assertGreater(metadata["max_versions"], 1000)
+        self.assertEqual(metadata["max_versions"], 0)  # that of the mount applies
+        self.assertGreater(agent.data("GET", "db/config")["max_versions"], 1000)
         self.assertEqual(agent.read("dc/mongo?version=1"), {"value": "after 0"})
         self.assertEqual(agent.status("GET", "db/data/dc/mongo?version=3"), 404)
 
@@ -211,7 +212,7 @@ class Clients(AgentTest):
             rule = f"  - {{id: machine, who: client/app, allow: [{actions}], token: db}}"
             self.cluster.apply_policy(POLICY.replace("client/*, ", "") + rule)
 
-        allow("export, create, rotate")
+        allow("export, create, rotate, modify")
         agent.write("1", data=KEY)
         agent.write("old", data="bb")
         self.assertEqual(agent.status("DELETE", "db/data/old"), 204)
@@ -221,7 +222,7 @@ class Clients(AgentTest):
         self.assertEqual(agent.read("1"), {"data": KEY})
         self.assertEqual(agent.data("GET", "db/metadata?list=true")["keys"], ["1", "old"])
         self.assertEqual(agent.data("GET", "db/metadata/old")["current_version"], 1)
-        self.assertEqual(agent.status("DELETE", "db/data/1"), 403)
+        self.assertEqual(agent.status("DELETE", "db/data/old"), 403)
 
         allow("encrypt, decrypt")
         self.assertEqual(self.decrypt("key", self.encrypt("key", b"text")), b"text")

@@ -252,8 +252,6 @@ class Commands(SecretCommandTest):
         self.assert_ok(self.user.put_secret("a", b"1"))
         self.assert_ok(self.user.put_secret("a", b"2"))
 
-        process = self.secret("destroy", "a", "--version", "2", "--yes")
-        self.assertIn(b"this is the current version", process.stderr)
         self.assertIn(b"Disabled all versions", self.output(self.secret("destroy", "a", "--yes")))
         self.assert_fails(self.secret("get", "a"), 11, "secret destroy --cancel")
         self.assert_fails(self.secret("put", "a", stdin=b"3"), 11, "secret destroy --cancel")
@@ -263,19 +261,36 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
-    def test_the_marker_of_a_deletion_is_not_a_value(self):
+    def test_a_deleted_version_is_missing_for_every_front_end(self):
         self.start()
-        self.assert_ok(self.user.put_secret("plain", b"{}"))
-        self.assert_ok(self.user.put_secret("a", b"1"))
-        self.assert_ok(self.user.put_secret("a", b"{}", has_fields=True))
+        self.assert_ok(self.user.put_secret("empty", b"{}", has_fields=True))
+        for value in b"1", b"2":
+            self.assert_ok(self.user.put_secret("a", value))
+        self.assert_ok(self.user.delete_secret("a"))
 
-        self.assert_fails(self.secret("get", "a"), 9, "as deleted")
-        self.assert_fails(self.execute("--secret", "A=a", "echo", "started"), 125, "as deleted")
-        self.assertEqual(self.listed("status"), {"a": "deleted", "plain": "ok"})
+        self.assert_fails(self.secret("get", "a"), 9, "version 2 is deleted")
+        self.assert_fails(self.secret("get", "a", "--version", "2"), 9, "version 2 is deleted")
+        self.assert_fails(self.execute("--secret", "A=a", "echo", "started"), 125, "is deleted")
+        self.assertEqual(self.listed("status"), {"a": "deleted", "empty": "ok"})
+        self.assertRegex(self.output(self.secret("history", "a")), b"1 +active.*\n *2 +deleted")
+        self.assertFalse(self.user.find(LABEL=b"a").objects.objects)
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
         self.assert_ok(self.user.put_secret("a", b"3"))
         self.assertEqual(self.listed("status")["a"], "ok")
+
+    def test_a_secret_can_be_suspended_after_its_current_version_was_destroyed(self):
+        self.start()
+        for value in b"1", b"2", b"3":
+            self.assert_ok(self.user.put_secret("a", value))
+        self.output(self.secret("destroy", "a", "--version", "3", "--yes"))
+        self.assert_fails(self.secret("get", "a"), 9, "no such secret or version")
+        self.assertEqual(self.listed("status"), {"a": "deleted"})
+
+        command = ["keymoot", "key", "suspend", "--token", "shop", "--secret", "a"]
+        self.output(self.run_program([*command, "--config", "officer.conf"]))
+        for reply in self.user.get_secret("a", 1), self.user.put_secret("a", b"4"):
+            self.assertIn("suspended", reply.reason)
 
     def test_a_secret_that_the_schedule_cannot_rotate_is_reported(self):
         self.start(policy=SCHEDULE_POLICY)

@@ -104,7 +104,7 @@ class KvClients(ProductionCase):
         vault(f"kv undelete -versions=3 {path}")
         self.assertEqual(data(f"kv get {path}")["data"], {"user": "shop", "host": "db3"})
 
-        vault(f"kv delete -versions=5 {path}")
+        vault(f"kv delete -versions=3 {path}")
         vault(f"kv rollback -version=1 {path}")
         self.assertEqual(vault(f"kv get -field=host {path}"), "db1")
         vault(f"kv destroy -versions=1,2 {path}")
@@ -162,9 +162,8 @@ class KvClients(ProductionCase):
         self.assertEqual(kv.list_secrets("shop", "db")["data"]["keys"], ["mail"])
         kv.update_metadata(**secret)
 
-        # After a restore, the marker's number does not follow that of the deleted version.
-        restore(self.cluster, take_backup(self.cluster))
         kv.delete_latest_version_of_secret(**secret)
+        restore(self.cluster, take_backup(self.cluster))
         for version in (None, 2):
             with self.assertRaises(hvac.exceptions.InvalidPath):
                 kv.read_secret_version(version=version, **secret)
@@ -173,12 +172,11 @@ class KvClients(ProductionCase):
         current = kv.read_secret_version(**secret)["data"]
         self.assertEqual(current["data"], {"user": "shop", "a": "\0"})
 
-        number = current["metadata"]["version"]
-        kv.destroy_secret_versions(versions=[number, 0, 2], **secret)
+        kv.destroy_secret_versions(versions=[9, 0, 2], **secret)
         versions = kv.read_secret_metadata(**secret)["data"]["versions"]
-        self.assertEqual([each["destroyed"] for each in versions.values()], [False, True, True])
+        self.assertEqual([each["destroyed"] for each in versions.values()], [False, True])
 
-        kv.create_or_update_secret(secret={}, cas=number, **secret)
+        kv.create_or_update_secret(secret={}, cas=2, **secret)
         self.assertEqual(self.agent.read("shop/mail"), {})
         kv.delete_metadata_and_all_versions(**secret)
         self.assertEqual(self.agent.status("GET", "db/metadata/shop/mail"), 404)
@@ -203,70 +201,118 @@ class KvClients(ProductionCase):
     def change(self, verb, *versions):
         return self.agent.status("POST", f"db/{verb}/a", {"versions": versions})
 
-    def test_destroy_leaves_no_copy_that_undelete_made(self):
+    def statuses(self):
+        queries = "", "?version=1", "?version=2", "?version=3"
+        return [self.agent.status("GET", "db/data/a" + query) for query in queries]
+
+    def test_any_version_is_deleted_and_undeleted_under_its_own_number(self):
         self.set_up()
-        self.agent.write("a", a="old")
-        for verb, version in ("delete", 1), ("undelete", 1), ("delete", 3), ("undelete", 3):
-            self.assertEqual(self.change(verb, version), 204)
-        self.assertEqual(self.change("delete", 5), 204)
-        self.agent.write("a", a="new")
+        for number in 1, 2, 3:
+            self.agent.write("a", n=number)
 
-        for versions in [1], [5], [1, 3], [1, 5]:
-            self.assertEqual(self.change("destroy", *versions), 400)
-        self.cluster.apply_policy(POLICY % "allow: [destroy]")
-        self.assertEqual(self.change("destroy", 1), 403)
+        # A deletion does not wait for a backup, as a new version does.
+        self.cluster.apply_policy(POLICY.replace("label: slow", "label: a") % "allow: all")
+        for verb, versions, statuses in (
+            ("delete", [1], [200, 404, 200, 200]),
+            ("delete", [1, 3, 9], [404, 404, 200, 404]),
+            ("undelete", [1, 2], [404, 200, 200, 404]),
+            ("undelete", [3], [200, 200, 200, 200]),
+            ("destroy", [3], [404, 200, 200, 404]),
+            ("undelete", [3], [404, 200, 200, 404]),
+        ):
+            self.assertEqual(self.change(verb, *versions), 204)
+            self.assertEqual(self.statuses(), statuses, (verb, versions))
 
-        self.cluster.apply_policy(POLICY % "allow: [destroy, export]")
-        for _ in "the request", "its repetition":
-            self.assertEqual(self.change("destroy", 1, 3, 5), 204)
-        for version in 1, 3, 5:
-            self.assertEqual(self.agent.status("GET", f"db/data/a?version={version}"), 404)
-        self.assertEqual(self.agent.read("a"), {"a": "new"})
+            metadata = self.agent.data("GET", "db/metadata/a")
+            states = metadata["versions"].values()
+            is_gone = [bool(each["deletion_time"] or each["destroyed"]) for each in states]
+            self.assertEqual(is_gone, [status == 404 for status in statuses[1:]])
+            self.assertEqual(metadata["current_version"], 3)
 
-    def test_destroy_finds_a_copy_after_the_marker_is_erased(self):
+        self.assertEqual(self.agent.data("GET", "db/data/a?version=1")["data"], {"n": 1})
+
+    def test_a_secret_can_be_written_while_its_current_version_waits_for_erasure(self):
         self.set_up()
-        self.agent.write("a", a="old")
-        self.assertEqual([self.change("delete", 1), self.change("undelete", 1)], [204, 204])
-        options = ("--token", "db", "--version", "2", "--yes")
-        self.succeeds("officer/officer", "secret", "destroy", "a", *options)
-        self.assertEqual(self.change("destroy", 1), 400)
+        policy = POLICY.replace("label: slow", "label: a, destruction: {wait: 7d}")
+        self.cluster.apply_policy(policy.replace("first: true", "first: false") % "allow: all")
+        self.assertEqual([self.agent.write("a", a=value) for value in "bc"], [1, 2])
 
-        # Later erasures displace the marker from the history.
-        later = [self.agent.write("a", a=number) for number in range(18)]
-        self.assertEqual(self.change("destroy", *later[:-1]), 204)
-        self.assertNotIn("2", self.agent.data("GET", "db/metadata/a")["versions"])
-        self.assertEqual(self.change("destroy", 1), 400)
-        self.assertEqual(self.change("destroy", 1, 3), 204)
+        self.assertEqual(self.change("destroy", 2), 204)
+        self.assertEqual(self.agent.status("DELETE", "db/data/a"), 204)
+        self.assertEqual(self.agent.write("a", a="d"), 3)
+        self.assertEqual(self.statuses(), [200, 200, 403, 200])
 
-    def test_a_deletion_without_effect_is_an_error(self):
+    def test_removing_a_missing_secret_succeeds_unless_the_policy_hides_its_name(self):
         self.set_up()
         self.agent.write("a")
         self.cluster.apply_policy(POLICY % "allow: all, class: slow")
-        self.agent.write("slow")
 
-        paths = ("data/slow", "data/a", "metadata/a")
-        statuses = [self.agent.status("DELETE", f"db/{path}") for path in paths]
-        self.assertEqual(statuses, [403, 404, 404])
-        self.assertEqual(self.agent.status("DELETE", "db/data/slow"), 403)
-        for verb in "delete", "undelete", "destroy":
-            self.assertEqual(self.change(verb, 1), 404)
+        for name, status in ("slow", 204), ("a", 403), ("missing", 403):
+            for path in "data", "metadata":
+                self.assertEqual(self.agent.status("DELETE", f"db/{path}/{name}"), status)
+            for verb in "delete", "undelete", "destroy":
+                body = {"versions": [1]}
+                self.assertEqual(self.agent.status("POST", f"db/{verb}/{name}", body), status)
 
-    def test_a_change_that_waits_for_a_backup_is_not_reported_as_reversed(self):
+    def test_whatever_the_agent_returns_can_be_sent_back(self):
         self.set_up()
-        self.cluster.apply_policy(POLICY.replace("label: slow", "label: a") % "allow: all")
         self.agent.write("a", a="b")
+        self.assertEqual(self.annotate(owner="shop"), 204)
 
-        for verb, reverse, status in ("delete", "undelete", 404), ("undelete", "delete", 200):
-            self.assertEqual([self.change(verb, 1), self.change(reverse, 1)], [403, 403])
-            take_backup(self.cluster)
-            self.assertEqual(self.change(verb, 1), 204)
-            self.assertEqual(self.agent.status("GET", "db/data/a"), status)
+        for path in "db/config", "db/metadata/a", "db/data/a":
+            for method in ("POST",) if path == "db/config" else ("POST", "PATCH"):
+                response = self.agent.request(method, path, self.agent.data("GET", path))
+                self.assertIn(response.status, (200, 204), (method, path, response))
+        self.assertEqual((self.agent.read("a"), self.custom()), ({"a": "b"}, {"owner": "shop"}))
+
+    def annotate(self, method="POST", **custom_metadata):
+        return self.agent.status(method, "db/metadata/a", {"custom_metadata": custom_metadata})
+
+    def custom(self):
+        custom = self.agent.data("GET", "db/metadata/a")["custom_metadata"]
+        self.assertEqual(self.agent.data("GET", "db/data/a")["metadata"]["custom_metadata"], custom)
+        return custom
+
+    def test_custom_metadata_are_replaced_merged_and_destroyed_with_the_secret(self):
+        self.set_up()
+        self.agent.write("a")
+        for method, body, status, result in (
+            ("POST", {"a": "1", "b": "2"}, 204, {"a": "1", "b": "2"}),
+            ("PATCH", {"a": None, "c": "3"}, 204, {"b": "2", "c": "3"}),
+            ("POST", {}, 204, None),
+            ("POST", {"d": "4"}, 204, {"d": "4"}),
+            ("POST", {"d": []}, 400, {"d": "4"}),
+            ("POST", {"d": "x" * 20000}, 400, {"d": "4"}),
+        ):
+            self.assertEqual((self.annotate(method, **body), self.custom()), (status, result))
+
+        # They end with the last version, and also if there has been none.
+        self.assertEqual(self.change("destroy", 1), 204)
+        self.agent.write("a")
+        self.assertIsNone(self.custom())
+
+        for _ in "with a version", "without one":
+            self.assertEqual(self.annotate(a="1"), 204)
+            self.assertEqual(self.agent.status("DELETE", "db/metadata/a"), 204)
+        self.agent.write("a")
+        self.assertIsNone(self.custom())
+
+    def test_custom_metadata_and_deletions_return_with_a_restored_secret(self):
+        self.set_up()
+        self.assertEqual([self.agent.write("a", a=value) for value in "bc"], [1, 2])
+        self.assertEqual([self.annotate(a="1"), self.change("delete", 1)], [204, 204])
+        backup = take_backup(self.cluster)
+        self.assertEqual(self.agent.status("DELETE", "db/metadata/a"), 204)
+
+        options = ("--token", "db", "--secret", "a", "--yes", "--from", backup.path)
+        config = self.cluster.config("officer/officer")
+        self.cluster.run("key", "restore", *options, config=config, stdin=backup.shares)
+        self.assertEqual((self.statuses(), self.custom()), ([200, 404, 200, 404], {"a": "1"}))
 
     def test_a_secret_can_be_changed_after_its_waiting_version_was_destroyed(self):
         self.set_up()
         policy = POLICY % "allow: all"
         requests = {
-            "slow-1": ("DELETE", None, 204),
             "slow-2": ("PATCH", {"data": {"a": "d"}}, 200),
             "slow-3": ("POST", {"data": {"a": "d"}, "options": {"cas": 1}}, 200),
         }
@@ -293,26 +339,6 @@ class KvClients(ProductionCase):
         self.assertEqual(refusal.status, 400)
         self.assertRegex(refusal.body["errors"][0], "version 2 .*backup")
 
-    def test_undelete_skips_a_version_that_never_became_current(self):
-        self.set_up_waiting_version()
-        self.assertEqual(self.change("destroy", 2), 204)
-
-        for verb in "delete", "undelete":
-            self.assertEqual(self.change(verb, 1), 403, verb)
-            take_backup(self.cluster)
-        self.assertEqual(self.agent.read("a"), {"a": "b"})
-
-    def test_a_version_that_returns_does_not_replace_the_deleted_one(self):
-        self.set_up_waiting_version(", destruction: {wait: 7d}")
-        self.assertEqual([self.change("destroy", 2), self.change("delete", 1)], [204, 403])
-        take_backup(self.cluster)
-
-        self.succeeds("officer/officer", "secret", "destroy", "a", "--token", "db", "--cancel")
-        self.assertEqual(self.agent.status("GET", "db/data/a?version=1"), 404)
-        self.assertEqual(self.change("undelete", 1), 403)
-        take_backup(self.cluster)
-        self.assertEqual(self.agent.read("a"), {"a": "b"})
-
     def test_only_the_whole_secrets_waiting_period_blocks_a_write(self):
         self.set_up_waiting_version(", destruction: {wait: 7d}")
         self.assertEqual(self.change("destroy", 2), 204)
@@ -336,6 +362,8 @@ class KvClients(ProductionCase):
 
         for name, method, verb in (("card-1", "POST", "destroy"), ("card-2", "DELETE", "metadata")):
             agent.write(name, a="b")
+            custom = {"custom_metadata": {"a": "1"}}
+            self.assertEqual(agent.status("POST", f"db/metadata/{name}", custom), 204)
             request = (method, f"db/{verb}/{name}", {"versions": [1]})
             refusal = agent.request(*request)
             self.assertEqual(refusal.status, 403)
@@ -346,7 +374,8 @@ class KvClients(ProductionCase):
             self.assertIn(agent.status("GET", f"db/data/{name}?version=1"), (403, 404))
 
             self.succeeds("officer/ana", "secret", "destroy", name, "--token", "db", "--cancel")
-            self.assertEqual(agent.status("POST", f"db/undelete/{name}", {"versions": [1]}), 204)
+            custom["custom_metadata"]["a"] = "2"
+            self.assertEqual(agent.status("POST", f"db/metadata/{name}", custom), 204)
             self.assertEqual(agent.read(name), {"a": "b"})
 
     def test_the_documented_actions_suffice_in_production(self):
@@ -354,24 +383,27 @@ class KvClients(ProductionCase):
         self.deploy("web", "deploy")
         token = {"label": "db", "owner": "client/app", "so_pin": SO_PIN, "user_pin": USER_PIN}
         self.assert_ok(self.cluster.connect("officer/ana").call(token_create=token))
-        agent = Agent(self, self.cluster).start()
+        agent = self.agent = Agent(self, self.cluster).start()
 
         def allow(actions):
             path = self.cluster.directory / "kv.yaml"
             path.write_text(self.policy.decode().replace("rules:\n", "rules:\n" + rule % actions))
             self.command_needs_approval("officer/chi", "policy", "apply", "--yes", path)
 
-        allow("create, rotate")
+        allow("create, rotate, modify")
         agent.write("a", a="b")
         agent.write("1", data="aa" * 32)
         self.assertEqual(agent.status("PATCH", "db/data/a", {"data": {}}), 403)
         self.assertEqual(agent.status("DELETE", "db/data/a"), 204)
-        self.assertEqual(agent.status("POST", "db/undelete/a", {"versions": [1]}), 403)
+        self.assertEqual(agent.status("POST", "db/undelete/a", {"versions": [1]}), 204)
+        self.assertEqual(self.annotate(a="1"), 204)
+        self.assertEqual(agent.status("DELETE", "db/data/1"), 403)
         self.assertEqual(agent.status("POST", "db/destroy/a", {"versions": [1]}), 403)
         self.assertEqual(agent.status("DELETE", "db/metadata/a"), 403)
 
+        agent.write("a", a="c")
         allow("destroy")
-        self.assertEqual(agent.status("POST", "db/destroy/a", {"versions": [1]}), 204)
+        self.assertEqual(agent.status("POST", "db/destroy/a", {"versions": [2]}), 204)
         self.assertEqual(agent.status("DELETE", "db/metadata/a"), 204)
         self.assertEqual(agent.status("POST", "db/destroy/1", {"versions": [1]}), 403)
         self.assertEqual(agent.status("DELETE", "db/metadata/1"), 403)

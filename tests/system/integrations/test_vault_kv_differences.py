@@ -21,7 +21,6 @@ rules:
 FIELDS = {"data": {"a": "b"}}
 NO_BODY = {"api-errors": "(body)"}
 METADATA = {
-    "kv-settings": "data.max_versions",
     "kv-metadata": "data.oldest_version data.last_updated_by.* data.versions.*ed_by*",
 }
 
@@ -102,10 +101,10 @@ class KvDifferences(Differential):
             self.compare("DELETE", "db/data/delete")
             self.read_all("delete")
 
-        for cas, differs in ((0, None), (1, None), (2, {"kv-numbers": "data.version"}), (2, None)):
-            self.compare("POST", "db/data/delete", FIELDS | {"options": {"cas": cas}}, differs)
-        self.compare("GET", "db/data/delete?version=2", differs={"kv-delete": "status=200"})
-        self.refused("kv-delete", 400, "POST", "db/delete/delete", {"versions": [1]})
+        for cas in (0, 1, 2, 2):
+            self.compare("POST", "db/data/delete", FIELDS | {"options": {"cas": cas}})
+        self.compare("POST", "db/delete/delete", {"versions": [1]})
+        self.read_all("delete")
 
     def case_undelete(self):
         self.write("undelete", 2)
@@ -114,11 +113,7 @@ class KvDifferences(Differential):
             self.read_all("undelete")
 
         self.compare("POST", "db/undelete/undelete", {"versions": 2})
-        self.compare("GET", "db/data/undelete?version=2")
-        self.compare("GET", "db/data/undelete", differs={"kv-numbers": "data.metadata.version"})
-
-        self.refused("kv-copies", 400, "POST", "db/destroy/undelete", {"versions": [2]})
-        self.compare("POST", "db/destroy/undelete", {"versions": [2, 4]})
+        self.read_all("undelete")
 
     def case_destroy(self):
         self.write("destroy", 3)
@@ -127,8 +122,9 @@ class KvDifferences(Differential):
             self.read_all("destroy")
 
         self.compare("POST", "db/destroy/destroy", {"versions": [3]})
-        self.compare("GET", "db/data/destroy", differs={"kv-destroy": "*.deletion_time"})
-        self.compare("GET", "db/data/destroy?version=2")
+        self.read_all("destroy")
+        self.compare("POST", "db/destroy/destroy", {"versions": [2]})
+        self.refused("kv-destroy", 404, "GET", "db/metadata/destroy")
 
         self.compare("DELETE", "db/metadata/destroy")
         self.compare("GET", "db/metadata/destroy")
@@ -149,13 +145,13 @@ class KvDifferences(Differential):
     def case_absent(self):
         for path in ("db/data/absent", "db/metadata/absent"):
             self.compare("GET", path)
-            self.refused("kv-absent", 404, "DELETE", path)
+            self.compare("DELETE", path)
         for method in ("GET", "DELETE"):
             self.compare(method, "other/data/a")
             self.compare(method, "db/absent", differs={"api-errors": ENVELOPE + " data"})
         for verb in ("delete", "undelete", "destroy"):
             self.compare("GET", f"db/{verb}/absent")
-            self.refused("kv-absent", 404, "POST", f"db/{verb}/absent", {"versions": [1]})
+            self.compare("POST", f"db/{verb}/absent", {"versions": [1]})
             for body in ({"versions": []}, {"versions": ["x"]}, {}):
                 self.compare("POST", f"db/{verb}/absent", body)
 
@@ -167,16 +163,31 @@ class KvDifferences(Differential):
 
         for method in ("POST", "PATCH"):
             self.compare(method, "db/metadata/settings", defaults)
-            for body in [{name: 1} for name in defaults] + [{"custom_metadata": {"a": "b"}}]:
-                self.refused("kv-settings", 400, method, "db/metadata/settings", body)
+            for name in defaults:
+                self.refused("kv-settings", 400, method, "db/metadata/settings", {name: 1})
+
+    def case_custom_metadata(self):
+        self.compare("POST", "db/metadata/custom", {"custom_metadata": {"a": "b", "c": "d"}})
+        self.refused("kv-custom", 404, "GET", "db/metadata/custom")
+        self.compare("POST", "db/data/custom", FIELDS | {"options": {"cas": 0}})
+
+        for method, custom in ("PATCH", {"a": None, "e": "f"}), ("POST", {}), ("POST", {"g": "h"}):
+            self.compare(method, "db/metadata/custom", {"custom_metadata": custom})
+            self.read_all("custom")
+
+        self.compare("DELETE", "db/data/custom")
+        self.read_all("custom")
+        self.compare("PATCH", "db/metadata/absent", {"custom_metadata": {"a": "b"}}, NO_BODY)
+        self.compare("POST", "db/metadata/custom", {"custom_metadata": None})
+        self.compare("GET", "db/data/custom", differs={"kv-custom": "*.custom_metadata*"})
+        self.refused("kv-custom", 400, "POST", "db/metadata/custom", {"custom_metadata": {"a": 1}})
 
     def case_mariadb(self):
         self.refused("kv-mariadb", 400, "POST", "db/data/4711", FIELDS)
         self.refused("kv-mariadb", None, "GET", "db/data/1")
         self.compare("POST", "db/data/1", {"data": {"data": "aa" * 32}})
         self.compare("GET", "db/data/1")
-        self.compare("DELETE", "db/data/1")
-        self.compare("GET", "db/data/1?version=1", differs={"kv-mariadb": "status=200"})
+        self.refused("kv-mariadb", 403, "DELETE", "db/data/1")
         self.refused("kv-mariadb", 403, "DELETE", "db/metadata/1")
 
     def case_odd_requests(self):

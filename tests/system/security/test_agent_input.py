@@ -58,6 +58,8 @@ class AgentInput(ClusterTest):
             (404, "GET", "db/data/", None),
             (404, "GET", "db/data/../data/name", None),
             (404, "GET", "sys/mounts/db/tune/x", None),
+            (404, "GET", "db/metadata/not-for-mariadb/data/1", None),
+            (404, "GET", "db/keys/not-for-mariadb/data/1", None),
             (405, "DELETE", "db/destroy/name", None),
             (405, "PATCH", "db/destroy/name", {"versions": [1]}),
             (400, "GET", "db/data/name%00x", None),

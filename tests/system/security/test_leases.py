@@ -126,6 +126,7 @@ class Lookups(LaggingServer):
             {"key_rotate": {"key": reference(self.key), "mode": "ROTATION_STAGED"}},
             {"key_promote": {"key": {"id": staged.id, "version": 2}}},
             {"secret_put": {"name": "password", "value": b"next"}},
+            {"secret_delete": {"key": {"secret": "password"}}},
         )
         numbered = [fields | {"change": self.user.next_change()} for fields in changes]
         for _ in range(2):

@@ -13,7 +13,7 @@ PERMITTED = {
         key_decapsulate use batch progress random key_list key_show
         key_destroy
         key_rotate key_promote key_retire
-        secret_put
+        secret_put secret_delete secret_annotate
         cluster_join identity_enroll identity_renew identity_exchange
         approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_show key_state

@@ -41,6 +41,69 @@ class SecretTest(ClusterTest):
         return attribute(made((client or self.user).get_secret(name, version)), "VALUE")
 
 
+class Deletion(SecretTest):
+    def test_undeleting_lifts_no_state_that_an_officer_has_set(self):
+        self.start()
+        officer = self.cluster.officer(self.user.token)
+
+        for state, result in (
+            ("KEY_SUSPENDED", "ACTION_PROHIBITED"),
+            ("KEY_DEACTIVATED", None),
+            ("KEY_COMPROMISED", None),
+        ):
+            with self.subTest(state):
+                version = made(self.user.put_secret(state, b"1"))
+                self.assert_ok(self.user.delete_secret(state))
+                self.assert_ok(officer.set_state(state, version))
+
+                reply = self.user.delete_secret(state, cancels=True)
+                if result:
+                    self.assert_refused(reply, result, "suspended")
+                    self.assert_refused(self.user.get_secret(state), MISSING)
+                else:
+                    self.assert_ok(reply)
+                    self.assert_refused(self.user.get_secret(state), "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_resuming_does_not_undelete_and_a_suspension_freezes_a_secret(self):
+        self.start()
+        officer = self.cluster.officer(self.user.token)
+        _, version = (made(self.user.put_secret("a", value)) for value in (b"1", b"2"))
+        self.assert_ok(self.user.delete_secret("a", 1))
+        self.assert_ok(officer.set_state("KEY_SUSPENDED", version))
+
+        for reply in (
+            self.user.delete_secret("a", 2),
+            self.user.annotate_secret("a", b"{}"),
+            self.user.call(key_destroy={"key": {"secret": "a", "version": 2}}),
+        ):
+            self.assert_refused(reply, "ACTION_PROHIBITED")
+
+        self.assert_ok(officer.set_state("KEY_ACTIVE", version))
+        self.assertEqual(self.value("a"), b"2")
+        self.assert_refused(self.user.get_secret("a", 1), MISSING, "deleted")
+
+    def test_deleting_and_annotating_need_the_action_and_a_login(self):
+        self.start()
+        self.assert_ok(self.user.put_secret("db/a", b"1"))
+        clients = [self.login(f"client/{name}") for name in ("reader", "creator", "rotator")]
+
+        for client in *clients, self.cluster.connect(token=self.user.token):
+            self.assertNotEqual(client.delete_secret("db/a").rv, 0)
+            self.assertNotEqual(client.annotate_secret("db/a", b"{}").rv, 0)
+        self.assertEqual(self.value("db/a"), b"1")
+
+        key = {"id": self.user.generate_aes().id}
+        self.assert_refused(self.user.call(secret_delete={"key": key}), MISSING, "not a secret")
+
+    def test_applications_do_not_find_the_custom_metadata(self):
+        self.start()
+        self.assert_ok(self.user.annotate_secret("a", b"{}"))
+        version = made(self.user.put_secret("a", b"1"))
+
+        self.assertEqual(version.custom_metadata, b"{}")
+        self.assertEqual([each.id for each in self.user.find().objects.objects], [version.id])
+
+
 class Access(SecretTest):
     def test_pkcs11_calls_cannot_change_forge_copy_or_guess_a_version(self):
         self.start()

@@ -9,6 +9,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
+#include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_certificate.h"
 #include "server/store/store_destruction.h"
@@ -139,6 +140,13 @@ static enum km_flow check_single_version(struct km_call *call, const Kml__Series
         return KM_FLOW_CONTINUE;
     }
 
+    /* Readers of a secret then get no value, and never an older one. A suspended version stays,
+     * because it is what keeps clients from adding another. */
+    if (call->parsed.operation == KM_OPERATION_KEY_DESTROY &&
+        km_metadata_is_named_secret(plan->named->policy_object.metadata) &&
+        plan->named->policy_object.stored_status.state != KML__KEY_STATUS__STATE__SUSPENDED)
+        return KM_FLOW_CONTINUE;
+
     if (is_handle)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "applications use all versions of a transparent key through version 1, "
@@ -158,6 +166,24 @@ static enum km_flow check_single_cancellation(struct km_call *call, const Kml__S
                           "the whole key is scheduled for destruction; cancel that without naming "
                           "a version");
 
+    return KM_FLOW_CONTINUE;
+}
+
+/* The custom metadata of a secret end with its last version, and return with any of them. */
+static enum km_flow select_annotation(struct km_call *call, const Kml__Series *series)
+{
+    struct plan *plan = call->prepared.extra;
+    const struct km_policy_object *named = &plan->named->policy_object;
+    struct km_resolved_object annotation;
+
+    if (!plan->is_whole_key && !is_cancellation(call) &&
+        has_other_versions(call, series, named->version.number))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_named_secret_resolve_annotation(call, *km_metadata_value(named->metadata, CKA_LABEL),
+                                               &annotation));
+    if (annotation.stored)
+        plan->objects[plan->n_objects++] = annotation;
     return KM_FLOW_CONTINUE;
 }
 
@@ -195,8 +221,9 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
     else if (!plan->is_whole_key)
         KM_STEP(check_single_version(call, series, plan));
 
-    return select_versions(call, series,
-                           plan->is_whole_key ? 0 : named->policy_object.version.number);
+    KM_STEP(select_versions(call, series,
+                            plan->is_whole_key ? 0 : named->policy_object.version.number));
+    return is_secret ? select_annotation(call, series) : KM_FLOW_CONTINUE;
 }
 
 /* --- selecting the certificates --- */

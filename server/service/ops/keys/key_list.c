@@ -7,6 +7,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/objects/key_info.h"
+#include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 
 static const struct {
@@ -189,6 +190,7 @@ static enum km_flow execute_show(struct km_call *call)
         put_class(class, out);
     KM_STEP(put_usages(call, metadata, out));
     KM_STEP(put_versions(call, out));
+    KM_STEP(km_named_secret_get_custom_metadata(call, metadata, &out->custom_metadata));
 
     return km_call_reply(call, &out->base);
 }

@@ -261,7 +261,7 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
     const uint8_t *after = NULL;
 
     /* The versions of a secret share its name, and an issuer's CKA_ID names its key. */
-    if (!name || name->value.len == 0 || km_metadata_is_named_secret(item->metadata) ||
+    if (!name || name->value.len == 0 || km_metadata_belongs_to_secret(item->metadata) ||
         is_issuer(item))
         return false;
 

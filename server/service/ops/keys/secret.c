@@ -6,7 +6,6 @@
  * or a draft, so no audit record or approval can show it. Runs on a thread that may block.
  */
 #include "common/pkcs11/secret_object.h"
-#include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
@@ -66,8 +65,8 @@ static enum km_flow parse_put(struct km_call *call)
 
 /* --- prepare --- */
 
-/* A version that was destroyed before it became current must not block the next one during its
- * waiting period. Selects the version that will be the newest after the erasure. */
+/* A version that was destroyed alone must not block the next one during its waiting period. Selects
+ * the version that will be the newest after the erasure. */
 static enum km_flow skip_destroyed(struct km_call *call, struct put *put)
 {
     const Kml__Series *series;
@@ -78,9 +77,6 @@ static enum km_flow skip_destroyed(struct km_call *call, struct put *put)
 
     for (size_t i = series->n_versions; i-- > 0;) {
         struct km_resolved_object version;
-
-        if (series->versions[i]->number < series->current)
-            break;
 
         KM_STEP(km_resolve_version(call, put->secret.id, series->versions[i]->number, &version));
         if (version.stored && version.policy_object.erase_ms == 0) {
@@ -128,48 +124,18 @@ static enum km_flow choose_format(struct km_call *call, struct put *put)
     return put->format ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
-static enum km_flow draft_data_object(struct km_call *call)
-{
-    const char *name = call->in->secret_put->name;
-    uint8_t class[8];
-    uint8_t yes = CK_TRUE;
-    uint8_t no = CK_FALSE;
-    const struct {
-        CK_ATTRIBUTE_TYPE type;
-        ProtobufCBinaryData value;
-    } rows[] = {
-        {CKA_CLASS, {sizeof(class), class}},
-        {CKA_LABEL, {strlen(name), (uint8_t *)name}},
-        {CKA_TOKEN, {1, &yes}},
-        {CKA_PRIVATE, {1, &yes}},
-        {CKA_MODIFIABLE, {1, &no}},
-        {CKA_COPYABLE, {1, &no}},
-    };
-    Kmw__Template *template = NULL;
-
-    km_attr_put_u64(class, CKO_DATA);
-    KM_STEP(km_draft_template(call, &template));
-    for (size_t i = 0; i < KM_COUNT(rows); i++)
-        km_draft_template_add(template, rows[i].type, &rows[i].value);
-
-    enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
-
-    call->prepared.templates[0] = NULL; /* its values do not outlive this function */
-    return flow;
-}
-
 static enum km_flow mark_as_secret(struct km_call *call, const Kmw__SecretFormat *format)
 {
     Kml__Metadata *draft = call->prepared.drafts[0];
-    ProtobufCBinaryData value = call->in->secret_put->value;
     bool has_fields = call->in->secret_put->has_fields;
-    bool is_deleted = has_fields && km_bytes_equal(value, km_text_bytes(KM_SECRET_NO_FIELDS));
     ProtobufCBinaryData packed;
 
     km_metadata_remove(draft, CKA_VALUE); /* the empty default; the value is in the seal */
+
+    /* The time is there from the start, so that deleting needs no space within the quotas. */
     if (km_metadata_put_bool(draft, CKA_KEYMOOT_SECRET, true) ||
         km_metadata_put_bool(draft, CKA_KEYMOOT_HAS_FIELDS, has_fields) ||
-        km_metadata_put_bool(draft, CKA_KEYMOOT_DELETED, is_deleted))
+        km_metadata_put_ulong(draft, CKA_KEYMOOT_DELETED_MS, 0))
         return km_call_no_memory(call);
     if (!format)
         return KM_FLOW_CONTINUE;
@@ -195,7 +161,7 @@ static enum km_flow prepare_put(struct km_call *call)
     }
 
     call->prepared.extra = put;
-    KM_STEP(draft_data_object(call));
+    KM_STEP(km_draft_for_secret(call, call->in->secret_put->name));
     return mark_as_secret(call, put->format);
 }
 
@@ -271,13 +237,22 @@ static enum km_flow generate_value(struct km_call *call, const Kmw__SecretFormat
 
 /* --- execute --- */
 
-static enum km_flow check_expectation(struct km_call *call, uint32_t newest)
+static enum km_flow check_expectation(struct km_call *call, const struct put *put)
 {
     const Kmw__SecretPut *in = call->in->secret_put;
+    const struct km_version *previous = &put->previous.policy_object.version;
+    uint32_t newest = put->secret.newest;
 
     if (!in->has_expectation || in->expect_newest == newest)
         return KM_FLOW_CONTINUE;
 
+    /* Versions that were destroyed before they became current have never been the value. */
+    if (in->expect_newest == put->secret.current && previous->number <= put->secret.current)
+        return KM_FLOW_CONTINUE;
+
+    if (previous->awaits_backup)
+        return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH,
+                          "version %u waits for a backup; " KM_BACKUP_REMEDY, previous->number);
     if (newest == 0)
         return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the secret does not exist");
     return km_call_rv(call, CKR_KEYMOOT_VERSION_MISMATCH, "the newest version is %u, not %u",
@@ -349,7 +324,7 @@ static enum km_flow execute_put(struct km_call *call)
     Kml__NewVersion version = KML__NEW_VERSION__INIT;
     Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
 
-    KM_STEP(check_expectation(call, put->secret.newest));
+    KM_STEP(check_expectation(call, put));
     KM_STEP(skip_equal(call, put));
     KM_STEP(seal_value(call, put->format, &record));
 

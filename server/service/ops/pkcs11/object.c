@@ -402,6 +402,13 @@ static enum km_flow prepare_get(struct km_call *call)
 {
     const struct km_policy_object *object = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
 
+    /* This is no denial: clients poll deleted secrets, and that must not raise an alert. */
+    if (km_metadata_deleted_ms(object->metadata) != 0)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
+                          "version %u is deleted; store a new version, or undelete this one "
+                          "through the agent",
+                          object->version.number);
+
     if (call->in->object_get->local_use_mechanism != 0)
         return prepare_local_use(call);
 
