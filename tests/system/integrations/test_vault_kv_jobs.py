@@ -3,7 +3,6 @@
 
 import json
 import os
-import pathlib
 import subprocess
 import sys
 
@@ -47,7 +46,6 @@ resource "vault_generic_secret" "generic" {
   data_json = jsonencode({ a = var.value })
 }
 """
-COLLECTIONS = pathlib.Path("/usr/lib/python3/dist-packages/ansible_collections")
 
 
 class KvJobs(ClusterTest):
@@ -98,7 +96,7 @@ class KvJobs(ClusterTest):
                 self.assertEqual(self.agent.status("GET", f"db/data/{name}"), 404)
 
     @pytest.mark.minutes
-    @pytest.mark.skipif(not COLLECTIONS.exists(), reason="needs Debian's package ansible")
+    @pytest.mark.program("ansible-community")  # of the package ansible, which has the collections
     def test_ansible_writes_and_deletes(self):
         def task(verb, path, **options):
             options |= {"engine_mount_point": "db", "path": path}
