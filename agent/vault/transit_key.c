@@ -94,6 +94,12 @@ static bool is_usable(const Kmw__KeyInfo *version)
     return version->may_verify || (version->key_type == CKK_AES && version->may_process);
 }
 
+static bool is_deletion_allowed(const struct transit_key *key)
+{
+    return km_attr_bool(key->object->attrs, key->object->n_attrs, CKA_KEYMOOT_DELETION_ALLOWED,
+                        false);
+}
+
 static enum km_err check_state(const struct transit_key *key, const Kmw__KeyInfo *version,
                                struct km_error *error)
 {
@@ -224,8 +230,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
     return KM_OK;
 }
 
-/* Returns a new object, or NULL if memory runs out. It lacks `deletion_allowed`, because only the
- * policy decides that, and Terraform would report either value as a change for ever. */
+/* Returns a new object, or NULL if memory runs out. */
 static json_t *describe_properties(const struct transit_key *key, json_t *versions, uint32_t oldest)
 {
     const Kmw__KeyInfo *current = key->shown->key_show->key;
@@ -240,7 +245,7 @@ static json_t *describe_properties(const struct transit_key *key, json_t *versio
 
     /* clang-format off */
     return json_pack("{s:s, s:s, s:o*, s:O, s:I, s:I, s:b, s:b, s:b, s:b, s:b,"
-                     " s:b, s:b, s:b, s:i, s:i, s:i}",
+                     " s:b, s:b, s:b, s:b, s:i, s:i, s:i}",
         "name", key->label, "type", type_of(current).name, "key_size", size, "keys", versions,
         "latest_version", (json_int_t)current->key_version,
         "min_decryption_version", (json_int_t)oldest,
@@ -249,6 +254,7 @@ static json_t *describe_properties(const struct transit_key *key, json_t *versio
         "supports_encryption", is_aes && km_attr_bool(attrs, n, CKA_ENCRYPT, false),
         "supports_decryption", is_aes && km_attr_bool(attrs, n, CKA_DECRYPT, false),
         "supports_signing", is_pair && km_attr_bool(attrs, n, CKA_SIGN, false),
+        "deletion_allowed", is_deletion_allowed(key),
         "supports_derivation", false, "derived", false,
         "allow_plaintext_backup", false, "auto_rotate_period", 0, "min_available_version", 0,
         "min_encryption_version", 0);
@@ -375,8 +381,50 @@ static enum km_err load_to_change(struct transit_key *key, struct km_error *erro
     return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err;
 }
 
-/* The policy and the states of keys replace Vault's settings, so this only accepts those in force.
- */
+static enum km_err mark_object(struct transit_key *key, ProtobufCBinaryData id, bool is_allowed,
+                               struct km_error *error)
+{
+    Kmw__ObjectSet body = KMW__OBJECT_SET__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    Kmw__Key reference = key_reference(id, 0 /* version */);
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add_bool(&template, CKA_KEYMOOT_DELETION_ALLOWED, is_allowed);
+    body.key = &reference;
+    body.template_ = &template.message;
+
+    if (login_try_call(key->agent->login, &request, true /* is_change */, NULL, error) != CLI_OK)
+        return login_classify(error);
+    return KM_OK;
+}
+
+/* Stores the setting, and loads the key again. */
+static enum km_err set_deletion_allowed(struct transit_key *key, bool is_allowed,
+                                        struct km_error *error)
+{
+    const Kmw__KeyShowReply *show = key->shown->key_show;
+
+    /* Any version can become the current one, so each gets the setting. A transparently rotated key
+     * has only the attributes of its first object. */
+    bool is_transparent = show->mode == KMW__ROTATION_MODE__ROTATION_TRANSPARENT;
+    for (size_t i = 0; i < show->n_versions && !is_transparent; i++) {
+        const Kmw__KeyInfo *version = show->versions[i];
+        bool is_destroyed =
+            version->state == KMW__KEY_STATE__KEY_DESTROYED || version->erase_ms > 0;
+
+        if (!is_destroyed && !km_bytes_equal(version->id, key->object->id))
+            KM_TRY(mark_object(key, version->id, is_allowed, error));
+    }
+
+    /* The reported object comes last, so that repeating an interrupted request completes it. */
+    KM_TRY(mark_object(key, key->object->id, is_allowed, error));
+
+    return load(key, error);
+}
+
+/* The policy and the states of keys replace Vault's settings other than `deletion_allowed`, so this
+ * only accepts those in force. */
 enum km_err transit_key_configure(struct agent *agent, const struct agent_request *request,
                                   json_t **ret, struct km_error *error)
 {
@@ -399,8 +447,12 @@ enum km_err transit_key_configure(struct agent *agent, const struct agent_reques
                        "key create --extractable`",
                        key.label);
 
-    *ret = KM_TAKE(description);
-    return KM_OK;
+    /* Terraform sends the setting for every new key, which must not need the action `modify`. */
+    const json_t *setting = json_object_get(request->parameters, "deletion_allowed");
+    if (setting && json_is_true(setting) != is_deletion_allowed(&key))
+        KM_TRY(set_deletion_allowed(&key, json_is_true(setting), error));
+
+    return describe(&key, ret, error);
 }
 
 /* Sends a change, and loads the key again. */
@@ -460,6 +512,11 @@ enum km_err transit_key_delete(struct agent *agent, const struct agent_request *
     uint64_t erase_ms;
 
     KM_TRY(load_to_change(&key, error));
+    if (!is_deletion_allowed(&key))
+        return km_fail(error, KM_ERR_ARG,
+                       "deletion is not allowed for key '%s'; if no data needs it any more, set "
+                       "`deletion_allowed` in its `config`, or use `keymoot key destroy`",
+                       key.label);
 
     Kmw__Key reference = key_reference(key.object->id, 0 /* all versions */);
     if (key_request_destroy(agent->login, reference, false /* cancels */, &erase_ms, error) !=

@@ -24,6 +24,9 @@
 /* A vendor attribute: the back end of a private or secret key, "builtin" or "hsm". */
 #define CKA_KEYMOOT_BACKEND (CKA_VENDOR_DEFINED | 0x4B4D0001UL)
 
+/* CK_BBOOL: Vault's `deletion_allowed` of a private or secret key. Only the agent interprets it. */
+#define CKA_KEYMOOT_DELETION_ALLOWED (CKA_VENDOR_DEFINED | 0x4B4D0040UL)
+
 /* The KMIP attributes of a secret key, which only the gateway interprets. KMIP's clients know no
  * versions, so such a key is never rotated. */
 #define CKA_KEYMOOT_KMIP (CKA_VENDOR_DEFINED | 0x4B4D0002UL)

@@ -135,7 +135,8 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, 
 /* True for attributes that only name or describe an object and do not affect its use. */
 static bool is_name(CK_ATTRIBUTE_TYPE type)
 {
-    return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT || type == CKA_KEYMOOT_KMIP;
+    return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT || type == CKA_KEYMOOT_KMIP ||
+           type == CKA_KEYMOOT_DELETION_ALLOWED;
 }
 
 CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,

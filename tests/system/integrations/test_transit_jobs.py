@@ -22,7 +22,7 @@ classes:
   waiting: {label: "*-CA-A", destruction: {wait: 30d}}
 rules:
   - {id: administrators, who: [operator/*, officer/*], allow: all}
-  - {id: machine, who: client/app, token: db, allow: [create, rotate, sign, destroy]}
+  - {id: machine, who: client/app, token: db, allow: [create, rotate, sign, modify, destroy]}
 """
 CONFIGURATION = """
 terraform {
@@ -148,8 +148,13 @@ class OpenTofu(Job):
         self.set_up()
         self.configure("")
         self.tofu("init", f"-plugin-dir={conda.package('terraform-provider-vault') / 'plugins'}")
+        self.cluster.apply_policy(POLICY.replace("modify, ", ""))
         self.apply("")
-        self.apply("deletion_allowed = true")
+
+        self.cluster.apply_policy(POLICY)
+        self.configure('type = "ecdsa-p256"')
+        for command in "apply", "destroy":
+            self.assertIn("deletion_allowed", self.tofu(command, "-auto-approve", status=1))
 
         self.agent.data("POST", "db/keys/orders/rotate")
         self.configure("min_decryption_version = 2")
@@ -157,7 +162,8 @@ class OpenTofu(Job):
         self.key_command("revoke", "orders", "--version", "1", "--yes")
         self.apply("min_decryption_version = 2")
 
-        self.apply('type = "ecdsa-p256"')
+        self.apply("min_decryption_version = 2\ndeletion_allowed = true")
+        self.apply('type = "ecdsa-p256"\ndeletion_allowed = true')
         self.assertEqual(self.agent.data("GET", "db/keys/orders")["type"], "ecdsa-p256")
 
         self.tofu("destroy", "-auto-approve")

@@ -36,7 +36,7 @@ class TransitDifferences(Differential):
     ENGINE = {"type": "transit"}
     PREFIXES = ("transit-",)
     RANDOM = "*.ciphertext *.signature *.hmac *.public_key *.error data.keys.?"
-    ANYWHERE = {"transit-types": "data.supports_derivation", "transit-delete": "*.deletion_allowed"}
+    ANYWHERE = {"transit-types": "data.supports_derivation"}
 
     def post(self, path, differs=None, **body):
         return self.compare("POST", f"db/{path}", body, differs).map(lambda r: r and r.get("data"))
@@ -107,7 +107,7 @@ class TransitDifferences(Differential):
 
         self.compare("DELETE", "db/keys/allowed")
         self.compare("GET", "db/keys/allowed")
-        self.compare("DELETE", "db/keys/not-allowed", differs=status("delete", 204))
+        self.compare("DELETE", "db/keys/not-allowed")
 
     def case_encryption(self):
         for text in "", TEXT, "Y\r\nQ==\n", 1234, encode(bytes(60000)):

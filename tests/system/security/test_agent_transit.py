@@ -87,7 +87,8 @@ class Transit(ProductionCase):
         requests = [
             ("keys/new", {}, {"create"}),
             ("keys/ec/rotate", {}, {"rotate"}),
-            ("keys/ec/config", {"deletion_allowed": True}, set()),
+            ("keys/ec/config", {"deletion_allowed": False}, set()),
+            ("keys/aes/config", {"deletion_allowed": True}, {"modify"}),
             ("encrypt/aes", {"plaintext": TEXT}, {"encrypt"}),
             ("decrypt/aes", self.encrypted, {"decrypt"}),
             ("rewrap/aes", self.encrypted, {"decrypt", "encrypt"}),
@@ -98,15 +99,54 @@ class Transit(ProductionCase):
             ("verify/ec", self.signed, set()),
         ]
 
-        for allowed in "rotate encrypt decrypt encrypt,decrypt sign verify create".split():
+        self.post("keys/mac/config", deletion_allowed=True)
+        for allowed in "rotate encrypt decrypt encrypt,decrypt sign verify create,modify".split():
             self.cluster.apply_policy(POLICY % allowed)
             for path, body, needed in requests:
                 self.post(path, 200 if needed <= set(allowed.split(",")) else 403, **body)
-            self.assertEqual(self.agent.status("DELETE", "db/keys/ec"), 403)
+            self.assertEqual(self.agent.status("DELETE", "db/keys/mac"), 403)
+
+    def check_key_is_kept(self, key):
+        response = self.agent.request("DELETE", f"db/keys/{key}")
+        self.assertEqual(response.status, 400)
+        self.assertIn("deletion_allowed", response.body["errors"][0])
+        self.assertIs(self.agent.data("GET", f"db/keys/{key}")["deletion_allowed"], False)
+
+    def test_a_key_is_deleted_only_while_its_setting_allows_that(self):
+        self.set_up()
+        self.key_command("create", "versioned")
+        self.key_command("rotate", "versioned", "--mode", "versioned")
+
+        for key in "aes", "versioned", "ec", "mac":
+            self.check_key_is_kept(key)
+            for is_allowed in True, False, True:
+                self.post(f"keys/{key}/config", deletion_allowed=is_allowed)
+                self.post(f"keys/{key}/config")
+                self.assertIs(self.post(f"keys/{key}/rotate")["deletion_allowed"], is_allowed)
+                if not is_allowed:
+                    self.check_key_is_kept(key)
+
+            self.assertEqual(self.agent.status("DELETE", f"db/keys/{key}"), 204)
+            self.assertEqual(self.agent.status("GET", f"db/keys/{key}"), 404)
+
+    def test_no_promotion_allows_a_deletion_again(self):
+        self.set_up()
+        self.post("keys/ec/config", deletion_allowed=True)
+        for _ in range(3):
+            self.post("keys/ec/rotate")
+        self.key_command("rotate", "ec")
+        self.key_command("revoke", "ec", "--version", "2", "--yes")
+        self.key_command("destroy", "ec", "--version", "3", "--yes")
+
+        self.post("keys/ec/config", deletion_allowed=False)
+        for version in "5", "1":
+            self.key_command("promote", "ec", "--version", version)
+            self.check_key_is_kept("ec")
 
     def test_a_deletion_has_the_approval_and_the_waiting_period_of_a_destruction(self):
         self.set_up()
         self.post("keys/aes/rotate")
+        self.post("keys/aes/config", deletion_allowed=True)
         self.demand(entry("destroy"))
         waiting = "{label: aes, destruction: {wait: 30d}}"
         self.cluster.apply_policy(self.policy.replace("{label: card-*}", waiting))
