@@ -29,7 +29,7 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
         {"kms-key", KM_OPT_TEXT, &ret->kms_key, "LABEL",
          .help = "the AES key that encrypts for Kubernetes"},
         {"kmip-certificate", KM_OPT_PATH, &ret->kmip.certificate_file, "FILE",
-         .help = "serve KMIP with this file from `kmip setup`; then --bearer-file is optional"},
+         .help = "serve KMIP with this file from `kmip issue`; then --bearer-file is optional"},
         {"kmip-listen", KM_OPT_TEXT, &ret->kmip.address, "HOST:PORT",
          .help = "the address for KMIP (default: port " KMIP_PORT " on all addresses)"},
         {"kmip-metrics", KM_OPT_TEXT, &ret->kmip.metrics_address, "HOST:PORT",

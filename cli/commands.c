@@ -35,7 +35,7 @@ static const char overview[] =
     "  encrypt, decrypt   Protect a file or pipe with a key of the cluster\n"
     "  inspect, rewrap    Show or change the key of encrypted files\n"
     "  agent              Serve keys and secrets over Vault's API, or to Kubernetes\n"
-    "  kmip               Set up KMIP gateways for storage systems and databases\n"
+    "  kmip               Issue the certificates of KMIP gateways and clients\n"
     "\n"
     "Control access:\n"
     "  token              Create the tokens that hold keys, and manage their PINs\n"

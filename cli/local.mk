@@ -34,8 +34,6 @@ cli/drill/faults.inc: cli/drill/faults.sh
 		$(srcdir)/cli/drill/faults.sh >$@.tmp && mv $@.tmp $@
 
 cli_libkmcli_a_SOURCES = \
-	agent/kmip/client.c \
-	agent/kmip/client.h \
 	agent/kmip/tls.c \
 	agent/kmip/tls.h \
 	agent/options.c \
@@ -154,6 +152,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/envelope/rewrap.c \
 	cli/governance/alerts.c \
 	cli/governance/approval.c \
+	cli/governance/identity_admit.c \
+	cli/governance/identity_admit.h \
 	cli/governance/identity_invite.c \
 	cli/governance/identity_list.c \
 	cli/governance/identity_revoke.c \
@@ -219,11 +219,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/token_reset_pin.c \
 	cli/keys/token_set.c \
 	cli/keys/token_unlock.c \
-	cli/kmip/ca.c \
-	cli/kmip/ca.h \
-	cli/kmip/client_commands.c \
-	cli/kmip/setup.c \
-	cli/kmip/setup.h \
+	cli/kmip/issue.c \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \
 	cli/pki/csr.c \

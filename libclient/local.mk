@@ -11,6 +11,8 @@ libclient_libkmclient_a_SOURCES = \
 	libclient/key_request.h \
 	libclient/key_template.c \
 	libclient/key_template.h \
+	libclient/kmip_client.c \
+	libclient/kmip_client.h \
 	libclient/login.c \
 	libclient/login.h \
 	libclient/secret.c \

@@ -48,11 +48,11 @@ struct login {
     struct km_error error;
 };
 
-static _Thread_local const char *on_behalf_of;
+static _Thread_local Kmw__KmipClient *kmip_client;
 
-void login_act_for(const char *client)
+void login_act_for(Kmw__KmipClient *client)
 {
-    on_behalf_of = client;
+    kmip_client = client;
 }
 
 /* A pipe can be read only once. */
@@ -237,11 +237,34 @@ static enum cli_exit send_request(struct login *login, struct access *access, Km
 {
     request->token = km_bytes(access->token, sizeof(access->token));
     request->ticket = km_bytes(access->ticket, access->ticket_len);
-    if (on_behalf_of)
-        request->on_behalf_of = (char *)on_behalf_of;
+    request->kmip_client = kmip_client;
 
     error->rv = CKR_OK;
     return login->hooks.send(login->client, request, ret, error);
+}
+
+/* A KMIP client has sessions of its own, so that they count against its limits. */
+static enum cli_exit register_session(struct login *login, struct access *access, Kmw__Change *ret,
+                                      struct km_error *error)
+{
+    Kmw__ClientRegister body = KMW__CLIENT_REGISTER__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    if (!kmip_client) {
+        enum cli_exit code = login->hooks.register_session(login->client, ret, error);
+
+        error->rv = CKR_OK; /* it is not the result of the change */
+        return code;
+    }
+
+    KM_TRY(send_request(login, access, &request, &reply, error));
+
+    kmw__change__init(ret);
+    ret->session = reply->client_register->session;
+    ret->history = reply->history;
+    ret->number = 1;
+    return CLI_OK;
 }
 
 /* `change` is NULL unless the request is one. It is registered if the request has no number yet. */
@@ -253,19 +276,20 @@ static enum cli_exit log_in_and_send(struct login *login, Kmw__Request *request,
     error->rv = CKR_OK;
 
     enum cli_exit code = renew_access(login, &access, error);
+    if (code != CLI_OK)
+        error->rv = CKR_OK; /* it is not the result of `request` */
+
     if (code == CLI_OK && change && !request->change) {
-        code = login->hooks.register_session(login->client, change, error);
+        code = register_session(login, &access, change, error);
         if (code == CLI_OK)
             request->change = change;
     }
 
     if (code == CLI_OK)
         code = send_request(login, &access, request, ret, error);
-    else
-        error->rv = CKR_OK; /* it is not the result of `request` */
 
     /* A change keeps its number, because it may have been made before the login ended. */
-    if (has_lost_access(error->rv)) {
+    if (has_lost_access(error->rv) && (!change || request->change)) {
         code = renew_access(login, &access, error);
         if (code == CLI_OK)
             code = send_request(login, &access, request, ret, error);

@@ -39,8 +39,9 @@ enum km_err login_new(struct km_client *client, const char *token, const char *p
                       const struct login_hooks *hooks, struct login **ret,
                       struct km_error *error) KM_CHECKED;
 
-/* Makes this thread's further requests name `client` (borrowed; NULL: none) for the audit log. */
-void login_act_for(const char *client);
+/* Makes this thread's further requests those of a gateway's `client` (borrowed; NULL: none). They
+ * fail with CKR_USER_TYPE_INVALID unless it is admitted. */
+void login_act_for(Kmw__KmipClient *client);
 
 /* Wipes the PIN and frees `login`. Accepts NULL. */
 void login_close(struct login *login);

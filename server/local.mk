@@ -287,6 +287,8 @@ server_only_sources = \
 	server/service/governance/approval_subject.c \
 	server/service/governance/approval_subject.h \
 	server/service/governance/approval_subject_object.c \
+	server/service/governance/gateway.c \
+	server/service/governance/gateway.h \
 	server/service/governance/rate_limit.c \
 	server/service/governance/rate_limit.h \
 	server/service/objects/authorize.c \
@@ -347,6 +349,7 @@ server_only_sources = \
 	server/service/ops/governance/identity_enroll.c \
 	server/service/ops/governance/identity_list.c \
 	server/service/ops/governance/identity_revoke.c \
+	server/service/ops/governance/kmip_client.c \
 	server/service/ops/governance/policy.c \
 	server/service/ops/keys/destroy.c \
 	server/service/ops/keys/key_list.c \

@@ -305,7 +305,7 @@ static bool reserve_series(struct approval_survey *survey, const char *requester
 {
     unsigned n_own = 0;
 
-    if (!km_has_role(requester, KM_ROLE_CLIENT))
+    if (!km_has_role(requester, KM_ROLE_CLIENT) && !km_is_kmip_client(requester))
         return true;
 
     for (size_t i = 0; i < survey->n_named; i++)

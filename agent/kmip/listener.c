@@ -12,7 +12,6 @@
 
 #include "agent/kmip/listener.h"
 
-#include "agent/kmip/client.h"
 #include "agent/kmip/metrics.h"
 #include "agent/kmip/tls.h"
 #include "common/net/admission.h"
@@ -22,6 +21,7 @@
 #include "common/util/log_limiter.h"
 #include "common/util/result.h"
 #include "common/util/secret.h"
+#include "libclient/kmip_client.h"
 
 #include <errno.h>
 #include <netinet/tcp.h>
@@ -46,8 +46,7 @@
 struct account {
     struct account *next;
     X509 *certificate;
-    struct kmip_client client;
-    struct kmip_limits limits;
+    char name[KM_NAME_MAX + 1];
     struct km_log_limiter log;
     atomic_bool was_denied;
     unsigned n_turns;
@@ -64,6 +63,11 @@ struct connection {
     char peer[KM_REMOTE_ADDRESS_MAX];
     _Atomic int64_t deadline_ms; /* km_now_ms */
     atomic_bool has_ended;       /* its thread can be joined */
+
+    struct in6_addr host;
+    struct kmip_client client;
+    char name_space[KM_NAME_MAX + 1]; /* empty until the cluster has confirmed the client */
+    bool is_refused;                  /* the cluster does not admit the client */
 
     struct account *account;        /* NULL during the handshake */
     struct km_admission *admission; /* the one that has its entry */
@@ -103,7 +107,7 @@ static void drop(struct connection *connection, const char *reason)
     connection->is_closed = true;
     if (account) {
         km_log_limited(&account->log, KM_LOG_WARN, "disconnected KMIP client '%s' at %s: %s",
-                       account->client.name, connection->peer, reason);
+                       account->name, connection->peer, reason);
         pthread_cond_broadcast(&account->turn_ended);
     } else {
         KM_LOG_LIMITED(KM_LOG_WARN, "ended the handshake with %s: %s", connection->peer, reason);
@@ -149,7 +153,7 @@ static struct account *account_of(struct kmip_listener *listener, X509 *certific
             return account;
 
     account = km_calloc(1, sizeof(*account));
-    account->client = *client;
+    strcpy(account->name, client->name);
     account->certificate = certificate;
     X509_up_ref(certificate);
     km_log_limiter_init(&account->log);
@@ -162,8 +166,7 @@ static struct account *account_of(struct kmip_listener *listener, X509 *certific
 
 /* --- a message; on the connection's thread --- */
 
-/* The cluster sees all clients as one identity. Turns keep one of them from taking all of that
- * identity's threads, or from registering so many sessions that another's ends before its use. */
+/* Turns keep one client from taking all of the gateway's connections to the cluster. */
 static bool begin_turn(struct connection *connection)
 {
     const struct timespec until =
@@ -195,16 +198,17 @@ static enum kmip_result confirm(struct connection *connection, struct km_error *
     struct kmip_listener *listener = connection->listener;
     struct account *account = connection->account;
 
-    /* Each check is a request, so a revoked client gets only a few per second. */
-    if (account->was_denied)
-        sleep(1);
+    if (connection->name_space[0] == '\0') {
+        /* Each check is a request, so a revoked client gets only a few per second. */
+        if (account->was_denied)
+            sleep(1);
 
-    enum km_err err =
-        kmip_client_check(listener->login, SSL_get0_peer_certificate(connection->ssl), error);
+        enum kmip_result result = kmip_connect(listener->login, connection->name_space, error);
+        if (result != KMIP_OK)
+            return result;
 
-    account->was_denied = err == KM_ERR_DENIED;
-    if (err)
-        return err == KM_ERR_DENIED ? KMIP_AUTHENTICATION_FAILED : KMIP_GENERAL_FAILURE;
+        account->was_denied = false;
+    }
 
     pthread_mutex_lock(&listener->lock);
     move_to(connection, &listener->confirmed);
@@ -217,10 +221,13 @@ static void on_result(void *arg, const char *operation, enum kmip_result result,
     struct connection *connection = arg;
     struct account *account = connection->account;
 
-    kmip_metrics_count(&connection->listener->metrics, account->client.name, operation, result);
+    if (result == KMIP_AUTHENTICATION_FAILED)
+        connection->is_refused = account->was_denied = true;
+
+    kmip_metrics_count(&connection->listener->metrics, account->name, operation, result);
     if (result != KMIP_OK)
-        km_log_limited(&account->log, KM_LOG_WARN, "KMIP client '%s' at %s: %s: %s",
-                       account->client.name, connection->peer, operation, reason);
+        km_log_limited(&account->log, KM_LOG_WARN, "KMIP client '%s' at %s: %s: %s", account->name,
+                       connection->peer, operation, reason);
 }
 
 /* Returns false if the connection must be closed. */
@@ -229,8 +236,7 @@ static bool respond(struct connection *connection, ProtobufCBinaryData request)
     struct ttlv_writer out = {.data = malloc(KMIP_RESPONSE_MAX), .size = KMIP_RESPONSE_MAX};
     struct kmip_caller caller = {
         .login = connection->listener->login,
-        .name_space = connection->account->client.name_space,
-        .limits = &connection->account->limits,
+        .name_space = connection->name_space,
         .refusal = KMIP_GENERAL_FAILURE,
         .on_result = on_result,
         .arg = connection,
@@ -256,7 +262,7 @@ static bool respond(struct connection *connection, ProtobufCBinaryData request)
 
     km_wipe(out.data, out.len);
     free(out.data);
-    return is_sent && caller.refusal != KMIP_AUTHENTICATION_FAILED;
+    return is_sent && !connection->is_refused && caller.refusal != KMIP_AUTHENTICATION_FAILED;
 }
 
 static bool receive(SSL *ssl, uint8_t *data, size_t len)
@@ -303,18 +309,17 @@ static void authenticate(struct connection *connection)
 {
     struct kmip_listener *listener = connection->listener;
     struct km_error error = {0};
-    struct kmip_client client;
 
     enum km_err err = kmip_tls_accept(connection->ssl, connection->entry.source, &error);
     X509 *certificate = SSL_get0_peer_certificate(connection->ssl);
 
-    if (!err && !kmip_client_of(certificate, &client))
-        err = km_fail(&error, KM_ERR_TLS, "its certificate is not from `keymoot kmip add`");
+    if (!err && !kmip_client_of(certificate, &connection->client))
+        err = km_fail(&error, KM_ERR_TLS, "its certificate is not from `keymoot kmip issue`");
 
     pthread_mutex_lock(&listener->lock);
     bool is_open = !connection->is_closed;
     if (is_open && !err) {
-        connection->account = account_of(listener, certificate, &client);
+        connection->account = account_of(listener, certificate, &connection->client);
         move_to(connection, &listener->unconfirmed);
     }
 
@@ -330,12 +335,11 @@ static void authenticate(struct connection *connection)
 static void *run_connection(void *arg)
 {
     struct connection *connection = arg;
-    char audit_name[sizeof("kmip/") + KM_NAME_MAX];
 
     authenticate(connection);
     if (connection->account) {
-        snprintf(audit_name, sizeof(audit_name), "kmip/%s", connection->account->client.name);
-        login_act_for(audit_name);
+        connection->client.message.address = km_bytes(&connection->host, KM_ADDRESS_LEN);
+        login_act_for(&connection->client.message);
 
         while (serve_message(connection))
             continue;
@@ -386,6 +390,7 @@ static int accept_connection(struct kmip_listener *listener)
     connection->entry.source = km_remote_source_of(peer);
     connection->deadline_ms = km_now_ms() + TRANSFER_MS;
     km_remote_address_format(peer, connection->peer);
+    connection->host = km_remote_host_of(peer);
     listener->metrics.n_connections++;
 
     pthread_mutex_lock(&listener->lock);

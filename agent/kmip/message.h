@@ -6,9 +6,10 @@
 #define KM_AGENT_KMIP_MESSAGE_H
 
 #include "agent/kmip/ttlv.h"
+#include "common/util/identity.h"
 
 #define KMIP_REQUEST_MAX (64 * 1024)   /* bytes */
-#define KMIP_RESPONSE_MAX (512 * 1024) /* bytes; enough to locate all keys of a namespace */
+#define KMIP_RESPONSE_MAX (512 * 1024) /* bytes; enough to locate 10,000 keys at once */
 
 /* Result Reason (KMIP 1.4 9.1.3.2.29). */
 enum kmip_result {
@@ -32,17 +33,10 @@ enum kmip_result {
     KMIP_GENERAL_FAILURE = 0x100,
 };
 
-/* What all connections of one client share. It starts zeroed, and a restart may lose it. */
-struct kmip_limits {
-    _Atomic int64_t paused_until_ms; /* km_now_ms */
-    _Atomic int64_t creations_left;  /* before the namespace's keys are counted again */
-};
-
 /* The sender of a message. Everything is borrowed. */
 struct kmip_caller {
     struct login *login;
     const char *name_space; /* a valid name; the caller's keys have the labels NAMESPACE/NAME */
-    struct kmip_limits *limits;
 
     /* Unless this is KMIP_OK, each operation fails with it and with `refusal_error`. */
     enum kmip_result refusal;
@@ -54,6 +48,11 @@ struct kmip_caller {
                       const char *reason);
     void *arg;
 };
+
+/* Asks the cluster whether the client of login_act_for is admitted, and writes its namespace.
+ * Errors: KMIP_AUTHENTICATION_FAILED if it is not; others without a definite answer. */
+enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_MAX + 1],
+                              struct km_error *error);
 
 /* Executes `request`, which is unchecked and has at most KMIP_REQUEST_MAX bytes. Always writes a
  * response to `out`, an empty writer of KMIP_RESPONSE_MAX bytes. Both can contain keys, so the

@@ -9,9 +9,6 @@
 #include <openssl/sha.h>
 #include <sys/param.h>
 
-#define KEYS_PER_NAMESPACE_MAX 10000
-#define CREATIONS_PER_COUNT 100
-
 enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
 enum { KEY_COMPROMISE = 2, CA_COMPROMISE };
 enum { PASSWORD = 1 };
@@ -113,29 +110,6 @@ enum kmip_result kmip_load(struct kmip_call *call)
 
 /* --- creating --- */
 
-/* All clients share the quota of the gateway's identity, so limit each namespace. Counting reads
- * all of its keys, so one count covers several creations, and the limit is not exact. */
-static enum kmip_result check_room(struct kmip_call *call)
-{
-    struct kmip_search search = {0};
-    const Kmw__Object *key = NULL;
-
-    if (call->caller->limits->creations_left-- > 0)
-        return KMIP_OK;
-
-    for (int64_t n_free = KEYS_PER_NAMESPACE_MAX; n_free > 0; n_free--) {
-        KMIP_STEP(kmip_store_next(call, &search, &key));
-        if (!key) {
-            call->caller->limits->creations_left = MIN(n_free, CREATIONS_PER_COUNT) - 1;
-            return KMIP_OK;
-        }
-    }
-
-    return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
-                     "namespace '%s' has its maximum of %d objects; destroy some",
-                     call->caller->name_space, KEYS_PER_NAMESPACE_MAX);
-}
-
 static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
                                    ProtobufCBinaryData value, struct kmip_draft *draft)
 {
@@ -158,7 +132,6 @@ static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
     if (draft->name.len == 0)
         draft->name = km_text_bytes(call->placeholder);
 
-    KMIP_STEP(check_room(call));
     KMIP_STEP(kmip_store_create(call, &key, draft));
 
     ttlv_put_bytes(call->out, TAG_UNIQUE_IDENTIFIER, km_text_bytes(call->placeholder));

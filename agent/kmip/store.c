@@ -1,30 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The gateway's requests about keys. Each operation begins with a search in the caller's namespace,
- * which is what keeps clients apart. Nothing is cached. Runs on the connection's thread.
+ * The gateway's requests about keys. They are the client's, and the servers confine it to its
+ * namespace. Nothing is cached. Runs on the connection's thread.
  */
 #include "agent/kmip/call.h"
 
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
-#include "common/util/clock.h"
 #include "common/util/random_id.h"
 #include "common/util/sanitize.h"
 
 #include <stdio.h>
 
 #define LABEL_SIZE (KM_NAME_MAX + 1 + KMIP_NAME_MAX + 1)
-#define PAUSE_MS 3000
 
 static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
 {
     if (code == CLI_OK)
         return KMIP_OK;
 
-    /* All clients share the gateway's rate limits and its share of the audit log. Pause the one
-     * that runs into them, so that they refill for the others. */
-    if (call->error.rv == CKR_FUNCTION_FAILED)
-        call->caller->limits->paused_until_ms = km_now_ms() + PAUSE_MS;
+    if (call->error.rv == CKR_USER_TYPE_INVALID)
+        return KMIP_AUTHENTICATION_FAILED;
 
     switch (login_classify(&call->error)) {
     case KM_ERR_DENIED:
@@ -39,14 +35,30 @@ static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
 static enum kmip_result send_request(struct kmip_call *call, Kmw__Request request, bool is_change,
                                      Kmw__Reply **ret)
 {
-    if (km_now_ms() < call->caller->limits->paused_until_ms)
-        return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
-                         "the client is paused for %d s, because it has reached a limit of the "
-                         "cluster; see `keymoot audit search --denied`",
-                         PAUSE_MS / 1000);
-
     return result_of(call,
                      login_try_call(call->caller->login, &request, is_change, ret, &call->error));
+}
+
+enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_MAX + 1],
+                              struct km_error *error)
+{
+    Kmw__KmipConnect body = KMW__KMIP_CONNECT__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct kmip_call call = {0};
+
+    enum cli_exit code =
+        login_try_call(login, &request, false /* is_change */, &reply, &call.error);
+    *error = call.error;
+    KMIP_STEP(result_of(&call, code));
+
+    if (!km_is_name(reply->kmip_connect->key_namespace)) {
+        km_error_set(error, CLUSTER_MALFORMED_REPLY);
+        return KMIP_GENERAL_FAILURE;
+    }
+
+    snprintf(ret_name_space, KM_NAME_MAX + 1, "%s", reply->kmip_connect->key_namespace);
+    return KMIP_OK;
 }
 
 /* Adds nothing for an empty name. `template` borrows `label`. */

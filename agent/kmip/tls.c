@@ -56,8 +56,9 @@ static bool use_file(SSL_CTX *ctx, const char *path)
 enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *error)
 {
     if (access(path, R_OK) != 0)
-        return km_fail(error, KM_ERR_TLS, "cannot read %s: %s; `keymoot kmip setup` writes it",
-                       path, strerror(errno));
+        return km_fail(error, KM_ERR_TLS,
+                       "cannot read %s: %s; `keymoot kmip issue --host` writes it", path,
+                       strerror(errno));
     if (km_file_is_exposed(path))
         return km_fail(error, KM_ERR_TLS, KM_FILE_EXPOSED, path, path);
 
@@ -69,7 +70,7 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
         SSL_CTX_free(ctx);
         return km_fail(error, KM_ERR_TLS,
                        "%s must contain a private key, its certificate and the KMIP CA's "
-                       "certificate; `keymoot kmip setup` writes it",
+                       "certificate; `keymoot kmip issue --host` writes it",
                        path);
     }
 
@@ -97,10 +98,10 @@ static enum km_err explain_failure(const SSL *ssl, struct km_error *error)
         reason = X509_verify_cert_error_string(SSL_get_verify_result(ssl));
 
     if (code == SSL_R_CERTIFICATE_VERIFY_FAILED || code == SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE)
-        remedy = "give the client a current certificate from `keymoot kmip add`";
+        remedy = "give the client a current certificate from `keymoot kmip issue`";
     else if (!reason || code >= SSL_AD_REASON_OFFSET) /* the client has given up */
         remedy = "check that the client trusts ca.pem, that it uses a --host of `keymoot kmip "
-                 "setup`, and that the gateway's certificate has not expired";
+                 "issue`, and that the gateway's certificate has not expired";
 
     return km_fail(error, KM_ERR_TLS, "%s; %s", reason ? reason : "the connection ended", remedy);
 }

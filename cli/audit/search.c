@@ -148,7 +148,7 @@ enum cli_exit cli_audit_search(void)
         {"objects", KM_OPT_TEXT, &objects, "LIST",
          .help = "exactly these object ids or fingerprints; faster than --key"},
         {"identity", KM_OPT_TEXT, &identity, "ROLE/NAME",
-         .help = "the caller, or kmip/NAME for a client of a gateway"},
+         .help = "the caller, or the gateway through which it came"},
         {"role", KM_OPT_TEXT, &selection.roles, "LIST",
          .help = "the caller's role, such as officer,operator; or system"},
         {"operation", KM_OPT_TEXT, &selection.operations, "LIST",
@@ -186,7 +186,7 @@ enum cli_exit cli_audit_search(void)
         !audit_selection_check(&selection))
         return CLI_USAGE;
     if (identity && strcmp(identity, "system") != 0 && strcmp(identity, KM_ANONYMOUS) != 0 &&
-        !km_parse_who(identity, &role) && !km_audit_is_gateway_client(identity))
+        !km_parse_who(identity, &role))
         return KM_LOG_FAILURE(CLI_USAGE, "--identity must be ROLE/NAME, such as client/app");
     if (filter.request[0] != '\0' && !is_request_id(filter.request))
         return KM_LOG_FAILURE(CLI_USAGE, "--request must be 16 lowercase hexadecimal digits, as in "

@@ -34,7 +34,7 @@ static const char *const events[] = {
 /* clang-format on */
 
 #define ROLE_WORD(name, text) text,
-static const char *const roles[] = {KM_ROLES(ROLE_WORD) "system", KM_ANONYMOUS, NULL};
+static const char *const roles[] = {KM_ROLES(ROLE_WORD) KM_KMIP_WORD, "system", KM_ANONYMOUS, NULL};
 
 /* Copies the first item of `*list`, and advances the list. Returns false after the last item. */
 static bool take_item(const char **list, char ret[KM_AUDIT_FIELD_MAX])

@@ -135,7 +135,7 @@ void audit_print(const struct audit_record *record, bool is_json)
     print_outcome(out, members);
     print_member(out, "from", members, "address", NULL);
     print_member(out, "workload", members, "workload", NULL);
-    print_member(out, "for", members, "on_behalf_of", NULL);
+    print_member(out, "via", members, "gateway", NULL);
     print_member(out, "token", members, "token_label", "token");
     print_objects(out, json_object_get(members, "objects"));
     print_args(out, json_object_get(members, "args"));

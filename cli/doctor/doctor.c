@@ -8,7 +8,6 @@
 #include "cli/doctor/doctor.h"
 
 #include "cli/client/context.h"
-#include "cli/kmip/setup.h"
 #include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -301,7 +300,7 @@ enum cli_exit cli_doctor(void)
         has_views = find_views(&doctor);
     }
 
-    if (!has_views && access(KMIP_DIR "/" KMIP_ENVIRONMENT_FILE, F_OK) == 0)
+    if (!has_views && access(KMIP_DIR "/" KMIP_CERTIFICATE_FILE, F_OK) == 0)
         return KM_LOG_FAILURE(CLI_CONF, "to check the KMIP gateway, " KMIP_DOCTOR_REMEDY, KMIP_DIR);
     if (!has_views)
         return KM_LOG_FAILURE(

@@ -8,6 +8,12 @@
 
 #include "cli/cluster/status.h"
 
+#define KMIP_DIR "/etc/keymoot-kmip" /* as in keymoot-kmip.service */
+#define KMIP_CERTIFICATE_FILE "kmip.pem"
+
+/* A format, which takes the gateway's directory. */
+#define KMIP_DOCTOR_REMEDY "run `runuser -u keymoot-kmip -- keymoot doctor --dir %s`"
+
 #define DOCTOR_PROBES_MAX (2 * KM_SERVERS_MAX) /* the configured servers and the other members */
 
 /* In order of severity. */

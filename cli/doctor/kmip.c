@@ -5,51 +5,72 @@
  */
 #include "cli/doctor/doctor.h"
 
-#include "cli/kmip/ca.h"
-#include "cli/client/login.h"
 #include "agent/kmip/listener.h"
-#include "cli/kmip/setup.h"
 #include "agent/kmip/tls.h"
+#include "cli/client/certificate.h"
+#include "cli/client/login.h"
 #include "cli/pki/pki.h"
-#include "common/util/openssl_cleanup.h"
+#include "common/util/conf.h"
+#include "common/util/log.h"
 #include "common/wire/handshake.h"
 
 #include <openssl/err.h>
 #include <signal.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define DEFAULT_ADDRESS "127.0.0.1:" KMIP_PORT
-#define SETUP_REMEDY \
-    "run `keymoot kmip setup --host NAME` as the gateway's user, with all its names"
+#define ISSUE_REMEDY                                                                          \
+    "run `keymoot kmip issue NAME --ca-dir DIR --host HOST` with all its hosts, and install " \
+    "the new " KMIP_CERTIFICATE_FILE
+
+/* What keymoot-kmip.service reads from the optional kmip.env. */
+struct settings {
+    const char *token;
+    const char *address;
+};
+
+static const struct km_conf_row setting_rows[] = {
+    {"default", "TOKEN", KM_CONF_STRING, .offset = offsetof(struct settings, token)},
+    {"default", "LISTEN", KM_CONF_STRING, .offset = offsetof(struct settings, address)},
+    {0},
+};
+
+/* Writes DIR/NAMESUFFIX and returns `ret`. Exits if the path is too long. */
+static const char *path_of(const char *dir, const char *name, const char *suffix,
+                           char ret[PATH_MAX])
+{
+    if (snprintf(ret, PATH_MAX, "%s/%s%s", dir, name, suffix) >= PATH_MAX)
+        cli_exit(KM_LOG_FAILURE(CLI_USAGE, "the directory's path is too long; choose another"));
+    return ret;
+}
 
 /* Returns NULL unless this machine has a gateway. */
 static const char *find_dir(const struct doctor *doctor)
 {
     char path[PATH_MAX];
 
-    if (access(kmip_path(doctor->dir, KMIP_ENVIRONMENT_FILE, "", path), F_OK) == 0)
+    if (access(path_of(doctor->dir, KMIP_CERTIFICATE_FILE, "", path), F_OK) == 0)
         return doctor->dir;
     if (strcmp(doctor->dir, CLI_CONF_DIR) == 0 &&
-        access(KMIP_DIR "/" KMIP_ENVIRONMENT_FILE, F_OK) == 0)
+        access(KMIP_DIR "/" KMIP_CERTIFICATE_FILE, F_OK) == 0)
         return KMIP_DIR;
     return NULL;
 }
 
-/* `own` is the gateway's certificate. Returns true if it has added a result that needs a remedy. */
-static bool report_status(struct doctor *doctor, const X509 *cert, const char *owner,
-                          const X509 *own)
+/* The servers warn of the clients' certificates. */
+static void check_expiry(struct doctor *doctor, const X509 *own)
 {
-    const char *status =
-        X509_issuer_name_cmp(cert, own) == 0 ? certificate_status(cert) : "from another CA";
+    const char *status = certificate_status(own);
     char end[PKI_TIME_SIZE];
 
     if (strcmp(status, "valid") == 0)
-        return false;
+        return;
 
     doctor_add(doctor, strcmp(status, "expiring") == 0 ? DOCTOR_WARNING : DOCTOR_ERROR,
-               "a certificate of %s is %s (its last day is %.10s)", owner, status,
-               pki_format_time(X509_get0_notAfter(cert), end));
-    return true;
+               "the gateway's certificate is %s (its last day is %.10s)", status,
+               pki_format_time(X509_get0_notAfter(own), end));
+    doctor_remedy(doctor, ISSUE_REMEDY);
 }
 
 /* In TLS 1.3, the gateway proves its certificate before it can refuse a client without one. */
@@ -79,48 +100,36 @@ static void check_listener(struct doctor *doctor, const char *address, const X50
     ERR_clear_error();
 }
 
-static void check_certificates(struct doctor *doctor, const struct key_list *objects, X509 *own)
-{
-    bool has_ca = false;
-
-    for (size_t i = 0; i < objects->n; i++) {
-        KM_CLEANUP(km_x509_freep)
-        X509 *cert = objects->keys[i]->erase_ms == 0 ? certificate_decode(objects->keys[i]) : NULL;
-        struct kmip_client client;
-
-        if (!cert)
-            continue;
-
-        has_ca |= certificate_has_signed(cert, own);
-        if (kmip_client_of(cert, &client) && report_status(doctor, cert, client.name, own))
-            doctor_remedy(doctor, KMIP_RENEWAL_REMEDY, client.name);
-    }
-
-    if (!has_ca) {
-        doctor_add(doctor, DOCTOR_ERROR, "the gateway's CA was replaced, or the policy hides it");
-        doctor_remedy(doctor, SETUP_REMEDY);
-    }
-}
-
-static void check_token(struct doctor *doctor, const char *dir, const char *token, X509 *own)
+/* The servers say that a made-up client is not admitted only to a gateway that may relay. */
+static void check_token(struct doctor *doctor, const char *dir, const char *token)
 {
     static char config[PATH_MAX];
-    const struct key_selector selector = {.wants_certificates = true, .is_by_key = true};
+    static const uint8_t zeros[KM_TLS_KEY_LEN];
+    Kmw__KmipClient client = KMW__KMIP_CLIENT__INIT;
+    Kmw__KmipConnect body = KMW__KMIP_CONNECT__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     struct km_error error = {.reason = "its configuration or its PIN file is unusable"};
-    KM_CLEANUP(key_list_free) struct key_list objects = {0};
     struct login *login = NULL;
     char pin_file[PATH_MAX];
 
-    /* The PIN goes only to the cluster that the unit would use. */
-    cli_options.config = kmip_path(dir, "client.conf", "", config);
+    client.name = (char *)"doctor";
+    client.key = km_bytes(zeros, KM_TLS_KEY_LEN);
+    client.address = km_bytes(zeros, KM_ADDRESS_LEN);
 
-    if (login_open(token, kmip_path(dir, token, ".pin", pin_file), &login) == CLI_OK &&
-        key_try_find(login, &selector, &objects, &error) == CLI_OK) {
-        check_certificates(doctor, &objects, own);
-    } else {
+    /* The PIN goes only to the cluster that the unit would use. */
+    cli_options.config = path_of(dir, "client.conf", "", config);
+
+    if (login_open(token, path_of(dir, token, ".pin", pin_file), &login) == CLI_OK) {
+        login_act_for(&client);
+        (void)login_try_call(login, &request, false /* is_change */, NULL, &error);
+        login_act_for(NULL);
+    }
+
+    if (error.rv != CKR_USER_TYPE_INVALID) {
         doctor_add(doctor, DOCTOR_ERROR, "the gateway cannot use token '%s': %s", token,
                    error.reason);
-        doctor_remedy(doctor, "check %s, %s and the policy", config, pin_file);
+        doctor_remedy(doctor, "check %s and %s, and that the policy allows it `relay`", config,
+                      pin_file);
     }
 
     login_close(login);
@@ -128,40 +137,49 @@ static void check_token(struct doctor *doctor, const char *dir, const char *toke
 
 static void check_gateway(struct doctor *doctor, const char *dir)
 {
-    struct kmip_environment settings;
+    static struct settings settings;
     struct km_error error = {0};
     char path[PATH_MAX];
     SSL_CTX *tls = NULL;
 
-    if (kmip_environment_read(dir, &settings, &error) != KM_OK ||
-        kmip_tls_load(kmip_path(dir, KMIP_CERTIFICATE_FILE, "", path), &tls, &error) != KM_OK) {
+    if (km_file_exists(path_of(dir, "kmip.env", "", path)) &&
+        km_conf_read(path, setting_rows, &settings, &error) != KM_OK) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", error.reason);
-        doctor_remedy(doctor, "move the file away, and " SETUP_REMEDY);
+        doctor_remedy(doctor, "keep only the lines TOKEN=LABEL and LISTEN=HOST:PORT in %s", path);
         return;
     }
 
-    X509 *own = SSL_CTX_get0_certificate(tls);
-    if (report_status(doctor, own, "this gateway", own))
-        doctor_remedy(doctor, SETUP_REMEDY);
+    if (kmip_tls_load(path_of(dir, KMIP_CERTIFICATE_FILE, "", path), &tls, &error) != KM_OK) {
+        doctor_add(doctor, DOCTOR_ERROR, "%s", error.reason);
+        doctor_remedy(doctor, ISSUE_REMEDY);
+        return;
+    }
+
+    const X509 *own = SSL_CTX_get0_certificate(tls);
+    const char *token = settings.token ? settings.token : "kmip";
+
+    check_expiry(doctor, own);
     check_listener(doctor, settings.address ? settings.address : DEFAULT_ADDRESS, own);
-    check_token(doctor, dir, settings.token, own);
+    check_token(doctor, dir, token);
     SSL_CTX_free(tls);
 
     if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK,
-                   "the gateway completes a TLS handshake, its PIN opens token '%s', and no "
-                   "certificate expires soon",
-                   settings.token);
+                   "the gateway completes a TLS handshake, may relay in token '%s', and its "
+                   "certificate does not expire soon",
+                   token);
 }
 
 void doctor_check_kmip(struct doctor *doctor)
 {
     const char *dir = find_dir(doctor);
+    struct stat st;
 
     if (!dir)
         return;
 
-    if (!kmip_is_own_directory(dir)) {
+    /* The gateway's user could link its files to any secret of root. */
+    if (stat(dir, &st) != 0 || st.st_uid != geteuid()) {
         doctor_add(doctor, DOCTOR_SKIPPED, "only the owner of %s can check the gateway", dir);
         doctor_remedy(doctor, KMIP_DOCTOR_REMEDY, dir);
         return;

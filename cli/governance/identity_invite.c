@@ -7,6 +7,7 @@
 
 #include "cli/client/new_token.h"
 #include "cli/core/pin.h"
+#include "cli/governance/identity_admit.h"
 #include "cli/governance/policy_access.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
@@ -18,6 +19,7 @@
 #include <sys/stat.h>
 
 #define FILE_NAME_SIZE 128
+#define DEFAULT_DAYS 30
 
 struct invite_options {
     const char *who;
@@ -238,13 +240,29 @@ static enum cli_exit run(struct invite_options *opt, const char *name)
     return CLI_OK;
 }
 
+static enum cli_exit admit(const struct invite_options *opt, struct admission *admission)
+{
+    if (opt->pin_file || opt->creates_token || opt->out || opt->days != 0 || opt->is_forced ||
+        opt->valid_ms != INVITATION_VALID_DEFAULT_MS)
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "a KMIP client gets no invitation file; give only --token, "
+                              "--certificate, --namespace and --replace");
+
+    admission->who = opt->who;
+    admission->token = opt->token;
+    admission->replaces = opt->may_replace;
+    return identity_admit(admission);
+}
+
 enum cli_exit cli_identity_invite(void)
 {
-    struct invite_options opt = {.valid_ms = INVITATION_VALID_DEFAULT_MS, .days = 30};
+    struct invite_options opt = {.valid_ms = INVITATION_VALID_DEFAULT_MS};
+    struct admission kmip = {0};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.who, "client/NAME", .help = "the application's identity",
-         .is_required = true},
-        {"token", KM_OPT_TEXT, &opt.token, "LABEL", .help = "the application's default token"},
+        {NULL, KM_OPT_TEXT, &opt.who, "ROLE/NAME",
+         .help = "client/NAME for an application, or kmip/NAME", .is_required = true},
+        {"token", KM_OPT_TEXT, &opt.token, "LABEL",
+         .help = "the application's default token, or the KMIP client's only one"},
         {"pin-file", KM_OPT_TEXT, &opt.pin_file, "FILE",
          .help = "deliver that token's user PIN (default with --create-token: a new one)"},
         {"create-token", KM_OPT_FLAG, &opt.creates_token, NULL,
@@ -255,6 +273,10 @@ enum cli_exit cli_identity_invite(void)
          .help = "lifetime of the application's certificates (default: 30)", .min = 1, .max = 365},
         {"replace", KM_OPT_FLAG, &opt.may_replace, NULL,
          .help = "the name may have a key already; enrolling then revokes it"},
+        {"certificate", KM_OPT_PATH, &kmip.certificate_file, "FILE",
+         .help = "a KMIP client's certificate, whose key is admitted at once"},
+        {"namespace", KM_OPT_TEXT, &kmip.name_space, "NAME",
+         .help = "KMIP clients with the same namespace share all keys (default: its name)"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace an existing file"},
         {0},
     };
@@ -262,12 +284,21 @@ enum cli_exit cli_identity_invite(void)
         options,
         "Whoever has the file can become this identity, once, with `keymoot enroll`. A new "
         "invitation withdraws the previous one for the same name. A revoked name can be invited; "
-        "its earlier keys stay revoked. The command requires an officer certificate.",
+        "its earlier keys stay revoked. A KMIP client gets no file, and takes only --token, "
+        "--certificate, --namespace and --replace. The command requires an officer certificate.",
         "client/web-1 --token web --create-token --context prod-officer",
     };
     struct km_identity identity;
 
     cli_parse(&usage);
+    KM_TRY(identity_parse(opt.who, &identity));
+    if (km_is_kmip_client(opt.who))
+        return admit(&opt, &kmip);
+    if (kmip.certificate_file || kmip.name_space)
+        return KM_LOG_FAILURE(CLI_USAGE, "--certificate and --namespace are only for kmip/NAME");
+
+    if (opt.days == 0)
+        opt.days = DEFAULT_DAYS;
     if (!opt.token && (opt.pin_file || opt.creates_token))
         return KM_LOG_FAILURE(CLI_USAGE, "--pin-file and --create-token need --token");
     if (opt.token && (opt.token[0] == '-' || !km_invitation_is_label_valid(opt.token)))
@@ -284,7 +315,6 @@ enum cli_exit cli_identity_invite(void)
         return KM_LOG_FAILURE(CLI_FAILED, "another user could replace the PIN files in this "
                                           "directory; change to one of your own");
 
-    KM_TRY(identity_parse(opt.who, &identity));
     if (identity.role != KM_ROLE_CLIENT)
         return KM_LOG_FAILURE(CLI_USAGE,
                               "only clients can be invited; administrators get their certificates "

@@ -23,6 +23,8 @@ static const struct cli_column columns[] = {
     {"ISSUER", "issuer"},
     {"KEY", "key"},
     {"EXPIRES", "expires"},
+    {"TOKEN", "token"},
+    {"NAMESPACE", "namespace"},
     {"INVITED BY", "invited_by"},
     {"REVOKED BY", "revoked_by"},
     {"REASON", "reason"},
@@ -102,6 +104,8 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
     cli_table_cell(table, "%s", info->is_enrolled || km_is_issuer(info->who) ? "cluster" : "ca");
     cli_table_cell(table, "%s", covers_all_keys ? "all" : key);
     cli_table_time(table, info->expires_s * 1000);
+    cli_table_cell(table, "%s", info->token);
+    cli_table_cell(table, "%s", info->key_namespace);
     cli_table_cell(table, "%s", info->invited_by);
     cli_table_cell(table, "%s", info->revoked_by);
     cli_table_cell(table, "%s", info->reason);

@@ -71,6 +71,8 @@ static void confirm_or_exit(const struct revoke_options *opt)
                  opt->who, opt->key);
     else if (km_is_issuer(opt->who))
         km_print(stdout, "This permanently revokes all workloads of %s.\n", opt->who);
+    else if (km_is_kmip_client(opt->who))
+        km_print(stdout, "This permanently revokes all certificates of %s.\n", opt->who);
     else
         km_print(
             stdout,

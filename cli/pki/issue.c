@@ -235,6 +235,8 @@ enum cli_exit cli_pki_issue(void)
     opt.role = role_name;
     opt.name = slash + 1;
 
+    if (km_is_kmip_client(who))
+        return KM_LOG_FAILURE(CLI_USAGE, "KMIP clients have another CA; use `keymoot kmip issue`");
     if (km_role_parse(opt.role, &role) != KM_OK)
         return KM_LOG_FAILURE(CLI_USAGE, "unknown role '%s': expected one of" ROLES_TEXT, opt.role);
     if (!km_is_name(opt.name))

@@ -71,10 +71,3 @@ uint64_t km_audit_predecessor(const char *line, size_t len)
 
     return last < predecessor ? last : predecessor;
 }
-
-bool km_audit_is_gateway_client(const char *who)
-{
-    static const char prefix[] = "kmip/";
-
-    return strncmp(who, prefix, strlen(prefix)) == 0 && km_is_name(who + strlen(prefix));
-}

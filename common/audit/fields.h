@@ -33,7 +33,4 @@ bool km_audit_is_denial(const json_t *record);
  * "audit.damage" record skips do not count. */
 uint64_t km_audit_predecessor(const char *line, size_t len);
 
-/* True if `who` has the form kmip/NAME, as on_behalf_of must. No identity has that form. */
-bool km_audit_is_gateway_client(const char *who);
-
 #endif

@@ -65,7 +65,7 @@ static bool has_members(const json_t *record, const Kmw__AuditFilter *filter)
     char who[KM_AUDIT_FIELD_MAX];
 
     if (filter->n_identities > 0 &&
-        !has_value(record, "on_behalf_of", filter->identities, filter->n_identities) &&
+        !has_value(record, "gateway", filter->identities, filter->n_identities) &&
         !is_one_of(km_audit_field_who(record, who), filter->identities, filter->n_identities))
         return false;
     if (filter->n_keys > 0 && !involves_key(record, filter))

@@ -20,9 +20,9 @@
 
 /* What never needs approval: reading, using keys, stopping their use, and the daily work that can
  * be undone. A new action is not among these, so an approval for `all` covers it. */
-#define KM_ACTIONS_WITHOUT_APPROVAL                                             \
-    (KM_ACTION_RANGE(SIGN, MODIFY) | KM_ACTION_BIT(KM_ACTION_SUSPEND) |         \
-     KM_ACTION_BIT(KM_ACTION_CREATE_TOKEN) | KM_ACTION_BIT(KM_ACTION_SET_PIN) | \
+#define KM_ACTIONS_WITHOUT_APPROVAL                                            \
+    (KM_ACTION_RANGE(SIGN, MODIFY) | KM_ACTION_BIT(KM_ACTION_SUSPEND) |        \
+     KM_ACTION_BIT(KM_ACTION_CREATE_TOKEN) | KM_ACTION_RANGE(SET_PIN, RELAY) | \
      KM_ACTION_RANGE(CLEAR_ALERT, INSPECT))
 
 #define KM_ACTIONS_TEXT_SIZE (KM_N_ACTIONS * sizeof("revoke-identity"))

@@ -50,10 +50,11 @@ static bool count_who_item(struct km_parser *parser, const struct km_node *node,
                               "uses it), or write ROLE/NAME",
                               node->text);
     if (!group && !is_identity_pattern(node->text))
-        return km_parser_expected(parser, node,
-                                  "a group, " ANYONE ", or ROLE/NAME such as client/web-*, with "
-                                  "the role client, operator, officer or auditor and the name in "
-                                  "lowercase");
+        return km_parser_expected(
+            parser, node,
+            "a group, " ANYONE ", or ROLE/NAME such as client/web-*, with "
+            "the role client, kmip, operator, officer or auditor and the name in "
+            "lowercase");
 
     size_t n = group ? group->n : 1;
     *(size_t *)ret += n;

@@ -36,6 +36,11 @@ const char *km_role_text(enum km_role role)
 
 enum km_err km_role_parse(const char *text, enum km_role *ret)
 {
+    if (strcmp(text, KM_KMIP_WORD) == 0) {
+        *ret = KM_ROLE_CLIENT;
+        return KM_OK;
+    }
+
     for (size_t i = 0; i < N_ROLES; i++) {
         if (strcmp(text, role_texts[i]) == 0) {
             *ret = (enum km_role)i;
@@ -117,6 +122,11 @@ bool km_is_issuer(const char *who)
     return strncmp(who, KM_ISSUER_PREFIX, len) == 0 && km_is_name(who + len);
 }
 
+bool km_is_kmip_client(const char *who)
+{
+    return strncmp(who, KM_KMIP_PREFIX, strlen(KM_KMIP_PREFIX)) == 0;
+}
+
 void km_workload_origin_format(const struct km_workload_origin *origin,
                                char ret[KM_ORIGIN_TEXT_MAX])
 {
@@ -180,8 +190,7 @@ struct km_validity km_validity_of(const X509 *cert)
     return validity;
 }
 
-/* A serial number that is longer than the standard allows is truncated. */
-static void format_serial(const X509 *cert, char ret[KM_SERIAL_MAX])
+void km_serial_format(const X509 *cert, char ret[KM_SERIAL_MAX])
 {
     const ASN1_INTEGER *serial = X509_get0_serialNumber(cert);
 
@@ -233,11 +242,12 @@ enum km_err km_identity_of(X509 *cert, struct km_identity *ret)
     GENERAL_NAMES *names = X509_get_ext_d2i(cert, NID_subject_alt_name, NULL, NULL);
 
     bool is_valid = copy_uri(names, uri) && km_identity_parse(uri, &id) == KM_OK &&
+                    !km_is_kmip_client(id.who) &&
                     seconds_of(X509_get0_notBefore(cert), &id.not_before) &&
                     seconds_of(X509_get0_notAfter(cert), &id.not_after) &&
                     X509_pubkey_digest(cert, EVP_sha256(), id.tls_key, NULL) == 1;
     if (is_valid) {
-        format_serial(cert, id.serial);
+        km_serial_format(cert, id.serial);
         id.is_enrolled = names_enrollment_issuer(cert);
         id.is_workload = id.is_enrolled && read_origin(cert, &id.workload);
         *ret = id;

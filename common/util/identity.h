@@ -36,6 +36,11 @@
 /* What precedes the name of a token issuer in the table of identities. It is not a role. */
 #define KM_ISSUER_PREFIX "issuer/"
 
+/* What precedes the name of a KMIP client. Such an identity has the role of a client, but no
+ * certificate of the cluster can have it: only a gateway speaks for it. */
+#define KM_KMIP_WORD "kmip"
+#define KM_KMIP_PREFIX KM_KMIP_WORD "/"
+
 #define KM_JWT_SKEW_S 60       /* how far the clock of a JWT's issuer may be ahead */
 #define KM_ORIGIN_TEXT_MAX 400 /* bytes of a formatted km_workload_origin, including the NUL */
 
@@ -64,17 +69,18 @@ struct km_identity {
     char cluster[KM_NAME_MAX + 1];
     enum km_role role;
     char name[KM_NAME_MAX + 1];
-    char uri[KM_IDENTITY_MAX];          /* the complete URI */
-    char who[KM_WHO_MAX];               /* the URI's path, such as "client/app" */
-    char serial[KM_SERIAL_MAX];         /* the certificate's serial number in hex, or empty */
-    uint8_t address[KM_ADDRESS_LEN];    /* the connection's source; zeros except on a server */
-    long long not_before;               /* seconds since 1970; 0 if not from a certificate */
-    long long not_after;                /* likewise */
-    uint8_t tls_key[KM_TLS_KEY_LEN];    /* SHA-256 of the subjectPublicKey, or zeros */
-    bool is_enrolled;                   /* the certificate names KM_ENROLLMENT_ISSUER */
-    bool is_anonymous;                  /* there is no certificate; the role is that of a client */
-    bool is_workload;                   /* it was issued for a JWT; unproven if is_anonymous */
-    struct km_workload_origin workload; /* zeros unless is_workload */
+    char uri[KM_IDENTITY_MAX];           /* the complete URI */
+    char who[KM_WHO_MAX];                /* the URI's path, such as "client/app" */
+    char serial[KM_SERIAL_MAX];          /* the certificate's serial number in hex, or empty */
+    uint8_t address[KM_ADDRESS_LEN];     /* the connection's source; zeros except on a server */
+    long long not_before;                /* seconds since 1970; 0 if not from a certificate */
+    long long not_after;                 /* likewise */
+    uint8_t tls_key[KM_TLS_KEY_LEN];     /* SHA-256 of the subjectPublicKey, or zeros */
+    bool is_enrolled;                    /* the certificate names KM_ENROLLMENT_ISSUER */
+    bool is_anonymous;                   /* there is no certificate; the role is that of a client */
+    bool is_workload;                    /* it was issued for a JWT; unproven if is_anonymous */
+    struct km_workload_origin workload;  /* zeros unless is_workload */
+    char key_namespace[KM_NAME_MAX + 1]; /* to which a KMIP client is confined; otherwise empty */
 };
 
 /* Parses `uri`. Each name must satisfy km_is_name. Errors: KM_ERR_IDENTITY. */
@@ -97,6 +103,9 @@ bool km_has_role(const char *who, enum km_role role);
 /* True if `who` has the form issuer/NAME. */
 bool km_is_issuer(const char *who);
 
+/* True if `who`, which is ROLE/NAME or a pattern of that form, begins with KM_KMIP_PREFIX. */
+bool km_is_kmip_client(const char *who);
+
 /* Formats `origin` for a certificate's Netscape comment extension, which km_identity_of reads. */
 void km_workload_origin_format(const struct km_workload_origin *origin,
                                char ret[KM_ORIGIN_TEXT_MAX]);
@@ -104,11 +113,14 @@ void km_workload_origin_format(const struct km_workload_origin *origin,
 /* Returns the role's word, such as "client", as a static string. */
 const char *km_role_text(enum km_role role);
 
-/* Parses a role's word. Errors: KM_ERR_IDENTITY. */
+/* Parses a role's word, or KM_KMIP_WORD as that of a client. Errors: KM_ERR_IDENTITY. */
 enum km_err km_role_parse(const char *text, enum km_role *ret) KM_CHECKED;
 
 /* Formats an address such as km_identity.address. A mapped IPv4 address gets the dotted form. */
 void km_address_format(const uint8_t address[KM_ADDRESS_LEN], char ret[KM_ADDRESS_TEXT_MAX]);
+
+/* Writes the serial number of `cert` in hexadecimal, truncated to the standard's length. */
+void km_serial_format(const X509 *cert, char ret[KM_SERIAL_MAX]);
 
 /* Returns the period of validity of `cert`. A malformed time is 0. */
 struct km_validity km_validity_of(const X509 *cert);

@@ -26,6 +26,9 @@ rules:
   # Each application can create tokens, and do everything in those it owns.
   - {id: own-tokens, who: client/*, allow: all, owner_only: true}
 
+  # A KMIP client that an officer has admitted can do everything in its namespace.
+  - {id: kmip-namespaces, who: kmip/*, allow: all}
+
   # To share a token, name applications and actions. They also need its PIN.
   #- {id: web-signs, who: web, allow: [sign], token: web}
 

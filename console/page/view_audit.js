@@ -94,9 +94,9 @@ function repeatCell({ record, count: n, first_ms: firstMs }) {
 
 function identityCell({ record }) {
   const name = decode(record.identity).replace(/^spiffe:\/\/[^/]*\//, "");
-  const client = decode(record.on_behalf_of);
+  const gateway = decode(record.gateway);
 
-  return name && [identityLink(name), client && [" for ", identityLink(client)]];
+  return name && [identityLink(name), gateway && [" via ", identityLink(gateway)]];
 }
 
 function objectCell({ record }) {

@@ -80,7 +80,7 @@ struct km_audit_event {
     const char *workload;                  /* the pod or job */
     const uint8_t *address;                /* the connection's source; KM_ADDRESS_LEN bytes */
     uint64_t request_id;                   /* as claimed by the client, or 0 */
-    const char *on_behalf_of;              /* as claimed by the client; not verified */
+    const char *gateway;                   /* of a KMIP client, as ROLE/NAME */
     const char *program;                   /* as claimed by the client; not verified */
     uint32_t uid;                          /* as claimed by the client; not verified */
     const char *operation;                 /* such as "use.sign" */
@@ -133,11 +133,9 @@ bool km_audit_is_synchronous(const struct km_audit *audit);
 bool km_audit_admits(const struct km_audit *audit, enum km_audit_priority priority,
                      struct km_error *error);
 
-/* True if the caller must refuse a request, because `identity`, or its client `on_behalf_of` (may
- * be empty), has used up its share of the log. The arguments are those of the request's
- * km_audit_event. */
-bool km_audit_is_over_share(struct km_audit *audit, const char *identity, const char *on_behalf_of,
-                            bool may_summarize);
+/* True if the caller must refuse a request, because `identity` has used up its share of the log.
+ * The arguments are those of the request's km_audit_event. */
+bool km_audit_is_over_share(struct km_audit *audit, const char *identity, bool may_summarize);
 
 /* Queues one record, and waits until it is durable if event->wait requires that. A refusal is an
  * event whose rv is not CKR_OK or whose outcome is not "answer". An event that has a budget is only

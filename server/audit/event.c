@@ -192,7 +192,7 @@ static void put_caller(struct out *out, const struct km_audit_event *event)
     put_text(out, "serial", event->serial);
     put_text(out, "issuer", event->issuer);
     put_text(out, "workload", event->workload);
-    put_text(out, "on_behalf_of", event->on_behalf_of);
+    put_text(out, "gateway", event->gateway);
     put_text(out, "address", address);
     put_text(out, "user", event->user);
     put_text(out, "program", event->program);

@@ -52,7 +52,7 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
     COPY_TEXT(ret->serial, event->serial);
     COPY_TEXT(ret->workload.issuer, event->issuer);
     COPY_TEXT(ret->workload.description, event->workload);
-    COPY_TEXT(ret->on_behalf_of, event->on_behalf_of);
+    COPY_TEXT(ret->gateway, event->gateway);
     COPY_TEXT(ret->operation, event->operation);
     COPY_TEXT(ret->token_label, event->token_label);
     COPY_TEXT(ret->outcome, event->outcome);
@@ -73,12 +73,10 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
 }
 
 /* Each group has its own limit, so that a caller cannot displace what officers look for. */
-enum group { DENIAL_OF_KEY, USE_OF_TOKEN_KEY, GATEWAY_CLIENT, OTHER };
+enum group { DENIAL_OF_KEY, USE_OF_TOKEN_KEY, OTHER };
 
 static enum group group_of(const struct km_audit_refusal *refusal)
 {
-    if (refusal->on_behalf_of[0] != '\0')
-        return GATEWAY_CLIENT;
     if (!refusal->has_key || refusal->is_session_key)
         return OTHER;
     if (refusal->is_denied)
@@ -162,14 +160,6 @@ static struct km_audit_refusal_kind *kind_of(struct km_audit_kinds *kinds,
     struct km_audit_refusal_kind *kind =
         find_or_add(kinds, event, KM_AUDIT_KINDS_PER_IDENTITY, TABLE_MAX_DETAILED);
 
-    /* The caller chooses on_behalf_of, so give that up before the key and the operation. */
-    if (!kind && event->on_behalf_of && event->on_behalf_of[0] != '\0') {
-        struct km_audit_event own = *event;
-
-        own.on_behalf_of = NULL;
-        kind = find_or_add(kinds, &own, KM_AUDIT_KINDS_PER_IDENTITY, TABLE_MAX_DETAILED);
-    }
-
     return kind ? kind : general_kind_of(kinds, event, 2 * KM_AUDIT_KINDS_PER_IDENTITY);
 }
 
@@ -231,7 +221,7 @@ bool km_audit_refusals_next(struct km_audit_kinds *kinds, size_t *i, struct km_a
         .serial = refusal->serial,
         .issuer = refusal->workload.issuer,
         .workload = refusal->workload.description,
-        .on_behalf_of = refusal->on_behalf_of,
+        .gateway = refusal->gateway,
         .address = refusal->address,
         .operation = refusal->operation,
         .token = refusal->has_token ? refusal->token : NULL,

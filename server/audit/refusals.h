@@ -18,7 +18,7 @@ struct km_audit_refusal {
     char identity[KM_IDENTITY_MAX];
     char serial[KM_SERIAL_MAX];
     struct km_workload_origin workload; /* only the issuer and the description */
-    char on_behalf_of[KM_WHO_MAX];
+    char gateway[KM_WHO_MAX];
     uint8_t address[KM_ADDRESS_LEN];
     char operation[32];
     bool has_token;

@@ -23,7 +23,6 @@
 
 /* A bucket counts fractions of its size, because the log's limit varies with the disk's space. */
 #define BUCKET_UNITS (UINT64_C(1) << 32)
-#define CLIENT_UNITS (BUCKET_UNITS / 4 * 3) /* the rest is kept for the gateway's other clients */
 
 /* A record that repeats one within this distance compresses by more than this factor. */
 #define REPEAT_DISTANCE_BYTES (256 * 1024)
@@ -48,15 +47,6 @@ static struct km_rate bucket_of(const struct km_audit *audit, const char *identi
 {
     return (struct km_rate){identity, "audit bytes", BUCKET_UNITS,
                             audit->limits.protect_ms / BUCKETS_PER_PERIOD};
-}
-
-/* A gateway's client has its own bucket, which is discarded once it has drained. Each record also
- * counts in the gateway's bucket, so a gateway cannot enlarge its share by making up clients. */
-static struct km_rate client_bucket_of(struct km_rate gateway, const char *on_behalf_of)
-{
-    gateway.rule = on_behalf_of;
-    gateway.count = CLIENT_UNITS;
-    return gateway;
 }
 
 /* `when_full: stop` and `audit = each` both promise a record of each request. */
@@ -120,17 +110,13 @@ void km_audit_share_charge(struct km_audit *audit, const struct km_audit_event *
         return;
 
     struct km_rate bucket = bucket_of(audit, event->identity);
-    struct km_rate client = client_bucket_of(bucket, event->on_behalf_of);
     uint64_t bucket_bytes = audit->log->limit_bytes / BUCKETS_PER_LOG + 1;
     uint64_t units = estimate_bytes(audit, json, len) * BUCKET_UNITS / bucket_bytes + 1;
 
     km_rate_add(audit->refusals.budgets, &bucket, MIN(units, BUCKET_UNITS), km_now_ms());
-    if (event->on_behalf_of && event->on_behalf_of[0] != '\0')
-        km_rate_add(audit->refusals.budgets, &client, MIN(units, CLIENT_UNITS), km_now_ms());
 }
 
-bool km_audit_is_over_share(struct km_audit *audit, const char *identity, const char *on_behalf_of,
-                            bool may_summarize)
+bool km_audit_is_over_share(struct km_audit *audit, const char *identity, bool may_summarize)
 {
     if (!is_rationed(audit))
         return false;
@@ -140,16 +126,8 @@ bool km_audit_is_over_share(struct km_audit *audit, const char *identity, const 
     bool is_exempt = audit->limits.protect_ms == 0 || (may_summarize && allows_summaries(audit));
     pthread_mutex_unlock(&audit->lock);
 
-    if (is_exempt)
-        return false;
-
-    struct km_rate client = client_bucket_of(bucket, on_behalf_of);
-    uint64_t limit = BUCKET_UNITS;
-
-    /* A busy client loses only the last quarter, so it is served while its gateway has room. */
-    if (km_rate_level(audit->refusals.budgets, &client, km_now_ms()) >= CLIENT_UNITS)
-        limit = CLIENT_UNITS;
-    return km_rate_level(audit->refusals.budgets, &bucket, km_now_ms()) >= limit;
+    return !is_exempt &&
+           km_rate_level(audit->refusals.budgets, &bucket, km_now_ms()) >= BUCKET_UNITS;
 }
 
 void km_audit_share_measure(struct km_audit *audit, uint64_t protect_ms)

@@ -10,6 +10,7 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/policy/action.h"
 #include "common/util/array.h"
+#include "common/util/sanitize.h"
 #include "common/util/try.h"
 #include "server/policy/attributes.h"
 #include "server/policy/key_class.h"
@@ -188,6 +189,42 @@ static struct km_decision check_officer(const struct km_policy_request *request)
                        "an officer must give both keys of a pair the same label");
 
     return KM_ALLOW;
+}
+
+/* True if `object` is NULL, or is a private token key with the label NAME_SPACE/NAME. */
+static bool stays_within(const char *name_space, const Kml__Metadata *object)
+{
+    if (!object)
+        return true;
+
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+
+    return object->class_ == CKO_SECRET_KEY && object->is_private && !object->is_session && label &&
+           km_is_in_namespace(*label, name_space);
+}
+
+/* A KMIP client reaches only the keys of its namespace, whatever the policy allows it. */
+static struct km_decision check_namespace(const struct km_policy_request *request)
+{
+    const struct km_policy_object *named[] = {request->key, request->other, request->target};
+    const char *name_space = request->identity->key_namespace;
+    bool is_within = true;
+
+    if (name_space[0] == '\0')
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < KM_COUNT(named); i++)
+        is_within &= !named[i] || stays_within(name_space, named[i]->metadata);
+    for (size_t i = 0; i < request->n_drafts; i++)
+        is_within &= stays_within(name_space, request->drafts[i]);
+    for (size_t i = 0; i < request->effects->n; i++)
+        if (!request->effects->items[i].is_implied)
+            is_within &= stays_within(name_space, request->effects->items[i].metadata);
+
+    if (is_within)
+        return KM_ALLOW;
+    return KM_DENY(CKR_ACTION_PROHIBITED, "namespace",
+                   "a KMIP client can use only the private keys of its own namespace");
 }
 
 /* --- keys --- */
@@ -619,6 +656,7 @@ struct km_decision km_policy_decide(const struct km_policy *policy,
 
     struct km_decision decision = km_rules_decide(policy, request, now_ms);
     KM_RETURN_IF_DENIED(decision);
+    KM_RETURN_IF_DENIED(check_namespace(request));
     KM_RETURN_IF_DENIED(check_destruction(policy, request));
     KM_RETURN_IF_DENIED(check_keys(policy, request, now_ms));
 

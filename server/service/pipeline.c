@@ -3,7 +3,8 @@
  * The request pipeline. Any caller can send any bytes, so every request takes this route:
  *
  *   decode        bounded and strict
- *   authenticate  the certificate is not revoked, and its role may ask for the operation at all
+ *   authenticate  the certificate is not revoked, and its role may ask for the operation at all;
+ *                 a gateway's KMIP client becomes the caller
  *   validate      the operation's fields and the mechanism's parameters
  *   synchronize   this server has a lease and is as up to date as the request requires
  *   resolve       token, login and keys are looked up and verified; new objects are drafted
@@ -21,7 +22,6 @@
  */
 #include "server/service/pipeline.h"
 
-#include "common/audit/fields.h"
 #include "common/client/client.h"
 #include "common/crypto/mech_param.h"
 #include "common/util/clock.h"
@@ -33,6 +33,7 @@
 #include "server/service/call/statistics.h"
 #include "server/service/governance/alert_rules.h"
 #include "server/service/governance/approval.h"
+#include "server/service/governance/gateway.h"
 #include "server/service/governance/rate_limit.h"
 #include "server/service/objects/authorize.h"
 #include "server/service/objects/recheck.h"
@@ -59,6 +60,7 @@
 #define URGENT KM_ROW_URGENT
 #define NO_LEASE KM_ROW_NO_LEASE
 #define DRY_RUN KM_ROW_DRY_RUN
+#define KMIP KM_ROW_KMIP
 static const struct km_op_row rows[] = {
 #define KM_OP(op, name, operation, kind, flags, functions)                                     \
     {KMW__REQUEST__OP_##op, name, KM_OPERATION_##operation, KM_KIND_##kind, flags, &functions, \
@@ -85,8 +87,6 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
     if (call->in->version != KM_WIRE_VERSION)
         return km_call_rv(call, CKR_DEVICE_ERROR,
                           "this server does not support the request's protocol version");
-    if (call->in->on_behalf_of[0] != '\0' && !km_audit_is_gateway_client(call->in->on_behalf_of))
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "on_behalf_of must have the form kmip/NAME");
 
     for (size_t i = 0; i < KM_N_OPS; i++)
         if (rows[i].op == call->in->op_case)
@@ -154,6 +154,9 @@ static enum km_flow authenticate(struct km_call *call)
     call->access.has_valid_certificate = !identity->is_anonymous;
 
     KM_STEP(check_role(call, call->row->name));
+    if (call->in->kmip_client)
+        KM_STEP(km_gateway_assume_client(call));
+
     call->access.is_authenticated = true;
     return KM_FLOW_CONTINUE;
 }
@@ -267,6 +270,8 @@ static enum km_flow resolve_token(struct km_call *call)
 {
     if (call->row->flags & KM_ROW_TOKEN)
         KM_STEP(km_resolve_token(call));
+    if (call->resolved.has_token && km_call_gateway(call)) /* the policy may be newer by now */
+        KM_STEP(km_gateway_authorize(call, &call->resolved.token));
 
     if (!call->resolved.has_token || !call->resolved.token.is_strict)
         return KM_FLOW_CONTINUE;

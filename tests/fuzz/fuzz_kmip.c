@@ -200,9 +200,7 @@ static void answer(const uint8_t *data, size_t len)
 {
     static uint8_t buffer[KMIP_RESPONSE_MAX];
     struct ttlv_writer out = {.data = buffer, .size = sizeof(buffer)};
-    struct kmip_limits limits = {0};
-    struct kmip_caller caller = {
-        .name_space = NAMESPACE, .limits = &limits, .on_result = on_result};
+    struct kmip_caller caller = {.name_space = NAMESPACE, .on_result = on_result};
     uint8_t *request = fuzz_copy(data, len);
 
     n_results = 0;

@@ -217,6 +217,7 @@ static const char *const commands[] = {
     "alert_raise { reports { alert { " ALERT "} networks: 32 } reports { alert { " ALERT "} } }",
     "alert_clear { who: 'client/alice' id: 1 }",
     "identity_seen { sightings { credential { " ANA "} serial: '01' not_after_s: 9 } }",
+    "actor { " ANA "} kmip_admit { who: 'kmip/db' key: " INVITED "token: 'a' key_namespace: 'db' }",
     "actor { " ANA "} identity_invite { who: 'client/web' key: " INVITED "valid_s: 60 days: 1 }",
     "actor { who: 'client/web' key: " INVITED "is_enrolled: 1 } "
     "identity_enroll { key: 32 serial: '02' not_after_s: 9 }",

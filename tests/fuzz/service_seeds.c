@@ -420,7 +420,6 @@ static void seed_objects(void)
     send_request(user, PLAIN,
                  "object_find { key_namespace: 'ceph' template { CKA_LABEL: 'ceph/key' } }");
     send_request(user, CHANGE | LAST,
-                 "on_behalf_of: 'kmip/ceph' "
                  "object_set { key { id: $id.aes } template { CKA_KEYMOOT_REVOCATION: 2 } }");
 
     send_request(user, CHANGE | LAST,
@@ -681,6 +680,10 @@ static void seed_administration(void)
 
     send_request(officer, CHANGE,
                  "identity_invite { who: 'client/web' valid_s: 60 days: 1 " PUBLIC_KEY "}");
+    send_request(officer, CHANGE,
+                 "kmip_admit { client { name: 'ceph' key: 32 } not_after_s: 4000000000 "
+                 "token: 'kmip' key_namespace: 'ceph' }");
+    send_request(user, PLAIN, "kmip_client { name: 'ceph' key: 32 address: 16 } kmip_connect {}");
     send_request(officer, CHANGE, "identity_revoke { who: 'client/web' }");
     send_request(officer, CHANGE, "identity_revoke { who: 'officer/eve' reason: 'stolen' }");
     send_request(admin, LAST, "identity_list { after: 'client/a' }");

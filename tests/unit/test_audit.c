@@ -648,52 +648,6 @@ static void stop_warns_and_then_refuses_only_applications(void **state)
     assert_true(km_audit_admits(audit, KM_AUDIT_APPLICATION, NULL));
 }
 
-/* Charges a gateway's client with `n` sixteenths of the gateway's share. */
-static void charge_client(const char *client, unsigned n)
-{
-    static const char record[4 * KIB];
-    const struct km_audit_event event = {.identity = "gateway", .on_behalf_of = client};
-    size_t len = audit->log->limit_bytes / 16 / 16;
-
-    assert_true(len <= sizeof(record));
-    pthread_mutex_lock(&audit->lock);
-    for (unsigned i = 0; i < n; i++)
-        km_audit_share_charge(audit, &event, record, len);
-    pthread_mutex_unlock(&audit->lock);
-}
-
-static bool is_served(const char *client)
-{
-    return !km_audit_is_over_share(audit, "gateway", client, false /* may_summarize */);
-}
-
-static void a_busy_client_loses_only_the_last_quarter_of_its_gateways_share(void **state)
-{
-    (void)state;
-    limits.protect_ms = 7 * KM_DAY_MS;
-    open_log();
-    maintain_in(0);
-    while (audit->log->bytes <= audit->log->limit_bytes / 2)
-        put(150);
-
-    charge_client("busy", 13);
-    assert_false(is_served("busy"));
-    assert_true(is_served("quiet"));
-
-    /* The gateway's bucket drains faster than the client's. Lower it alone, to 11/16. */
-    const struct km_rate gateway = {"gateway", "audit bytes", UINT64_C(1) << 32,
-                                    limits.protect_ms / 4};
-    km_rate_uncount(audit->refusals.budgets, &gateway, gateway.count / 16 * 2);
-    assert_true(is_served("busy"));
-
-    charge_client("other", 2);
-    assert_false(is_served("busy"));
-    assert_true(is_served("other"));
-
-    charge_client("other", 4);
-    assert_false(is_served("quiet"));
-}
-
 /* --- copies --- */
 
 static void a_copy_accepts_only_the_continuation_of_its_chain(void **state)
@@ -995,7 +949,6 @@ int main(void)
         TEST(a_burst_of_records_does_not_postpone_the_quota),
         TEST(lower_limits_are_recorded_and_erase_no_fresh_record),
         TEST(stop_warns_and_then_refuses_only_applications),
-        TEST(a_busy_client_loses_only_the_last_quarter_of_its_gateways_share),
         TEST(a_copy_accepts_only_the_continuation_of_its_chain),
         TEST(a_flooding_server_evicts_only_its_own_records),
         TEST(a_rebuilt_server_keeps_the_old_log_as_a_copy),

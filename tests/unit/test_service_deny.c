@@ -314,6 +314,17 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->identity_invite->days = 1;
         return request;
 
+    case KMW__REQUEST__OP_KMIP_ADMIT: {
+        static Kmw__KmipClient client = KMW__KMIP_CLIENT__INIT;
+        static const uint8_t fingerprint[KM_TLS_KEY_LEN];
+
+        client.name = request->kmip_admit->token = request->kmip_admit->key_namespace = (char *)"db";
+        client.key = km_bytes(fingerprint, sizeof(fingerprint));
+        request->kmip_admit->client = &client;
+        request->kmip_admit->not_after_s = UINT32_MAX;
+        return request;
+    }
+
     case KMW__REQUEST__OP_IDENTITY_EXCHANGE:
         request->identity_exchange->jwt = km_text_bytes(SAMPLE_JWT);
         return request;

@@ -216,7 +216,7 @@ static void describe(const struct km_call *call, struct record *ret)
         call->access.is_authenticated ? km_operation_name(call->parsed.operation) : call->row->name;
     event->request_id = call->in->id;
     event->token_label = token ? token->label : NULL;
-    event->on_behalf_of = call->in->on_behalf_of;
+    event->gateway = km_call_gateway(call) ? call->peer->who : NULL;
     event->program = call->in->program;
     event->uid = call->in->uid;
 
@@ -428,7 +428,6 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     /* Whoever has the master key can make up any number of names, so they share one budget. */
     if (km_caller_is_unlisted(call)) {
         event->identity = KM_ANONYMOUS;
-        event->on_behalf_of = NULL;
         record.args[event->n_args++] =
             (struct km_audit_arg){.name = "claimed", .text = call->identity->who};
     }

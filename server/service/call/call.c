@@ -26,6 +26,7 @@ struct km_call *km_call_new(struct km_service *service, const struct km_identity
     km_arena_init(&call->arena);
     kmw__reply__init(&call->out);
     call->service = service;
+    call->peer = identity;
     call->identity = identity;
     return call;
 }
@@ -40,6 +41,9 @@ void km_call_free(struct km_call *call)
 void km_call_reset(struct km_call *call)
 {
     km_call_clean(call);
+
+    if (km_call_gateway(call))
+        call->identity = call->peer;
 
     call->policies = NULL;
     call->policy = NULL;
@@ -109,6 +113,11 @@ bool km_call_is_so(const struct km_call *call)
 bool km_call_is_officer(const struct km_call *call)
 {
     return call->identity->role == KM_ROLE_OFFICER;
+}
+
+const struct km_identity *km_call_gateway(const struct km_call *call)
+{
+    return km_is_kmip_client(call->identity->who) ? call->peer : NULL;
 }
 
 bool km_call_is_dry_run(const struct km_call *call)

@@ -162,8 +162,9 @@ struct km_call {
     const struct km_op_row *row;       /* NULL: the request could not be decoded */
     struct km_client_request *request; /* NULL: from km_service_call, or a member of a batch */
     bool is_in_batch;
-    struct km_batch *batch; /* set while a member of a batch runs on a pool */
-    const struct km_identity *identity;
+    struct km_batch *batch;             /* set while a member of a batch runs on a pool */
+    const struct km_identity *peer;     /* the holder of the connection's certificate */
+    const struct km_identity *identity; /* the caller: `peer`, or a workload or a KMIP client */
     Kmw__Request *in;
     int64_t received_ms;
     int64_t received_us; /* from km_now_us */
@@ -241,6 +242,9 @@ bool km_call_is_so(const struct km_call *call);
 
 /* True if the caller has an officer's certificate. */
 bool km_call_is_officer(const struct km_call *call);
+
+/* Returns the gateway that speaks for the caller, or NULL unless that is a KMIP client. */
+const struct km_identity *km_call_gateway(const struct km_call *call);
 
 /* True if the request only asks whether its change would be made. */
 bool km_call_is_dry_run(const struct km_call *call);

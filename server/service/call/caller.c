@@ -86,8 +86,32 @@ enum km_flow km_caller_deny_suspended(struct km_call *call)
                 "identity list`, and can resume it");
 }
 
+/* The result tells the gateway to close the connection, and so differs from that for its own
+ * certificate. */
+static enum km_flow check_kmip_client(struct km_call *call)
+{
+    const enum km_standing standing = standing_of(call->service, call->identity);
+    struct km_decision denial = {.rv = CKR_USER_TYPE_INVALID};
+
+    if (standing == KM_STANDING_SUSPENDED) {
+        denial.rule = "suspended";
+        denial.reason = "this client is suspended; an officer sees why in `keymoot identity list`";
+    } else if (standing != KM_STANDING_ACTIVE) {
+        denial.rule = "revoked";
+        denial.reason =
+            "this certificate is revoked; an officer sees why in `keymoot identity list`";
+    } else if (km_call_time_ms(call) / 1000 > (uint64_t)call->identity->not_after) {
+        denial.rule = "not-admitted";
+        denial.reason = "this client's admission has expired; an officer admits a new certificate "
+                        "with `keymoot identity invite`";
+    }
+
+    return denial.rule ? km_call_deny(call, &denial) : KM_FLOW_CONTINUE;
+}
+
 enum km_flow km_caller_check_standing(struct km_call *call)
 {
+    const struct km_identity *gateway = km_call_gateway(call);
     bool has_lease = km_replica_has_lease(call->service->replica);
 
     if (call->identity->is_anonymous && call->identity->is_workload)
@@ -95,9 +119,9 @@ enum km_flow km_caller_check_standing(struct km_call *call)
     if (call->identity->is_anonymous && !(call->row->flags & KM_ROW_ANONYMOUS))
         return km_call_rv(call, CKR_FUNCTION_REJECTED, "this operation requires a certificate");
 
-    switch (standing_of(call->service, call->identity)) {
+    switch (standing_of(call->service, gateway ? gateway : call->identity)) {
     case KM_STANDING_ACTIVE:
-        return KM_FLOW_CONTINUE;
+        return gateway ? check_kmip_client(call) : KM_FLOW_CONTINUE;
 
     case KM_STANDING_SUSPENDED:
         /* Otherwise one officer could prevent every vote by suspending the others. */

@@ -41,6 +41,8 @@ enum km_row_flag {
     /* Accepts Request.dry_run, which skips approval. So until its handler calls
      * km_call_audit_proposal, it must neither change anything nor use a key or a PIN. */
     KM_ROW_DRY_RUN = 1 << 13,
+
+    KM_ROW_KMIP = 1 << 14, /* is open to a KMIP client, through its gateway */
 };
 
 /* The index of each operation in dispatch.def. */

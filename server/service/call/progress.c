@@ -164,7 +164,7 @@ enum km_flow km_progress_poll(struct km_call *poll)
     for (struct km_call *call = LIST_FIRST(&progress->calls); call;
          call = LIST_NEXT(call, progress.link)) {
         if (call->in->progress_id != poll->in->progress->id ||
-            strcmp(call->identity->uri, poll->identity->uri) != 0)
+            strcmp(call->peer->uri, poll->peer->uri) != 0)
             continue;
         if (has_expired(call, now) || !can_deliver(call))
             continue;

@@ -138,7 +138,6 @@ static void bind_request(struct km_subject *subject)
     km_subject_bind(subject, fields, len);
     km_subject_bind(subject, call->identity->uri, strlen(call->identity->uri));
     km_subject_bind(subject, call->identity->tls_key, KM_TLS_KEY_LEN);
-    km_subject_bind(subject, call->in->on_behalf_of, strlen(call->in->on_behalf_of));
     km_subject_bind(subject, call->resolved.token.id, call->resolved.has_token ? KM_ID_LEN : 0);
     km_subject_bind(subject, versions, sizeof(versions));
 }
@@ -194,9 +193,6 @@ static enum km_flow build(struct km_subject *subject)
 
     if (subject->refusal)
         return km_call_refuse(call, KM_FAILURE(OTHER), CKR_ARGUMENTS_BAD, subject->refusal);
-
-    if (call->in->on_behalf_of[0] != '\0')
-        km_subject_say(subject, "the requester says that it acts for %s", call->in->on_behalf_of);
 
     list_rules(subject);
     bind_request(subject);

@@ -165,8 +165,7 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
                             call->parsed.operation == KM_OPERATION_IDENTITY_EXCHANGE;
 
     if (!call->parsed.is_audited || call->identity->role == KM_ROLE_SERVER ||
-        !km_audit_is_over_share(call->service->audit, call->identity->uri, call->in->on_behalf_of,
-                                proposes_nothing))
+        !km_audit_is_over_share(call->service->audit, call->identity->uri, proposes_nothing))
         return KM_FLOW_CONTINUE;
 
     /* An officer must still be able to vote, to revoke an identity and to raise the quota. An

@@ -170,11 +170,14 @@ static enum km_flow submit(struct km_call *call, Kml__Command *command, const Km
 {
     Kml__Result *result = NULL;
     Kml__Credential actor = km_credential_of(call->identity);
+    Kml__Credential gateway = km_credential_of(call->peer);
     Kml__Quota quota = km_call_quota(call);
     Kml__Command attributed = *command;
 
     attributed.actor = &actor;
     attributed.quota = &quota;
+    if (km_call_gateway(call))
+        attributed.gateway = &gateway;
 
     enum km_err err = replicate(call, &attributed, &result);
 

@@ -83,7 +83,9 @@ enum km_flow km_resolve_token(struct km_call *call)
     if (decision.rv != CKR_OK && decision.rule) {
         call->audit.is_token_hidden = true;
         KM_STEP(km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL));
-        decision.rv = CKR_TOKEN_NOT_PRESENT;
+
+        /* A gateway would log in again if it were told that its token is gone. */
+        decision.rv = km_call_gateway(call) ? CKR_ACTION_PROHIBITED : CKR_TOKEN_NOT_PRESENT;
         return km_call_deny(call, &decision);
     }
 
@@ -96,11 +98,11 @@ enum km_flow km_resolve_token(struct km_call *call)
 
 bool km_resolve_is_pin_waived(const struct km_call *call, const struct km_token *token)
 {
-    if (!call->identity->is_workload || !token->has_user_pin)
+    if (!call->peer->is_workload || !token->has_user_pin)
         return false;
 
     const struct km_workload_rule *rule =
-        km_workload_find_rule(call->policy, call->identity->workload.binding);
+        km_workload_find_rule(call->policy, call->peer->workload.binding);
     return rule && km_patterns_match(&rule->without_pin, token->label);
 }
 
@@ -122,12 +124,12 @@ static void resolve_waiver(struct km_call *call, struct km_error *error)
 
     /* Replicas share a name, so the certificate's key keeps their private session objects apart. */
     *ticket = (struct km_ticket){.user_type = CKU_USER, .instance = call->resolved.token.instance};
-    memcpy(&ticket->epoch, call->identity->tls_key, sizeof(ticket->epoch));
+    memcpy(&ticket->epoch, call->peer->tls_key, sizeof(ticket->epoch));
 }
 
 static bool is_ticket_valid(const struct km_call *call, bool *ret_is_ahead, struct km_error *error)
 {
-    return km_ticket_is_valid(&call->resolved.ticket, &call->resolved.token, call->identity->uri,
+    return km_ticket_is_valid(&call->resolved.ticket, &call->resolved.token, call->peer->uri,
                               ret_is_ahead, error);
 }
 

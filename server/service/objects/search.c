@@ -273,6 +273,16 @@ enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
     if (template)
         build_query(template, &query);
 
+    /* An empty result would make a client create keys after it was moved to another namespace. */
+    if (km_call_gateway(call) &&
+        (call->in->op_case != KMW__REQUEST__OP_OBJECT_FIND ||
+         strcmp(call->in->object_find->key_namespace, call->identity->key_namespace) != 0))
+        return km_call_deny(call, &(struct km_decision){
+                                      .rv = CKR_USER_TYPE_INVALID,
+                                      .rule = "namespace",
+                                      .reason = "this is not the client's namespace; connect again",
+                                  });
+
     if (call->in->op_case == KMW__REQUEST__OP_OBJECT_FIND &&
         call->in->object_find->key_namespace[0] != '\0') {
         query.key_namespace = call->in->object_find->key_namespace;

@@ -128,7 +128,7 @@ static bool survey_identity(void *arg, ProtobufCBinaryData key, const void *valu
         return true;
 
     /* The CA's own warning covers the certificates that end with it. */
-    if (survey->ca_end_s != 0 && end_s >= survey->ca_end_s)
+    if (survey->ca_end_s != 0 && end_s >= survey->ca_end_s && !km_is_kmip_client(record->who))
         return true;
 
     bool is_closer = is_expired ? end_s > group->end_s : end_s < group->end_s;

@@ -313,6 +313,9 @@ bool km_identity_check_actor(const struct km_state *state, struct km_outcome *re
     const Kml__Credential *actor = state->command->actor;
     enum km_standing standing = actor ? km_identity_standing(state, actor) : KM_STANDING_ACTIVE;
 
+    if (standing == KM_STANDING_ACTIVE && state->command->gateway)
+        standing = km_identity_standing(state, state->command->gateway);
+
     if (standing == KM_STANDING_ACTIVE || standing == KM_STANDING_INVITED ||
         standing == KM_STANDING_JOINING)
         return true;
@@ -554,6 +557,75 @@ bool km_apply_identity_enroll(struct km_state *state, const Kml__IdentityEnroll 
 
     invitation.used_by = body->key;
     draft.record.invitation = &invitation;
+    return draft_commit(state, &draft);
+}
+
+/* A second key is for a renewal, so a mistaken name must not give a client two namespaces. */
+static bool may_admit(const Kml__Identity *record, const Kml__KmipAdmit *body,
+                      struct km_outcome *ret)
+{
+    const Kml__IdentityKey *known = km_identity_key(record, body->key);
+
+    if (known && known->revocation)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "this key of %s is revoked; issue a certificate for a new key", body->who);
+
+    for (size_t i = 0; i < record->n_keys && !body->replaces; i++) {
+        const Kml__IdentityKey *other = record->keys[i];
+
+        if (!other->revocation && (strcmp(other->token, body->token) != 0 ||
+                                   strcmp(other->key_namespace, body->key_namespace) != 0))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "%s is admitted to namespace '%s' of token '%s'; keep those, "
+                             "choose another name, or add --replace to revoke its other keys",
+                             body->who, other->key_namespace, other->token);
+    }
+
+    return true;
+}
+
+bool km_apply_kmip_admit(struct km_state *state, const Kml__KmipAdmit *body, struct km_outcome *ret)
+{
+    Kml__IdentityRevocation replacement = KML__IDENTITY_REVOCATION__INIT;
+    struct draft draft;
+
+    if (!is_well_formed(state->command->actor) || !km_text_fits(body->who, KM_WHO_MAX - 1) ||
+        !km_is_kmip_client(body->who) || body->key.len != KM_TLS_KEY_LEN ||
+        strlen(body->serial) >= KM_SERIAL_MAX || !km_text_fits(body->token, KM_NAME_MAX) ||
+        !km_text_fits(body->key_namespace, KM_NAME_MAX))
+        return refuse_malformed(ret);
+
+    draft_begin(state, body->who, &draft);
+    if (!check_quota(state, body->who, ret) || !may_admit(&draft.record, body, ret))
+        return false;
+
+    replacement.by = state->command->actor->who;
+    replacement.reason = (char *)"replaced by another certificate";
+    replacement.time_ms = state->time_ms;
+    for (size_t i = 0; i < draft.record.n_keys && body->replaces; i++)
+        if (!draft.keys[i].revocation)
+            draft.keys[i].revocation = &replacement;
+
+    Kml__IdentityKey *entry = draft_key(&draft, body->key);
+    if (!entry)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "%s has %d keys already; revoke those that it no longer uses", body->who,
+                         KM_IDENTITY_KEYS_MAX);
+    if (ret->trial)
+        return true;
+
+    /* This removes records only if the client has none, so the draft borrows from none of them. */
+    if (!make_room(state, body->who, ret))
+        return false;
+
+    entry->revocation = NULL; /* `replaces` spares the admitted key */
+    entry->is_enrolled = true;
+    entry->serial = body->serial;
+    entry->not_before_s = body->not_before_s;
+    entry->not_after_s = body->not_after_s;
+    entry->invited_by = state->command->actor->who;
+    entry->token = body->token;
+    entry->key_namespace = body->key_namespace;
     return draft_commit(state, &draft);
 }
 

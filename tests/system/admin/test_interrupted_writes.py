@@ -209,51 +209,28 @@ class WorkloadFiles(PodTest):
 
 
 class KmipFiles(ClusterTest):
-    def setUp(self):
+    def check_issue(self, runs):
         cluster = self.start_cluster()
         cluster.new_token("kmip")
-        self.gateway = Gateway(self, cluster)
-        self.login = ["--config", self.gateway.config, "--pin-file", self.gateway.pin_file]
+        gateway = Gateway(self, cluster).start()
+        ca = cluster.directory / "kmip-ca"
 
-    def check_add(self, runs):
-        self.gateway.start()
         for count, run in enumerate(runs, 1):
             with self.subTest(str(run)):
-                out = self.gateway.directory / f"client-{count}"
-                command = [KEYMOOT, "kmip", "add", out.name, "--out", out, *self.login]
-                if run(command).returncode != 0:
-                    succeeded(execute(command))
+                out = gateway.directory / f"client-{count}"
+                run([KEYMOOT, "kmip", "issue", out.name, "--ca-dir", ca, "--out", out])
 
-                with KmipClient(self.gateway.address, out) as client:
-                    client.create()
-                self.assertEqual(self.gateway.kmip("list").count(" valid "), count)
+                if (out / "client.crt").exists():
+                    gateway.admit(out.name, out)
+                    with KmipClient(gateway.address, out) as client:
+                        client.create()
 
-    def test_add(self):
-        self.check_add(interruptions("kill", step=9))
-
-    @pytest.mark.minutes
-    def test_add_at_every_write(self):
-        self.check_add(interruptions())
-
-    def check_setup(self, runs):
-        files = self.gateway.add_client("ceph")
-        command = [KEYMOOT, "kmip", "setup", "--host", self.gateway.address[0], *self.login]
-        command += ["--dir", self.gateway.directory]
-
-        for run in runs:
-            with self.subTest(str(run)):
-                process = run(command)
-                with KmipClient(self.gateway.start().address, files) as client:
-                    client.create()
-                self.gateway.stop()
-        succeeded(process)
-
-    def test_setup_leaves_a_working_gateway(self):
-        self.check_setup(interruptions("kill", step=4))
+    def test_a_certificate_exists_only_with_its_key(self):
+        self.check_issue(interruptions("kill", step=9))
 
     @pytest.mark.minutes
-    def test_setup_at_every_write(self):
-        self.check_setup(interruptions())
+    def test_a_certificate_exists_only_with_its_key_at_every_write(self):
+        self.check_issue(interruptions())
 
 
 class PkiFiles(BackupCase):

@@ -218,10 +218,10 @@ class Walk:
         self.step(f"agent --bearer-file bearer --generate {listen} {CLIENT}", "address")
 
     def kmip(self):
-        self.step(f"kmip setup --host kmip.example.com --dir kmip {CLIENT}", "expires listen=null")
-        self.step(f"kmip add ceph --out ceph {CLIENT}", 'namespace="ceph" serial')
-        self.step(f"kmip list {CLIENT}", "clients")
-        self.step(f"kmip revoke ceph --yes {CLIENT}", "revoked")
+        self.step("kmip issue kmip-1 --host kmip.example.com --ca-dir kmip-ca", "expires")
+        self.step("kmip issue ceph --ca-dir kmip-ca", 'directory="ceph"')
+        admission = "kmip/ceph --token web --certificate ceph/client.crt"
+        self.step(f"identity invite {admission} {OFFICER}", 'namespace="ceph" expires')
 
     def backups(self):
         options = f"--quorum 1 --master-key pki/master.key {OPERATOR}"

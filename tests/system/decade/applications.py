@@ -345,26 +345,33 @@ class Kmip(Application):
         command = f"runuser -u keymoot-kmip -- {command}"
         return self.machine.follow(self.GUIDE, command, *values, **options).stdout
 
-    def certify(self, add, directory):
-        """Gives the gateway and the client new certificates. Returns the output of `add`."""
-        self.follow("keymoot kmip setup --host kmip.example.com --host 192.0.2.11")
-        output = self.follow(add, directory)
+    def certify(self, directory):
+        """Gives the gateway and the client new certificates."""
+        officer = self.site.officer
+        officer.shell(f"rm -rf kmip-1 {directory}")
+        hosts = "--host kmip.example.com --host 192.0.2.11"
+        officer.follow(self.GUIDE, f"keymoot kmip issue kmip-1 --ca-dir kmip-ca {hosts}")
+        issue = "keymoot kmip issue ceph --ca-dir kmip-ca"
+        officer.follow(self.GUIDE, issue, options=f"--out {directory}")
+        officer.shell(f"scp -rp kmip-1 {directory} {self.machine.name}:")
 
-        # The old certificate is revoked next, so wait for a call that still uses it.
+        install = f"install -o keymoot-kmip -m 600 kmip-1/kmip.pem {self.DIRECTORY}"
+        self.machine.follow(self.GUIDE, install)
+        invite = f"keymoot identity invite kmip/ceph --token kmip --certificate {directory}/client.crt"
+
+        # The old certificate is revoked, so wait for a call that still uses it.
         with self._client_lock:
+            self.site.with_approval(officer, self.GUIDE, invite, options="--replace")
             self.client = RemoteKmipClient(self.machine, directory)
-        return output
 
     def start(self):
         """The production policy must be in force."""
-        self.certify("keymoot kmip add ceph --out {}", f"{self.DIRECTORY}/ceph")
+        self.certify("ceph")
         self.machine.follow(self.GUIDE, "systemctl enable --now keymoot-kmip")
         self.change_key()
 
     def renew(self):
-        output = self.certify("keymoot kmip add ceph --renew --out {}", f"{self.DIRECTORY}/new")
-        old = re.search(r"--serial \w+", output)[0]
-        self.follow("keymoot kmip revoke {} --token kmip --yes", "ceph", options=old)
+        self.certify("ceph-new")
 
     def change_key(self):
         """The new key survives a restore only after the timers have run."""

@@ -262,14 +262,11 @@ kms_serves() {
 }
 
 gateway_set_up() {
-    local keymoot=(runuser -u keymoot-kmip -- env -C /etc/keymoot-kmip keymoot)
-
-    "${keymoot[@]}" enroll --dir /etc/keymoot-kmip <invitation
-    "${keymoot[@]}" kmip setup --host kmip.example.com
+    runuser -u keymoot-kmip -- keymoot enroll --dir /etc/keymoot-kmip <invitation
+    install -o keymoot-kmip -m 600 gateway/kmip.pem /etc/keymoot-kmip
     systemctl enable --now keymoot-kmip
 
-    "${keymoot[@]}" kmip add test --out test
-    ln -s keymoot-kmip/test /etc/kmip
+    mv kmip /etc/kmip
     echo 127.0.0.1 kmip.example.com >>/etc/hosts
     block pykmip.conf >client.ini
 }

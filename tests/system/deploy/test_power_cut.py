@@ -127,6 +127,13 @@ for token in db kmip; do
 done
 for name in officer.sh mariadb-key.sh seal-key.sh; do run_block $name; done
 """
+KMIP_FILES = """
+keymoot kmip issue gateway --ca-dir kmip-ca --host kmip.example.com >&2
+keymoot kmip issue kmip --ca-dir kmip-ca >&2
+keymoot identity invite kmip/kmip --token kmip --certificate kmip/client.crt \\
+    --context prod-officer >&2
+tar -c gateway kmip
+"""
 IDENTITIES = {"db": "db-{}", "kmip": "kmip-{}", "kubernetes": "kube-{}"}
 
 
@@ -270,6 +277,8 @@ class Site:
         name = IDENTITIES.get(token, "{}").format(host)
         run(host, "cat >invitation", run("a", f"keymoot identity invite client/{name} {options}"))
 
+        if token == "kmip":
+            run(host, "tar -x", run("a", KMIP_FILES))
         if recipe.functions == "nginx":
             run(host, "cat >nginx-guide", nginx_guide(host))
         run(host, f"{recipe.functions or host}_set_up")

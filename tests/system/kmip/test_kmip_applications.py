@@ -162,7 +162,7 @@ class CephObjectGateway(ApplicationTest):
         self.write_and_read_all("after-the-gateway")
 
         # Ceph has no copy of the key, so only the backup can bring the objects back.
-        self.gateway.keymoot("key", "destroy", "ceph/photos", "--yes")
+        self.gateway.as_officer("key", "destroy", "ceph/photos", "--token", "kmip", "--yes")
         self.assertGreaterEqual(self.ceph.request("GET", "/bucket/first")[0], 400)
         restore(self.cluster, backup)
         self.write_and_read_all("after-the-restore")

@@ -11,7 +11,7 @@ from fixture.ttlv import KmipClient, KmipError
 
 
 class EnrolledGateway(Gateway):
-    """Runs with the files that `keymoot enroll` and `keymoot kmip setup` wrote to `directory`."""
+    """Runs with the files that `keymoot enroll` and `keymoot kmip issue` wrote to `directory`."""
 
     def __init__(self, test, directory, port):
         super().__init__(test, test.cluster, config=directory / "client.conf", port=port)
@@ -26,10 +26,11 @@ class KmipGuide(GuideTest):
     def run_command(self, command):
         self.commands.append(command)
         name = f"kmip-{self.machine}"
-        directory = self.cluster.directory / name
+        directory = self.cluster.directory / f"etc-{name}"
 
         command = command.removeprefix("runuser -u keymoot-kmip -- ").replace("kmip-1", name)
         command = command.replace("/etc/keymoot-kmip", str(directory))
+        command = command.replace("-o keymoot-kmip ", "")
         command = command.replace("192.0.2.11", self.cluster.servers[0].address[0])
 
         if not command.startswith("systemctl "):
@@ -47,14 +48,16 @@ class KmipGuide(GuideTest):
         self.variables = {"KEYMOOT_CONTEXT_DIR": str(contexts)}
 
     def adds_a_gateway(self):
-        _create_token, invite, *on_the_gateway, _cd, _add_client = self.commands
+        _create_token, invite, issue, *on_the_gateway = self.commands
         self.machine = 2
         self.become_officer()
-        self.check_command(invite, "...")
+        for command in invite, issue:
+            self.check_command(command, "...")
 
         self.moves_to_the_gateway()
         for command in on_the_gateway:
             self.check_command(command, "...")
+        self.become_officer()
 
     def connect(self, name, gateway=0):
         return self.enterContext(
@@ -66,8 +69,7 @@ class KmipGuide(GuideTest):
         return client.get(*client.locate("photos"))
 
     def check_the_seal_of_openbao(self):
-        self.check_command("keymoot kmip add openbao --out openbao", "...")
-        client = self.connect("openbao")
+        client = self.connect(self.gateways[0].add_client("openbao"))
         gcm = {"BLOCK_CIPHER_MODE": enums.BlockCipherMode.GCM}
         fields = {"CRYPTOGRAPHIC_PARAMETERS": gcm, "IV_COUNTER_NONCE": bytes(12)}
         client.version = (1, 2)
@@ -92,7 +94,7 @@ class KmipGuide(GuideTest):
         value = self.fetch("ceph", gateway=1)
         self.assertEqual(self.fetch("ceph-new"), value)
         self.assertRaisesRegex(KmipError, "revoked", self.fetch, "ceph-2")
-        self.check_command("keymoot key show ceph/photos", "...class: kmip-keys ...")
+        self.check_command("keymoot key show ceph/photos --token kmip", "...class: kmip-keys ...")
         self.check_the_seal_of_openbao()
 
         # A restore brings a revoked client back, as the page warns.

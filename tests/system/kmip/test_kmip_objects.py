@@ -76,7 +76,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             self.cluster.apply_policy(self.policy)
 
     def forbidden(self, actions, condition):
-        rule = f"  - {{id: no, who: client/app, forbid: {actions}, {condition}}}\n"
+        rule = f"  - {{id: no, who: kmip/*, forbid: {actions}, {condition}}}\n"
         return self.policy_with("rules:\n", "rules:\n" + rule)
 
     def limited(self, fields):
@@ -201,7 +201,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             refused_at = int(time.time())
 
             approval = id_in(str(refusal.exception))
-            self.assertIn("kmip/db", " ".join(self.show(approval)["description"]))
+            self.assertEqual(self.show(approval)["requester"], "kmip/db")
             self.approve(approval)
 
             wait_until(lambda: time.time() > refused_at + 1.1, "a request has other dates")
@@ -257,7 +257,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
 
         def history():
             records = Auditor(self.cluster).search("--key", key["object"])
-            steps = {record["op"]: record.get("on_behalf_of") for record in records}
+            steps = {record["op"]: record["identity"].split("/", 3)[3] for record in records}
             return len(steps) >= 3 and steps
 
         self.assertEqual(
@@ -273,7 +273,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             assert_all_fail(self, self.connect, uid, "ruled-hidden", "PERMISSION_DENIED")
             self.assertEqual(self.client.locate("visible"), [visible])
         with self.forbidden("all", "token: kmip"):
-            assert_all_fail(self, self.connect, uid, "ruled-hidden", "GENERAL_FAILURE")
+            assert_all_fail(self, self.connect, uid, "ruled-hidden", "PERMISSION_DENIED")
 
         self.assertEqual(self.client.locate("ruled-hidden"), [uid])
 
@@ -320,14 +320,9 @@ class Objects(SharedGatewayTest, ApprovalTest):
             self.assertEqual(requests(greedy, get, 4), ["OK"] * 2 + ["GENERAL_FAILURE"] * 2)
             self.client.get(uid)
 
-        # Both clients count against this limit. It refills only because the greedy one is paused.
-        def is_served():
-            time.sleep(0.2)
-            is_refused = "GENERAL_FAILURE" in requests(greedy, get, 32)
-            return is_refused and requests(self.client, operation("GET", uid), 2) == ["OK"] * 2
-
-        with self.limited("rate: 2/s"):
-            wait_until(is_served, "the other client is served")
+        with self.limited("who: kmip/*, rate: 2/d"):
+            self.assertEqual(requests(greedy, get, 4)[2:], ["GENERAL_FAILURE"] * 2)
+            self.client.get(uid)
 
 
 class AuditShare(KmipTest):
@@ -349,7 +344,7 @@ class AuditShare(KmipTest):
                 return
         self.fail("the log did not fill")
 
-    def test_one_client_cannot_use_up_the_gateways_share(self):
+    def test_each_client_has_a_share_of_its_own(self):
         client, greedy = self.add_client("db"), self.add_client("greedy")
         uid, get = client.create(), operation("GET", greedy.create())
 
@@ -496,7 +491,8 @@ class Production(ProductionCase, KmipTest):
     def test_a_sensitive_key_stays_in_the_hsm_and_others_can_be_fetched(self):
         self.deploy("pay", "pay-admin", hsm=True, initial_election_ms=100)
         actions = "create, import, export, modify, revoke, destroy, encrypt, decrypt, sign"
-        rule = f"  - {{id: kmip, who: client/gateway, token: kmip, allow: [{actions}]}}\n"
+        rule = f"  - {{id: kmip, who: kmip/*, token: kmip, allow: [{actions}]}}\n"
+        rule += "  - {id: gateway, who: client/gateway, token: kmip, allow: [relay]}\n"
         token = "  - {token: kmip, separation: strict, backend: hsm}\n"
 
         path = self.cluster.directory / "kmip.yaml"

@@ -28,7 +28,7 @@ NEVER_NEED_VOTES = """
     identity_enroll identity_renew approval_list approval_approve approval_reject hsm_list
     hsm_adopt hsm_remove audit_heads audit_read audit_copy server_list cluster_status metrics
     cluster_join cluster_transfer master_key_status backup_done hsm_survey hsm_check
-    identity_exchange secret_delete secret_annotate
+    identity_exchange secret_delete secret_annotate kmip_connect
 """.split()
 
 
@@ -158,6 +158,8 @@ class Requests:
         server = {"name": "e", "zone": "e", "first_key": bytes(32)}
         addresses = {"address": "127.0.0.1:1", "peer_address": "127.0.0.1:2"}
         invitation = {"server": server | addresses, "valid_s": 60}
+        admission = {"client": {"name": "db", "key": bytes(32)}, "not_after_s": 1 << 32}
+        admission |= {"token": "shared", "key_namespace": "db"}
 
         yield "membership", "operator", "cluster_add", {"server": server | addresses | {"id": 9}}
         yield "membership", "operator", "cluster_invite", invitation
@@ -167,6 +169,7 @@ class Requests:
         yield "membership", "operator", "cluster_auto_promote", {}
         yield "backup", "operator", "backup", {}
         yield "invite", "officer", "identity_invite", {"who": "client/a", "valid_s": 60, "days": 1}
+        yield "invite", "officer", "kmip_admit", admission
         yield "unlock", "officer", "token_unlock", {}
         yield "policy", "officer", "policy_apply", {"text": self.policy.encode()}
 

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The attributes and fields that exist for the KMIP gateway, as any client can send them."""
 
-import json
 import os
 
 from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
@@ -259,44 +258,3 @@ class Searches(GatewayTest):
 
         record = self.cluster.final_audit_records("object.find")[0]
         self.assertEqual((record["denied"], record["objects"][0]["label"]), (1, "kept/key"))
-
-
-class Clients(ApprovalTest):
-    def test_an_approval_is_for_one_client_and_state(self):
-        self.start(entry("revoke"))
-        key = self.user.generate_aes(**MARK)
-
-        def revoke(client, state=DEACTIVATED, **attributes):
-            attributes |= dict(state, KEYMOOT_KMIP=os.urandom(8))  # as the dates in it differ
-            return self.user.call(object_set=change(key, attributes), on_behalf_of=client)
-
-        approval = self.pending(revoke("kmip/ceph", LABEL=b"a"))
-        self.approve(approval)
-        self.assertRegex(str(self.show(approval)["description"]), "deactivated.*for kmip/ceph")
-
-        self.pending(revoke("kmip/mongo", LABEL=b"a"))
-        self.pending(revoke("kmip/ceph", COMPROMISED, LABEL=b"a"))
-        self.pending(revoke("kmip/ceph", LABEL=b"b"))
-        self.assert_ok(revoke("kmip/ceph", LABEL=b"a"))
-
-    def test_the_audit_log_names_the_client(self):
-        self.start(entry("revoke"))
-        key = self.user.generate_aes(ENCRYPT=False)
-        use = {"operation": "ENCRYPT", "key": reference(key), "mechanism": GCM}
-
-        for client in "officer/ana", "kmip/", "kmip/a\nb", "kmip/" + 65 * "a":
-            self.assert_refused(self.user.call(use=use, on_behalf_of=client), "ARGUMENTS_BAD")
-
-        # These exceed the budget of 500 records, so there are summaries.
-        for client in 600 * ["kmip/ceph"] + [f"kmip/{i}" for i in range(600)]:
-            self.user.call(use=use, on_behalf_of=client)
-        self.cluster.restart()
-
-        command = ["auditor/auditor", "audit", "search", "--identity", "kmip/ceph"]
-        self.assertIn("for=kmip/ceph", self.succeeds(*command))
-        found = map(json.loads, self.succeeds(*command, "--json").splitlines())
-        self.assertEqual(sum(record.get("count", 1) for record in found), 600)
-
-        # Many names do not displace the operation and the key from the summaries.
-        records = self.cluster.final_audit_records("use.encrypt")
-        self.assertEqual(sum(record.get("count", 1) for record in records), 1200)

@@ -74,7 +74,7 @@ class Authority:
         ).add_extension(x509.BasicConstraints(subject == "CN=ca", None), critical=True)
         return builder.sign(self.key, hashes.SHA256()).public_bytes(PEM)
 
-    def issue(self, subject="CN=app,OU=app", days=1):
+    def issue(self, subject="CN=app", days=1):
         form = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         return self.key.private_bytes(PEM, *form) + self._certify(subject, days)
 
@@ -163,7 +163,7 @@ class ListenerTest(unittest.TestCase):
                 (Authority().issue(), "issuer"),
                 (self.gateway.certificate_file.read_bytes(), "purpose"),
             ):
-                self.assert_handshake_fails(self.context(pem, version), reason + ".*kmip add")
+                self.assert_handshake_fails(self.context(pem, version), reason + ".*kmip issue")
 
             context = self.context(valid + costly.CHAINS["an explicit curve"], version)
             self.assert_handshake_fails(context, "has an unsupported key")
@@ -196,9 +196,9 @@ class ListenerTest(unittest.TestCase):
         wait_until(lambda: 0 < self.gateway.metrics()[expiry] - time.time() < DAY, "it is in use")
         client.call("QUERY")
 
-        # With this CA, the test can make certificates that `kmip add` does not.
+        # With this CA, the test can make certificates that `kmip issue` does not.
         self.assert_handshake_fails(self.context(other.issue(days=-1)), "has expired")
-        self.assert_handshake_fails(self.context(other.issue("CN=app,OU=a/b")), "is not from")
+        self.assert_handshake_fails(self.context(other.issue("CN=a/b")), "is not from")
         self.assertEqual(self.ask(self.context(other.issue())), "AUTHENTICATION_NOT_SUCCESSFUL")
 
     def test_revocation_ends_an_open_connection_at_another_gateway(self):
@@ -373,7 +373,7 @@ class ListenerTest(unittest.TestCase):
 
             # SIGTERM ends the waiting connections, but a message in progress is answered.
             self.dial()
-            client.socket.sendall(QUERY)
+            client.socket.sendall(message(operation("LOCATE")))
             wait_until(lambda: self.has_read_everything(client), "the message is in progress")
             self.gateway.stop()
             self.assertEqual(next_result(client), "GENERAL_FAILURE")

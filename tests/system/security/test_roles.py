@@ -14,7 +14,7 @@ PERMITTED = {
         key_destroy
         key_rotate key_promote key_retire
         secret_put secret_delete secret_annotate
-        cluster_join identity_enroll identity_renew identity_exchange
+        cluster_join identity_enroll identity_renew identity_exchange kmip_connect
         approval_list approval_reject""",
     "operator": """token_list server_list client_register key_list key_show key_state
         backup backup_done master_key_status master_key_change
@@ -29,7 +29,7 @@ PERMITTED = {
         secret_put
         cluster_status master_key_status policy_get policy_apply metrics
         alert_list alert_clear audit_heads audit_read
-        identity_list identity_invite identity_revoke
+        identity_list identity_invite identity_revoke kmip_admit
         approval_list approval_approve approval_reject""",
     "server": """token_list server_list key_list hsm_check hsm_survey hsm_list hsm_adopt hsm_remove
         audit_copy""",

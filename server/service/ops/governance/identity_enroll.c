@@ -48,6 +48,8 @@ static enum km_flow parse_invite(struct km_call *call)
 
     if (km_identity_parse_who(call->service->conf.cluster, in->who, &target) != KM_OK)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
+    if (km_is_kmip_client(target.who))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a KMIP client is admitted by its certificate");
     if (in->valid_s == 0 || in->valid_s > KM_INVITATION_MAX_S)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an invitation is valid for 1 second to 7 days");
     if (in->days == 0 || in->days > KM_ENROLLED_DAYS_MAX)

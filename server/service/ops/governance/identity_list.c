@@ -78,6 +78,8 @@ static void add_key(Kmw__IdentityListReply *out, const Kml__Identity *record,
     info->serial = key->serial;
     info->expires_s = key->not_after_s;
     info->invited_by = key->invited_by;
+    info->token = key->token;
+    info->key_namespace = key->key_namespace;
     if (record->invitation && km_bytes_equal(record->invitation->used_by, key->key))
         info->invitation = record->invitation->key;
 }

@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The form of `keymoot identity invite` for KMIP clients. Main thread only.
+ */
+#ifndef KM_CLI_GOVERNANCE_IDENTITY_ADMIT_H
+#define KM_CLI_GOVERNANCE_IDENTITY_ADMIT_H
+
+#include "cli/core/cli.h"
+
+struct admission {
+    const char *who;
+    const char *certificate_file;
+    const char *token;
+    const char *name_space; /* NULL: the client's name */
+    bool replaces;
+};
+
+/* Has the cluster admit the certificate's key, and prints the result. Logs errors. */
+enum cli_exit identity_admit(const struct admission *admission);
+
+#endif

@@ -1,0 +1,93 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Admits a KMIP client, and tells a gateway the namespace of one that has connected. The handlers
+ * run on a thread that may block.
+ */
+#include "common/util/sanitize.h"
+#include "common/wire/message.h"
+#include "server/service/governance/gateway.h"
+#include "server/service/ops/operations.h"
+
+#define DAY_S (24 * 3600)
+
+/* --- admission --- */
+
+static enum km_flow parse_admit(struct km_call *call)
+{
+    const Kmw__KmipAdmit *in = call->in->kmip_admit;
+    struct km_identity *client = km_call_alloc(call, 1, sizeof(*client));
+
+    KM_CHECK_MEMORY(call, client);
+    KM_STEP(km_gateway_parse_client(call, in->client, client));
+    if (!km_is_name(in->token) || !km_is_name(in->key_namespace))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "a KMIP client's token and namespace have " KM_NAME_SYNTAX);
+    if (in->not_after_s <= km_call_time_ms(call) / 1000 || in->not_after_s > INT64_MAX / 1000)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the certificate has expired; get another from `keymoot kmip issue`");
+    if (in->not_before_s > km_call_time_ms(call) / 1000)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the certificate is not valid yet; check the clock of the CA's machine");
+
+    call->prepared.extra = client;
+    km_call_audit_text(call, "target", client->who);
+    km_call_audit_text(call, "target_token", in->token);
+    km_call_audit_text(call, "namespace", in->key_namespace);
+    km_call_audit_text(call, "new_serial", client->serial);
+    km_call_audit_number(call, "days", (in->not_after_s - in->not_before_s) / DAY_S);
+    km_call_audit_number(call, "replace", in->replaces);
+    return km_call_audit_hex(call, "fingerprint", in->client->key);
+}
+
+static Kml__KmipAdmit admission_of(const struct km_call *call)
+{
+    const Kmw__KmipAdmit *in = call->in->kmip_admit;
+    struct km_identity *client = call->prepared.extra;
+    Kml__KmipAdmit body = KML__KMIP_ADMIT__INIT;
+
+    body.who = client->who;
+    body.key = in->client->key;
+    body.serial = client->serial;
+    body.not_before_s = in->not_before_s;
+    body.not_after_s = in->not_after_s;
+    body.token = in->token;
+    body.key_namespace = in->key_namespace;
+    body.replaces = in->replaces;
+    return body;
+}
+
+/* Reports a refusal before officers are asked to approve the request. */
+static enum km_flow check_admit(struct km_call *call)
+{
+    Kml__KmipAdmit body = admission_of(call);
+    const Kml__Command command = km_command_of(&body.base);
+
+    return km_call_try(call, &command, &(struct km_trial){0});
+}
+
+static enum km_flow execute_admit(struct km_call *call)
+{
+    Kml__KmipAdmit body = admission_of(call);
+
+    return km_change_commit(call, &body.base);
+}
+
+KM_DEFINE_OP(km_op_kmip_admit, km_effects_of_operation, .parse = parse_admit, .check = check_admit,
+             .execute = execute_admit);
+
+/* --- a new connection --- */
+
+static enum km_flow execute_connect(struct km_call *call)
+{
+    Kmw__KmipConnectReply *out = km_call_alloc(call, 1, sizeof(*out));
+
+    KM_CHECK_MEMORY(call, out);
+    if (!km_call_gateway(call))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no KMIP client");
+
+    kmw__kmip_connect_reply__init(out);
+    out->key_namespace = (char *)call->identity->key_namespace;
+    return km_call_reply(call, &out->base);
+}
+
+KM_DEFINE_OP(km_op_kmip_connect, km_effects_of_operation, .execute = execute_connect);

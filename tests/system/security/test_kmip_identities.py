@@ -1,0 +1,199 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the servers enforce for KMIP clients, whatever a gateway or another client sends."""
+
+import functools
+import hashlib
+import json
+import socket
+
+from fixture import GCM, READABLE, ck, is_ok, made, mechanism, reference, template, wait_until
+from fixture.approval import ApprovalTest, entry
+
+RULES = """\
+  - {id: gateway, who: client/gateway, token: shared, allow: [relay]}
+  - {id: kmip, who: kmip/*, allow: all}
+  - {id: rival, who: client/rival, allow: all, owner_only: true}
+"""
+ALERTS = """\
+alerts:
+  - {id: moved, when: new-network, who: kmip/*}
+  - {id: probing, when: denials, rate: 2/h, block: true}
+  - {id: oracle, when: failed-decryptions, rate: 2/h, block: true}
+"""
+REFUSED = "USER_TYPE_INVALID"
+
+
+def described(name, key=None, address="192.0.2.7"):
+    return {
+        "name": name,
+        "key": hashlib.sha256((key or name).encode()).digest(),
+        "serial": "5e",
+        "address": socket.inet_pton(socket.AF_INET6, f"::ffff:{address}"),
+    }
+
+
+def admission(name, key=None, **fields):
+    client = described(name, key) | {"address": b""}
+    usual = {"client": client, "not_after_s": 1 << 32, "token": "shared", "key_namespace": name}
+    return usual | fields
+
+
+def generation(label, **attributes):
+    attributes = {"TOKEN": True, "PRIVATE": True, "VALUE_LEN": 32, **READABLE} | attributes
+    attributes = template(LABEL=label, ENCRYPT=True, DECRYPT=True, **attributes)
+    return {"key_generate": {"mechanism": mechanism("AES_KEY_GEN"), "template": attributes}}
+
+
+def export(key):
+    return {"object_get": {"key": reference(key), "with_secrets": True}}
+
+
+def renaming(key, label):
+    return {"object_set": {"key": reference(key), "template": template(LABEL=label)}}
+
+
+class KmipIdentities(ApprovalTest):
+    def deploy(self, *approvals, sections=""):
+        self.start(*approvals or [entry("backup")])
+        self.cluster.apply_policy(self.policy.replace("rules:\n", "rules:\n" + RULES) + sections)
+        self.officer = self.cluster.connect("officer/chi", self.user.token)
+        self.gateway = self.cluster.connect("client/gateway", self.user.token).login()
+
+    def admit(self, *names):
+        for name in names:
+            self.assert_ok(self.officer.call(kmip_admit=admission(name)))
+
+    def relay(self, name, sender=None, client=None, **request):
+        """Sends a request as a gateway does, with a session of the client if it gets one."""
+        sender = sender or self.gateway
+        send = functools.partial(sender.call, kmip_client=client or described(name))
+
+        session = send(client_register={})
+        if not is_ok(session):
+            return session
+        if not {"key_generate", "object_create", "object_set", "key_destroy"} & set(request):
+            return send(change=None, **request)
+        return send(change={"session": session.client_register.session, "number": 1}, **request)
+
+    def identity(self, verb, who, *options):
+        self.succeeds("officer/chi", "identity", verb, who, *options)
+
+    def alerts(self):
+        rows = json.loads(self.succeeds("auditor/auditor", "alerts", "list", "--json"))["alerts"]
+        return {(row["rule"], row["identity"]) for row in rows}
+
+    def test_a_client_stays_in_its_namespace_although_the_policy_allows_all(self):
+        self.deploy()
+        self.admit("a", "b")
+        own, other = (made(self.relay(n, **generation(f"{n}/key".encode()))) for n in "ab")
+        public = made(self.user.call(**generation(b"a/public", PRIVATE=False)))
+        known = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_AES, "VALUE": bytes(32)}
+        known |= {"TOKEN": True, "PRIVATE": True}
+        data = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True}
+
+        for request in (
+            export(other),
+            export(public),
+            {"object_get": {"key": reference(other)}},
+            {"use": {"operation": "ENCRYPT", "key": reference(other), "mechanism": GCM}},
+            {"object_find": {"key_namespace": "b"}},
+            {"object_find": {}},
+            {"key_destroy": {"key": reference(other)}},
+            renaming(other, b"a/taken"),
+            renaming(own, b"b/planted"),
+            generation(b"b/planted"),
+            generation(b"ab/planted"),
+            generation(b"a/session", TOKEN=False),
+            {"object_create": {"template": template(LABEL=b"b/planted", **known)}},
+            {"object_create": {"template": template(LABEL=b"a/data", **data)}},
+        ):
+            reply = self.relay("a", **request)
+            self.assertRegex(reply.reason, "namespace|no such (object|key)", request)
+
+        for operation in "pin_set", "key_list", "key_rotate", "object_copy", "identity_renew":
+            self.assert_refused(self.relay("a", **{operation: {}}), "ARGUMENTS_BAD", "not for a KMIP")
+
+        found = self.relay("a", object_find={"key_namespace": "a"})
+        self.assertEqual(made(found).id, own.id)
+        self.assert_ok(self.relay("a", **export(own)))
+
+        # The gateway has no access of its own, and none without the PIN.
+        self.assertFalse(is_ok(self.gateway.call(**export(own))))
+        self.assertFalse(is_ok(self.gateway.call(kmip_admit=admission("c"))))
+        without_pin = self.cluster.connect("client/gateway", self.user.token)
+        self.assertFalse(is_ok(self.relay("a", without_pin, **export(own))))
+
+    def test_only_a_gateway_of_its_token_can_speak_for_a_client_or_get_it_blocked(self):
+        self.deploy(sections=ALERTS)
+        self.admit("a", "b")
+        key = made(self.relay("a", **generation(b"a/key")))
+
+        # One has the PIN but may not relay; the other may relay, in a token of its own.
+        thief = self.cluster.connect("client/rival", self.user.token)
+        rival = self.cluster.new_token("rival", "client/rival")
+        for _ in range(4):
+            self.assert_refused(self.relay("a", rival, **export(key)), REFUSED)
+            self.assert_refused(self.relay("a", client=described("a", "b"), **export(key)), REFUSED)
+        for _ in range(4):
+            self.assert_refused(self.relay("a", thief, **export(key)), "ACTION_PROHIBITED")
+        self.assert_ok(self.relay("a", **export(key)))
+
+        # A client that is blocked takes neither its gateway nor another client with it.
+        own = made(self.relay("b", **generation(b"b/key")))
+        short = {"operation": "DECRYPT", "key": reference(own), "mechanism": GCM, "data": b"x"}
+        for _ in range(4):
+            reply = self.relay("b", use=short)
+        self.assertEqual(reply.rule, "oracle")
+        self.assert_ok(self.relay("a", client=described("a", address="198.51.100.1"), **export(key)))
+
+        expected = {("probing", "client/rival"), ("oracle", "kmip/b"), ("moved", "kmip/a")}
+        wait_until(lambda: self.alerts() == expected, "the alerts name the right callers")
+
+    def test_a_revocation_is_audited_with_the_address_and_is_permanent(self):
+        self.deploy()
+        self.admit("a")
+        key = made(self.relay("a", **generation(b"a/key")))
+
+        self.identity("suspend", "kmip/a")
+        self.assert_refused(self.relay("a", **export(key)), REFUSED, "suspended")
+        self.identity("resume", "kmip/a")
+        self.assert_ok(self.relay("a", **export(key)))
+
+        self.identity("revoke", "kmip/a", "--yes")
+        thief = described("a", address="203.0.113.9")
+        self.assert_refused(self.relay("a", client=thief, kmip_connect={}), REFUSED, "revoked")
+        self.assert_refused(self.officer.call(kmip_admit=admission("a")), "ACTION_PROHIBITED")
+
+        # A new key under the same name does not readmit the old one.
+        self.assert_ok(self.officer.call(kmip_admit=admission("a", "new")))
+        self.assert_ok(self.relay("a", client=described("a", "new"), **export(key)))
+        self.assert_refused(self.relay("a", client=thief, **export(key)), REFUSED, "revoked")
+
+        self.cluster.restart()
+        command = "auditor/auditor", "audit", "search", "--identity", "kmip/a", "--denied", "--json"
+        records = map(json.loads, self.succeeds(*command).splitlines())
+        self.assertEqual(
+            {(r["address"], r["serial"], r["gateway"]) for r in records if r["rule"] == "revoked"},
+            {("203.0.113.9", "5e", "client/gateway")},
+        )
+
+    def test_an_approval_is_for_one_key_namespace_token_and_client(self):
+        self.deploy(entry("invite"), entry("export", name="fetch"))
+
+        approval = self.pending(self.officer.call(kmip_admit=admission("a")))
+        self.approve(approval)
+        self.assertRegex(str(self.show(approval)["description"]), "kmip/a.*shared.*namespace")
+        for changed in {"key": "other"}, {"key_namespace": "b"}, {"token": "other"}:
+            self.pending(self.officer.call(kmip_admit=admission("a", **changed)))
+        self.admit("a")
+
+        request = admission("b", key_namespace="a")
+        self.approve(self.pending(self.officer.call(kmip_admit=request)))
+        self.assert_ok(self.officer.call(kmip_admit=request))
+
+        key = made(self.relay("a", **generation(b"a/key")))
+        approval = self.pending(self.relay("a", **export(key)), "KEY_FUNCTION_NOT_PERMITTED")
+        self.assertEqual(self.show(approval)["requester"], "kmip/a")
+        self.approve(approval)
+        self.assertFalse(is_ok(self.relay("b", **export(key))))
+        self.assert_ok(self.relay("a", **export(key)))
