@@ -24,6 +24,11 @@ struct impact {
     json_t *losses; /* identity: token or "": rule: KM_ACTION_BIT values */
 };
 
+static bool is_application(const char *who)
+{
+    return km_has_role(who, KM_ROLE_CLIENT) || km_is_kmip_client(who);
+}
+
 /* Returns the id of the rule that stops the query, or NULL. */
 static const char *find_obstacle(const struct km_policy *policy, struct km_query query)
 {
@@ -39,7 +44,7 @@ static const char *find_obstacle(const struct km_policy *policy, struct km_query
         struct km_verdict verdict = km_policy_evaluate(policy, &query);
 
         /* A person can wait for an approval, but an application fails. */
-        if (verdict.outcome == KM_VERDICT_APPROVAL && km_has_role(query.who, KM_ROLE_CLIENT))
+        if (verdict.outcome == KM_VERDICT_APPROVAL && is_application(query.who))
             return verdict.approval->id;
         return verdict.outcome == KM_VERDICT_DENY ? verdict.rule_id : NULL;
     }
@@ -223,7 +228,7 @@ bool policy_print_impact(const struct km_policy *in_force, const struct km_polic
 
     json_object_foreach(usage.identities, who, is_valid)
     {
-        if (json_is_true(is_valid) && km_has_role(who, KM_ROLE_CLIENT))
+        if (json_is_true(is_valid) && is_application(who))
             compare_client(&impact, who, usage.tokens);
         else if (json_is_true(is_valid))
             compare_administrator(&impact, who);

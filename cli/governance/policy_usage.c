@@ -171,6 +171,24 @@ static void pass_actions(struct usage *usage, const json_t *record, struct km_qu
     }
 }
 
+/* A gateway has no records of its own for what it relays. These lack its address, too. */
+static void pass_relay(struct usage *usage, const json_t *record, const json_t *token)
+{
+    char gateway[KM_AUDIT_FIELD_MAX];
+    enum km_role role;
+
+    km_audit_field_text(record, "gateway", gateway, sizeof(gateway));
+    if (!token || !km_parse_who(gateway, &role) ||
+        json_is_false(json_object_get(usage->identities, gateway)))
+        return;
+
+    struct km_query query = usage_token_query(gateway, token);
+
+    query.action = KM_ACTION_RELAY;
+    query.is_anywhere = true;
+    usage->receive(usage->arg, query, NULL /* object */);
+}
+
 static void read_record(struct usage *usage, const json_t *record, uint64_t time_ms)
 {
     char who[KM_AUDIT_FIELD_MAX];
@@ -207,6 +225,7 @@ static void read_record(struct usage *usage, const json_t *record, uint64_t time
     if (km_parse_address(km_json_text(record, "address"), address))
         query.address = address;
     pass_actions(usage, record, query);
+    pass_relay(usage, record, token);
 }
 
 /* --- the cluster --- */

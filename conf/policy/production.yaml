@@ -109,7 +109,7 @@ alerts:
     action: [decrypt]
     class: cardholder
   - {id: oracle, when: failed-decryptions, class: cardholder, rate: 20/m, block: true}
-  - {id: moved, when: new-network, who: client/*}
+  - {id: moved, when: new-network, who: [client/*, kmip/*]}
   - {id: probing, when: denials, rate: 10/m}
   - {id: export-attempt, when: export}
 

@@ -141,6 +141,10 @@ def add_identities(cluster, part):
     enroll(cluster, f"client/{part}-revoked")
     succeeded(revoke(cluster, f"client/{part}-revoked", "--reason", "a stolen key"))
 
+    admission = {"client": {"name": part, "key": bytes(32)}, "not_after_s": 1 << 32}
+    admission |= {"token": "kmip", "key_namespace": part}
+    require_ok(cluster.officer().call(kmip_admit=admission))
+
 
 def add_servers(cluster, part):
     """One server uses its invitation but never starts. Another is added, moved and removed."""

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 
 from fixture import BUILD, ClusterTest, wait_until
 from fixture.agent import write_private
-from fixture.backup import take_backup
 from fixture.client import SO_PIN, USER_PIN
 from fixture.clock import DAY, Clock
 from fixture.cluster import BASE_PORT
@@ -22,6 +21,7 @@ from fixture.enrollment import enroll
 from fixture.environment import SOURCE
 from fixture.kmip import Gateway, with_kmip
 from fixture.production_case import ProductionCase
+from fixture.remedy import advised
 from fixture.ttlv import KmipClient, KmipError
 
 POLICY = (SOURCE / "conf/policy/kmip.yaml").read_text()
@@ -158,22 +158,6 @@ class Clients(Commands, ClusterTest):
         self.assertFalse(verifies(ca, server, "-purpose", "sslclient"))
         self.assertFalse(verifies(ca, client, "-purpose", "sslserver"))
 
-    def test_restoring_keys_does_not_readmit_a_client(self):
-        self.cluster = self.start_cluster()
-        self.cluster.new_token("kmip")
-        self.gateway = Gateway(self, self.cluster).start()
-        stolen = self.gateway.add_client("db")
-        uid = self.connect(stolen).create()
-        backup = take_backup(self.cluster)
-
-        self.connect(stolen).call("DESTROY", uid)
-        self.gateway.revoke("db")
-        command = "key", "restore", "--from", backup.path, "--token", "kmip", "--all", "--yes"
-        self.cluster.run(*command, config=self.cluster.config("officer/officer"), stdin=backup.shares)
-
-        self.assert_shut_out(self.connect(stolen))
-        self.connect(self.gateway.add_client("db")).get(uid)
-
 
 class Expiry(Commands, ClusterTest):
     def test_an_admission_ends_also_on_an_open_connection(self):
@@ -261,12 +245,11 @@ class Machine(Commands, ClusterTest):
         self.gateway = Gateway(self, self.cluster, config=self.directory / "client.conf")
         host, port = self.gateway.address
 
-        def install(*options):
-            files = self.gateway.issue("kmip-1", "--host", host, *options)
-            subprocess.run(["install", "-m", "600", files / "kmip.pem", "."], check=True)
+        def install(files):
+            subprocess.run(["install", "-m", "600", f"{files}/kmip.pem", "."], check=True)
 
         self.assertEqual(self.doctor(), "")
-        install("--days", "1")
+        install(self.gateway.issue("kmip-1", "--host", host, "--days", "1"))
         write_private(Path("kmip.pin"), USER_PIN)
         Path("kmip.env").write_text(f"LISTEN={host}:{port}\n")
         self.assertIn("error: no gateway listens", self.doctor(timeout=1))
@@ -278,8 +261,9 @@ class Machine(Commands, ClusterTest):
         self.connect(self.gateway.start().add_client("db")).create()
         self.assertRegex(self.doctor(), "^ok: ")
 
-        self.assertRegex(self.doctor(days=0.9), "warning: .* is expiring .*kmip issue")
-        install()
+        words = {"NAME": "renewed", "DIR": self.cluster.directory / "kmip-ca", "HOST": host}
+        self.cluster.run_offline(*advised(self.doctor(days=0.9), "kmip issue", **words))
+        install("renewed")
         wait_until(lambda: self.doctor(days=2).startswith("ok: "), "the new file is in use")
 
         self.cluster.apply_policy(POLICY.partition("\ntests:")[0].replace("[relay]", "[set-pin]"))

@@ -8,6 +8,7 @@ import socket
 
 from fixture import GCM, READABLE, ck, is_ok, made, mechanism, reference, template, wait_until
 from fixture.approval import ApprovalTest, entry
+from fixture.backup import take_backup
 
 RULES = """\
   - {id: gateway, who: client/gateway, token: shared, allow: [relay]}
@@ -176,6 +177,31 @@ class KmipIdentities(ApprovalTest):
             {(r["address"], r["serial"], r["gateway"]) for r in records if r["rule"] == "revoked"},
             {("203.0.113.9", "5e", "client/gateway")},
         )
+
+    def test_restoring_keys_does_not_readmit_a_client(self):
+        self.deploy(entry("hsm"))
+        self.admit("a")
+        key = made(self.relay("a", **generation(b"a/key")))
+        backup = take_backup(self.cluster)
+
+        self.assert_ok(self.relay("a", key_destroy={"key": reference(key)}))
+        self.identity("revoke", "kmip/a", "--yes")
+        command = "key", "restore", "--from", backup.path, "--token", "shared", "--all", "--yes"
+        self.cluster.run(*command, config=self.cluster.config("officer/chi"), stdin=backup.shares)
+
+        self.assert_ok(self.user.call(**export(key)))
+        self.assert_refused(self.relay("a", **export(key)), REFUSED, "revoked")
+
+    def test_a_proposed_policy_shows_what_clients_and_gateways_would_lose(self):
+        self.deploy()
+        self.admit("a")
+        made(self.relay("a", **generation(b"a/key")))
+        self.cluster.restart()
+
+        path = self.cluster.directory / "proposed.yaml"
+        path.write_text(self.policy.replace(", kmip/*", ""))
+        report = self.keymoot("officer/chi", "policy", "apply", path, "--dry-run").stderr
+        self.assertRegex(report, "(?s)client/gateway loses.*relay.*kmip/a loses.*create")
 
     def test_an_approval_is_for_one_key_namespace_token_and_client(self):
         self.deploy(entry("invite"), entry("export", name="fetch"))
