@@ -535,8 +535,9 @@ enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo
 
 /* --- storing --- */
 
-enum cli_exit certificate_create(struct login *login, struct key_template *template,
-                                 const X509 *certificate, const Kmw__KeyInfo *old)
+/* Completes `template`, and creates the object in the place of `old`, which may be NULL. */
+static enum cli_exit create_object(struct login *login, struct key_template *template,
+                                   const X509 *certificate, const Kmw__KeyInfo *old)
 {
     static const CK_ATTRIBUTE_TYPE types[] = {CKA_VALUE, CKA_SUBJECT, CKA_ISSUER,
                                               CKA_SERIAL_NUMBER};
@@ -581,7 +582,7 @@ static enum cli_exit store_own(struct login *login, const Kmw__KeyInfo *version,
     key_template_init(&template);
     key_template_add(&template, CKA_ID, version->cka_id.data, version->cka_id.len);
     key_template_add(&template, CKA_LABEL, version->label.data, version->label.len);
-    return certificate_create(login, &template, certificate, old);
+    return create_object(login, &template, certificate, old);
 }
 
 static enum cli_exit store_issuer(struct login *login, const Kmw__KeyInfo *version,
@@ -600,7 +601,7 @@ static enum cli_exit store_issuer(struct login *login, const Kmw__KeyInfo *versi
     /* Make issuers private, because `ssh-keygen -D` lists the key of every public certificate, and
      * a CA's key must not end up in authorized_keys. */
     key_template_add_bool(&template, CKA_PRIVATE, true);
-    return certificate_create(login, &template, certificate, NULL);
+    return create_object(login, &template, certificate, NULL);
 }
 
 static enum cli_exit destroy_object(struct login *login, const Kmw__KeyInfo *object)

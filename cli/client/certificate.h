@@ -33,10 +33,6 @@ enum cli_exit certificate_check_replacement(const char *path, const STACK_OF(X50
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
                                       const char *source);
 
-/* Completes `template`, and creates the object in the place of `old`, which may be NULL. */
-enum cli_exit certificate_create(struct login *login, struct key_template *template,
-                                 const X509 *certificate, const Kmw__KeyInfo *old);
-
 /* Stores `chain` for the private key `version`, and removes that version's other certificates. This
  * needs a client's login. It can be repeated after an interruption. `ret_is_changed` may be NULL;
  * it gets false if the version had exactly this chain. */

@@ -91,6 +91,13 @@ static int compare_entries(const void *left, const void *right)
     return order != 0 ? order : (a->expires_s < b->expires_s) - (a->expires_s > b->expires_s);
 }
 
+static const char *issuer_of(const Kmw__IdentityInfo *info)
+{
+    if (km_is_kmip_client(info->who))
+        return "kmip";
+    return info->is_enrolled || km_is_issuer(info->who) ? "cluster" : "ca";
+}
+
 static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool is_json)
 {
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
@@ -101,7 +108,7 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
 
     cli_table_cell(table, "%s", info->who);
     cli_table_cell(table, "%s", info->state);
-    cli_table_cell(table, "%s", info->is_enrolled || km_is_issuer(info->who) ? "cluster" : "ca");
+    cli_table_cell(table, "%s", issuer_of(info));
     cli_table_cell(table, "%s", covers_all_keys ? "all" : key);
     cli_table_time(table, info->expires_s * 1000);
     cli_table_cell(table, "%s", info->token);
@@ -124,7 +131,7 @@ enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
 
     struct cli_table *table = cli_table_new("identities", columns, is_json);
 
-    cli_table_set_optional(table, "INVITED BY,ISSUER,REASON,REVOKED BY");
+    cli_table_set_optional(table, "TOKEN,INVITED BY,ISSUER,NAMESPACE,REASON,REVOKED BY");
     qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
     for (size_t i = 0; i < listing.n; i++)
         add_row(table, listing.entries[i], is_json);

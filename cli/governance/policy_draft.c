@@ -37,7 +37,14 @@ struct draft {
 
 static bool is_for_clients(const struct km_rule *rule)
 {
-    return !rule->forbids && (km_who_actions(&rule->selector.who) & KM_ACTIONS_USE);
+    const struct km_patterns *who = &rule->selector.who;
+    size_t n_kmip = 0;
+
+    /* KMIP clients keep their rules, because their namespaces confine them. */
+    while (n_kmip < who->n && km_is_kmip_client(who->items[n_kmip]))
+        n_kmip++;
+
+    return !rule->forbids && n_kmip < who->n && (km_who_actions(who) & KM_ACTIONS_USE);
 }
 
 /* A rule that lists its actions, or that a test names, is somebody's decision. It may cover use

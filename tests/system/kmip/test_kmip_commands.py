@@ -177,7 +177,7 @@ class Expiry(Commands, ClusterTest):
 
 
 class Production(Commands, ProductionCase):
-    def follow(self, heading):
+    def run_steps(self, heading):
         """Runs the commands under a heading of kmip.md. The first must need no approval."""
         page = (SOURCE / "docs/reference/kmip.md").read_text()
         section = page.partition(f"### {heading}\n")[2].partition("\n#")[0]
@@ -204,11 +204,11 @@ class Production(Commands, ProductionCase):
         stolen = self.gateway.start().add_client("ceph")
         uid = self.connect(stolen).register(b"k" * 32, "kept")
 
-        for _ in self.follow("A stolen client certificate"):
+        for _ in self.run_steps("A stolen client certificate"):
             self.assertRaisesRegex(KmipError, "^AUTHENTICATION", self.connect(stolen).get, uid)
         self.assertEqual(self.connect(Path("ceph-new")).get(uid), b"k" * 32)
 
-        for _ in self.follow("A stolen gateway"):
+        for _ in self.run_steps("A stolen gateway"):
             self.assertRaises(KmipError, self.connect(Path("ceph-new")).get, uid)
         self.assertFalse(verifies("ceph-2/ca.pem", self.gateway.certificate_file))
 

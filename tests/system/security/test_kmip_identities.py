@@ -201,7 +201,7 @@ class KmipIdentities(ApprovalTest):
         path = self.cluster.directory / "proposed.yaml"
         path.write_text(self.policy.replace(", kmip/*", ""))
         report = self.keymoot("officer/chi", "policy", "apply", path, "--dry-run").stderr
-        self.assertRegex(report, "(?s)client/gateway loses.*relay.*kmip/a loses.*create")
+        self.assertRegex(report, "(?s)client/gateway loses all access.*kmip/a loses all access")
 
     def test_an_approval_is_for_one_key_namespace_token_and_client(self):
         self.deploy(entry("invite"), entry("export", name="fetch"))
