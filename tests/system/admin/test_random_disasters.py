@@ -45,6 +45,7 @@ classes:
 rules:
   - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}
   - {id: own-tokens, who: client/app, allow: all, owner_only: true}
+  - {id: kmip-namespaces, who: kmip/*, allow: all}
 """
 
 
