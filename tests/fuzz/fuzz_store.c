@@ -244,7 +244,7 @@ static const char *const commands[] = {
     "server_notice { id: 1 notice: <0a01611220" SERVER_KEY "> }", /* its name and key */
     "key_set_add { set { number: 1 check_values: 80 } }",
     "key_set_add { set { number: 2 check_values: 80 } expect_current: 1 }",
-    "backup_record { index: 68 key_sets: 2 has_master_key: 1 }", /* after the previous command */
+    "backup_record { index: 69 key_sets: 2 has_master_key: 1 }", /* after the previous command */
     "key_set_spare { set { number: 2 check_values: 80 } }",
     "key_set_retire { current: 2 }",
     "key_set_reset { }",

@@ -682,7 +682,7 @@ static void seed_administration(void)
                  "identity_invite { who: 'client/web' valid_s: 60 days: 1 " PUBLIC_KEY "}");
     send_request(officer, CHANGE,
                  "kmip_admit { client { name: 'ceph' key: 32 } not_after_s: 4000000000 "
-                 "token: 'kmip' key_namespace: 'ceph' }");
+                 "token: 'main' key_namespace: 'ceph' }");
     send_request(user, PLAIN, "kmip_client { name: 'ceph' key: 32 address: 16 } kmip_connect {}");
     send_request(officer, CHANGE, "identity_revoke { who: 'client/web' }");
     send_request(officer, CHANGE, "identity_revoke { who: 'officer/eve' reason: 'stolen' }");

@@ -83,9 +83,14 @@ enum km_flow km_resolve_token(struct km_call *call)
     if (decision.rv != CKR_OK && decision.rule) {
         call->audit.is_token_hidden = true;
         KM_STEP(km_resolve_hidden(call, key ? find_in_token(call, &key->id, key->version) : NULL));
+        decision.rv = CKR_TOKEN_NOT_PRESENT;
 
         /* A gateway would log in again if it were told that its token is gone. */
-        decision.rv = km_call_gateway(call) ? CKR_ACTION_PROHIBITED : CKR_TOKEN_NOT_PRESENT;
+        if (km_call_gateway(call)) {
+            decision.rv = CKR_ACTION_PROHIBITED;
+            decision.reason = "the policy allows this KMIP client nothing in its token";
+        }
+
         return km_call_deny(call, &decision);
     }
 
