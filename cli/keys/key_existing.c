@@ -40,7 +40,7 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
     struct key_template template;
     struct km_error error = {0};
 
-    /* Whoever has the PIN could have renamed a key that the label's class does not protect. */
+    /* Whoever has the PIN could have renamed the key before the label had its class. */
     if (stored->has_other_class)
         return KM_LOG_FAILURE(CLI_CONFLICT, DIFFERENCE_FORMAT, "policy class");
 

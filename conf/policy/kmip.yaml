@@ -7,10 +7,11 @@
 format: 1
 
 classes:
-  # MySQL destroys these and registers their names again, which a waiting period would refuse.
+  # MySQL destroys these and registers their names again, which a waiting period would refuse. Only
+  # namespaces that begin with mysql have such keys; other clients must not escape the wait.
   kmip-binlog:
     token: kmip
-    label: "*/MySQLReplicationKey_*"
+    label: "mysql*/MySQLReplicationKey_*"
   # To treat one namespace differently, put a class with a label such as ceph/* before this one,
   # and name it in a rule.
   kmip-keys:

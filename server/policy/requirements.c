@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Applies the `require` settings of classes to new and renamed token objects. Whether a name is in
- * use is left to the store, which sees concurrent requests in one order. No state; any thread.
+ * Applies the labels and the `require` settings of classes to new and renamed token objects.
+ * Whether a name is in use is left to the store, which sees concurrent requests in one order. No
+ * state; any thread.
  */
 #include "server/policy/rules.h"
 
@@ -31,20 +32,35 @@ static bool differs(const Kml__Metadata *old, const Kml__Metadata *draft, CK_ATT
     return value && !km_attr_is(km_metadata_find(old, type), value);
 }
 
-/* An object can inherit a class that its label does not match, but applications go by the label. */
-static struct km_decision check_label(const struct km_policy *policy, const struct km_token *token,
+/* An object keeps or inherits its class, but applications go by the label. Under a label of another
+ * class, it would take the place of that class's objects without being subject to their rules. */
+static struct km_decision check_label(const struct km_policy *policy,
+                                      const struct km_policy_request *request,
                                       const Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *label = km_metadata_value(draft, CKA_LABEL);
-    if (!label || draft->is_session || (draft->class_ == CKO_CERTIFICATE && label->len == 0))
+
+    if (!label || label->len == 0 || draft->is_session)
+        return KM_ALLOW;
+    if (request->changes && !differs(request->key->metadata, draft, CKA_LABEL))
+        return KM_ALLOW;
+
+    /* A new version has the label of its predecessor, which may be older than the class. */
+    if (km_operation_action(request->operation) == KM_ACTION_ROTATE ||
+        km_metadata_is_named_secret(draft))
         return KM_ALLOW;
 
     const struct km_key_class *class =
-        km_policy_classify(policy, token->label, label->data, label->len);
-    if (has_requirements(class) && class != km_class_of(policy, token, draft))
-        return REFUSE("choose another label; this one is reserved for the class", class);
+        km_policy_classify(policy, request->token->label, label->data, label->len);
+    if (!class || class == km_class_of(policy, request->token, draft))
+        return KM_ALLOW;
 
-    return KM_ALLOW;
+    /* A new certificate has the class of its key, and must be renewable under the key's label. */
+    if (draft->class_ == CKO_CERTIFICATE && request->operation == KM_OPERATION_OBJECT_CREATE &&
+        !has_requirements(class))
+        return KM_ALLOW;
+
+    return REFUSE("choose another label; this one is reserved for the class", class);
 }
 
 static struct km_decision check_change(const struct km_policy *policy,
@@ -68,7 +84,7 @@ static struct km_decision check_change(const struct km_policy *policy,
                       "not in the class",
                       class);
 
-    return is_relabeled ? check_label(policy, request->token, draft) : KM_ALLOW;
+    return KM_ALLOW;
 }
 
 static bool is_sensitive(const Kml__Metadata *key)
@@ -83,9 +99,6 @@ static struct km_decision check_new(const struct km_policy *policy,
 {
     const struct km_key_class *class = km_class_of(policy, request->token, draft);
 
-    /* A new version has the label of its predecessor, which may be older than the class. */
-    if (km_operation_action(request->operation) != KM_ACTION_ROTATE)
-        KM_RETURN_IF_DENIED(check_label(policy, request->token, draft));
     if (!has_requirements(class) || draft->class_ == CKO_CERTIFICATE)
         return KM_ALLOW;
 
@@ -126,6 +139,7 @@ struct km_decision km_requirements_decide(const struct km_policy *policy,
         const Kml__Metadata *draft = request->drafts[i];
         const Kml__Metadata *old = request->changes ? request->key->metadata : NULL;
 
+        KM_RETURN_IF_DENIED(check_label(policy, request, draft));
         if (draft->class_ == CKO_DATA)
             continue;
 

@@ -166,7 +166,9 @@ class Scripts(Commands, ApprovalTest):
         self.result(APP, f"key create plain {LOGIN}")
         self.result(APP, f"key rotate plain --yes {LOGIN}")
         (key,) = self.user.find(LABEL=b"plain").objects.objects
+        self.cluster.apply_policy(self.policy.replace("card-*", "other-*"))
         self.assert_ok(self.user.set(key, LABEL=b"card-1"))
+        self.cluster.apply_policy(self.policy)
         self.result(APP, f"key create card-2 {LOGIN}")
         self.result(APP, f"key rotate card-2 --yes {LOGIN}")
 

@@ -70,7 +70,8 @@ class Requests(SharedGatewayTest):
         return found
 
     def test_percona_server_for_mysql_pages_through_its_group(self):
-        client, group = self.client, {"Object Group": "mysql"}
+        client = self.client = self.connect("mysql-1")
+        group = {"Object Group": "mysql"}
         keys = {f"INNODBKey-{n}": os.urandom(32) for n in range(18)}
         for name, value in keys.items():
             client.call("ACTIVATE", client.register(value, name, AES_256 | group))
@@ -128,6 +129,11 @@ class Requests(SharedGatewayTest):
         self.assertEqual(self.client.get(uid), value)
         with self.fails("PERMISSION_DENIED", "only be fetched"):
             encrypt(self.client, uid)
+
+    def test_a_name_of_mysql_does_not_end_the_waiting_period_in_another_namespace(self):
+        self.client.call("DESTROY", self.client.create("MySQLReplicationKey_x"))
+        with self.fails("INVALID_FIELD", "keeps its name"):
+            self.client.create("MySQLReplicationKey_x")
 
     def test_a_search_continues_after_a_page_of_the_cluster(self):
         group = {"Object Group": "many"}

@@ -56,7 +56,6 @@ class Classes(ClusterTest):
         )
 
         self.assert_ok(user.encrypt(free))
-        self.assert_ok(user.encrypt(made(user.copy(free, LABEL=b"card-2"))))
         for reply in [
             user.copy(key, LABEL=b"copy"),
             user.copy(made(user.copy(key, TOKEN=False, LABEL=b"x")), TOKEN=True, LABEL=b"back"),
@@ -69,8 +68,28 @@ class Classes(ClusterTest):
 
         user.generate_ec({"LABEL": b"card-public"}, LABEL=b"private")
         names = ["copy", "back", "salted", "renamed", "card-public", "private"]
-        expected = {"free": None, "card-2": None} | dict.fromkeys(names, "cardholder")
+        expected = {"free": None} | dict.fromkeys(names, "cardholder")
         self.assertEqual(self.classes(), expected)
+
+    def test_no_object_takes_a_label_of_another_class(self):
+        self.start()
+        user, label = self.user, {"LABEL": b"card-1"}
+        aes = {"KEY_TYPE": ck.CKK_AES, "VALUE_LEN": 32, "TOKEN": True}
+        kek = user.generate_aes(LABEL=b"transport-kek", WRAP=True, UNWRAP=True)
+        wrapped = user.wrap(kek, user.generate_aes(TOKEN=False, EXTRACTABLE=True)).use.data
+        base = user.generate_aes(LABEL=b"transport-base", DERIVE=True)
+        objects = [base, user.generate_aes(LABEL=b"free"), *user.generate_ec()]
+        objects.append(made(user.create(CLASS=ck.CKO_DATA, TOKEN=True, LABEL=b"data")))
+
+        for reply in [
+            *(change(obj, **label) for obj in objects for change in (user.set, user.copy)),
+            user.derive(base, mechanism("SHA256_KEY_DERIVATION"), **aes, **label),
+            user.unwrap(kek, wrapped, TOKEN=True, **label),
+        ]:
+            self.assert_refused(reply, "ACTION_PROHIBITED", "reserved", rule="classes")
+
+        for new in b"transport-2", b"unclassified", b"":
+            self.assert_ok(user.set(base, LABEL=new))
 
     def check_a_key_cannot_come_back_in_another_class(self, hsm):
         self.start(NO_ENCRYPTION, hsm=hsm)
@@ -237,7 +256,6 @@ class Classes(ClusterTest):
         self.assertEqual([found.id for found in shop.find().objects.objects], [card.id])
         self.assert_ok(shop.encrypt(card, GCM_NEW_IV))
 
-        self.assert_ok(self.user.set(other, LABEL=b"card-2"))
         for reply in (shop.encrypt(other), shop.get(other)):
             self.assert_refused(reply, "ACTION_PROHIBITED", rule="default-deny")
 

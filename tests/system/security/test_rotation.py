@@ -196,10 +196,14 @@ class Inheritance(RotationTest):
         self.assert_ok(self.user.wrap(new, target))
 
     def test_a_renamed_key_keeps_its_class_or_the_lack_of_one(self):
-        self.start("classes:\n  card: {label: card-*}\n")
+        self.start()
+        cases = ((b"card-1", b"free", "card"), (b"plain", b"card-2", ""))
+        keys = [self.user.generate_aes(LABEL=before) for before, _, _ in cases]
+        for key, (_, after, _) in zip(keys, cases):
+            self.assert_ok(self.user.set(key, LABEL=after))
 
-        for before, after, expected in ((b"card-1", b"free", "card"), (b"plain", b"card-2", "")):
-            key = made(self.user.set(self.user.generate_aes(LABEL=before), LABEL=after))
+        self.apply("classes:\n  card: {label: card-*}\n")
+        for key, (_, after, expected) in zip(keys, cases):
             self.assert_ok(self.user.rotate(key))
             self.assertEqual(self.versions(after)[2].key_class, expected)
 
