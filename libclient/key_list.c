@@ -126,6 +126,7 @@ static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_cl
     list.by_key = selector->is_by_key;
     list.series = selector->series;
     request.token = token;
+    request.needs_private_keys = selector->needs_private_keys;
 
     do {
         Kmw__Reply *reply = NULL;

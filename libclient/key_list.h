@@ -18,6 +18,7 @@ struct key_selector {
     bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
     bool wants_certificates; /* instead of keys */
     bool wants_secrets;      /* instead of keys */
+    bool needs_private_keys; /* as in kmw.Request */
     bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
 
     ProtobufCBinaryData series; /* as in kmw.KeyList */

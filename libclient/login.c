@@ -384,6 +384,7 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 
     body.template_ = &template.message;
     body.max = 2; /* enough to see that the label is ambiguous */
+    request.needs_private_keys = true;
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 
@@ -398,8 +399,8 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 
     if (n == 0)
         km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
-                   "token '%s' has no %s '%s', or the policy hides it from this identity; see "
-                   "`keymoot %s list`",
+                   "token '%s' has no %s '%s', or the policy hides it from this identity, or it "
+                   "lacks CKA_PRIVATE; see `keymoot %s list`",
                    login->label, kind, label, kind);
     else
         km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,

@@ -121,14 +121,6 @@ struct ttlv kmip_attribute(struct ttlv list, const char *name)
     return value_of(find_instance(list, km_text_bytes(name), 0 /* index */));
 }
 
-int64_t kmip_now(struct ttlv stored)
-{
-    const int64_t changed = ttlv_number(kmip_attribute(stored, "Last Change Date"), 0);
-    const int64_t now = time(NULL);
-
-    return MAX(now, changed);
-}
-
 bool kmip_is_text(ProtobufCBinaryData text, size_t len_max)
 {
     char copy[KMIP_NAME_MAX + 1] = "";
@@ -408,7 +400,7 @@ void kmip_draft_set_date(struct kmip_draft *draft, const char *name, int64_t dat
 static void init_draft(struct ttlv stored, struct kmip_draft *ret)
 {
     *ret = (struct kmip_draft){.out = {.data = ret->buffer, .size = sizeof(ret->buffer)}};
-    ret->date = kmip_now(stored);
+    ret->date = time(NULL);
     ttlv_put_bytes(&ret->out, TAG_TEMPLATE_ATTRIBUTE, stored.value);
 
     if (!stored.tag)

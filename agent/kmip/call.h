@@ -133,10 +133,6 @@ bool kmip_is_text(ProtobufCBinaryData text, size_t len_max);
 /* Returns the value of the first Attribute in `list` that has `name`, or an absent item. */
 struct ttlv kmip_attribute(struct ttlv list, const char *name);
 
-/* Returns the time in seconds since 1970, but not before the last change of the attributes
- * `stored`. A state therefore never moves back at a gateway whose clock is behind. */
-int64_t kmip_now(struct ttlv stored);
-
 /* Checks that the Attributes in `list` are complete, and that those known have the right type. */
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list);
 

@@ -102,10 +102,6 @@ enum kmip_result kmip_encrypt(struct kmip_call *call)
     uint8_t iv[BLOCK_LEN];
 
     KMIP_STEP(read_mechanism(call, &mechanism));
-    if (call->object.state != KMIP_ACTIVE)
-        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
-                         "key %s cannot encrypt, because it is not activated or is revoked",
-                         call->object.uid);
 
     const bool chooses_iv = mechanism.iv.len == 0;
     if (!chooses_iv && ttlv_find_number(parameters_of(call), TAG_RANDOM_IV, false))
@@ -147,9 +143,6 @@ enum kmip_result kmip_decrypt(struct kmip_call *call)
     struct km_writer input = {.data = buffer};
 
     KMIP_STEP(read_mechanism(call, &mechanism));
-    if (call->object.state == KMIP_PRE_ACTIVE)
-        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "key %s is not active yet; activate it",
-                         call->object.uid);
     if (mechanism.iv.len == 0)
         return KMIP_FAIL(call, KMIP_INVALID_MESSAGE, "the request has no IV");
 

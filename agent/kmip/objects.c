@@ -16,23 +16,14 @@ enum { HASH_SHA_256 = 6 };
 
 /* --- finding --- */
 
-static bool has_passed(struct ttlv stored, const char *name)
-{
-    const struct ttlv date = kmip_attribute(stored, name);
-
-    return date.tag && ttlv_number(date, 0) <= kmip_now(stored);
-}
-
 /* KMIP has no state that a key can return from, so a suspension shows only in refusals. */
-static enum kmip_state state_of(const Kmw__Object *key, struct ttlv stored)
+static enum kmip_state state_of(const Kmw__Object *key)
 {
     if (key->state == KMW__KEY_STATE__KEY_COMPROMISED)
         return KMIP_COMPROMISED;
-    if (key->state == KMW__KEY_STATE__KEY_DEACTIVATED || has_passed(stored, "Deactivation Date"))
+    if (key->state == KMW__KEY_STATE__KEY_DEACTIVATED)
         return KMIP_DEACTIVATED;
-    if (!stored.tag || has_passed(stored, "Activation Date"))
-        return KMIP_ACTIVE;
-    return KMIP_PRE_ACTIVE;
+    return key->is_pre_active ? KMIP_PRE_ACTIVE : KMIP_ACTIVE;
 }
 
 static ProtobufCBinaryData bytes_of(const Kmw__Object *key, CK_ATTRIBUTE_TYPE type)
@@ -75,7 +66,7 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
     if (ttlv_find_number(object->stored, TAG_OBJECT_TYPE, 0) == KMIP_SYMMETRIC_KEY)
         object->type = KMIP_SYMMETRIC_KEY;
 
-    object->state = state_of(key, object->stored);
+    object->state = state_of(key);
     return KMIP_OK;
 }
 

@@ -11,6 +11,7 @@
 #include "common/util/sanitize.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
 #define LABEL_SIZE (KM_NAME_MAX + 1 + KMIP_NAME_MAX + 1)
 
@@ -35,6 +36,7 @@ static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
 static enum kmip_result send_request(struct kmip_call *call, Kmw__Request request, bool is_change,
                                      Kmw__Reply **ret)
 {
+    request.needs_private_keys = true;
     return result_of(call,
                      login_try_call(call->caller->login, &request, is_change, ret, &call->error));
 }
@@ -128,6 +130,32 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
 
 /* --- changes --- */
 
+/* Returns the date `name` of `draft`, or an absent item. */
+static struct ttlv date_of(struct kmip_draft *draft, const char *name)
+{
+    return kmip_attribute(ttlv_end(&draft->out, 0 /* start */), name);
+}
+
+/* The servers derive the key's state from this attribute. A date that has passed is sent as 0, so
+ * that it applies at once even if the cluster's clock is behind. */
+static void add_date(struct key_template *template, CK_ATTRIBUTE_TYPE type,
+                     const struct kmip_draft *draft, struct ttlv date)
+{
+    const int64_t seconds = MIN(ttlv_number(date, INT64_MAX), (int64_t)KM_DATE_NEVER);
+
+    key_template_add_ulong(template, type, seconds <= draft->date ? 0 : (CK_ULONG)seconds);
+}
+
+/* Adds the date `name` if `draft` changes that of call->object. */
+static void add_changed_date(const struct kmip_call *call, struct key_template *template,
+                             CK_ATTRIBUTE_TYPE type, struct kmip_draft *draft, const char *name)
+{
+    const struct ttlv date = date_of(draft, name);
+
+    if (!km_bytes_equal(date.value, kmip_attribute(call->object.stored, name).value))
+        add_date(template, type, draft, date);
+}
+
 /* Completes `template`, which belongs to `body`, and sends the change. */
 static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
                                struct key_template *template, struct kmip_draft *draft)
@@ -179,6 +207,8 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
     key_template_add_bool(&template, CKA_SIGN, false);
     key_template_add_bool(&template, CKA_VERIFY, false);
     key_template_add_bool(&template, CKA_COPYABLE, is_aes); /* see is_secret_data in the server */
+    add_date(&template, CKA_KEYMOOT_ACTIVATION, draft, date_of(draft, "Activation Date"));
+    add_date(&template, CKA_KEYMOOT_DEACTIVATION, draft, date_of(draft, "Deactivation Date"));
 
     /* The value may be a password, and a check value would confirm a guess without an export. */
     if (!is_aes)
@@ -221,6 +251,10 @@ enum kmip_result kmip_store_update(struct kmip_call *call, struct kmip_draft *dr
     key_template_init(&template);
     if (draft->revocation != KMW__KEY_STATE__KEY_ACTIVE)
         key_template_add_ulong(&template, CKA_KEYMOOT_REVOCATION, draft->revocation);
+    else
+        add_changed_date(call, &template, CKA_KEYMOOT_DEACTIVATION, draft, "Deactivation Date");
+    if (call->object.state == KMIP_PRE_ACTIVE)
+        add_changed_date(call, &template, CKA_KEYMOOT_ACTIVATION, draft, "Activation Date");
 
     body.key = &key;
     body.template_ = &template.message;

@@ -155,7 +155,7 @@ enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct 
 enum km_err transit_key_list(struct agent *agent, const struct agent_request *request, json_t **ret,
                              struct km_error *error)
 {
-    const struct key_selector selector = {.is_by_key = true};
+    const struct key_selector selector = {.is_by_key = true, .needs_private_keys = true};
     struct key_list list = {0};
     json_auto_t *names = json_array();
 

@@ -137,7 +137,8 @@ const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_select
     if (list.n == 0)
         cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
                                 "the token has no such key, or the policy hides it from this "
-                                "identity; see `keymoot key list`"));
+                                "identity%s; see `keymoot key list`",
+                                selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : ""));
 
     drop_public_keys(&list);
     drop_by_waiting(&list, selector->prefers_waiting);
@@ -178,8 +179,11 @@ const Kmw__KeyInfo *key_require_version(const Kmw__KeyShowReply *show, unsigned 
 const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_selector *selector,
                                          unsigned *number, const Kmw__KeyShowReply **ret_versions)
 {
-    const Kmw__KeyInfo *named = key_require_one(login, selector);
+    struct key_selector for_use = *selector;
 
+    for_use.needs_private_keys = true;
+
+    const Kmw__KeyInfo *named = key_require_one(login, &for_use);
     if (named->class_ == CKO_PUBLIC_KEY && !selector->object)
         cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
                                 "only a public key has this name, which any client can give it; if "
@@ -284,6 +288,12 @@ void key_state_cell(struct cli_table *table, const Kmw__KeyInfo *key)
 {
     bool is_also_deleted = key->deleted_ms != 0 && key->state != KMW__KEY_STATE__KEY_DELETED;
     char erasure[KEY_ERASURE_TEXT_SIZE];
+    char time[KM_TIME_SIZE];
+
+    if (key->state == KMW__KEY_STATE__KEY_ACTIVE && key->deactivation_ms != 0) {
+        cli_table_cell(table, "active, until %s", km_format_time(key->deactivation_ms, time));
+        return;
+    }
 
     cli_table_cell(table, "%s%s%s%s%s", key_state_name(key->state),
                    is_also_deleted ? ", deleted" : "", key->may_process ? ", may process" : "",

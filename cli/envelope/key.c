@@ -97,8 +97,8 @@ enum cli_exit envelope_find_key(const struct envelope_token *token, const char *
         login_try_find(token->login, CKO_SECRET_KEY, label, &reply, &object, error);
     if (error->rv == CKR_OBJECT_HANDLE_INVALID)
         km_error_set(error,
-                     "token '%s' has no AES key '%s', or the policy hides it; see `keymoot "
-                     "key list`",
+                     "token '%s' has no AES key '%s', or the policy hides it, or it lacks "
+                     "CKA_PRIVATE; see `keymoot key list`",
                      token->label, label);
     if (code != CLI_OK)
         return code;

@@ -35,6 +35,12 @@
  * key may still process data. */
 #define CKA_KEYMOOT_REVOCATION (CKA_VENDOR_DEFINED | 0x4B4D0003UL)
 
+/* CK_ULONG, in seconds since 1970 by the cluster's time. Before the first, a KMIP key is in the
+ * state pre-activation. From the second on, it is deactivated as by CKA_KEYMOOT_REVOCATION. */
+#define CKA_KEYMOOT_ACTIVATION (CKA_VENDOR_DEFINED | 0x4B4D0010UL)
+#define CKA_KEYMOOT_DEACTIVATION (CKA_VENDOR_DEFINED | 0x4B4D0011UL)
+#define KM_DATE_NEVER ((CK_ULONG)UINT32_MAX) /* in 2106; later dates mean the same */
+
 enum km_attr_kind {
     KM_ATTR_BOOL,
     KM_ATTR_ULONG,

@@ -247,6 +247,10 @@ static struct km_decision check_state(const struct km_policy_object *key, enum k
             rv, "key-state",
             "this version is in the pre-activation state until it is backed up; " KM_BACKUP_REMEDY);
 
+    /* Most KMIP clients fetch a key without ever activating it. */
+    if (key->is_pre_active && action != KM_ACTION_EXPORT)
+        return KM_DENY(rv, "key-state", "the key is not activated yet; send KMIP's Activate first");
+
     /* The data of a compromised key must stay readable, but its signatures prove nothing. */
     if (action == KM_ACTION_VERIFY && key->state == KML__KEY_STATUS__STATE__COMPROMISED)
         return KM_DENY(rv, "key-state", reasons[key->state]);

@@ -33,6 +33,10 @@ struct km_policy_object {
      * compromised, verify. */
     bool may_process;
 
+    /* A KMIP key before its CKA_KEYMOOT_ACTIVATION, which can only be read. It is not revoked. */
+    bool is_pre_active;
+    bool is_revoked_by_client; /* by CKA_KEYMOOT_REVOCATION or CKA_KEYMOOT_DEACTIVATION */
+
     struct km_version version; /* token objects only; otherwise zeroed */
 
     /* The cluster time at which the object will be erased, or 0. Until then it is at least

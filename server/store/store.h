@@ -43,10 +43,15 @@
 #define KM_OBJECTS_PER_COMMAND 64
 
 #define KM_FINGERPRINT_LEN 16
+#define KM_FINGERPRINT_VALUE_LEN 12 /* the bytes that depend only on the key's value */
 
 /* Identifies key material: all objects with the same secret or public key have the same
  * fingerprint. It is the truncated SHA-256 of Metadata.secret_id (secret keys) or of
- * CKA_PUBLIC_KEY_INFO. The length is 0 if the fingerprint is unknown or the object is not a key. */
+ * CKA_PUBLIC_KEY_INFO. The length is 0 if the fingerprint is unknown or the object is not a key.
+ *
+ * The bytes after KM_FINGERPRINT_VALUE_LEN are XORed with Metadata.namespace_tag. Equal keys of two
+ * KMIP namespaces are therefore unrelated, but each is *related* to an equal key of no namespace.
+ */
 struct km_fingerprint {
     uint8_t data[KM_FINGERPRINT_LEN];
     size_t len;
@@ -103,6 +108,7 @@ struct km_object {
     uint64_t key_type;
     bool is_private;
     struct km_state_name state_name; /* the same in all versions of the object */
+    uint32_t namespace_tag;          /* as in kml.Metadata */
     struct km_fingerprint fingerprint;
     const uint8_t *metadata; /* packed kml.Metadata, the seal's associated data */
     size_t metadata_len;
@@ -444,6 +450,16 @@ struct km_copy_cursor {
 const struct km_object *km_store_next_copy(struct km_store *store, const uint8_t token[KM_ID_LEN],
                                            struct km_fingerprint fingerprint,
                                            struct km_copy_cursor *cursor);
+
+/* Returns a reference to a secret key that is related to one with this fingerprint and namespace
+ * tag, or NULL. */
+const struct km_object *km_store_related_key(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                                             struct km_fingerprint fingerprint,
+                                             uint32_t namespace_tag);
+
+/* Returns the strictest state that a token stores for this value, in any namespace or none. */
+Kml__KeyStatus km_store_value_status(struct km_store *store, const uint8_t token[KM_ID_LEN],
+                                     struct km_fingerprint fingerprint);
 
 /* True if another secret or private key in the token of `key` has its fingerprint. */
 bool km_store_has_copy(struct km_store *store, const struct km_object *key);

@@ -84,6 +84,7 @@ static enum kmip_result commit(struct kmip_call *call, struct key *key, struct k
     set(key, STORED, draft->out.data, draft->out.len);
     assert(ttlv_decode(key->attrs[STORED].value, &stored, NULL) == KM_OK);
 
+    key->object.is_pre_active = !kmip_attribute(stored, "Activation Date").tag;
     if (draft->revocation != KMW__KEY_STATE__KEY_ACTIVE)
         key->object.state = draft->revocation;
     return KMIP_OK;

@@ -22,6 +22,8 @@ const struct constant constants[] = {
 #include "tests/fuzz/constants.inc"
     {"CKA_KEYMOOT_KMIP", CKA_KEYMOOT_KMIP},
     {"CKA_KEYMOOT_REVOCATION", CKA_KEYMOOT_REVOCATION},
+    {"CKA_KEYMOOT_ACTIVATION", CKA_KEYMOOT_ACTIVATION},
+    {"CKA_KEYMOOT_DEACTIVATION", CKA_KEYMOOT_DEACTIVATION},
 };
 const size_t n_constants = ARRAY_LEN(constants);
 

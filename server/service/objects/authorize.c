@@ -108,8 +108,8 @@ static size_t size_of(const Kml__Metadata *key)
 
 static enum km_flow check_imported_version(struct km_call *call, const Kml__Metadata *version)
 {
-    struct km_state_name name = km_state_name_of(km_fingerprint_of_metadata(version), NULL);
-    Kml__KeyStatus status = km_store_status(call->service->store, call->resolved.token.id, name);
+    Kml__KeyStatus status = km_store_value_status(call->service->store, call->resolved.token.id,
+                                                  km_fingerprint_of_metadata(version));
 
     /* A state outlasts its object, and would disable the key that gets this version. */
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
@@ -138,9 +138,16 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
 
     KM_CHECK_MEMORY(call, metadata);
 
-    KM_STEP(km_resolve_fingerprint(
-        call, km_fingerprint_of(metadata->class_, record->metadata.data, record->metadata.len),
-        &duplicate));
+    const struct km_fingerprint fingerprint =
+        km_fingerprint_of(metadata->class_, record->metadata.data, record->metadata.len);
+
+    KM_STEP(km_resolve_fingerprint(call, fingerprint, &duplicate));
+    if (!duplicate.stored && metadata->class_ == CKO_SECRET_KEY)
+        KM_STEP(
+            km_resolve_stored(call,
+                              km_store_related_key(call->service->store, call->resolved.token.id,
+                                                   fingerprint, metadata->namespace_tag),
+                              &duplicate));
 
     struct km_policy_request request = *call->access.request;
 

@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
@@ -27,6 +28,7 @@
 
 #include <assert.h>
 #include <stdlib.h>
+#include <string.h>
 
 static const Kmw__Template *or_empty(const Kmw__Template *template)
 {
@@ -256,6 +258,20 @@ static bool creates_unseparated_keys(const struct km_call *call)
            KM_SEPARATION_OFF;
 }
 
+/* Returns the tag of the namespace in an object's label, or 0 if it has none. */
+static uint32_t namespace_tag_of(const Kml__Metadata *object)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+    const uint8_t *slash = label && label->len > 0 ? memchr(label->data, '/', label->len) : NULL;
+    uint8_t digest[KM_SHA256_LEN];
+
+    if (!slash)
+        return 0;
+
+    km_sha256(label->data, (size_t)(slash - label->data), digest);
+    return (uint32_t)km_attr_get_u64(digest) | 1; /* never 0 */
+}
+
 /* `backend` is used if the object is a sensitive or unextractable key. */
 static enum km_flow draft_new(struct km_call *call, const Kmw__Template *template,
                               enum km_template_phase phase, CK_OBJECT_CLASS class,
@@ -277,6 +293,10 @@ static enum km_flow draft_new(struct km_call *call, const Kmw__Template *templat
     if (phase != KM_PHASE_CREATE && (call->prepared.n_secrets > 0 || (value && value->len > 0)))
         return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
                           "CKA_VALUE is the result of this operation and cannot be given");
+
+    /* Clients of different namespaces store equal values as keys, such as MySQL's counters. */
+    if (km_call_gateway(call))
+        metadata->namespace_tag = namespace_tag_of(metadata);
 
     if (metadata->lineage)
         metadata->lineage->is_unseparated = creates_unseparated_keys(call);
@@ -481,6 +501,12 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
 
     KM_STEP(append(call, metadata, template));
     KM_STEP(check_memory(call, classify_changed(call, metadata)));
+
+    uint32_t tag = metadata->namespace_tag != 0 ? namespace_tag_of(metadata) : 0;
+    if (tag != 0 && tag != metadata->namespace_tag)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "a KMIP client's key cannot move to another namespace; have a client of "
+                          "that namespace register its value");
 
     if (km_template_take_secrets(metadata, &call->prepared.secrets, &call->prepared.n_secrets) !=
         CKR_OK)

@@ -250,8 +250,12 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->may_verify = km_policy_state_allows(key, KM_ACTION_VERIFY);
     info->since_ms =
         key->stored_status.since_ms ? key->stored_status.since_ms : metadata->created_ms;
-    if (km_metadata_ulong(metadata, CKA_KEYMOOT_REVOCATION, 0) > key->stored_status.state)
+    if (key->is_revoked_by_client && key->state > key->stored_status.state)
         info->since_ms = 0; /* only the KMIP attributes have the date */
+
+    uint64_t deactivation_s = km_metadata_ulong(metadata, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER);
+    if (!key->is_revoked_by_client && deactivation_s < KM_DATE_NEVER)
+        info->deactivation_ms = 1000 * deactivation_s;
 
     info->is_backed_up = km_store_is_backed_up(call->service->store, object);
 

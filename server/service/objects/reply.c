@@ -40,7 +40,8 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
 
 Kmw__KeyState km_reply_state(const struct km_policy_object *object)
 {
-    if (object->state == KML__KEY_STATUS__STATE__ACTIVE && object->version.awaits_backup)
+    if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
+        (object->version.awaits_backup || object->is_pre_active))
         return KMW__KEY_STATE__KEY_PRE_ACTIVATION;
     if (object->stored_status.state == KML__KEY_STATUS__STATE__ACTIVE &&
         km_metadata_deleted_ms(object->metadata) != 0)
@@ -72,6 +73,7 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
     out->id = metadata->id;
     out->version = metadata->version;
     out->state = km_reply_state(object);
+    out->is_pre_active = object->is_pre_active;
     out->may_verify = km_policy_state_allows(object, KM_ACTION_VERIFY);
     out->created_ms = metadata->created_ms;
     out->attrs = list;

@@ -233,13 +233,31 @@ enum km_flow km_recheck_login(struct km_call *call)
 
 /* --- token objects --- */
 
+/* The store has no clock, so it leaves the dates of a KMIP key to this function. */
+static void apply_kmip_dates(const struct km_call *call, struct km_policy_object *key)
+{
+    const Kml__Metadata *metadata = key->metadata;
+    uint64_t now_s = km_call_time_ms(call) / 1000;
+
+    key->is_revoked_by_client =
+        km_metadata_find(metadata, CKA_KEYMOOT_REVOCATION) ||
+        now_s >= km_metadata_ulong(metadata, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER);
+
+    if (key->is_revoked_by_client && key->state < KML__KEY_STATUS__STATE__DEACTIVATED) {
+        key->may_process |= key->state == KML__KEY_STATUS__STATE__ACTIVE;
+        key->state = KML__KEY_STATUS__STATE__DEACTIVATED;
+    }
+
+    key->is_pre_active = key->state < KML__KEY_STATUS__STATE__DEACTIVATED &&
+                         now_s < km_metadata_ulong(metadata, CKA_KEYMOOT_ACTIVATION, 0);
+}
+
 struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const struct km_object *object,
                                             const Kml__Metadata *metadata)
 {
     const struct km_key_state key = km_store_key_state(call->service->store, object);
-
-    return (struct km_policy_object){
+    struct km_policy_object ret = {
         .metadata = metadata,
         .state = key.effective.state,
         .may_process = key.effective.may_process,
@@ -247,6 +265,10 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
         .erase_ms = key.erase_ms,
         .stored_status = key.stored,
     };
+
+    if (object->class == CKO_SECRET_KEY && km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
+        apply_kmip_dates(call, &ret);
+    return ret;
 }
 
 /* The call must own `object` and `metadata`. */
@@ -333,6 +355,12 @@ enum km_flow km_resolve_hidden(struct km_call *call, const struct km_object *obj
     return KM_FLOW_CONTINUE;
 }
 
+bool km_call_rejects_key(const struct km_call *call, const Kml__Metadata *object)
+{
+    return call->in->needs_private_keys && km_metadata_is_secret_or_private_key(object) &&
+           !object->is_private;
+}
+
 static enum km_flow resolve_visible(struct km_call *call, const ProtobufCBinaryData *id,
                                     uint32_t version, CK_RV invalid, struct km_resolved_object *ret)
 {
@@ -348,6 +376,10 @@ static enum km_flow resolve_visible(struct km_call *call, const ProtobufCBinaryD
         struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,
                                             .key = &ret->policy_object};
         struct km_decision decision = km_call_decide(call, &request);
+        if (decision.rv == CKR_OK && km_call_rejects_key(call, ret->policy_object.metadata))
+            return km_call_rv(call, CKR_KEY_FUNCTION_NOT_PERMITTED,
+                              "the key lacks CKA_PRIVATE, so a client without the PIN may have "
+                              "created it; if you trust it, use it through the PKCS#11 module");
         if (decision.rv == CKR_OK)
             return KM_FLOW_CONTINUE;
 
@@ -518,8 +550,8 @@ static enum km_flow check_key_set(struct km_call *call, const Kml__Object *recor
 
 static bool is_fingerprint_active(const struct km_call *call, struct km_fingerprint fingerprint)
 {
-    const Kml__KeyStatus status = km_store_status(call->service->store, call->resolved.token.id,
-                                                  km_state_name_of(fingerprint, NULL));
+    const Kml__KeyStatus status =
+        km_store_value_status(call->service->store, call->resolved.token.id, fingerprint);
 
     return status.state == KML__KEY_STATUS__STATE__ACTIVE;
 }

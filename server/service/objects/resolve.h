@@ -43,6 +43,9 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const struct km_object *object,
                                             const Kml__Metadata *metadata);
 
+/* True if the request has needs_private_keys, and `object` is a key that this excludes. */
+bool km_call_rejects_key(const struct km_call *call, const Kml__Metadata *object);
+
 /* Resolves an object from the store, such as a search result, and takes the reference. If `object`
  * is NULL, so is ret->stored. The caller asks km_call_may before it discloses anything. Errors: as
  * km_call_charge_decoding. */

@@ -139,7 +139,8 @@ static bool is_match(struct km_call *call, const struct query *query,
         return false;
     if (call->in->op_case == KMW__REQUEST__OP_OBJECT_FIND && is_hidden_part_of_secret(metadata))
         return false;
-    if (!is_version_found(call, query, object, &policy_object))
+    if (km_call_rejects_key(call, metadata) ||
+        !is_version_found(call, query, object, &policy_object))
         return false;
 
     struct km_policy_request request = {.operation = KM_OPERATION_OBJECT_SEE,

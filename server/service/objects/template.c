@@ -192,6 +192,11 @@ CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
     if (km_metadata_bool(metadata, CKA_ALWAYS_AUTHENTICATE, false) && !metadata->is_private)
         return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_ALWAYS_AUTHENTICATE,
                               "needs CKA_PRIVATE");
+    if (!km_metadata_find(metadata, CKA_KEYMOOT_KMIP) &&
+        (km_metadata_find(metadata, CKA_KEYMOOT_ACTIVATION) ||
+         km_metadata_find(metadata, CKA_KEYMOOT_DEACTIVATION)))
+        return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, CKA_KEYMOOT_KMIP,
+                              "is needed for a date of activation or deactivation");
 
     return CKR_OK;
 }

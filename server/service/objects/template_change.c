@@ -67,6 +67,10 @@ static CK_RV check_kmip(const Kml__Metadata *old, const Kml__Metadata *draft, bo
         !km_metadata_same_value(old, draft, CKA_ID))
         return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, CKA_ID,
                               "identifies the key to KMIP clients, and cannot be changed");
+    if (is_copy && km_metadata_ulong(old, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER) !=
+                       km_metadata_ulong(draft, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, CKA_KEYMOOT_DEACTIVATION,
+                              "cannot be changed in a copy");
     if (!km_metadata_find(draft, type) || km_metadata_same_value(old, draft, type))
         return CKR_OK;
 

@@ -15,6 +15,18 @@
 
 /* --- reading --- */
 
+/* A secret key is at most as usable as its related keys, so no import escapes a state. */
+static Kml__KeyStatus related_status(const struct km_state *state,
+                                     const struct km_token_state *token,
+                                     const struct km_object *key)
+{
+    if (key->namespace_tag == 0)
+        return km_state_entry_of_value(state, token, key->fingerprint);
+
+    struct km_fingerprint plain = km_fingerprint_toggle_tag(key->fingerprint, key->namespace_tag);
+    return km_state_entry_get(state, token, km_state_name_of(plain, NULL));
+}
+
 struct km_key_state km_key_state(const struct km_state *state, const struct km_object *object)
 {
     const struct km_token_state *token = km_token_find(state, object->token, KM_ID_LEN);
@@ -29,6 +41,9 @@ struct km_key_state km_key_state(const struct km_state *state, const struct km_o
     own.may_process = true;
 
     ret.effective = km_status_tighten(ret.stored, own);
+    if (object->class == CKO_SECRET_KEY && object->fingerprint.len > 0)
+        ret.effective = km_status_tighten(ret.effective, related_status(state, token, object));
+
     if (ret.erase_ms != 0 || ((const struct km_record *)object)->is_deleted) {
         ret.effective.may_process = false;
         if (ret.effective.state == ACTIVE)
@@ -52,6 +67,16 @@ Kml__KeyStatus km_store_status(struct km_store *store, const uint8_t token_id[KM
     pthread_rwlock_rdlock(&store->lock);
     const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
     const Kml__KeyStatus status = km_state_entry_get(store->state, token, name);
+    pthread_rwlock_unlock(&store->lock);
+    return status;
+}
+
+Kml__KeyStatus km_store_value_status(struct km_store *store, const uint8_t token_id[KM_ID_LEN],
+                                     struct km_fingerprint fingerprint)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
+    const Kml__KeyStatus status = km_state_entry_of_value(store->state, token, fingerprint);
     pthread_rwlock_unlock(&store->lock);
     return status;
 }

@@ -139,6 +139,43 @@ const struct km_object *km_store_next_copy(struct km_store *store,
     return copy;
 }
 
+/* Returns the first key that has the value of `fingerprint`, in any namespace or none. */
+static const struct km_record *first_with_value(const struct km_token_state *token,
+                                                struct km_fingerprint fingerprint)
+{
+    struct km_record first = {.object = {.fingerprint = {.len = KM_FINGERPRINT_LEN}}};
+
+    memcpy(first.object.fingerprint.data, fingerprint.data, KM_FINGERPRINT_VALUE_LEN);
+
+    struct km_tree_node *node = km_tree_above(token->by_fingerprint, &first.by_fingerprint,
+                                              true /* inclusive */, cmp_by_fingerprint);
+    const struct km_record *record = KM_TREE_OF(node, struct km_record, by_fingerprint);
+    if (!record ||
+        memcmp(record->object.fingerprint.data, fingerprint.data, KM_FINGERPRINT_VALUE_LEN) != 0)
+        return NULL;
+
+    return record;
+}
+
+const struct km_object *km_store_related_key(struct km_store *store,
+                                             const uint8_t token_id[KM_ID_LEN],
+                                             struct km_fingerprint fingerprint,
+                                             uint32_t namespace_tag)
+{
+    const struct km_record *record = NULL;
+
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_token_state *token = km_token_find(store->state, token_id, KM_ID_LEN);
+    if (token && namespace_tag != 0)
+        record =
+            next_secret_copy(token, km_fingerprint_toggle_tag(fingerprint, namespace_tag), NULL);
+    else if (token && fingerprint.len > 0)
+        record = first_with_value(token, fingerprint);
+    const struct km_object *key = km_record_ref(record);
+    pthread_rwlock_unlock(&store->lock);
+    return key;
+}
+
 bool km_state_locate_key(const struct km_state *state, struct km_state_name name,
                          struct km_key_location *ret)
 {

@@ -25,6 +25,7 @@ enum {
     METADATA_ATTRS = 8,
     METADATA_OWNER = 9,
     METADATA_SECRET_ID = 16,
+    METADATA_NAMESPACE_TAG = 40,
     ATTR_TYPE = 1,
     ATTR_VALUE = 2,
 };
@@ -90,6 +91,14 @@ static struct km_fingerprint fingerprint_of(ProtobufCBinaryData source)
     return km_fingerprint_from(km_bytes(digest, KM_FINGERPRINT_LEN));
 }
 
+struct km_fingerprint km_fingerprint_toggle_tag(struct km_fingerprint fingerprint, uint32_t tag)
+{
+    for (size_t i = KM_FINGERPRINT_VALUE_LEN; i < fingerprint.len; i++, tag >>= 8)
+        fingerprint.data[i] ^= (uint8_t)tag;
+
+    return fingerprint;
+}
+
 struct km_fingerprint km_fingerprint_from(ProtobufCBinaryData field)
 {
     struct km_fingerprint fingerprint = {.len = 0};
@@ -109,17 +118,22 @@ struct km_fingerprint km_fingerprint_of(uint64_t class, const uint8_t *metadata,
     ProtobufCBinaryData bytes;
     uint64_t number;
     uint64_t value;
+    struct km_fingerprint secret = {.len = 0};
 
-    while (class == CKO_SECRET_KEY && read_field(&c, &number, &bytes, &value))
+    /* Fields are packed in the order of their numbers. */
+    while (class == CKO_SECRET_KEY && read_field(&c, &number, &bytes, &value)) {
         if (number == METADATA_SECRET_ID)
-            return fingerprint_of(bytes);
+            secret = fingerprint_of(bytes);
+        else if (number == METADATA_NAMESPACE_TAG)
+            secret = km_fingerprint_toggle_tag(secret, (uint32_t)value);
+    }
 
     while ((class == CKO_PUBLIC_KEY || class == CKO_PRIVATE_KEY) &&
            km_packed_read_attr(&c, &value, &bytes))
         if (value == CKA_PUBLIC_KEY_INFO)
             return fingerprint_of(bytes);
 
-    return (struct km_fingerprint){.len = 0};
+    return secret;
 }
 
 struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata)
@@ -133,7 +147,7 @@ struct km_fingerprint km_fingerprint_of_metadata(const Kml__Metadata *metadata)
         if (metadata->attrs[i]->type == CKA_PUBLIC_KEY_INFO)
             source = metadata->attrs[i]->value;
 
-    return fingerprint_of(source);
+    return km_fingerprint_toggle_tag(fingerprint_of(source), metadata->namespace_tag);
 }
 
 struct km_charge km_record_charge(const struct km_record *record)

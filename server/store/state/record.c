@@ -178,6 +178,7 @@ enum km_err km_record_parse(struct km_record *record, uint64_t *ret_instance,
     record->object.class = metadata->class_;
     record->object.key_type = metadata->key_type;
     record->object.is_private = metadata->is_private;
+    record->object.namespace_tag = metadata->namespace_tag;
     record->object.fingerprint =
         km_fingerprint_of(metadata->class_, record->object.metadata, record->object.metadata_len);
     record->object.state_name = km_state_name_of(record->object.fingerprint, record->object.id);

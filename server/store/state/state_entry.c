@@ -66,6 +66,30 @@ Kml__KeyStatus km_state_entry_get(const struct km_state *state, const struct km_
     return entry ? *entry : status;
 }
 
+Kml__KeyStatus km_state_entry_of_value(const struct km_state *state,
+                                       const struct km_token_state *token,
+                                       struct km_fingerprint fingerprint)
+{
+    const struct km_state_name name = km_state_name_of(fingerprint, NULL);
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    if (!token || fingerprint.len == 0)
+        return km_state_entry_get(state, token, name);
+
+    struct km_state_entry_key key = {htobe64(token->entry_set), name};
+    const size_t tag_len = KM_FINGERPRINT_LEN - KM_FINGERPRINT_VALUE_LEN;
+
+    memset(key.name.id + KM_FINGERPRINT_VALUE_LEN, 0, tag_len);
+    for (bool is_first = true;; is_first = false) {
+        const Kml__KeyStatus *entry = km_table_seek(state, KM_TABLE_STATE_ENTRIES, &key,
+                                                    sizeof(key), sizeof(key) - tag_len, is_first);
+        if (!entry)
+            return status;
+
+        status = km_status_tighten(status, *entry);
+    }
+}
+
 void km_state_entry_put(struct km_state *state, struct km_token_state *token,
                         struct km_state_name name, const Kml__KeyStatus *status)
 {

@@ -79,6 +79,11 @@ Kml__KeyStatus km_status_tighten(Kml__KeyStatus a, Kml__KeyStatus b);
 Kml__KeyStatus km_state_entry_get(const struct km_state *state, const struct km_token_state *token,
                                   struct km_state_name name);
 
+/* As km_store_value_status. */
+Kml__KeyStatus km_state_entry_of_value(const struct km_state *state,
+                                       const struct km_token_state *token,
+                                       struct km_fingerprint fingerprint);
+
 /* Sets the state entry for `name`, which is not empty. The active state removes it. */
 void km_state_entry_put(struct km_state *state, struct km_token_state *token,
                         struct km_state_name name, const Kml__KeyStatus *status);

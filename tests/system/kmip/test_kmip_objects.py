@@ -8,10 +8,11 @@ import os
 import secrets
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 
 import pytest
 
-from fixture import SO_PIN, USER_PIN, ck, master_key, wait_until
+from fixture import READABLE, SO_PIN, USER_PIN, ck, is_ok, made, master_key, wait_until
 from fixture.agent import write_private
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.audit import Auditor
@@ -34,6 +35,7 @@ classes:
   guarded: {label: db/guarded-*}
   ruled: {label: db/ruled-*}
   greedy: {label: greedy/*}
+  mysql: {label: mysql/*}
 """
 
 
@@ -90,6 +92,8 @@ class Objects(SharedGatewayTest, ApprovalTest):
         (key,) = self.user.find(LABEL=b"db/life").objects.objects
 
         self.assertEqual(client.state(uid), "PRE_ACTIVE")
+        self.assertEqual(listed(self.cluster)["db/life"]["state"], "pre-activation")
+        self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
         with self.fails("PERMISSION_DENIED", "not activated"):
             encrypt(client, uid)
 
@@ -127,6 +131,85 @@ class Objects(SharedGatewayTest, ApprovalTest):
             self.assertEqual(self.client.state(uid), state)
             with self.fails("PERMISSION_DENIED", "no longer"):
                 self.client.modify(uid, name, later)
+
+    def test_a_deactivation_date_needs_the_approval_of_a_revocation(self):
+        for n, (when, state) in enumerate([(1, "DEACTIVATED"), (4 * 10**9, "ACTIVE")]):
+            uid = self.client.create(f"guarded-date-{n}", ACTIVE)
+            with self.fails("PERMISSION_DENIED", "is pending") as refusal:
+                self.client.add(uid, "Deactivation Date", date(when))
+
+            approval = id_in(str(refusal.exception))
+            self.assertIn("is revoked", " ".join(self.show(approval)["description"]))
+            self.approve(approval)
+            self.client.add(uid, "Deactivation Date", date(when))
+            self.assertEqual(self.client.state(uid), state)
+
+    def test_a_new_name_cannot_be_one_of_another_class(self):
+        for name in "plain", "ruled-own":
+            with self.fails("PERMISSION_DENIED", "reserved"):
+                self.client.modify(self.client.create(name), "Name", "kept-taken")
+
+    def test_an_application_cannot_move_a_key_to_another_namespace(self):
+        self.client.create("stays")
+        key = made(self.user.find(LABEL=b"db/stays"))
+        self.assert_ok(self.user.set(key, LABEL=b"outside", KEYMOOT_ACTIVATION=0))
+
+        for change in self.user.set, self.user.copy:
+            self.assert_refused(change(key, LABEL=b"web/key"), "ACTION_PROHIBITED", "namespace")
+        self.assert_ok(self.user.set(key, LABEL=b"db/stays"))
+
+    def test_a_key_that_was_planted_without_the_pin_is_not_served(self):
+        key = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_AES, "VALUE": os.urandom(32)}
+        key |= {"TOKEN": True, "PRIVATE": False, "LABEL": b"db/planted", "ID": b"planted"}
+        self.assert_ok(self.user.without_login().create(**key, **READABLE))
+
+        self.assertEqual(self.client.locate("planted"), [])
+        with self.fails("ITEM_NOT_FOUND"):
+            self.client.get(b"planted".hex())
+
+    def test_equal_values_in_two_namespaces_are_unrelated(self):
+        value, other = (1).to_bytes(16, "little"), self.connect("mysql")  # MySQL's counter
+        own, foreign = self.client.register(value, "counter"), other.register(value, "counter")
+
+        self.officer("suspend", "db/counter")
+        self.assertEqual(other.get(foreign), value)
+
+        self.officer("revoke", "db/counter")
+        self.client.call("DESTROY", own)
+        self.assertEqual(other.get(other.register(value, "again")), value)
+
+    def test_no_import_escapes_the_state_or_class_of_a_key(self):
+        def register(name, value):
+            self.client.register(value, name, ACTIVE)
+
+        def create(name, value):
+            self.user.import_secret(value, LABEL=f"db/{name}".encode(), **READABLE)
+
+        def is_usable(name):
+            return is_ok(self.user.encrypt(made(self.user.find(LABEL=f"db/{name}".encode()))))
+
+        for n, (first, second) in enumerate(product([register, create], repeat=2)):
+            value = os.urandom(32)
+            first(f"original-{n}", value)
+            second(f"before-{n}", value)
+            with self.assertRaisesRegex(Exception, "another class"):
+                second(f"ruled-{n}", value)
+
+            self.officer("suspend", f"db/original-{n}")
+            self.assertFalse(is_usable(f"before-{n}"))
+            self.officer("resume", f"db/original-{n}")
+            self.assertTrue(is_usable(f"before-{n}"))
+
+            self.officer("revoke", f"db/original-{n}")
+            for name in "original", "before":
+                self.officer("destroy", f"db/{name}-{n}")
+            second(f"after-{n}", value)
+            self.assertFalse(is_usable(f"after-{n}"))
+
+            # An application has no namespace, whatever label and attributes it chooses.
+            for attributes in {"KEYMOOT_KMIP": b"x", "LABEL": b"new/%d" % n}, {"TOKEN": False}:
+                key = self.user.import_secret(value, **attributes)
+                self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
 
     def test_a_client_sees_the_states_that_an_officer_sets(self):
         uid = self.client.create("revoked", ACTIVE)

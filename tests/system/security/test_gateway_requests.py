@@ -2,6 +2,8 @@
 """The attributes and fields that exist for the KMIP gateway, as any client can send them."""
 
 import os
+import time
+from itertools import product
 
 from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
 from fixture import template, wait_until, wire
@@ -26,6 +28,7 @@ MARK = {"KEYMOOT_KMIP": b"attributes"}
 SECRET_DATA = dict(MARK, KEY_TYPE=ck.CKK_GENERIC_SECRET, SIGN=False, VERIFY=False, COPYABLE=False)
 DEACTIVATED = {"KEYMOOT_REVOCATION": STATES["KEY_DEACTIVATED"]}
 COMPROMISED = {"KEYMOOT_REVOCATION": STATES["KEY_COMPROMISED"]}
+PAST_DEACTIVATION = {"KEYMOOT_DEACTIVATION": 0}
 CBC = mechanism("AES_CBC_PAD", iv=bytes(16))
 
 
@@ -142,11 +145,11 @@ class Revocations(GatewayTest):
         self.assertRegex(self.cluster.run(*command.split()), "Decision: +allow")
 
     def test_revoking_does_not_loosen_a_suspension(self):
-        for may_process in False, True:
+        for may_process, revocation in product([False, True], [DEACTIVATED, PAST_DEACTIVATION]):
             key = self.user.generate_aes(**MARK, **READABLE)
             ciphertext = self.user.encrypt(key, GCM).use.data
             self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, may_process=may_process))
-            self.assert_ok(self.user.set(key, **DEACTIVATED))
+            self.assert_ok(self.user.set(key, **revocation))
 
             self.assert_refused(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
             self.assertEqual(is_ok(self.user.use("DECRYPT", key, GCM, ciphertext)), may_process)
@@ -171,6 +174,55 @@ class Revocations(GatewayTest):
         self.assert_ok(self.officer.set_state("KEY_SUSPENDED", second))
         self.assert_refused(self.user.get(second), "KEY_FUNCTION_NOT_PERMITTED")
         self.assert_ok(self.user.get(first))
+
+
+class Dates(GatewayTest):
+    def listed(self, label):
+        keys = json.loads(self.cluster.run("key", "list", "--token", "shared", "--json"))["keys"]
+        return next(key["state"] for key in keys if key["label"] == label)
+
+    def test_a_key_is_only_read_and_destroyed_before_its_activation(self):
+        user, later = self.user, {"KEYMOOT_ACTIVATION": int(time.time()) + 3600}
+        key, other = (user.generate_aes(LABEL=x, **MARK, **later, **READABLE) for x in (b"a", b"b"))
+
+        self.assertEqual(self.listed("a"), "pre-activation")
+        for reply in user.encrypt(key), user.use("DECRYPT", key, GCM, bytes(32)):
+            self.assert_refused(reply, "KEY_FUNCTION_NOT_PERMITTED", "not activated")
+        self.assert_refused(user.copy(key, KEYMOOT_ACTIVATION=0), "ACTION_PROHIBITED")
+        self.assertTrue(attribute(made(user.get(key)), "VALUE"))
+        self.assert_ok(user.destroy_key(other))
+
+        self.assert_ok(user.set(key, KEYMOOT_ACTIVATION=0))
+        self.assert_ok(user.encrypt(key))
+        self.assert_refused(user.set(key, **later), "ACTION_PROHIBITED", "has been active")
+
+    def test_a_deactivation_date_is_a_revocation(self):
+        user, now = self.user, int(time.time())
+        key = user.generate_aes(LABEL=b"open/key", **MARK, **READABLE)
+        ciphertext = user.encrypt(key, GCM).use.data
+
+        for date in 0, now + 3600:
+            reply = self.other.set(key, KEYMOOT_DEACTIVATION=date)
+            self.assert_refused(reply, "ACTION_PROHIBITED", "revoke")
+        reply = user.set(user.generate_aes(), KEYMOOT_DEACTIVATION=0)
+        self.assert_refused(reply, "TEMPLATE_INCONSISTENT")
+
+        self.assert_ok(user.set(key, KEYMOOT_DEACTIVATION=4102444800))
+        self.assertRegex(self.listed("open/key"), "^active, until 2100-01-01")
+        reply = user.copy(key, KEYMOOT_DEACTIVATION=4102444801)
+        self.assert_refused(reply, "ATTRIBUTE_READ_ONLY")
+
+        self.assert_ok(user.set(key, KEYMOOT_DEACTIVATION=now + 1))
+        wait_until(lambda: not is_ok(user.encrypt(key)), "the date has passed")
+        self.assertEqual(self.listed("open/key"), "deactivated, may process")
+        self.assert_ok(user.use("DECRYPT", key, GCM, ciphertext))
+        self.assert_ok(user.get(key))
+
+        for reply in (
+            user.set(key, KEYMOOT_DEACTIVATION=now + 3600),
+            self.officer.set_state("KEY_ACTIVE", key),
+        ):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "permanent")
 
 
 class BackEnds(OneTokenTest):
@@ -213,7 +265,7 @@ class Replicas(OneTokenTest):
 
         for i in range(5):
             label = {"LABEL": b"open/%d" % i}
-            keys = [self.user.generate_aes(**MARK) for _ in clients]
+            keys = [self.user.generate_aes(LABEL=b"open/old", **MARK) for _ in clients]
             renames = [{"object_set": change(key, label, needs_unused_label=True)} for key in keys]
             replies = race(clients, *renames)
             self.assertCountEqual(map(outcome, replies), ["OK"] + 2 * ["ACTION_PROHIBITED"])

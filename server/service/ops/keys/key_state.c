@@ -289,10 +289,16 @@ static enum km_flow execute_state(struct km_call *call)
         const struct km_resolved_object *key =
             call->parsed.n_listed > 0 ? call->resolved.listed : plan->holders;
 
-        if (key->stored && km_metadata_find(key->policy_object.metadata, CKA_KEYMOOT_REVOCATION))
+        if (key->stored && key->policy_object.is_revoked_by_client)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "a KMIP client has revoked the key, which is permanent; have the "
                               "client create a new key");
+        if (key->stored && key->stored->class == CKO_SECRET_KEY &&
+            key->policy_object.erase_ms == 0 &&
+            key->policy_object.state > key->policy_object.stored_status.state)
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "the key has the state of another key with the same value; see "
+                              "`keymoot key list`, and resume that key");
         if (has_only_revoked_versions(call))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "all versions of the key are revoked, which is permanent; rotate it, "

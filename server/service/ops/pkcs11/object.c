@@ -5,6 +5,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
+#include "common/util/clock.h"
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
@@ -233,6 +234,28 @@ static const char *revocation_name(const struct km_call *call)
     return state == KMW__KEY_STATE__KEY_COMPROMISED ? "compromised" : "deactivated";
 }
 
+/* A KMIP key never returns to an earlier state (KMIP 1.4 3.22), so a date that has passed stays. */
+static enum km_flow check_dates(struct km_call *call)
+{
+    const struct km_policy_object *key = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
+    const Kml__Metadata *draft = call->prepared.drafts[0];
+
+    if (is_changed(call, CKA_KEYMOOT_ACTIVATION) && !key->is_pre_active &&
+        km_metadata_ulong(draft, CKA_KEYMOOT_ACTIVATION, 0) != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key has been active, so its activation cannot be postponed");
+    if (!is_changed(call, CKA_KEYMOOT_DEACTIVATION))
+        return KM_FLOW_CONTINUE;
+
+    if (key->is_revoked_by_client)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key is revoked, which is permanent; create a new key");
+
+    km_call_audit_number(call, "deactivation",
+                         km_metadata_ulong(draft, CKA_KEYMOOT_DEACTIVATION, 0));
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow prepare_set(struct km_call *call)
 {
     KM_STEP(check_version(call, call->in->object_set->expect_version));
@@ -242,7 +265,7 @@ static enum km_flow prepare_set(struct km_call *call)
         km_call_audit_text(call, "revocation", revocation_name(call));
     if (km_metadata_find(call->prepared.drafts[0], CKA_KEYMOOT_KMIP) && !km_call_is_user(call))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to change a KMIP key");
-    return KM_FLOW_CONTINUE;
+    return check_dates(call);
 }
 
 /* True if no later change can restore the object. Setting CKA_SENSITIVE counts too: it makes a key
@@ -279,8 +302,21 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
         km_effects_add(
             effects,
             (struct km_effect){.action = KM_ACTION_DESTROY, .object = object, .is_implied = true});
-    if (is_changed(call, CKA_KEYMOOT_REVOCATION))
+    if (is_changed(call, CKA_KEYMOOT_REVOCATION) || is_changed(call, CKA_KEYMOOT_DEACTIVATION))
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_REVOKE, .object = object});
+}
+
+static void describe_deactivation(struct km_subject *subject, uint64_t date_s)
+{
+    char date[KM_UTC_TEXT_MAX];
+
+    if (date_s >= KM_DATE_NEVER)
+        km_subject_say(subject, "the key no longer has a date of deactivation");
+    else if (date_s <= km_call_time_ms(subject->call) / 1000)
+        km_subject_say(subject, "the key is revoked: deactivated");
+    else
+        km_subject_say(subject, "the key is revoked at %s: deactivated",
+                       km_utc_format_readable(1000 * date_s, date));
 }
 
 static void describe_set(struct km_subject *subject)
@@ -309,6 +345,8 @@ static void describe_set(struct km_subject *subject)
 
         if (attr->type == CKA_KEYMOOT_REVOCATION)
             km_subject_say(subject, "the key is revoked: %s", revocation_name(subject->call));
+        else if (attr->type == CKA_KEYMOOT_DEACTIVATION)
+            describe_deactivation(subject, km_attr_get_u64(attr->value.data));
         else if (attr->type == CKA_KEYMOOT_KMIP && !km_metadata_find(metadata, attr->type))
             km_subject_say(subject, "the key becomes a KMIP key, which is never rotated");
         else if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
