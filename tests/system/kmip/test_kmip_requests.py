@@ -91,7 +91,8 @@ class Requests(SharedGatewayTest):
 
     def test_mysql_servers_store_equal_numbers_of_their_binary_log_keys(self):
         """The number is stored as an AES key, and each rotation replaces it under the same name."""
-        clients = [self.client, self.connect("db-2", namespace="db"), self.connect("billing")]
+        clients = [self.connect(f"mysql-{n}", namespace="mysql-shop") for n in ("a", "b")]
+        clients.append(self.connect("mysql-billing"))
         servers = {f"MySQLReplicationKey_{uuid.uuid4()}": client for client in clients}
         stored = {}
 
