@@ -111,7 +111,6 @@ enum cli_exit key_request_use(struct login *login, Kmw__CryptoRequest *body, boo
         request.timeout_ms = UINT32_MAX;
 
     request.needs_hsm = needs_hsm;
-    request.needs_private_keys = true;
     return login_try_call(login, &request, false /* is_change */, ret, error);
 }
 

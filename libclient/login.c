@@ -37,6 +37,7 @@ struct login {
     const char *pin_file; /* NULL: the PIN came from the terminal, or there is none */
     bool is_client;
     bool has_pin;
+    bool trusts_all_keys;
     _Atomic uint64_t n_attempts; /* completed attempts to log in */
 
     pthread_mutex_t lock; /* protects the rest */
@@ -122,6 +123,11 @@ void login_close(struct login *login)
 bool login_is_client(const struct login *login)
 {
     return login->is_client;
+}
+
+void login_trust_all_keys(struct login *login)
+{
+    login->trusts_all_keys = true;
 }
 
 const struct km_secret *login_get_pin(const struct login *login)
@@ -238,6 +244,11 @@ static enum cli_exit send_request(struct login *login, struct access *access, Km
     request->token = km_bytes(access->token, sizeof(access->token));
     request->ticket = km_bytes(access->ticket, access->ticket_len);
     request->kmip_client = kmip_client;
+
+    /* A client without the PIN can plant a key under any label, and name it in a ciphertext. */
+    if (request->op_case == KMW__REQUEST__OP_USE ||
+        request->op_case == KMW__REQUEST__OP_OBJECT_FIND)
+        request->needs_private_keys = !login->trusts_all_keys;
 
     error->rv = CKR_OK;
     return login->hooks.send(login->client, request, ret, error);
@@ -384,7 +395,6 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
 
     body.template_ = &template.message;
     body.max = 2; /* enough to see that the label is ambiguous */
-    request.needs_private_keys = true;
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
 

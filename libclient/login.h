@@ -49,6 +49,10 @@ void login_close(struct login *login);
 /* True if the caller's certificate has the role `client`. */
 bool login_is_client(const struct login *login);
 
+/* Lets ObjectFind and key uses reach keys without CKA_PRIVATE, which they otherwise never do. It is
+ * for an import that checks what it has stored. Only while no other thread uses `login`. */
+void login_trust_all_keys(struct login *login);
+
 /* Returns the PIN (borrowed), which may be empty. Only while no other thread uses `login`. */
 const struct km_secret *login_get_pin(const struct login *login);
 

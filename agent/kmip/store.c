@@ -36,7 +36,6 @@ static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
 static enum kmip_result send_request(struct kmip_call *call, Kmw__Request request, bool is_change,
                                      Kmw__Reply **ret)
 {
-    request.needs_private_keys = true;
     return result_of(call,
                      login_try_call(call->caller->login, &request, is_change, ret, &call->error));
 }

@@ -652,6 +652,7 @@ enum cli_exit key_import_token(struct login *login, const char *directory, const
     struct migration migration = {.login = login, .is_dry_run = is_dry_run};
     struct km_error error = {0};
 
+    login_trust_all_keys(login);
     if (softhsm_token_open(directory, pin_file, &migration.token, &error) != KM_OK)
         return cli_fail_in(CLI_FAILED, &error, "cannot import %s", directory);
 
