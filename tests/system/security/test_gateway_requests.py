@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The attributes and fields that exist for the KMIP gateway, as any client can send them."""
 
+import json
 import os
 import time
 from itertools import product
