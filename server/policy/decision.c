@@ -508,6 +508,40 @@ static struct km_decision check_destruction(const struct km_policy *policy,
     return KM_ALLOW;
 }
 
+/* --- suspensions --- */
+
+bool km_policy_is_frozen(const struct km_policy_object *object)
+{
+    /* A client may still cancel a destruction that began before the suspension. */
+    return !is_waiting(object) &&
+           (object->stored_status.state == KML__KEY_STATUS__STATE__SUSPENDED ||
+            object->stored_status.is_processing_suspended);
+}
+
+/* An officer suspends a key when its application may be in the wrong hands. Resuming must bring
+ * back the key as it was, so no client may change it meanwhile. */
+static struct km_decision check_suspension(const struct km_policy_request *request)
+{
+    const uint64_t changes = KM_ACTION_BIT(KM_ACTION_MODIFY) | KM_ACTION_BIT(KM_ACTION_REVOKE) |
+                             KM_ACTION_BIT(KM_ACTION_DESTROY) |
+                             KM_ACTION_BIT(KM_ACTION_DELETE_TOKEN);
+
+    if (request->identity->role != KM_ROLE_CLIENT)
+        return KM_ALLOW;
+
+    for (size_t i = 0; i < request->effects->n; i++) {
+        const struct km_effect *effect = &request->effects->items[i];
+
+        if ((changes & KM_ACTION_BIT(effect->action)) && effect->object &&
+            km_policy_is_frozen(effect->object))
+            return KM_DENY(CKR_ACTION_PROHIBITED, "key-state",
+                           "this would change or destroy a key that is suspended; see `keymoot key "
+                           "list --versions`, and ask an officer");
+    }
+
+    return KM_ALLOW;
+}
+
 /* --- classes --- */
 
 static bool is_temporary(const Kml__Metadata *key)
@@ -662,6 +696,7 @@ struct km_decision km_policy_decide(const struct km_policy *policy,
     KM_RETURN_IF_DENIED(decision);
     KM_RETURN_IF_DENIED(check_namespace(request));
     KM_RETURN_IF_DENIED(check_destruction(policy, request));
+    KM_RETURN_IF_DENIED(check_suspension(request));
     KM_RETURN_IF_DENIED(check_keys(policy, request, now_ms));
 
     decision.needs_pin = usage_of(request->operation) &&

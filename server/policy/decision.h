@@ -102,6 +102,9 @@ struct km_decision km_policy_decide(const struct km_policy *policy,
 /* True if the key's state allows `use`, such as KM_ACTION_VERIFY. Ignores the key's dates. */
 bool km_policy_state_allows(const struct km_policy_object *key, enum km_action use);
 
+/* True if a suspension keeps clients from changing or destroying the object. */
+bool km_policy_is_frozen(const struct km_policy_object *object);
+
 /* True if the rules let `identity` create a token with some label. */
 bool km_policy_may_create_token(const struct km_policy *policy, const struct km_identity *identity,
                                 uint64_t now_ms);

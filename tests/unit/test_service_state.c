@@ -115,10 +115,9 @@ static void a_suspended_pair_signs_nothing_until_it_is_resumed(void **state)
     kmw__reply__free_unpacked(seen, NULL);
     t = t_new();
     t_bytes(t, CKA_LABEL, "renamed", 7);
-    EXPECT_RV(&app, req_set(&private.id, t), true, CKR_OK);
+    EXPECT_RV(&app, req_set(&private.id, t), true, CKR_ACTION_PROHIBITED);
+    EXPECT_RV(&app, req_destroy(&public.id), true, CKR_ACTION_PROHIBITED);
 
-    /* Renaming the key does not resume it. */
-    EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_KEY_FUNCTION_NOT_PERMITTED);
     assert_int_equal(set_state(&public, KMW__KEY_STATE__KEY_ACTIVE, false), 2);
     EXPECT_RV(&app, req_sign(&private.id, CKM_ECDSA, NULL), false, CKR_OK);
     EXPECT_RV(&app, req_destroy(&private.id), true, CKR_OK);
@@ -263,10 +262,12 @@ static void a_concurrent_copy_does_not_escape_a_suspension(void **state)
         Kmw__Template *t = t_new();
         t_ulong(t, CKA_CLASS, CKO_PRIVATE_KEY);
         Kmw__Reply *found = send_request(&app, req_find(t), false);
-        for (size_t i = 0; i < found->objects->n_objects; i++) {
+        for (size_t i = 0; i < found->objects->n_objects; i++)
             assert_int_equal(found->objects->objects[i]->state, KMW__KEY_STATE__KEY_SUSPENDED);
+
+        set_state(&private, KMW__KEY_STATE__KEY_ACTIVE, false);
+        for (size_t i = 0; i < found->objects->n_objects; i++)
             EXPECT_RV(&app, req_destroy(&found->objects->objects[i]->id), true, CKR_OK);
-        }
 
         kmw__reply__free_unpacked(found, NULL);
     }
@@ -452,6 +453,19 @@ static void a_revocation_reaches_more_copies_than_one_command_holds(void **state
     EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
 }
 
+static void destroy_as_officer(const struct saved *key)
+{
+    Kmw__Request request = KMW__REQUEST__INIT;
+    Kmw__KeyDestroy body = KMW__KEY_DESTROY__INIT;
+    Kmw__Key reference = KMW__KEY__INIT;
+
+    reference.id = key->id;
+    body.key = &reference;
+    request.op_case = KMW__REQUEST__OP_KEY_DESTROY;
+    request.key_destroy = &body;
+    EXPECT_RV(&officer, &request, true, CKR_OK);
+}
+
 static void destroying_a_key_does_not_clear_its_state(void **state)
 {
     struct saved wrapping;
@@ -467,7 +481,7 @@ static void destroying_a_key_does_not_clear_its_state(void **state)
     size_t len = wrap(&wrapping, &key, wrapped);
 
     set_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false);
-    EXPECT_RV(&app, req_destroy(&key.id), true, CKR_OK);
+    destroy_as_officer(&key);
     unwrap(&wrapping, wrapped, len, false /* on_token */, &session);
     MAY_ENCRYPT(&session, CKR_KEY_FUNCTION_NOT_PERMITTED);
     unwrap(&wrapping, wrapped, len, true /* on_token */, &key);

@@ -60,6 +60,7 @@ static bool has_sample(const struct km_call *call, const struct km_effects *effe
 
         if (effect->action == action && effect->object && !effect->is_routine &&
             (effect->object->erase_ms == 0) == (object->erase_ms == 0) &&
+            km_policy_is_frozen(effect->object) == km_policy_is_frozen(object) &&
             treats_alike(call->policy, &call->resolved.token, effect->metadata, object->metadata) &&
             treats_alike(call->policies->report_only, &call->resolved.token, effect->metadata,
                          object->metadata))

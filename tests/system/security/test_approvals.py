@@ -384,6 +384,7 @@ class Coverage(ApprovalTest):
         self.assert_ok(user.destroy(user.generate_aes()))
         self.assert_ok(user.set(keys[0], LABEL=b"renamed"))
         self.assert_ok(officer.set_state("KEY_SUSPENDED", keys[0]))
+        self.assert_ok(officer.set_state("KEY_ACTIVE", keys[0]))
 
         self.needs_approval(lambda: user.destroy(keys[0]))
         self.needs_approval(lambda: user.set(keys[1], DECRYPT=False))
@@ -624,7 +625,7 @@ class Coverage(ApprovalTest):
         officer = self.cluster.officer(self.user.token)
 
         (info,) = self.assert_ok(officer.set_state("KEY_SUSPENDED", key)).key_list.keys
-        self.assert_ok(self.user.destroy(key))
+        self.assert_ok(officer.destroy_key(key))
         self.needs_approval(lambda: officer.call(key_state={"fingerprint": info.fingerprint}))
 
     def test_a_backup_of_several_pieces_needs_one_approval(self):

@@ -66,7 +66,7 @@ class DuringTheWait(DestructionTest):
 
         self.assert_ok(self.officer.set_state("KEY_SUSPENDED", earlier, may_process=True))
         for key in earlier, later:
-            self.assert_ok(self.user.destroy(key))
+            self.assert_ok(self.officer.destroy_key(key))
             self.assert_waiting(decrypt(key))
 
         self.assert_ok(self.officer.set_state("KEY_ACTIVE", later))
@@ -74,7 +74,7 @@ class DuringTheWait(DestructionTest):
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", later))
 
         for key in earlier, later:
-            self.assert_ok(self.user.destroy_key(key, cancels=True))
+            self.assert_ok(self.officer.destroy_key(key, cancels=True))
         self.assert_ok(decrypt(earlier))
         self.assert_refused(self.user.encrypt(earlier), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
         self.assert_refused(decrypt(later), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
@@ -268,10 +268,10 @@ class Versions(DestructionTest):
         self.assert_ok(self.user.destroy_key(key, cancels=True))
         self.assertEqual(self.decryptable(key, ciphertexts), [])
 
-        self.assert_ok(self.user.destroy(key))
+        self.assert_ok(self.officer.destroy_key(key))
         self.assert_ok(self.officer.set_state("KEY_ACTIVE", key))
         self.assertEqual(self.decryptable(key, ciphertexts), [])
-        self.assert_ok(self.user.destroy_key(key, cancels=True))
+        self.assert_ok(self.officer.destroy_key(key, cancels=True))
         self.assertEqual(self.decryptable(key, ciphertexts), [1, 2, 3])
 
     def test_a_key_is_not_erased_before_a_version_that_waits_already(self):

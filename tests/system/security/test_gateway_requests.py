@@ -149,8 +149,8 @@ class Revocations(GatewayTest):
         for may_process, revocation in product([False, True], [DEACTIVATED, PAST_DEACTIVATION]):
             key = self.user.generate_aes(**MARK, **READABLE)
             ciphertext = self.user.encrypt(key, GCM).use.data
-            self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, may_process=may_process))
             self.assert_ok(self.user.set(key, **revocation))
+            self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, may_process=may_process))
 
             self.assert_refused(self.user.get(key), "KEY_FUNCTION_NOT_PERMITTED")
             self.assertEqual(is_ok(self.user.use("DECRYPT", key, GCM, ciphertext)), may_process)

@@ -68,6 +68,26 @@ class VersionStates(ClusterTest):
         self.assert_ok(self.user.encrypt(copy, GCM))
         self.assert_ok(self.user.rotate(key))
 
+    def test_a_client_can_neither_change_nor_erase_a_suspended_version(self):
+        user = self.user
+        user.generate_aes()  # an erasure looks at one of all objects that are treated alike
+        key = self.rotated_key(2)
+        user.generate_aes()
+        self.change("suspend", "--version", "1")
+
+        for reply in (
+            user.set(key, DECRYPT=False),
+            user.retire(key, 1),
+            user.destroy(key),
+            user.destroy_key(key),
+            user.destroy_key(key, 1),
+            user.init_token("shared", user.token.slot),
+        ):
+            self.assert_refused(reply, "ACTION_PROHIBITED", "is suspended")
+
+        self.change("resume")
+        self.assert_ok(user.destroy_key(key))
+
     def test_revoking_a_key_gives_no_version_back_what_it_has_lost(self):
         key = self.rotated_key(3)
         self.change("revoke", "--version", "1", "--yes")
