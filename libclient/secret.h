@@ -63,6 +63,10 @@ struct secret_entry {
     bool is_deleted;     /* the current version is deleted or destroyed */
     uint64_t erase_ms;   /* the earliest KeyInfo.erase_ms of its versions, or 0 */
     bool is_destroyed;   /* all its versions wait to be erased */
+
+    /* Of the current version, as in KeyInfo: */
+    Kmw__KeyState state;
+    bool may_process;
 };
 
 struct secret_list {

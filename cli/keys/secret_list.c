@@ -29,6 +29,10 @@ static void status_cell(struct cli_table *table, const struct secret_entry *entr
 
     if (entry->is_destroyed)
         cli_table_cell(table, "%s", erasure);
+    else if (entry->state >= KMW__KEY_STATE__KEY_SUSPENDED &&
+             entry->state <= KMW__KEY_STATE__KEY_COMPROMISED)
+        cli_table_cell(table, "%s%s", key_state_name(entry->state),
+                       entry->may_process ? ", may process" : "");
     else if (entry->erase_ms != 0)
         cli_table_cell(table, "%s; a version: %s", status_of(entry), erasure);
     else
