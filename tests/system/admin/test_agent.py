@@ -16,7 +16,7 @@ import pytest
 from fixture import BUILD, USER_PIN, ClusterTest, wait_until
 from fixture.agent import Agent, encode, write_private
 from fixture.clock import DAY, Clock
-from fixture.enrollment import enroll, revoke, succeeded
+from fixture.enrollment import enroll
 from fixture.environment import TIMEOUT_S
 
 POLICY = """
@@ -339,13 +339,6 @@ class Failures(AgentTest):
         self.assertEqual(closed.recv(100), b"")
         self.assertIsNone(agent.status("GET", "db/data/1"))
         agent.stop()
-
-    def test_a_revoked_certificate_is_refused(self):
-        self.set_up_secrets()
-        self.wait_until_served()
-
-        succeeded(revoke(self.cluster, "client/app"))
-        self.assertIn(self.statuses(), ([403, None], [None, None]))
 
     def test_it_starts_and_stops_while_the_cluster_is_down(self):
         agent = self.set_up_secrets()

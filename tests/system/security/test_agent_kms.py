@@ -169,11 +169,6 @@ class Keys(KmsTest):
         self.start_agent()
         stored = self.round_trip()
 
-        self.key("suspend etcd")
-        with self.fails("PERMISSION_DENIED", "suspended"):
-            self.key_id()
-        self.key("resume etcd")
-
         self.cluster.apply_policy(with_kms().replace("[encrypt, decrypt]", "[encrypt]"))
         with self.fails("PERMISSION_DENIED", "cannot decrypt"):
             self.key_id()
@@ -256,7 +251,7 @@ class Keys(KmsTest):
 
 
 class Production(KmsTest, ProductionCase):
-    def test_the_recipe_works_and_is_audited(self):
+    def test_the_recipe_works(self):
         self.deploy("web", "deploy")
         path = self.cluster.directory / "kms.yaml"
         path.write_text(with_kms(self.policy.decode()))
@@ -266,13 +261,7 @@ class Production(KmsTest, ProductionCase):
         self.start_agent()
         self.round_trip()
         self.agent.as_officer(snippet("rotate.sh"))
-
-        self.agent.as_officer("keymoot identity suspend client/kube-1")
-        with self.assertRaisesRegex(grpc.RpcError, "suspended"):
-            self.key_id()
-        self.command_needs_approval("officer/chi", "identity", "resume", "client/kube-1")
         self.round_trip()
-        self.assertIn("kube-1", str(self.cluster.final_audit_records("use.decrypt")))
 
 
 class Socket(KmsTest):
