@@ -55,10 +55,6 @@ static enum km_flow execute_delete(struct km_call *call)
         return km_call_done(call);
     }
 
-    if (version->policy_object.stored_status.state == KML__KEY_STATUS__STATE__SUSPENDED)
-        return km_call_rv(call, CKR_ACTION_PROHIBITED,
-                          "the version is suspended; ask an officer about resuming it");
-
     enum km_backend_result result =
         backend->ops->reseal(backend, &version->record, call->prepared.drafts[0], &record, &error);
     KM_STEP(km_call_take_records(call, result, &record, &error));
