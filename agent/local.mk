@@ -13,6 +13,8 @@ CLEANFILES += $(kms_generated)
 EXTRA_DIST += agent/kms/kms.proto
 
 keymoot_agent_SOURCES = \
+	agent/bearer.c \
+	agent/bearer.h \
 	agent/core/cipher.c \
 	agent/core/cipher.h \
 	agent/core/unix_socket.c \

@@ -4,6 +4,7 @@
  * Kubernetes' KMS API, and to KMIP clients. While other threads serve requests, the main thread
  * renews the certificate and, during an outage, checks whether the cluster is back.
  */
+#include "agent/bearer.h"
 #include "agent/kmip/listener.h"
 #include "agent/kms/grpc_server.h"
 #include "agent/kms/kms.h"
@@ -31,7 +32,6 @@
 #include <systemd/sd-daemon.h>
 #include <unistd.h>
 
-#define BEARER_TOKEN_MIN 16
 #define CHECK_INTERVAL_S 1
 #define CHECKS_PER_PROBE 5 /* of an available cluster, for the metrics */
 #define RENEWAL_INTERVAL_MS (10 * 60 * 1000)
@@ -103,6 +103,7 @@ static enum cli_exit enter_sandbox(const struct agent_server *server,
     add_directory_of(&readable, conf.ca);
     add_directory_of(&readable, conf.jwt);
     add_directory_of(&readable, options->kmip.certificate_file);
+    add_directory_of(&readable, server->bearer.file);
     add_directory_of(&readable, "/etc/resolv.conf");
     add_directory_of(&readable, "/etc/hosts");
     for (size_t i = 0; i < server->n_agents; i++)
@@ -121,22 +122,6 @@ static void wipe_and_free(void *memory)
 {
     km_wipe(memory, malloc_usable_size(memory));
     free(memory);
-}
-
-static enum cli_exit read_bearer_token(const struct agent_options *options, struct km_secret *ret)
-{
-    KM_TRY(pin_obtain("bearer token", options->bearer_file, options->generates, ret));
-
-    bool is_valid = ret->len >= BEARER_TOKEN_MIN;
-    for (size_t i = 0; i < ret->len; i++)
-        is_valid = is_valid && ret->data[i] > ' ' && ret->data[i] <= '~';
-
-    if (!is_valid)
-        return KM_LOG_FAILURE(CLI_CONF,
-                              "%s: a bearer token needs at least %d ASCII characters and no "
-                              "spaces; remove the file and add --generate",
-                              options->bearer_file, BEARER_TOKEN_MIN);
-    return CLI_OK;
 }
 
 /* Logs only changes. `last` is the error of the previous call. */
@@ -266,7 +251,7 @@ static enum cli_exit serve(struct agent_server *server, struct agent_options *op
 
 static void server_fini(struct agent_server *server)
 {
-    km_secret_free(&server->bearer_token);
+    km_secret_free(&server->bearer.token);
     mounts_close(server);
 }
 
@@ -288,7 +273,7 @@ static enum cli_exit run(void)
 
     KM_TRY(mounts_open(&server, &options));
     if (options.bearer_file)
-        KM_TRY(read_bearer_token(&options, &server.bearer_token));
+        KM_TRY(bearer_open(&server, options.bearer_file, options.generates));
 
     return serve(&server, &options);
 }

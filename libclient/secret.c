@@ -169,7 +169,7 @@ static enum km_err add_page(struct secret_list *list, const Kmw__Reply *reply, c
             .created_ms = is_current ? version->created_ms : 0,
             .erase_ms = version->erase_ms,
             .is_destroyed = version->erase_ms != 0,
-            .is_deleted = !is_current || version->deleted_ms != 0,
+            .is_deleted = is_current && version->deleted_ms != 0,
             .is_overdue = version->n_violations > 0,
             .state = is_current ? version->state : KMW__KEY_STATE__KEY_DESTROYED,
             .may_process = version->may_process,

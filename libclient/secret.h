@@ -60,7 +60,7 @@ struct secret_entry {
     uint32_t version;    /* the current one; 0 if that is destroyed */
     uint64_t created_ms; /* of that version; UTC */
     bool is_overdue;     /* for rotation */
-    bool is_deleted;     /* the current version is deleted or destroyed */
+    bool is_deleted;     /* the current version is deleted */
     uint64_t erase_ms;   /* the earliest KeyInfo.erase_ms of its versions, or 0 */
     bool is_destroyed;   /* all its versions wait to be erased */
 

@@ -29,13 +29,25 @@ struct agent {
     atomic_bool is_cluster_unavailable; /* until agent_check_cluster succeeds */
 };
 
+/* The bearer token, which agent/bearer.c maintains. */
+struct agent_bearer {
+    /* Checks `token`, which may be NULL, with local_http_authenticate. No token is accepted while
+     * the file is missing or invalid. Any thread. Errors: KM_ERR_IDENTITY. */
+    enum km_err (*check)(struct agent_server *server, struct MHD_Connection *connection,
+                         const char *token, struct km_error *error);
+
+    const char *file;       /* NULL unless the source is a regular file */
+    uint64_t stamp;         /* km_file_stamp from before `token` was read, or 0 */
+    struct km_secret token; /* `check` may replace it, so handlers use agent_input.token */
+};
+
 /* What all tokens share. The first token and the first mount are those of --token. */
 struct agent_server {
     struct agent agents[AGENT_MOUNTS_MAX];
     size_t n_agents;
     struct agent_mount mounts[AGENT_MOUNTS_MAX + 1];
 
-    struct km_secret bearer_token;
+    struct agent_bearer bearer;
     struct local_http http;
     atomic_uint n_waiting; /* requests that agent_mariadb_read is retrying */
 

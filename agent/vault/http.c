@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The agent's HTTP requests, each on its connection's thread. The bearer token is checked before a
- * body is read.
+ * body is read, and again before the request is executed.
  */
 #include "agent/vault/agent.h"
 
 #include "agent/core/unix_socket.h"
 #include "common/program/values.h"
+#include "common/util/try.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -29,19 +30,22 @@ static const char *header(struct MHD_Connection *connection, const char *name)
     return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
 }
 
-static enum km_err check_headers(struct agent_server *server, struct MHD_Connection *connection,
-                                 struct km_error *error)
+static const char *find_token(struct MHD_Connection *connection)
 {
     const char *token = header(connection, "X-Vault-Token");
     const char *authorization = header(connection, "Authorization");
 
     if (!token && authorization && strncmp(authorization, BEARER, strlen(BEARER)) == 0)
-        token = authorization + strlen(BEARER);
+        return authorization + strlen(BEARER);
+    return token;
+}
 
+static enum km_err check_headers(struct agent_server *server, struct MHD_Connection *connection,
+                                 struct km_error *error)
+{
     if (header(connection, "Origin"))
         return km_fail(error, KM_ERR_IDENTITY, "web pages may not use the agent");
-    if (!local_http_authenticate(&server->http, connection, token))
-        return km_fail(error, KM_ERR_IDENTITY, "X-Vault-Token is not the agent's bearer token");
+    KM_TRY(server->bearer.check(server, connection, find_token(connection), error));
 
     /* The client would pass the response on, in the belief that it contains no secret. */
     if (header(connection, "X-Vault-Wrap-TTL"))
@@ -129,6 +133,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     struct agent_server *server = arg;
     struct upload *upload = *state;
     struct agent_input input = {.method = method, .path = path};
+    struct km_error error = {0};
     size_t len = *piece_len;
 
     (void)http_version;
@@ -141,6 +146,12 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     if (upload->is_too_large)
         return respond(connection, agent_refuse(&input, KM_ERR_TOO_LARGE, "the body is too large"));
 
+    /* A thief could otherwise delay the body until after the token is replaced. */
+    enum km_err err = check_headers(server, connection, &error);
+    if (err)
+        return respond(connection, agent_refuse(&input, err, error.reason));
+
+    input.token = find_token(connection);
     input.version = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "version");
     input.list = MHD_lookup_connection_value(connection, MHD_GET_ARGUMENT_KIND, "list");
     input.body = upload->data;
@@ -187,6 +198,6 @@ enum km_err agent_http_start(struct agent_server *server, struct km_error *error
     server->http.on_request = on_request;
     server->http.on_request_end = on_request_end;
     server->http.arg = server;
-    server->http.bearer_token = &server->bearer_token;
+    server->http.bearer_token = &server->bearer.token;
     return local_http_start(&server->http, error);
 }

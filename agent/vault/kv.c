@@ -293,6 +293,7 @@ static const struct agent_parameter write_parameters[] = {
 static const struct agent_parameter config_parameters[] = {{"max_versions", AGENT_NUMBER}, {0}};
 static const struct agent_parameter metadata_parameters[] = {
     {"custom_metadata", AGENT_OBJECT},
+    {"max_versions", AGENT_NUMBER},
 
     /* From a read that is sent back: */
     {"created_time", AGENT_ANY},

@@ -143,14 +143,20 @@ enum km_err kv_handle_read_metadata(struct agent *agent, const struct agent_requ
 /* --- writing --- */
 
 /* agent_convert has refused the other settings, unless they have Vault's defaults. */
-enum km_err kv_handle_write_config(struct agent *agent, const struct agent_request *request,
-                                   json_t **ret, struct km_error *error)
+static enum km_err check_settings(const struct agent_request *request, struct km_error *error)
 {
     uint32_t max_versions = agent_number(request->parameters, "max_versions");
 
-    (void)agent;
     if (max_versions != 0 && max_versions != MAX_VERSIONS)
         return km_fail(error, KM_ERR_ARG, "the cluster drops no versions; omit `max_versions`");
+    return KM_OK;
+}
+
+enum km_err kv_handle_write_config(struct agent *agent, const struct agent_request *request,
+                                   json_t **ret, struct km_error *error)
+{
+    (void)agent;
+    KM_TRY(check_settings(request, error));
 
     *ret = json_null();
     return KM_OK;
@@ -183,6 +189,8 @@ enum km_err kv_handle_write_metadata(struct agent *agent, const struct agent_req
 {
     json_t *custom = json_object_get(request->parameters, "custom_metadata");
 
+    KM_TRY(check_settings(request, error));
+
     *ret = json_null();
     return custom ? store_custom_metadata(agent->login, request->name, custom, error) : KM_OK;
 }
@@ -193,6 +201,7 @@ enum km_err kv_handle_patch_metadata(struct agent *agent, const struct agent_req
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     json_t *patch = json_object_get(request->parameters, "custom_metadata");
 
+    KM_TRY(check_settings(request, error));
     KM_TRY(secret_show(agent->login, request->name, &reply, error));
 
     *ret = json_null();

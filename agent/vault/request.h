@@ -21,6 +21,7 @@
 struct agent_input {
     const char *method;
     const char *path;
+    const char *token;   /* the bearer token that was sent, or NULL */
     const char *version; /* the query parameter, or NULL */
     const char *list;    /* likewise */
     const char *body;    /* may be NULL if `body_len` is 0 */

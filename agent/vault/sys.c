@@ -133,15 +133,13 @@ static enum km_err describe_leader(struct agent *agent, const struct agent_reque
 static enum km_err describe_token(struct agent *agent, const struct agent_request *request,
                                   json_t **ret, struct km_error *error)
 {
-    const struct km_secret *token = &agent->server->bearer_token;
-
-    (void)request;
+    (void)agent;
     (void)error;
 
-    *ret = json_pack("{s:s%, s:s, s:s, s:s, s:[], s:n, s:b, s:i, s:i, s:n}", "id",
-                     (const char *)token->data, token->len, "accessor", "", "display_name", "token",
-                     "type", "service", "policies", "meta", "renewable", false, "ttl", 0,
-                     "num_uses", 0, "expire_time");
+    *ret =
+        json_pack("{s:s, s:s, s:s, s:s, s:[], s:n, s:b, s:i, s:i, s:n}", "id",
+                  request->input->token, "accessor", "", "display_name", "token", "type", "service",
+                  "policies", "meta", "renewable", false, "ttl", 0, "num_uses", 0, "expire_time");
     return KM_OK;
 }
 
@@ -150,7 +148,7 @@ static enum km_err describe_token(struct agent *agent, const struct agent_reques
 static enum km_err create_token(struct agent *agent, const struct agent_request *request,
                                 json_t **ret, struct km_error *error)
 {
-    const struct km_secret *token = &agent->server->bearer_token;
+    (void)agent;
 
     /* Another caller would pass the token on, in the belief that it expires or can be revoked. */
     if (strcmp(km_json_text(request->parameters, "display_name"), "terraform") != 0)
@@ -158,10 +156,10 @@ static enum km_err create_token(struct agent *agent, const struct agent_request 
                        "the agent cannot create tokens; start another agent for another program, "
                        "or omit token_name in Terraform's provider");
 
-    *ret = json_pack("{s:n, s:[s], s:{s:s%, s:s, s:[], s:i, s:b}}", "data", "warnings",
+    *ret = json_pack("{s:n, s:[s], s:{s:s, s:s, s:[], s:i, s:b}}", "data", "warnings",
                      "this is the agent's own bearer token, which does not expire", "auth",
-                     "client_token", (const char *)token->data, token->len, "accessor", "",
-                     "policies", "lease_duration", 0, "renewable", false);
+                     "client_token", request->input->token, "accessor", "", "policies",
+                     "lease_duration", 0, "renewable", false);
     return KM_OK;
 }
 

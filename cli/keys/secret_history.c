@@ -19,7 +19,7 @@ static const struct cli_column columns[] = {
     {0},
 };
 
-struct delete_options {
+struct destroy_options {
     const char *name;
     unsigned version; /* 0: all */
     bool cancels;
@@ -62,18 +62,34 @@ static void print_versions(const Kmw__KeyShowReply *shown, uint32_t number, bool
 
 /* --- history --- */
 
+static enum cli_exit undelete(struct login *login, const char *name, uint32_t version)
+{
+    struct km_error error = {0};
+    enum km_err err = secret_undelete(login, name, version, &error);
+
+    return err ? secret_log_failure(name, err, &error) : CLI_OK;
+}
+
 enum cli_exit cli_secret_history(void)
 {
     const char *name = NULL;
+    unsigned deleted_version = 0;
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&name),
+        {"undelete", KM_OPT_NUMBER, &deleted_version, "N", .min = 1, .max = INT32_MAX,
+         .help = "first undelete this version, as a client or an officer"},
         {0},
     };
     const struct cli_usage usage = {options, NULL, "db/password --token web"};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
     cli_parse(&usage);
-    KM_TRY(fetch_versions(login_connect(), name, &reply));
+
+    struct login *login = login_connect();
+    if (deleted_version != 0)
+        KM_TRY(undelete(login, name, deleted_version));
+
+    KM_TRY(fetch_versions(login, name, &reply));
     print_versions(reply->key_show, 0 /* number */, cli_options.is_json);
 
     return CLI_OK;
@@ -82,7 +98,7 @@ enum cli_exit cli_secret_history(void)
 /* --- destroy --- */
 
 /* Exits if the user declines. */
-static enum cli_exit confirm_deletion(struct login *login, const struct delete_options *options)
+static enum cli_exit confirm_destruction(struct login *login, const struct destroy_options *options)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
@@ -96,11 +112,11 @@ static enum cli_exit confirm_deletion(struct login *login, const struct delete_o
 
     print_versions(reply->key_show, options->version, false /* is_json */);
     print_versions(reply->key_show, options->version, true /* is_json */); /* only for --json */
-    cluster_confirm_or_exit("Delete the versions shown?");
+    cluster_confirm_or_exit("Destroy the versions shown?");
     return CLI_OK;
 }
 
-static enum cli_exit delete_versions(struct login *login, const struct delete_options *options)
+static enum cli_exit destroy_versions(struct login *login, const struct destroy_options *options)
 {
     struct km_error error = {0};
     uint64_t erase_ms = 0;
@@ -118,7 +134,7 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     km_result_set("name=%s canceled=%d erase_at=%s", options->name, options->cancels,
                   km_format_time(erase_ms, time));
     if (options->cancels)
-        printf("Canceled the deletion; see `keymoot secret history`.\n");
+        printf("Canceled the destruction; see `keymoot secret history`.\n");
     else if (erase_ms == 0)
         printf("Destroyed %s of secret '%s'.\n", subject, options->name);
     else
@@ -128,14 +144,14 @@ static enum cli_exit delete_versions(struct login *login, const struct delete_op
     return CLI_OK;
 }
 
-enum cli_exit cli_secret_delete(void)
+enum cli_exit cli_secret_destroy(void)
 {
-    struct delete_options wanted = {0};
+    struct destroy_options wanted = {0};
     const struct km_option options[] = {
         SECRET_NAME_OPERAND(&wanted.name),
         KEY_VERSION_OPTION(&wanted.version, "destroy only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &wanted.cancels, NULL,
-         .help = "undo a deletion during its waiting period"},
+         .help = "undo a destruction during its waiting period"},
         {0},
     };
     const struct cli_usage usage = {
@@ -151,6 +167,6 @@ enum cli_exit cli_secret_delete(void)
 
     struct login *login = login_connect();
     if (!wanted.cancels)
-        KM_TRY(confirm_deletion(login, &wanted));
-    return delete_versions(login, &wanted);
+        KM_TRY(confirm_destruction(login, &wanted));
+    return destroy_versions(login, &wanted);
 }

@@ -17,6 +17,8 @@ static const struct cli_column columns[] = {
 
 static const char *status_of(const struct secret_entry *entry)
 {
+    if (entry->version == 0)
+        return "destroyed";
     if (entry->is_deleted)
         return "deleted";
     return entry->is_overdue ? "overdue" : "ok";

@@ -161,6 +161,8 @@ static struct km_decision check_officer(const struct km_policy_request *request)
 {
     if (request->identity->role != KM_ROLE_OFFICER)
         return KM_ALLOW;
+    if (request->operation == KM_OPERATION_SECRET_RESUME) /* its draft keeps the stored value */
+        return KM_ALLOW;
 
     for (size_t i = 0; i < request->n_drafts; i++) {
         const Kml__Metadata *draft = request->drafts[i];

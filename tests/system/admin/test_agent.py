@@ -127,6 +127,10 @@ class Clients(AgentTest):
         self.assertEqual((metadata["oldest_version"], metadata["current_version"]), (1, 2))
         self.assertEqual(metadata["max_versions"], 0)  # that of the mount applies
         self.assertGreater(agent.data("GET", "db/config")["max_versions"], 1000)
+        for method in "POST", "PATCH":
+            for limit, status in (2**31 - 1, 204), (2, 400):
+                body = {"max_versions": limit}
+                self.assertEqual(agent.status(method, "db/metadata/dc/mongo", body), status)
         self.assertEqual(agent.read("dc/mongo?version=1"), {"value": "after 0"})
         self.assertEqual(agent.status("GET", "db/data/dc/mongo?version=3"), 404)
 

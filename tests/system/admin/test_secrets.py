@@ -247,7 +247,7 @@ class Commands(SecretCommandTest):
         self.output(self.secret("destroy", "1", "--yes"))
         self.assertEqual(self.output(self.secret("list")), b"no secrets\n")
 
-    def test_a_deletion_can_be_canceled_during_the_waiting_period(self):
+    def test_a_destruction_can_be_canceled_during_the_waiting_period(self):
         self.start(policy=WAITING_POLICY)
         self.assert_ok(self.user.put_secret("a", b"1"))
         self.assert_ok(self.user.put_secret("a", b"2"))
@@ -257,7 +257,7 @@ class Commands(SecretCommandTest):
         self.assert_fails(self.secret("put", "a", stdin=b"3"), 11, "secret destroy --cancel")
         self.assertIn(b"to be erased at", self.output(self.secret("list")))
 
-        self.output(self.secret("destroy", "a", "--cancel"))
+        self.assertIn(b"the destruction", self.output(self.secret("destroy", "a", "--cancel")))
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
@@ -276,6 +276,11 @@ class Commands(SecretCommandTest):
         self.assertFalse(self.user.find(LABEL=b"a").objects.objects)
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
+        self.assertNotIn(b"deleted", self.output(self.secret("history", "a", "--undelete", "2")))
+        self.assertEqual(self.output(self.secret("get", "a")), b"2")
+        self.assert_fails(self.secret("history", "a", "--undelete", "3"), 9, "version")
+
+        self.assert_ok(self.user.delete_secret("a"))
         self.assert_ok(self.user.put_secret("a", b"3"))
         self.assertEqual(self.listed("status")["a"], "ok")
 
@@ -285,7 +290,7 @@ class Commands(SecretCommandTest):
             self.assert_ok(self.user.put_secret("a", value))
         self.output(self.secret("destroy", "a", "--version", "3", "--yes"))
         self.assert_fails(self.secret("get", "a"), 9, "no such secret or version")
-        self.assertEqual(self.listed("status"), {"a": "deleted"})
+        self.assertEqual(self.listed("status"), {"a": "destroyed"})
 
         command = ["keymoot", "key", "suspend", "--token", "shop", "--secret", "a"]
         self.output(self.run_program([*command, "--config", "officer.conf"]))

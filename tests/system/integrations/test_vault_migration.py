@@ -18,6 +18,7 @@ TEXT = encode(b"a text")
 OPENED = {"plaintext": TEXT}
 SECRETS = {"plain": {"data": "x\n"}, "shop/a b/c": {"user": "é", "port": 5, "tags": [None]}}
 NOT_COPIED = {"4711": {"data": "00" * 32}, "large": {"a": "x" * 70000}, "deleted": {"a": "b"}}
+NOT_COPIED["plain "] = {"a": "b"}
 
 # For each key: its settings, the request that uses it, and the member of the result.
 KEYS = {

@@ -3,9 +3,10 @@
 
 import contextlib
 import resource
+import secrets
 
 from fixture import ClusterTest
-from fixture.agent import Agent
+from fixture.agent import Agent, write_private
 
 VALUE = "the-secret-value"
 
@@ -49,6 +50,43 @@ class AgentInput(ClusterTest):
 
         self.assertEqual(received.count(VALUE.encode()), 1)
         self.assertIn(b" 403 ", received)
+
+    def test_a_token_is_revoked_when_its_file_changes(self):
+        self.agent.stop()
+        directory = self.agent.directory.with_name("bearer")  # outside the other files' sandbox
+        directory.mkdir()
+        file = self.agent.bearer_file = directory / "token"
+        self.agent.start()
+
+        for name, change in {
+            "replaced": lambda: write_private(file, b"r" * 16),
+            "overwritten": lambda: file.write_text("o" * 16),
+            "removed": file.unlink,
+            "empty": lambda: file.write_text(""),
+            "weak": lambda: file.write_text("short"),
+            "writable by all": lambda: file.chmod(0o666),
+        }.items():
+            with self.subTest(name):
+                stolen = self.agent.bearer_token()
+                self.assertEqual(self.agent.data("GET", "auth/token/lookup-self")["id"], stolen)
+                change()
+
+                for token in stolen, "", "short":
+                    headers = {"X-Vault-Token": token}
+                    self.assertEqual(self.agent.status("GET", "db/data/name", None, headers), 403)
+                write_private(file, secrets.token_hex().encode())
+
+    def test_a_delayed_body_does_not_outlive_the_token(self):
+        body = b'{"data": {"a": "b"}}'
+        head = f"POST /v1/db/data/name HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n"
+        head += f"X-Vault-Token: {self.agent.bearer_token()}\r\nExpect: 100-continue\r\n\r\n"
+
+        with self.agent.connect() as connection, connection.makefile("rb") as response:
+            connection.sendall(head.encode())
+            self.assertIn(b" 100 ", response.readline() + response.readline())
+            write_private(self.agent.bearer_file, secrets.token_hex().encode())
+            connection.sendall(body)
+            self.assertIn(b" 403 ", response.readline())
 
     def test_malformed_requests_change_nothing(self):
         fields = {"data": {"a": VALUE}}

@@ -26,7 +26,7 @@ PERMITTED = {
         token_create token_delete token_unlock pin_reset key_destroy key_restore
         key_rotate key_promote key_retire progress
         key_generate key_pair_generate
-        secret_put
+        secret_put secret_delete
         cluster_status master_key_status policy_get policy_apply metrics
         alert_list alert_clear audit_heads audit_read
         identity_list identity_invite identity_revoke kmip_admit

@@ -82,6 +82,24 @@ class Deletion(SecretTest):
         self.assertEqual(self.value("a"), b"2")
         self.assert_refused(self.user.get_secret("a", 1), MISSING, "deleted")
 
+    def test_an_officer_undeletes_with_the_action_to_resume_and_never_deletes(self):
+        rule = "  - {id: frozen, who: officer/*, forbid: [resume], class: database}\n"
+        self.cluster = self.start_cluster(policy=POLICY + rule)
+        self.user = self.cluster.new_token()
+        officer = self.cluster.officer(self.user.token)
+        operator = self.cluster.connect("operator/operator", self.user.token)
+
+        for name in "a", "db/a":
+            self.assert_ok(self.user.put_secret(name, b"1"))
+            self.assertNotEqual(officer.delete_secret(name).rv, 0)
+            self.assert_ok(self.user.delete_secret(name))
+            self.assertNotEqual(operator.delete_secret(name, cancels=True).rv, 0)
+
+        self.assertNotEqual(officer.delete_secret("db/a", cancels=True).rv, 0)
+        self.assert_refused(self.user.get_secret("db/a"), MISSING, "deleted")
+        self.assert_ok(officer.delete_secret("a", cancels=True))
+        self.assertEqual(self.value("a"), b"1")
+
     def test_deleting_and_annotating_need_the_action_and_a_login(self):
         self.start()
         self.assert_ok(self.user.put_secret("db/a", b"1"))

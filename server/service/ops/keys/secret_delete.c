@@ -13,7 +13,11 @@ static enum km_flow parse_delete(struct km_call *call)
 {
     const Kmw__SecretDelete *in = call->in->secret_delete;
 
-    if (in->cancels)
+    if (!in->cancels)
+        call->parsed.operation = KM_OPERATION_SECRET_DELETE;
+    else if (km_call_is_officer(call))
+        call->parsed.operation = KM_OPERATION_SECRET_RESUME;
+    else
         call->parsed.operation = KM_OPERATION_SECRET_UNDELETE;
 
     call->parsed.needs_current_version = true;

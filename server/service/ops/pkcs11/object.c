@@ -444,7 +444,7 @@ static enum km_flow prepare_get(struct km_call *call)
     if (km_metadata_deleted_ms(object->metadata) != 0)
         return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
                           "version %u is deleted; store a new version, or undelete this one "
-                          "through the agent",
+                          "with `keymoot secret history --undelete`",
                           object->version.number);
 
     if (call->in->object_get->local_use_mechanism != 0)
