@@ -22,7 +22,7 @@ class Votes(ApprovalTest):
         self.start(entry("policy, destroy"))
         earlier = self.pending(self.user.destroy(self.user.generate_aes()))
         path = self.cluster.directory / "new.yaml"
-        path.write_text(self.policy.replace("client/other]", "client/new]"))
+        path.write_text(self.policy.replace("client/other,", "client/new,"))
         apply = ["policy", "apply", "--yes", path]
 
         approval = id_in(self.keymoot("officer/ana", *apply).stderr)
@@ -168,7 +168,7 @@ class Votes(ApprovalTest):
 
     def test_revoking_a_requester_frees_its_places(self):
         self.start(entry("destroy"))
-        self.cluster.apply_policy(self.policy.replace("client/other]", "client/*]"))
+        self.cluster.apply_policy(self.policy.replace("client/other,", "client/*,"))
         keys = [self.user.generate_aes() for _ in range(32)]
 
         for i in range(8):
