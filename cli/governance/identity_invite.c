@@ -276,7 +276,8 @@ enum cli_exit cli_identity_invite(void)
         {"certificate", KM_OPT_PATH, &kmip.certificate_file, "FILE",
          .help = "a KMIP client's certificate, whose key is admitted at once"},
         {"namespace", KM_OPT_TEXT, &kmip.name_space, "NAME",
-         .help = "KMIP clients with the same namespace share all keys (default: its name)"},
+         .help = "KMIP clients with the same namespace share all keys (default: the one that it "
+                 "has, or its name)"},
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace an existing file"},
         {0},
     };

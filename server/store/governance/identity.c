@@ -570,6 +570,13 @@ static bool may_admit(const Kml__Identity *record, const Kml__KmipAdmit *body,
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "this key of %s is revoked; issue a certificate for a new key", body->who);
 
+    /* An admission covers every certificate for its key, including a stolen one. */
+    if (known && body->replaces)
+        return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                         "%s has this key already, so all certificates for it would stay valid; "
+                         "issue a certificate for a new key, or omit --replace to renew only",
+                         body->who);
+
     for (size_t i = 0; i < record->n_keys && !body->replaces; i++) {
         const Kml__IdentityKey *other = record->keys[i];
 
@@ -618,7 +625,6 @@ bool km_apply_kmip_admit(struct km_state *state, const Kml__KmipAdmit *body, str
     if (!make_room(state, body->who, ret))
         return false;
 
-    entry->revocation = NULL; /* `replaces` spares the admitted key */
     entry->is_enrolled = true;
     entry->serial = body->serial;
     entry->not_before_s = body->not_before_s;

@@ -102,7 +102,7 @@ class Clients(Commands, ClusterTest):
             ("kmip issue ceph --ca-dir pki", "the CA of a cluster", 1),
             ("kmip issue a/b --ca-dir kmip-ca", "invalid name", 2),
             ("kmip issue a --ca-dir kmip-ca --host a,DNS:b", "invalid --host", 2),
-            (f"{invite} kmip/ceph --token kmip", "admitted to namespace 'storage'", 4),
+            (f"{invite} kmip/ceph --token kmip --namespace x", "admitted to namespace 'storage'", 4),
             (f"{invite} kmip/cehp --token kmip", "not a certificate of 'cehp'", 2),
             (f"{invite} kmip/ceph --token kimp", "kimp", 9),
             (f"{invite} kmip/ceph --token kmip --days 1", "gets no invitation file", 2),
@@ -131,8 +131,11 @@ class Clients(Commands, ClusterTest):
             (files / "client.pem").write_text((files / "client.crt").read_text() + own)
             self.assertEqual(self.connect(files).get(uid), value)
 
-        self.gateway.admit("ceph", self.gateway.issue("ceph"), "--replace")
+        # A replacement stays in the namespace.
+        newest = self.gateway.issue("ceph")
+        self.gateway.admit("ceph", newest, "--replace")
         self.assert_shut_out(new_client)
+        self.assertEqual(self.connect(newest).get(uid), value)
 
         # Suspending the gateways' own identity stops all their clients, until it is resumed.
         client = self.connect(files)
