@@ -206,7 +206,9 @@ static void add_rule_row(struct cli_table *table, const struct km_rule *rule)
     char *conditions[KM_N_CONDITIONS];
     size_t n = 0;
 
-    if (selector->actions != KM_ACTIONS_ALL)
+    if (selector->actions == KM_ACTIONS_ALL && !rule->forbids)
+        strcpy(actions, "all relay");
+    else if (selector->actions != (rule->forbids ? KM_ACTIONS_ALL : KM_ACTIONS_ALLOWED_BY_ALL))
         km_actions_text(selector->actions, actions);
 
     if (selector->is_owner_only)

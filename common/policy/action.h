@@ -12,6 +12,7 @@
     (2 * KM_ACTION_BIT(KM_ACTION_##last) - KM_ACTION_BIT(KM_ACTION_##first))
 
 #define KM_ACTIONS_ALL (KM_ACTION_BIT(KM_N_ACTIONS) - 1)
+#define KM_ACTIONS_ALLOWED_BY_ALL (KM_ACTIONS_ALL & ~KM_ACTION_BIT(KM_ACTION_RELAY))
 #define KM_ACTIONS_USE KM_ACTION_RANGE(SIGN, DERIVE)
 
 /* The actions on an object in a token, and those on a token itself. */

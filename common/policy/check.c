@@ -292,7 +292,7 @@ static const char *impossible_action(const struct km_selector *selector, uint64_
 {
     uint64_t impossible = selector->actions & ~possible;
 
-    if (selector->actions == KM_ACTIONS_ALL || impossible == 0)
+    if ((KM_ACTIONS_ALLOWED_BY_ALL & ~selector->actions) == 0 || impossible == 0)
         return NULL;
     return km_action_name(__builtin_ctzll(impossible));
 }

@@ -124,6 +124,8 @@ km_read_fn km_read_until;    /* uint64_t: the first millisecond that is not incl
 
 /* --- parser_selector.c --- */
 
+km_read_fn km_read_allowed_actions; /* as km_read_actions, but `all` omits `relay` */
+
 km_read_fn km_read_groups;   /* none: fills parser->groups */
 km_read_fn km_read_who;      /* struct km_patterns, with groups expanded */
 km_read_fn km_read_actions;  /* uint64_t: KM_ACTION_BIT values */

@@ -241,7 +241,7 @@ static bool read_rule(struct km_parser *parser, const struct km_node *node, void
 {
     static const struct km_field fields[] = {
         KM_REQUIRED("id", km_read_id, struct km_rule, id),
-        KM_OPTIONAL("allow", km_read_actions, struct km_rule, selector.actions),
+        KM_OPTIONAL("allow", km_read_allowed_actions, struct km_rule, selector.actions),
         KM_OPTIONAL("forbid", km_read_actions, struct km_rule, selector.actions),
         KM_SELECTOR_FIELDS(struct km_rule),
         KM_OPTIONAL("reason", km_read_text, struct km_rule, reason),

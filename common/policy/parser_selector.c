@@ -143,6 +143,24 @@ bool km_read_actions(struct km_parser *parser, const struct km_node *node, void 
     return km_read_each(parser, node, add_action, ret);
 }
 
+/* `relay` gives the rights of other identities, and so would bypass the caller's forbid rules. */
+static bool add_allowed_action(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    uint64_t actions = 0;
+
+    if (!add_action(parser, node, &actions))
+        return false;
+
+    *(uint64_t *)ret |= actions == KM_ACTIONS_ALL ? KM_ACTIONS_ALLOWED_BY_ALL : actions;
+    return true;
+}
+
+bool km_read_allowed_actions(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    *(uint64_t *)ret = 0;
+    return km_read_each(parser, node, add_allowed_action, ret);
+}
+
 /* --- tokens and classes --- */
 
 static bool read_token(struct km_parser *parser, const struct km_node *node, void *ret)

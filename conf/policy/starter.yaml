@@ -29,6 +29,9 @@ rules:
   # A KMIP client that an officer has admitted can do everything in its namespace.
   - {id: kmip-namespaces, who: kmip/*, allow: all}
 
+  # A KMIP gateway acts as its clients. That needs relay, which "all" omits.
+  #- {id: own-gateways, who: client/*, allow: [relay], owner_only: true}
+
   # To share a token, name applications and actions. They also need its PIN.
   #- {id: web-signs, who: web, allow: [sign], token: web}
 

@@ -44,7 +44,7 @@ classes:
   careful: {label: careful, rotation: {mode: versioned, backup_first: true}}
 rules:
   - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}
-  - {id: own-tokens, who: client/app, allow: all, owner_only: true}
+  - {id: own-tokens, who: client/app, allow: [all, relay], owner_only: true}
   - {id: kmip-namespaces, who: kmip/*, allow: all}
 """
 
