@@ -121,3 +121,17 @@ class FromPyKmip(GuideTest):
         self.assertEqual(result.status, 1)
         self.assertRegex(result.output, "11: LEFT OUT: .*only AES.*\n12: LEFT OUT: .*another value")
         self.assertRegex(result.output, "13: LEFT OUT: only symmetric.*\n10 of 13 objects")
+
+    def test_a_key_moves_although_its_name_is_taken_or_invalid(self):
+        for name in "2", None, "tab\tname", "last":
+            self.old.create(name, USAGE)
+
+        result = self.run_command("./move-kmip-keys move.conf")
+        self.assertEqual(result.status, 0, result.output)
+        for uid, name in enumerate(["2", "2-1", "3", "last"], 1):
+            self.assertEqual(self.new.locate(name), [str(uid)])
+
+        # The name has passed to a newer key on the old server, but not in keymoot.
+        self.old.create("last", USAGE)
+        result = self.run_command("./move-kmip-keys move.conf")
+        self.assertIn("4: verified, with the name 'last'\n5: LEFT OUT", result.output)
