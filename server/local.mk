@@ -309,6 +309,8 @@ server_only_sources = \
 	server/service/objects/key_info.h \
 	server/service/objects/keygen_queue.c \
 	server/service/objects/keygen_queue.h \
+	server/service/objects/kmip_names.c \
+	server/service/objects/kmip_names.h \
 	server/service/objects/omission.c \
 	server/service/objects/omission.h \
 	server/service/objects/recheck.c \

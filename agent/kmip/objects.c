@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The life of KMIP objects. A symmetric key is an AES key, and secret data is a generic secret key,
- * so both share one set of unique labels. Clients create a key if they find none, so anything that
- * cannot be read is an error and is never skipped. No state; runs on the connection's thread.
+ * so both share one set of unique labels. Clients create a key if they find none, so a key that
+ * cannot be served is an error and is never skipped. No state; runs on the connection's thread.
  */
 #include "agent/kmip/call.h"
 
 #include <openssl/sha.h>
 #include <sys/param.h>
+
+#define ROOM_FOR_GET 128 /* bytes by which the first Get may enlarge the stored attributes */
 
 enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
 enum { KEY_COMPROMISE = 2, CA_COMPROMISE };
@@ -33,11 +35,28 @@ static ProtobufCBinaryData bytes_of(const Kmw__Object *key, CK_ATTRIBUTE_TYPE ty
     return attr ? attr->value : km_text_bytes("");
 }
 
+/* Anyone who may modify a key can store junk, which must not put the key out of reach. It counts as
+ * an empty list. Returns an absent item if the key has never been used through KMIP. */
+static struct ttlv stored_attributes(const Kmw__Object *key)
+{
+    const ProtobufCBinaryData bytes = bytes_of(key, CKA_KEYMOOT_KMIP);
+    const struct ttlv empty = {TAG_TEMPLATE_ATTRIBUTE, TTLV_STRUCTURE, km_text_bytes("")};
+    struct ttlv list = {0};
+
+    if (bytes.len == 0)
+        return list;
+    if (bytes.len > KMIP_ATTRIBUTES_MAX - ROOM_FOR_GET || ttlv_decode(bytes, &list, NULL) ||
+        list.tag != TAG_TEMPLATE_ATTRIBUTE)
+        return empty;
+
+    const int64_t format = ttlv_find_number(list, TAG_KEY_FORMAT_TYPE, FORMAT_RAW);
+    return format == FORMAT_RAW || format == FORMAT_OPAQUE ? list : empty;
+}
+
 /* Applications can add keys to the token too, so nothing about `key` is taken for granted. */
 static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *key)
 {
     const ProtobufCBinaryData label = bytes_of(key, CKA_LABEL);
-    const ProtobufCBinaryData stored = bytes_of(key, CKA_KEYMOOT_KMIP);
     const CK_KEY_TYPE type = km_attr_ulong(key->attrs, key->n_attrs, CKA_KEY_TYPE, 0 /* absent */);
     const size_t prefix_len = strlen(call->caller->name_space) + 1;
     struct kmip_object *object = &call->object;
@@ -45,6 +64,7 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
 
     *object = (struct kmip_object){
         .key = key,
+        .stored = stored_attributes(key),
         .name = km_bytes(label.data + prefix_len, label.len - prefix_len),
         .type = type == CKK_AES ? KMIP_SYMMETRIC_KEY : KMIP_SECRET_DATA,
         .bits = (int64_t)(8 * km_attr_ulong(key->attrs, key->n_attrs, CKA_VALUE_LEN, 0)),
@@ -54,10 +74,6 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
         defect = "is neither an AES key nor a generic secret";
     else if (!kmip_uid_of(call, key, object->uid) || object->name.len > KMIP_NAME_MAX)
         defect = "has no id, or too long an id or label";
-    else if (stored.len > 0 &&
-             (stored.len > KMIP_ATTRIBUTES_MAX || ttlv_decode(stored, &object->stored, NULL) ||
-              object->stored.tag != TAG_TEMPLATE_ATTRIBUTE))
-        defect = "has damaged KMIP attributes";
     if (defect)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
                          "key '%.*s' %s; give it a label outside of the namespace",

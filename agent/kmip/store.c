@@ -218,7 +218,6 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
 
         key_template_add(&template, CKA_VALUE, key->value.data, key->value.len);
         import.template_ = &template.message;
-        import.needs_unused_label = true;
         return commit(call, &import.base, &template, draft);
     }
 
@@ -229,7 +228,6 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
     mechanism.type = CKM_AES_KEY_GEN;
     generate.mechanism = &mechanism;
     generate.template_ = &template.message;
-    generate.needs_unused_label = true;
     return commit(call, &generate.base, &template, draft);
 }
 
@@ -258,7 +256,6 @@ enum kmip_result kmip_store_update(struct kmip_call *call, struct kmip_draft *dr
     body.key = &key;
     body.template_ = &template.message;
     body.expect_version = call->object.key->version;
-    body.needs_unused_label = draft->name.len > 0;
     return commit(call, &body.base, &template, draft);
 }
 

@@ -500,6 +500,9 @@ static struct km_decision check_destruction(const struct km_policy *policy,
         /* KMIP requires a revocation before each destruction. The key keeps its data readable. */
         if (effect->action == KM_ACTION_REVOKE && request->operation == KM_OPERATION_OBJECT_SET)
             continue;
+        if (reason && request->identity->key_namespace[0] != '\0')
+            reason = "the key's class has a waiting period for destruction, which a new name or a "
+                     "permanent change would bypass; create another key";
 
         if (reason && effect->object &&
             (is_waiting(effect->object) ||

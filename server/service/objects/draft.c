@@ -23,6 +23,7 @@
 #include "server/service/objects/authorize.h"
 #include "server/service/objects/change.h"
 #include "server/service/objects/hsm_keys.h"
+#include "server/service/objects/kmip_names.h"
 #include "server/service/objects/reply.h"
 #include "server/service/state/state_private.h"
 
@@ -562,6 +563,9 @@ static bool needs_unused_label(const struct km_call *call)
         if (km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[i]))
             return true;
 
+    if (km_call_gateway(call))
+        return true;
+
     /* An officer must not add a key that applications would take for one of theirs. */
     if (km_call_is_officer(call))
         return call->parsed.operation == KM_OPERATION_GENERATE ||
@@ -618,6 +622,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (call->parsed.operation == KM_OPERATION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
 
+    KM_STEP(km_kmip_check_id(call, call->prepared.drafts[0]));
     body.needs_unused_label = needs_unused_label(call);
 
     enum km_flow flow = km_change_commit(call, &body.base);

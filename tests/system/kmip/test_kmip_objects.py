@@ -12,7 +12,8 @@ from itertools import product
 
 import pytest
 
-from fixture import READABLE, SO_PIN, USER_PIN, ck, is_ok, made, master_key, wait_until
+from fixture import READABLE, SO_PIN, USER_PIN, ck, is_ok, made, master_key, reference
+from fixture import template, wait_until
 from fixture.agent import write_private
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.audit import Auditor
@@ -148,6 +149,47 @@ class Objects(SharedGatewayTest, ApprovalTest):
         for name in "plain", "ruled-own":
             with self.fails("PERMISSION_DENIED", "reserved"):
                 self.client.modify(self.client.create(name), "Name", "kept-taken")
+
+    def test_giving_up_a_name_counts_as_destroying(self):
+        client = self.client
+        for name, reason in ("kept-name", "waiting period"), ("guarded-name", "is pending"):
+            uid = client.create(name)
+            with self.fails("PERMISSION_DENIED", reason) as refusal:
+                client.modify(uid, "Name", name + "-old")
+            self.assertEqual(client.locate(name), [uid])
+
+        self.approve(id_in(str(refusal.exception)))
+        client.modify(uid, "Name", "guarded-name-old")
+
+        # Only the names that no client searches for are free to give up.
+        with self.forbidden("[destroy]", "token: kmip"):
+            for uid in client.create("plain-name"), client.create("a" * 128, ACTIVE):
+                with self.fails("PERMISSION_DENIED", "destroy"):
+                    client.modify(uid, "Name", "given-up")
+
+            moved = client.register(os.urandom(32), None, {"Unique Identifier": "moved"})
+            for uid in client.create(), moved, client.create("b" * 128):
+                client.modify(uid, "Name", f"named-{uid}")
+
+    def test_a_key_with_damaged_attributes_can_be_found_and_fetched(self):
+        client = self.connect("damaged")
+        uid = client.create("key")
+        value = client.get(uid)
+        self.user.login()
+
+        def item(tag, kind, data):
+            header = bytes([0x42, 0, tag, kind]) + len(data).to_bytes(4, "big")
+            return header + data + bytes(-len(data) % 8)
+
+        unknown_format = item(0x42, 5, (99).to_bytes(4, "big"))
+        fresh = item(0x08, 1, item(0x0A, 7, b"Fresh") + item(0x0B, 6, (1).to_bytes(8, "big")))
+        full = fresh + item(0x0A, 7, b"x" * (8192 - 16 - len(fresh)))
+
+        for junk in b"junk", item(0x91, 1, unknown_format), item(0x91, 1, full):
+            key = made(self.user.call(object_find={"template": template(LABEL=b"damaged/key")}))
+            change = {"key": reference(key), "template": template(KEYMOOT_KMIP=junk)}
+            self.assert_ok(self.user.call(object_set=change))
+            self.assertEqual((client.locate(), client.get(uid)), ([uid], value))
 
     def test_an_application_cannot_move_a_key_to_another_namespace(self):
         self.client.create("stays")
@@ -296,18 +338,17 @@ class Objects(SharedGatewayTest, ApprovalTest):
         client = self.client
         uid = client.create("kept-key", ACTIVE)
         value = client.get(uid)
-        client.modify(uid, "Name", "renamed")  # it stays in its class
 
         client.revoke(uid)
         client.call("DESTROY", uid)
-        self.assertEqual(client.locate("renamed"), [])
+        self.assertEqual(client.locate("kept-key"), [])
         with self.fails("ITEM_NOT_FOUND"):
             client.get(uid)
         with self.fails("INVALID_FIELD", "keeps its name"):
-            client.create("renamed")
+            client.create("kept-key")
 
-        self.officer("destroy", "db/renamed", "--cancel")
-        self.assertEqual(client.locate("renamed"), [uid])
+        self.officer("destroy", "db/kept-key", "--cancel")
+        self.assertEqual(client.locate("kept-key"), [uid])
         self.assertEqual((client.get(uid), client.state(uid)), (value, "DEACTIVATED"))
 
     def test_key_restore_brings_back_identifiers_values_and_attributes(self):

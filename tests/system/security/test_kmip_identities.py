@@ -4,6 +4,7 @@
 import functools
 import hashlib
 import json
+import os
 import socket
 
 from fixture import GCM, READABLE, ck, is_ok, made, mechanism, reference, template, wait_until
@@ -13,7 +14,7 @@ from fixture.backup import take_backup
 RULES = """\
   - {id: gateway, who: client/gateway, token: shared, allow: [relay]}
   - {id: kmip, who: kmip/*, allow: all}
-  - {id: rival, who: client/rival, allow: all, owner_only: true}
+  - {id: rival, who: client/rival, allow: [all, relay], owner_only: true}
 """
 ALERTS = """\
 alerts:
@@ -41,6 +42,7 @@ def admission(name, key=None, **fields):
 
 def generation(label, **attributes):
     attributes = {"TOKEN": True, "PRIVATE": True, "VALUE_LEN": 32, **READABLE} | attributes
+    attributes.setdefault("ID", os.urandom(8))
     attributes = template(LABEL=label, ENCRYPT=True, DECRYPT=True, **attributes)
     return {"key_generate": {"mechanism": mechanism("AES_KEY_GEN"), "template": attributes}}
 
@@ -149,6 +151,60 @@ class KmipIdentities(ApprovalTest):
 
         expected = {("probing", "client/rival"), ("oracle", "kmip/b"), ("moved", "kmip/a")}
         wait_until(lambda: self.alerts() == expected, "the alerts name the right callers")
+
+    def test_only_a_rule_that_names_relay_allows_it(self):
+        self.deploy()
+        self.admit("a")
+        key = made(self.relay("a", **generation(b"a/key")))
+
+        rule = "  - {id: tool, who: client/tool, token: shared, allow: all}\n"
+        self.cluster.apply_policy(self.policy.replace("rules:\n", "rules:\n" + RULES + rule))
+        tool = self.cluster.connect("client/tool", self.user.token).login()
+        self.assert_refused(self.relay("a", tool, **export(key)), "ACTION_PROHIBITED", "relay")
+
+        for who, decision in ("client/tool", "deny"), ("client/gateway", "allow"):
+            command = "policy", "explain", who, "--action", "relay", "--token", "shared"
+            self.assertRegex(self.keymoot("officer/chi", *command).stdout, f"Decision: +{decision}")
+
+    def test_a_gateway_cannot_put_a_key_in_the_place_of_another(self):
+        self.deploy()
+        kept = "classes:\n  kept: {label: a/gone, destruction: {wait: 30d}}\n"
+        policy = self.policy.replace("classes:\n", kept)
+        self.cluster.apply_policy(policy.replace("rules:\n", "rules:\n" + RULES))
+        self.admit("a")
+
+        made(self.relay("a", **generation(b"a/key", ID=b"existing")))
+        gone = made(self.relay("a", **generation(b"a/gone", ID=b"awaiting")))
+        self.assert_ok(self.relay("a", key_destroy={"key": reference(gone)}))
+        own = made(self.relay("a", **generation(b"a/own", ID=b"kmip:a/10")))
+        made(self.user.call(**generation(b"a/seal", ID=b"\x5e\xa1")))
+        made(self.user.call(**generation(b"b/other", ID=b"\x77")))
+
+        for request, reason in (
+            (generation(b"a/key"), "with this label"),
+            (generation(b"a/gone"), "with this label"),
+            (renaming(own, b"a/key"), "with this label"),
+            (generation(b"a/new", ID=b"existing"), "with this CKA_ID"),
+            (generation(b"a/new", ID=b"awaiting"), "with this CKA_ID"),
+            (generation(b"a/new", ID=b"kmip:a/5ea1"), "with this identifier"),
+            (generation(b"a/new", ID=b"kmip:b/7"), "own namespace"),
+            (generation(b"a/new", ID=b"kmip:ab/7"), "own namespace"),
+            (generation(b"a/new", ID=b"\x10"), "own namespace"),
+            (generation(b"a/new", ID=b""), "own namespace"),
+            ({"object_set": {"key": reference(own), "template": template(ID=b"x")}}, "CKA_ID"),
+        ):
+            self.assert_refused(self.relay("a", **request), "ACTION_PROHIBITED", reason)
+        made(self.relay("a", **generation(b"a/new", ID=b"kmip:a/77")))
+
+    def test_a_replacement_needs_a_new_key(self):
+        self.deploy()
+        self.admit("a")
+        again = admission("a")
+        again["client"]["serial"] = "5f"
+
+        reply = self.officer.call(kmip_admit=again | {"replaces": True})
+        self.assert_refused(reply, "ACTION_PROHIBITED", "for a new key")
+        self.assert_ok(self.officer.call(kmip_admit=again))
 
     def test_a_revocation_is_audited_with_the_address_and_is_permanent(self):
         self.deploy()

@@ -11,6 +11,7 @@
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/service/objects/authorize.h"
+#include "server/service/objects/kmip_names.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"
 
@@ -204,7 +205,8 @@ KM_DEFINE_OP(km_op_object_copy, km_effects_of_creation, .parse = parse_copy,
 static enum km_flow parse_set(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_set->key, CKR_OBJECT_HANDLE_INVALID);
-    call->parsed.wants_unused_label = call->in->object_set->needs_unused_label;
+    call->parsed.wants_unused_label =
+        call->in->object_set->needs_unused_label || km_call_gateway(call);
     return KM_FLOW_CONTINUE;
 }
 
@@ -265,6 +267,8 @@ static enum km_flow prepare_set(struct km_call *call)
         km_call_audit_text(call, "revocation", revocation_name(call));
     if (km_metadata_find(call->prepared.drafts[0], CKA_KEYMOOT_KMIP) && !km_call_is_user(call))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to change a KMIP key");
+    if (km_call_gateway(call) && is_changed(call, CKA_ID))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED, "a KMIP client cannot change a CKA_ID");
     return check_dates(call);
 }
 
@@ -297,8 +301,11 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
     if (object->metadata->is_session)
         return;
 
+    /* A key that gives up its name is lost to its users, and another key can take its place. */
+    bool loses_name = is_changed(call, CKA_LABEL) && km_kmip_key_is_named(call, object);
+
     km_effects_add_operation(effects);
-    if (is_permanent(object->metadata, call->prepared.changes))
+    if (loses_name || is_permanent(object->metadata, call->prepared.changes))
         km_effects_add(
             effects,
             (struct km_effect){.action = KM_ACTION_DESTROY, .object = object, .is_implied = true});
@@ -349,6 +356,8 @@ static void describe_set(struct km_subject *subject)
             describe_deactivation(subject, km_attr_get_u64(attr->value.data));
         else if (attr->type == CKA_KEYMOOT_KMIP && !km_metadata_find(metadata, attr->type))
             km_subject_say(subject, "the key becomes a KMIP key, which is never rotated");
+        else if (attr->type == CKA_LABEL && km_call_gateway(subject->call))
+            km_subject_say(subject, "the key is renamed, and another key can take its name");
         else if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
             km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
         else

@@ -1,0 +1,17 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The identifiers and names of KMIP clients' keys. Runs on the call's thread.
+ */
+#ifndef KM_SERVER_SERVICE_OBJECTS_KMIP_NAMES_H
+#define KM_SERVER_SERVICE_OBJECTS_KMIP_NAMES_H
+
+#include "server/service/call/call.h"
+
+/* Checks the CKA_ID of a key that a KMIP client creates; passes for other callers. The store checks
+ * that it is unused. Errors: CKR_ACTION_PROHIBITED. */
+enum km_flow km_kmip_check_id(struct km_call *call, const Kml__Metadata *draft);
+
+/* True if the caller is a KMIP client, and `key` has a name by which clients may search for it. */
+bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_object *key);
+
+#endif
