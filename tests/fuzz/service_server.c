@@ -226,8 +226,9 @@ enum km_err __wrap_km_policy_parse(const char *text, size_t len, struct km_polic
              "tokens: [{token: '*', separation: '%s'}]\n"
              "rules:\n"
              "  - {id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}\n"
-             "  - {id: own, who: [client/owner, client/grantee], allow: all, owner_only: true}\n"
-             "  - {id: main, who: [client/grantee, kmip/*], allow: all, token: main}\n",
+             "  - {id: own, who: [client/owner, client/grantee], allow: [all, relay],\n"
+             "     owner_only: true}\n"
+             "  - {id: main, who: [client/grantee, kmip/*], allow: [all, relay], token: main}\n",
              server.separation);
     return __real_km_policy_parse(policy, strlen(policy), ret, error);
 }

@@ -63,7 +63,7 @@ class Offline(ClusterTest):
         actions = re.findall(r'(?m)^KM_ACTION\(\w+, "(.*?)"', definitions)
         self.assertCountEqual(roles, actions)
 
-        text = "format: 1\nrules: [{id: everything, who: anyone, allow: all}]\ntests:\n"
+        text = "format: 1\nrules: [{id: everything, who: anyone, allow: [all, relay]}]\ntests:\n"
         for index, action in enumerate(actions):
             token = ", token: t" if index < actions.index("policy") else ""
             for role in ("client", "operator", "officer", "auditor"):
