@@ -185,10 +185,11 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
 
     const Kmw__KeyInfo *named = key_require_one(login, &for_use);
     if (named->class_ == CKO_PUBLIC_KEY && !selector->object)
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
-                                "only a public key has this name, which any client can give it; if "
-                                "you trust that key, select it with --object, as "
-                                "`keymoot key list --json` shows it"));
+        cli_exit(KM_LOG_FAILURE(
+            CLI_REFUSED, "only a public key has this name, which any client can give it, or "
+                         "the private key lacks CKA_PRIVATE; create a pair with CKA_PRIVATE, "
+                         "or if you trust the public key, select it with --object, as "
+                         "`keymoot key list --json` shows it"));
 
     if (*number == 0 && (selector->id || selector->object))
         *number = named->key_version;

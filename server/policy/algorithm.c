@@ -195,8 +195,9 @@ struct km_decision km_algorithm_decide_drafts(const struct km_policy *policy,
 {
     bool is_copy = request->operation == KM_OPERATION_OBJECT_COPY;
 
-    if (request->operation == KM_OPERATION_OBJECT_SET ||
-        (is_copy && !request->key->metadata->is_session))
+    if (request->operation == KM_OPERATION_OBJECT_SET && !km_request_changes_class(policy, request))
+        return KM_ALLOW;
+    if (is_copy && !request->key->metadata->is_session)
         return KM_ALLOW;
     if (request->made)
         return check_key(policy, request, request->made, NEW_KEY, now_ms);

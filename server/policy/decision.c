@@ -671,7 +671,7 @@ static struct km_decision check_keys(const struct km_policy *policy,
 
     KM_RETURN_IF_DENIED(km_algorithm_decide_drafts(policy, request, now_ms));
     KM_RETURN_IF_DENIED(check_classes(policy, request));
-    KM_RETURN_IF_DENIED(km_requirements_decide(policy, request));
+    KM_RETURN_IF_DENIED(km_requirements_decide(policy, request, now_ms));
     return km_separation_decide(km_policy_token_settings(policy, request->token->label).separation,
                                 request);
 }

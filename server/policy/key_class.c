@@ -103,7 +103,9 @@ enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft)
 {
     const ProtobufCBinaryData *label = first_label(source);
 
-    draft->has_first_label = !km_bytes_equal(*label, *current_label(draft));
+    /* An empty first label that is recorded stays so: the key cannot get a class by a later one. */
+    draft->has_first_label = !km_bytes_equal(*label, *current_label(draft)) ||
+                             (source->has_first_label && label->len == 0);
     if (!draft->has_first_label)
         label = &no_label;
 

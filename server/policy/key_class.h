@@ -3,7 +3,8 @@
  * The class of an object. It depends only on the policy and on two sealed facts that never change:
  * the class that the object got when it was created, and its label at that time. An object that
  * got no class, or whose class the policy no longer defines, has the first class that matches that
- * label now. No state; any thread.
+ * label now. The only exception is a key that was created with neither a class nor a label, and
+ * gets its first label. No state; any thread.
  */
 #ifndef KM_POLICY_KEY_CLASS_H
 #define KM_POLICY_KEY_CLASS_H

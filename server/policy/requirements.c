@@ -7,6 +7,7 @@
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/policy/action.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 
@@ -75,7 +76,7 @@ static struct km_decision check_change(const struct km_policy *policy,
     /* Some programs generate a pair without a CKA_ID, and then compute one from the public key. */
     bool loses_id = id && id->len > 0 && differs(old, draft, CKA_ID);
 
-    if (km_class_requires_unique(policy, request->token, draft) && (is_relabeled || loses_id))
+    if (km_class_requires_unique(policy, request->token, old) && (is_relabeled || loses_id))
         return REFUSE("make a copy instead; a key keeps its label and CKA_ID in the class", class);
 
     if (class && class->rotation.every_ms > 0 && km_metadata_find(draft, CKA_KEYMOOT_KMIP) &&
@@ -127,8 +128,54 @@ static struct km_decision check_new(const struct km_policy *policy,
     return KM_ALLOW;
 }
 
+bool km_request_changes_class(const struct km_policy *policy,
+                              const struct km_policy_request *request)
+{
+    return request->changes && request->n_drafts > 0 && !request->drafts[0]->is_session &&
+           km_class_of(policy, request->token, request->drafts[0]) !=
+               km_class_of(policy, request->token, request->key->metadata);
+}
+
+static bool is_allowed(const struct km_policy *policy, const struct km_policy_request *request,
+                       enum km_action action, const Kml__Metadata *key, uint64_t now_ms)
+{
+    const struct km_effect effect = {.action = action, .metadata = key};
+    struct km_query queries[KM_QUERIES_PER_EFFECT];
+
+    if (km_effect_queries(policy, request, &effect, now_ms, queries) == 0)
+        return true;
+
+    const struct km_rule *rule = km_policy_find_rule(policy, &queries[0]);
+    return rule && !rule->forbids;
+}
+
+/* No rule can select the lack of a class, so the key loses no forbid rule and no approval. But it
+ * may have been in use for long, and the class's allow rules must not open it to the caller. */
+static struct km_decision check_first_class(const struct km_policy *policy,
+                                            const struct km_policy_request *request,
+                                            const Kml__Metadata *draft, uint64_t now_ms)
+{
+    const struct km_key_class *class = km_class_of(policy, request->token, draft);
+
+    for (enum km_action action = KM_ACTION_SIGN; action <= KM_ACTION_REVOKE; action++)
+        if (action != KM_ACTION_IMPORT && is_allowed(policy, request, action, draft, now_ms) &&
+            !is_allowed(policy, request, action, request->key->metadata, now_ms))
+            return REFUSE("create a new key with this label; this identity would gain actions on "
+                          "the key in the class",
+                          class);
+
+    KM_RETURN_IF_DENIED(check_new(policy, request, draft));
+    if (class && class->require.is_sensitive && draft->class_ != CKO_PUBLIC_KEY &&
+        !km_metadata_bool(draft, CKA_NEVER_EXTRACTABLE, false))
+        return REFUSE("create a new key with this label; a key that was imported or extractable "
+                      "cannot enter the class",
+                      class);
+
+    return KM_ALLOW;
+}
+
 struct km_decision km_requirements_decide(const struct km_policy *policy,
-                                          const struct km_policy_request *request)
+                                          const struct km_policy_request *request, uint64_t now_ms)
 {
     bool changes_token = false;
 
@@ -147,6 +194,9 @@ struct km_decision km_requirements_decide(const struct km_policy *policy,
             return KM_POLICY_DENY(
                 CKR_USER_NOT_LOGGED_IN, "classes",
                 "log in to give a key a CKA_ID, which must be unique in this token", NULL);
+
+        if (km_request_changes_class(policy, request))
+            KM_RETURN_IF_DENIED(check_first_class(policy, request, draft, now_ms));
 
         if (old)
             KM_RETURN_IF_DENIED(check_change(policy, request, draft));

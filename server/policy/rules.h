@@ -38,9 +38,13 @@ struct km_decision km_algorithm_decide_drafts(const struct km_policy *policy,
                                               const struct km_policy_request *request,
                                               uint64_t now_ms);
 
+/* True if the request gives a token key a class, by its first label. */
+bool km_request_changes_class(const struct km_policy *policy,
+                              const struct km_policy_request *request);
+
 /* Applies the `require` settings of the policy's classes to the request's drafts. */
 struct km_decision km_requirements_decide(const struct km_policy *policy,
-                                          const struct km_policy_request *request);
+                                          const struct km_policy_request *request, uint64_t now_ms);
 
 /* Applies the rules of transparent rotation to a use of the request's key. */
 struct km_decision km_transparent_decide_use(const struct km_policy_request *request,

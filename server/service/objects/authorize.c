@@ -151,8 +151,13 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
 
     struct km_policy_request request = *call->access.request;
 
+    /* A client without the PIN must not be able to keep a KMIP client from registering a value. */
+    bool is_planted =
+        duplicate.stored && km_call_gateway(call) && !duplicate.policy_object.metadata->is_private;
+
     request.made = metadata;
-    if (duplicate.stored && km_metadata_is_secret_or_private_key(duplicate.policy_object.metadata))
+    if (duplicate.stored && !is_planted &&
+        km_metadata_is_secret_or_private_key(duplicate.policy_object.metadata))
         request.duplicate = duplicate.policy_object.metadata;
 
     struct km_decision decision = km_call_decide(call, &request);

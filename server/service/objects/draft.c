@@ -25,6 +25,7 @@
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/objects/kmip_names.h"
 #include "server/service/objects/reply.h"
+#include "server/service/objects/resolve.h"
 #include "server/service/state/state_private.h"
 
 #include <assert.h>
@@ -172,6 +173,75 @@ static enum km_err classify_changed(const struct km_call *call, Kml__Metadata *d
     return km_class_inherit(source->policy_object.metadata, draft);
 }
 
+static bool is_unnamed(const struct km_call *call, const struct km_policy_object *key)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(key->metadata, CKA_LABEL);
+
+    if (km_call_gateway(call))
+        return !km_kmip_key_is_named(call, key);
+    return !label || label->len == 0;
+}
+
+/* True if the token has no copy of `key`, and the other key of its pair is in `class` or none. */
+static bool can_move_alone(const struct km_call *call, const struct km_object *key,
+                           const struct km_key_class *class)
+{
+    struct km_copy_cursor cursor = {0};
+
+    for (;;) {
+        KM_CLEANUP(km_object_unrefp)
+        const struct km_object *other =
+            km_store_next_copy(call->service->store, key->token, key->fingerprint, &cursor);
+        if (!other)
+            return true;
+        if (memcmp(other->id, key->id, KM_ID_LEN) == 0)
+            continue;
+
+        KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(other);
+        if (!metadata || other->class == key->class)
+            return false;
+
+        const struct km_key_class *other_class = km_call_class_of(call, metadata);
+        if (other_class && other_class != class)
+            return false;
+    }
+}
+
+/* Some programs, such as NSS, create a key and name it later. It gets the class of that first label
+ * if it has none to lose, and if it is the caller's own. The policy checks the rest. */
+static bool takes_first_class(const struct km_call *call, const Kml__Metadata *draft)
+{
+    const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
+    const Kml__Metadata *old = key->policy_object.metadata;
+    const ProtobufCBinaryData *label = km_metadata_value(draft, CKA_LABEL);
+
+    if (!key->stored || !km_metadata_is_key(old) || !label || label->len == 0)
+        return false;
+    if (old->has_first_label || !is_unnamed(call, &key->policy_object) ||
+        old->key_class[0] != '\0' || km_call_class_of(call, old))
+        return false;
+    if (strcmp(old->owner, call->identity->uri) != 0)
+        return false;
+
+    /* Its other versions, and the key that can make it again, would stay outside the class. */
+    if (key->policy_object.version.mode != KML__SERIES__MODE__NONE || km_lineage_is_repeatable(old))
+        return false;
+
+    const struct km_key_class *class =
+        km_policy_classify(call->policy, call->resolved.token.label, label->data, label->len);
+    return class && can_move_alone(call, key->stored, class);
+}
+
+static enum km_err assign_first_class(const struct km_call *call, Kml__Metadata *draft)
+{
+    /* This ends the session keys that were made from it, which have no class. */
+    draft->revised = draft->version;
+    draft->has_first_label = false;
+
+    KM_TRY(km_metadata_bytes(&draft->first_label, "", 0));
+    return km_class_assign(call->policy, &call->resolved.token, draft);
+}
+
 /* --- drafting --- */
 
 static bool cluster_has_hsms(const struct km_service *service)
@@ -271,6 +341,13 @@ static uint32_t namespace_tag_of(const Kml__Metadata *object)
 
     km_sha256(label->data, (size_t)(slash - label->data), digest);
     return (uint32_t)km_attr_get_u64(digest) | 1; /* never 0 */
+}
+
+bool km_draft_leaves_namespace(const Kml__Metadata *object)
+{
+    uint32_t tag = object->namespace_tag != 0 ? namespace_tag_of(object) : 0;
+
+    return tag != 0 && tag != object->namespace_tag;
 }
 
 /* `backend` is used if the object is a sensitive or unextractable key. */
@@ -503,8 +580,8 @@ static enum km_flow draft_changed(struct km_call *call, change_fn *change,
     KM_STEP(append(call, metadata, template));
     KM_STEP(check_memory(call, classify_changed(call, metadata)));
 
-    uint32_t tag = metadata->namespace_tag != 0 ? namespace_tag_of(metadata) : 0;
-    if (tag != 0 && tag != metadata->namespace_tag)
+    if (!km_metadata_same_value(km_call_key(call, KM_KEY_MAIN), metadata, CKA_LABEL) &&
+        km_draft_leaves_namespace(metadata))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "a KMIP client's key cannot move to another namespace; have a client of "
                           "that namespace register its value");
@@ -524,6 +601,11 @@ enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template)
     call->prepared.drafts[0]->is_restored = false;
     call->prepared.drafts[0]->backup_ms = 0;
 
+    /* A copy of an unnamed key never gets the class of a later label. */
+    const ProtobufCBinaryData *label = km_metadata_value(call->prepared.drafts[0], CKA_LABEL);
+    if (!call->prepared.drafts[0]->is_session && (!label || label->len == 0))
+        call->prepared.drafts[0]->has_first_label = true;
+
     /* Otherwise copying a key would postpone its rotation. */
     if (km_metadata_is_secret_or_private_key(source))
         call->prepared.drafts[0]->created_ms = source->created_ms;
@@ -534,6 +616,9 @@ enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template
 {
     KM_STEP(draft_changed(call, km_template_set, template));
     call->prepared.changes = or_empty(template);
+
+    if (takes_first_class(call, call->prepared.drafts[0]))
+        return check_memory(call, assign_first_class(call, call->prepared.drafts[0]));
     return KM_FLOW_CONTINUE;
 }
 

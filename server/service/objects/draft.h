@@ -52,6 +52,10 @@ enum km_flow km_draft_copy(struct km_call *call, const Kmw__Template *template);
 /* As km_draft_copy, for the next version of the call's object. PKCS#11 v3.2 5.7.6. */
 enum km_flow km_draft_update(struct km_call *call, const Kmw__Template *template);
 
+/* True if `object` is a KMIP client's key, and its label is in another namespace than the one in
+ * which it was created. */
+bool km_draft_leaves_namespace(const Kml__Metadata *object);
+
 /* As km_call_backend, for an operation that makes objects. On success the call takes the memory of
  * `records`, one for each draft. */
 enum km_flow km_call_take_records(struct km_call *call, enum km_backend_result result,

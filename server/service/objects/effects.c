@@ -8,6 +8,7 @@
 
 #include "common/wire/message.h"
 #include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"
@@ -34,6 +35,53 @@ void km_effects_of_creation(struct km_call *call, struct km_effects *effects)
 {
     km_effects_of_operation(call, effects);
     km_effects_add_drafts(effects);
+    km_effects_add_labels(call, effects);
+}
+
+/* The caller may know the value of an existing key that was ever extractable. */
+static enum km_action action_for_label(const struct km_policy_request *request,
+                                       const Kml__Metadata *draft)
+{
+    bool exists = request->changes || request->operation == KM_OPERATION_OBJECT_COPY;
+
+    if (exists && km_metadata_is_secret_or_private_key(draft) &&
+        !(km_lineage_is_generated(draft) && km_metadata_bool(draft, CKA_NEVER_EXTRACTABLE, false)))
+        return KM_ACTION_IMPORT;
+
+    return km_draft_action(request, draft);
+}
+
+static void add_label(struct km_call *call, struct km_effects *effects, const Kml__Metadata *draft)
+{
+    const struct km_policy_request *request = effects->request;
+    const Kml__Metadata *old = request->changes ? request->key->metadata : NULL;
+    const ProtobufCBinaryData *label = km_metadata_value(draft, CKA_LABEL);
+
+    if (draft->is_session || !label || label->len == 0 ||
+        (old && km_metadata_same_value(old, draft, CKA_LABEL)))
+        return;
+
+    /* A new certificate has the class of its key, and often its subject as the label. */
+    if (draft->class_ == CKO_CERTIFICATE && request->operation == KM_OPERATION_OBJECT_CREATE)
+        return;
+
+    Kml__Metadata *as_new = NULL;
+    if (km_metadata_dup(draft, &as_new) || !km_call_own_message(call, &as_new->base) ||
+        km_metadata_string(&as_new->key_class, "")) {
+        effects->has_failed = true;
+        return;
+    }
+
+    as_new->has_first_label = false;
+    if (km_call_class_of(call, as_new) != km_call_class_of(call, old ? old : draft))
+        km_effects_add(effects, (struct km_effect){.action = action_for_label(request, draft),
+                                                   .metadata = as_new});
+}
+
+void km_effects_add_labels(struct km_call *call, struct km_effects *effects)
+{
+    for (size_t i = 0; i < effects->request->n_drafts; i++)
+        add_label(call, effects, effects->request->drafts[i]);
 }
 
 void km_effects_add_step(struct km_effects *effects, bool makes_change)

@@ -17,6 +17,10 @@ void km_effects_of_routine(struct km_call *call, struct km_effects *effects);
 /* The km_effects_fn of an operation that also creates its drafts. */
 void km_effects_of_creation(struct km_call *call, struct km_effects *effects);
 
+/* Applications find objects by their labels. If a draft gets a label that is outside its class, or
+ * outside the class that it had, this adds the creation or import of an object with that label. */
+void km_effects_add_labels(struct km_call *call, struct km_effects *effects);
+
 /* Adds the call's own action, for an operation without keys in which only one step makes the
  * change. The other steps are routine, so that a command with several requests needs one approval.
  * A variant that one person may make, because it can be undone, is routine too. */

@@ -191,6 +191,10 @@ class Objects(SharedGatewayTest, ApprovalTest):
             self.assert_ok(self.user.call(object_set=change))
             self.assertEqual((client.locate(), client.get(uid)), ([uid], value))
 
+    def test_a_first_name_gives_a_key_its_class(self):
+        self.client.add(self.client.create(None), "Name", "kept-late")
+        self.assertEqual(listed(self.cluster)["db/kept-late"]["policy_class"], "kept")
+
     def test_an_application_cannot_move_a_key_to_another_namespace(self):
         self.client.create("stays")
         key = made(self.user.find(LABEL=b"db/stays"))
@@ -199,6 +203,38 @@ class Objects(SharedGatewayTest, ApprovalTest):
         for change in self.user.set, self.user.copy:
             self.assert_refused(change(key, LABEL=b"web/key"), "ACTION_PROHIBITED", "namespace")
         self.assert_ok(self.user.set(key, LABEL=b"db/stays"))
+
+    def test_a_key_cannot_be_restored_into_another_namespace(self):
+        uid = self.client.create("restored")
+        backup = take_backup(self.cluster)
+        self.client.call("DESTROY", uid)
+        options = ["--from", backup.path, "--token", "kmip", "--yes", "--new-label"]
+
+        def restore_as(label):
+            command = ["key", "restore", "db/restored", *options, label]
+            config = self.cluster.config("officer/officer")
+            return self.cluster.keymoot(*command, config=config, stdin=backup.shares)
+
+        self.assertIn("another namespace", restore_as("web/restored").stderr)
+        restore_as("db/returned").check_returncode()
+        self.client.call("ACTIVATE", *self.client.locate("returned"))
+
+    def test_a_client_cannot_change_a_suspended_key(self):
+        uid = self.client.create("frozen")
+        self.officer("suspend", "db/frozen")
+
+        for change in (
+            lambda: self.client.modify(uid, "Name", "thawed"),
+            lambda: self.client.add(uid, "Deactivation Date", date(1)),
+            lambda: self.client.call("ACTIVATE", uid),
+        ):
+            with self.fails("PERMISSION_DENIED", "suspended"):
+                change()
+
+    def test_a_value_that_was_planted_without_the_pin_can_be_registered(self):
+        value = os.urandom(32)
+        self.user.without_login().import_secret(value, LABEL=b"bait", PRIVATE=False, **READABLE)
+        self.assertEqual(self.client.get(self.client.register(value, "ruled-bait")), value)
 
     def test_a_key_that_was_planted_without_the_pin_is_not_served(self):
         key = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_AES, "VALUE": os.urandom(32)}

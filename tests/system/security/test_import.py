@@ -133,7 +133,7 @@ class Requirements(ClusterTest):
         named = {"LABEL": b"generated-1"}
 
         for attributes in PUBLIC_KEY, CERTIFICATE:
-            other = made(user.create(TOKEN=True, **attributes))
+            other = made(user.create(TOKEN=True, LABEL=b"first", **attributes))
             self.refused(user.set(other, **named), "reserved")
             self.refused(user.copy(other, **named), "reserved")
             self.assert_ok(user.set(other, LABEL=b"other"))

@@ -40,6 +40,12 @@ class PlantedKeys(ClusterTest):
         self.assertIn("planted", self.command("key", "list").stdout)
         self.command("key", "destroy", "planted", "--yes").check_returncode()
 
+    def test_a_pair_that_is_not_private_is_explained(self):
+        self.user.generate_ec({"LABEL": b"pair"}, LABEL=b"pair", TOKEN=True, PRIVATE=False)
+        out = self.cluster.directory / "signature"
+        process = self.command("sign", __file__, "--key", "pair", "--out", out)
+        self.assertIn("CKA_PRIVATE", process.stderr)
+
     def test_a_planted_key_does_not_displace_a_private_one(self):
         self.agent.data("POST", "db/keys/orders", {})
         old = self.agent.data("POST", "db/encrypt/orders", PLAINTEXT)

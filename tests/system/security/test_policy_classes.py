@@ -78,7 +78,7 @@ class Classes(ClusterTest):
         kek = user.generate_aes(LABEL=b"transport-kek", WRAP=True, UNWRAP=True)
         wrapped = user.wrap(kek, user.generate_aes(TOKEN=False, EXTRACTABLE=True)).use.data
         base = user.generate_aes(LABEL=b"transport-base", DERIVE=True)
-        objects = [base, user.generate_aes(LABEL=b"free"), *user.generate_ec()]
+        objects = [base, user.generate_aes(LABEL=b"free"), *user.generate_ec(LABEL=b"pair")]
         objects.append(made(user.create(CLASS=ck.CKO_DATA, TOKEN=True, LABEL=b"data")))
 
         for reply in [
@@ -195,7 +195,7 @@ class Classes(ClusterTest):
         for reply in (shop.set(key, DECRYPT=False), shop.set(made(data), VALUE=b"x")):
             self.assert_refused(reply, "ACTION_PROHIBITED", rule="keep")
 
-        self.assert_ok(shop.set(key, LABEL=b"renamed", DECRYPT=True))
+        self.assert_ok(shop.set(key, LABEL=b"card-renamed", DECRYPT=True))
         self.assert_ok(shop.set(self.user.generate_aes(LABEL=b"free"), DECRYPT=False))
 
     def test_the_migration_policy_confines_legacy_algorithms(self):

@@ -205,7 +205,10 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
         return refuse(call, item,
                       "cannot have a label of another class; choose another --new-label");
 
-    return set_label(call, item, wanted);
+    KM_STEP(set_label(call, item, wanted));
+    if (km_draft_leaves_namespace(item->metadata))
+        return refuse(call, item, "cannot move to another namespace; choose another --new-label");
+    return KM_FLOW_CONTINUE;
 }
 
 /* True if applications that find `holder` by the attribute `type` could get `item` instead. */

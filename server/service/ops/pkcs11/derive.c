@@ -78,6 +78,7 @@ static void effects_of_derive(struct km_call *call, struct km_effects *effects)
     if (effects->request->other)
         add_export(call, effects, effects->request->other);
     km_effects_add_drafts(effects);
+    km_effects_add_labels(call, effects);
 }
 
 static void describe_derive(struct km_subject *subject)

@@ -79,6 +79,12 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
     /* Without a login, a refusal would reveal the labels of private keys. */
     body.needs_unused_label =
         call->parsed.wants_unused_label && km_call_is_user(call) && is_changed(call, CKA_LABEL);
+
+    /* Only a first label can bring a key into such a class. */
+    if (is_changed(call, CKA_LABEL) &&
+        km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]))
+        body.needs_unused_label = true;
+
     body.skips_lease_wait = call->prepared.changes && call->prepared.changes->n_attrs == 1 &&
                             call->prepared.changes->attrs[0]->type == CKA_KEYMOOT_KMIP;
     return km_change_commit(call, &body.base);
@@ -311,6 +317,8 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
             (struct km_effect){.action = KM_ACTION_DESTROY, .object = object, .is_implied = true});
     if (is_changed(call, CKA_KEYMOOT_REVOCATION) || is_changed(call, CKA_KEYMOOT_DEACTIVATION))
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_REVOKE, .object = object});
+
+    km_effects_add_labels(call, effects);
 }
 
 static void describe_deactivation(struct km_subject *subject, uint64_t date_s)

@@ -98,6 +98,7 @@ static void effects_of_unwrap(struct km_call *call, struct km_effects *effects)
                                                    .metadata = call->prepared.drafts[0]});
 
     km_effects_add_drafts(effects);
+    km_effects_add_labels(call, effects);
 }
 
 static void describe_unwrap(struct km_subject *subject)
