@@ -76,7 +76,7 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
         defect = "has no id, or too long an id or label";
     if (defect)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
-                         "key '%.*s' %s; give it a label outside of the namespace",
+                         "key '%.*s' %s; give it a label outside of the namespace, or destroy it",
                          (int)MIN(label.len, KMIP_NAME_MAX), (char *)label.data, defect);
 
     if (ttlv_find_number(object->stored, TAG_OBJECT_TYPE, 0) == KMIP_SYMMETRIC_KEY)

@@ -5,6 +5,7 @@
  */
 #include "server/service/objects/kmip_names.h"
 
+#include "common/pkcs11/attr.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
@@ -97,6 +98,29 @@ enum km_flow km_kmip_check_id(struct km_call *call, const Kml__Metadata *draft)
     if (other.len > 0 && !is_kept_too && namespace_has_id(call, other))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the namespace has a key with this identifier; use another namespace");
+    return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_kmip_check_changes(struct km_call *call)
+{
+    const Kmw__Template *changes = call->prepared.changes;
+    struct km_error error = {0};
+
+    if (!km_call_gateway(call))
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < changes->n_attrs; i++) {
+        const CK_ATTRIBUTE_TYPE type = changes->attrs[i]->type;
+
+        if (type == CKA_LABEL || type == CKA_KEYMOOT_KMIP || type == CKA_KEYMOOT_REVOCATION ||
+            type == CKA_KEYMOOT_ACTIVATION || type == CKA_KEYMOOT_DEACTIVATION)
+            continue;
+
+        CK_RV rv = km_attr_refuse(&error, CKR_ACTION_PROHIBITED, type,
+                                  "cannot be changed by a KMIP client");
+        return km_call_error(call, rv, &error);
+    }
+
     return KM_FLOW_CONTINUE;
 }
 

@@ -11,6 +11,10 @@
  * that it is unused. Errors: CKR_ACTION_PROHIBITED. */
 enum km_flow km_kmip_check_id(struct km_call *call, const Kml__Metadata *draft);
 
+/* Checks that a KMIP client's prepared changes touch only a key's name, its KMIP attributes and its
+ * state; passes for other callers. Errors: CKR_ACTION_PROHIBITED. */
+enum km_flow km_kmip_check_changes(struct km_call *call);
+
 /* True if the caller is a KMIP client, and `key` has a name by which clients may search for it. */
 bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_object *key);
 

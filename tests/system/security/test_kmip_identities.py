@@ -40,6 +40,10 @@ def admission(name, key=None, **fields):
     return usual | fields
 
 
+def change(key, **attributes):
+    return {"object_set": {"key": reference(key), "template": template(**attributes)}}
+
+
 def generation(label, **attributes):
     attributes = {"TOKEN": True, "PRIVATE": True, "VALUE_LEN": 32, **READABLE} | attributes
     attributes.setdefault("ID", os.urandom(8))
@@ -52,7 +56,7 @@ def export(key):
 
 
 def renaming(key, label):
-    return {"object_set": {"key": reference(key), "template": template(LABEL=label)}}
+    return change(key, LABEL=label)
 
 
 class KmipIdentities(ApprovalTest):
@@ -191,10 +195,22 @@ class KmipIdentities(ApprovalTest):
             (generation(b"a/new", ID=b"kmip:ab/7"), "own namespace"),
             (generation(b"a/new", ID=b"\x10"), "own namespace"),
             (generation(b"a/new", ID=b""), "own namespace"),
-            ({"object_set": {"key": reference(own), "template": template(ID=b"x")}}, "CKA_ID"),
+            (change(own, ID=b"x"), "CKA_ID"),
+            (change(own, START_DATE=b"20900101"), "CKA_START_DATE"),
         ):
             self.assert_refused(self.relay("a", **request), "ACTION_PROHIBITED", reason)
         made(self.relay("a", **generation(b"a/new", ID=b"kmip:a/77")))
+
+    def test_an_application_cannot_take_the_name_of_a_clients_key(self):
+        self.deploy()
+        kept = "classes:\n  kept: {label: a/*, destruction: {wait: 30d}}\n"
+        policy = self.policy.replace("classes:\n", kept)
+        self.cluster.apply_policy(policy.replace("rules:\n", "rules:\n" + RULES))
+        self.admit("a")
+
+        key = made(self.relay("a", **generation(b"a/key")))
+        reply = self.user.call(**renaming(key, b"a/old"))
+        self.assert_refused(reply, "ACTION_PROHIBITED", "waiting period")
 
     def test_a_replacement_needs_a_new_key(self):
         self.deploy()

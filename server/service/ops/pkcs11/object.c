@@ -273,8 +273,8 @@ static enum km_flow prepare_set(struct km_call *call)
         km_call_audit_text(call, "revocation", revocation_name(call));
     if (km_metadata_find(call->prepared.drafts[0], CKA_KEYMOOT_KMIP) && !km_call_is_user(call))
         return km_call_rv(call, CKR_USER_NOT_LOGGED_IN, "log in to change a KMIP key");
-    if (km_call_gateway(call) && is_changed(call, CKA_ID))
-        return km_call_rv(call, CKR_ACTION_PROHIBITED, "a KMIP client cannot change a CKA_ID");
+
+    KM_STEP(km_kmip_check_changes(call));
     return check_dates(call);
 }
 
@@ -308,7 +308,9 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
         return;
 
     /* A key that gives up its name is lost to its users, and another key can take its place. */
-    bool loses_name = is_changed(call, CKA_LABEL) && km_kmip_key_is_named(call, object);
+    bool is_found_by_name = km_call_gateway(call) ? km_kmip_key_is_named(call, object)
+                                                  : object->metadata->namespace_tag != 0;
+    bool loses_name = is_found_by_name && is_changed(call, CKA_LABEL);
 
     km_effects_add_operation(effects);
     if (loses_name || is_permanent(object->metadata, call->prepared.changes))
@@ -364,7 +366,8 @@ static void describe_set(struct km_subject *subject)
             describe_deactivation(subject, km_attr_get_u64(attr->value.data));
         else if (attr->type == CKA_KEYMOOT_KMIP && !km_metadata_find(metadata, attr->type))
             km_subject_say(subject, "the key becomes a KMIP key, which is never rotated");
-        else if (attr->type == CKA_LABEL && km_call_gateway(subject->call))
+        else if (attr->type == CKA_LABEL &&
+                 (km_call_gateway(subject->call) || metadata->namespace_tag != 0))
             km_subject_say(subject, "the key is renamed, and another key can take its name");
         else if (km_attr_kind(attr->type) == KM_ATTR_BOOL)
             km_subject_say(subject, "%s becomes %s", name, attr->value.data[0] ? "true" : "false");
