@@ -15,6 +15,7 @@
 
 #include <inttypes.h>
 #include <openssl/pem.h>
+#include <stdlib.h>
 #include <string.h>
 
 #define RSA_BITS 3072
@@ -61,6 +62,7 @@ static const struct file gateway_files[] = {
 
 static void job_fini(struct job *job)
 {
+    free(job->hosts.items);
     km_issuer_fini(&job->ca);
     EVP_PKEY_free(job->key);
     X509_free(job->cert);
