@@ -53,12 +53,15 @@ enum km_err unix_socket_listen(const char *path, mode_t mode, int *ret_fd, struc
     if (is_stale_socket(&address))
         (void)unlink(path);
 
-    KM_CLEANUP(km_closep) int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCKET_FLAGS, 0);
     if (fd < 0 || !bind_with_mode(fd, &address, mode) || listen(fd, SOMAXCONN) != 0) {
-        if (errno == EADDRINUSE)
+        const int cause = errno;
+
+        km_closep(&fd);
+        if (cause == EADDRINUSE)
             return km_fail(error, KM_ERR_EXISTS,
                            "another program listens there, or it is not a socket of this user");
-        return km_fail(error, KM_ERR_IO, "%s", strerror(errno));
+        return km_fail(error, KM_ERR_IO, "%s", strerror(cause));
     }
 
     /* Only warn, because a pod's private volume has this mode too. */
@@ -69,6 +72,5 @@ enum km_err unix_socket_listen(const char *path, mode_t mode, int *ret_fd, struc
                path);
 
     *ret_fd = fd;
-    fd = -1;
     return KM_OK;
 }

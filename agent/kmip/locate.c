@@ -8,6 +8,7 @@
 #include "common/util/clock.h"
 #include "common/util/try.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #define TIME_MAX_MS 10000
@@ -113,6 +114,8 @@ enum kmip_result kmip_locate(struct kmip_call *call)
     KM_CLEANUP(matches_fini) struct matches matches = {0};
 
     KMIP_STEP(check_fields(call));
+    assert(first >= 0);
+
     KMIP_STEP(collect(call, &matches));
     if (matches.n > 0)
         qsort(matches.items, (size_t)matches.n, sizeof(*matches.items), newest_first);

@@ -318,7 +318,8 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         static Kmw__KmipClient client = KMW__KMIP_CLIENT__INIT;
         static const uint8_t fingerprint[KM_TLS_KEY_LEN];
 
-        client.name = request->kmip_admit->token = request->kmip_admit->key_namespace = (char *)"db";
+        client.name = request->kmip_admit->token = request->kmip_admit->key_namespace =
+            (char *)"db";
         client.key = km_bytes(fingerprint, sizeof(fingerprint));
         request->kmip_admit->client = &client;
         request->kmip_admit->not_after_s = UINT32_MAX;

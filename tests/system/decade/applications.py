@@ -357,7 +357,8 @@ class Kmip(Application):
 
         install = f"install -o keymoot-kmip -m 600 kmip-1/kmip.pem {self.DIRECTORY}"
         self.machine.follow(self.GUIDE, install)
-        invite = f"keymoot identity invite kmip/ceph --token kmip --certificate {directory}/client.crt"
+        certificate = f"{directory}/client.crt"
+        invite = f"keymoot identity invite kmip/ceph --token kmip --certificate {certificate}"
 
         # The old certificate is revoked, so wait for a call that still uses it.
         with self._client_lock:

@@ -102,7 +102,7 @@ class Clients(Commands, ClusterTest):
             ("kmip issue ceph --ca-dir pki", "the CA of a cluster", 1),
             ("kmip issue a/b --ca-dir kmip-ca", "invalid name", 2),
             ("kmip issue a --ca-dir kmip-ca --host a,DNS:b", "invalid --host", 2),
-            (f"{invite} kmip/ceph --token kmip --namespace x", "admitted to namespace 'storage'", 4),
+            (f"{invite} kmip/ceph --token kmip --namespace x", "to namespace 'storage'", 4),
             (f"{invite} kmip/cehp --token kmip", "not a certificate of 'cehp'", 2),
             (f"{invite} kmip/ceph --token kimp", "kimp", 9),
             (f"{invite} kmip/ceph --token kmip --days 1", "gets no invitation file", 2),

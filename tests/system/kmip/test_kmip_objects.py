@@ -285,8 +285,8 @@ class Objects(SharedGatewayTest, ApprovalTest):
             self.assertFalse(is_usable(f"after-{n}"))
 
             # An application has no namespace, whatever label and attributes it chooses.
-            for attributes in {"KEYMOOT_KMIP": b"x", "LABEL": b"new/%d" % n}, {"TOKEN": False}:
-                key = self.user.import_secret(value, **attributes)
+            for chosen in {"KEYMOOT_KMIP": b"x", "LABEL": b"new/%d" % n}, {"TOKEN": False}:
+                key = self.user.import_secret(value, **chosen)
                 self.assert_refused(self.user.encrypt(key), "KEY_FUNCTION_NOT_PERMITTED")
 
     def test_a_client_sees_the_states_that_an_officer_sets(self):

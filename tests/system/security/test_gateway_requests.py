@@ -8,7 +8,6 @@ from itertools import product
 
 from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
 from fixture import template, wait_until, wire
-from fixture.approval import ApprovalTest, entry
 from fixture.token_case import OneTokenTest
 
 POLICY = """\

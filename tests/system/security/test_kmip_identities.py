@@ -118,7 +118,8 @@ class KmipIdentities(ApprovalTest):
             self.assertRegex(reply.reason, "namespace|no such (object|key)", request)
 
         for operation in "pin_set", "key_list", "key_rotate", "object_copy", "identity_renew":
-            self.assert_refused(self.relay("a", **{operation: {}}), "ARGUMENTS_BAD", "not for a KMIP")
+            reply = self.relay("a", **{operation: {}})
+            self.assert_refused(reply, "ARGUMENTS_BAD", "not for a KMIP")
 
         found = self.relay("a", object_find={"key_namespace": "a"})
         self.assertEqual(made(found).id, own.id)
@@ -151,7 +152,8 @@ class KmipIdentities(ApprovalTest):
         for _ in range(4):
             reply = self.relay("b", use=short)
         self.assertEqual(reply.rule, "oracle")
-        self.assert_ok(self.relay("a", client=described("a", address="198.51.100.1"), **export(key)))
+        moved = described("a", address="198.51.100.1")
+        self.assert_ok(self.relay("a", client=moved, **export(key)))
 
         expected = {("probing", "client/rival"), ("oracle", "kmip/b"), ("moved", "kmip/a")}
         wait_until(lambda: self.alerts() == expected, "the alerts name the right callers")

@@ -4,7 +4,7 @@
 import re
 import ssl
 
-from fixture import READABLE, USER_PIN, attribute, is_ok, made, wait_until
+from fixture import READABLE, USER_PIN, attribute, is_ok, made, reference, wait_until
 from fixture.approval import OFFICERS, entry, id_in
 from fixture.backup import backup_object
 from fixture.client import SO_PIN
@@ -70,6 +70,9 @@ class EveryChange(Administrators):
         self.cluster.apply_policy(waiting.partition("approvals:")[0])
         rows = Requests(self.user, self.policy).rows()
 
+        deletion = {"key": reference(made(self.user.put_secret("deleted", b"value")))}
+        self.assert_ok(self.user.call(secret_delete=deletion))
+
         self.job = self.apply_sample("web", "deploy")
         _, self.key = self.job.generate_ec(WWW, **WWW)
         self.ben = self.cluster.connect(BEN, self.token)
@@ -78,6 +81,12 @@ class EveryChange(Administrators):
         for _, role, operation, body in rows:
             if role in ("officer", "operator"):
                 self.pending(self.alone(role, self.user.token, **{operation: body}))
+
+        refusal = self.alone("officer", self.user.token, secret_delete=deletion)
+        self.assertTrue(refusal.is_wrong_role, refusal.reason)
+        undeletion = deletion | {"cancels": True}
+        self.pending(self.alone("officer", self.user.token, secret_delete=undeletion))
+
         for name in dir(self):
             if name.startswith("undo_"):
                 getattr(self, name)()
