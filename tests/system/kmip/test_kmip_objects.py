@@ -508,8 +508,8 @@ class AuditShare(KmipTest):
         client, greedy = self.add_client("db"), self.add_client("greedy")
         uid, get = client.create(), operation("GET", greedy.create())
 
-        # The second identity keeps the log above one half when a segment is compressed.
-        for name in ("first", "second"):
+        # The later identities keep the log above one half when a segment is compressed.
+        for name in ("first", "second", "third", "fourth", "fifth"):
             self.use_up_the_share_of(name)
 
         self.assertIn("GENERAL_FAILURE", (result(*greedy.batch(get)) for _ in range(10000)))
