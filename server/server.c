@@ -532,8 +532,3 @@ void km_server_check_restart(struct km_server *server)
     if (!server->is_stopping)
         km_jobs_check_restart(server->jobs);
 }
-
-struct km_service *km_server_service(struct km_server *server)
-{
-    return server->service;
-}

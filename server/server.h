@@ -41,7 +41,4 @@ void km_server_reload_certificates(struct km_server *server);
 /* Starts the periodic check that this server would work after a restart now. Does not block. */
 void km_server_check_restart(struct km_server *server);
 
-/* Returns the server's service, borrowed. For `keymootd --dev`. */
-struct km_service *km_server_service(struct km_server *server);
-
 #endif

@@ -216,8 +216,8 @@ static void stop(struct dev *dev)
 {
     dev->is_stopping = true;
 
-    /* The worker that creates the token uses the service. If it is still running, its completion
-     * callback stops the server. */
+    /* The worker that creates the token would wait for a stopped server. If it is still running,
+     * its completion callback stops the server. */
     if (dev->server && dev->is_token_work_done)
         km_server_stop(dev->server);
 }
@@ -242,8 +242,10 @@ static void on_stopped(void *arg, bool is_failed)
 static void create_token(uv_work_t *work)
 {
     struct dev *dev = work->data;
-    dev->token_err =
-        km_dev_create_token(km_server_service(dev->server), dev->so_pin, dev->pin, &dev->error);
+    char config[PATH_MAX];
+
+    snprintf(config, sizeof(config), "%s/client.conf", dev->dir);
+    dev->token_err = km_dev_create_token(config, dev->so_pin, dev->pin, &dev->error);
 }
 
 static void on_token_created(uv_work_t *work, int status)
@@ -256,7 +258,7 @@ static void on_token_created(uv_work_t *work, int status)
         fail("cannot create the token", dev->error.reason);
         dev->is_failed = true;
         stop(dev);
-    } else if (dev->is_stopping) {
+    } else if (dev->is_stopping || !dev->server) {
         stop(dev);
     } else {
         print_banner(dev);

@@ -25,10 +25,10 @@ int km_dev_run(const struct km_dev_options *options);
  * the operator "ops". Errors: KM_ERR_CRYPTO, KM_ERR_IO. */
 enum km_err km_dev_create_certificates(const char *dir, struct km_error *error) KM_CHECKED;
 
-struct km_service;
-/* Initializes the free slot as token "dev" for client "app". Blocks, so it must not run on the
- * event loop thread. Errors: KM_ERR_DENIED. */
-enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, const char *pin,
+/* Initializes the free slot as token "dev", as the client of the configuration file `config`.
+ * Blocks, so it must not run on the event loop thread. Errors: KM_ERR_DENIED, and those of
+ * km_client_conf_read and km_client_new. */
+enum km_err km_dev_create_token(const char *config, const char *so_pin, const char *pin,
                                 struct km_error *error) KM_CHECKED;
 
 #endif

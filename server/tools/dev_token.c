@@ -1,23 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Creates the token of `keymootd --dev` with the requests that a client would send: register,
- * initialize the token, log in as SO, set the user PIN. Runs on a libuv worker thread.
+ * Creates the token of `keymootd --dev` as an ordinary client: register, initialize the token, log
+ * in as SO, set the user PIN. Runs on a libuv worker thread. It shares no memory with the server,
+ * which frees itself after a fatal error without waiting for this thread.
  */
 #include "server/tools/dev.h"
 
 #include "common/client/client.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/service/service.h"
 
-#include <time.h>
-
-#define ATTEMPTS_MAX 100
-#define RETRY_DELAY_NS (20 * 1000 * 1000)
+KM_DEFINE_CLEANUP(client_freep, struct km_client, km_client_free)
 
 struct local_client {
-    struct km_service *service;
-    struct km_identity identity;
+    struct km_client *connection;
     uint64_t session;
     uint64_t number;            /* of the last change */
     ProtobufCBinaryData token;  /* borrowed */
@@ -31,10 +28,10 @@ static Kmw__Reply *call(struct local_client *client, ProtobufCMessage *op, bool 
 {
     Kmw__Request sent = km_request_of(op);
     Kmw__Change change = KMW__CHANGE__INIT;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     sent.token = client->token;
     sent.ticket = client->ticket;
-    sent.program = (char *)"keymootd --dev";
     if (is_change) {
         change.session = client->session;
         change.number = ++client->number;
@@ -42,25 +39,14 @@ static Kmw__Reply *call(struct local_client *client, ProtobufCMessage *op, bool 
         sent.change = &change;
     }
 
-    for (unsigned i = 0; i < ATTEMPTS_MAX; i++) {
-        KM_CLEANUP(km_message_freep)
-        Kmw__Reply *reply = km_service_call_as(client->service, &client->identity, &sent);
-        if (!reply) {
-            km_error_set(client->error, "no answer from the server");
-            return NULL;
-        }
+    km_error_set(client->error, "no answer from the server");
+    if (km_client_try_call(client->connection, &sent, true /* is_retryable */, &reply,
+                           client->error) != KM_OK)
+        return NULL;
+    if (reply->rv == CKR_OK)
+        return KM_TAKE(reply);
 
-        bool is_answer = reply->verdict == KMW__REPLY__VERDICT__ANSWER;
-        if (is_answer && reply->rv == CKR_OK)
-            return KM_TAKE(reply);
-
-        km_error_set(client->error, "%s", reply->reason);
-        if (is_answer)
-            return NULL;
-
-        nanosleep(&(struct timespec){.tv_nsec = RETRY_DELAY_NS}, NULL);
-    }
-
+    km_error_set(client->error, "%s", reply->reason);
     return NULL;
 }
 
@@ -106,13 +92,15 @@ static bool create_token(struct local_client *client, const char *so_pin, const 
     return done != NULL;
 }
 
-enum km_err km_dev_create_token(struct km_service *service, const char *so_pin, const char *pin,
+enum km_err km_dev_create_token(const char *config, const char *so_pin, const char *pin,
                                 struct km_error *error)
 {
-    struct local_client client = {.service = service, .error = error};
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+    KM_CLEANUP(client_freep) struct km_client *connection = NULL;
 
-    if (km_identity_parse("spiffe://" KM_DEV_CLUSTER "/client/app", &client.identity) != KM_OK)
-        return km_fail(error, KM_ERR_DENIED, "the client's identity is invalid");
+    KM_TRY(km_client_conf_read(config, &conf, error));
+    KM_TRY(km_client_new(&conf, NULL /* previous */, &connection, error));
 
+    struct local_client client = {.connection = connection, .error = error};
     return create_token(&client, so_pin, pin) ? KM_OK : KM_ERR_DENIED;
 }

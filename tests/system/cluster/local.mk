@@ -35,6 +35,12 @@ tests/system/cluster/fault_injector.so: tests/system/cluster/fault_injector.c
 	$(AM_V_CC)mkdir -p $(@D) && \
 		$(CC) $(AM_CPPFLAGS) $(AM_CFLAGS) $(CFLAGS) -fPIC -shared -o $@ $< -ldl
 
+EXTRA_DIST += tests/system/cluster/damage_commands.c
+check_DATA += tests/system/cluster/damage_commands.so
+CLEANFILES += tests/system/cluster/damage_commands.so
+tests/system/cluster/damage_commands.so: tests/system/cluster/damage_commands.c
+	$(AM_V_CC)mkdir -p $(@D) && $(CC) $(AM_CPPFLAGS) $(CFLAGS) -fPIC -shared -o $@ $< -ldl
+
 EXTRA_DIST += tests/system/security/intruder.c
 check_DATA += tests/system/security/intruder.so
 CLEANFILES += tests/system/security/intruder.so
