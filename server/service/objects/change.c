@@ -340,7 +340,12 @@ enum km_flow km_change_commit(struct km_call *call, ProtobufCMessage *body)
 
     enum km_flow flow = submit(call, &command, &result);
     km_fair_share_release(call->service->uncommitted, call->identity, charge);
-    KM_STEP(flow);
+    if (flow != KM_FLOW_CONTINUE) {
+        /* An undecided command may still store the keys. Any other has not reached the log. */
+        if (creates_objects && call->out.verdict != KMW__REPLY__VERDICT__UNDECIDED)
+            km_hsm_discard_uncommitted(call->service, command.object_create, NULL, 0);
+        return flow;
+    }
 
     /* The store may have refused the objects, or taken those of an earlier attempt. */
     if (creates_objects)

@@ -676,6 +676,20 @@ static enum km_flow describe_dry_run(struct km_call *call, const Kml__ObjectCrea
     return KM_FLOW_CONTINUE;
 }
 
+/* Removes from the HSM what the back end made for `records`. */
+static void discard(struct km_call *call, Kml__Object *records)
+{
+    Kml__Object *stored[KM_DRAFTS_MAX];
+    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
+
+    body.objects = stored;
+    for (size_t i = 0; i < call->prepared.n_drafts; i++)
+        if (!call->prepared.drafts[i]->is_session)
+            stored[body.n_objects++] = &records[i];
+
+    km_hsm_discard_uncommitted(call->service, &body, NULL, 0);
+}
+
 static enum km_flow commit(struct km_call *call, Kml__Object *records)
 {
     Kml__Object *stored[KM_DRAFTS_MAX];
@@ -707,7 +721,11 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (call->parsed.operation == KM_OPERATION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
 
-    KM_STEP(km_kmip_check_id(call, call->prepared.drafts[0]));
+    if (km_kmip_check_id(call, call->prepared.drafts[0]) != KM_FLOW_CONTINUE) {
+        discard(call, records);
+        return KM_FLOW_REPLY;
+    }
+
     body.needs_unused_label = needs_unused_label(call);
 
     enum km_flow flow = km_change_commit(call, &body.base);
@@ -716,20 +734,6 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
         has_passed)
         KM_STEP(describe_dry_run(call, &body));
     return flow;
-}
-
-/* Removes from the HSM what the back end made for `records`. */
-static void discard(struct km_call *call, Kml__Object *records)
-{
-    Kml__Object *stored[KM_DRAFTS_MAX];
-    Kml__ObjectCreate body = KML__OBJECT_CREATE__INIT;
-
-    body.objects = stored;
-    for (size_t i = 0; i < call->prepared.n_drafts; i++)
-        if (!call->prepared.drafts[i]->is_session)
-            stored[body.n_objects++] = &records[i];
-
-    km_hsm_discard_uncommitted(call->service, &body, NULL, 0);
 }
 
 enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records)

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`keymoot hsm orphans` destroys only native keys that no record can ever need."""
+"""Servers and `keymoot hsm orphans` destroy only native keys that no record can ever need."""
 
 import os
 
 from fixture import ClusterTest, attribute, ck, fake_hsm, made, mechanism, template
-from fixture import wait_until
+from fixture import wait_until, wire
 from fixture.backup import restore, take_backup
 from fixture.client import P256_OID
 from fixture.clock import HOUR, Clock
-from fixture.hsm_objects import Hsm, adopt, remove_orphans, try_adopt
+from fixture.hsm_objects import Hsm, adopt, object_files, remove_orphans, try_adopt
 from fixture.remedy import advised
+
+HOLD = "touch started; while [ -e hold ]; do sleep 0.05; done"
 
 
 class Orphans(ClusterTest):
@@ -146,9 +148,8 @@ class Orphans(ClusterTest):
             self.assert_ok(reply)
 
     def test_a_key_that_a_removal_may_have_hit_gets_no_record(self):
-        script = "touch started; while [ -e hold ]; do sleep 0.05; done"
         directory = self.server.directory / "hsm"
-        fake_hsm.install(self.server, on_generate=script)
+        fake_hsm.install(self.server, on_generate=HOLD)
         # With SoftHSMv2, the server would make the removal wait for the generation.
         fake_hsm.path(self.server, "other-model").touch()
         self.cluster.restart()
@@ -181,3 +182,51 @@ class Orphans(ClusterTest):
         self.hsm.create_secret(bytes(16), count=600, ID=b"keymoot:quickstart:transport")
         self.cluster.start()
         self.assertIn("Orphans: 600", self.orphans().stdout)
+
+
+class LostQuorum(ClusterTest):
+    def setUp(self):
+        settings = {"hsm_settings": "mode = native\nmin_hsms = 1", "request_timeout_ms": 60000}
+        self.cluster = self.start_cluster(3, hsm="a", **settings)
+        self.leader = self.cluster.servers[0]
+        fake_hsm.install(self.leader, on_generate=HOLD)
+        self.cluster.restart()
+        self.cluster.run("cluster", "set", "--lease", "1h", "--leader-zone", "a")
+        self.cluster.run("cluster", "transfer-leader", "a")
+
+        self.user = self.cluster.new_token(server=self.leader)
+        self.user.import_secret(bytes(32))  # waits for the HSM
+        self.before = object_files(self.leader)
+        self.hold = self.leader.directory / "hsm/hold"
+
+    def begin_generation(self, timeout_ms):
+        """Sends a request, which the HSM holds up until self.hold is removed, and returns it."""
+        body = {
+            "mechanism": mechanism("EC_KEY_PAIR_GEN"),
+            "public_template": template(TOKEN=True, EC_PARAMS=P256_OID),
+            "private_template": template(TOKEN=True),
+        }
+        request = self.user.request(key_pair_generate=body, timeout_ms=timeout_ms)
+        self.hold.touch()
+        self.user.send(request)
+        wait_until((self.leader.directory / "hsm/started").exists, "the key is being generated")
+        return request
+
+    def test_a_key_whose_record_was_never_proposed_is_destroyed(self):
+        self.begin_generation(timeout_ms=60000)  # longer than the server waits for a leader
+        with self.cluster.commits_stalled(self.leader):
+            wait_until(lambda: self.cluster.status(self.leader).leader == 0, "it steps down")
+            self.hold.unlink()
+            self.assert_refused(self.user.receive(), "RETRY_OTHER", "writing the change")
+
+        self.assertEqual(object_files(self.leader), self.before)
+
+    def test_a_key_whose_record_is_undecided_is_kept(self):
+        request = self.begin_generation(timeout_ms=4000)
+        with self.cluster.commits_stalled(self.leader):
+            self.hold.unlink()
+            self.assertEqual(self.user.receive().verdict, wire.Reply.UNDECIDED)
+
+        self.assertGreater(object_files(self.leader), self.before)
+        _, key = self.assert_ok(self.user.submit(request)).objects.objects
+        self.assert_ok(self.user.sign(key))

@@ -10,6 +10,7 @@ import socket
 from fixture import GCM, READABLE, ck, is_ok, made, mechanism, reference, template, wait_until
 from fixture.approval import ApprovalTest, entry
 from fixture.backup import take_backup
+from fixture.hsm_objects import object_files
 
 RULES = """\
   - {id: gateway, who: client/gateway, token: shared, allow: [relay]}
@@ -60,8 +61,8 @@ def renaming(key, label):
 
 
 class KmipIdentities(ApprovalTest):
-    def deploy(self, *approvals, sections=""):
-        self.start(*approvals or [entry("backup")])
+    def deploy(self, *approvals, sections="", **options):
+        self.start(*approvals or [entry("backup")], **options)
         self.cluster.apply_policy(self.policy.replace("rules:\n", "rules:\n" + RULES) + sections)
         self.officer = self.cluster.connect("officer/chi", self.user.token)
         self.gateway = self.cluster.connect("client/gateway", self.user.token).login()
@@ -88,6 +89,17 @@ class KmipIdentities(ApprovalTest):
     def alerts(self):
         rows = json.loads(self.succeeds("auditor/auditor", "alerts", "list", "--json"))["alerts"]
         return {(row["rule"], row["identity"]) for row in rows}
+
+    def test_a_native_key_with_a_refused_id_does_not_stay_in_the_hsm(self):
+        self.deploy(hsm=True, hsm_settings="mode = native")
+        self.admit("a")
+        protected = {"SENSITIVE": True, "EXTRACTABLE": False}
+        made(self.relay("a", **generation(b"a/key", **protected)))
+        before = object_files(self.cluster.servers[0])
+
+        reply = self.relay("a", **generation(b"a/new", ID=b"kmip:b/7", **protected))
+        self.assert_refused(reply, "ACTION_PROHIBITED", "own namespace")
+        self.assertEqual(object_files(self.cluster.servers[0]), before)
 
     def test_a_client_stays_in_its_namespace_although_the_policy_allows_all(self):
         self.deploy()
