@@ -225,6 +225,14 @@ static bool differs(const char *option, const char *setting)
     return option && (!setting || strcmp(option, setting) != 0);
 }
 
+static bool has_variable(const struct km_conf_hsm *hsm, const char *assignment)
+{
+    for (char *const *line = hsm->environment; *line; line++)
+        if (strcmp(*line, assignment) == 0)
+            return true;
+    return false;
+}
+
 /* Returns the name of an option that was given but that `conf` does not have, or NULL. */
 static const char *find_unmet_option(const struct setup *setup, const struct km_server_conf *conf)
 {
@@ -242,6 +250,10 @@ static const char *find_unmet_option(const struct setup *setup, const struct km_
         return "--hsm-token";
     if (differs(options->hsm_preset, conf->hsm.preset))
         return "--hsm-preset";
+
+    for (size_t i = 0; i < options->hsm_env.n; i++)
+        if (!has_variable(&conf->hsm, options->hsm_env.items[i]))
+            return "--hsm-env";
     return NULL;
 }
 

@@ -144,6 +144,7 @@ class Mistakes(BootstrapTest):
             ("--listen", "0.0.0.0"),
             ("--data-dir", "other"),
             ("--hsm-library", SOFTHSM),
+            ("--hsm-env", "SOFTHSM2_CONF=other.conf"),
         ):
             self.assert_fails(self.keymoot(*arguments, option, value), f"does not match {option}")
 
