@@ -3,11 +3,13 @@
 
 import json
 import socket
+import subprocess
 from pathlib import Path
 from urllib.parse import urlencode
 
-from fixture import ClusterTest, mechanism, wait_until
+from fixture import BUILD, ClusterTest, mechanism, wait_until
 from fixture.console import Console
+from fixture.environment import TIMEOUT_S
 
 EXIT_FAILED, EXIT_DENIED = 1, 11
 DATA_PATHS = ["/api/state", "/api/keys", "/api/violations", "/api/audit", "/api/history"]
@@ -92,6 +94,13 @@ class Http(ClusterTest):
         result = self.cluster.keymoot("console", config=self.cluster.config("client/app"))
         self.assertEqual(result.returncode, EXIT_DENIED)
         self.assertIn("client/app cannot use the console", result.stderr)
+
+    def test_it_fails_if_it_cannot_print_its_address(self):
+        command = [BUILD / "keymoot", "console", "--config", self.cluster.config("auditor/auditor")]
+        for options in [], ["--json"]:
+            with open("/dev/full", "wb") as full:
+                result = subprocess.run(command + options, stdout=full, timeout=TIMEOUT_S)
+            self.assertEqual(result.returncode, EXIT_FAILED)
 
     def test_a_search_cannot_pass_other_options_or_commands(self):
         console = Console(self, self.cluster, identity="officer/officer")
