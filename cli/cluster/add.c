@@ -6,14 +6,12 @@
  */
 #include "cli/client/cluster.h"
 
+#include "cli/pki/pki.h"
 #include "common/util/log.h"
-#include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 
-#include <errno.h>
 #include <inttypes.h>
-#include <openssl/pem.h>
 #include <stdarg.h>
 #include <string.h>
 
@@ -100,15 +98,14 @@ static bool is_name_valid(const char *name)
 /* Sets the first key of `server` from the certificate in `path`. `key` is the storage for it. */
 static bool read_first_key(const char *path, Kmw__Server *server, uint8_t key[KM_TLS_KEY_LEN])
 {
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *chain = NULL;
+    struct km_error error = {0};
     struct km_identity identity;
 
-    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
-    if (!file)
-        return KM_LOG_FAILURE(false, "cannot read %s: %s", path, strerror(errno));
-
-    KM_CLEANUP(km_x509_freep) X509 *cert = PEM_read_X509(file, NULL, NULL, NULL);
-    if (!cert || km_identity_of(cert, &identity) != KM_OK || identity.role != KM_ROLE_SERVER ||
-        strcmp(identity.name, server->name) != 0)
+    if (pki_read_certs(path, &chain, &error) != KM_OK)
+        return KM_LOG_REASON(false, &error);
+    if (km_identity_of(sk_X509_value(chain, 0), &identity) != KM_OK ||
+        identity.role != KM_ROLE_SERVER || strcmp(identity.name, server->name) != 0)
         return KM_LOG_FAILURE(false, "%s is not a certificate of server %s; see `keymoot pki show`",
                               path, server->name);
 

@@ -460,7 +460,7 @@ static EVP_PKEY *read_key(struct doctor *doctor, const char *path)
 /* Returns the certificate for `key` in the file `path`, or NULL. The caller frees it. */
 static X509 *find_certificate(const char *path, const EVP_PKEY *key)
 {
-    STACK_OF(X509) *certs = NULL;
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
     X509 *found = NULL;
 
     if (!is_small_file(path) || pki_read_certs(path, &certs, NULL) != KM_OK)
@@ -470,7 +470,6 @@ static X509 *find_certificate(const char *path, const EVP_PKEY *key)
         if (X509_check_private_key(sk_X509_value(certs, i), key) == 1)
             found = sk_X509_delete(certs, i);
 
-    sk_X509_pop_free(certs, X509_free);
     ERR_clear_error();
     return found;
 }
