@@ -318,8 +318,8 @@ bool drill_run_fault(const struct drill_fault *fault, struct drill_result *ret)
 
         run.watcher.stop = true;
         pthread_join(run.watcher.thread, NULL);
-        drill_load_stop(run.load);
-        may_continue &= drill_measure(run.load, ret);
+        unsigned long lost = drill_load_stop(run.load);
+        may_continue &= drill_measure(run.load, lost, ret);
     } else {
         drill_add_objective(ret, "fault", "Fault", false, "", "not injected: %s", error.reason);
     }

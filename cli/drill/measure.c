@@ -253,9 +253,8 @@ static void add_details(struct drill_result *r, unsigned long lost)
     /* clang-format on */
 }
 
-bool drill_measure(const struct drill_load *load, struct drill_result *result)
+bool drill_measure(const struct drill_load *load, unsigned long lost, struct drill_result *result)
 {
-    const unsigned long lost = drill_load_lost(load);
     CK_RV error = CKR_OK;
 
     measure_kind(load, DRILL_CHANGE, result, &error);

@@ -118,9 +118,9 @@ void drill_add_objective(struct drill_result *result, const char *id, const char
 void drill_add_fact(struct drill_result *result, const char *name, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 
-/* Adds the statistics, objectives and facts of a stopped load (measure.c). Returns false if a
- * change was lost or too many calls failed. */
-bool drill_measure(const struct drill_load *load, struct drill_result *result);
+/* Adds the statistics, objectives and facts of a stopped load, which has `lost` changes
+ * (measure.c). Returns false if a change was lost or too many calls failed. */
+bool drill_measure(const struct drill_load *load, unsigned long lost, struct drill_result *result);
 
 /* Returns the milliseconds from one time to another, which are negative if that is earlier. */
 double drill_ms(uint64_t from_ns, uint64_t to_ns);

@@ -41,7 +41,6 @@ struct drill_load {
     atomic_bool stop;
     atomic_ulong n_signatures;
     uint64_t acked; /* last acknowledged value; the writing thread owns it until it ends */
-    unsigned long lost;
     unsigned n;
     struct worker workers[THREADS_MAX + 1]; /* the last one makes the changes */
 };
@@ -247,7 +246,7 @@ unsigned long drill_load_signatures(const struct drill_load *load)
     return atomic_load(&load->n_signatures);
 }
 
-void drill_load_stop(struct drill_load *load)
+unsigned long drill_load_stop(struct drill_load *load)
 {
     uint64_t value = 0;
     CK_ATTRIBUTE t = {CKA_VALUE, &value, sizeof(value)};
@@ -262,9 +261,10 @@ void drill_load_stop(struct drill_load *load)
         km_log(KM_LOG_ERROR,
                "drill: cannot read the data object (CKR 0x%lx); its changes count as lost", rv);
 
-    load->lost = value < load->acked ? (unsigned long)(load->acked - value) : 0;
     if (load->p11->C_DestroyObject(session, load->object) != CKR_OK)
         km_log(KM_LOG_WARN, "drill: the data object '" LABEL "' stays in the token");
+
+    return value < load->acked ? (unsigned long)(load->acked - value) : 0;
 }
 
 void drill_load_free(struct drill_load *load)
@@ -281,9 +281,4 @@ void drill_load_free(struct drill_load *load)
 const struct load_log *drill_load_log(const struct drill_load *load, unsigned i)
 {
     return i < load->n ? &load->workers[i].log : NULL;
-}
-
-unsigned long drill_load_lost(const struct drill_load *load)
-{
-    return load->lost;
 }

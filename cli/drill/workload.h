@@ -33,14 +33,12 @@ enum cli_exit drill_load_start(const struct drill_load_options *options, struct 
 /* Returns the number of successful signatures so far. */
 unsigned long drill_load_signatures(const struct drill_load *load);
 
-/* Stops the threads, counts lost changes and destroys the data object. */
-void drill_load_stop(struct drill_load *load);
+/* Stops the threads, destroys the data object, and returns the number of acknowledged changes that
+ * were lost. */
+unsigned long drill_load_stop(struct drill_load *load);
 
 /* Returns the calls of thread `i` (borrowed), or NULL after the last thread. Only when stopped. */
 const struct load_log *drill_load_log(const struct drill_load *load, unsigned i);
-
-/* Returns the number of acknowledged changes that were lost. Only when stopped. */
-unsigned long drill_load_lost(const struct drill_load *load);
 
 /* Frees a stopped load and finalizes the module. NULL is fine. */
 void drill_load_free(struct drill_load *load);
