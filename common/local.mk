@@ -187,6 +187,8 @@ common_libkmcommon_la_SOURCES = \
 	common/pkcs11/error_rv.c \
 	common/pkcs11/error_rv.h \
 	common/pkcs11/hash.def \
+	common/pkcs11/kmip_id.c \
+	common/pkcs11/kmip_id.h \
 	common/pkcs11/mech.c \
 	common/pkcs11/mech.def \
 	common/pkcs11/mech.h \

@@ -8,10 +8,10 @@
 
 #include "agent/kmip/message.h"
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/kmip_id.h"
 
-#define KMIP_UID_MAX 128  /* bytes of a Unique Identifier */
 #define KMIP_NAME_MAX 255 /* bytes */
-#define KMIP_UID_SIZE (KMIP_UID_MAX + 1)
+#define KMIP_UID_SIZE (KM_KMIP_UID_MAX + 1)
 #define KMIP_AES_BITS_MAX 256
 
 /* Bytes of a key's stored attributes. Clients cannot use the reserve, so Revoke always fits. */
@@ -107,12 +107,6 @@ enum kmip_result kmip_put_digest(struct kmip_call *call);
 
 /* --- identifier.c --- */
 
-/* The content of a CKA_ID. */
-struct kmip_id {
-    uint8_t data[256];
-    size_t len;
-};
-
 /* Writes the Unique Identifier of `key`, a key of the namespace. False if it has no valid one. */
 bool kmip_uid_of(const struct kmip_call *call, const Kmw__Object *key, char ret[KMIP_UID_SIZE]);
 
@@ -123,7 +117,8 @@ enum kmip_result kmip_uid_find(struct kmip_call *call, ProtobufCBinaryData uid,
 
 /* Chooses the CKA_ID of a new object, and makes its Unique Identifier the placeholder. That is the
  * text `wanted`, which must be unused, or a random one if `wanted` is absent. */
-enum kmip_result kmip_uid_assign(struct kmip_call *call, struct ttlv wanted, struct kmip_id *ret);
+enum kmip_result kmip_uid_assign(struct kmip_call *call, struct ttlv wanted,
+                                 struct km_kmip_id *ret);
 
 /* --- attributes.c --- */
 

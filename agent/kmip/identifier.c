@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Unique Identifiers. A key's is its CKA_ID in hexadecimal, unless the key came from another server
- * and has kept its identifier TEXT. Its CKA_ID is then "kmip:NAMESPACE/TEXT". The servers refuse a
- * second key with that id, and no client can occupy an id of another namespace. No state; runs on
+ * Unique Identifiers, in the two forms of common/pkcs11/kmip_id.h. The servers refuse a second key
+ * with an id, and no client can occupy a kept identifier of another namespace. No state; runs on
  * the connection's thread.
  */
 #include "agent/kmip/call.h"
@@ -13,49 +12,13 @@
 #include <openssl/rand.h>
 #include <stdio.h>
 
-#define RANDOM_ID_LEN 8 /* as for `keymoot key create` */
-
-/* --- the two forms --- */
-
-/* `uid` has at most KMIP_UID_MAX bytes. */
-static void make_kept_id(const struct kmip_call *call, ProtobufCBinaryData uid, struct kmip_id *ret)
-{
-    ret->len = (size_t)snprintf((char *)ret->data, sizeof(ret->data), "kmip:%s/%.*s",
-                                call->caller->name_space, (int)uid.len, (char *)uid.data);
-}
-
-/* Returns the TEXT of `id`, or NULL as the data if it has the other form. */
-static ProtobufCBinaryData kept_text_of(const struct kmip_call *call, ProtobufCBinaryData id)
-{
-    struct kmip_id prefix;
-
-    make_kept_id(call, km_text_bytes(""), &prefix);
-    if (id.len < prefix.len || memcmp(id.data, prefix.data, prefix.len) != 0)
-        return km_bytes(NULL, 0);
-    return km_bytes(id.data + prefix.len, id.len - prefix.len);
-}
-
-/* False unless `uid`, of at most KMIP_UID_MAX bytes, is exactly how kmip_uid_of writes an id in
- * hexadecimal. No key therefore answers to a second spelling. */
-static bool make_hex_id(const struct kmip_call *call, ProtobufCBinaryData uid, struct kmip_id *ret)
-{
-    char text[KMIP_UID_SIZE];
-
-    ret->len = uid.len / 2;
-    if (!km_hex_decode((const char *)uid.data, ret->data, ret->len))
-        return false;
-
-    km_hex_encode(ret->data, ret->len, text, sizeof(text));
-    return km_bytes_equal(uid, km_text_bytes(text)) &&
-           !kept_text_of(call, km_bytes(ret->data, ret->len)).data;
-}
-
 /* True if `uid` looks like one that keymoot has chosen. */
 static bool is_reserved(const struct kmip_call *call, ProtobufCBinaryData uid)
 {
-    struct kmip_id id;
+    struct km_kmip_id id;
 
-    return uid.len == 2 * RANDOM_ID_LEN && make_hex_id(call, uid, &id);
+    return uid.len == 2 * KM_KMIP_RANDOM_ID_LEN &&
+           km_kmip_id_from_hex(call->caller->name_space, uid, &id);
 }
 
 bool kmip_uid_of(const struct kmip_call *call, const Kmw__Object *key, char ret[KMIP_UID_SIZE])
@@ -64,14 +27,14 @@ bool kmip_uid_of(const struct kmip_call *call, const Kmw__Object *key, char ret[
     if (!id || id->value.len == 0)
         return false;
 
-    const ProtobufCBinaryData text = kept_text_of(call, id->value);
+    const ProtobufCBinaryData text = km_kmip_id_kept_text(call->caller->name_space, id->value);
     if (!text.data) {
         km_hex_encode(id->value.data, id->value.len, ret, KMIP_UID_SIZE);
-        return 2 * id->value.len <= KMIP_UID_MAX;
+        return 2 * id->value.len <= KM_KMIP_UID_MAX;
     }
 
     snprintf(ret, KMIP_UID_SIZE, "%.*s", (int)text.len, (char *)text.data);
-    return kmip_is_text(text, KMIP_UID_MAX) && !is_reserved(call, text);
+    return kmip_is_text(text, KM_KMIP_UID_MAX) && !is_reserved(call, text);
 }
 
 /* --- finding --- */
@@ -89,7 +52,7 @@ static void holders_fini(struct holders *holders)
     kmw__reply__free_unpacked(holders->page, NULL);
 }
 
-static enum kmip_result add_holders(struct kmip_call *call, const struct kmip_id *id,
+static enum kmip_result add_holders(struct kmip_call *call, const struct km_kmip_id *id,
                                     struct holders *holders)
 {
     struct kmip_search search = {.id = km_bytes(id->data, id->len)};
@@ -120,16 +83,16 @@ static enum kmip_result add_holders(struct kmip_call *call, const struct kmip_id
 static enum kmip_result find_holders(struct kmip_call *call, ProtobufCBinaryData uid,
                                      struct holders *ret)
 {
-    struct kmip_id id;
+    struct km_kmip_id id;
 
-    if (!kmip_is_text(uid, KMIP_UID_MAX))
+    if (!kmip_is_text(uid, KM_KMIP_UID_MAX))
         return KMIP_OK;
-    if (make_hex_id(call, uid, &id))
+    if (km_kmip_id_from_hex(call->caller->name_space, uid, &id))
         KMIP_STEP(add_holders(call, &id, ret));
     if (is_reserved(call, uid))
         return KMIP_OK;
 
-    make_kept_id(call, uid, &id);
+    km_kmip_id_keep(call->caller->name_space, uid, &id);
     return add_holders(call, &id, ret);
 }
 
@@ -154,21 +117,21 @@ enum kmip_result kmip_uid_find(struct kmip_call *call, ProtobufCBinaryData uid,
 /* --- assigning --- */
 
 static enum kmip_result keep_uid(struct kmip_call *call, ProtobufCBinaryData uid,
-                                 struct kmip_id *ret)
+                                 struct km_kmip_id *ret)
 {
     KM_CLEANUP(holders_fini) struct holders holders = {0};
 
-    if (!kmip_is_text(uid, KMIP_UID_MAX))
+    if (!kmip_is_text(uid, KM_KMIP_UID_MAX))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                          "a Unique Identifier must be 1 to %d bytes of printable UTF-8",
-                         KMIP_UID_MAX);
+                         KM_KMIP_UID_MAX);
 
     /* Otherwise a client could put its own value in the place of an erased or lost key. */
     if (is_reserved(call, uid))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                          "only keymoot gives identifiers of %d hexadecimal digits; register the "
                          "key without one",
-                         2 * RANDOM_ID_LEN);
+                         2 * KM_KMIP_RANDOM_ID_LEN);
 
     KMIP_STEP(find_holders(call, uid, &holders));
     if (holders.n_present + holders.n_destroyed > 0)
@@ -176,18 +139,18 @@ static enum kmip_result keep_uid(struct kmip_call *call, ProtobufCBinaryData uid
                          "object %.*s exists already, or waits to be erased; use another namespace",
                          (int)uid.len, (char *)uid.data);
 
-    make_kept_id(call, uid, ret);
+    km_kmip_id_keep(call->caller->name_space, uid, ret);
     snprintf(call->placeholder, sizeof(call->placeholder), "%.*s", (int)uid.len, (char *)uid.data);
     return KMIP_OK;
 }
 
-enum kmip_result kmip_uid_assign(struct kmip_call *call, struct ttlv wanted, struct kmip_id *ret)
+enum kmip_result kmip_uid_assign(struct kmip_call *call, struct ttlv wanted, struct km_kmip_id *ret)
 {
     if (wanted.tag)
         return keep_uid(call, wanted.value, ret);
 
-    ret->len = RANDOM_ID_LEN;
-    if (RAND_bytes(ret->data, RANDOM_ID_LEN) != 1)
+    ret->len = KM_KMIP_RANDOM_ID_LEN;
+    if (RAND_bytes(ret->data, KM_KMIP_RANDOM_ID_LEN) != 1)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "cannot generate random bytes");
 
     km_hex_encode(ret->data, ret->len, call->placeholder, sizeof(call->placeholder));

@@ -110,7 +110,7 @@ enum kmip_result kmip_load(struct kmip_call *call)
     KMIP_STEP(kmip_uid_find(call, uid, &key));
     if (!key)
         return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "namespace '%s' has no object %.*s",
-                         call->caller->name_space, (int)MIN(uid.len, KMIP_UID_MAX),
+                         call->caller->name_space, (int)MIN(uid.len, KM_KMIP_UID_MAX),
                          (char *)uid.data);
     return read_object(call, key);
 }
@@ -121,7 +121,7 @@ static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
                                    ProtobufCBinaryData value, struct kmip_draft *draft)
 {
     const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
-    struct kmip_id id;
+    struct km_kmip_id id;
 
     KMIP_STEP(kmip_uid_assign(call, kmip_attribute(list, "Unique Identifier"), &id));
 

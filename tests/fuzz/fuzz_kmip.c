@@ -18,7 +18,7 @@
 
 #define NAMESPACE "app"
 #define KEYS_MAX 8
-#define RANDOM_ID_LEN 8
+#define KM_KMIP_RANDOM_ID_LEN 8
 
 enum { ID, LABEL, TYPE, VALUE_LEN, STORED, N_ATTRS };
 
@@ -102,11 +102,11 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
     if (!call->page)
         call->page = kmw__reply__unpack(NULL, kmw__reply__pack(&page, packed), packed);
 
-    assert(search->name.len <= KMIP_NAME_MAX && search->id.len <= sizeof(struct kmip_id));
+    assert(search->name.len <= KMIP_NAME_MAX && search->id.len <= sizeof(struct km_kmip_id));
     *ret = search->position < n_keys ? &keys[n_keys - ++search->position].object : NULL;
 
     /* The gateway searches for both forms of an identifier, and only one of them may match. */
-    if (search->id.len > 0 && search->id.len != RANDOM_ID_LEN && search->id.data[0] != 'k')
+    if (search->id.len > 0 && search->id.len != KM_KMIP_RANDOM_ID_LEN && search->id.data[0] != 'k')
         *ret = NULL;
     return KMIP_OK;
 }
