@@ -62,7 +62,8 @@ static int newest_first(const void *a, const void *b)
 
 static enum kmip_result check_fields(struct kmip_call *call)
 {
-    /* Some clients wrap their conditions. To ignore those would give them the wrong key. */
+    /* Some clients send their conditions as Attributes inside another structure. Ignoring that
+     * structure would give them the wrong key. */
     for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);) {
         if (field.tag != TAG_ATTRIBUTE && field.tag != TAG_MAXIMUM_ITEMS &&
             field.tag != TAG_OFFSET_ITEMS && field.tag != TAG_STORAGE_STATUS_MASK &&

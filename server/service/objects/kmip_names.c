@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The identifiers and names of KMIP clients' keys. The servers enforce these rules because a
- * gateway may be stolen. Runs on the call's thread.
+ * The identifiers and names of KMIP clients' keys, and the attributes that a client may change. The
+ * servers enforce these rules because a gateway may be stolen. Runs on the call's thread.
  */
 #include "server/service/objects/kmip_names.h"
 

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The identifiers and names of KMIP clients' keys. Runs on the call's thread.
+ * The identifiers and names of KMIP clients' keys, and the attributes that a client may change.
+ * Runs on the call's thread.
  */
 #ifndef KM_SERVER_SERVICE_OBJECTS_KMIP_NAMES_H
 #define KM_SERVER_SERVICE_OBJECTS_KMIP_NAMES_H
