@@ -288,25 +288,14 @@ enum km_err secret_check_access(struct login *login, const char *name, struct km
 
 /* --- delete and destroy --- */
 
-enum km_err secret_delete(struct login *login, const char *name, uint32_t version,
+enum km_err secret_delete(struct login *login, const char *name, uint32_t version, bool cancels,
                           struct km_error *error)
 {
     Kmw__Key key;
     Kmw__SecretDelete body = KMW__SECRET_DELETE__INIT;
 
     body.key = &key;
-    KM_TRY(name_secret(name, version, &key, error));
-    return send_change(login, &body.base, error);
-}
-
-enum km_err secret_undelete(struct login *login, const char *name, uint32_t version,
-                            struct km_error *error)
-{
-    Kmw__Key key;
-    Kmw__SecretDelete body = KMW__SECRET_DELETE__INIT;
-
-    body.key = &key;
-    body.cancels = true;
+    body.cancels = cancels;
     KM_TRY(name_secret(name, version, &key, error));
     return send_change(login, &body.base, error);
 }

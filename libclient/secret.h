@@ -87,14 +87,10 @@ void secret_list_fini(struct secret_list *list);
 enum km_err secret_show(struct login *login, const char *name, Kmw__Reply **ret,
                         struct km_error *error) KM_CHECKED;
 
-/* Deletes a version of the secret `name`, which only disables it. KM_ERR_NOT_FOUND if it is
- * missing, hidden or destroyed. */
-enum km_err secret_delete(struct login *login, const char *name, uint32_t version,
+/* Deletes a version of the secret `name`, which only disables it, or undoes that if `cancels`.
+ * KM_ERR_NOT_FOUND if it is missing, hidden or destroyed. */
+enum km_err secret_delete(struct login *login, const char *name, uint32_t version, bool cancels,
                           struct km_error *error) KM_CHECKED;
-
-/* Undoes secret_delete, with the same errors. */
-enum km_err secret_undelete(struct login *login, const char *name, uint32_t version,
-                            struct km_error *error) KM_CHECKED;
 
 /* Replaces the custom metadata of the secret `name`, which need not exist. */
 enum km_err secret_annotate(struct login *login, const char *name, const char *custom_metadata,

@@ -7,7 +7,7 @@
 
 #include "common/util/try.h"
 
-typedef enum km_err change_fn(struct login *login, const char *name, uint32_t version,
+typedef enum km_err change_fn(struct login *login, const char *name, uint32_t version, bool cancels,
                               struct km_error *error);
 
 /* MariaDB's tables, logs and backups can need any version, so a bearer token takes none away. */
@@ -43,7 +43,7 @@ static bool contains(const json_t *numbers, uint32_t number)
 /* Applies `change` to those of the request's `versions` that exist. The current version comes
  * after the older ones, so that it stays as it is if one of them is refused. */
 static enum km_err change_versions(struct login *login, const struct agent_request *request,
-                                   change_fn *change, struct km_error *error)
+                                   change_fn *change, bool cancels, struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     const json_t *numbers = json_object_get(request->parameters, "versions");
@@ -62,7 +62,7 @@ static enum km_err change_versions(struct login *login, const struct agent_reque
             continue;
 
         /* The secret is visible, so a version that is not found is destroyed. */
-        err = change(login, request->name, number, error);
+        err = change(login, request->name, number, cancels, error);
         if (err && err != KM_ERR_NOT_FOUND)
             return err;
         *error = (struct km_error){0};
@@ -76,7 +76,8 @@ enum km_err kv_handle_delete_current(struct agent *agent, const struct agent_req
 {
     KM_TRY(refuse_mariadb_key(request->name, error));
 
-    enum km_err err = secret_delete(agent->login, request->name, SECRET_CURRENT, error);
+    enum km_err err =
+        secret_delete(agent->login, request->name, SECRET_CURRENT, false /* cancels */, error);
 
     *ret = json_null();
     return ignore_missing(agent->login, request->name, err, error);
@@ -88,22 +89,22 @@ enum km_err kv_handle_delete(struct agent *agent, const struct agent_request *re
     KM_TRY(refuse_mariadb_key(request->name, error));
 
     *ret = json_null();
-    return change_versions(agent->login, request, secret_delete, error);
+    return change_versions(agent->login, request, secret_delete, false /* cancels */, error);
 }
 
 enum km_err kv_handle_undelete(struct agent *agent, const struct agent_request *request,
                                json_t **ret, struct km_error *error)
 {
     *ret = json_null();
-    return change_versions(agent->login, request, secret_undelete, error);
+    return change_versions(agent->login, request, secret_delete, true /* cancels */, error);
 }
 
 static enum km_err destroy_version(struct login *login, const char *name, uint32_t version,
-                                   struct km_error *error)
+                                   bool cancels, struct km_error *error)
 {
     uint64_t erase_ms = 0;
 
-    return secret_destroy(login, name, version, false /* cancels */, &erase_ms, error);
+    return secret_destroy(login, name, version, cancels, &erase_ms, error);
 }
 
 enum km_err kv_handle_destroy(struct agent *agent, const struct agent_request *request,
@@ -112,7 +113,7 @@ enum km_err kv_handle_destroy(struct agent *agent, const struct agent_request *r
     KM_TRY(refuse_mariadb_key(request->name, error));
 
     *ret = json_null();
-    return change_versions(agent->login, request, destroy_version, error);
+    return change_versions(agent->login, request, destroy_version, false /* cancels */, error);
 }
 
 enum km_err kv_handle_destroy_all(struct agent *agent, const struct agent_request *request,
@@ -120,7 +121,8 @@ enum km_err kv_handle_destroy_all(struct agent *agent, const struct agent_reques
 {
     KM_TRY(refuse_mariadb_key(request->name, error));
 
-    enum km_err err = destroy_version(agent->login, request->name, 0 /* all versions */, error);
+    enum km_err err = destroy_version(agent->login, request->name, 0 /* all versions */,
+                                      false /* cancels */, error);
 
     *ret = json_null();
     return ignore_missing(agent->login, request->name, err, error);

@@ -65,7 +65,7 @@ static void print_versions(const Kmw__KeyShowReply *shown, uint32_t number, bool
 static enum cli_exit undelete(struct login *login, const char *name, uint32_t version)
 {
     struct km_error error = {0};
-    enum km_err err = secret_undelete(login, name, version, &error);
+    enum km_err err = secret_delete(login, name, version, true /* cancels */, &error);
 
     return err ? secret_log_failure(name, err, &error) : CLI_OK;
 }
