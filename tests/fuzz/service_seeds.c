@@ -415,7 +415,7 @@ static void seed_objects(void)
     send_request(user, LAST, "object_find { template { CKA_VALUE: 8 } max: 8 }");
 
     send_request(user, CHANGE,
-                 "object_set { key { id: $id.aes } expect_version: 1 needs_unused_label: 1 "
+                 "object_set { key { id: $id.aes } expect_version: 1 "
                  "template { CKA_LABEL: 'ceph/key' CKA_KEYMOOT_KMIP: 8 } }");
     send_request(user, PLAIN,
                  "object_find { key_namespace: 'ceph' template { CKA_LABEL: 'ceph/key' } }");

@@ -257,17 +257,28 @@ class BackEnds(OneTokenTest):
 
 class Replicas(OneTokenTest):
     def test_changes_and_searches_have_one_order(self):
-        self.start_with_token(POLICY, size=3)
+        relay = "  - {id: kmip, who: [client/app, kmip/db], allow: [all, relay]}\n"
+        self.start_with_token(POLICY + relay, size=3)
         clients = [
             self.cluster.connect(token=self.user.token, ticket=self.user.ticket, server=server)
             for server in self.cluster.servers
         ]
 
+        # Only a KMIP client needs an unused label when it renames a key.
+        db = {"name": "db", "key": bytes(32)}
+        admission = {"not_after_s": 1 << 32, "token": "shared", "key_namespace": "open"}
+        self.assert_ok(self.officer.call(kmip_admit=admission | {"client": db}))
+        relayed = {"kmip_client": db | {"address": bytes(16)}}
+
+        def renaming(key, label):
+            session = self.user.call(client_register={}, **relayed).client_register.session
+            number = {"session": session, "number": 1}
+            return relayed | {"change": number, "object_set": change(key, label)}
+
         for i in range(5):
             label = {"LABEL": b"open/%d" % i}
             keys = [self.user.generate_aes(LABEL=b"open/old", **MARK) for _ in clients]
-            renames = [{"object_set": change(key, label, needs_unused_label=True)} for key in keys]
-            replies = race(clients, *renames)
+            replies = race(clients, *(renaming(key, label) for key in keys))
             self.assertCountEqual(map(outcome, replies), ["OK"] + 2 * ["ACTION_PROHIBITED"])
 
             key = made(search(self.user, "open", **label))

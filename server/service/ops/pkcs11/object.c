@@ -76,9 +76,7 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
     body.needs_unused_id = km_class_needs_unused_id(
         call->policy, &call->resolved.token, old->policy_object.metadata, call->prepared.drafts[0]);
 
-    /* Without a login, a refusal would reveal the labels of private keys. */
-    body.needs_unused_label =
-        call->parsed.wants_unused_label && km_call_is_user(call) && is_changed(call, CKA_LABEL);
+    body.needs_unused_label = km_call_gateway(call) && is_changed(call, CKA_LABEL);
 
     /* Only a first label can bring a key into such a class. */
     if (is_changed(call, CKA_LABEL) &&
@@ -211,8 +209,6 @@ KM_DEFINE_OP(km_op_object_copy, km_effects_of_creation, .parse = parse_copy,
 static enum km_flow parse_set(struct km_call *call)
 {
     km_call_name_key(call, KM_KEY_MAIN, call->in->object_set->key, CKR_OBJECT_HANDLE_INVALID);
-    call->parsed.wants_unused_label =
-        call->in->object_set->needs_unused_label || km_call_gateway(call);
     return KM_FLOW_CONTINUE;
 }
 
