@@ -53,12 +53,12 @@ enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_M
     *error = call.error;
     KMIP_STEP(result_of(&call, code));
 
-    if (!km_is_name(reply->kmip_connect->key_namespace)) {
+    if (!km_is_name(reply->kmip_namespace->key_namespace)) {
         km_error_set(error, CLUSTER_MALFORMED_REPLY);
         return KMIP_GENERAL_FAILURE;
     }
 
-    snprintf(ret_name_space, KM_NAME_MAX + 1, "%s", reply->kmip_connect->key_namespace);
+    snprintf(ret_name_space, KM_NAME_MAX + 1, "%s", reply->kmip_namespace->key_namespace);
     return KMIP_OK;
 }
 

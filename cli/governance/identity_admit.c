@@ -48,27 +48,6 @@ static void print_result(const char *who, const Kmw__KmipAdmit *body, const X509
     policy_warn_of_hidden_token(cluster_connect(), who, body->token);
 }
 
-/* Returns the namespace of the client's valid keys, or else of a revoked one, or else its name. */
-static const char *default_namespace(const char *who)
-{
-    Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
-    const char *name_space = who + strlen(KM_KMIP_PREFIX);
-
-    body.only = (char *)who;
-
-    const Kmw__IdentityListReply *list = cluster_call_or_exit(&body.base)->identity_list;
-    for (size_t i = 0; i < list->n_entries; i++) {
-        if (list->entries[i]->key_namespace[0] == '\0')
-            continue;
-
-        name_space = list->entries[i]->key_namespace;
-        if (strcmp(list->entries[i]->state, "revoked") != 0)
-            break;
-    }
-
-    return name_space;
-}
-
 enum cli_exit identity_admit(const struct admission *admission)
 {
     const char *name = admission->who + strlen(KM_KMIP_PREFIX);
@@ -98,11 +77,10 @@ enum cli_exit identity_admit(const struct admission *admission)
     body.token = (char *)admission->token;
     body.key_namespace = (char *)admission->name_space;
     body.replaces = admission->replaces;
-    if (!body.key_namespace)
-        body.key_namespace = (char *)default_namespace(admission->who);
 
     KM_TRY(check_token(body.token));
     KM_TRY(cluster_call_once(cluster_connect(), &request, &reply));
+    body.key_namespace = reply->kmip_namespace->key_namespace;
     print_result(admission->who, &body, cert);
     return CLI_OK;
 }

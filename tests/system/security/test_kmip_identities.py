@@ -289,6 +289,22 @@ class KmipIdentities(ApprovalTest):
         report = self.keymoot("officer/chi", "policy", "apply", path, "--dry-run").stderr
         self.assertRegex(report, "(?s)client/gateway loses all access.*kmip/a loses all access")
 
+    def test_a_client_keeps_its_namespace_unless_another_is_given(self):
+        self.deploy()
+
+        def admit(key, namespace="", **fields):
+            request = admission("a", key, key_namespace=namespace, **fields)
+            return self.assert_ok(self.officer.call(kmip_admit=request)).kmip_namespace
+
+        self.assertEqual(admit("first").key_namespace, "a")
+        self.assertEqual(admit("moved", "b", replaces=True).key_namespace, "b")
+        self.assertEqual(admit("renewed").key_namespace, "b")
+
+        self.identity("revoke", "kmip/a", "--yes")
+        self.assertEqual(admit("returned").key_namespace, "b")
+        reply = self.relay("a", client=described("a", "returned"), kmip_connect={})
+        self.assertEqual(reply.kmip_namespace.key_namespace, "b")
+
     def test_an_approval_is_for_one_key_namespace_token_and_client(self):
         self.deploy(entry("invite"), entry("export", name="fetch"))
 

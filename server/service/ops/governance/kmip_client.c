@@ -7,8 +7,22 @@
 #include "common/wire/message.h"
 #include "server/service/governance/gateway.h"
 #include "server/service/ops/operations.h"
+#include "server/store/store_table.h"
+
+#include <stdio.h>
+#include <string.h>
 
 #define DAY_S (24 * 3600)
+
+static enum km_flow reply_namespace(struct km_call *call, const struct km_identity *client)
+{
+    Kmw__KmipNamespace *out = km_call_alloc(call, 1, sizeof(*out));
+
+    KM_CHECK_MEMORY(call, out);
+    kmw__kmip_namespace__init(out);
+    out->key_namespace = (char *)client->key_namespace;
+    return km_call_reply(call, &out->base);
+}
 
 /* --- admission --- */
 
@@ -19,7 +33,7 @@ static enum km_flow parse_admit(struct km_call *call)
 
     KM_CHECK_MEMORY(call, client);
     KM_STEP(km_gateway_parse_client(call, in->client, client));
-    if (!km_is_name(in->token) || !km_is_name(in->key_namespace))
+    if (!km_is_name(in->token) || (in->key_namespace[0] != '\0' && !km_is_name(in->key_namespace)))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "a KMIP client's token and namespace have " KM_NAME_SYNTAX);
     if (in->not_after_s <= km_call_time_ms(call) / 1000 || in->not_after_s > INT64_MAX / 1000)
@@ -32,11 +46,54 @@ static enum km_flow parse_admit(struct km_call *call)
     call->prepared.extra = client;
     km_call_audit_text(call, "target", client->who);
     km_call_audit_text(call, "target_token", in->token);
-    km_call_audit_text(call, "namespace", in->key_namespace);
     km_call_audit_text(call, "new_serial", client->serial);
     km_call_audit_number(call, "days", (in->not_after_s - in->not_before_s) / DAY_S);
     km_call_audit_number(call, "replace", in->replaces);
     return km_call_audit_hex(call, "fingerprint", in->client->key);
+}
+
+/* Gives the client the namespace of its valid keys, which all have the same, or else of its last.
+ */
+static bool keep_namespace(void *arg, ProtobufCBinaryData who, const void *value)
+{
+    const Kml__Identity *record = value;
+    struct km_identity *client = arg;
+
+    (void)who;
+    for (size_t i = 0; i < record->n_keys; i++) {
+        const Kml__IdentityKey *key = record->keys[i];
+
+        if (key->key_namespace[0] == '\0') /* revoked by fingerprint, but never admitted */
+            continue;
+
+        snprintf(client->key_namespace, sizeof(client->key_namespace), "%s", key->key_namespace);
+        if (!key->revocation)
+            break;
+    }
+
+    return true;
+}
+
+/* Sets the namespace of the client that is to be admitted, and returns the client. */
+static const struct km_identity *choose_namespace(struct km_call *call)
+{
+    const Kmw__KmipAdmit *in = call->in->kmip_admit;
+    const bool is_given = in->key_namespace[0] != '\0';
+    struct km_identity *client = call->prepared.extra;
+
+    snprintf(client->key_namespace, sizeof(client->key_namespace), "%s",
+             is_given ? in->key_namespace : in->client->name);
+    if (!is_given)
+        km_store_table_peek(call->service->store, KM_TABLE_IDENTITIES, client->who,
+                            strlen(client->who), keep_namespace, client);
+    return client;
+}
+
+/* An approval covers the audit arguments, so it holds only for this namespace. */
+static enum km_flow prepare_admit(struct km_call *call)
+{
+    km_call_audit_text(call, "namespace", choose_namespace(call)->key_namespace);
+    return KM_FLOW_CONTINUE;
 }
 
 static Kml__KmipAdmit admission_of(const struct km_call *call)
@@ -51,7 +108,7 @@ static Kml__KmipAdmit admission_of(const struct km_call *call)
     body.not_before_s = in->not_before_s;
     body.not_after_s = in->not_after_s;
     body.token = in->token;
-    body.key_namespace = in->key_namespace;
+    body.key_namespace = client->key_namespace;
     body.replaces = in->replaces;
     return body;
 }
@@ -72,22 +129,24 @@ static enum km_flow execute_admit(struct km_call *call)
     return km_change_commit(call, &body.base);
 }
 
-KM_DEFINE_OP(km_op_kmip_admit, km_effects_of_operation, .parse = parse_admit, .check = check_admit,
-             .execute = execute_admit);
+/* A retry is answered before prepare_admit runs, so look the namespace up again. */
+static enum km_flow reply_admit(struct km_call *call, const Kml__Result *result)
+{
+    (void)result;
+    return reply_namespace(call, choose_namespace(call));
+}
+
+KM_DEFINE_OP(km_op_kmip_admit, km_effects_of_operation, .parse = parse_admit,
+             .prepare = prepare_admit, .check = check_admit, .execute = execute_admit,
+             .reply = reply_admit);
 
 /* --- a new connection --- */
 
 static enum km_flow execute_connect(struct km_call *call)
 {
-    Kmw__KmipConnectReply *out = km_call_alloc(call, 1, sizeof(*out));
-
-    KM_CHECK_MEMORY(call, out);
     if (!km_call_gateway(call))
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "the request names no KMIP client");
-
-    kmw__kmip_connect_reply__init(out);
-    out->key_namespace = (char *)call->identity->key_namespace;
-    return km_call_reply(call, &out->base);
+    return reply_namespace(call, call->identity);
 }
 
 KM_DEFINE_OP(km_op_kmip_connect, km_effects_of_operation, .execute = execute_connect);
