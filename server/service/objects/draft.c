@@ -648,9 +648,6 @@ static bool needs_unused_label(const struct km_call *call)
         if (km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[i]))
             return true;
 
-    if (km_call_gateway(call))
-        return true;
-
     /* An officer must not add a key that applications would take for one of theirs. */
     if (km_call_is_officer(call))
         return call->parsed.operation == KM_OPERATION_GENERATE ||
@@ -727,6 +724,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     }
 
     body.needs_unused_label = needs_unused_label(call);
+    body.needs_unused_private_label = km_call_gateway(call) != NULL;
 
     enum km_flow flow = km_change_commit(call, &body.base);
     bool has_passed = call->out.result_case == KMW__REPLY__RESULT_DONE;

@@ -18,19 +18,22 @@
 #define HOLDERS_MAX 16           /* objects with one id that are examined */
 #define SYNOLOGY_NAME_DIGITS 128 /* of the name under which Synology DSM registers a key */
 
-/* True if an object of the caller's namespace has `id`, even one that waits to be erased. */
+/* True if a private object of the caller's namespace has `id`, even one that waits to be erased. */
 static bool namespace_has_id(const struct km_call *call, ProtobufCBinaryData id)
 {
     const struct km_object *found[HOLDERS_MAX];
     Kml__Attr wanted = KML__ATTR__INIT;
+    Kml__Attr is_private = KML__ATTR__INIT;
     bool has_id = false;
 
     wanted.type = CKA_ID;
     wanted.value = id;
+    is_private.type = CKA_PRIVATE;
+    is_private.value = km_bytes(&(uint8_t){CK_TRUE}, 1);
 
-    size_t n =
-        km_store_find(call->service->store, call->resolved.token.id, (Kml__Attr *[]){&wanted}, 1,
-                      true /* with_private */, NULL, found, HOLDERS_MAX, &has_id);
+    size_t n = km_store_find(call->service->store, call->resolved.token.id,
+                             (Kml__Attr *[]){&wanted, &is_private}, 2, true /* with_private */,
+                             NULL, found, HOLDERS_MAX, &has_id);
     for (size_t i = 0; i < n; i++) {
         KM_CLEANUP(km_message_freep) Kml__Metadata *holder = km_stored_metadata(found[i]);
         const ProtobufCBinaryData *label = holder ? km_metadata_value(holder, CKA_LABEL) : NULL;

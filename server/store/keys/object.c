@@ -50,6 +50,7 @@ struct creation {
     struct km_token_state *tokens[KM_OBJECTS_PER_COMMAND];
     size_t n;
     bool is_restore;
+    bool counts_only_private; /* among the keys that may have the same label or id */
 };
 
 static bool is_new(const struct km_state *state, const struct creation *creation,
@@ -109,7 +110,7 @@ static bool is_name_used(const struct km_state *state, const struct creation *cr
 {
     for (size_t i = 0; i < creation->n; i++)
         if (km_record_name_is_used(state, creation->tokens[i], creation->records[i], type,
-                                   creation->records, i))
+                                   creation->counts_only_private, creation->records, i))
             return true;
 
     return false;
@@ -133,6 +134,14 @@ static bool check_id(const struct km_state *state, const struct creation *creati
         return KM_REFUSE_TAKEN(ret, CKR_ACTION_PROHIBITED,
                                "the token already has a key with this CKA_ID; choose another id");
     return true;
+}
+
+/* KMIP clients see only private keys, so a key made without the PIN is not in their way. */
+static bool check_private_names(const struct km_state *state, struct creation creation,
+                                bool with_id, struct km_outcome *ret)
+{
+    creation.counts_only_private = true;
+    return check_label(state, &creation, ret) && (!with_id || check_id(state, &creation, ret));
 }
 
 /* --- objects from a backup --- */
@@ -212,6 +221,9 @@ static bool prepare_creation(const struct km_state *state, const Kml__ObjectCrea
     if (body->needs_unused_label && !check_label(state, creation, ret))
         return false;
     if ((body->needs_unused_label || body->needs_unused_id) && !check_id(state, creation, ret))
+        return false;
+    if (body->needs_unused_private_label &&
+        !check_private_names(state, *creation, true /* with_id */, ret))
         return false;
     if (body->new_version &&
         !km_series_check_version(state, body->new_version, creation->records, creation->n, ret))
@@ -364,6 +376,8 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     const struct creation renamed = {.records = {record}, .tokens = {token}, .n = 1};
     if (!token || (body->needs_unused_id && !check_id(state, &renamed, ret)) ||
         (body->needs_unused_label && !check_label(state, &renamed, ret)) ||
+        (body->needs_unused_private_label &&
+         !check_private_names(state, renamed, false /* with_id */, ret)) ||
         !charge_replacement(state, old, &record, ret)) {
         km_object_unref(&record->object);
         return false;

@@ -401,7 +401,7 @@ static bool is_another_key(const struct km_object *key, const struct km_object *
 
 bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
                             const struct km_record *record, CK_ATTRIBUTE_TYPE type,
-                            struct km_record *const *pending, size_t n_pending)
+                            bool only_private, struct km_record *const *pending, size_t n_pending)
 {
     const struct km_object *object = &record->object;
     struct km_packed metadata = {object->metadata, object->metadata + object->metadata_len};
@@ -427,6 +427,8 @@ bool km_record_name_is_used(const struct km_state *state, const struct km_token_
 
         if (!other)
             return false;
+        if (only_private && !other->object.is_private)
+            continue;
         if (is_another_key(object, &other->object) && matches(&search, &other->object))
             return true;
     }

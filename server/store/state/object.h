@@ -137,10 +137,10 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
 
 /* True if a key in the token or in `pending` has the same CKA_LABEL or CKA_ID (`type`) as `record`,
  * or if very many other objects have it. Neither an empty CKA_ID nor the other half of a pair
- * counts. */
+ * counts, nor a stored key without CKA_PRIVATE if `only_private`. */
 bool km_record_name_is_used(const struct km_state *state, const struct km_token_state *token,
                             const struct km_record *record, CK_ATTRIBUTE_TYPE type,
-                            struct km_record *const *pending, size_t n_pending);
+                            bool only_private, struct km_record *const *pending, size_t n_pending);
 
 /* Moves a fingerprint into the namespace with this tag, or out of it. */
 struct km_fingerprint km_fingerprint_toggle_tag(struct km_fingerprint fingerprint, uint32_t tag);

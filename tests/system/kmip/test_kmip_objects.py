@@ -245,6 +245,19 @@ class Objects(SharedGatewayTest, ApprovalTest):
         with self.fails("ITEM_NOT_FOUND"):
             self.client.get(b"planted".hex())
 
+    def test_a_key_that_was_planted_without_the_pin_occupies_no_name_or_identifier(self):
+        client, value = self.client, os.urandom(32)
+        for label, key_id in (b"db/squat", b"kmip:db/71"), (b"db/squat-2", b"\x72"):
+            key = {"LABEL": label, "ID": key_id, "PRIVATE": False, **READABLE}
+            self.user.without_login().import_secret(os.urandom(32), **key)
+
+        created, renamed = client.create("squat"), client.create()
+        client.modify(renamed, "Name", "squat-2")
+        self.assertEqual(client.locate("squat") + client.locate("squat-2"), [created, renamed])
+        for uid in "71", "72":
+            client.register(value, None, {"Unique Identifier": uid})
+            self.assertEqual(client.get(uid), value)
+
     def test_equal_values_in_two_namespaces_are_unrelated(self):
         value, other = (1).to_bytes(16, "little"), self.connect("mysql")  # MySQL's counter
         own, foreign = self.client.register(value, "counter"), other.register(value, "counter")

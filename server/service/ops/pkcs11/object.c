@@ -76,12 +76,12 @@ static enum km_flow commit_replacement(struct km_call *call, Kml__Object *record
     body.needs_unused_id = km_class_needs_unused_id(
         call->policy, &call->resolved.token, old->policy_object.metadata, call->prepared.drafts[0]);
 
-    body.needs_unused_label = km_call_gateway(call) && is_changed(call, CKA_LABEL);
+    body.needs_unused_private_label = km_call_gateway(call) && is_changed(call, CKA_LABEL);
 
     /* Only a first label can bring a key into such a class. */
-    if (is_changed(call, CKA_LABEL) &&
-        km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]))
-        body.needs_unused_label = true;
+    body.needs_unused_label =
+        is_changed(call, CKA_LABEL) &&
+        km_class_requires_unique(call->policy, &call->resolved.token, call->prepared.drafts[0]);
 
     body.skips_lease_wait = call->prepared.changes && call->prepared.changes->n_attrs == 1 &&
                             call->prepared.changes->attrs[0]->type == CKA_KEYMOOT_KMIP;
