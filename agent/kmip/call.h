@@ -94,7 +94,8 @@ enum kmip_result kmip_decrypt(struct kmip_call *call);
 
 /* --- objects.c --- */
 
-/* Loads the next object of `search` that is not destroyed. At the end, call->object.key is NULL. */
+/* Loads the next object of `search` that is not destroyed. At the end, call->object.key is NULL.
+ * A key that KMIP cannot describe is skipped, unless the search is for its name. */
 enum kmip_result kmip_load_next(struct kmip_call *call, struct kmip_search *search);
 
 /* Loads call->object, as the payload or the placeholder names it. Errors: KMIP_ITEM_NOT_FOUND only

@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The life of KMIP objects. A symmetric key is an AES key, and secret data is a generic secret key,
- * so both share one set of unique labels. Clients create a key if they find none, so a key that
- * cannot be served is an error and is never skipped. No state; runs on the connection's thread.
+ * so both share one set of unique labels. Clients create a key if they find none, so it is an error
+ * if the key with a given name or identifier cannot be served. No state; runs on the connection's
+ * thread.
  */
 #include "agent/kmip/call.h"
 
@@ -90,12 +91,19 @@ enum kmip_result kmip_load_next(struct kmip_call *call, struct kmip_search *sear
 {
     const Kmw__Object *key = NULL;
 
-    call->object.key = NULL;
-    do
+    for (;;) {
+        call->object.key = NULL;
         KMIP_STEP(kmip_store_next(call, search, &key));
-    while (key && key->state == KMW__KEY_STATE__KEY_DESTROYED);
+        if (!key)
+            return KMIP_OK;
+        if (key->state == KMW__KEY_STATE__KEY_DESTROYED)
+            continue;
 
-    return key ? read_object(call, key) : KMIP_OK;
+        /* One key that is no KMIP object must not put the others out of reach. */
+        enum kmip_result result = read_object(call, key);
+        if (result == KMIP_OK || search->name.len > 0)
+            return result;
+    }
 }
 
 enum kmip_result kmip_load(struct kmip_call *call)

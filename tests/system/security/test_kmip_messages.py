@@ -321,13 +321,19 @@ class Messages(SharedGatewayTest):
         self.assertEqual((owner.state(uid), owner.get(uid)), ("ACTIVE", value))
         encrypt(owner, uid)
 
-    def test_a_key_that_kmip_cannot_describe_is_an_error_and_not_absent(self):
+    def test_a_key_that_kmip_cannot_describe_is_an_error_only_if_it_is_named(self):
         client = self.connect("db2")
         self.user.generate_aes(LABEL=b"db2/no-id")
+        self.user.generate_aes(LABEL=b"db2/long-id", ID=bytes(65))
+        self.user.import_secret(bytes(32), LABEL=b"db2/hmac", ID=b"\2", KEY_TYPE=ck.CKK_SHA256_HMAC)
         self.user.generate_aes(LABEL=b"db2/one", ID=b"\1")
         self.user.generate_aes(LABEL=b"db2/two", ID=b"\1")
 
         self.assertEqual(client.locate("one"), ["01"])
-        for item in (search("no-id"), search(None), operation("GET_ATTRIBUTES", "01")):
+        self.assertIn("01", client.locate())
+        self.assertNotIn("02", client.locate())
+
+        by_name = [search(name) for name in ("no-id", "long-id", "hmac")]
+        for item in by_name + [operation("GET_ATTRIBUTES", uid) for uid in ("01", "02")]:
             with self.fails("GENERAL_FAILURE"):
                 client.send(item)
