@@ -425,7 +425,7 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
     if (rule.access == UNENFORCED)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "'%s' is not supported", rule.name);
     if (rule.access == NEVER)
-        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "only the server sets '%s'", rule.name);
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "only the server sets '%s'", rule.name);
 
     /* The standard allows several names, so it has another code for a server's limit. */
     if (index > 0 && is_named(attribute, "Name"))
@@ -449,7 +449,7 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
 enum kmip_result kmip_draft_new(struct kmip_call *call, struct ttlv list, struct kmip_draft *ret)
 {
     if (ttlv_find(list, TAG_NAME).tag)
-        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "named templates are not supported");
+        return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "named templates are not supported");
     KMIP_STEP(kmip_check_attributes(call, list));
 
     init_draft((struct ttlv){0}, ret);
@@ -478,10 +478,11 @@ static enum kmip_result add_or_modify(struct kmip_call *call, bool adds)
     const int64_t n = index_in(describe(&call->object, buffer), attribute);
     const int64_t index = adds ? n : ttlv_find_number(attribute, TAG_ATTRIBUTE_INDEX, 0);
 
-    if (rule.access == AT_CREATION || rule.access == PARAMETER ||
+    if (rule.access == NEVER || rule.access == AT_CREATION || rule.access == PARAMETER ||
         (rule.access == UNTIL_ACTIVE && call->object.state >= KMIP_ACTIVE) ||
         (rule.access == UNTIL_DEACTIVATED && call->object.state >= KMIP_DEACTIVATED))
-        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "'%s' can no longer be changed", rule.name);
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED,
+                         "'%s' is read-only, or can no longer be changed", rule.name);
     if (adds && n > 0 && rule.access != ANY_NUMBER && !is_named(attribute, "Name"))
         return KMIP_FAIL(call, KMIP_ILLEGAL_OPERATION,
                          "the object can have only one '%s'; use Modify Attribute", rule.name);

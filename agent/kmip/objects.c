@@ -13,7 +13,7 @@
 #define ROOM_FOR_GET 128 /* bytes by which the first Get may enlarge the stored attributes */
 
 enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
-enum { KEY_COMPROMISE = 2, CA_COMPROMISE };
+enum { KEY_COMPROMISE = 2, CA_COMPROMISE, REVOCATION_CODE_MAX = 7 };
 enum { PASSWORD = 1 };
 enum { HASH_SHA_256 = 6 };
 
@@ -158,7 +158,7 @@ static enum kmip_result check_aes(struct kmip_call *call, int64_t algorithm, int
     if (algorithm == 0)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the key has no Cryptographic Algorithm");
     if (algorithm != KMIP_AES)
-        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "only AES keys are supported");
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "only AES keys are supported");
     if (bits != 128 && bits != 192 && bits != 256)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an AES key has 128, 192 or 256 bits");
     return KMIP_OK;
@@ -172,7 +172,7 @@ enum kmip_result kmip_create(struct kmip_call *call)
     struct kmip_draft draft;
 
     if (ttlv_find_number(call->payload, TAG_OBJECT_TYPE, 0) != KMIP_SYMMETRIC_KEY)
-        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "Create supports only symmetric keys");
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "Create supports only symmetric keys");
     if (kmip_attribute(list, "Unique Identifier").tag)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "only Register takes a Unique Identifier");
 
@@ -206,8 +206,10 @@ enum kmip_result kmip_register(struct kmip_call *call)
     struct kmip_draft draft;
 
     if (type != KMIP_SYMMETRIC_KEY && type != KMIP_SECRET_DATA)
-        return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                          "only symmetric keys and secret data are supported");
+    if (!object.tag)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "the request has no object of its Object Type");
     if (ttlv_find(block, TAG_KEY_WRAPPING_DATA).tag ||
         ttlv_find(ttlv_find(block, TAG_KEY_VALUE), TAG_ATTRIBUTE).tag)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
@@ -350,9 +352,9 @@ enum kmip_result kmip_revoke(struct kmip_call *call)
     const Kmw__KeyState state = call->object.key->state;
     struct kmip_draft draft;
 
-    if (code == 0 || reason.value.len > KMIP_ATTRIBUTES_RESERVE / 2)
+    if (code < 1 || code > REVOCATION_CODE_MAX || reason.value.len > KMIP_ATTRIBUTES_RESERVE / 2)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                         "a Revocation Reason needs a code, and has at most %d bytes",
+                         "a Revocation Reason needs a standard code, and has at most %d bytes",
                          KMIP_ATTRIBUTES_RESERVE / 2);
 
     /* Clients revoke before each attempt to destroy, so a repetition succeeds. */

@@ -8,7 +8,7 @@ from fixture import wait_until
 from fixture.kmip import Gateway
 from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest
 from fixture.ttlv import AES, SECRET_DATA, SYMMETRIC_KEY, attributes, creation, date, enums
-from fixture.ttlv import operation, result
+from fixture.ttlv import Raw, operation, result
 
 USAGE = {"Cryptographic Usage Mask": 12}
 NEVER = date(2**63 - 1)
@@ -164,11 +164,20 @@ class Standard(SharedGatewayTest):
         self.client.create("taken")
         name = attributes({"Name": "second"})[0]
         compression = enums.KeyCompressionType.EC_PUBLIC_KEY_TYPE_UNCOMPRESSED
+        template = {"TEMPLATE_ATTRIBUTE": {"NAME": name["ATTRIBUTE_VALUE"]}}
+        weak = enums.CryptographicAlgorithm.TRIPLE_DES
+        unknown_reason = {"REVOCATION_REASON_CODE": Raw(5, (8).to_bytes(4))}
 
         def change(verb, values, **fields):
             return operation(f"{verb}_ATTRIBUTE", uid, ATTRIBUTE=attributes(values)[0] | fields)
 
         cases = [
+            ("INVALID_FIELD", operation("CREATE", OBJECT_TYPE=SECRET_DATA)),
+            ("INVALID_FIELD", operation("REGISTER", OBJECT_TYPE=enums.ObjectType.PRIVATE_KEY)),
+            ("INVALID_FIELD", operation("REGISTER", OBJECT_TYPE=SYMMETRIC_KEY, SECRET_DATA={})),
+            ("ITEM_NOT_FOUND", operation("CREATE", OBJECT_TYPE=SYMMETRIC_KEY, **template)),
+            ("INVALID_FIELD", creation(None, {"Cryptographic Algorithm": weak})),
+            ("INVALID_FIELD", creation(None, {"State": enums.State.ACTIVE})),
             ("INVALID_FIELD", creation("taken")),
             ("INVALID_FIELD", creation(None, {"Comment": ["one", "two"]})),
             ("INDEX_OUT_OF_BOUNDS", creation(None, {"Name": [name["ATTRIBUTE_VALUE"]] * 2})),
@@ -179,6 +188,7 @@ class Standard(SharedGatewayTest):
             ("INVALID_FIELD", change("MODIFY", {"x-absent": "value"})),
             ("ITEM_NOT_FOUND", change("MODIFY", {"Comment": "two"}, ATTRIBUTE_INDEX=1)),
             ("PERMISSION_DENIED", operation("ACTIVATE", uid)),
+            ("INVALID_FIELD", operation("REVOKE", uid, REVOCATION_REASON=unknown_reason)),
             ("ITEM_NOT_FOUND", operation("GET", "absent")),
             (
                 "KEY_COMPRESSION_TYPE_NOT_SUPPORTED",

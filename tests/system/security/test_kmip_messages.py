@@ -154,9 +154,7 @@ class Messages(SharedGatewayTest):
             operation("ENCRYPT", uid, **BLOCK, INIT_INDICATOR=True),
             operation("ENCRYPT", uid, **BLOCK | {"CRYPTOGRAPHIC_PARAMETERS": ecb}),
             operation("LOCATE", ATTRIBUTE=attributes({"Digest": {"DIGEST_VALUE": bytes(32)}})),
-            operation("REGISTER", OBJECT_TYPE=enums.ObjectType.PRIVATE_KEY),
             registration(bytes(32), KEY_WRAPPING_DATA={}),
-            creation(None, {"Cryptographic Algorithm": enums.CryptographicAlgorithm.TRIPLE_DES}),
             creation(None, {"Protect Stop Date": date(0)}),
         ]:
             self.assertEqual(self.results(item), ["FEATURE_NOT_SUPPORTED"], item)
