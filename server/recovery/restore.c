@@ -714,6 +714,7 @@ static void print_protection(struct job *job)
 static void print_result(struct job *job, bool is_repeat)
 {
     const struct km_server_conf *conf = job->conf;
+    char time[KM_UTC_TEXT_MAX];
 
     if (job->keys.unchecked > 0)
         km_log(KM_LOG_WARN,
@@ -733,8 +734,10 @@ static void print_result(struct job *job, bool is_repeat)
     puts("Every later change is undone: new keys and secrets, rotations, destructions, key\n"
          "states, PINs and the policy. Repeat those that still apply.");
     km_print(stdout,
-             "Identities that were revoked after the backup are valid again; revoke them again at "
-             "once.\n");
+             "Identities that were revoked or suspended after %s are valid again. Keep "
+             "applications out, find these identities in the old audit log, and revoke them again; "
+             "docs/guides/restore.md has the commands.\n",
+             km_utc_format_readable(job->backup.header->time_ms, time));
 }
 
 static enum km_err restore_authentic(struct job *job)
