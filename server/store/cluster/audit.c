@@ -25,27 +25,17 @@ bool km_apply_audit_head(struct km_state *state, const Kml__AuditHead *body, str
     return true;
 }
 
-struct server_list {
-    uint64_t *ids;
-    size_t n;
-};
-
-static bool list_server(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    struct server_list *list = arg;
-    const Kml__AuditHead *head = value;
-
-    (void)key;
-    list->ids[list->n++] = head->server;
-    return list->n < KM_AUDIT_HEADS_MAX;
-}
-
 size_t km_store_audit_servers(struct km_store *store, uint64_t ret[KM_AUDIT_HEADS_MAX])
 {
-    struct server_list list = {ret, 0};
+    struct km_table_cursor cursor = {.table = KM_TABLE_AUDIT_HEADS};
+    const Kml__AuditHead *head;
+    size_t n = 0;
 
-    km_store_table_each(store, KM_TABLE_AUDIT_HEADS, list_server, &list);
-    return list.n;
+    pthread_rwlock_rdlock(&store->lock);
+    while (n < KM_AUDIT_HEADS_MAX && (head = km_table_next(store->state, &cursor)))
+        ret[n++] = head->server;
+    pthread_rwlock_unlock(&store->lock);
+    return n;
 }
 
 void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_sequence,

@@ -91,8 +91,6 @@ struct share {
 };
 
 struct survey {
-    const Kml__Approval *wanted;
-    const struct km_state *state;
     bool has_duplicate;
     struct share identity;
     struct share role;
@@ -115,24 +113,26 @@ static bool has_same_requester(const Kml__Approval *approval, const Kml__Approva
     return km_approval_is_from(approval, other->requester, other->requester_key);
 }
 
-static bool survey_approval(void *arg, ProtobufCBinaryData key, const void *value)
+static struct survey survey_approvals(const struct km_state *state, const Kml__Approval *wanted)
 {
-    struct survey *survey = arg;
-    const Kml__Approval *approval = value;
-    const Kml__Approval *wanted = survey->wanted;
-    const Kml__Credential requester = requester_of(approval);
+    struct km_table_cursor cursor = {.table = KM_TABLE_APPROVALS};
     size_t role_len = strcspn(wanted->requester, "/") + 1; /* a requester is ROLE/NAME */
-    bool is_finished = approval->is_used || !is_open(survey->state, approval) ||
-                       km_identity_standing(survey->state, &requester) == KM_STANDING_REVOKED;
+    struct survey survey = {0};
+    const Kml__Approval *approval;
 
-    (void)key;
-    survey->has_duplicate |= !is_finished && km_bytes_cmp(approval->digest, wanted->digest) == 0;
+    while ((approval = km_table_next(state, &cursor))) {
+        const Kml__Credential requester = requester_of(approval);
+        bool is_finished = approval->is_used || !is_open(state, approval) ||
+                           km_identity_standing(state, &requester) == KM_STANDING_REVOKED;
 
-    if (has_same_requester(approval, wanted))
-        count(&survey->identity, approval, is_finished);
-    if (strncmp(approval->requester, wanted->requester, role_len) == 0)
-        count(&survey->role, approval, is_finished);
-    return true;
+        survey.has_duplicate |= !is_finished && km_bytes_cmp(approval->digest, wanted->digest) == 0;
+        if (has_same_requester(approval, wanted))
+            count(&survey.identity, approval, is_finished);
+        if (strncmp(approval->requester, wanted->requester, role_len) == 0)
+            count(&survey.role, approval, is_finished);
+    }
+
+    return survey;
 }
 
 /* Finished approvals stay for `keymoot approval list` until their place is needed. */
@@ -158,7 +158,6 @@ bool km_apply_approval_request(struct km_state *state, const Kml__ApprovalReques
                                struct km_outcome *ret)
 {
     const Kml__Approval *wanted = body->approval;
-    struct survey survey = {.wanted = wanted, .state = state};
 
     if (!wanted || wanted->id == 0 || wanted->digest.len != KM_APPROVAL_DIGEST_LEN ||
         !km_text_fits(wanted->requester, KM_STORE_IDENTITY_MAX) || wanted->n_voters > 0 ||
@@ -167,7 +166,7 @@ bool km_apply_approval_request(struct km_state *state, const Kml__ApprovalReques
     if (wanted->policy_version != km_state_policy_version(state) || get(state, wanted->id))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "the policy changed, or the id is taken");
 
-    km_table_each(state, KM_TABLE_APPROVALS, survey_approval, &survey);
+    const struct survey survey = survey_approvals(state, wanted);
     if (survey.has_duplicate)
         return true;
     if (!make_room(state, &survey, ret))
@@ -240,31 +239,21 @@ bool km_apply_approval_vote(struct km_state *state, const Kml__ApprovalVote *bod
 
 /* --- using --- */
 
-struct superseding {
-    struct km_state *state;
-    const char *target;
-};
-
 /* Repeating an earlier change of the same target would undo the one that is being made. */
-static bool end_if_superseded(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    const struct superseding *by = arg;
-    Kml__Approval approval = *(const Kml__Approval *)value;
-
-    (void)key;
-    if (approval.is_used && strcmp(approval.target, by->target) == 0 &&
-        approval.expires_ms > by->state->time_ms) {
-        approval.expires_ms = 0; /* stays in the past if the cluster time steps back */
-        put(by->state, &approval);
-    }
-
-    return true;
-}
-
 void km_approvals_end_used(struct km_state *state, const char *target)
 {
-    km_table_each(state, KM_TABLE_APPROVALS, end_if_superseded,
-                  &(struct superseding){state, target});
+    struct km_table_cursor cursor = {.table = KM_TABLE_APPROVALS};
+    const Kml__Approval *stored;
+
+    while ((stored = km_table_next(state, &cursor))) {
+        Kml__Approval approval = *stored;
+
+        if (approval.is_used && strcmp(approval.target, target) == 0 &&
+            approval.expires_ms > state->time_ms) {
+            approval.expires_ms = 0; /* stays in the past if the cluster time steps back */
+            put(state, &approval);
+        }
+    }
 }
 
 bool km_apply_approval_use(struct km_state *state, const Kml__ApprovalUse *body,
@@ -300,34 +289,21 @@ Kml__Approval *km_store_approval(struct km_store *store, uint64_t id)
     return km_store_table_get(store, KM_TABLE_APPROVALS, &key, sizeof(key));
 }
 
-struct search {
-    ProtobufCBinaryData digest;
-    ProtobufCBinaryData attempt;
-    uint64_t policy_version;
-    uint64_t now_ms;
-    uint64_t id;
-};
-
-static bool match_approval(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    struct search *search = arg;
-    const Kml__Approval *approval = value;
-
-    (void)key;
-    if (km_bytes_cmp(approval->digest, search->digest) != 0 ||
-        !km_approval_is_open(approval, search->policy_version, search->now_ms) ||
-        !admits(approval, search->attempt))
-        return true;
-
-    search->id = approval->id;
-    return !approval->is_used;
-}
-
 Kml__Approval *km_store_find_approval(struct km_store *store, ProtobufCBinaryData digest,
                                       ProtobufCBinaryData attempt, uint64_t now_ms)
 {
-    struct search search = {digest, attempt, km_store_policy_version(store), now_ms, 0};
+    struct km_table_cursor cursor = {.table = KM_TABLE_APPROVALS};
+    const uint64_t policy_version = km_store_policy_version(store);
+    const Kml__Approval *found = NULL;
+    const Kml__Approval *approval;
 
-    km_store_table_each(store, KM_TABLE_APPROVALS, match_approval, &search);
-    return search.id != 0 ? km_store_approval(store, search.id) : NULL;
+    pthread_rwlock_rdlock(&store->lock);
+    while (!(found && found->is_used) && (approval = km_table_next(store->state, &cursor)))
+        if (km_bytes_cmp(approval->digest, digest) == 0 &&
+            km_approval_is_open(approval, policy_version, now_ms) && admits(approval, attempt))
+            found = approval;
+
+    Kml__Approval *copy = found ? km_xmessage_dup(&found->base) : NULL;
+    pthread_rwlock_unlock(&store->lock);
+    return copy;
 }

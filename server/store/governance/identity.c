@@ -71,36 +71,25 @@ static bool is_invited(const struct km_state *state, const Kml__Invitation *invi
            !is_suspended(state, invitation->inviter->who);
 }
 
-struct invitation_search {
-    const struct km_state *state;
-    ProtobufCBinaryData key;
-    const Kml__ServerInvitation *found;
-};
-
-static bool match_invitation(void *arg, ProtobufCBinaryData name, const void *value)
-{
-    struct invitation_search *search = arg;
-    const Kml__ServerInvitation *record = value;
-    ProtobufCBinaryData current = km_cluster_master_key(search->state->cluster)->check;
-
-    /* A used invitation has given out its master key, and ends with that key. An unused one is
-     * refused when it is claimed. */
-    (void)name;
-    if (is_invited(search->state, record->invitation, search->key) &&
-        (record->invitation->used_by.len == 0 ||
-         km_bytes_cmp(record->master_key_check, current) == 0))
-        search->found = record;
-    return !search->found;
-}
-
 const Kml__ServerInvitation *km_server_invitation_find(const struct km_state *state,
                                                        const Kml__Credential *credential)
 {
-    struct invitation_search search = {.state = state, .key = credential->key};
+    struct km_table_cursor cursor = {.table = KM_TABLE_SERVER_INVITATIONS};
+    ProtobufCBinaryData current = km_cluster_master_key(state->cluster)->check;
+    const Kml__ServerInvitation *record;
 
-    if (credential->is_enrolled && strcmp(credential->who, KM_JOINING_WHO) == 0)
-        km_table_each(state, KM_TABLE_SERVER_INVITATIONS, match_invitation, &search);
-    return search.found;
+    if (!credential->is_enrolled || strcmp(credential->who, KM_JOINING_WHO) != 0)
+        return NULL;
+
+    /* A used invitation has given out its master key, and ends with that key. An unused one is
+     * refused when it is claimed. */
+    while ((record = km_table_next(state, &cursor)))
+        if (is_invited(state, record->invitation, credential->key) &&
+            (record->invitation->used_by.len == 0 ||
+             km_bytes_cmp(record->master_key_check, current) == 0))
+            return record;
+
+    return NULL;
 }
 
 /* The issuer's clock may be ahead, so this covers every iat that was acceptable at the time. */
@@ -328,21 +317,15 @@ bool km_identity_check_actor(const struct km_state *state, struct km_outcome *re
 
 /* --- the table's size --- */
 
-/* Removes a record that neither admits nor refuses anyone any more. */
-static bool remove_if_expired(void *arg, ProtobufCBinaryData who, const void *value)
+/* True if the record neither admits nor refuses anyone any more. */
+static bool has_expired(const struct km_state *state, const Kml__Identity *record)
 {
-    struct km_state *state = arg;
-    const Kml__Identity *record = value;
-    bool is_needed = record->revocation || record->suspension || record->jwt_revocation ||
-                     is_invitation_open(state, record->invitation);
-
     for (size_t i = 0; i < record->n_keys; i++)
-        is_needed |=
-            record->keys[i]->revocation || record->keys[i]->not_after_s >= state->time_ms / 1000;
+        if (record->keys[i]->revocation || record->keys[i]->not_after_s >= state->time_ms / 1000)
+            return false;
 
-    if (!is_needed)
-        km_table_remove(state, KM_TABLE_IDENTITIES, who.data, who.len);
-    return true;
+    return !record->revocation && !record->suspension && !record->jwt_revocation &&
+           !is_invitation_open(state, record->invitation);
 }
 
 /* This applies to invitations too, because the officer could revoke the invited names next. */
@@ -363,11 +346,17 @@ static bool check_quota(const struct km_state *state, const char *who, struct km
 
 static bool make_room(struct km_state *state, const char *who, struct km_outcome *ret)
 {
+    struct km_table_cursor cursor = {.table = KM_TABLE_IDENTITIES};
+    const Kml__Identity *record;
+
     if (find_identity(state, who) ||
         km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
         return true;
 
-    km_table_each(state, KM_TABLE_IDENTITIES, remove_if_expired, state);
+    while ((record = km_table_next(state, &cursor)))
+        if (has_expired(state, record))
+            km_table_remove(state, KM_TABLE_IDENTITIES, cursor.key.data, cursor.key.len);
+
     if (km_count(state, KM_COUNT_IDENTITIES, "", 0) < KM_IDENTITIES_MAX)
         return true;
 

@@ -35,14 +35,14 @@ static bool is_master_key(const struct km_state *state, ProtobufCBinaryData chec
     return check.len > 0 && km_bytes_cmp(km_cluster_master_key(state->cluster)->check, check) == 0;
 }
 
-static bool remove_if_expired(void *arg, ProtobufCBinaryData name, const void *value)
+static void remove_expired(struct km_state *state)
 {
-    struct km_state *state = arg;
-    const Kml__ServerInvitation *record = value;
+    struct km_table_cursor cursor = {.table = KM_TABLE_SERVER_INVITATIONS};
+    const Kml__ServerInvitation *record;
 
-    if (!record->invitation || record->invitation->expires_ms <= state->time_ms)
-        km_table_remove(state, KM_TABLE_SERVER_INVITATIONS, name.data, name.len);
-    return true;
+    while ((record = km_table_next(state, &cursor)))
+        if (!record->invitation || record->invitation->expires_ms <= state->time_ms)
+            km_table_remove(state, KM_TABLE_SERVER_INVITATIONS, cursor.key.data, cursor.key.len);
 }
 
 static const Kml__ServerInvitation *find(const struct km_state *state, const char *name)
@@ -89,7 +89,7 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
     if (old && !km_server_record(state->cluster, old->id))
         record.id = old->id;
 
-    km_table_each(state, KM_TABLE_SERVER_INVITATIONS, remove_if_expired, state);
+    remove_expired(state);
     if (!find(state, body->name) && state->tables[KM_TABLE_SERVER_INVITATIONS].n >= INVITATIONS_MAX)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "%d servers are invited already; withdraw an invitation", INVITATIONS_MAX);
@@ -109,38 +109,24 @@ bool km_apply_server_invite(struct km_state *state, const Kml__ServerInvite *bod
     return true;
 }
 
-static bool note_id(void *arg, ProtobufCBinaryData name, const void *value)
-{
-    uint64_t *highest = arg;
-    const Kml__ServerInvitation *record = value;
-
-    (void)name;
-    *highest = MAX(*highest, record->id);
-    return true;
-}
-
-static bool note_audit_id(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    uint64_t *highest = arg;
-    const Kml__AuditHead *head = value;
-
-    (void)key;
-    *highest = MAX(*highest, head->server);
-    return true;
-}
-
 /* Returns an id above those of all present, former and joining members. */
 static uint64_t next_id(const struct km_state *state)
 {
+    struct km_table_cursor heads = {.table = KM_TABLE_AUDIT_HEADS};
+    struct km_table_cursor invitations = {.table = KM_TABLE_SERVER_INVITATIONS};
+    const Kml__AuditHead *head;
+    const Kml__ServerInvitation *invitation;
     uint64_t highest = 0;
 
     for (size_t i = 0; i < state->cluster->n_servers; i++)
         highest = MAX(highest, state->cluster->servers[i]->id);
 
     /* A recovery clears the ids in those records, but keeps the former members' audit logs. */
-    km_table_each(state, KM_TABLE_AUDIT_HEADS, note_audit_id, &highest);
+    while ((head = km_table_next(state, &heads)))
+        highest = MAX(highest, head->server);
 
-    km_table_each(state, KM_TABLE_SERVER_INVITATIONS, note_id, &highest);
+    while ((invitation = km_table_next(state, &invitations)))
+        highest = MAX(highest, invitation->id);
     return highest + 1;
 }
 

@@ -11,20 +11,14 @@
 #include <inttypes.h>
 #include <string.h>
 
-static bool note_version(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    const Kml__Policy *policy = value;
-
-    (void)key;
-    *(uint64_t *)arg = policy->version;
-    return true;
-}
-
 uint64_t km_state_policy_version(const struct km_state *state)
 {
+    struct km_table_cursor cursor = {.table = KM_TABLE_POLICIES};
+    const Kml__Policy *policy;
     uint64_t version = 0;
 
-    km_table_each(state, KM_TABLE_POLICIES, note_version, &version);
+    while ((policy = km_table_next(state, &cursor)))
+        version = policy->version;
     return version;
 }
 
@@ -76,9 +70,9 @@ bool km_apply_policy_change(struct km_state *state, const Kml__PolicyChange *bod
 
 uint64_t km_store_policy_version(struct km_store *store)
 {
-    uint64_t version = 0;
-
-    km_store_table_each(store, KM_TABLE_POLICIES, note_version, &version);
+    pthread_rwlock_rdlock(&store->lock);
+    uint64_t version = km_state_policy_version(store->state);
+    pthread_rwlock_unlock(&store->lock);
     return version;
 }
 

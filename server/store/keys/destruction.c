@@ -248,17 +248,15 @@ void km_destructions_note_time(struct km_state *state, uint64_t time_ms)
     km_table_put(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0, &shift.base);
 }
 
-static bool hold(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    struct km_state *state = arg;
-    Kml__Destruction destruction = *(const Kml__Destruction *)value;
-
-    destruction.is_on_hold = true;
-    km_table_put(state, KM_TABLE_DESTRUCTIONS, key.data, key.len, &destruction.base);
-    return true;
-}
-
 void km_destructions_hold(struct km_state *state)
 {
-    km_table_each(state, KM_TABLE_DESTRUCTIONS, hold, state);
+    struct km_table_cursor cursor = {.table = KM_TABLE_DESTRUCTIONS};
+    const Kml__Destruction *stored;
+
+    while ((stored = km_table_next(state, &cursor))) {
+        Kml__Destruction held = *stored;
+
+        held.is_on_hold = true;
+        km_table_put(state, KM_TABLE_DESTRUCTIONS, cursor.key.data, cursor.key.len, &held.base);
+    }
 }

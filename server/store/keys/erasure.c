@@ -134,27 +134,15 @@ void km_token_clear(struct km_state *state, struct km_token_state *token)
     free_some_objects(state, holder);
 }
 
-struct search {
-    const struct km_token *token;
-    bool is_found;
-};
-
-static bool match_erasure(void *arg, ProtobufCBinaryData key, const void *value)
-{
-    struct search *search = arg;
-    const Kml__Token *erased = value;
-    const ProtobufCBinaryData id = km_bytes(search->token->id, KM_ID_LEN);
-
-    (void)key;
-    search->is_found = km_bytes_cmp(erased->id, id) == 0 ||
-                       km_token_label_equal(erased->label, search->token->label);
-    return !search->is_found;
-}
-
 bool km_erasure_is_pending(const struct km_state *state, const struct km_token *token)
 {
-    struct search search = {.token = token};
+    struct km_table_cursor cursor = {.table = KM_TABLE_ERASURES};
+    const Kml__Token *erased;
 
-    km_table_each(state, KM_TABLE_ERASURES, match_erasure, &search);
-    return search.is_found;
+    while ((erased = km_table_next(state, &cursor)))
+        if (km_bytes_cmp(erased->id, km_bytes(token->id, KM_ID_LEN)) == 0 ||
+            km_token_label_equal(erased->label, token->label))
+            return true;
+
+    return false;
 }

@@ -555,13 +555,6 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
 
 /* --- backups --- */
 
-struct backup_walk {
-    struct km_state *state;
-    uint64_t index;
-    size_t steps;
-    bool is_interrupted;
-};
-
 static bool is_covered(const Kml__SeriesVersion *version, uint64_t index)
 {
     return version->awaits_backup && version->created_index <= index;
@@ -576,62 +569,60 @@ static void put_cursor(struct km_state *state, ProtobufCBinaryData id)
     km_table_put(state, KM_TABLE_BACKUP_CURSOR, "", 0, &cursor.base);
 }
 
-static bool activate_versions(void *arg, ProtobufCBinaryData key, const void *value)
+/* Releases the versions of `old` that are in the backup with this log index. */
+static void activate_versions(struct km_state *state, const Kml__Series *old, uint64_t index)
 {
-    struct backup_walk *walk = arg;
-    const Kml__Series *old = value;
     bool has_change = false;
 
-    if (walk->steps >= KM_STEPS_PER_COMMAND) {
-        put_cursor(walk->state, key);
-        walk->is_interrupted = true;
-        return false;
-    }
-
-    walk->steps += old->n_versions;
     for (size_t i = 0; i < old->n_versions; i++)
-        has_change |= is_covered(old->versions[i], walk->index);
+        has_change |= is_covered(old->versions[i], index);
     if (!has_change)
-        return true;
+        return;
 
     Kml__Series *series = km_xmessage_dup(&old->base);
 
     for (size_t i = 0; i < series->n_versions; i++) {
         Kml__SeriesVersion *version = series->versions[i];
 
-        if (!is_covered(version, walk->index))
+        if (!is_covered(version, index))
             continue;
 
         bool is_successor = !needs_promotion(series, version) && version->number > series->current;
 
         /* Only a backup makes this version current, so it waits for one after its return. */
-        if (is_successor &&
-            (is_version_suspended(walk->state, version) ||
-             km_destruction_is_scheduled(walk->state, version->ids, version->n_ids)))
+        if (is_successor && (is_version_suspended(state, version) ||
+                             km_destruction_is_scheduled(state, version->ids, version->n_ids)))
             continue;
 
         version->awaits_backup = false;
-        if (is_successor && is_active(walk->state, version))
+        if (is_successor && is_active(state, version))
             make_current(series, version);
     }
 
-    note_change(walk->state, series);
-    km_series_put(walk->state, series);
-    return true;
+    note_change(state, series);
+    km_series_put(state, series);
 }
 
 void km_series_continue_activation(struct km_state *state)
 {
-    const Kml__Series *cursor = km_table_get(state, KM_TABLE_BACKUP_CURSOR, "", 0);
+    const Kml__Series *start = km_table_get(state, KM_TABLE_BACKUP_CURSOR, "", 0);
     const Kml__BackupRecord *backup = state->cluster->last_backup;
 
-    if (!cursor || !backup)
+    if (!start || !backup)
         return;
 
-    struct backup_walk walk = {.state = state, .index = backup->index};
+    struct km_table_cursor cursor = {.table = KM_TABLE_SERIES, .key = start->id};
+    const Kml__Series *series;
+    size_t steps = 0;
 
-    km_table_each_from(state, KM_TABLE_SERIES, cursor->id, activate_versions, &walk);
-    if (!walk.is_interrupted)
+    while ((series = km_table_next(state, &cursor)) && steps < KM_STEPS_PER_COMMAND) {
+        steps += series->n_versions;
+        activate_versions(state, series, backup->index);
+    }
+
+    if (series)
+        put_cursor(state, cursor.key);
+    else
         km_table_remove(state, KM_TABLE_BACKUP_CURSOR, "", 0);
 }
 

@@ -185,13 +185,17 @@ void km_table_clear(struct km_state *state, enum km_table table);
 const void *km_table_seek(const struct km_state *state, enum km_table table, void *key,
                           size_t key_len, size_t prefix_len, bool is_inclusive);
 
-/* Calls `visit` for each entry in order. It may replace or remove that entry, but no other. */
-void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
-                   void *arg);
+/* A position in a table. Set `table`, and `key` to begin at the first key that is not less. */
+struct km_table_cursor {
+    enum km_table table;
+    ProtobufCBinaryData key; /* of the entry that was returned last, and borrowed from it */
+    bool is_started;
+    const void *following;
+};
 
-/* Like km_table_each, but begins at the first key that is not less than `from`. */
-void km_table_each_from(const struct km_state *state, enum km_table table, ProtobufCBinaryData from,
-                        km_table_visit_fn *visit, void *arg);
+/* Returns the next value in order as km_table_get does, or NULL at the end. Between two calls, the
+ * caller may replace or remove that entry, but no other of the table. */
+const void *km_table_next(const struct km_state *state, struct km_table_cursor *cursor);
 
 /* Calls `put` for each entry of each table, in the order of a snapshot. */
 void km_tables_encode(const struct km_state *state,

@@ -181,33 +181,21 @@ void km_state_entries_inherit(struct km_state *state, struct km_token_state *tok
     km_table_remove(state, KM_TABLE_DELETED_TOKENS, label, km_token_label_len(label));
 }
 
-struct search {
-    const struct km_state *state;
-    struct km_state_name name;
-    struct km_key_location location;
-};
-
-static bool search_deleted(void *arg, ProtobufCBinaryData label, const void *value)
-{
-    struct search *search = arg;
-    struct km_token *token = &search->location.token;
-    const Kml__Token *deleted = value;
-
-    if (!find_in_set(search->state, deleted->entry_set, search->name))
-        return true;
-
-    memcpy(token->label, label.data, MIN(label.len, sizeof(token->label) - 1));
-    search->location.is_revoked = true;
-    return false;
-}
-
 bool km_state_entries_locate_deleted(const struct km_state *state, struct km_state_name name,
                                      struct km_key_location *ret)
 {
-    struct search search = {.state = state, .name = name};
+    struct km_table_cursor cursor = {.table = KM_TABLE_DELETED_TOKENS};
+    const Kml__Token *deleted;
 
-    km_table_each(state, KM_TABLE_DELETED_TOKENS, search_deleted, &search);
-    if (search.location.is_revoked)
-        *ret = search.location;
-    return search.location.is_revoked;
+    while ((deleted = km_table_next(state, &cursor))) {
+        if (!find_in_set(state, deleted->entry_set, name))
+            continue;
+
+        *ret = (struct km_key_location){.is_revoked = true};
+        memcpy(ret->token.label, cursor.key.data,
+               MIN(cursor.key.len, sizeof(ret->token.label) - 1));
+        return true;
+    }
+
+    return false;
 }

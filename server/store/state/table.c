@@ -168,25 +168,19 @@ const void *km_table_seek(const struct km_state *state, enum km_table table, voi
     return entry->value;
 }
 
-void km_table_each(const struct km_state *state, enum km_table table, km_table_visit_fn *visit,
-                   void *arg)
+const void *km_table_next(const struct km_state *state, struct km_table_cursor *cursor)
 {
-    km_table_each_from(state, table, (ProtobufCBinaryData){0}, visit, arg);
-}
+    const struct entry *entry = cursor->following;
 
-void km_table_each_from(const struct km_state *state, enum km_table table, ProtobufCBinaryData from,
-                        km_table_visit_fn *visit, void *arg)
-{
-    const struct entry *entry = above(state, table, from, true /* is_inclusive */);
+    if (!cursor->is_started)
+        entry = above(state, cursor->table, cursor->key, true /* is_inclusive */);
+    if (!entry)
+        return NULL;
 
-    while (entry) {
-        const struct entry *following =
-            above(state, table, entry->packed.key, false /* is_inclusive */);
-
-        if (!visit(arg, entry->packed.key, entry->value))
-            return;
-        entry = following;
-    }
+    cursor->is_started = true;
+    cursor->key = entry->packed.key;
+    cursor->following = above(state, cursor->table, cursor->key, false /* is_inclusive */);
+    return entry->value;
 }
 
 /* --- snapshots --- */
