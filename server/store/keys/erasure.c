@@ -37,26 +37,18 @@ static int cmp_holder(const struct km_tree_node *a, const struct km_tree_node *b
     return memcmp(&left, &right, sizeof(left));
 }
 
-static struct km_token_state *find_holder(const struct km_state *state,
-                                          const uint8_t token[KM_ID_LEN], uint64_t instance)
+struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
+                                             uint64_t instance)
 {
     struct km_token_state probe = {.token.instance = instance};
 
     memcpy(probe.token.id, token, KM_ID_LEN);
-    return KM_TREE_OF(km_tree_find(state->erased, &probe.by_id, cmp_holder), struct km_token_state,
-                      by_id);
-}
+    struct km_tree_node *found = km_tree_find(state->erased, &probe.by_id, cmp_holder);
+    if (found)
+        return KM_TREE_OF(found, struct km_token_state, by_id);
 
-struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],
-                                             uint64_t instance)
-{
-    struct km_token_state *holder = find_holder(state, token, instance);
-    if (holder)
-        return holder;
-
-    holder = km_xcalloc(sizeof(*holder));
-    memcpy(holder->token.id, token, KM_ID_LEN);
-    holder->token.instance = instance;
+    struct km_token_state *holder = km_xcalloc(sizeof(*holder));
+    *holder = probe;
     km_tree_insert(&state->erased, &holder->by_id, cmp_holder);
     return holder;
 }

@@ -19,14 +19,10 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
 void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command *command,
                       Kml__Result **ret);
 
-/* --- snapshot.c, restore.c --- */
-
-/* Implements km_store_snapshot_parts. Errors: KM_ERR_NOMEM. */
-enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret,
-                               size_t *ret_n) KM_CHECKED;
+/* --- restore.c --- */
 
 /* Builds a new state, which the caller frees, from a whole snapshot in one part, or from the parts
- * of km_snapshot_encode, whose objects it borrows. Errors: as km_store_restore. */
+ * of km_store_snapshot_parts, whose objects it borrows. Errors: as km_store_restore. */
 enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
                                struct km_state **ret) KM_CHECKED;
 

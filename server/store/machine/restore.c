@@ -34,7 +34,7 @@ struct reader {
 /* Unpacks one message, which the caller frees, also after a failure. Returns KM_ERR_VERSION if it
  * has unknown fields. */
 static enum km_err unpack(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
-                          size_t len, ProtobufCMessage **ret)
+                          size_t len, void **ret)
 {
     *ret = protobuf_c_message_unpack(descriptor, &km_xallocator, len, data);
 
@@ -53,15 +53,6 @@ static void take_record(struct reader *r, struct km_record *record)
     }
 
     r->objects[r->n_objects++] = (struct km_addition){.record = record};
-}
-
-static enum km_err restore_object(struct reader *r, const uint8_t *data, size_t len)
-{
-    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
-
-    KM_TRY(unpack(&kml__object__descriptor, data, len, &message));
-    take_record(r, km_record_alloc((const Kml__Object *)message));
-    return KM_OK;
 }
 
 /* The objects that one thread validates or hashes. */
@@ -165,13 +156,8 @@ static enum km_err add_objects(struct reader *r)
     return finish_slices(r, slices, 1);
 }
 
-static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_client(struct reader *r, const Kml__Client *from)
 {
-    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
-
-    KM_TRY(unpack(&kml__client__descriptor, data, len, &message));
-
-    const Kml__Client *from = (const Kml__Client *)message;
     if (from->session <= r->session || !km_client_restore(r->state, from))
         return KM_ERR_CORRUPT;
 
@@ -179,13 +165,8 @@ static enum km_err restore_client(struct reader *r, const uint8_t *data, size_t 
     return KM_OK;
 }
 
-static enum km_err restore_cluster(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_cluster(struct reader *r, const Kml__ClusterState *cluster)
 {
-    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
-
-    KM_TRY(unpack(&kml__cluster_state__descriptor, data, len, &message));
-
-    const Kml__ClusterState *cluster = (const Kml__ClusterState *)message;
     if (cluster->settings && km_settings_problem(cluster->settings))
         return KM_ERR_CORRUPT;
 
@@ -213,13 +194,8 @@ static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCB
     }
 }
 
-static enum km_err restore_table_entry(struct reader *r, const uint8_t *data, size_t len)
+static enum km_err restore_table_entry(struct reader *r, const Kml__TableEntry *entry)
 {
-    KM_CLEANUP(km_message_freep) ProtobufCMessage *message = NULL;
-
-    KM_TRY(unpack(&kml__table_entry__descriptor, data, len, &message));
-
-    const Kml__TableEntry *entry = (const Kml__TableEntry *)message;
     enum km_table table;
     const void *value;
 
@@ -263,17 +239,24 @@ static enum km_err restore_scalar(struct reader *r, uint64_t field, uint64_t val
 
 static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_t *data, size_t len)
 {
+    KM_CLEANUP(km_message_freep) void *message = NULL;
+
     switch ((enum km_snapshot_field)field) {
     case KM_SNAPSHOT_OBJECTS:
-        return restore_object(r, data, len);
+        KM_TRY(unpack(&kml__object__descriptor, data, len, &message));
+        take_record(r, km_record_alloc(message));
+        return KM_OK;
     case KM_SNAPSHOT_CLIENTS:
-        return restore_client(r, data, len);
+        KM_TRY(unpack(&kml__client__descriptor, data, len, &message));
+        return restore_client(r, message);
     case KM_SNAPSHOT_DIGEST:
         return restore_digest(r, data, len);
     case KM_SNAPSHOT_CLUSTER:
-        return restore_cluster(r, data, len);
+        KM_TRY(unpack(&kml__cluster_state__descriptor, data, len, &message));
+        return restore_cluster(r, message);
     case KM_SNAPSHOT_ENTRIES:
-        return restore_table_entry(r, data, len);
+        KM_TRY(unpack(&kml__table_entry__descriptor, data, len, &message));
+        return restore_table_entry(r, message);
     case KM_SNAPSHOT_BACKUP_TAGS: /* they are no part of the state */
         return KM_OK;
     default:

@@ -6,7 +6,6 @@
  * states yield equal bytes. Runs on the event loop thread or under the read lock.
  */
 #include "common/wire/message.h"
-#include "server/store/machine/machine.h"
 #include "server/store/state/bytes.h"
 #include "server/store/state/client.h"
 #include "server/store/state/object.h"
@@ -156,8 +155,10 @@ void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n)
 }
 
 /* The parts are: the fields before the objects, one for each object, and the fields after them. */
-enum km_err km_snapshot_encode(struct km_state *state, struct km_snapshot_part **ret, size_t *ret_n)
+enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_part **ret,
+                                    size_t *ret_n)
 {
+    const struct km_state *state = store->state;
     struct writer before = {0};
     struct writer after = {0};
     struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_snapshot_part)), 1};

@@ -89,12 +89,6 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
     return KM_OK;
 }
 
-enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_part **ret,
-                                    size_t *ret_n)
-{
-    return km_snapshot_encode(store->state, ret, ret_n); /* the only writer needs no lock */
-}
-
 size_t km_store_object_count(const struct km_store *store)
 {
     return store->state->n_objects;
@@ -190,7 +184,7 @@ enum km_err km_store_snapshot_view(struct km_store *store, struct km_store *view
     size_t n = 0;
 
     pthread_rwlock_rdlock(&store->lock);
-    enum km_err err = km_snapshot_encode(store->state, &parts, &n);
+    enum km_err err = km_store_snapshot_parts(store, &parts, &n);
     pthread_rwlock_unlock(&store->lock);
 
     if (err)

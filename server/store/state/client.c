@@ -251,8 +251,6 @@ void km_client_free_all(struct km_state *state)
 {
     km_tree_drain(&state->clients, free_client, state);
     km_tree_drain(&state->groups, free_group, NULL);
-    state->idle = NULL;
-    state->n_clients = 0;
 }
 
 /* --- results --- */

@@ -80,7 +80,7 @@ void km_client_expire(struct km_state *state);
 /* Adds a session from a snapshot. Returns false if it is invalid. */
 bool km_client_restore(struct km_state *state, const Kml__Client *client);
 
-/* Frees all sessions without updating the digest. */
+/* Frees all sessions of a state that is being freed. */
 void km_client_free_all(struct km_state *state);
 
 #endif

@@ -144,9 +144,6 @@ void km_token_drop(struct km_state *state, struct km_token_state *token)
 
 void km_token_free(struct km_token_state *token)
 {
-    if (!token)
-        return;
-
     free(token->classes);
     free(token);
 }

@@ -53,7 +53,7 @@ void km_token_note_change(struct km_state *state, struct km_token_state *token);
 /* Decodes and indexes the entry `id` of a snapshot. Returns false if it is invalid. */
 bool km_token_restore(struct km_state *state, ProtobufCBinaryData id, const Kml__Token *from);
 
-/* Frees a token that is no longer in the state, but not its objects. Accepts NULL. */
+/* Frees a token that is no longer in the state, but not its objects. */
 void km_token_free(struct km_token_state *token);
 
 /* Returns the token `id` if its instance is `instance`; else refuses and returns NULL. */

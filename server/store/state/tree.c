@@ -138,8 +138,7 @@ void km_tree_drain(struct km_tree_node **root, void (*each)(void *arg, struct km
         } else {
             struct km_tree_node *next = node->right;
             node->right = NULL;
-            if (each)
-                each(arg, node);
+            each(arg, node);
             node = next;
         }
     }

@@ -46,8 +46,7 @@ struct km_tree_node *km_tree_first(struct km_tree_node *root);
 void km_tree_each(struct km_tree_node *root, void (*each)(void *arg, struct km_tree_node *node),
                   void *arg);
 
-/* Empties the tree, calling `each` (may be NULL) for every former member in order; `each` may free
- * it. */
+/* Empties the tree, calling `each` for every former member in order; `each` may free it. */
 void km_tree_drain(struct km_tree_node **root, void (*each)(void *arg, struct km_tree_node *node),
                    void *arg);
 
