@@ -37,11 +37,6 @@ struct raft *km_raft_of_io(const struct raft_io *io)
     return io->data;
 }
 
-bool km_raft_is_closing(const struct raft *raft)
-{
-    return raft->legacy.closing;
-}
-
 struct raft_server *km_raft_find_server(const struct raft_configuration *configuration, raft_id id)
 {
     for (unsigned i = 0; i < configuration->n; i++)
@@ -211,19 +206,5 @@ void km_raft_run_completions(struct raft *raft)
         prev[NEXT] = next;
         next[PREV] = prev;
         run_callback(request_of(node));
-    }
-}
-
-void km_raft_each_pending(const struct raft *raft,
-                          void (*visit)(void *arg, raft_index index,
-                                        const struct raft_apply *command),
-                          void *arg)
-{
-    void *const *queue = raft->legacy.pending;
-
-    for (void **node = queue[NEXT]; node != queue; node = node[NEXT]) {
-        const struct raft_apply *request = request_of(node);
-
-        visit(arg, request->index, request->type == RAFT_COMMAND ? request : NULL);
     }
 }

@@ -26,9 +26,6 @@ void *km_raft_user_data(const struct raft *raft);
 /* Returns the instance that `io` was passed to in raft_init. */
 struct raft *km_raft_of_io(const struct raft_io *io);
 
-/* Returns true once raft_close has been called. */
-bool km_raft_is_closing(const struct raft *raft);
-
 /* --- membership --- */
 
 /* Returns the server with this id, or NULL if `configuration` has none. The result points into
@@ -104,12 +101,5 @@ raft_index km_raft_apply_index(const struct raft_apply *request);
 /* Runs the callbacks of all completed requests. libraft queues them, but only its own libuv back
  * end empties that queue. Do not call this from inside a libraft callback. */
 void km_raft_run_completions(struct raft *raft);
-
-/* Calls `visit` for each request that waits for its entry to be applied. `command` is NULL unless
- * the request came from raft_apply. Used by the simulator's checks. */
-void km_raft_each_pending(const struct raft *raft,
-                          void (*visit)(void *arg, raft_index index,
-                                        const struct raft_apply *command),
-                          void *arg);
 
 #endif

@@ -114,8 +114,8 @@ void check_node(struct node *node)
              (unsigned long long)node->id);
 
     raft = incarnation->replica->raft;
-    if (!km_raft_is_closing(raft))
-        km_raft_each_pending(raft, check_pending, node);
+    if (!is_raft_closing(raft))
+        each_pending_request(raft, check_pending, node);
 
     if (raft_state(raft) == RAFT_CANDIDATE && !node->was_candidate)
         trace("server %llu: candidate after term %llu", (unsigned long long)node->id,
@@ -123,7 +123,7 @@ void check_node(struct node *node)
 
     node->was_candidate = raft_state(raft) == RAFT_CANDIDATE;
     if (raft_state(raft) == RAFT_LEADER && raft_current_term(raft) < TERMS_MAX &&
-        !km_raft_is_closing(raft)) {
+        !is_raft_closing(raft)) {
         if (leaders[raft_current_term(raft)] == NULL) {
             leaders[raft_current_term(raft)] = incarnation;
             sim.elections++;
@@ -180,7 +180,7 @@ void check_leases(void)
         const struct incarnation *incarnation = sim.nodes[i].incarnation;
 
         if (incarnation == NULL || incarnation->replica == NULL ||
-            !incarnation->replica->is_started || km_raft_is_closing(incarnation->replica->raft))
+            !incarnation->replica->is_started || is_raft_closing(incarnation->replica->raft))
             continue;
         if (raft_state(incarnation->replica->raft) == RAFT_LEADER &&
             raft_current_term(incarnation->replica->raft) > newest)

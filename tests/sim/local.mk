@@ -10,8 +10,8 @@ tests_sim_sim_SOURCES = tests/sim/check.c tests/sim/client.c tests/sim/client.h 
 	tests/sim/service.c tests/sim/disk.c tests/sim/env.c tests/sim/fault.c tests/sim/fault.h \
 	tests/sim/scenario.c tests/sim/files.c tests/sim/directory.c tests/sim/net.c \
 	tests/sim/mutants.def tests/sim/server.c tests/sim/sim.c tests/sim/sim.h \
-	$(server_raft_sources)
-tests_sim_sim_CPPFLAGS = $(AM_CPPFLAGS) -DKM_SIMULATOR
+	tests/sim/libraft_internals.c tests/sim/mutant.h $(server_raft_sources)
+tests_sim_sim_CPPFLAGS = $(AM_CPPFLAGS) -include tests/sim/mutant.h
 tests_sim_sim_LDFLAGS = $(AM_LDFLAGS) \
 	-Wl,--wrap=open,--wrap=openat,--wrap=close,--wrap=read,--wrap=write \
 	-Wl,--wrap=pread,--wrap=pwrite,--wrap=ftruncate \

@@ -378,4 +378,16 @@ bool scenario_prepare(const char *name, unsigned *n_nodes);
 /* Returns the scenario that `--scenario all` uses for `seed`. */
 const char *scenario_of_seed(uint64_t seed);
 
+/* --- libraft_internals.c --- */
+
+/* Returns true once raft_close has been called. */
+bool is_raft_closing(const struct raft *raft);
+
+/* Calls `visit` for each request that waits for its entry to be applied. `command` is NULL unless
+ * the request came from raft_apply. */
+void each_pending_request(const struct raft *raft,
+                          void (*visit)(void *arg, raft_index index,
+                                        const struct raft_apply *command),
+                          void *arg);
+
 #endif
