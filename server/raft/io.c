@@ -180,20 +180,6 @@ static int io_start(struct raft_io *raft_io, unsigned msecs, raft_io_tick_cb tic
     return 0;
 }
 
-static int io_bootstrap(struct raft_io *raft_io, const struct raft_configuration *configuration)
-{
-    (void)raft_io;
-    (void)configuration;
-    return RAFT_CANTBOOTSTRAP; /* provisioning writes the first entry directly to the disk */
-}
-
-static int io_recover(struct raft_io *raft_io, const struct raft_configuration *configuration)
-{
-    (void)raft_io;
-    (void)configuration;
-    return RAFT_INVALID;
-}
-
 static int io_set_term(struct raft_io *raft_io, raft_term term)
 {
     struct km_io *io = km_io_self(raft_io);
@@ -391,6 +377,8 @@ enum km_err km_io_new(struct km_platform *platform, struct km_disk *disk,
     memset(state, 0, sizeof(*state));
     io->events = io->sender.events = events;
     io->arg = io->sender.arg = arg;
+
+    /* `bootstrap` and `recover` are never called: server/recovery writes a new log by itself. */
     io->raft_io = (struct raft_io){
         .version = 2,
         .capacity = disk->ops->capacity(disk),
@@ -399,8 +387,6 @@ enum km_err km_io_new(struct km_platform *platform, struct km_disk *disk,
         .close = io_close,
         .load = io_load,
         .start = io_start,
-        .bootstrap = io_bootstrap,
-        .recover = io_recover,
         .set_term = io_set_term,
         .set_vote = io_set_vote,
         .send = km_io_send,

@@ -71,7 +71,7 @@ struct km_link_events {
 };
 
 struct km_link_ops {
-    /* Sets the callbacks. Called before any other operation, and again at shutdown. */
+    /* Sets the callbacks. Called before any other operation, and with NULL at shutdown. */
     void (*listen)(struct km_link *link, const struct km_link_events *events, void *arg);
     /* Sets the `n` servers to connect to. Connections with all other servers are closed and
      * refused. */

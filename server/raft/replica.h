@@ -27,7 +27,7 @@ struct km_platform {
     /* Calls `cb` on the event loop every `interval_ms`. An interval of 0 stops the timer. */
     void (*set_timer)(struct km_platform *platform, unsigned interval_ms, void (*cb)(void *arg),
                       void *arg);
-    /* [any] Schedules the callback given to set_wake on the event loop. Calls may be coalesced. */
+    /* [any] Schedules set_wake's callback, if any, on the event loop. Calls may be coalesced. */
     void (*wake)(struct km_platform *platform);
     void (*set_wake)(struct km_platform *platform, void (*cb)(void *arg), void *arg);
 };

@@ -212,12 +212,7 @@ static void on_raft_closed(struct raft *raft)
     cb(arg);
 }
 
-/* The platform and the link briefly outlive the replica. */
-static void ignore_wake(void *arg)
-{
-    (void)arg;
-}
-
+/* The platform and the link briefly outlive the replica, so this removes their callbacks. */
 static void close_raft(struct km_replica *replica)
 {
     assert(replica->phase != KM_CLOSING);
@@ -226,7 +221,7 @@ static void close_raft(struct km_replica *replica)
     km_lease_end(&replica->lease);
     atomic_store(&replica->is_leader, false);
     replica->platform->set_timer(replica->platform, 0, NULL, NULL);
-    replica->platform->set_wake(replica->platform, ignore_wake, NULL);
+    replica->platform->set_wake(replica->platform, NULL, NULL);
     km_replica_take_inbox(replica);
 
     /* The inbox is closed, so no request can arrive after the pending ones have failed. */
@@ -235,7 +230,7 @@ static void close_raft(struct km_replica *replica)
     km_reads_fail(replica);
     km_proposals_fail(replica);
     km_fsm_run_completions(replica);
-    replica->link->ops->listen(replica->link, &km_replica_closed_link_events, NULL);
+    replica->link->ops->listen(replica->link, NULL, NULL);
     raft_close(replica->raft, on_raft_closed);
 }
 

@@ -696,25 +696,8 @@ bool km_replica_is_superseded(const struct km_replica *replica)
     return replica->is_superseded;
 }
 
-static void ignore_message(void *arg, uint64_t id, const uint8_t *data, size_t len)
-{
-    (void)arg;
-    (void)id;
-    (void)data;
-    (void)len;
-}
-
-static void ignore_state(void *arg, uint64_t id, bool is_up)
-{
-    (void)arg;
-    (void)id;
-    (void)is_up;
-}
-
 const struct km_link_events km_replica_link_events = {.on_message = on_message,
                                                       .on_state = on_state,
                                                       .on_connect_error = on_connect_error,
                                                       .on_mismatch = on_mismatch,
                                                       .on_superseded = on_superseded};
-const struct km_link_events km_replica_closed_link_events = {.on_message = ignore_message,
-                                                             .on_state = ignore_state};

@@ -406,9 +406,8 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
 void km_replica_send_control(struct km_replica *replica, uint64_t id, enum km_peer_kind kind,
                              const struct km_peer_control *control);
 
-/* The link's callbacks while the replica runs, and after it has closed. */
+/* The link's callbacks while the replica runs. */
 extern const struct km_link_events km_replica_link_events;
-extern const struct km_link_events km_replica_closed_link_events;
 
 /* --- replica_endorse.c --- */
 

@@ -65,7 +65,7 @@ static void run_loop(bool fires_timer)
         sim.timer.run(sim.timer.arg);
 
     do {
-        if (atomic_exchange(&is_woken, false))
+        if (atomic_exchange(&is_woken, false) && sim.wake.run)
             sim.wake.run(sim.wake.arg);
 
         for (size_t i = 0; i < sim.n_events; i++)

@@ -88,7 +88,8 @@ static void deliver(void *arg)
         if (m->watermark.id != 0 && m->receiver->replica != NULL &&
             m->receiver->replica->is_started)
             m->receiver->heard[from] = m->watermark;
-        m->receiver->events->on_message(m->receiver->events_arg, m->from->id, m->data, m->len);
+        if (m->receiver->events != NULL)
+            m->receiver->events->on_message(m->receiver->events_arg, m->from->id, m->data, m->len);
     }
 
     free(m->data);
