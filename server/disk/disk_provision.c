@@ -5,13 +5,13 @@
  */
 #include "server/disk/disk_sqlite.h"
 
+#include "common/util/file.h"
 #include "common/util/try.h"
 #include "server/disk/directory.h"
 #include "server/disk/sql.h"
 
 #include <dirent.h>
 #include <errno.h>
-#include <libgen.h>
 #include <fcntl.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -43,16 +43,6 @@ static enum km_err expect_empty(int dir_fd, const char *dir, struct km_error *er
     return KM_OK;
 }
 
-/* Makes the directory entry of `dir` durable. */
-static bool sync_parent(const char *dir)
-{
-    KM_CLEANUP(km_freep) char *copy = strdup(dir);
-    KM_CLEANUP(km_closep)
-    int fd = copy ? open(dirname(copy), O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
-
-    return fd >= 0 && fsync(fd) == 0;
-}
-
 enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t server_id,
                               const char *name, struct km_error *error)
 {
@@ -74,7 +64,8 @@ enum km_err km_disk_provision(const char *dir, const char *cluster, uint64_t ser
     memcpy(meta.instance, identity.instance, sizeof(meta.instance));
     memcpy(watermark.instance, identity.instance, sizeof(watermark.instance));
     KM_TRY(km_sql_create(dir, &meta, error));
-    if (km_watermark_create(dir_fd, &watermark) != KM_OK || fsync(dir_fd) != 0 || !sync_parent(dir))
+    if (km_watermark_create(dir_fd, &watermark) != KM_OK || fsync(dir_fd) != 0 ||
+        km_file_sync_parent(dir, NULL) != KM_OK)
         return km_fail(error, KM_ERR_IO, "%s: %s", dir, strerror(errno));
 
     return km_disk_identity_write(dir_fd, &identity, error);

@@ -62,11 +62,10 @@ enum access { ACCESS_WRITE, ACCESS_READ, ACCESS_READ_WITHOUT_DATABASE };
 static enum km_err open_watermark(struct km_disk_writer *writer, const char *watermark_dir,
                                   enum access access, struct km_error *error)
 {
-    if (access != ACCESS_WRITE)
-        return km_watermark_inspect(writer->dir_fd, watermark_dir, &writer->watermark, error);
+    bool is_writer = access == ACCESS_WRITE;
 
-    KM_TRY(km_watermark_open(writer->dir_fd, watermark_dir, &writer->watermark, error));
-    if (watermark_dir && writer->watermark.copy_fd < 0)
+    KM_TRY(km_watermark_open(writer->dir_fd, watermark_dir, is_writer, &writer->watermark, error));
+    if (is_writer && watermark_dir && writer->watermark.copy_fd < 0)
         km_log(KM_LOG_WARN,
                "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
                "directory was restored from an older copy",

@@ -149,7 +149,7 @@ static void open_copy(const char *copy_dir, int flags, struct km_watermark *wate
     watermark->is_from_copy = true;
 }
 
-static enum km_err open_files(int dir_fd, const char *copy_dir, int copy_flags,
+enum km_err km_watermark_open(int dir_fd, const char *copy_dir, bool creates_copy,
                               struct km_watermark *ret, struct km_error *error)
 {
     KM_CLEANUP(km_closep) int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_CLOEXEC);
@@ -183,20 +183,8 @@ static enum km_err open_files(int dir_fd, const char *copy_dir, int copy_flags,
     fd = -1; /* NOLINT(clang-analyzer-deadcode.DeadStores): it keeps the cleanup from closing it */
 
     if (copy_dir)
-        open_copy(copy_dir, copy_flags, ret);
+        open_copy(copy_dir, creates_copy ? O_RDWR | O_CREAT : O_RDWR, ret);
     return KM_OK;
-}
-
-enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
-                              struct km_error *error)
-{
-    return open_files(dir_fd, copy_dir, O_RDWR | O_CREAT, ret, error);
-}
-
-enum km_err km_watermark_inspect(int dir_fd, const char *copy_dir, struct km_watermark *ret,
-                                 struct km_error *error)
-{
-    return open_files(dir_fd, copy_dir, O_RDWR, ret, error);
 }
 
 enum km_err km_watermark_write(struct km_watermark *watermark,

@@ -52,16 +52,12 @@ struct km_watermark {
 /* Creates and syncs the file in `dir_fd`, where it must not exist yet. Errors: KM_ERR_IO. */
 enum km_err km_watermark_create(int dir_fd, const struct km_watermark_state *state) KM_CHECKED;
 
-/* Opens the watermark and reads the newest valid slot, also considering the copy in `copy_dir`.
- * That directory is created if necessary; if it is NULL, no copy is kept. Failing to open the
- * copy is not an error, but leaves copy_fd at -1 and sets errno. Errors: KM_ERR_CORRUPT
- * (missing, or no valid slot), KM_ERR_VERSION, KM_ERR_IO. */
-enum km_err km_watermark_open(int dir_fd, const char *copy_dir, struct km_watermark *ret,
-                              struct km_error *error) KM_CHECKED;
-
-/* As km_watermark_open, but does not create a missing copy. */
-enum km_err km_watermark_inspect(int dir_fd, const char *copy_dir, struct km_watermark *ret,
-                                 struct km_error *error) KM_CHECKED;
+/* Opens the watermark and reads the newest valid slot, also considering the copy in `copy_dir`. If
+ * that is NULL, no copy is kept. With `creates_copy`, a missing copy and its directory are created.
+ * Failing to open the copy is not an error, but leaves copy_fd at -1 and sets errno. Errors:
+ * KM_ERR_CORRUPT (missing, or no valid slot), KM_ERR_VERSION, KM_ERR_IO. */
+enum km_err km_watermark_open(int dir_fd, const char *copy_dir, bool creates_copy,
+                              struct km_watermark *ret, struct km_error *error) KM_CHECKED;
 
 /* Writes `state` over the older slot, and syncs it if `is_synced` is set. Errors: KM_ERR_IO. */
 enum km_err km_watermark_write(struct km_watermark *watermark,

@@ -102,15 +102,6 @@ bool km_hello_encode(const struct km_hello *hello, EVP_PKEY *member_key,
     return true;
 }
 
-static bool verify(const uint8_t hello[KM_HELLO_LEN], const uint8_t member_key[KM_MEMBER_KEY_LEN],
-                   const struct km_channel *channel)
-{
-    uint8_t data[SIGNED_LEN];
-
-    return encode_signed(hello, channel, data) &&
-           km_ed25519_verify(member_key, data, sizeof(data), hello + BODY_LEN) == KM_OK;
-}
-
 static void get_bytes(struct km_reader *r, uint8_t *ret, size_t len)
 {
     const uint8_t *bytes = km_get(r, len);
@@ -123,6 +114,7 @@ bool km_hello_decode(const uint8_t *data, size_t len, const struct km_channel *c
                      struct km_hello *ret)
 {
     struct km_reader r = {data, len, false};
+    uint8_t covered[SIGNED_LEN];
 
     if (len != KM_HELLO_LEN || km_get_uint(&r, 1) != HELLO_VERSION)
         return false;
@@ -133,7 +125,9 @@ bool km_hello_decode(const uint8_t *data, size_t len, const struct km_channel *c
     get_bytes(&r, ret->history.id, KM_HISTORY_LEN);
     get_bytes(&r, ret->keys.member_key, KM_MEMBER_KEY_LEN);
     memcpy(ret->keys.tls_key, km_channel_peer(channel)->tls_key, KM_TLS_KEY_LEN);
-    return !r.is_bad && verify(data, ret->keys.member_key, channel);
+    return !r.is_bad && encode_signed(data, channel, covered) &&
+           km_ed25519_verify(ret->keys.member_key, covered, sizeof(covered), data + BODY_LEN) ==
+               KM_OK;
 }
 
 static bool are_known_to_differ(const uint8_t a[KM_HISTORY_LEN], const uint8_t b[KM_HISTORY_LEN])

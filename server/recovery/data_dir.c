@@ -557,33 +557,25 @@ enum km_err km_data_dir_finish_recovery(struct km_data_dir *dir)
     return km_file_rename(staging_path(dir, KM_ORIGIN_RECOVER, staging), dir->log, &dir->error);
 }
 
-/* The caller closes `dir`, also after a failure. */
-static enum km_err open_and_create(const struct km_server_conf *conf, struct km_data_dir *dir,
-                                   const struct km_new_log *log, bool *ret_is_repeat)
-{
-    KM_TRY(km_data_dir_open(conf, dir));
-    KM_TRY(km_data_dir_check(dir, log, ret_is_repeat));
-    if (*ret_is_repeat)
-        return KM_OK;
-    return km_data_dir_create(dir, log);
-}
-
 enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bool *ret_is_repeat,
                              struct km_error *error)
 {
     struct km_new_log log = {.origin = KM_ORIGIN_INIT, .source = ""};
-    struct km_data_dir dir;
+    KM_CLEANUP(km_data_dir_close) struct km_data_dir dir;
 
     if (!is_join) {
         log.members = conf->members;
         log.n_members = conf->n_members;
     }
 
-    enum km_err err = open_and_create(conf, &dir, &log, ret_is_repeat);
+    enum km_err err = km_data_dir_open(conf, &dir);
+    if (!err)
+        err = km_data_dir_check(&dir, &log, ret_is_repeat);
+    if (!err && !*ret_is_repeat)
+        err = km_data_dir_create(&dir, &log);
     if (err)
-        km_error_copy(error, dir.error.reason, dir.error.cause_len);
-    km_data_dir_close(&dir);
-    return err;
+        return km_fail_from(error, err, &dir.error);
+    return KM_OK;
 }
 
 /* --- server startup --- */

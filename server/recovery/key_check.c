@@ -110,6 +110,7 @@ static enum km_backend_result try_builtin(struct km_backend *builtin, uint64_t c
 static void print_key(const char *verdict, struct km_store *store, const struct km_object *object,
                       const char *reason)
 {
+    KM_CLEANUP(km_message_freep)
     Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
     const ProtobufCBinaryData *label = metadata ? km_metadata_value(metadata, CKA_LABEL) : NULL;
     struct km_token token = {0};
@@ -130,8 +131,6 @@ static void print_key(const char *verdict, struct km_store *store, const struct 
     puts(line);
     km_result_append("problems", "verdict=%s token=%s label=%s object=%s reason=%s message=%s",
                      verdict, token.label, label_text, id, reason, line);
-
-    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 static bool check_record(void *arg, const struct km_object *object)
@@ -176,7 +175,7 @@ enum km_err km_key_check_records(struct km_store *store, struct km_secret *maste
                                  struct km_backend *hsm, struct km_key_counts *ret)
 {
     struct check check = {.store = store, .hsm = hsm};
-    Kml__ClusterState *cluster = km_store_cluster(store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(store);
 
     if (hsm)
         km_hsm_follow_log(hsm, store);
@@ -195,7 +194,6 @@ enum km_err km_key_check_records(struct km_store *store, struct km_secret *maste
 
     if (check.builtin)
         check.builtin->ops->close(check.builtin);
-    kml__cluster_state__free_unpacked(cluster, NULL);
     return err;
 }
 

@@ -16,6 +16,7 @@
 #include "common/policy/policy.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
+#include "server/config/service_user.h"
 #include "server/disk/disk_load.h"
 #include "server/disk/old_log.h"
 #include "server/raft/io.h"
@@ -333,8 +334,12 @@ static enum km_err run(struct recovery *recovery)
 
 enum km_err km_recover(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
-    struct recovery recovery = {.conf = conf, .options = options, .store = km_store_new()};
+    struct km_error error = {0};
 
+    if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
+        return KM_LOG_REASON(KM_ERR_IO, &error);
+
+    struct recovery recovery = {.conf = conf, .options = options, .store = km_store_new()};
     if (!recovery.store)
         return KM_LOG_FAILURE(KM_ERR_NOMEM, "out of memory");
 

@@ -9,7 +9,6 @@
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "server/backend/storage_key.h"
-#include "server/config/service_user.h"
 
 #include <assert.h>
 #include <signal.h>
@@ -17,16 +16,6 @@
 #include <stdlib.h>
 
 enum { EXIT_USAGE = 2, EXIT_CONF = 5 }; /* as in cli/core/cli.h */
-
-static enum km_err recover(const struct km_server_conf *conf,
-                           const struct km_offline_options *options)
-{
-    struct km_error error = {0};
-
-    if (km_service_user_enter(conf, false /* creates_dirs */, &error) != KM_OK)
-        return KM_LOG_REASON(KM_ERR_IO, &error);
-    return km_recover(conf, options);
-}
 
 static enum km_err run(const struct km_server_conf *conf, const struct km_offline_options *options)
 {
@@ -42,7 +31,7 @@ static enum km_err run(const struct km_server_conf *conf, const struct km_offlin
         return km_restore(conf, options);
 
     assert(options->command == KM_OFFLINE_RECOVER);
-    return recover(conf, options);
+    return km_recover(conf, options);
 }
 
 int km_recovery_run(const struct km_offline_options *options)

@@ -384,7 +384,7 @@ static bool is_listed(const struct job *job, const Kml__ServerRecord *record)
  * own list, so all compare theirs with the backup's. Ids may differ, as after a replacement. */
 static enum km_err check_members(const struct job *job)
 {
-    Kml__ClusterState *cluster = km_store_cluster(job->store);
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(job->store);
     char names[256] = "";
     size_t n_members = 0;
     size_t n_listed = 0;
@@ -401,7 +401,6 @@ static enum km_err check_members(const struct job *job)
         n_listed += is_listed(job, record);
     }
 
-    kml__cluster_state__free_unpacked(cluster, NULL);
     if (n_listed == n_members && n_listed == job->n_members)
         return KM_OK;
 

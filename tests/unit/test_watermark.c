@@ -49,14 +49,14 @@ static void the_last_write_is_read_back(void **state)
     assert_int_equal(km_watermark_create(dir_fd, &first), KM_ERR_IO);
 
     for (uint64_t i = 2; i < 12; i++) {
-        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_OK);
         struct km_watermark_state next = watermark.state;
         next.vote = i;
         next.last = i * 10;
         assert_int_equal(km_watermark_write(&watermark, &next, i % 2), KM_OK);
         assert_int_equal(watermark.is_dirty, i % 2 == 0);
         km_watermark_close(&watermark);
-        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_OK);
         assert_memory_equal(&watermark.state, &next, sizeof(next));
         assert_false(watermark.is_damaged);
         km_watermark_close(&watermark);
@@ -74,13 +74,13 @@ static void one_damaged_slot_is_tolerated_and_repaired(void **state)
         int dir_fd = new_directory();
         assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
         flip(dir_fd, slot * 4096 + 40);
-        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_OK);
         assert_true(watermark.is_damaged);
         struct km_watermark_state next = watermark.state;
         next.last = 77;
         assert_int_equal(km_watermark_write(&watermark, &next, true), KM_OK);
         km_watermark_close(&watermark);
-        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_OK);
         assert_false(watermark.is_damaged);
         assert_int_equal(watermark.state.last, 77);
         km_watermark_close(&watermark);
@@ -95,17 +95,17 @@ static void a_watermark_without_a_valid_slot_is_refused(void **state)
     struct km_watermark watermark;
     int dir_fd = new_directory();
 
-    assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "missing"));
     assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
     flip(dir_fd, 20);
     flip(dir_fd, 4096 + 60);
-    assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_ERR_CORRUPT);
     assert_non_null(strstr(error.reason, "damaged"));
 
     int fd = openat(dir_fd, KM_WATERMARK_FILE, O_RDWR | O_TRUNC);
     close(fd);
-    assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_ERR_CORRUPT);
+    assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_ERR_CORRUPT);
     close(dir_fd);
 }
 
@@ -117,14 +117,14 @@ static void lowering_updates_both_slots(void **state)
         struct km_watermark watermark;
         int dir_fd = new_directory();
         assert_int_equal(km_watermark_create(dir_fd, &first), KM_OK);
-        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_OK);
         struct km_watermark_state high = watermark.state;
         high.last = 500;
         assert_int_equal(km_watermark_write(&watermark, &high, false), KM_OK);
         assert_int_equal(km_watermark_lower(&watermark, 300, 1), KM_OK);
         km_watermark_close(&watermark);
         flip(dir_fd, slot * 4096 + 3);
-        assert_int_equal(km_watermark_open(dir_fd, NULL, &watermark, &error), KM_OK);
+        assert_int_equal(km_watermark_open(dir_fd, NULL, true, &watermark, &error), KM_OK);
         assert_int_equal(watermark.state.last, 300);
         km_watermark_close(&watermark);
         close(dir_fd);
