@@ -108,7 +108,6 @@ server_only_sources = \
 	server/audit/copy.h \
 	server/audit/damage.c \
 	server/audit/event.c \
-	server/audit/event.h \
 	server/audit/log.c \
 	server/audit/log.h \
 	server/audit/refusals.c \
@@ -528,7 +527,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/keys/erasure.c \
 	server/store/keys/key_state.c \
 	server/store/keys/keys.h \
-	server/store/keys/last_use.c \
 	server/store/keys/object.c \
 	server/store/keys/pin.c \
 	server/store/keys/quota.c \
@@ -541,7 +539,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/machine/restore.c \
 	server/store/machine/snapshot.c \
 	server/store/machine/store.c \
-	server/store/state/backup_count.c \
 	server/store/state/bytes.h \
 	server/store/state/client.c \
 	server/store/state/client.h \
@@ -568,11 +565,9 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_certificate.h \
 	server/store/store_destruction.h \
 	server/store/store_identity.h \
-	server/store/store_last_use.h \
 	server/store/store_members.h \
 	server/store/store_policy.h \
 	server/store/store_series.h \
-	server/store/store_settings.h \
 	server/store/store_table.h \
 	server/store/tables.def \
 	server/util/fair_share.c \

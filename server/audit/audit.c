@@ -10,7 +10,6 @@
 #include "common/util/try.h"
 
 #include "server/audit/audit_private.h"
-#include "server/audit/event.h"
 #include "server/util/thread.h"
 
 #include <errno.h>

@@ -24,6 +24,9 @@
 /* Refusals of one kind that are logged individually each second. Further ones are only counted. */
 #define KM_AUDIT_DENIALS_PER_S 10
 
+#define KM_AUDIT_ID_LEN 16
+#define KM_AUDIT_VALUE_MAX 128 /* longer labels and attribute values are truncated */
+
 enum km_audit_class {
     KM_AUDIT_BATCHED, /* a power loss may lose the last 10 ms */
     KM_AUDIT_EACH,    /* each record is durable before the reply is sent */

@@ -130,6 +130,14 @@ struct km_audit {
 /* Lets km_audit_head return the head, if it is known to be true. The caller holds the lock. */
 void km_audit_publish_head(struct km_audit *audit);
 
+/* --- event.c --- */
+
+/* Writes `event` of server `server_id` to `ret` (KM_AUDIT_BODY_MAX bytes) as JSON members,
+ * without braces or a terminating NUL. A `count` other than 0 means that the record summarizes that
+ * many events. Returns the length. */
+size_t km_audit_event_json(uint64_t server_id, const struct km_audit_event *event, uint64_t count,
+                           char *ret);
+
 /* --- damage.c --- */
 
 /* Finds the newest damage record in a log that has just been opened. */

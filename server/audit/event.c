@@ -3,7 +3,7 @@
  * Formats audit events as JSON without allocating memory. Text is truncated and escaped, so a
  * record is one line of valid JSON whatever a client sends. No state; any thread.
  */
-#include "server/audit/event.h"
+#include "server/audit/audit_private.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/hex.h"

@@ -7,7 +7,7 @@
 #define KM_AUDIT_REFUSALS_H
 
 #include "common/util/identity.h"
-#include "server/audit/event.h"
+#include "server/audit/audit.h"
 #include "server/util/rate_counters.h"
 
 #define KM_AUDIT_KINDS 256

@@ -12,7 +12,7 @@
 #include "common/util/log.h"
 #include "server/service/call/audit.h"
 #include "server/service/state/health.h"
-#include "server/store/store_settings.h"
+#include "server/store/store_members.h"
 
 #include <raft.h>
 #include <string.h>

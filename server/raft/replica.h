@@ -13,7 +13,6 @@
 #include "server/raft/link.h"
 #include "server/raft/member.h"
 #include "server/store/store_members.h"
-#include "server/store/store_settings.h"
 
 struct km_replica;
 

@@ -41,6 +41,7 @@
 #define KM_AUTO_PROMOTE_VOTERS_MAX 9
 #define KM_COMMAND_MAX (1024u * 1024) /* bytes of a packed command */
 #define KM_OBJECTS_PER_COMMAND 64
+#define KM_USES_PER_COMMAND 1024 /* ids in one kml.ObjectsUsed */
 
 #define KM_FINGERPRINT_LEN 16
 #define KM_FINGERPRINT_VALUE_LEN 12 /* the bytes that depend only on the key's value */
@@ -270,6 +271,10 @@ uint64_t km_store_count_hsm_only_keys(struct km_store *store);
 void km_store_digest(struct km_store *store, uint8_t ret[32], uint64_t *ret_index);
 
 /* --- readers, any thread --- */
+
+/* Returns the cluster time at which a use of the object `id` was last recorded, or 0. This is a
+ * hint for people; no decision depends on it. */
+uint64_t km_store_last_use_ms(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
 /* Returns the index of the last applied command. Lock-free. */
 uint64_t km_store_index(const struct km_store *store);

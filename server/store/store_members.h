@@ -1,11 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The history id and the servers' public keys, both part of kml.ClusterState. Any thread.
+ * The history id, the servers' public keys and the settings, all in kml.ClusterState. Any thread.
  */
 #ifndef KM_STORE_STORE_MEMBERS_H
 #define KM_STORE_STORE_MEMBERS_H
 
 #include "common/util/identity.h"
+#include "common/wire/timers.h"
 #include "server/store/store.h"
 
 #define KM_MEMBER_KEY_LEN 32
@@ -31,5 +32,18 @@ const char *km_server_address(const Kml__ClusterState *cluster, uint64_t id, con
  * otherwise the caller frees the result like that of km_store_cluster. */
 Kml__ClusterState *km_members_preview(ProtobufCBinaryData snapshot,
                                       const ProtobufCBinaryData *commands, size_t n);
+
+/* The timers and the preferred leader zone, which `keymoot cluster set` changes (kml.Settings). */
+struct km_settings {
+    uint64_t index; /* of the log entry that last changed them */
+    unsigned election_ms;
+    unsigned lease_ms;
+    unsigned longest_lease_ms;
+    char leader_zone[KM_NAME_MAX + 1];
+};
+
+/* Returns the current settings. They are all zero until a history's first leader has written
+ * them. */
+struct km_settings km_store_settings(struct km_store *store);
 
 #endif

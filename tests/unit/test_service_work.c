@@ -9,7 +9,6 @@
 #include "server/jobs/jobs_private.h"
 #include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
-#include "server/store/store_last_use.h"
 #include "server/store/store_policy.h"
 #include "server/store/store_series.h"
 #include "server/store/state/tree.h"

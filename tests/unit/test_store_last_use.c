@@ -4,8 +4,6 @@
  */
 #include "tests/unit/store_fixture.h"
 
-#include "server/store/store_last_use.h"
-
 #define OK(result) assert_int_equal(rv_of(result), CKR_OK)
 #define TOKEN 1
 #define KEY 100

@@ -21,7 +21,6 @@
 #include "server/service/objects/resolve.h"
 #include "server/service/objects/rotation_plan.h"
 #include "server/service/state/state_private.h"
-#include "server/store/store_last_use.h"
 
 #include <string.h>
 #include <sys/param.h>

@@ -11,7 +11,6 @@
 #include "common/wire/message.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
-#include "server/store/store_last_use.h"
 
 #include <assert.h>
 #include <pthread.h>

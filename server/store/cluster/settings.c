@@ -4,7 +4,7 @@
  * lease length of every server that may still hold a lease. Commands run on the event loop thread;
  * readers on any thread.
  */
-#include "server/store/store_settings.h"
+#include "server/store/store_members.h"
 
 #include "common/util/sanitize.h"
 #include "server/store/cluster/cluster.h"

@@ -195,12 +195,7 @@ void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinary
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);
 
-/* --- backup_count.c --- */
-
-/* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that is not backed up. */
-void km_backup_count(struct km_state *state, const struct km_record *record, int delta);
-
-/* Begins to count those keys again after a backup; see km_store_continue_recount. */
+/* Begins to count keys_since_backup again after a backup; see km_store_continue_recount. */
 void km_backup_begin_recount(struct km_state *state);
 
 #endif

@@ -68,7 +68,7 @@ struct km_state {
     struct km_tree_node *erased; /* token instances that still have objects (keys/erasure.c) */
     struct km_tree_node *counts; /* derived (counts.c) */
     uint64_t object_bytes;       /* of all identities */
-    uint64_t keys_since_backup;  /* derived from the objects (backup_count.c) */
+    uint64_t keys_since_backup;  /* derived from the objects (counts.c) */
     struct km_recount recount;
     const Kml__Command *command;  /* the one being applied, else NULL */
     struct km_tree_node *removed; /* queue for km_store_take_removed */
