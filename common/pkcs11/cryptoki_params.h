@@ -5,7 +5,6 @@
 #ifndef KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
 #define KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
 
-#ifndef KM_BESIDE_P11_KIT
 typedef struct CK_RSA_PKCS_PSS_PARAMS {
     CK_MECHANISM_TYPE hashAlg;
     CK_RSA_PKCS_MGF_TYPE mgf;
@@ -52,8 +51,6 @@ typedef struct CK_AES_CBC_ENCRYPT_DATA_PARAMS {
     CK_BYTE_PTR pData;
     CK_ULONG length;
 } CK_AES_CBC_ENCRYPT_DATA_PARAMS;
-
-#endif
 
 /* --- AES and ChaCha20 --- */
 
@@ -106,7 +103,6 @@ typedef struct CK_CCM_WRAP_PARAMS {
     CK_ULONG ulMACLen;
 } CK_CCM_WRAP_PARAMS;
 
-#ifndef KM_BESIDE_P11_KIT_3_0
 typedef struct CK_CHACHA20_PARAMS {
     CK_BYTE_PTR pBlockCounter;
     CK_ULONG blockCounterBits;
@@ -126,8 +122,6 @@ typedef struct CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS {
     CK_ULONG ulNonceLen;
     CK_BYTE_PTR pTag;
 } CK_SALSA20_CHACHA20_POLY1305_MSG_PARAMS;
-
-#endif
 
 /* --- signatures --- */
 

@@ -76,8 +76,12 @@ class Tolerance(ClusterTest):
                 self.assertRegex(self.log.read_text(), f"warn: refused with CKR_.*{logged}")
 
     def test_mechanisms_and_objects_differ_only_as_documented(self):
+        from PyKCS11 import CKM  # has the names that keymoot's headers lack
+
         softhsm, keymoot = self.both("mechanisms")
         for name in softhsm - keymoot:
+            if name.startswith("0x"):
+                name = CKM[int(name, 16)].removeprefix("CKM_")
             self.assertIn(f"`CKM_{re.match('MD5|[A-Z]+', name)[0]}*`", GUIDE)
 
         for softhsm, keymoot in zip(*self.both("defaults")):
