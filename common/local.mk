@@ -172,10 +172,6 @@ common_libkmcommon_la_SOURCES = \
 	common/crypto/signature.h \
 	common/crypto/symmetric.c \
 	common/crypto/symmetric.h \
-	common/crypto/symmetric_aead.c \
-	common/crypto/symmetric_aes.c \
-	common/crypto/symmetric_ctr.c \
-	common/crypto/symmetric_wrap.c \
 	common/pkcs11/attr.c \
 	common/pkcs11/attr.def \
 	common/pkcs11/attr.h \

@@ -83,29 +83,4 @@ bool km_symmetric_is_gcm_tag(uint64_t bits);
  * and sets those bits to zero, which gives the counter for the remaining bytes. */
 size_t km_symmetric_ctr_until_wrap(uint8_t counter[KM_BLOCK], unsigned bits, size_t len);
 
-/* --- private to the symmetric_*.c files --- */
-
-/* Implements one scheme. */
-typedef CK_RV km_symmetric_fn(struct km_symmetric_job *job);
-km_symmetric_fn km_symmetric_ecb;
-km_symmetric_fn km_symmetric_cbc;
-km_symmetric_fn km_symmetric_cts;
-km_symmetric_fn km_symmetric_feedback;
-km_symmetric_fn km_symmetric_xts;
-km_symmetric_fn km_symmetric_ctr;
-km_symmetric_fn km_symmetric_chacha20;
-km_symmetric_fn km_symmetric_gcm;
-km_symmetric_fn km_symmetric_ccm;
-km_symmetric_fn km_symmetric_chacha20_poly1305;
-km_symmetric_fn km_symmetric_wrap;
-
-/* Returns CKR_DATA_LEN_RANGE when encrypting and CKR_ENCRYPTED_DATA_LEN_RANGE when decrypting. */
-CK_RV km_symmetric_bad_length(const struct km_symmetric_job *job);
-
-/* Returns the cipher of `mode` for the job's key length, or NULL if there is none. */
-const EVP_CIPHER *km_symmetric_aes(const struct km_symmetric_job *job, enum km_aes_mode mode);
-
-/* Processes `len` bytes and appends the result to the output. Returns false if OpenSSL fails. */
-bool km_symmetric_update(struct km_symmetric_job *job, const uint8_t *in, size_t len);
-
 #endif
