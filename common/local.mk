@@ -215,7 +215,6 @@ common_libkmcommon_la_SOURCES = \
 	common/util/identity.h \
 	common/util/log.c \
 	common/util/log.h \
-	common/util/log_style.h \
 	common/util/random_id.c \
 	common/util/random_id.h \
 	common/util/sanitize.c \

@@ -16,10 +16,8 @@ EXTRA_DIST += module/keymoot-pkcs11.map
 noinst_LTLIBRARIES += module/libkmmodule.la
 module_libkmmodule_la_SOURCES = \
 	module/api/attribute.c \
-	module/api/attribute.h \
 	module/api/derive.c \
 	module/api/digest.c \
-	module/api/digest.h \
 	module/api/dual.c \
 	module/api/encapsulate.c \
 	module/api/encrypt.c \
@@ -29,20 +27,17 @@ module_libkmmodule_la_SOURCES = \
 	module/api/guard.h \
 	module/api/keygen.c \
 	module/api/login.c \
-	module/api/login.h \
 	module/api/message.c \
 	module/api/message_sign.c \
 	module/api/object.c \
 	module/api/parallel.c \
 	module/api/random.c \
 	module/api/session.c \
+	module/api/shared.h \
 	module/api/sign.c \
-	module/api/sign.h \
 	module/api/slot.c \
-	module/api/slot.h \
 	module/api/state.c \
 	module/api/text.h \
-	module/api/token.c \
 	module/api/verify.c \
 	module/api/wrap.c \
 	module/core/buffer.c \

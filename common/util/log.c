@@ -8,7 +8,6 @@
  */
 #include "common/util/broker.h"
 #include "common/util/log.h"
-#include "common/util/log_style.h"
 #include "common/util/file.h"
 #include "common/util/sanitize.h"
 

@@ -24,6 +24,12 @@ enum km_err km_log_open(const char *program, const char *target,
  * threads log. */
 void km_log_guard_stderr(void);
 
+/* Lets a command choose the form of messages on standard error. It gets each sanitized line, the
+ * message at its end, and the message's remedy or NULL. It returns the text to write instead, or
+ * NULL. The logger frees that, so the module must not set it. Set it before other threads log. */
+extern char *(*km_log_style)(enum km_log_level level, const char *line, const char *message,
+                             const char *remedy);
+
 /* Changes the level and keeps the target. */
 void km_log_set_level(enum km_log_level level);
 

@@ -7,7 +7,7 @@
 
 #include "common/util/terminal.h"
 
-#include "common/util/log_style.h"
+#include "common/util/log.h"
 #include "common/util/result.h"
 
 #include <limits.h>

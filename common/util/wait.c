@@ -8,7 +8,7 @@
 
 #include "common/util/wait.h"
 
-#include "common/util/log_style.h"
+#include "common/util/log.h"
 #include "common/util/sanitize.h"
 
 #include <poll.h>

@@ -11,12 +11,10 @@
  * Attributes that cannot change come from the cache; at worst the object was destroyed a moment
  * ago. Secret attributes are never cached for this purpose. Runs under the session's lock.
  */
-#include "module/api/attribute.h"
-
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
 #include "module/api/guard.h"
-#include "module/api/login.h"
+#include "module/api/shared.h"
 #include "module/core/fixed_object.h"
 #include "module/core/new_template.h"
 #include "module/core/remote.h"

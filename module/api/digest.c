@@ -3,10 +3,8 @@
  * Message digesting functions (PKCS#11 v3.2 5.12). Digests are computed in the module, under the
  * session's lock.
  */
-#include "module/api/digest.h"
-
-#include "module/api/attribute.h"
 #include "module/api/guard.h"
+#include "module/api/shared.h"
 #include "module/core/local.h"
 #include "module/core/operation_init.h"
 

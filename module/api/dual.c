@@ -4,8 +4,8 @@
  * active operations. The cipher runs first. After a size query or an error, the other operation
  * receives no data. Runs under the session's lock.
  */
-#include "module/api/digest.h"
 #include "module/api/guard.h"
+#include "module/api/shared.h"
 #include "module/core/cipher.h"
 
 static CK_RV feed(struct km_operation *op, const CK_BYTE *data, CK_ULONG len)

@@ -8,7 +8,7 @@
 
 #include "common/util/array.h"
 #include "module/api/guard.h"
-#include "module/api/slot.h"
+#include "module/api/shared.h"
 #include "module/api/text.h"
 
 #include <stdlib.h>

@@ -1,15 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * C_Login and C_Logout (PKCS#11 v2.40 5.6). A login yields one ticket per token, which all
- * sessions of the application share and which is dropped when the last of them closes. A
- * context-specific login instead keeps the PIN until the one operation that it permits. Runs
- * under the session's lock.
+ * The functions that take a PIN, and C_Logout (PKCS#11 v2.40 5.5, 5.6). A login yields one ticket
+ * per token, which all sessions of the application share and which is dropped when the last of them
+ * closes. A context-specific login instead keeps the PIN until the one operation that it permits.
+ * No other PIN is kept after its request. All but C_InitToken run under the session's lock.
  */
-#include "module/api/login.h"
-
 #include "module/api/guard.h"
+#include "module/api/shared.h"
+#include "module/api/text.h"
+#include "module/core/remote.h"
 #include "module/core/token_list.h"
 #include "common/wire/message.h"
+
+/* The longest PIN, in bytes, that the module sends. The servers' limit is lower. */
+#define PIN_SENT_MAX 4096
 
 /* How often a request is sent if the PIN keeps being changed by another application. */
 #define GENERATION_ATTEMPTS_MAX 3
@@ -20,9 +24,13 @@ CK_USER_TYPE km_login_user(const struct km_token_entry *token)
     return km_token_entry_user(token);
 }
 
-CK_RV km_login_send(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Request *request,
-                    uint64_t *generation, enum km_remote_kind kind, Kmw__Reply__ResultCase expected,
-                    Kmw__Reply **ret)
+/* Sends a request that contains a PIN of `user`. `generation` points into the request and is set
+ * to the PIN's last known generation, so that a delayed duplicate cannot count as a failed
+ * attempt against a newer PIN. If the PIN has been changed, the token information is refreshed
+ * and the request is sent again. Ownership and errors: as km_remote_call. */
+static CK_RV send_with_pin(struct km_token_entry *token, CK_USER_TYPE user, Kmw__Request *request,
+                           uint64_t *generation, enum km_remote_kind kind,
+                           Kmw__Reply__ResultCase expected, Kmw__Reply **ret)
 {
     CK_RV rv = CKR_PIN_EXPIRED;
 
@@ -50,14 +58,16 @@ static CK_RV send_login(struct km_token_entry *token, CK_USER_TYPE user, const C
 
     op.user_type = user;
     op.pin = km_bytes(pin, pin_len);
-    CK_RV rv = km_login_send(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
+    CK_RV rv = send_with_pin(token, user, &request, &op.generation, KM_REMOTE_NO_TICKET,
                              KMW__REPLY__RESULT_LOGIN, ret);
     *ret_generation = op.generation;
     return rv;
 }
 
-CK_RV km_login_again(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
-                     CK_ULONG pin_len)
+/* Logs in and replaces the current ticket. If the login fails, the token is logged out. Errors:
+ * those of C_Login. */
+static CK_RV log_in_again(struct km_token_entry *token, CK_USER_TYPE user, const CK_UTF8CHAR *pin,
+                          CK_ULONG pin_len)
 {
     KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
     uint64_t generation;
@@ -150,7 +160,7 @@ CK_RV C_Login(CK_SESSION_HANDLE hSession, CK_USER_TYPE userType, CK_UTF8CHAR_PTR
     }
 
     KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
-    KM_REQUIRE(ulPinLen <= KM_PIN_SENT_MAX, CKR_PIN_INCORRECT);
+    KM_REQUIRE(ulPinLen <= PIN_SENT_MAX, CKR_PIN_INCORRECT);
     if (userType == CKU_CONTEXT_SPECIFIC)
         return log_in_context_specific(session, pPin, ulPinLen);
 
@@ -178,5 +188,98 @@ CK_RV C_Logout(CK_SESSION_HANDLE hSession)
     KM_REQUIRE(km_token_entry_user(session->token) != KM_USER_NONE, CKR_USER_NOT_LOGGED_IN);
     km_login_drop(session->token);
     km_object_entry_drop_all(session->token, true /* only_private */);
+    return CKR_OK;
+}
+
+/* --- setting PINs --- */
+
+CK_RV C_InitToken(CK_SLOT_ID slotID, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen,
+                  CK_UTF8CHAR_PTR pLabel)
+{
+    Kmw__TokenInit op = KMW__TOKEN_INIT__INIT;
+    Kmw__Request request = km_request_of(&op.base);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
+    struct km_token_entry *token = NULL;
+    char label[sizeof((CK_TOKEN_INFO){0}.label) + 1];
+
+    KM_ENTER();
+    KM_REQUIRE(pLabel && pPin, CKR_ARGUMENTS_BAD);
+    KM_REQUIRE(ulPinLen <= PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
+    KM_TRY(km_tokens_get(slotID, &token));
+    km_module_lock();
+    bool has_sessions = token->n_sessions > 0;
+    km_module_unlock();
+    KM_REQUIRE(!has_sessions, CKR_SESSION_EXISTS);
+
+    km_text_trim(label, pLabel, sizeof(label) - 1);
+    op.slot = slotID;
+    op.so_pin = km_bytes(pPin, ulPinLen);
+    op.label = label;
+    KM_TRY(km_remote_call(token->is_free ? NULL : token, &request, KM_REMOTE_CHANGE,
+                          KMW__REPLY__RESULT_TOKEN_INIT, &reply));
+
+    KM_MODULE_LOCK_GUARD();
+    km_object_entry_drop_all(token, false /* only_private */);
+    return CKR_OK;
+}
+
+CK_RV C_InitPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pPin, CK_ULONG ulPinLen)
+{
+    KM_SESSION(session, hSession);
+    Kmw__PinInit op = KMW__PIN_INIT__INIT;
+    Kmw__Request request = km_request_of(&op.base);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
+
+    KM_REQUIRE(pPin, CKR_ARGUMENTS_BAD);
+    KM_REQUIRE(km_login_user(session->token) == CKU_SO, CKR_USER_NOT_LOGGED_IN);
+    KM_REQUIRE(ulPinLen <= PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
+    op.pin = km_bytes(pPin, ulPinLen);
+    return km_remote_call(session->token, &request, KM_REMOTE_CHANGE, KMW__REPLY__RESULT_DONE,
+                          &reply);
+}
+
+/* Changing a PIN invalidates its tickets, so the login continues with a new ticket. If none can
+ * be obtained, the application is logged out; C_SetPIN still succeeds, because the PIN has
+ * changed. */
+static void stay_logged_in(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__Reply *reply,
+                           const CK_UTF8CHAR *pin, CK_ULONG pin_len)
+{
+    CK_RV rv = CKR_OK;
+
+    if (user == KM_USER_NONE)
+        return;
+    if (reply->result_case == KMW__REPLY__RESULT_LOGIN) {
+        km_module_lock();
+        rv = km_login_set(token, user, reply->login);
+        km_module_unlock();
+    } else {
+        rv = log_in_again(token, user, pin, pin_len);
+    }
+
+    if (rv != CKR_OK)
+        km_log(KM_LOG_WARN,
+               "the PIN was changed, but logging in with it failed with %s; call C_Login again",
+               KM_RV_NAME(rv));
+}
+
+CK_RV C_SetPIN(CK_SESSION_HANDLE hSession, CK_UTF8CHAR_PTR pOldPin, CK_ULONG ulOldLen,
+               CK_UTF8CHAR_PTR pNewPin, CK_ULONG ulNewLen)
+{
+    KM_SESSION(session, hSession);
+    CK_USER_TYPE user = km_login_user(session->token);
+    Kmw__PinSet op = KMW__PIN_SET__INIT;
+    Kmw__Request request = km_request_of(&op.base);
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
+
+    KM_REQUIRE(session->flags & CKF_RW_SESSION, CKR_SESSION_READ_ONLY);
+    KM_REQUIRE(pOldPin && pNewPin, CKR_ARGUMENTS_BAD);
+    KM_REQUIRE(ulOldLen <= PIN_SENT_MAX, CKR_PIN_INCORRECT);
+    KM_REQUIRE(ulNewLen <= PIN_SENT_MAX, CKR_PIN_LEN_RANGE);
+    op.user_type = user == CKU_SO ? CKU_SO : CKU_USER;
+    op.old_pin = km_bytes(pOldPin, ulOldLen);
+    op.new_pin = km_bytes(pNewPin, ulNewLen);
+    KM_TRY(send_with_pin(session->token, op.user_type, &request, &op.generation, KM_REMOTE_CHANGE,
+                         KMW__REPLY__RESULT__NOT_SET, &reply));
+    stay_logged_in(session->token, user, reply, pNewPin, ulNewLen);
     return CKR_OK;
 }

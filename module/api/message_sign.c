@@ -5,7 +5,7 @@
  * message but not the operation. Runs under the session's lock.
  */
 #include "module/api/guard.h"
-#include "module/api/sign.h"
+#include "module/api/shared.h"
 #include "module/core/operation_init.h"
 
 /* Checks that there is no parameter, and that a message is in progress exactly if `wants_begun`. */

@@ -7,7 +7,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "module/api/guard.h"
-#include "module/api/login.h"
+#include "module/api/shared.h"
 #include "module/core/fixed_object.h"
 #include "module/core/new_template.h"
 #include "module/core/remote.h"

@@ -5,9 +5,8 @@
  * message. The key determines the signature's length, so the buffer is checked before a request
  * is sent. Runs under the session's lock.
  */
-#include "module/api/sign.h"
-
 #include "module/api/guard.h"
+#include "module/api/shared.h"
 #include "module/core/local.h"
 #include "module/core/operation_init.h"
 #include "module/core/remote.h"

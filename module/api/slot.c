@@ -3,10 +3,9 @@
  * Slot, token and mechanism information (PKCS#11 v2.40 5.5), from the latest list of tokens. The
  * servers assign slot ids, so a token has the same id in every process and keeps it. Any thread.
  */
-#include "module/api/slot.h"
-
 #include "common/pkcs11/mech.h"
 #include "module/api/guard.h"
+#include "module/api/shared.h"
 #include "module/api/text.h"
 #include "module/core/supported_mechanisms.h"
 #include "module/core/token_list.h"

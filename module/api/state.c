@@ -11,8 +11,8 @@
  * to hashing a different message. Runs under the session's lock.
  */
 #include "common/pkcs11/attr.h"
-#include "module/api/digest.h"
 #include "module/api/guard.h"
+#include "module/api/shared.h"
 #include "module/core/local.h"
 #include "module/core/operation_init.h"
 

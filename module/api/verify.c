@@ -6,7 +6,7 @@
  * session's lock.
  */
 #include "module/api/guard.h"
-#include "module/api/sign.h"
+#include "module/api/shared.h"
 #include "module/core/local.h"
 #include "module/core/operation_init.h"
 #include "module/core/remote.h"
