@@ -127,11 +127,6 @@ struct km_tls *km_client_tls(struct km_client *client)
     return km_pool_tls(client->pool);
 }
 
-uint64_t km_client_index(const struct km_client *client)
-{
-    return atomic_load_explicit(&client->index, memory_order_relaxed);
-}
-
 /* Returns the timeout of one attempt. By default it is at most half of the call's timeout, which
  * leaves time for another server, plus the transfer time for `len` bytes. A nonzero `wanted_ms`
  * overrides that. */
@@ -415,7 +410,7 @@ static uint64_t min_index_of(const struct km_client *client, const Kmw__Request 
     if (request->op_case == KMW__REQUEST__OP_LOGIN)
         return client->own_index;
 
-    return km_client_index(client);
+    return atomic_load_explicit(&client->index, memory_order_relaxed);
 }
 
 /* Connects `call` to the client, and packs the request. Once the call has been sent, it needs

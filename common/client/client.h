@@ -136,7 +136,4 @@ void km_client_check_servers(struct km_client *client, bool may_give_up);
 /* Returns a new reference to the client's certificates (km_tls_unref), or NULL if out of memory. */
 struct km_tls *km_client_tls(struct km_client *client);
 
-/* Returns the highest log index that any reply has reported. */
-uint64_t km_client_index(const struct km_client *client);
-
 #endif

@@ -8,6 +8,7 @@
  */
 #include "common/wire/message.h"
 
+#include "common/util/bytes.h"
 #include "common/util/try.h"
 
 #include <assert.h>
@@ -19,12 +20,7 @@
 
 #define DECLARED_FIELDS_MAX 128 /* in one message type of our .proto files */
 
-struct reader {
-    const uint8_t *data;
-    size_t len;
-};
-
-static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
+static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, struct km_reader in,
                                  unsigned depth, unsigned *n_fields, struct km_error *error);
 
 static enum km_err malformed(struct km_error *error)
@@ -32,25 +28,14 @@ static enum km_err malformed(struct km_error *error)
     return km_fail(error, KM_ERR_PROTO, "the message is not valid protobuf");
 }
 
-static bool read_bytes(struct reader *in, uint64_t len, struct reader *ret)
-{
-    if (len > in->len)
-        return false;
-
-    *ret = (struct reader){in->data, (size_t)len};
-    in->data += len;
-    in->len -= (size_t)len;
-    return true;
-}
-
-static bool read_varint(struct reader *in, uint64_t *ret)
+static bool read_varint(struct km_reader *in, uint64_t *ret)
 {
     uint64_t value = 0;
-    struct reader byte;
+    const uint8_t *byte;
 
-    for (unsigned shift = 0; shift < 64 && read_bytes(in, 1, &byte); shift += 7) {
-        value |= (uint64_t)(*byte.data & 0x7f) << shift;
-        if (*byte.data < 0x80) {
+    for (unsigned shift = 0; shift < 64 && (byte = km_get(in, 1)); shift += 7) {
+        value |= (uint64_t)(*byte & 0x7f) << shift;
+        if (*byte < 0x80) {
             *ret = value;
             return true;
         }
@@ -60,8 +45,8 @@ static bool read_varint(struct reader *in, uint64_t *ret)
 }
 
 /* Reads one value: a varint into `ret_number`, anything else into `ret_bytes`. */
-static bool read_value(struct reader *in, unsigned wire_type, uint64_t *ret_number,
-                       struct reader *ret_bytes)
+static bool read_value(struct km_reader *in, unsigned wire_type, uint64_t *ret_number,
+                       struct km_reader *ret_bytes)
 {
     uint64_t len;
 
@@ -69,7 +54,10 @@ static bool read_value(struct reader *in, unsigned wire_type, uint64_t *ret_numb
     case PROTOBUF_C_WIRE_TYPE_VARINT:
         return read_varint(in, ret_number);
     case PROTOBUF_C_WIRE_TYPE_LENGTH_PREFIXED:
-        return read_varint(in, &len) && read_bytes(in, len, ret_bytes);
+        if (!read_varint(in, &len) || len > in->len)
+            return false;
+        *ret_bytes = (struct km_reader){.data = km_get(in, (size_t)len), .len = (size_t)len};
+        return true;
     default: /* no request has fixed-width numbers or groups */
         return false;
     }
@@ -116,7 +104,7 @@ static enum km_err check_number(const ProtobufCFieldDescriptor *field, uint64_t 
     return KM_OK;
 }
 
-static enum km_err check_packed_numbers(const ProtobufCFieldDescriptor *field, struct reader in,
+static enum km_err check_packed_numbers(const ProtobufCFieldDescriptor *field, struct km_reader in,
                                         unsigned *n_fields, struct km_error *error)
 {
     uint64_t number;
@@ -135,7 +123,7 @@ static enum km_err check_packed_numbers(const ProtobufCFieldDescriptor *field, s
     return KM_OK;
 }
 
-static enum km_err check_bytes(const ProtobufCFieldDescriptor *field, struct reader bytes,
+static enum km_err check_bytes(const ProtobufCFieldDescriptor *field, struct km_reader bytes,
                                unsigned depth, unsigned *n_fields, struct km_error *error)
 {
     if (is_number(field))
@@ -148,7 +136,7 @@ static enum km_err check_bytes(const ProtobufCFieldDescriptor *field, struct rea
     return KM_OK;
 }
 
-static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, struct reader in,
+static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, struct km_reader in,
                                  unsigned depth, unsigned *n_fields, struct km_error *error)
 {
     bool is_present[DECLARED_FIELDS_MAX] = {false};
@@ -161,7 +149,7 @@ static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, s
     while (in.len > 0) {
         uint64_t tag;
         uint64_t number = 0;
-        struct reader bytes = {NULL, 0};
+        struct km_reader bytes = {0};
 
         if (!read_varint(&in, &tag) || tag > UINT32_MAX)
             return malformed(error);
@@ -198,7 +186,8 @@ enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const
 {
     unsigned n_fields = 0;
 
-    return check_message(descriptor, (struct reader){data, len}, 1 /* depth */, &n_fields, error);
+    return check_message(descriptor, (struct km_reader){.data = data, .len = len}, 1 /* depth */,
+                         &n_fields, error);
 }
 
 void *km_message_decode(const ProtobufCMessageDescriptor *descriptor, ProtobufCAllocator *allocator,

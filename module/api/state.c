@@ -11,16 +11,16 @@
  * to hashing a different message. Runs under the session's lock.
  */
 #include "common/pkcs11/attr.h"
+#include "common/util/sha256.h"
 #include "module/api/guard.h"
 #include "module/api/shared.h"
-#include "module/core/local.h"
 #include "module/core/operation_init.h"
 
 #define MAGIC "KMD1"
 #define MAGIC_LEN 4
 #define TOKEN_ID_AT (MAGIC_LEN + sizeof(uint64_t))
 #define HEADER_LEN (TOKEN_ID_AT + KM_ID_LEN)
-#define SUM_LEN 32
+#define SUM_LEN KM_SHA256_LEN
 
 static CK_RV check_saveable(const struct km_session *session)
 {
@@ -38,14 +38,14 @@ static CK_RV save(const struct km_session *session, const struct km_operation *o
                   struct km_buffer *ret)
 {
     uint8_t type[8];
-    uint8_t sum[EVP_MAX_MD_SIZE];
+    uint8_t sum[SUM_LEN];
 
     km_attr_put_u64(type, op->mech->type);
     KM_TRY(km_buffer_add(ret, MAGIC, MAGIC_LEN, SIZE_MAX));
     KM_TRY(km_buffer_add(ret, type, sizeof(type), SIZE_MAX));
     KM_TRY(km_buffer_add(ret, session->token->id, KM_ID_LEN, SIZE_MAX));
     KM_TRY(km_buffer_add(ret, op->text.data, op->text.len, SIZE_MAX));
-    KM_TRY(km_local_hash("SHA256", ret->data, ret->len, sum));
+    km_sha256(ret->data, ret->len, sum);
     return km_buffer_add(ret, sum, SUM_LEN, SIZE_MAX);
 }
 
@@ -67,11 +67,11 @@ CK_RV C_GetOperationState(CK_SESSION_HANDLE hSession, CK_BYTE_PTR pOperationStat
 
 static CK_RV check_state(const struct km_session *session, const CK_BYTE *state, CK_ULONG len)
 {
-    uint8_t sum[EVP_MAX_MD_SIZE];
+    uint8_t sum[SUM_LEN];
 
     KM_REQUIRE(len >= HEADER_LEN + SUM_LEN && len <= HEADER_LEN + KM_DIGEST_STATE_MAX + SUM_LEN,
                CKR_SAVED_STATE_INVALID);
-    KM_TRY(km_local_hash("SHA256", state, len - SUM_LEN, sum));
+    km_sha256(state, len - SUM_LEN, sum);
     KM_REQUIRE(memcmp(state + len - SUM_LEN, sum, SUM_LEN) == 0, CKR_SAVED_STATE_INVALID);
     KM_REQUIRE(memcmp(state, MAGIC, MAGIC_LEN) == 0, CKR_SAVED_STATE_INVALID);
     KM_REQUIRE(memcmp(state + TOKEN_ID_AT, session->token->id, KM_ID_LEN) == 0,

@@ -85,11 +85,6 @@ CK_RV km_local_digest(const char *md, EVP_MD_CTX **ret)
     return CKR_OK;
 }
 
-CK_RV km_local_hash(const char *md, const uint8_t *data, size_t len, uint8_t *ret)
-{
-    return EVP_Digest(data, len, ret, NULL, find_md(md), NULL) == 1 ? CKR_OK : CKR_FUNCTION_FAILED;
-}
-
 size_t km_local_digest_len(const char *md)
 {
     return (size_t)EVP_MD_get_size(find_md(md));

@@ -27,10 +27,6 @@ const struct km_symmetric *km_local_symmetric(void);
  * EVP_MD_CTX_free. Errors: CKR_HOST_MEMORY, CKR_FUNCTION_FAILED. */
 CK_RV km_local_digest(const char *md, EVP_MD_CTX **ret);
 
-/* Writes the digest of `data` to `ret`, which has EVP_MAX_MD_SIZE bytes. Errors:
- * CKR_FUNCTION_FAILED. */
-CK_RV km_local_hash(const char *md, const uint8_t *data, size_t len, uint8_t *ret);
-
 /* Returns the length in bytes of the digest `md`. */
 size_t km_local_digest_len(const char *md);
 

@@ -637,7 +637,7 @@ static int child_calls(struct km_client *client)
         return 1;
     if (n_sockets() != before) /* one inherited socket closed, one new socket opened */
         return 2;
-    if (km_client_index(client) != 42)
+    if (client->index != 42)
         return 3;
 
     return 0;

@@ -8,6 +8,7 @@
 #include <stdint.h>
 #include <cmocka.h>
 
+#include "common/client/client_private.h"
 #include "server/net/listener.h"
 #include "tests/unit/net_fixture.h"
 #include "tests/unit/manual_clock.h"
@@ -41,7 +42,7 @@ static void a_request_is_answered_with_the_callers_identity(void **state)
     struct km_client *client = net_client("app", &server, 1);
     assert_int_equal(net_random(client, 32), KM_OK);
     net_assert_identity(&server, "spiffe://c1/client/app");
-    assert_int_equal(km_client_index(client), server.index);
+    assert_int_equal(client->index, server.index);
 
     struct km_client_listener_counts counts;
     km_client_listener_counts(server.listener, &counts);
