@@ -169,7 +169,7 @@ enum km_err km_store_check(const struct km_store *store, const uint8_t *data, si
  *
  * A command that is refused still counts as applied: the function returns KM_OK, and the
  * result's `rv` gives the cause.
- *   CKR_PIN_INCORRECT, CKR_PIN_LOCKED  a failed PinAttempt; `failed` has the count
+ *   CKR_PIN_INCORRECT, CKR_PIN_LOCKED  a failed PinAttempt
  *   CKR_FUNCTION_REJECTED              conflict: the instance, generation, version or id changed
  *   CKR_SLOT_ID_INVALID                another token took the free slot
  *   CKR_TOKEN_NOT_PRESENT              the token does not exist

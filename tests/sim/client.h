@@ -86,7 +86,6 @@ struct attempt {
     uint64_t index;
     uint64_t version;
     uint64_t policy_version; /* by which the server decided */
-    uint64_t failed;
     bool was_retried;
     bool is_found;
 };

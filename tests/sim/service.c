@@ -18,7 +18,6 @@ static void take_result(struct attempt *a, const Kml__Result *result)
 {
     a->rv = result->rv;
     a->session = result->session;
-    a->failed = result->failed;
 }
 
 static void on_proposed(void *arg, enum km_err err, uint64_t index, const Kml__Result *result)

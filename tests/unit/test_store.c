@@ -241,10 +241,9 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     rv_of(pin_change(f, 1, CKU_USER, 1, 0));
 
     Kml__Result *result = pin_attempt(f, 1, BOB, 1, false, 1);
-    assert_int_equal(result->failed, 1);
     assert_int_equal(rv_of(result), CKR_PIN_INCORRECT);
+    assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 1);
     result = pin_attempt(f, 1, BOB, 1, false, 1); /* the reply was lost */
-    assert_int_equal(result->failed, 1);
     assert_int_equal(rv_of(result), CKR_PIN_INCORRECT);
     assert_int_equal(km_store_pin_failed(f->store, id_of(1), CKU_USER, BOB, last), 1);
     assert_memory_equal(last, id_of(1), 16);
@@ -254,7 +253,6 @@ static void failed_attempts_count_once_each_and_lock(void **state)
     for (uint64_t i = 2; i < KM_PIN_TRIES; i++)
         assert_int_equal(rv_of(pin_attempt(f, 1, BOB, i, false, 1)), CKR_PIN_INCORRECT);
     result = pin_attempt(f, 1, BOB, KM_PIN_TRIES, false, 1);
-    assert_int_equal(result->failed, KM_PIN_TRIES);
     assert_int_equal(rv_of(result), CKR_PIN_LOCKED);
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 99, true, 1)), CKR_PIN_LOCKED);
     assert_int_equal(rv_of(pin_attempt(f, 1, BOB, 98, false, 1)), CKR_PIN_LOCKED);
@@ -287,7 +285,6 @@ static void a_delayed_retry_of_a_failed_attempt_counts_once(void **state)
         rv_of(pin_attempt(f, 1, BOB, i, false, 1));
 
     Kml__Result *result = pin_attempt(f, 1, BOB, 3, false, 1); /* the reply was lost */
-    assert_int_equal(result->failed, 3);
     assert_int_equal(rv_of(result), CKR_PIN_INCORRECT);
     assert_int_equal(km_store_pin_counted(f->store, id_of(1), CKU_USER, BOB, id_of(3)), 3);
     assert_int_equal(

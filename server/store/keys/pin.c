@@ -202,9 +202,9 @@ bool km_apply_token_unlock(struct km_state *state, const Kml__TokenUnlock *body,
     return true;
 }
 
-static bool attempt_failed(struct km_outcome *ret)
+static bool attempt_failed(uint32_t n_failed, struct km_outcome *ret)
 {
-    if (ret->failed >= KM_PIN_TRIES)
+    if (n_failed >= KM_PIN_TRIES)
         return km_refuse(ret, CKR_PIN_LOCKED,
                          "PIN locked for this identity after too many failed attempts");
     return km_refuse(ret, CKR_PIN_INCORRECT, "PIN incorrect");
@@ -224,21 +224,19 @@ bool km_apply_pin_attempt(struct km_state *state, const Kml__PinAttempt *body,
     const struct attempts_key key = key_of(token->token.id, body->user_type, body->identity);
     const Kml__Attempts *old = find_attempts(state, key);
 
-    ret->failed = position_of(old, body->attempt.data);
-    if (ret->failed > 0 && !body->is_good)
-        return attempt_failed(ret); /* a retry gets the original result */
+    const uint32_t position = position_of(old, body->attempt.data);
+    if (position > 0 && !body->is_good)
+        return attempt_failed(position, ret); /* a retry gets the original result */
 
-    ret->failed = count_of(old);
-    if (ret->failed >= KM_PIN_TRIES) /* once locked, even the correct PIN fails */
-        return attempt_failed(ret);
+    const uint32_t n_failed = count_of(old);
+    if (n_failed >= KM_PIN_TRIES) /* once locked, even the correct PIN fails */
+        return attempt_failed(n_failed, ret);
     if (!body->is_good) {
         add_attempt(state, key, old, body->attempt.data);
         km_token_note_change(state, token);
-        ret->failed++;
-        return attempt_failed(ret);
+        return attempt_failed(n_failed + 1, ret);
     }
 
-    ret->failed = 0;
     if (old) {
         remove_attempts(state, key);
         km_token_note_change(state, token);

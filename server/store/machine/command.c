@@ -143,7 +143,6 @@ static Kml__Result *result_new(const struct km_outcome *outcome)
     kml__result__init(result);
     result->rv = outcome->error.rv;
     result->session = outcome->session;
-    result->failed = outcome->failed;
     result->is_name_taken = outcome->is_name_taken;
     result->cause_len = outcome->error.cause_len;
     if (outcome->error.reason[0] != '\0')

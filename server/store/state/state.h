@@ -91,7 +91,6 @@ struct km_outcome {
     uint8_t ids[KM_OBJECTS_PER_COMMAND][KM_ID_LEN];
     size_t n_ids;
     uint64_t session;
-    uint32_t failed;
     bool is_name_taken;
     ProtobufCBinaryData session_half; /* borrowed from the command */
     struct km_trial *trial;           /* if set, the handler returns before it changes anything */
