@@ -64,15 +64,15 @@ bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech)
 
 /* --- names --- */
 
-size_t km_native_label(const char *cluster, const Kml__CreationMark *mark,
-                       char ret[KM_NATIVE_LABEL_SIZE])
+const char *km_native_label(const char *cluster, const Kml__CreationMark *mark,
+                            char ret[KM_NATIVE_LABEL_SIZE])
 {
-    if (!mark)
-        return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key", cluster);
-
-    return (size_t)snprintf(ret, KM_NATIVE_LABEL_SIZE,
-                            "keymoot %s key %016" PRIx64 " %" PRIu64 " %" PRIu64, cluster,
-                            mark->history, mark->index, mark->time_s);
+    if (mark)
+        snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key %016" PRIx64 " %" PRIu64 " %" PRIu64,
+                 cluster, mark->history, mark->index, mark->time_s);
+    else
+        snprintf(ret, KM_NATIVE_LABEL_SIZE, "keymoot %s key", cluster);
+    return ret;
 }
 
 static void copy_text(const ProtobufCBinaryData *bytes, char ret[KM_NATIVE_LABEL_SIZE])

@@ -22,9 +22,9 @@ enum km_creator {
     KM_CREATOR_NATIVE,    /* this cluster in native mode; CKA_ID is the object id */
 };
 
-/* Writes the CKA_LABEL of a native key and returns its length. `mark` may be NULL. */
-size_t km_native_label(const char *cluster, const Kml__CreationMark *mark,
-                       char ret[KM_NATIVE_LABEL_SIZE]);
+/* Writes the CKA_LABEL of a native key, and returns `ret`. `mark` may be NULL. */
+const char *km_native_label(const char *cluster, const Kml__CreationMark *mark,
+                            char ret[KM_NATIVE_LABEL_SIZE]);
 
 /* Classifies an object by its names. `ret_mark` (may be NULL) gets a native key's mark, or zeros.
  */

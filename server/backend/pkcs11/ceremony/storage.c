@@ -38,13 +38,11 @@ static CK_RV generate(struct job *job, CK_OBJECT_HANDLE *ret)
     const struct km_hsm_conf *conf = job->library.conf;
     struct km_attrs attrs = job->name;
     uint64_t unique;
-    char id[112];
 
     if (RAND_bytes((uint8_t *)&unique, sizeof(unique)) != 1)
         return CKR_FUNCTION_FAILED;
 
-    snprintf(id, sizeof(id), "keymoot:%s:storage:%016" PRIx64, conf->cluster, unique);
-    km_attrs_bytes(&attrs, CKA_ID, id, strlen(id));
+    km_attrs_text(&attrs, CKA_ID, "keymoot:%s:storage:%016" PRIx64, conf->cluster, unique);
     km_attrs_bool(&attrs, CKA_TOKEN, true);
     km_attrs_bool(&attrs, CKA_PRIVATE, true);
     km_attrs_bool(&attrs, CKA_SENSITIVE, true);
@@ -167,13 +165,10 @@ enum km_err km_hsm_crypt_storage_key(const struct km_hsm_conf *conf, bool decryp
                                      const struct km_secret *input, struct km_secret *output,
                                      struct km_error *error)
 {
-    static const CK_OBJECT_CLASS class = CKO_PRIVATE_KEY;
     KM_CLEANUP(job_fini) struct job job = {0};
-    char label[96];
 
-    snprintf(label, sizeof(label), "keymoot %s storage", conf->cluster);
-    km_attrs_ulong(&job.name, CKA_CLASS, &class);
-    km_attrs_bytes(&job.name, CKA_LABEL, label, strlen(label));
+    km_attrs_ulong(&job.name, CKA_CLASS, CKO_PRIVATE_KEY);
+    km_attrs_text(&job.name, CKA_LABEL, "keymoot %s storage", conf->cluster);
 
     KM_TRY(km_ceremony_connect(conf, &job.library, error));
     enum km_err err = km_library_login(&job.library, CKU_USER, conf->pin, error);

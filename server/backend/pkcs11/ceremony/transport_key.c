@@ -18,28 +18,15 @@
 
 #define FOUND_MAX 256
 
-struct template_storage {
-    enum km_transport_use use;
-    char label[160];
-    char id[112];
-    CK_OBJECT_CLASS class;
-    CK_KEY_TYPE type;
-    CK_ULONG bits;
-    CK_ULONG unwraps;
-    CK_ATTRIBUTE unwrap[2];
-};
-
-static void add_label(const struct km_hsm_conf *conf, struct template_storage *storage,
+static void add_label(const struct km_hsm_conf *conf, enum km_transport_use use,
                       struct km_attrs *ret)
 {
-    int len = snprintf(storage->label, sizeof(storage->label), "keymoot %s %s", conf->cluster,
-                       storage->use == KM_TRANSPORT_JOIN ? "transport" : "rotation");
-
-    km_attrs_bytes(ret, CKA_LABEL, storage->label, (size_t)len);
+    km_attrs_text(ret, CKA_LABEL, "keymoot %s %s", conf->cluster,
+                  use == KM_TRANSPORT_JOIN ? "transport" : "rotation");
 }
 
 /* Adds the label and a unique id, because several transport keys can exist at once. */
-static bool name_transport(const struct km_hsm_conf *conf, struct template_storage *storage,
+static bool name_transport(const struct km_hsm_conf *conf, enum km_transport_use use,
                            struct km_attrs *ret)
 {
     uint64_t unique;
@@ -47,10 +34,8 @@ static bool name_transport(const struct km_hsm_conf *conf, struct template_stora
     if (RAND_bytes((uint8_t *)&unique, sizeof(unique)) != 1)
         return false;
 
-    int len = snprintf(storage->id, sizeof(storage->id), "keymoot:%s:transport:%016" PRIx64,
-                       conf->cluster, unique);
-    km_attrs_bytes(ret, CKA_ID, storage->id, (size_t)len);
-    add_label(conf, storage, ret);
+    km_attrs_text(ret, CKA_ID, "keymoot:%s:transport:%016" PRIx64, conf->cluster, unique);
+    add_label(conf, use, ret);
     return true;
 }
 
@@ -62,10 +47,8 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
     CK_MECHANISM mechanism = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
     struct km_attrs public = {.n = 0};
     struct km_attrs unwrap = {.n = 0};
-    struct template_storage storage = {
-        .use = use, .bits = KM_TRANSPORT_BITS, .unwraps = CKO_SECRET_KEY};
 
-    if (!name_transport(library->conf, &storage, &public))
+    if (!name_transport(library->conf, use, &public))
         return CKR_FUNCTION_FAILED;
     struct km_attrs private = public;
 
@@ -73,7 +56,7 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
     km_attrs_bool(&public, CKA_WRAP, false);
     km_attrs_bool(&public, CKA_ENCRYPT, false);
     km_attrs_bool(&public, CKA_VERIFY, false);
-    km_attrs_ulong(&public, CKA_MODULUS_BITS, &storage.bits);
+    km_attrs_ulong(&public, CKA_MODULUS_BITS, KM_TRANSPORT_BITS);
     km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, KM_TRANSPORT_EXPONENT, KM_TRANSPORT_EXPONENT_LEN);
 
     km_attrs_bool(&private, CKA_TOKEN, true);
@@ -86,10 +69,9 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
     km_attrs_bool(&private, CKA_SIGN_RECOVER, false);
     km_attrs_bool(&private, CKA_DERIVE, false);
 
-    km_attrs_ulong(&unwrap, CKA_CLASS, &storage.unwraps);
+    km_attrs_ulong(&unwrap, CKA_CLASS, CKO_SECRET_KEY);
     km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
-    memcpy(storage.unwrap, unwrap.list, sizeof(storage.unwrap));
-    km_attrs_bytes(&private, CKA_UNWRAP_TEMPLATE, storage.unwrap, sizeof(storage.unwrap));
+    km_attrs_nest(&private, CKA_UNWRAP_TEMPLATE, &unwrap);
 
     return km_library_generate_pair(library, session, &mechanism, public, private, ret_public,
                                     ret_private);
@@ -113,11 +95,10 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
                       enum km_transport_use use, CK_OBJECT_CLASS class,
                       CK_OBJECT_HANDLE ret[FOUND_MAX], CK_ULONG *ret_n)
 {
-    struct template_storage storage = {.use = use, .class = class};
     struct km_attrs attrs = {.n = 0};
 
-    add_label(library->conf, &storage, &attrs);
-    km_attrs_ulong(&attrs, CKA_CLASS, &storage.class);
+    add_label(library->conf, use, &attrs);
+    km_attrs_ulong(&attrs, CKA_CLASS, class);
     return km_object_find(library, session, attrs.list, attrs.n, ret, FOUND_MAX, ret_n);
 }
 
@@ -126,15 +107,14 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
 static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session,
                            const Kmh__TransportKey *key, CK_OBJECT_HANDLE *ret)
 {
-    struct template_storage storage = {.class = CKO_PUBLIC_KEY, .type = CKK_RSA};
     bool is_trusted = library->conf->quirks.has_trusted;
     struct km_attrs attrs = {.n = 0};
 
-    if (!name_transport(library->conf, &storage, &attrs))
+    if (!name_transport(library->conf, KM_TRANSPORT_JOIN, &attrs))
         return CKR_FUNCTION_FAILED;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &storage.class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &storage.type);
+    km_attrs_ulong(&attrs, CKA_CLASS, CKO_PUBLIC_KEY);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, CKK_RSA);
     km_attrs_bytes(&attrs, CKA_MODULUS, key->modulus.data, key->modulus.len);
     km_attrs_bytes(&attrs, CKA_PUBLIC_EXPONENT, key->exponent.data, key->exponent.len);
     km_attrs_bool(&attrs, CKA_TOKEN, is_trusted);
@@ -314,12 +294,11 @@ CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
     CK_MECHANISM mechanism = agree_on_oaep(library, peer_hash, &param);
     struct km_wrapped_key input = {wrapped->data, wrapped->len, KM_KEYSET_KEY_LEN};
     struct km_attrs attrs = {.n = 0};
-    struct km_keyset_template_storage storage;
     CK_SESSION_HANDLE session;
 
     KM_TRY(km_library_session_take(library, &session));
 
-    km_keyset_template(library->conf, key->role, key->number, can_leave, &storage, &attrs);
+    km_keyset_template(library->conf, key->role, key->number, can_leave, &attrs);
     CK_RV rv = km_library_unwrap(library, session, &mechanism, private, input, attrs, &key->handle);
     km_library_session_release(library, session, rv);
     return rv;

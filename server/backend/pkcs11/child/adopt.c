@@ -84,14 +84,12 @@ struct search {
 static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryData *id,
                             const ProtobufCBinaryData *label, CK_OBJECT_HANDLE *ret)
 {
-    CK_OBJECT_CLASS class = search->metadata->class_;
-    CK_KEY_TYPE type = search->metadata->key_type;
     struct km_attrs attrs = {.n = 0};
     KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     size_t n;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+    km_attrs_ulong(&attrs, CKA_CLASS, search->metadata->class_);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, search->metadata->key_type);
     if (id)
         km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
     if (label)
@@ -230,12 +228,11 @@ static CK_RV new_metadata(CK_OBJECT_CLASS class, CK_ULONG type, Kml__Metadata **
 static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmObject *listed,
                                 EVP_PKEY *public_key, struct km_hsm_object *ret)
 {
-    static const CK_OBJECT_CLASS class = CKO_PUBLIC_KEY;
     struct km_attrs attrs = {.n = 0};
     KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     size_t n;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_CLASS, CKO_PUBLIC_KEY);
     km_attrs_bytes(&attrs, CKA_ID, listed->id.data, listed->id.len);
     KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &handles, &n));
 

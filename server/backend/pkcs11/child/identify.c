@@ -101,14 +101,12 @@ static const struct method {
 static CK_RV wrap_value(const struct km_hsm_object *key, CK_MECHANISM mechanism,
                         const uint8_t value[BLOCK_LEN], struct output *ret)
 {
-    static const CK_ULONG class = CKO_SECRET_KEY;
-    static const CK_ULONG type = CKK_AES;
     CK_FUNCTION_LIST *f = key->p11->library.f;
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE temporary;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+    km_attrs_ulong(&attrs, CKA_CLASS, CKO_SECRET_KEY);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, CKK_AES);
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);
     km_attrs_bytes(&attrs, CKA_VALUE, value, BLOCK_LEN);
@@ -397,9 +395,9 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
     KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
     size_t n;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_CLASS, class);
     if (class == CKO_PUBLIC_KEY)
-        km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+        km_attrs_ulong(&attrs, CKA_KEY_TYPE, type);
 
     KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &handles, &n));
 

@@ -68,20 +68,19 @@ static ProtobufCBinaryData ec_point_of(const Kml__Metadata *metadata)
 }
 
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
-                     enum km_key_disposition disposition, struct km_key_template_storage *storage,
-                     struct km_attrs *ret)
+                     enum km_key_disposition disposition, struct km_attrs *ret)
 {
+    CK_KEY_TYPE type = hsm_key_type(metadata->key_type);
+    char label[KM_NATIVE_LABEL_SIZE];
+
     ret->ec_point = ec_point_of(metadata);
-    storage->class = metadata->class_;
-    storage->key_type = hsm_key_type(metadata->key_type);
-    km_attrs_ulong(ret, CKA_CLASS, &storage->class);
-    km_attrs_ulong(ret, CKA_KEY_TYPE, &storage->key_type);
+    km_attrs_ulong(ret, CKA_CLASS, metadata->class_);
+    km_attrs_ulong(ret, CKA_KEY_TYPE, type);
     km_attrs_bool(ret, CKA_TOKEN, is_token);
     if (is_token) {
         ret->is_cloned = true;
         km_attrs_bytes(ret, CKA_ID, metadata->id.data, metadata->id.len);
-        km_attrs_bytes(ret, CKA_LABEL, storage->label,
-                       km_native_label(conf->cluster, metadata->mark, storage->label));
+        km_attrs_text(ret, CKA_LABEL, "%s", km_native_label(conf->cluster, metadata->mark, label));
     }
 
     km_attrs_bool(ret, CKA_PRIVATE,
@@ -91,7 +90,7 @@ void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metada
                   disposition != KM_DISPOSITION_KEEP ||
                       km_metadata_bool(metadata, CKA_EXTRACTABLE, false));
 
-    for (const CK_ATTRIBUTE_TYPE *use = uses_of(storage->key_type); *use != 0; use++)
+    for (const CK_ATTRIBUTE_TYPE *use = uses_of(type); *use != 0; use++)
         km_attrs_bool(ret, *use, permits(metadata, disposition, *use));
 }
 
@@ -121,12 +120,11 @@ CK_RV km_p11_unwrap_key(struct km_p11 *p11, CK_SESSION_HANDLE session, const str
                                  km_metadata_ulong(metadata, CKA_VALUE_LEN, 0)};
     enum km_keyset_role kek = km_record_kek(metadata);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage storage;
 
     if (for_rewrap)
         kek = km_record_rewrap_kek(metadata);
     km_key_template(p11->library.conf, metadata, false /* is_token */,
-                    for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &storage, &attrs);
+                    for_rewrap ? KM_DISPOSITION_WRAP : KM_DISPOSITION_KEEP, &attrs);
     return km_library_unwrap(&p11->library, session, &mechanism, set->keys[kek], key, attrs, ret);
 }
 
@@ -178,11 +176,10 @@ static CK_RV find_native(struct km_p11 *p11, CK_SESSION_HANDLE session,
                          const Kml__Metadata *metadata, const ProtobufCBinaryData *id,
                          CK_OBJECT_HANDLE *ret)
 {
-    CK_OBJECT_CLASS class = metadata->class_;
     struct km_attrs attrs = {.n = 0};
     CK_ULONG n = 0;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_CLASS, metadata->class_);
     km_attrs_bytes(&attrs, CKA_ID, id->data, id->len);
 
     km_p11_lock_objects(p11);

@@ -262,12 +262,11 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     struct km_attrs public_attrs = {.n = 0};
     struct km_attrs attrs = {.n = 0};
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
-    struct km_key_template_storage storage;
 
     /* CKA_TOKEN is left out, so the public key is a session object if the HSM supports those. */
     km_attrs_bool(&public_attrs, CKA_VERIFY, true);
     if (mech->key_type == CKK_RSA) {
-        km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
+        km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, bits);
         if (exponent)
             km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, exponent->value.data,
                            exponent->value.len);
@@ -276,7 +275,7 @@ static CK_RV generate_pair(struct km_p11 *p11, CK_SESSION_HANDLE session,
     }
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), new_key_disposition(p11),
-                    &storage, &attrs);
+                    &attrs);
 
     km_p11_lock_objects(p11);
     CK_RV rv = km_library_generate_pair(&p11->library, session, &mechanism, public_attrs, attrs,
@@ -296,13 +295,11 @@ static CK_RV generate_secret(struct km_p11 *p11, CK_SESSION_HANDLE session,
 {
     CK_MECHANISM mechanism = {
         mech->key_type == CKK_AES ? CKM_AES_KEY_GEN : CKM_GENERIC_SECRET_KEY_GEN, NULL, 0};
-    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, 0);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage storage;
 
     km_key_template(p11->library.conf, metadata, km_p11_is_native(p11), new_key_disposition(p11),
-                    &storage, &attrs);
-    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+                    &attrs);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, km_metadata_ulong(metadata, CKA_VALUE_LEN, 0));
 
     km_p11_lock_objects(p11);
     CK_RV rv = km_library_generate(&p11->library, session, &mechanism, attrs, ret);
@@ -433,10 +430,9 @@ static CK_RV create(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Me
 {
     const struct km_param_set *param_set = km_metadata_param_set(metadata);
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage storage;
     bool is_token = disposition == KM_DISPOSITION_KEEP;
 
-    km_key_template(p11->library.conf, metadata, is_token, disposition, &storage, &attrs);
+    km_key_template(p11->library.conf, metadata, is_token, disposition, &attrs);
     if (metadata->key_type == CKK_RSA) {
         add_from_metadata(metadata, CKA_MODULUS, &attrs);
         add_from_metadata(metadata, CKA_PUBLIC_EXPONENT, &attrs);

@@ -46,16 +46,13 @@ static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *
 static CK_RV derive_and_read(struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE base,
                              CK_MECHANISM *mechanism, struct km_secret *ret)
 {
-    static const CK_ULONG class = CKO_SECRET_KEY;
-    static const CK_ULONG type = CKK_GENERIC_SECRET;
     KM_CLEANUP(km_temporary_destroy) struct km_hsm_object key = {p11, session, KM_NO_OBJECT};
     CK_ATTRIBUTE value = {CKA_VALUE, ret->data, ret->len};
     struct km_attrs attrs = {.n = 0};
-    CK_ULONG len = ret->len;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
-    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    km_attrs_ulong(&attrs, CKA_CLASS, CKO_SECRET_KEY);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, CKK_GENERIC_SECRET);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, ret->len);
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_SENSITIVE, false);
     km_attrs_bool(&attrs, CKA_EXTRACTABLE, true);

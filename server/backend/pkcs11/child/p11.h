@@ -203,18 +203,10 @@ enum km_key_disposition {
 /* Returns the use by which keys of this type are tested: CKA_ENCRYPT or CKA_SIGN. */
 CK_ATTRIBUTE_TYPE km_key_test_use(const Kml__Metadata *metadata);
 
-/* Storage for the values of a template. */
-struct km_key_template_storage {
-    CK_ULONG class;
-    CK_ULONG key_type;
-    char label[KM_NATIVE_LABEL_SIZE];
-};
-
 /* Appends the attributes of the key that `metadata` describes to `ret`. The template points into
- * `storage` and `metadata`. A token object (native mode) gets the object id as its CKA_ID. */
+ * `metadata`. A token object (native mode) gets the object id as its CKA_ID. */
 void km_key_template(const struct km_hsm_conf *conf, const Kml__Metadata *metadata, bool is_token,
-                     enum km_key_disposition disposition, struct km_key_template_storage *storage,
-                     struct km_attrs *ret);
+                     enum km_key_disposition disposition, struct km_attrs *ret);
 
 /* Returns the record's key from the cache, or loads it. Release it with km_loaded_key_release. */
 enum km_backend_result km_p11_load(struct km_p11 *p11, const Kml__Object *object,

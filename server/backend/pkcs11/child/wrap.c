@@ -23,12 +23,6 @@
 #define AES_256_LEN 32
 #define TEST_KEY_LEN 24
 
-static const CK_ULONG secret_class = CKO_SECRET_KEY;
-static const CK_ULONG public_class = CKO_PUBLIC_KEY;
-static const CK_ULONG aes = CKK_AES;
-static const CK_ULONG generic = CKK_GENERIC_SECRET;
-static const CK_ULONG rsa = CKK_RSA;
-
 /* --- wrapping --- */
 
 bool km_p11_can_wrap_with(const struct km_mech *mech)
@@ -51,8 +45,8 @@ static CK_RV import_public(const Kml__Object *object, struct km_hsm_object *ret)
     if (!n || !e)
         return CKR_WRAPPING_KEY_TYPE_INCONSISTENT;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &public_class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &rsa);
+    km_attrs_ulong(&attrs, CKA_CLASS, CKO_PUBLIC_KEY);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, CKK_RSA);
     km_attrs_bytes(&attrs, CKA_MODULUS, n->value.data, n->value.len);
     km_attrs_bytes(&attrs, CKA_PUBLIC_EXPONENT, e->value.data, e->value.len);
     km_attrs_bool(&attrs, CKA_TOKEN, false);
@@ -66,8 +60,8 @@ static CK_RV import_public(const Kml__Object *object, struct km_hsm_object *ret)
 /* Builds the template of the temporary AES key of CKM_RSA_AES_KEY_WRAP (PKCS#11 v3.2 6.1.23). */
 static void describe_temporary(struct km_attrs *attrs, bool wraps)
 {
-    km_attrs_ulong(attrs, CKA_CLASS, &secret_class);
-    km_attrs_ulong(attrs, CKA_KEY_TYPE, &aes);
+    km_attrs_ulong(attrs, CKA_CLASS, CKO_SECRET_KEY);
+    km_attrs_ulong(attrs, CKA_KEY_TYPE, CKK_AES);
     km_attrs_bool(attrs, CKA_TOKEN, false);
     km_attrs_bool(attrs, CKA_PRIVATE, true);
     km_attrs_bool(attrs, CKA_SENSITIVE, true);
@@ -87,14 +81,14 @@ static CK_RV generate_temporary(struct km_p11 *p11, CK_SESSION_HANDLE session, C
     struct km_attrs attrs = {.n = 0};
 
     describe_temporary(&attrs, true /* wraps */);
-    km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+    km_attrs_ulong(&attrs, CKA_VALUE_LEN, len);
     return km_library_generate(&p11->library, session, &generate, attrs, ret);
 }
 
 static void describe_test_key(struct km_attrs *attrs)
 {
-    km_attrs_ulong(attrs, CKA_CLASS, &secret_class);
-    km_attrs_ulong(attrs, CKA_KEY_TYPE, &generic);
+    km_attrs_ulong(attrs, CKA_CLASS, CKO_SECRET_KEY);
+    km_attrs_ulong(attrs, CKA_KEY_TYPE, CKK_GENERIC_SECRET);
     km_attrs_bool(attrs, CKA_TOKEN, false);
     km_attrs_bool(attrs, CKA_PRIVATE, true);
     km_attrs_bool(attrs, CKA_SENSITIVE, true);
@@ -483,7 +477,6 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
 {
     struct km_wrapped_key wrapped = {u->request->data.data, u->request->data.len, permitted_len(u)};
     struct km_attrs attrs = {.n = 0};
-    struct km_key_template_storage storage;
     struct km_p11_mechanism translated;
     CK_RV rv;
 
@@ -491,7 +484,7 @@ static CK_RV unwrap_in_hsm(struct km_p11 *p11, CK_SESSION_HANDLE session,
                                      error));
 
     km_key_template(p11->library.conf, u->request->metadata,
-                    disposition == KM_DISPOSITION_KEEP /* token */, disposition, &storage, &attrs);
+                    disposition == KM_DISPOSITION_KEEP /* token */, disposition, &attrs);
 
     km_p11_lock_objects(p11);
     if (u->mech->scheme == KM_MS_RSA_AES_WRAP)

@@ -49,26 +49,16 @@ static const struct {
 };
 
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
-                        bool can_leave, struct km_keyset_template_storage *storage,
-                        struct km_attrs *ret)
+                        bool can_leave, struct km_attrs *ret)
 {
     bool is_kek = roles[role].unwraps != 0;
     struct km_attrs unwrap = {.n = 0};
-    int len = snprintf(storage->label, sizeof(storage->label), "keymoot %s %u %s", conf->cluster,
-                       number, roles[role].name);
 
+    km_attrs_ulong(ret, CKA_CLASS, is_kek ? CKO_SECRET_KEY : macs[conf->quirks.mac].class);
+    km_attrs_ulong(ret, CKA_KEY_TYPE, is_kek ? CKK_AES : macs[conf->quirks.mac].type);
+    km_attrs_text(ret, CKA_LABEL, "keymoot %s %u %s", conf->cluster, number, roles[role].name);
     /* Some HSMs refuse a second key with the same id, and NSS replaces the first one. */
-    int id_len = snprintf(storage->id, sizeof(storage->id), "keymoot:%s:%u:%s", conf->cluster,
-                          number, roles[role].name);
-
-    storage->class = is_kek ? CKO_SECRET_KEY : macs[conf->quirks.mac].class;
-    storage->key_type = is_kek ? CKK_AES : macs[conf->quirks.mac].type;
-    storage->unwrap_class = roles[role].unwraps;
-    storage->mechanism = is_kek ? conf->quirks.wrap_mechanism : CKM_SHA256_HMAC;
-    km_attrs_ulong(ret, CKA_CLASS, &storage->class);
-    km_attrs_ulong(ret, CKA_KEY_TYPE, &storage->key_type);
-    km_attrs_bytes(ret, CKA_LABEL, storage->label, (size_t)len);
-    km_attrs_bytes(ret, CKA_ID, storage->id, (size_t)id_len);
+    km_attrs_text(ret, CKA_ID, "keymoot:%s:%u:%s", conf->cluster, number, roles[role].name);
     km_attrs_bool(ret, CKA_TOKEN, true);
     km_attrs_bool(ret, CKA_PRIVATE, true);
     km_attrs_bool(ret, CKA_SENSITIVE, true);
@@ -83,17 +73,16 @@ void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role
     km_attrs_bool(ret, CKA_ENCRYPT, false);
     km_attrs_bool(ret, CKA_DECRYPT, false);
     km_attrs_bool(ret, CKA_DERIVE, false);
-    km_attrs_bytes(ret, CKA_ALLOWED_MECHANISMS, &storage->mechanism, sizeof(storage->mechanism));
+    km_attrs_ulong(ret, CKA_ALLOWED_MECHANISMS,
+                   is_kek ? conf->quirks.wrap_mechanism : CKM_SHA256_HMAC);
     km_attrs_bool(ret, CKA_WRAP_WITH_TRUSTED, true);
     if (!is_kek)
         return;
 
-    km_attrs_ulong(&unwrap, CKA_CLASS, &storage->unwrap_class);
+    km_attrs_ulong(&unwrap, CKA_CLASS, roles[role].unwraps);
     km_attrs_bool(&unwrap, CKA_SENSITIVE, true);
     km_attrs_bool(&unwrap, CKA_EXTRACTABLE, roles[role].is_open);
-    memcpy(storage->unwrap, unwrap.list, unwrap.n * sizeof(storage->unwrap[0]));
-    km_attrs_bytes(ret, CKA_UNWRAP_TEMPLATE, storage->unwrap,
-                   unwrap.n * sizeof(storage->unwrap[0]));
+    km_attrs_nest(ret, CKA_UNWRAP_TEMPLATE, &unwrap);
 }
 
 const char *km_keyset_role_name(enum km_keyset_role role)
@@ -155,12 +144,11 @@ static CK_RV add_key(struct km_library *library, CK_SESSION_HANDLE session, CK_O
 static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, bool is_repeated,
                        struct km_keysets *ret)
 {
-    CK_OBJECT_CLASS class = macs[library->conf->quirks.mac].class;
     struct km_attrs attrs = {.n = 0};
     struct km_handles found;
     size_t n_others = 0;
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
+    km_attrs_ulong(&attrs, CKA_CLASS, macs[library->conf->quirks.mac].class);
     CK_RV rv = km_object_find_all(library, session, attrs, &found);
     size_t turn = library->n_scans++ % (found.n / REREAD_MAX + 1);
 
@@ -319,19 +307,17 @@ void km_keysets_explain_none(const struct km_keysets *sets, const struct km_hsm_
 static CK_RV make_key(struct km_library *library, CK_SESSION_HANDLE session,
                       enum km_keyset_role role, unsigned number, CK_OBJECT_HANDLE *ret)
 {
-    static const CK_ULONG len = KM_KEYSET_KEY_LEN;
     const struct km_hsm_quirks *quirks = &library->conf->quirks;
     int mac = quirks->mac;
     CK_MECHANISM mechanism = {role == KM_KR_MAC ? macs[mac].generator : CKM_AES_KEY_GEN, NULL, 0};
     bool can_leave = quirks->mode == KM_HSM_WRAP;
     struct km_attrs attrs = {.is_cloned = quirks->mode == KM_HSM_NATIVE};
-    struct km_keyset_template_storage storage;
 
-    km_keyset_template(library->conf, role, number, can_leave, &storage, &attrs);
-    if (storage.class == CKO_PRIVATE_KEY)
+    km_keyset_template(library->conf, role, number, can_leave, &attrs);
+    if (role == KM_KR_MAC && macs[mac].class == CKO_PRIVATE_KEY)
         return km_library_generate_rsa(library, session, MAC_RSA_BITS, attrs, ret);
     if (role != KM_KR_MAC || macs[mac].has_len)
-        km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+        km_attrs_ulong(&attrs, CKA_VALUE_LEN, KM_KEYSET_KEY_LEN);
     return km_library_generate(library, session, &mechanism, attrs, ret);
 }
 

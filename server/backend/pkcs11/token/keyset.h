@@ -72,23 +72,10 @@ CK_RV km_keyset_prepare_checks(struct km_library *library);
 /* Returns RSA-OAEP with `hash` (SHA-1 or SHA-256). The result points to `param`. */
 CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE hash);
 
-/* Storage for the values of a template. */
-struct km_keyset_template_storage {
-    char label[160];
-    char id[160];
-    CK_ATTRIBUTE unwrap[4];
-    CK_MECHANISM_TYPE mechanism;
-    CK_ULONG class;
-    CK_ULONG key_type;
-    CK_ULONG len;
-    CK_ULONG unwrap_class;
-};
-
 /* Appends the attributes of a key of `role` to `ret`, for the calls of template.h. With
- * `can_leave`, the key can be wrapped for another HSM. The template points into `storage`. */
+ * `can_leave`, the key can be wrapped for another HSM. */
 void km_keyset_template(const struct km_hsm_conf *conf, enum km_keyset_role role, unsigned number,
-                        bool can_leave, struct km_keyset_template_storage *storage,
-                        struct km_attrs *ret);
+                        bool can_leave, struct km_attrs *ret);
 
 /* Computes the MAC of `text` with the set's MAC key. Errors: the HSM's. */
 CK_RV km_keyset_mac(struct km_library *library, CK_SESSION_HANDLE session,

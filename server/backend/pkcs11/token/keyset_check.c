@@ -31,7 +31,6 @@ CK_MECHANISM km_keyset_oaep(CK_RSA_PKCS_OAEP_PARAMS *param, CK_MECHANISM_TYPE ha
 static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE session,
                               struct km_attrs *attrs, CK_OBJECT_HANDLE *ret)
 {
-    static const CK_ULONG bits = IMPORT_RSA_BITS;
     CK_MECHANISM generate = {CKM_RSA_PKCS_KEY_PAIR_GEN, NULL, 0};
     CK_RSA_PKCS_OAEP_PARAMS param;
     CK_MECHANISM oaep = km_keyset_oaep(&param, library->conf->quirks.oaep_hash);
@@ -42,7 +41,7 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
     uint8_t wrapped[IMPORT_RSA_BITS / 8];
     CK_ULONG len = sizeof(wrapped);
 
-    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
+    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, IMPORT_RSA_BITS);
     km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
     km_attrs_bool(&public_attrs, CKA_ENCRYPT, true);
     km_attrs_bool(&private_attrs, CKA_PRIVATE, true);
@@ -66,8 +65,6 @@ static CK_RV unwrap_reference(struct km_library *library, CK_SESSION_HANDLE sess
 
 CK_RV km_keyset_prepare_checks(struct km_library *library)
 {
-    static const CK_OBJECT_CLASS class = CKO_SECRET_KEY;
-    static const CK_KEY_TYPE type = CKK_AES;
     struct km_attrs attrs = {.n = 0};
     CK_SESSION_HANDLE session;
     CK_OBJECT_HANDLE key;
@@ -77,8 +74,8 @@ CK_RV km_keyset_prepare_checks(struct km_library *library)
 
     KM_TRY(km_library_session_take(library, &session));
 
-    km_attrs_ulong(&attrs, CKA_CLASS, &class);
-    km_attrs_ulong(&attrs, CKA_KEY_TYPE, &type);
+    km_attrs_ulong(&attrs, CKA_CLASS, CKO_SECRET_KEY);
+    km_attrs_ulong(&attrs, CKA_KEY_TYPE, CKK_AES);
     km_attrs_bool(&attrs, CKA_TOKEN, false);
     km_attrs_bool(&attrs, CKA_PRIVATE, true);
     km_attrs_bool(&attrs, CKA_SENSITIVE, true);

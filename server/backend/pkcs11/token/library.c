@@ -9,6 +9,7 @@
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
+#include "server/backend/hsm_record.h"
 #include "server/backend/pkcs11/token/refusal.h"
 #include "server/backend/secret_source.h"
 
@@ -444,7 +445,37 @@ void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value)
     km_attrs_bytes(attrs, type, &values[value], sizeof(CK_BBOOL));
 }
 
-void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value)
+/* Returns a copy of `value` that lives as long as `attrs`. */
+static void *store(struct km_attrs *attrs, const void *value, size_t len)
 {
-    km_attrs_bytes(attrs, type, value, sizeof(CK_ULONG));
+    CK_ULONG *copy = attrs->storage + attrs->n_stored;
+
+    attrs->n_stored += (len + sizeof(*copy) - 1) / sizeof(*copy);
+    assert(attrs->n_stored <= KM_COUNT(attrs->storage));
+    return memcpy(copy, value, len);
+}
+
+void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, CK_ULONG value)
+{
+    km_attrs_bytes(attrs, type, store(attrs, &value, sizeof(value)), sizeof(value));
+}
+
+void km_attrs_text(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const char *format, ...)
+{
+    char text[KM_NATIVE_LABEL_SIZE];
+    va_list args;
+
+    va_start(args, format);
+    vsnprintf(text, sizeof(text), format, args);
+    va_end(args);
+    km_attrs_bytes(attrs, type, store(attrs, text, strlen(text)), strlen(text));
+}
+
+void km_attrs_nest(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const struct km_attrs *nested)
+{
+    CK_ATTRIBUTE *list = store(attrs, nested->list, nested->n * sizeof(*list));
+
+    for (CK_ULONG i = 0; i < nested->n; i++)
+        list[i].pValue = store(attrs, list[i].pValue, list[i].ulValueLen);
+    km_attrs_bytes(attrs, type, list, nested->n * sizeof(*list));
 }

@@ -123,13 +123,15 @@ CK_RV km_object_find(struct km_library *library, CK_SESSION_HANDLE session, CK_A
  * clone. */
 CK_RV km_object_destroy(struct km_library *library, CK_OBJECT_HANDLE object);
 
-/* Builds a template of up to KM_TEMPLATE_MAX attributes. */
+/* Builds a template of up to KM_TEMPLATE_MAX attributes. A copy of the struct borrows from it. */
 #define KM_TEMPLATE_MAX 32
 struct km_attrs {
     CK_ATTRIBUTE list[KM_TEMPLATE_MAX];
     CK_ULONG n;
     bool is_cloned; /* a native key, which the vendor's tools must be able to copy to other HSMs */
     ProtobufCBinaryData ec_point; /* of an EC private key, without DER encoding; empty if unknown */
+    CK_ULONG storage[96];         /* for the values that are not borrowed */
+    size_t n_stored;
 };
 
 /* Appends a byte string. `value` is borrowed. */
@@ -138,8 +140,15 @@ void km_attrs_bytes(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const void *
 /* Appends a CK_BBOOL. */
 void km_attrs_bool(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, bool value);
 
-/* Appends a CK_ULONG. `value` is borrowed. */
-void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const CK_ULONG *value);
+/* Appends a CK_ULONG. */
+void km_attrs_ulong(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, CK_ULONG value);
+
+/* Appends a formatted label or id, of less than KM_NATIVE_LABEL_SIZE bytes. */
+void km_attrs_text(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+/* Appends a copy of the template `nested`, whose values must be short. */
+void km_attrs_nest(struct km_attrs *attrs, CK_ATTRIBUTE_TYPE type, const struct km_attrs *nested);
 
 /* Finds all token objects that match the template. The caller frees ret->list, also on failure.
  * Errors: CKR_HOST_MEMORY, the HSM's. */

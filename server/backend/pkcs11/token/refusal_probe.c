@@ -53,7 +53,6 @@ static void destroy(const struct probe *probe, CK_OBJECT_HANDLE key)
 static CK_OBJECT_HANDLE generate(const struct probe *probe, CK_KEY_TYPE type, CK_ULONG len,
                                  bool is_kek)
 {
-    static const CK_ULONG bits = RSA_BITS;
     const struct km_mech *generator = km_mech_generator(type);
     struct km_attrs public = {.n = 0};
     struct km_attrs attrs = {.n = 0};
@@ -71,12 +70,12 @@ static CK_OBJECT_HANDLE generate(const struct probe *probe, CK_KEY_TYPE type, CK
         km_attrs_bool(&attrs, CKA_UNWRAP, true);
 
     if (type == CKK_RSA) {
-        km_attrs_ulong(&public, CKA_MODULUS_BITS, &bits);
+        km_attrs_ulong(&public, CKA_MODULUS_BITS, RSA_BITS);
         km_attrs_bytes(&public, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
     } else if (type == CKK_EC) {
         km_attrs_bytes(&public, CKA_EC_PARAMS, P256_OID, sizeof(P256_OID) - 1);
     } else {
-        km_attrs_ulong(&attrs, CKA_VALUE_LEN, &len);
+        km_attrs_ulong(&attrs, CKA_VALUE_LEN, len);
     }
 
     CK_MECHANISM mechanism = {generator->type, NULL, 0};
@@ -142,7 +141,7 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
         km_attrs_bytes(&attrs, CKA_LABEL, KM_PROBE_LABEL, strlen(KM_PROBE_LABEL));
     }
     if (value_len > 0)
-        km_attrs_ulong(&attrs, CKA_VALUE_LEN, &value_len);
+        km_attrs_ulong(&attrs, CKA_VALUE_LEN, value_len);
 
     if (probe->kek != KM_NO_OBJECT)
         KM_TRY(probe->f->C_UnwrapKey(probe->session, &probe->mechanism, probe->kek, probe->wrapped,

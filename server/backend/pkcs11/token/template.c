@@ -40,7 +40,7 @@ static void apply_quirks(const struct km_library *library, const struct km_wrapp
     }
 
     if (wrapped && wrapped->value_len > 0 && quirks->wants_value_len)
-        km_attrs_ulong(attrs, CKA_VALUE_LEN, &wrapped->value_len);
+        km_attrs_ulong(attrs, CKA_VALUE_LEN, wrapped->value_len);
 
     /* NSS does not unwrap an EC key without its public point. A dummy value would end up in the key
      * when NSS wraps it again. */
@@ -84,7 +84,7 @@ CK_RV km_library_generate_rsa(struct km_library *library, CK_SESSION_HANDLE sess
     CK_OBJECT_HANDLE public = KM_NO_OBJECT;
     struct km_attrs public_attrs = {.n = 0};
 
-    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, &bits);
+    km_attrs_ulong(&public_attrs, CKA_MODULUS_BITS, bits);
     km_attrs_bytes(&public_attrs, CKA_PUBLIC_EXPONENT, "\x01\x00\x01", 3);
 
     KM_TRY(
