@@ -16,9 +16,7 @@
 #include <openssl/rsa.h>
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #define BITS 3072
 #define TPM_BITS 2048 /* most TPMs have no other size */

@@ -447,9 +447,6 @@ static CK_RV adopt(struct km_p11 *p11, Kmh__Request *request, Kmh__Locator *loca
 enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
                                     struct km_p11_reply *ret, struct km_error *error)
 {
-    if (!request->metadata)
-        return KM_BE_ARG;
-
     KM_CLEANUP(km_message_freep)
     Kmh__Locator *locator = kmh__locator__unpack(NULL, request->data.len, request->data.data);
     if (!locator || !put_secret_id(p11, request->metadata, locator))

@@ -240,9 +240,10 @@ enum km_backend_result km_p11_destroy(struct km_p11 *p11, Kmh__Request *request,
     struct km_keyset set;
 
     (void)ret;
-    error->rv = CKR_ARGUMENTS_BAD;
-    if (!request->object || !km_hsm_is_native(request->object))
+    if (!km_hsm_is_native(request->object)) {
+        error->rv = CKR_ARGUMENTS_BAD;
         return KM_BE_ARG;
+    }
 
     km_key_cache_evict(p11->cache, request->object);
     KM_TRY(km_record_open(p11, request->object, &seal, &set, error));

@@ -374,17 +374,12 @@ static enum km_backend_result generate(struct km_p11 *p11, const struct km_mech 
 enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Request *request,
                                        struct km_p11_reply *ret, struct km_error *error)
 {
-    const struct km_mech *mech = km_mech(request->mechanism);
-    bool is_pair = mech && (mech->flags & CKF_GENERATE_KEY_PAIR) != 0;
+    Kml__Metadata *public = request->public_metadata;
 
-    error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !request->metadata || is_pair != (request->public_metadata != NULL))
-        return KM_BE_ARG;
-
-    KM_TRY(generate(p11, mech, request->number, request->public_metadata, request->metadata,
+    KM_TRY(generate(p11, km_mech(request->mechanism), request->number, public, request->metadata,
                     &ret->object, error));
-    if (is_pair && (km_metadata_string(&request->public_metadata->backend, "hsm") ||
-                    km_message_pack(&request->public_metadata->base, &ret->public_object.metadata)))
+    if (public && (km_metadata_string(&public->backend, "hsm") ||
+                   km_message_pack(&public->base, &ret->public_object.metadata)))
         return KM_BE_NO_MEMORY;
 
     return KM_BE_OK;
@@ -503,10 +498,8 @@ enum km_backend_result km_p11_import(struct km_p11 *p11, Kmh__Request *request,
 {
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
 
-    error->rv = CKR_TEMPLATE_INCOMPLETE;
-    if (request->metadata)
-        error->rv = km_key_import(&p11->crypto, request->metadata, request->secrets,
-                                  request->n_secrets, &secret, error);
+    error->rv = km_key_import(&p11->crypto, request->metadata, request->secrets, request->n_secrets,
+                              &secret, error);
     if (error->rv != CKR_OK)
         return KM_BE_ARG;
 

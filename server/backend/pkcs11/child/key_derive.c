@@ -158,9 +158,6 @@ enum km_backend_result km_p11_derive(struct km_p11 *p11, Kmh__Request *request,
     struct km_loaded_key *base = NULL;
     CK_RV rv;
 
-    error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !request->object || !request->metadata || !request->param)
-        return KM_BE_ARG;
     if (mech->scheme != KM_MS_ECDH && mech->scheme != KM_MS_ENCRYPT_DATA)
         return km_p11_refuse(
             CKR_MECHANISM_INVALID,

@@ -47,10 +47,6 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Request *r
                                        Kml__Metadata **ret_metadata, Kmh__Seal **ret_seal,
                                        struct km_keyset *ret_set, struct km_error *error)
 {
-    error->rv = CKR_ARGUMENTS_BAD;
-    if (!request->object || !request->metadata)
-        return KM_BE_ARG;
-
     KM_TRY(km_record_open(p11, request->object, ret_seal, ret_set, error));
     *ret_metadata = km_metadata_unpack(request->object);
     return *ret_metadata ? KM_BE_OK : KM_BE_NO_MEMORY;
@@ -59,13 +55,13 @@ static enum km_backend_result open_old(struct km_p11 *p11, const Kmh__Request *r
 enum km_backend_result km_p11_reseal(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
-    bool is_adopted = request->object && km_hsm_is_adopted(request->object);
+    bool is_adopted = km_hsm_is_adopted(request->object);
     KM_CLEANUP(km_message_freep) Kmh__Seal *seal = NULL;
     KM_CLEANUP(km_message_freep) Kml__Metadata *old = NULL;
     struct km_keyset set;
     CK_RV rv;
 
-    if (request->metadata && !is_adopted && !km_p11_can_store(p11, request->metadata, error))
+    if (!is_adopted && !km_p11_can_store(p11, request->metadata, error))
         return KM_BE_UNSUPPORTED;
 
     KM_TRY(open_old(p11, request, &old, &seal, &set, error));

@@ -292,11 +292,6 @@ enum km_backend_result km_p11_use(struct km_p11 *p11, Kmh__Request *request,
     struct km_loaded_key *key = NULL;
     CK_RV rv = CKR_OK;
 
-    if (!mech || !request->object || !request->use || !request->use->mechanism) {
-        error->rv = CKR_MECHANISM_INVALID;
-        return KM_BE_ARG;
-    }
-
     /* Retry once after a stale key handle or session. */
     for (int round = 0; round < 2; round++) {
         KM_TRY(km_p11_load(p11, request->object, &key, error));

@@ -332,8 +332,7 @@ static enum km_backend_result forget(struct km_p11 *p11, Kmh__Request *request,
 {
     (void)ret;
     (void)error;
-    if (request->object)
-        km_key_cache_evict_with_descendants(p11->cache, request->object);
+    km_key_cache_evict_with_descendants(p11->cache, request->object);
 
     km_p11_destroy_evicted(p11);
     return KM_BE_OK;

@@ -242,15 +242,13 @@ enum km_backend_result km_p11_check_key(struct km_p11 *p11, Kmh__Request *reques
                                         struct km_p11_reply *ret, struct km_error *error)
 {
     static Kmw__Mechanism plain = KMW__MECHANISM__INIT;
-    KM_CLEANUP(km_message_freep)
-    Kml__Metadata *metadata = request->object ? km_metadata_unpack(request->object) : NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(request->object);
     struct km_loaded_key *key = NULL;
     Kmw__CryptoRequest use = KMW__CRYPTO_REQUEST__INIT;
     uint8_t nonce[CHALLENGE_LEN];
 
-    error->rv = CKR_ARGUMENTS_BAD;
     if (!metadata)
-        return KM_BE_ARG;
+        return KM_BE_NO_MEMORY;
 
     km_key_cache_evict(p11->cache, request->object); /* the record must be loaded afresh */
     KM_TRY(km_p11_load(p11, request->object, &key, error));

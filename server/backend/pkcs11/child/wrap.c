@@ -227,9 +227,6 @@ enum km_backend_result km_p11_wrap(struct km_p11 *p11, Kmh__Request *request,
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
     CK_SESSION_HANDLE session;
 
-    error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !request->object || !request->param || (!request->other && !request->metadata))
-        return KM_BE_ARG;
     if (!km_p11_can_wrap_with(mech))
         return km_p11_refuse(CKR_MECHANISM_INVALID,
                              "HSM keys can be wrapped only with AES key wrap and RSA mechanisms",
@@ -578,10 +575,6 @@ enum km_backend_result km_p11_unwrap(struct km_p11 *p11, Kmh__Request *request,
     const struct km_mech *mech = km_mech(request->mechanism);
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *wrapping_key = NULL;
     CK_SESSION_HANDLE session;
-
-    error->rv = CKR_MECHANISM_INVALID;
-    if (!mech || !request->object || !request->metadata || !request->param)
-        return KM_BE_ARG;
 
     /* describe_private finds the public key only for these types. */
     if (request->metadata->class_ == CKO_PRIVATE_KEY && request->metadata->key_type != CKK_RSA &&
