@@ -6,6 +6,7 @@
 #define KM_UTIL_OPENSSL_CLEANUP_H
 
 #include <openssl/bn.h>
+#include <openssl/ec.h>
 #include <openssl/evp.h>
 #include <openssl/param_build.h>
 #include <openssl/x509.h>
@@ -14,7 +15,10 @@
 
 KM_DEFINE_CLEANUP(km_bio_freep, BIO, BIO_free)
 KM_DEFINE_CLEANUP(km_bn_freep, BIGNUM, BN_clear_free)
+KM_DEFINE_CLEANUP(km_bn_ctx_freep, BN_CTX, BN_CTX_free)
 KM_DEFINE_CLEANUP(km_cipher_ctx_freep, EVP_CIPHER_CTX, EVP_CIPHER_CTX_free)
+KM_DEFINE_CLEANUP(km_ec_group_freep, EC_GROUP, EC_GROUP_free)
+KM_DEFINE_CLEANUP(km_ec_point_freep, EC_POINT, EC_POINT_free)
 KM_DEFINE_CLEANUP(km_mac_ctx_freep, EVP_MAC_CTX, EVP_MAC_CTX_free)
 KM_DEFINE_CLEANUP(km_md_ctx_freep, EVP_MD_CTX, EVP_MD_CTX_free)
 KM_DEFINE_CLEANUP(km_param_bld_freep, OSSL_PARAM_BLD, OSSL_PARAM_BLD_free)

@@ -13,6 +13,9 @@
 #include "server/backend/loaded_key.h"
 #include "server/object/object.pb-c.h"
 
+#include <openssl/ec.h>
+#include <openssl/objects.h>
+
 /* OSSL_PKEY_PARAM_ML_KEM_SEED and OSSL_PKEY_PARAM_ML_DSA_SEED, which OpenSSL 3.0 lacks. */
 #define KM_PKEY_PARAM_SEED "seed"
 #define KM_RSA_BITS_MIN 1024 /* of a private key's modulus; the policy usually requires more */
@@ -90,6 +93,12 @@ BIGNUM *km_secret_bn_new(void);
 
 /* Like km_secret_bn_new, initialized with the big-endian `value`. */
 BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value);
+
+/* Returns the group of a CKK_EC curve, which the caller frees, or NULL if out of memory. */
+static inline EC_GROUP *km_curve_new(const struct km_param_set *param_set)
+{
+    return EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
+}
 
 /* Returns the CKK_EC key with the private scalar `d`, or NULL if `d` is not in 1 .. order-1. The
  * caller frees it. */

@@ -36,14 +36,12 @@ struct job {
 static bool uncompress(const struct km_param_set *param_set, const uint8_t *data, size_t len,
                        uint8_t ret[KM_POINT_MAX])
 {
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
-    EC_POINT *point = group ? EC_POINT_new(group) : NULL;
+    KM_CLEANUP(km_ec_group_freep) EC_GROUP *group = km_curve_new(param_set);
+    KM_CLEANUP(km_ec_point_freep) EC_POINT *point = group ? EC_POINT_new(group) : NULL;
     bool is_valid = point && EC_POINT_oct2point(group, point, data, len, NULL) == 1 &&
                     EC_POINT_point2oct(group, point, POINT_CONVERSION_UNCOMPRESSED, ret,
                                        KM_POINT_MAX, NULL) == param_set->public_len;
 
-    EC_POINT_free(point);
-    EC_GROUP_free(group);
     ERR_clear_error();
     return is_valid;
 }
@@ -79,12 +77,11 @@ static EVP_PKEY *decode_peer_key(const struct km_loaded_key *base, const Protobu
         return EVP_PKEY_new_raw_public_key_ex(NULL, param_set->name, NULL, point,
                                               param_set->public_len);
 
-    EVP_PKEY *peer = EVP_PKEY_new();
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *peer = EVP_PKEY_new();
+
     if (peer && EVP_PKEY_copy_parameters(peer, base->pkey) == 1 &&
         EVP_PKEY_set1_encoded_public_key(peer, point, param_set->public_len) == 1)
-        return peer;
-
-    EVP_PKEY_free(peer);
+        return KM_TAKE(peer);
     return NULL;
 }
 

@@ -67,21 +67,17 @@ static EVP_PKEY *generate_named(const char *type, const char *group)
 /* FIPS 186-5 A.2.1: a random number 64 bits longer than the order n, modulo n-1, plus 1. */
 static EVP_PKEY *generate_with_extra_bits(const struct km_param_set *param_set)
 {
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
+    KM_CLEANUP(km_ec_group_freep) EC_GROUP *group = km_curve_new(param_set);
     KM_CLEANUP(km_bn_freep) BIGNUM *c = km_secret_bn_new();
     KM_CLEANUP(km_bn_freep) BIGNUM *d = km_secret_bn_new();
     KM_CLEANUP(km_bn_freep) BIGNUM *n = BN_new();
-    BN_CTX *ctx = BN_CTX_secure_new();
-    EVP_PKEY *pkey = NULL;
+    KM_CLEANUP(km_bn_ctx_freep) BN_CTX *ctx = BN_CTX_secure_new();
 
     if (group && c && d && n && ctx && EC_GROUP_get_order(group, n, ctx) == 1 &&
         BN_priv_rand(c, BN_num_bits(n) + 64, BN_RAND_TOP_ANY, BN_RAND_BOTTOM_ANY) == 1 &&
         BN_sub_word(n, 1) == 1 && BN_mod(d, c, n, ctx) == 1 && BN_add_word(d, 1) == 1)
-        pkey = km_ec_from_scalar(param_set, d);
-
-    BN_CTX_free(ctx);
-    EC_GROUP_free(group);
-    return pkey;
+        return km_ec_from_scalar(param_set, d);
+    return NULL;
 }
 
 static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadata *public_metadata)

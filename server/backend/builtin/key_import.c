@@ -25,7 +25,6 @@
 
 #define PRIME_BITS_MAX 2304 /* half the longest modulus, and room for unbalanced primes */
 #define WITNESSES_MAX 40    /* each one factors a valid key with probability 1/2 or more */
-#define POINT_LEN_MAX (1 + 2 * 66)
 
 /* Reasons. They never contain a part of the key. */
 #define DAMAGED "; the key is damaged or combines parts of different keys, so export it again"
@@ -82,13 +81,9 @@ BIGNUM *km_secret_bn_new(void)
 
 BIGNUM *km_secret_bn_decode(const ProtobufCBinaryData *value)
 {
-    BIGNUM *number = km_secret_bn_new();
+    KM_CLEANUP(km_bn_freep) BIGNUM *number = km_secret_bn_new();
 
-    if (number && BN_bin2bn(value->data, (int)value->len, number))
-        return number;
-
-    BN_clear_free(number);
-    return NULL;
+    return number && BN_bin2bn(value->data, (int)value->len, number) ? KM_TAKE(number) : NULL;
 }
 
 static BIGNUM *secret_number(Kml__Attr *const *secrets, size_t n, CK_ATTRIBUTE_TYPE type)
@@ -240,12 +235,11 @@ static const char *problem_of_bounds(const EVP_PKEY *pkey)
     };
 
     for (size_t i = 0; i < KM_COUNT(limits); i++) {
-        BIGNUM *number = NULL;
+        KM_CLEANUP(km_bn_freep) BIGNUM *number = NULL;
         bool is_bounded = limits[i].bits_max == 0;
 
         if (EVP_PKEY_get_bn_param(pkey, limits[i].name, &number) == 1)
             is_bounded = !BN_is_zero(number) && BN_num_bits(number) <= limits[i].bits_max;
-        BN_clear_free(number);
         if (!is_bounded)
             return limits[i].problem;
     }
@@ -295,14 +289,13 @@ bool km_pair_is_valid(EVP_PKEY *pkey, struct km_error *error)
 
 CK_RV km_rsa_check_unwrapped(const EVP_PKEY *pkey, struct km_error *error)
 {
-    struct rsa_numbers r = {0};
+    KM_CLEANUP(numbers_free) struct rsa_numbers r = {0};
     CK_RV rv = CKR_WRAPPED_KEY_INVALID;
 
     if (EVP_PKEY_get_bn_param(pkey, OSSL_PKEY_PARAM_RSA_N, &r.n) == 1 &&
         EVP_PKEY_get_bn_param(pkey, OSSL_PKEY_PARAM_RSA_E, &r.e) == 1)
         rv = km_rsa_check_public(r.n, r.e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error);
 
-    numbers_free(&r);
     if (rv == CKR_KEY_SIZE_RANGE)
         return CKR_WRAPPED_KEY_LEN_RANGE;
     return rv == CKR_OK ? CKR_OK : CKR_WRAPPED_KEY_INVALID;
@@ -328,31 +321,10 @@ static CK_RV take_if_valid(EVP_PKEY *pkey, EVP_PKEY **ret, struct km_error *erro
     return CKR_OK;
 }
 
-static CK_RV check_and_build_rsa(struct rsa_numbers *r, BN_CTX *ctx, EVP_PKEY **ret,
-                                 struct km_error *error)
-{
-    if (!r->n)
-        return refuse_missing(error, CKA_MODULUS);
-    if (!r->e)
-        return refuse_missing(error, CKA_PUBLIC_EXPONENT);
-    if (!r->d)
-        return refuse_missing(error, CKA_PRIVATE_EXPONENT);
-
-    KM_TRY(km_rsa_check_public(r->n, r->e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error));
-
-    const char *problem = complete_numbers(r, ctx);
-    if (problem) {
-        km_error_set_constant(error, problem);
-        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID, "%s", error->reason);
-    }
-
-    EVP_PKEY *pkey = rsa_from(r);
-    return pkey ? take_if_valid(pkey, ret, error) : CKR_HOST_MEMORY;
-}
-
 static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets, size_t n,
                        EVP_PKEY **ret, struct km_error *error)
 {
+    KM_CLEANUP(numbers_free)
     struct rsa_numbers r = {
         .n = public_number(metadata, CKA_MODULUS),
         .e = public_number(metadata, CKA_PUBLIC_EXPONENT),
@@ -360,31 +332,31 @@ static CK_RV build_rsa(const Kml__Metadata *metadata, Kml__Attr *const *secrets,
         .p = secret_number(secrets, n, CKA_PRIME_1),
         .q = secret_number(secrets, n, CKA_PRIME_2),
     };
-    BN_CTX *ctx = BN_CTX_secure_new();
-    CK_RV rv = ctx ? check_and_build_rsa(&r, ctx, ret, error) : CKR_HOST_MEMORY;
+    KM_CLEANUP(km_bn_ctx_freep) BN_CTX *ctx = BN_CTX_secure_new();
 
-    numbers_free(&r);
-    BN_CTX_free(ctx);
-    return rv;
+    if (!ctx)
+        return CKR_HOST_MEMORY;
+    if (!r.n)
+        return refuse_missing(error, CKA_MODULUS);
+    if (!r.e)
+        return refuse_missing(error, CKA_PUBLIC_EXPONENT);
+    if (!r.d)
+        return refuse_missing(error, CKA_PRIVATE_EXPONENT);
+    KM_TRY(km_rsa_check_public(r.n, r.e, KM_RSA_BITS_MIN, KM_RSA_BITS_MAX, error));
+
+    const char *problem = complete_numbers(&r, ctx);
+
+    if (problem) {
+        km_error_set_constant(error, problem);
+        return km_fail_rv(error, CKR_ATTRIBUTE_VALUE_INVALID, "%s", error->reason);
+    }
+
+    EVP_PKEY *pkey = rsa_from(&r);
+
+    return pkey ? take_if_valid(pkey, ret, error) : CKR_HOST_MEMORY;
 }
 
 /* --- keys with a curve or parameter set --- */
-
-/* Computes the public point. Returns false if `d` is not in 1 .. order-1. */
-static bool compute_point(const struct km_param_set *param_set, const BIGNUM *d,
-                          uint8_t point[POINT_LEN_MAX])
-{
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
-    EC_POINT *q = group ? EC_POINT_new(group) : NULL;
-    bool is_done = q && !BN_is_zero(d) && BN_cmp(d, EC_GROUP_get0_order(group)) < 0 &&
-                   EC_POINT_mul(group, q, d, NULL, NULL, NULL) == 1 &&
-                   EC_POINT_point2oct(group, q, POINT_CONVERSION_UNCOMPRESSED, point, POINT_LEN_MAX,
-                                      NULL) == param_set->public_len;
-
-    EC_POINT_free(q);
-    EC_GROUP_free(group);
-    return is_done;
-}
 
 EVP_PKEY *km_ec_from_parts(const struct km_param_set *param_set, const BIGNUM *d,
                            const uint8_t *point)
@@ -402,9 +374,18 @@ EVP_PKEY *km_ec_from_parts(const struct km_param_set *param_set, const BIGNUM *d
 
 EVP_PKEY *km_ec_from_scalar(const struct km_param_set *param_set, const BIGNUM *d)
 {
-    uint8_t point[POINT_LEN_MAX];
+    KM_CLEANUP(km_ec_group_freep) EC_GROUP *group = km_curve_new(param_set);
+    KM_CLEANUP(km_ec_point_freep) EC_POINT *q = group ? EC_POINT_new(group) : NULL;
+    uint8_t point[KM_POINT_MAX];
 
-    return compute_point(param_set, d, point) ? km_ec_from_parts(param_set, d, point) : NULL;
+    if (!q || BN_is_zero(d) || BN_cmp(d, EC_GROUP_get0_order(group)) >= 0)
+        return NULL;
+    if (EC_POINT_mul(group, q, d, NULL, NULL, NULL) != 1 ||
+        EC_POINT_point2oct(group, q, POINT_CONVERSION_UNCOMPRESSED, point, sizeof(point), NULL) !=
+            param_set->public_len)
+        return NULL;
+
+    return km_ec_from_parts(param_set, d, point);
 }
 
 static CK_RV build_ec(const struct km_param_set *param_set, Kml__Attr *const *secrets, size_t n,

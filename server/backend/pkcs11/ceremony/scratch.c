@@ -28,14 +28,15 @@ enum km_err km_hsm_test_login(const struct km_hsm_conf *conf, CK_USER_TYPE user,
 static CK_RV destroy_by_prefix(struct km_library *library, const char *prefix, unsigned *ret_n)
 {
     CK_SESSION_HANDLE session;
-    struct km_handles objects;
+    KM_CLEANUP(km_handles_fini) struct km_handles objects = {0};
 
     KM_TRY(km_library_session_take(library, &session));
 
-    CK_RV result = km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects);
-    size_t n = result == CKR_OK ? objects.n : 0;
+    KM_TRY(km_object_find_all(library, session, (struct km_attrs){.n = 0}, &objects));
 
-    for (size_t i = 0; i < n; i++) {
+    CK_RV result = CKR_OK;
+
+    for (size_t i = 0; i < objects.n; i++) {
         char label[KM_NATIVE_LABEL_SIZE] = "";
         CK_ATTRIBUTE attr = {CKA_LABEL, label, sizeof(label) - 1};
 
@@ -53,7 +54,6 @@ static CK_RV destroy_by_prefix(struct km_library *library, const char *prefix, u
             result = rv;
     }
 
-    free(objects.list);
     return result;
 }
 

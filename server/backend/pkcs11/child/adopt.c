@@ -85,8 +85,7 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
                             const ProtobufCBinaryData *label, CK_OBJECT_HANDLE *ret)
 {
     struct km_attrs attrs = {.n = 0};
-    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
-    size_t n;
+    KM_CLEANUP(km_handles_fini) struct km_handles found = {0};
 
     km_attrs_ulong(&attrs, CKA_CLASS, search->metadata->class_);
     km_attrs_ulong(&attrs, CKA_KEY_TYPE, search->metadata->key_type);
@@ -96,11 +95,12 @@ static CK_RV search_by_name(const struct search *search, const ProtobufCBinaryDa
         km_attrs_bytes(&attrs, CKA_LABEL, label->data, label->len);
 
     *ret = KM_NO_OBJECT;
-    KM_TRY(km_token_objects_find(search->p11, search->session, attrs, &handles, &n));
+    KM_TRY(km_token_objects_find(search->p11, search->session, attrs, &found));
 
     size_t start = (size_t)km_now_ms();
-    for (size_t i = 0; i < n; i++) {
-        const struct km_hsm_object key = {search->p11, search->session, handles[(start + i) % n]};
+    for (size_t i = 0; i < found.n; i++) {
+        const struct km_hsm_object key = {search->p11, search->session,
+                                          found.list[(start + i) % found.n]};
         bool is_match = false;
 
         if (is_eligible(&key, search->metadata))
@@ -229,21 +229,20 @@ static CK_RV find_public_object(const struct km_hsm_object *key, const Kmw__HsmO
                                 EVP_PKEY *public_key, struct km_hsm_object *ret)
 {
     struct km_attrs attrs = {.n = 0};
-    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
-    size_t n;
+    KM_CLEANUP(km_handles_fini) struct km_handles found = {0};
 
     km_attrs_ulong(&attrs, CKA_CLASS, CKO_PUBLIC_KEY);
     km_attrs_bytes(&attrs, CKA_ID, listed->id.data, listed->id.len);
-    KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &handles, &n));
+    KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &found));
 
     ret->handle = KM_NO_OBJECT;
-    for (size_t i = 0; i < n && ret->handle == KM_NO_OBJECT; i++) {
-        const struct km_hsm_object object = {key->p11, key->session, handles[i]};
+    for (size_t i = 0; i < found.n && ret->handle == KM_NO_OBJECT; i++) {
+        const struct km_hsm_object object = {key->p11, key->session, found.list[i]};
+        KM_CLEANUP(km_pkey_freep)
         EVP_PKEY *candidate = km_object_public_key(&object, listed->key_type);
 
         if (candidate && EVP_PKEY_eq(candidate, public_key) == 1)
             *ret = object;
-        EVP_PKEY_free(candidate);
     }
 
     return CKR_OK;
@@ -400,12 +399,11 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
 
 /* An adopted key that keymoot once created in native mode keeps its secret id, the hash of its
  * id, so that a revocation still applies. */
-static bool put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata, const Kmh__Locator *locator)
+static bool put_secret_id(Kml__Metadata *metadata, const Kmh__Locator *locator)
 {
     bool was_native = km_bytes_equal(locator->id, metadata->id);
 
-    return km_record_put_secret_id(p11, metadata,
-                                   was_native ? &locator->id : &locator->check_value);
+    return km_record_put_secret_id(metadata, was_native ? &locator->id : &locator->check_value);
 }
 
 /* Checks the description again, because the network process may have altered or invented it. */
@@ -449,7 +447,7 @@ enum km_backend_result km_p11_adopt(struct km_p11 *p11, Kmh__Request *request,
 {
     KM_CLEANUP(km_message_freep)
     Kmh__Locator *locator = kmh__locator__unpack(NULL, request->data.len, request->data.data);
-    if (!locator || !put_secret_id(p11, request->metadata, locator))
+    if (!locator || !put_secret_id(request->metadata, locator))
         return KM_BE_NO_MEMORY;
 
     CK_RV rv = adopt(p11, request, locator, &ret->object);

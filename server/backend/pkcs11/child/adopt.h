@@ -26,10 +26,10 @@ km_p11_op km_p11_adopt;
 
 /* --- objects.c --- */
 
-/* Finds all token objects that match `attrs`, in ascending order. The caller frees `*ret`, also on
+/* Finds all token objects that match `attrs`, in ascending order. The caller frees `ret`, also on
  * failure. */
 CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_attrs attrs,
-                            CK_OBJECT_HANDLE **ret, size_t *ret_n);
+                            struct km_handles *ret);
 
 /* Reads one attribute with C_GetAttributeValue. */
 CK_RV km_object_read(const struct km_hsm_object *object, CK_ATTRIBUTE *attr);

@@ -125,29 +125,21 @@ static bool reply_opened(struct km_ipc_channel *channel, enum km_err err, struct
     return km_ipc_send(channel, &reply.base) == KM_OK;
 }
 
-/* Copies a list to `*storage`, ends it with NULL, and advances `*storage`. */
-static const char **copy_list(const char ***storage, char *const *items, size_t n)
+/* Ends a repeated field with NULL, and returns it. Returns NULL if out of memory. */
+static const char *const *end_list(char ***field, size_t n)
 {
-    const char **list = *storage;
+    char **list = realloc(*field, (n + 1) * sizeof(*list));
 
-    for (size_t i = 0; i < n; i++)
-        list[i] = items[i];
-    list[n] = NULL;
-
-    *storage += n + 1;
-    return list;
+    if (list) {
+        list[n] = NULL;
+        *field = list;
+    }
+    return (const char *const *)list;
 }
 
-/* `ret` points into `from` and into the result, which the caller frees. NULL: out of memory. */
-static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
+/* `ret` points into `from`. Returns false if out of memory. */
+static bool read_conf(Kmh__Conf *from, struct km_hsm_conf *ret)
 {
-    size_t n = (from->n_environment + 1) + (from->n_hidden + 1) + (from->n_read_only + 1);
-    const char **lists = calloc(n, sizeof(*lists));
-    const char **next = lists;
-
-    if (!lists)
-        return NULL;
-
     *ret = (struct km_hsm_conf){
         .cluster = from->cluster,
         .library = from->library,
@@ -167,11 +159,11 @@ static const char **read_conf(const Kmh__Conf *from, struct km_hsm_conf *ret)
                    .clones_by_export = from->clones_by_export,
                    .is_tpm = from->is_tpm},
         .cache = from->cache,
+        .environment = end_list(&from->environment, from->n_environment),
+        .hidden = end_list(&from->hidden, from->n_hidden),
+        .read_only = end_list(&from->read_only, from->n_read_only),
     };
-    ret->environment = copy_list(&next, from->environment, from->n_environment);
-    ret->hidden = copy_list(&next, from->hidden, from->n_hidden);
-    ret->read_only = copy_list(&next, from->read_only, from->n_read_only);
-    return lists;
+    return ret->environment && ret->hidden && ret->read_only;
 }
 
 /* Sets the library's environment and loads it. The caller closes `*ret_handle`, if it is set. */
@@ -211,12 +203,11 @@ static enum km_err load_library(const struct km_hsm_conf *conf, void **ret_handl
 static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
 {
     struct km_error error = {0};
+    KM_CLEANUP(km_message_freep)
     Kmh__Request *request = km_ipc_next(control, &kmh__request__descriptor);
 
     if (!request)
         return false;
-    kmh__request__free_unpacked(request, NULL);
-
     km_sandbox_delay_kill(true);
     enum km_err err = km_p11_login(p11, &error);
     km_sandbox_delay_kill(false);
@@ -286,15 +277,14 @@ static int run(unsigned n_channels)
 
     km_ipc_init(&control, KM_CHILD_FD);
 
+    KM_CLEANUP(km_message_freep)
     Kmh__Request *first = km_ipc_next(&control, &kmh__request__descriptor);
-    const char **lists = first && first->conf ? read_conf(first->conf, &conf) : NULL;
-    bool is_ok = lists && serve_library(&control, &conf, first->conf->is_proxy, n_channels - 1);
+    bool is_ok = first && first->conf && read_conf(first->conf, &conf) &&
+                 serve_library(&control, &conf, first->conf->is_proxy, n_channels - 1);
 
     /* The socket stays open until the process exits, which is how the parent detects the exit. */
     control.fd = -1;
     km_ipc_fini(&control);
-    free(lists);
-    kmh__request__free_unpacked(first, NULL);
     return is_ok ? EXIT_SUCCESS : EXIT_FAILURE;
 }
 

@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/crypto/pubkey.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
@@ -18,7 +19,6 @@
 
 #define DIGEST_LEN 32
 #define SIGNATURE_MAX 132
-#define POINT_MAX 133
 #define PROOFS 2
 #define CANDIDATES 2 /* public keys that fit one signature */
 
@@ -36,7 +36,7 @@ static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_
     KM_CLEANUP(km_bn_freep) BIGNUM *s = BN_bin2bn(proof->signature + half, (int)half, NULL);
     KM_CLEANUP(km_bn_freep) BIGNUM *e = BN_bin2bn(proof->digest, DIGEST_LEN, NULL);
     KM_CLEANUP(km_bn_freep) BIGNUM *inverse = BN_mod_inverse(NULL, r, n, ctx);
-    EC_POINT *point = EC_POINT_new(group);
+    KM_CLEANUP(km_ec_point_freep) EC_POINT *point = EC_POINT_new(group);
     bool is_done = r && s && e && inverse && point && BN_mod_mul(s, s, inverse, n, ctx) == 1 &&
                    BN_mod_mul(e, e, inverse, n, ctx) == 1 && BN_mod_sub(e, n, e, n, ctx) == 1;
 
@@ -47,7 +47,6 @@ static bool recover(const EC_GROUP *group, size_t half, struct proof *proof, BN_
                   EC_POINT_mul(group, proof->keys[odd], e, point, s, ctx) == 1;
     }
 
-    EC_POINT_free(point);
     return is_done;
 }
 
@@ -105,7 +104,7 @@ static CK_RV put_common_point(const EC_GROUP *group, const struct proof proofs[P
                               BN_CTX *ctx, Kml__Metadata *ret)
 {
     const EC_POINT *found = NULL;
-    uint8_t point[POINT_MAX];
+    uint8_t point[KM_POINT_MAX];
 
     for (int i = 0; i < CANDIDATES; i++)
         for (int k = 0; k < CANDIDATES; k++)
@@ -122,8 +121,8 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
                       const struct km_param_set *param_set, Kml__Metadata *ret,
                       struct km_error *error)
 {
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
-    BN_CTX *ctx = BN_CTX_new();
+    KM_CLEANUP(km_ec_group_freep) EC_GROUP *group = km_curve_new(param_set);
+    KM_CLEANUP(km_bn_ctx_freep) BN_CTX *ctx = BN_CTX_new();
     struct proof proofs[PROOFS] = {{.keys = {NULL}}};
     CK_RV rv = group && ctx ? CKR_OK : CKR_HOST_MEMORY;
 
@@ -140,8 +139,6 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
     for (int i = 0; i < PROOFS; i++)
         for (int k = 0; k < CANDIDATES; k++)
             EC_POINT_free(proofs[i].keys[k]);
-    BN_CTX_free(ctx);
-    EC_GROUP_free(group);
     ERR_clear_error();
     return rv;
 }

@@ -27,7 +27,6 @@
 #define BLOCK_LEN 16
 #define GCM_IV_LEN 12
 #define CHALLENGE_LEN 32
-#define POINT_MAX 133
 
 struct output {
     uint8_t data[KM_RSA_PUBLIC_BITS_MAX / 8];
@@ -37,10 +36,7 @@ struct output {
 /* True if the HSM works but refuses this operation with this key. */
 static bool is_refusal(CK_RV rv)
 {
-    enum km_fault fault = km_fault_of(rv);
-
-    return fault == KM_FAULT_INPUT || fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_DENIED ||
-           rv == CKR_KEY_FUNCTION_NOT_PERMITTED;
+    return km_fault_may_be_refusal(rv) && km_fault_of(rv) != KM_FAULT_AMBIGUOUS;
 }
 
 static CK_RV refuse_unidentifiable(struct km_error *error)
@@ -191,11 +187,6 @@ static CK_RV match_secret(const struct km_hsm_object *key, const Kmh__Locator *l
 
 /* --- public keys in attributes --- */
 
-static EVP_PKEY *decode_public_key(const ProtobufCBinaryData *der)
-{
-    return der ? km_x509_decode_public_key(*der) : NULL;
-}
-
 EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE type)
 {
     CK_ATTRIBUTE_TYPE parts[] = {km_public_attr(type),
@@ -213,7 +204,9 @@ EVP_PKEY *km_object_public_key(const struct km_hsm_object *object, CK_KEY_TYPE t
     if (km_pubkey_load(metadata, &key, NULL) == CKR_OK)
         return key;
 
-    return decode_public_key(km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO));
+    const ProtobufCBinaryData *der = km_metadata_value(metadata, CKA_PUBLIC_KEY_INFO);
+
+    return der ? km_x509_decode_public_key(*der) : NULL;
 }
 
 static EVP_PKEY *certificate_public_key(const struct km_hsm_object *object)
@@ -224,10 +217,10 @@ static EVP_PKEY *certificate_public_key(const struct km_hsm_object *object)
     if (km_object_read(object, &value) != CKR_OK)
         return NULL;
 
+    KM_CLEANUP(km_x509_freep)
     X509 *certificate = km_x509_decode(km_bytes(der, value.ulValueLen), KM_X509_STORED);
-    EVP_PKEY *key = certificate ? X509_get_pubkey(certificate) : NULL;
-    X509_free(certificate);
-    return key;
+
+    return certificate ? X509_get_pubkey(certificate) : NULL;
 }
 
 /* --- private keys --- */
@@ -283,9 +276,8 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_param_s
         .key_type = CKK_EC, .param_set = param_set, .handle = key->handle};
     Kmw__Mechanism param = KMW__MECHANISM__INIT;
     KM_CLEANUP(km_secret_free) struct km_secret x = KM_SECRET_EMPTY;
-    uint8_t generator[POINT_MAX];
-
-    EC_GROUP *group = EC_GROUP_new_by_curve_name(OBJ_sn2nid(param_set->name));
+    uint8_t generator[KM_POINT_MAX];
+    KM_CLEANUP(km_ec_group_freep) EC_GROUP *group = km_curve_new(param_set);
 
     if (!group)
         return CKR_HOST_MEMORY;
@@ -294,7 +286,6 @@ static CK_RV prove_ecdh(const struct km_hsm_object *key, const struct km_param_s
     param.public_data.len =
         EC_POINT_point2oct(group, EC_GROUP_get0_generator(group), POINT_CONVERSION_UNCOMPRESSED,
                            generator, sizeof(generator), NULL);
-    EC_GROUP_free(group);
 
     KM_TRY(km_p11_agree(key->p11, &base, km_mech(CKM_ECDH1_DERIVE), &param, &x, NULL));
     proof->kind = PROOF_ECDH;
@@ -392,17 +383,15 @@ static CK_RV search_public_key(const struct km_hsm_object *key, CK_OBJECT_CLASS 
                                CK_KEY_TYPE type, const struct proof *proof, EVP_PKEY **ret)
 {
     struct km_attrs attrs = {.n = 0};
-    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
-    size_t n;
+    KM_CLEANUP(km_handles_fini) struct km_handles found = {0};
 
     km_attrs_ulong(&attrs, CKA_CLASS, class);
     if (class == CKO_PUBLIC_KEY)
         km_attrs_ulong(&attrs, CKA_KEY_TYPE, type);
 
-    KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &handles, &n));
-
-    for (size_t i = 0; i < n && !*ret; i++) {
-        const struct km_hsm_object other = {key->p11, key->session, handles[i]};
+    KM_TRY(km_token_objects_find(key->p11, key->session, attrs, &found));
+    for (size_t i = 0; i < found.n && !*ret; i++) {
+        const struct km_hsm_object other = {key->p11, key->session, found.list[i]};
 
         if (class == CKO_PUBLIC_KEY)
             *ret = keep_if_proven(proof, km_object_public_key(&other, type));
@@ -433,7 +422,7 @@ CK_RV km_private_identify(const struct km_hsm_object *key, const Kml__Metadata *
 
     /* The ECDH proof also fits the negated point, which would evade a revocation. */
     if (!found && rv == CKR_OK && proof.kind != PROOF_ECDH)
-        found = keep_if_proven(&proof, decode_public_key(hint));
+        found = keep_if_proven(&proof, km_x509_decode_public_key(*hint));
 
     ERR_clear_error();
     if (rv == CKR_OK && !found)

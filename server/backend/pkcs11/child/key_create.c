@@ -114,7 +114,7 @@ CK_RV km_p11_seal(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km
     if (km_p11_needs_wrap_for_secret_id(metadata)) {
         KM_TRY(p11->library.f->C_WrapKey(session, &mechanism, set->keys[KM_KR_SECRET], key, wrapped,
                                          &len));
-        if (!km_record_put_secret_id(p11, metadata, &(ProtobufCBinaryData){len, wrapped}))
+        if (!km_record_put_secret_id(metadata, &(ProtobufCBinaryData){len, wrapped}))
             return CKR_HOST_MEMORY;
         len = sizeof(wrapped);
     }
@@ -385,12 +385,8 @@ enum km_backend_result km_p11_generate(struct km_p11 *p11, Kmh__Request *request
     return KM_BE_OK;
 }
 
-bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
-                         size_t oid_len)
+bool km_p11_can_generate(struct km_p11 *p11, CK_KEY_TYPE type, const uint8_t *oid, size_t oid_len)
 {
-    const struct km_mech *generator =
-        km_mech(mech->key_type == CKK_EC_EDWARDS ? CKM_EC_EDWARDS_KEY_PAIR_GEN
-                                                 : CKM_EC_MONTGOMERY_KEY_PAIR_GEN);
     KM_CLEANUP(km_object_clear) Kml__Object object = KML__OBJECT__INIT;
     struct km_error error = {0};
 
@@ -399,13 +395,14 @@ bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const u
         return true;
 
     KM_CLEANUP(km_message_freep)
-    Kml__Metadata *public = km_p11_metadata_new(CKO_PUBLIC_KEY, mech->key_type);
+    Kml__Metadata *public = km_p11_metadata_new(CKO_PUBLIC_KEY, type);
     KM_CLEANUP(km_message_freep)
-    Kml__Metadata *private = km_p11_metadata_new(CKO_PRIVATE_KEY, mech->key_type);
+    Kml__Metadata *private = km_p11_metadata_new(CKO_PRIVATE_KEY, type);
     if (!public || !private || km_metadata_put(public, CKA_EC_PARAMS, oid, oid_len))
         return false;
 
-    return generate(p11, generator, KM_KEYSET_NEWEST, public, private, &object, &error) == KM_BE_OK;
+    return generate(p11, km_mech_generator(type), KM_KEYSET_NEWEST, public, private, &object,
+                    &error) == KM_BE_OK;
 }
 
 /* --- importing --- */

@@ -23,12 +23,8 @@ static enum km_backend_result deliver_derived(struct km_p11 *p11, Kmh__Request *
     KM_CLEANUP(km_secret_free) struct km_secret encoded = KM_SECRET_EMPTY;
 
     if (km_p11_is_readable(request->metadata)) {
-        ret->message.data.data = malloc(value->len);
-        if (!ret->message.data.data)
+        if (km_metadata_bytes(&ret->message.data, value->data, value->len) != KM_OK)
             return KM_BE_NO_MEMORY;
-
-        memcpy(ret->message.data.data, value->data, value->len);
-        ret->message.data.len = value->len;
         return KM_BE_OK;
     }
 

@@ -86,49 +86,41 @@ CK_RV km_p11_translate_mechanism(const struct km_hsm_conf *conf, const struct km
         return km_fail_rv(error, CKR_MECHANISM_INVALID, "%s is not supported with keys in an HSM",
                           mech->name);
 
-    m->pParameter = &ret->param;
     switch (mech->scheme) {
     case KM_MS_PSS:
         ret->param.pss = (CK_RSA_PKCS_PSS_PARAMS){param->hash, param->mgf, param->salt_len};
-        m->ulParameterLen = sizeof(ret->param.pss);
+        *m = (CK_MECHANISM){m->mechanism, &ret->param.pss, sizeof(ret->param.pss)};
         return CKR_OK;
     case KM_MS_OAEP:
     case KM_MS_RSA_AES_WRAP:
         ret->param.oaep = (CK_RSA_PKCS_OAEP_PARAMS){param->hash, param->mgf, CKZ_DATA_SPECIFIED,
                                                     param->label.len > 0 ? param->label.data : NULL,
                                                     param->label.len};
-        m->ulParameterLen = sizeof(ret->param.oaep);
+        *m = (CK_MECHANISM){m->mechanism, &ret->param.oaep, sizeof(ret->param.oaep)};
         return CKR_OK;
     case KM_MS_CTR:
         ret->param.ctr.ulCounterBits = param->counter_bits;
         memcpy(ret->param.ctr.cb, param->iv.data, sizeof(ret->param.ctr.cb));
-        m->ulParameterLen = sizeof(ret->param.ctr);
+        *m = (CK_MECHANISM){m->mechanism, &ret->param.ctr, sizeof(ret->param.ctr)};
         return CKR_OK;
     case KM_MS_GCM:
         memcpy(ret->iv, param->iv.data, param->iv.len);
         ret->param.gcm = (CK_GCM_PARAMS){ret->iv,         param->iv.len,  8 * param->iv.len,
                                          param->aad.data, param->aad.len, param->tag_bits};
-        m->ulParameterLen = sizeof(ret->param.gcm);
+        *m = (CK_MECHANISM){m->mechanism, &ret->param.gcm, sizeof(ret->param.gcm)};
         return CKR_OK;
     case KM_MS_CBC_PAD:
     case KM_MS_CBC:
-        if (is_part)
-            m->mechanism = CKM_AES_CBC;
-
-        m->pParameter = param->iv.data;
-        m->ulParameterLen = param->iv.len;
+        *m = (CK_MECHANISM){is_part ? CKM_AES_CBC : m->mechanism, param->iv.data, param->iv.len};
         return CKR_OK;
     case KM_MS_MESSAGE: /* PKCS#11 2.40 HSMs support only pure Ed25519 */
-        m->pParameter = NULL;
         if (param->context.len > 0 || param->is_prehashed)
             return refuse_param(mech, "a context or prehashing", error);
         return CKR_OK;
     case KM_MS_KW:
     case KM_MS_KWP:
-        m->pParameter = NULL;
         return param->iv.len == 0 ? CKR_OK : refuse_param(mech, "an IV", error);
     default:
-        m->pParameter = NULL;
         return CKR_OK;
     }
 }
@@ -190,9 +182,9 @@ static bool can_store(struct km_p11 *p11, const struct km_mech *mech)
     static const uint8_t x25519[] = {0x06, 0x03, 0x2b, 0x65, 0x6e};
 
     if (mech->key_type == CKK_EC_EDWARDS && !(mech->flags & CKF_SIGN))
-        return km_p11_can_generate(p11, mech, ed25519, sizeof(ed25519));
+        return km_p11_can_generate(p11, CKK_EC_EDWARDS, ed25519, sizeof(ed25519));
     if (mech->key_type == CKK_EC_MONTGOMERY && !(mech->flags & CKF_SIGN))
-        return km_p11_can_generate(p11, mech, x25519, sizeof(x25519));
+        return km_p11_can_generate(p11, CKK_EC_MONTGOMERY, x25519, sizeof(x25519));
 
     return (mech->flags & CKF_GENERATE) == 0 || km_p11_can_use_key_type(p11, mech->key_type);
 }

@@ -16,16 +16,12 @@
 /* --- reading --- */
 
 CK_RV km_token_objects_find(struct km_p11 *p11, CK_SESSION_HANDLE session, struct km_attrs attrs,
-                            CK_OBJECT_HANDLE **ret, size_t *ret_n)
+                            struct km_handles *ret)
 {
-    struct km_handles found;
-
     km_p11_lock_objects(p11);
-    CK_RV rv = km_object_find_all(&p11->library, session, attrs, &found);
+    CK_RV rv = km_object_find_all(&p11->library, session, attrs, ret);
     km_p11_unlock_objects(p11);
 
-    *ret = found.list;
-    *ret_n = found.n;
     return rv;
 }
 
@@ -119,32 +115,32 @@ static CK_RV list_page(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Reque
                        struct km_p11_reply *ret)
 {
     KM_CLEANUP(km_freep) struct km_object_names *storage = calloc(PAGE_OBJECTS, sizeof(*storage));
-    KM_CLEANUP(km_freep) CK_OBJECT_HANDLE *handles = NULL;
+    KM_CLEANUP(km_handles_fini) struct km_handles found = {0};
     Kmw__HsmListReply page = KMW__HSM_LIST_REPLY__INIT;
     Kmw__HsmObject *objects[PAGE_OBJECTS];
-    size_t n;
 
     if (!storage)
         return CKR_HOST_MEMORY;
 
-    KM_TRY(km_token_objects_find(p11, session, (struct km_attrs){.n = 0}, &handles, &n));
+    KM_TRY(km_token_objects_find(p11, session, (struct km_attrs){.n = 0}, &found));
     int64_t deadline_ms = km_now_ms() + PAGE_MS;
 
     page.objects = objects;
-    for (size_t i = 0; i < n && page.next == 0; i++) {
+    for (size_t i = 0; i < found.n && page.next == 0; i++) {
         struct km_object_names *names = &storage[page.n_objects];
-        if (handles[i] <= request->token_object->handle)
+        if (found.list[i] <= request->token_object->handle)
             continue;
 
         /* Skip an unreadable object: another session may be creating or destroying it. */
-        CK_RV rv = km_object_names_read(&(struct km_hsm_object){p11, session, handles[i]}, names);
+        CK_RV rv =
+            km_object_names_read(&(struct km_hsm_object){p11, session, found.list[i]}, names);
         if (rv == CKR_OK)
             objects[page.n_objects++] = &names->message;
         else if (rv != CKR_OBJECT_HANDLE_INVALID && !km_p11_is_healthy(p11))
             return rv;
 
         if (page.n_objects == PAGE_OBJECTS || km_now_ms() >= deadline_ms)
-            page.next = handles[i];
+            page.next = found.list[i];
     }
 
     return km_p11_reply_pack(ret, &page.base);

@@ -291,18 +291,20 @@ enum km_backend_result km_p11_map_new_key_error(struct km_p11 *p11, CK_RV rv, co
 
 /* --- status and maintenance requests --- */
 
-static char *text_of(const CK_UTF8CHAR *padded, size_t size)
+/* Copies a token's text field to `ret`, which has one byte more, without its padding. */
+static char *text_of(const CK_UTF8CHAR *padded, size_t size, char *ret)
 {
     while (size > 0 && (padded[size - 1] == ' ' || padded[size - 1] == '\0'))
         size--;
-    return strndup((const char *)padded, size);
+    snprintf(ret, size + 1, "%.*s", (int)size, padded);
+    return ret;
 }
 
 static enum km_backend_result status(struct km_p11 *p11, Kmh__Request *request,
                                      struct km_p11_reply *ret, struct km_error *error)
 {
     const CK_TOKEN_INFO *token = &p11->library.token;
-    char firmware[16];
+    struct km_hsm_status *texts = &ret->texts;
 
     (void)request;
     km_p11_destroy_evicted(p11);
@@ -312,14 +314,15 @@ static enum km_backend_result status(struct km_p11 *p11, Kmh__Request *request,
     }
 
     scan_if_due(p11);
-    snprintf(firmware, sizeof(firmware), "%u.%u", token->firmwareVersion.major,
+    snprintf(texts->firmware, sizeof(texts->firmware), "%u.%u", token->firmwareVersion.major,
              token->firmwareVersion.minor);
     ret->message.status = &ret->status;
-    ret->status.label = text_of(token->label, sizeof(token->label));
-    ret->status.serial = text_of(token->serialNumber, sizeof(token->serialNumber));
-    ret->status.model = text_of(token->model, sizeof(token->model));
-    ret->status.manufacturer = text_of(token->manufacturerID, sizeof(token->manufacturerID));
-    ret->status.firmware = strdup(firmware);
+    ret->status.label = text_of(token->label, sizeof(token->label), texts->label);
+    ret->status.serial = text_of(token->serialNumber, sizeof(token->serialNumber), texts->serial);
+    ret->status.model = text_of(token->model, sizeof(token->model), texts->model);
+    ret->status.manufacturer =
+        text_of(token->manufacturerID, sizeof(token->manufacturerID), texts->manufacturer);
+    ret->status.firmware = texts->firmware;
     ret->status.loaded = km_key_cache_count(p11->cache);
     pthread_rwlock_rdlock(&p11->lock);
     ret->status.key_sets = km_keyset_list_encode(&p11->sets.list, &ret->key_sets);
@@ -405,6 +408,7 @@ static enum km_backend_result execute(struct km_p11 *p11, Kmh__Request *request,
 
     if (creates_key && km_p11_is_native(p11))
         KM_TRY(km_p11_check_unused_id(p11, request->metadata, error));
+
     return ops[op](p11, request, ret, error);
 }
 
@@ -492,36 +496,13 @@ void km_p11_reply_clear(struct km_p11_reply *reply)
     km_wipe(reply->message.data.data, reply->message.data.len);
     free(reply->message.data.data);
     km_object_clear(&reply->object);
-    free(reply->public_object.metadata.data);
-
+    km_object_clear(&reply->public_object);
     for (size_t i = 0; i < reply->message.n_mechanisms; i++)
         free(reply->message.mechanisms[i]);
     free(reply->message.mechanisms);
-    if (reply->message.status) {
-        free(reply->status.label);
-        free(reply->status.serial);
-        free(reply->status.model);
-        free(reply->status.manufacturer);
-        free(reply->status.firmware);
-    }
-
-    memset(reply, 0, offsetof(struct km_p11_reply, key_sets));
 }
 
 /* --- opening --- */
-
-static enum km_err read_mechanism_list(struct km_p11 *p11, struct km_error *error)
-{
-    char rv_text[KM_FAULT_TEXT_SIZE];
-
-    p11->n_listed = KM_HSM_MECHANISMS_MAX;
-    CK_RV rv = p11->library.f->C_GetMechanismList(p11->library.slot, p11->listed, &p11->n_listed);
-    if (rv != CKR_OK)
-        return km_fail(error, KM_ERR_IO, "listing mechanisms: the HSM returned %s",
-                       km_fault_text(rv, rv_text));
-
-    return KM_OK;
-}
 
 KM_DEFINE_CLEANUP(p11_closep, struct km_p11, km_p11_close)
 
@@ -544,7 +525,14 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functi
 
     KM_TRY(km_algorithms_open(&p11->crypto));
     KM_TRY(km_library_open(conf, functions, &p11->library, error));
-    KM_TRY(read_mechanism_list(p11, error));
+    p11->n_listed = KM_HSM_MECHANISMS_MAX;
+
+    char rv_text[KM_FAULT_TEXT_SIZE];
+    CK_RV rv = p11->library.f->C_GetMechanismList(p11->library.slot, p11->listed, &p11->n_listed);
+
+    if (rv != CKR_OK)
+        return km_fail(error, KM_ERR_IO, "listing mechanisms: the HSM returned %s",
+                       km_fault_text(rv, rv_text));
     *ret = KM_TAKE(p11);
     return KM_OK;
 }

@@ -82,7 +82,8 @@ struct km_p11_reply {
     Kml__Object object;
     Kmh__Status status;
     struct km_error error; /* holds the text of message.reason */
-    /* Storage for `status`. It comes last because it is large and needs no clearing. */
+    /* Storage for `status`. */
+    struct km_hsm_status texts;
     struct km_keyset_message key_sets;
 };
 
@@ -166,9 +167,8 @@ CK_RV km_p11_detect_full_tpm(const struct km_p11 *p11, CK_RV rv);
 /* --- the format and authentication of records (record.c) --- */
 
 /* Sets the secret id of `metadata`, if it requests one, to a hash of `key`: the secret wrapped
- * under KM_KR_SECRET, or its object id in native mode. False if hashing or allocation fails. */
-bool km_record_put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
-                             const ProtobufCBinaryData *key);
+ * under KM_KR_SECRET, or its object id in native mode. False if allocation fails. */
+bool km_record_put_secret_id(Kml__Metadata *metadata, const ProtobufCBinaryData *key);
 
 /* Builds a record from `metadata` and `key`, which is the wrapped key or identifies a token
  * object. The HSM computes its tag. The caller frees both fields of `ret`. */
@@ -241,9 +241,9 @@ void km_p11_destroy_evicted(struct km_p11 *p11);
 
 /* --- generating and importing keys (key_create.c) --- */
 
-/* True if the HSM can generate and wrap keys on the curve `oid`. Generates a trial key. */
-bool km_p11_can_generate(struct km_p11 *p11, const struct km_mech *mech, const uint8_t *oid,
-                         size_t oid_len);
+/* True if the HSM can generate and wrap keys of `type` on the curve `oid`. Generates a trial key.
+ */
+bool km_p11_can_generate(struct km_p11 *p11, CK_KEY_TYPE type, const uint8_t *oid, size_t oid_len);
 
 /* True in native mode. */
 bool km_p11_is_native(const struct km_p11 *p11);

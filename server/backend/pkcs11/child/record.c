@@ -15,6 +15,7 @@
 #include "server/backend/pkcs11/child/p11.h"
 
 #include "common/util/hex.h"
+#include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
@@ -26,41 +27,33 @@
 #include <string.h>
 
 #define DOMAIN "keymoot hsm record v1"
-#define HASH_LEN 32
 #define NO_SET 0
 #define TAG_OFFSET 1
 #define BODY_OFFSET (TAG_OFFSET + KM_TAG_LEN)
-
-static bool add_hash(const struct km_p11 *p11, const void *data, size_t len, uint8_t *to)
-{
-    return EVP_Digest(data, len, to, NULL, p11->crypto.md[km_algorithms_hash_index(CKM_SHA256)],
-                      NULL) == 1;
-}
 
 static CK_RV make_tag(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
                       const ProtobufCBinaryData *metadata, const uint8_t *body, size_t body_len,
                       uint8_t ret[KM_TAG_LEN])
 {
-    uint8_t text[sizeof(DOMAIN) + 3 * HASH_LEN] = DOMAIN;
+    uint8_t text[sizeof(DOMAIN) + 3 * KM_SHA256_LEN] = DOMAIN;
     uint8_t *at = text + sizeof(DOMAIN);
     const char *cluster = p11->library.conf->cluster;
 
-    if (!add_hash(p11, cluster, strlen(cluster), at) ||
-        !add_hash(p11, metadata->data, metadata->len, at + HASH_LEN) ||
-        !add_hash(p11, body, body_len, at + 2 * HASH_LEN))
-        return CKR_FUNCTION_FAILED;
+    km_sha256(cluster, strlen(cluster), at);
+    km_sha256(metadata->data, metadata->len, at + KM_SHA256_LEN);
+    km_sha256(body, body_len, at + 2 * KM_SHA256_LEN);
     return km_keyset_mac(&p11->library, session, set, text, sizeof(text), ret);
 }
 
-bool km_record_put_secret_id(struct km_p11 *p11, Kml__Metadata *metadata,
-                             const ProtobufCBinaryData *key)
+bool km_record_put_secret_id(Kml__Metadata *metadata, const ProtobufCBinaryData *key)
 {
-    uint8_t hash[HASH_LEN];
+    uint8_t hash[KM_SHA256_LEN];
 
     if (metadata->secret_id.len != KM_SECRET_ID_REQUESTED)
         return true;
-    return add_hash(p11, key->data, key->len, hash) &&
-           km_metadata_bytes(&metadata->secret_id, hash, KM_SECRET_ID_LEN) == KM_OK;
+
+    km_sha256(key->data, key->len, hash);
+    return km_metadata_bytes(&metadata->secret_id, hash, KM_SECRET_ID_LEN) == KM_OK;
 }
 
 CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct km_keyset *set,
@@ -79,7 +72,7 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
     object.seal.len = BODY_OFFSET + len;
     object.seal.data = malloc(object.seal.len);
     if (!object.seal.data || km_metadata_string(&metadata->backend, "hsm") ||
-        !km_record_put_secret_id(p11, metadata, key) ||
+        !km_record_put_secret_id(metadata, key) ||
         km_message_pack(&metadata->base, &object.metadata))
         return CKR_HOST_MEMORY;
 
@@ -97,13 +90,12 @@ CK_RV km_record_make(struct km_p11 *p11, CK_SESSION_HANDLE session, const struct
 static enum km_backend_result refuse(const Kml__Object *object, enum km_backend_result result,
                                      const char *reason, unsigned set, struct km_error *error)
 {
-    Kml__Metadata *metadata = km_metadata_unpack(object);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
     char id[2 * KM_OBJECT_ID_LEN + 1] = "with malformed metadata";
     char number[16] = "";
 
     if (metadata && metadata->id.len == KM_OBJECT_ID_LEN)
         km_hex_encode(metadata->id.data, metadata->id.len, id, sizeof(id));
-    kml__metadata__free_unpacked(metadata, NULL);
     if (set != NO_SET)
         snprintf(number, sizeof(number), " %u", set);
 

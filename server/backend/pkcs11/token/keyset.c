@@ -145,7 +145,7 @@ static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, bo
                        struct km_keysets *ret)
 {
     struct km_attrs attrs = {.n = 0};
-    struct km_handles found;
+    KM_CLEANUP(km_handles_fini) struct km_handles found = {0};
     size_t n_others = 0;
 
     km_attrs_ulong(&attrs, CKA_CLASS, macs[library->conf->quirks.mac].class);
@@ -162,13 +162,11 @@ static CK_RV find_keys(struct km_library *library, CK_SESSION_HANDLE session, bo
             found.list[n_others++] = found.list[i];
     }
 
-    if (rv != CKR_OK) {
-        free(found.list);
+    if (rv != CKR_OK)
         return rv;
-    }
 
     free(library->other_keys.list);
-    library->other_keys = (struct km_handles){found.list, n_others};
+    library->other_keys = (struct km_handles){KM_TAKE(found.list), n_others};
     return CKR_OK;
 }
 

@@ -15,6 +15,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdlib.h>
 
 #define KM_SESSIONS_MAX 1024 /* idle sessions per pool */
 #define KM_NO_OBJECT ((CK_OBJECT_HANDLE)0)
@@ -56,6 +57,12 @@ struct km_handles {
     CK_OBJECT_HANDLE *list;
     size_t n;
 };
+
+/* For KM_CLEANUP: frees the list. */
+static inline void km_handles_fini(const struct km_handles *handles)
+{
+    free(handles->list);
+}
 
 struct km_library {
     const struct km_hsm_conf *conf;
