@@ -14,10 +14,8 @@ struct km_loaded_key *km_loaded_key_new(CK_OBJECT_CLASS class, CK_KEY_TYPE key_t
 
     if (!key)
         return NULL;
-    if (pthread_mutex_init(&key->lock, NULL) != 0) {
-        free(key);
-        return NULL;
-    }
+
+    pthread_mutex_init(&key->lock, NULL);
 
     key->class = class;
     key->key_type = key_type;

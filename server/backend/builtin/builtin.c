@@ -23,18 +23,6 @@
 #define CACHE_IDLE_S 600 /* an unused key is wiped after this time */
 #define RANDOM_MAX 65536 /* bytes per call of RAND_bytes */
 
-struct builtin {
-    struct km_backend base;
-    struct km_algorithms crypto;
-    struct km_key_cache *cache;
-    struct km_key_files files;
-};
-
-static struct builtin *as_builtin(struct km_backend *backend)
-{
-    return (struct builtin *)backend;
-}
-
 static enum km_backend_result result_from_err(enum km_err err)
 {
     switch (err) {
@@ -66,7 +54,7 @@ enum km_backend_result km_builtin_result(CK_RV rv, struct km_error *error)
 
 /* Packs the metadata, computing its secret_id if that is requested. The id is a MAC, so that it
  * cannot be used to test guesses of the secret. */
-static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadata,
+static enum km_err pack_metadata(struct km_builtin *b, const Kml__Metadata *metadata,
                                  const struct km_secret *secret, ProtobufCBinaryData *ret)
 {
     Kml__Metadata complete = *metadata;
@@ -83,7 +71,7 @@ static enum km_err pack_metadata(struct builtin *b, const Kml__Metadata *metadat
 }
 
 /* Packs the metadata and seals `secret` (may be NULL) with it. */
-static enum km_err seal_object(struct builtin *b, const Kml__Metadata *metadata,
+static enum km_err seal_object(struct km_builtin *b, const Kml__Metadata *metadata,
                                const struct km_secret *secret, Kml__Object *ret)
 {
     Kml__Object object = KML__OBJECT__INIT;
@@ -98,7 +86,7 @@ static enum km_err seal_object(struct builtin *b, const Kml__Metadata *metadata,
     return err;
 }
 
-static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct km_secret *ret)
+static enum km_err unseal(struct km_builtin *b, const Kml__Object *object, struct km_secret *ret)
 {
     enum km_err err = km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 
@@ -110,7 +98,7 @@ static enum km_err unseal(struct builtin *b, const Kml__Object *object, struct k
     return km_keyring_unseal(b->base.keyring, &object->metadata, &object->seal, ret);
 }
 
-static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
+static enum km_err load_sealed(struct km_builtin *b, const Kml__Object *object,
                                const Kml__Metadata *metadata, struct km_loaded_key **ret)
 {
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
@@ -129,7 +117,7 @@ static enum km_err load_sealed(struct builtin *b, const Kml__Object *object,
 }
 
 /* Returns a reference to the record's key, from the cache if possible. */
-static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_loaded_key **ret)
+static enum km_err load(struct km_builtin *b, const Kml__Object *object, struct km_loaded_key **ret)
 {
     *ret = km_key_cache_get(b->cache, object);
     if (*ret)
@@ -145,20 +133,10 @@ static enum km_err load(struct builtin *b, const Kml__Object *object, struct km_
     return metadata->class_ == CKO_PUBLIC_KEY ? km_public_key_load(metadata, ret) : KM_ERR_CORRUPT;
 }
 
-struct km_key_files *km_builtin_key_files(struct km_backend *backend)
-{
-    return &as_builtin(backend)->files;
-}
-
-const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend)
-{
-    return &as_builtin(backend)->crypto;
-}
-
 enum km_backend_result km_builtin_load(struct km_backend *backend, const Kml__Object *object,
                                        struct km_loaded_key **ret, struct km_error *error)
 {
-    return report(load(as_builtin(backend), object, ret), error);
+    return report(load(km_builtin_of(backend), object, ret), error);
 }
 
 enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
@@ -174,7 +152,7 @@ enum km_backend_result km_builtin_seal_object(struct km_backend *backend, Kml__M
                                               struct km_error *error)
 {
     KM_TRY(report(km_metadata_string(&metadata->backend, "builtin"), error));
-    return report(seal_object(as_builtin(backend), metadata, secret, ret), error);
+    return report(seal_object(km_builtin_of(backend), metadata, secret, ret), error);
 }
 
 /* --- the interface --- */
@@ -185,7 +163,7 @@ static enum km_backend_result builtin_generate(struct km_backend *backend,
                                                Kml__Metadata *metadata, Kml__Object *ret_public,
                                                Kml__Object *ret_secret, struct km_error *error)
 {
-    struct builtin *b = as_builtin(backend);
+    struct km_builtin *b = km_builtin_of(backend);
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     Kml__Object public_object = KML__OBJECT__INIT;
 
@@ -208,7 +186,7 @@ static enum km_backend_result builtin_import(struct km_backend *backend, Kml__Me
                                              struct km_error *error)
 {
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
-    CK_RV rv = km_key_import(&as_builtin(backend)->crypto, metadata, secrets, n, &secret, error);
+    CK_RV rv = km_key_import(&km_builtin_of(backend)->crypto, metadata, secrets, n, &secret, error);
 
     KM_TRY(km_builtin_result(rv, error));
     return km_builtin_seal_object(backend, metadata, &secret, ret, error);
@@ -218,7 +196,7 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
                                              const Kml__Metadata *metadata, Kml__Object *ret,
                                              struct km_error *error)
 {
-    struct builtin *b = as_builtin(backend);
+    struct km_builtin *b = km_builtin_of(backend);
     KM_CLEANUP(km_secret_free) struct km_secret secret = KM_SECRET_EMPTY;
     KM_CLEANUP(km_secret_free) struct km_secret copy = KM_SECRET_EMPTY;
     KM_CLEANUP(km_object_clear) Kml__Object object = KML__OBJECT__INIT;
@@ -239,7 +217,7 @@ static enum km_backend_result builtin_reseal(struct km_backend *backend, const K
 static enum km_backend_result builtin_reveal(struct km_backend *backend, const Kml__Object *object,
                                              struct km_secret *ret, struct km_error *error)
 {
-    return report(unseal(as_builtin(backend), object, ret), error);
+    return report(unseal(km_builtin_of(backend), object, ret), error);
 }
 
 static km_use_fn *use_fn(const struct km_mech *mech, Kmw__CryptoRequest__Operation operation)
@@ -271,7 +249,7 @@ CK_RV km_builtin_use_loaded(struct km_backend *backend, struct km_loaded_key *ke
 {
     km_use_fn *fn = use_fn(mech, use->operation);
 
-    return fn ? fn(&as_builtin(backend)->crypto, key, mech, use, ret, ret_len)
+    return fn ? fn(&km_builtin_of(backend)->crypto, key, mech, use, ret, ret_len)
               : CKR_MECHANISM_INVALID;
 }
 
@@ -280,8 +258,6 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
                                           uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     KM_CLEANUP(km_loaded_key_releasep) struct km_loaded_key *key = NULL;
-    uint8_t *out = NULL;
-    size_t out_len = 0;
     bool needs_private = use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ||
                          use->operation == KMW__CRYPTO_REQUEST__OPERATION__DECRYPT;
 
@@ -290,8 +266,12 @@ static enum km_backend_result builtin_use(struct km_backend *backend, const Kml_
         (needs_private && key->class == CKO_PUBLIC_KEY))
         return km_builtin_result(CKR_KEY_TYPE_INCONSISTENT, error);
 
+    uint8_t *out = NULL;
+    size_t out_len = 0;
     CK_RV rv = km_builtin_use_loaded(backend, key, mech, use, &out, &out_len);
+
     KM_TRY(km_builtin_result(rv, error));
+
     *ret = out;
     *ret_len = out_len;
     return KM_BE_OK;
@@ -306,7 +286,7 @@ static void builtin_use_batch(struct km_backend *backend, struct km_key_use *use
 
 static void builtin_evict(struct km_backend *backend, const Kml__Object *object)
 {
-    km_key_cache_evict_with_descendants(as_builtin(backend)->cache, object);
+    km_key_cache_evict_with_descendants(km_builtin_of(backend)->cache, object);
 }
 
 static enum km_backend_result builtin_mac(struct km_backend *backend, const char *purpose,
@@ -336,16 +316,13 @@ static enum km_backend_result builtin_probe(struct km_backend *backend)
 {
     uint8_t mac[32];
 
-    km_key_cache_evict_idle(as_builtin(backend)->cache, CACHE_IDLE_S);
+    km_key_cache_evict_idle(km_builtin_of(backend)->cache, CACHE_IDLE_S);
     return builtin_mac(backend, "probe", KM_MAC_CURRENT, NULL, 0, mac);
 }
 
 static void builtin_close(struct km_backend *backend)
 {
-    struct builtin *b = as_builtin(backend);
-
-    if (!b)
-        return;
+    struct km_builtin *b = km_builtin_of(backend);
 
     for (size_t i = 0; i < KM_KEY_FILES; i++)
         km_secret_free(&b->files.keys[i]);
@@ -393,7 +370,7 @@ static const struct km_backend_ops builtin_ops = {
 
 enum km_err km_builtin_open(struct km_secret *master_key, struct km_backend **ret)
 {
-    struct builtin *b = calloc(1, sizeof(*b));
+    struct km_builtin *b = calloc(1, sizeof(*b));
 
     if (!b)
         return KM_ERR_NOMEM;

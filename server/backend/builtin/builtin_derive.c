@@ -50,7 +50,7 @@ static enum km_backend_result create_from_value(struct km_backend *backend, Kml_
     if (metadata->class_ == CKO_DATA)
         km_metadata_remove(metadata, CKA_VALUE);
     else
-        rv = km_secret_describe(km_builtin_algorithms(backend), value, metadata, error);
+        rv = km_secret_describe(&km_builtin_of(backend)->crypto, value, metadata, error);
     if (rv == CKR_ATTRIBUTE_VALUE_INVALID && !km_metadata_find(metadata, CKA_CHECK_VALUE))
         rv = CKR_KEY_SIZE_RANGE; /* invalid length for this key type */
 
@@ -117,11 +117,15 @@ enum km_backend_result km_builtin_derive(struct km_backend *backend, const struc
     if (d->other)
         KM_TRY(km_builtin_load(backend, d->other, &other, error));
 
+    CK_RV rv;
+
     if (base)
-        KM_TRY(
-            km_builtin_result(km_derive(base, other, d->mech, d->param, lens, n, &bytes), error));
+        rv = km_derive(&km_builtin_of(backend)->crypto, base, other, d->mech, d->param, lens, n,
+                       &bytes);
     else
-        KM_TRY(km_builtin_result(from_password(d, lens[0], &bytes), error));
+        rv = from_password(d, lens[0], &bytes);
+    KM_TRY(km_builtin_result(rv, error));
+
     return create_objects(backend, &bytes, lens, metadata, n, ret, error);
 }
 
@@ -326,7 +330,7 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
 
     bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
     if (rv == CKR_OK)
-        rv = km_key_import_unwrapped(km_builtin_algorithms(backend), metadata, &bytes,
+        rv = km_key_import_unwrapped(&km_builtin_of(backend)->crypto, metadata, &bytes,
                                      pads_with_zeros(mech), &sealed, error);
     if (rv != CKR_OK && was_decrypted && km_unwrap_is_malleable(mech))
         rv = km_unwrap_refusal(error);

@@ -24,18 +24,25 @@ struct km_key_files {
     bool uses_next; /* the keyring's master key was last seen only in next_master_key */
 };
 
-extern const struct km_master_key_ops km_builtin_master_key_ops;
+struct km_builtin {
+    struct km_backend base;
+    struct km_algorithms crypto;
+    struct km_key_cache *cache;
+    struct km_key_files files;
+};
 
-/* Returns the back end's key files (borrowed). */
-struct km_key_files *km_builtin_key_files(struct km_backend *backend);
+/* Returns the state of a back end that comes from km_builtin_open. */
+static inline struct km_builtin *km_builtin_of(struct km_backend *backend)
+{
+    return (struct km_builtin *)backend;
+}
+
+extern const struct km_master_key_ops km_builtin_master_key_ops;
 
 /* The functions of struct km_backend_ops that need no key, and so ignore `backend`. */
 enum km_backend_result km_builtin_random(struct km_backend *backend, uint8_t *ret, size_t len);
 bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
                                CK_MECHANISM_INFO *ret);
-
-/* Returns the back end's algorithms (borrowed). */
-const struct km_algorithms *km_builtin_algorithms(struct km_backend *backend);
 
 /* Stores `rv` in `error`. Returns KM_BE_OK for CKR_OK, and otherwise KM_BE_ARG. */
 enum km_backend_result km_builtin_result(CK_RV rv, struct km_error *error);

@@ -22,11 +22,11 @@
 #define KM_RSA_BITS_MAX 4096
 
 /* Returns the input of the key operation: the data, or its hash if the mechanism hashes and the
- * client has not done so. `*ret_data` points into `use` or `buffer`. Errors:
+ * client has not done so. ret->data points into `use` or `buffer`, and is never NULL. Errors:
  * CKR_FUNCTION_FAILED. */
 CK_RV km_use_input(const struct km_algorithms *crypto, const struct km_mech *mech,
                    const Kmw__CryptoRequest *use, uint8_t buffer[EVP_MAX_MD_SIZE],
-                   const uint8_t **ret_data, size_t *ret_len);
+                   ProtobufCBinaryData *ret);
 
 #define KM_DIGEST_INFO_MAX 19 /* bytes */
 
@@ -37,11 +37,11 @@ size_t km_digest_info(const struct km_hash *hash, uint8_t info[KM_DIGEST_INFO_MA
 #define KM_RSA_MODULUS_MAX 1024 /* bytes; longer than any DigestInfo */
 
 /* Returns the input of the RSA signature primitive with the mechanism's padding: the data, its hash
- * or a DigestInfo. `*ret` points into `use` or `buffer`. Errors: CKR_DATA_LEN_RANGE,
+ * or a DigestInfo. `ret` points into `use` or `buffer`. Errors: CKR_DATA_LEN_RANGE,
  * CKR_MECHANISM_PARAM_INVALID (the salt is too long for the key), CKR_FUNCTION_FAILED. */
 CK_RV km_rsa_sign_input(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                        uint8_t buffer[KM_RSA_MODULUS_MAX], const uint8_t **ret, size_t *ret_len);
+                        uint8_t buffer[KM_RSA_MODULUS_MAX], ProtobufCBinaryData *ret);
 
 /* Performs `use`. The caller frees `*ret`; verification has no output. Errors: those of C_Sign,
  * C_Verify, C_Encrypt and C_Decrypt. */

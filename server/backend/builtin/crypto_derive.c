@@ -21,6 +21,7 @@
 #define DER_HEADER_LEN 2 /* a tag and a short length */
 
 struct job {
+    const struct km_algorithms *crypto;
     const struct km_loaded_key *base;
     const struct km_loaded_key *other;
     const struct km_mech *mech;
@@ -145,7 +146,8 @@ static CK_RV hkdf(const struct job *job, struct km_secret *ret)
 
 static CK_RV sp800_108(const struct job *job, struct km_secret *ret)
 {
-    return km_kdf_sp800_108(job->mech, job->param, &job->base->raw, job->lens, job->n, ret);
+    return km_kdf_sp800_108(job->crypto, job->mech, job->param, &job->base->raw, job->lens, job->n,
+                            ret);
 }
 
 /* Copies as much of `from` as fits at offset `at`, and returns the new offset. */
@@ -215,13 +217,8 @@ static CK_RV extract(const struct job *job, struct km_secret *ret)
     return CKR_OK;
 }
 
-KM_DEFINE_CLEANUP(cipher_freep, EVP_CIPHER, EVP_CIPHER_free)
-
 static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
 {
-    static const char *const names[][KM_AES_SIZES] = {
-        {"AES-128-ECB", "AES-192-ECB", "AES-256-ECB"},
-        {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"}};
     const ProtobufCBinaryData *data = &job->param->shared_data;
     bool has_iv = job->param->iv.len > 0;
     KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
@@ -234,12 +231,11 @@ static CK_RV encrypt_data(const struct job *job, struct km_secret *ret)
     if (km_secret_new(&text, data->len) != KM_OK)
         return CKR_DEVICE_MEMORY;
 
-    KM_CLEANUP(cipher_freep)
-    EVP_CIPHER *cipher =
-        EVP_CIPHER_fetch(NULL, names[has_iv][km_aes_size_index(job->base->len)], NULL);
+    enum km_aes_mode mode = has_iv ? KM_AES_CBC : KM_AES_ECB;
+    const EVP_CIPHER *cipher = job->crypto->symmetric.aes[mode][km_aes_size_index(job->base->len)];
     KM_CLEANUP(km_cipher_ctx_freep) EVP_CIPHER_CTX *ctx = EVP_CIPHER_CTX_new();
     const uint8_t *iv = has_iv ? job->param->iv.data : NULL;
-    if (!ctx || !cipher || EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, iv, NULL) != 1 ||
+    if (!ctx || EVP_EncryptInit_ex2(ctx, cipher, job->base->raw.data, iv, NULL) != 1 ||
         EVP_CIPHER_CTX_set_padding(ctx, 0) != 1 ||
         EVP_EncryptUpdate(ctx, text.data, &n, data->data, (int)data->len) != 1 ||
         (size_t)n != data->len)
@@ -254,15 +250,13 @@ static CK_RV hash(const struct job *job, struct km_secret *ret)
     const char *md = km_kdf_hash(KM_MS_HASH, job->mech->type)->md;
     uint8_t digest[EVP_MAX_MD_SIZE];
     size_t len = 0;
-    bool is_done =
-        EVP_Q_digest(NULL, md, NULL, job->base->raw.data, job->base->raw.len, digest, &len) == 1;
 
-    if (is_done && ret->len <= len)
-        memcpy(ret->data, digest, ret->len);
-    km_wipe(digest, sizeof(digest));
-    if (!is_done)
+    if (EVP_Q_digest(NULL, md, NULL, job->base->raw.data, job->base->raw.len, digest, &len) != 1)
         return CKR_FUNCTION_FAILED;
 
+    if (ret->len <= len)
+        memcpy(ret->data, digest, ret->len);
+    km_wipe(digest, sizeof(digest));
     return ret->len <= len ? CKR_OK : CKR_KEY_SIZE_RANGE;
 }
 
@@ -342,11 +336,11 @@ static bool is_agreement_key(const EVP_PKEY *pkey)
                     EVP_PKEY_is_a(pkey, "X448"));
 }
 
-CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *other,
-                const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
-                size_t n, struct km_secret *ret)
+CK_RV km_derive(const struct km_algorithms *crypto, const struct km_loaded_key *base,
+                const struct km_loaded_key *other, const struct km_mech *mech,
+                const Kmw__Mechanism *param, const size_t *lens, size_t n, struct km_secret *ret)
 {
-    struct job job = {base, other, mech, param, lens, n};
+    struct job job = {crypto, base, other, mech, param, lens, n};
     const struct scheme *scheme = NULL;
     KM_CLEANUP(km_secret_free) struct km_secret out = KM_SECRET_EMPTY;
     size_t len = 0;

@@ -5,7 +5,7 @@
 #include "server/backend/builtin/crypto.h"
 
 #include "common/crypto/ecdsa.h"
-#include "common/util/try.h"
+#include "common/util/openssl_cleanup.h"
 
 #include <stdlib.h>
 
@@ -14,33 +14,28 @@
 
 static EVP_PKEY_CTX *get_ctx(struct km_loaded_key *key, uint64_t kind)
 {
-    EVP_PKEY_CTX *ctx = km_loaded_key_take_ctx(key, kind);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = km_loaded_key_take_ctx(key, kind);
 
     if (ctx)
-        return ctx;
+        return KM_TAKE(ctx);
 
     ctx = EVP_PKEY_CTX_new_from_pkey(NULL, key->pkey, NULL);
     if (ctx && (kind == KIND_SIGN ? EVP_PKEY_sign_init(ctx) : EVP_PKEY_verify_init(ctx)) == 1)
-        return ctx;
-
-    EVP_PKEY_CTX_free(ctx);
+        return KM_TAKE(ctx);
     return NULL;
 }
 
 static CK_RV sign(struct km_loaded_key *key, const uint8_t *data, size_t len, uint8_t **ret,
                   size_t *ret_len)
 {
-    EVP_PKEY_CTX *ctx = get_ctx(key, KIND_SIGN);
-    uint8_t *out = malloc(2 * key->len);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = get_ctx(key, KIND_SIGN);
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(2 * key->len);
 
-    if (!ctx || !out || km_ecdsa_sign(ctx, key->len, data, len, out) != CKR_OK) {
-        EVP_PKEY_CTX_free(ctx);
-        free(out);
+    if (!ctx || !out || km_ecdsa_sign(ctx, key->len, data, len, out) != CKR_OK)
         return CKR_FUNCTION_FAILED;
-    }
 
-    km_loaded_key_put_ctx(key, KIND_SIGN, ctx);
-    *ret = out;
+    km_loaded_key_put_ctx(key, KIND_SIGN, KM_TAKE(ctx));
+    *ret = KM_TAKE(out);
     *ret_len = 2 * key->len;
     return CKR_OK;
 }
@@ -62,23 +57,19 @@ CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
                 const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
                 size_t *ret_len)
 {
-    static const uint8_t empty[1];
     uint8_t digest[EVP_MAX_MD_SIZE];
-    const uint8_t *data;
-    size_t len;
+    ProtobufCBinaryData input;
     CK_RV rv;
 
-    KM_TRY(km_use_input(crypto, mech, use, digest, &data, &len));
-    if (!data)
-        data = empty;
+    KM_TRY(km_use_input(crypto, mech, use, digest, &input));
 
     /* Only the leftmost bits count (PKCS#11 v3.2 6.3.12). OpenSSL drops the rest for P-521. */
-    if (len > key->len)
-        len = key->len;
+    if (input.len > key->len)
+        input.len = key->len;
     if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
-        rv = sign(key, data, len, ret, ret_len);
+        rv = sign(key, input.data, input.len, ret, ret_len);
     else if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
-        rv = verify(key, data, len, &use->signature);
+        rv = verify(key, input.data, input.len, &use->signature);
     else
         rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
 

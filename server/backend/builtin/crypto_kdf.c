@@ -171,24 +171,17 @@ static bool mac_of(const struct sp800 *s, const uint8_t *data, size_t len, uint8
     return ctx && EVP_MAC_update(ctx, data, len) == 1 && EVP_MAC_final(ctx, out, &n, PRF_MAX) == 1;
 }
 
-static EVP_MAC_CTX *new_keyed_prf(CK_ULONG type, const struct km_secret *key)
+static EVP_MAC_CTX *new_keyed_prf(const struct km_algorithms *crypto, CK_ULONG type,
+                                  const struct km_secret *key)
 {
-    static const char *const ciphers[] = {"AES-128-CBC", "AES-192-CBC", "AES-256-CBC"};
-    bool is_cmac = type == CKM_AES_CMAC;
-    OSSL_PARAM params[2] = {OSSL_PARAM_construct_end(), OSSL_PARAM_construct_end()};
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *ctx = NULL;
 
-    if (!is_cmac)
-        params[0] = text_param(OSSL_MAC_PARAM_DIGEST, km_kdf_hash(KM_MS_SP800_COUNTER, type)->md);
+    if (type != CKM_AES_CMAC)
+        ctx = EVP_MAC_CTX_dup(crypto->hmac[km_kdf_hash(KM_MS_SP800_COUNTER, type) - km_hashes]);
     else if (key->len == 16 || key->len == 24 || key->len == 32)
-        params[0] = text_param(OSSL_MAC_PARAM_CIPHER, ciphers[km_aes_size_index(key->len)]);
-    else
-        return NULL;
+        ctx = EVP_MAC_CTX_dup(crypto->cmac[km_aes_size_index(key->len)]);
 
-    EVP_MAC *mac = EVP_MAC_fetch(NULL, is_cmac ? "CMAC" : "HMAC", NULL);
-    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *ctx = mac ? EVP_MAC_CTX_new(mac) : NULL;
-    EVP_MAC_free(mac); /* the context has its own reference */
-
-    return ctx && EVP_MAC_init(ctx, key->data, key->len, params) == 1 ? KM_TAKE(ctx) : NULL;
+    return ctx && EVP_MAC_init(ctx, key->data, key->len, NULL) == 1 ? KM_TAKE(ctx) : NULL;
 }
 
 /* Fills `ret` with the blocks K(1), K(2), ... (SP 800-108 4.1 to 4.3). Each key starts with a
@@ -232,11 +225,11 @@ static bool compute_blocks(const struct sp800 *s, struct km_secret *ret)
     return is_ok;
 }
 
-CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
-                       const struct km_secret *key, const size_t *lens, size_t n,
-                       struct km_secret *ret)
+CK_RV km_kdf_sp800_108(const struct km_algorithms *crypto, const struct km_mech *mech,
+                       const Kmw__Mechanism *param, const struct km_secret *key, const size_t *lens,
+                       size_t n, struct km_secret *ret)
 {
-    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *keyed = new_keyed_prf(param->kdf, key);
+    KM_CLEANUP(km_mac_ctx_freep) EVP_MAC_CTX *keyed = new_keyed_prf(crypto, param->kdf, key);
     struct sp800 s = {.mech = mech, .param = param, .lens = lens, .n = n, .keyed = keyed};
     CK_RV rv = CKR_MECHANISM_PARAM_INVALID;
 

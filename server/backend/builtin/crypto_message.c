@@ -13,17 +13,16 @@ CK_RV km_message_use(const struct km_algorithms *crypto, struct km_loaded_key *k
                      size_t *ret_len)
 {
     uint8_t digest[EVP_MAX_MD_SIZE];
-    const uint8_t *data;
-    size_t len;
+    ProtobufCBinaryData input;
 
-    KM_TRY(km_use_input(crypto, mech, use, digest, &data, &len));
+    KM_TRY(km_use_input(crypto, mech, use, digest, &input));
 
     if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
-        return km_signature_sign(key->pkey, key->param_set, mech, use->mechanism, data, len, ret,
-                                 ret_len);
+        return km_signature_sign(key->pkey, key->param_set, mech, use->mechanism, input.data,
+                                 input.len, ret, ret_len);
     if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
-        return km_signature_verify(NULL, key->pkey, key->param_set, mech, use->mechanism, data, len,
-                                   use->signature.data, use->signature.len);
+        return km_signature_verify(NULL, key->pkey, key->param_set, mech, use->mechanism,
+                                   input.data, input.len, use->signature.data, use->signature.len);
 
     return CKR_KEY_FUNCTION_NOT_PERMITTED;
 }

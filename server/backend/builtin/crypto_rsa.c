@@ -11,6 +11,7 @@
 
 #include "common/crypto/rsa.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/wire/message.h"
 
 #include <openssl/err.h>
 #include <openssl/rsa.h>
@@ -154,17 +155,17 @@ static bool was_too_large(void)
 }
 
 static CK_RV make_digest_info(const struct km_algorithms *crypto, const struct km_mech *mech,
-                              const Kmw__CryptoRequest *use, uint8_t ret[KM_RSA_MODULUS_MAX],
-                              size_t *ret_len)
+                              const Kmw__CryptoRequest *use, uint8_t info[KM_RSA_MODULUS_MAX],
+                              ProtobufCBinaryData *ret)
 {
-    size_t prefix_len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], ret);
+    size_t prefix_len = km_digest_info(&km_hashes[km_algorithms_hash_index(mech->digest)], info);
     uint8_t buffer[EVP_MAX_MD_SIZE];
-    const uint8_t *digest;
-    size_t len;
+    ProtobufCBinaryData digest;
 
-    KM_TRY(km_use_input(crypto, mech, use, buffer, &digest, &len));
-    memcpy(ret + prefix_len, digest, len);
-    *ret_len = prefix_len + len;
+    KM_TRY(km_use_input(crypto, mech, use, buffer, &digest));
+
+    memcpy(info + prefix_len, digest.data, digest.len);
+    *ret = km_bytes(info, prefix_len + digest.len);
     return CKR_OK;
 }
 
@@ -172,58 +173,50 @@ static CK_RV make_digest_info(const struct km_algorithms *crypto, const struct k
 static CK_RV signature_input(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                              const struct km_mech *mech, const Kmw__CryptoRequest *use,
                              const struct settings *s, uint8_t buffer[KM_RSA_MODULUS_MAX],
-                             const uint8_t **ret, size_t *ret_len)
+                             ProtobufCBinaryData *ret)
 {
     if (s->scheme == KM_MS_RAW) {
-        *ret = buffer;
-        *ret_len = key->len;
+        *ret = km_bytes(buffer, key->len);
         return pad_to_modulus(key, use->data.data, use->data.len, buffer);
     }
-
-    if (s->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION) {
-        *ret = buffer;
-        return make_digest_info(crypto, mech, use, buffer, ret_len);
-    }
+    if (s->scheme == KM_MS_PKCS1 && mech->digest != CK_UNAVAILABLE_INFORMATION)
+        return make_digest_info(crypto, mech, use, buffer, ret);
 
     /* CKM_RSA_PKCS signs any data that fits, and PSS signs a hash. */
-    KM_TRY(km_use_input(crypto, mech, use, buffer, ret, ret_len));
+    KM_TRY(km_use_input(crypto, mech, use, buffer, ret));
     if (s->scheme == KM_MS_PKCS1)
-        return *ret_len <= key->len - PKCS1_OVERHEAD ? CKR_OK : CKR_DATA_LEN_RANGE;
-    return *ret_len == km_hashes[s->hash].len ? CKR_OK : CKR_DATA_LEN_RANGE;
+        return ret->len <= key->len - PKCS1_OVERHEAD ? CKR_OK : CKR_DATA_LEN_RANGE;
+    return ret->len == km_hashes[s->hash].len ? CKR_OK : CKR_DATA_LEN_RANGE;
 }
 
 CK_RV km_rsa_sign_input(const struct km_algorithms *crypto, const struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                        uint8_t buffer[KM_RSA_MODULUS_MAX], const uint8_t **ret, size_t *ret_len)
+                        uint8_t buffer[KM_RSA_MODULUS_MAX], ProtobufCBinaryData *ret)
 {
     struct settings s;
 
     KM_TRY(read_settings(key, mech, use, &s));
-    return signature_input(crypto, key, mech, use, &s, buffer, ret, ret_len);
+    return signature_input(crypto, key, mech, use, &s, buffer, ret);
 }
 
 static CK_RV sign(const struct km_algorithms *crypto, struct km_loaded_key *key,
                   const struct km_mech *mech, const Kmw__CryptoRequest *use,
                   const struct settings *s, uint8_t **ret, size_t *ret_len)
 {
-    static const uint8_t empty[1];
     uint8_t buffer[KM_RSA_MODULUS_MAX];
-    const uint8_t *data;
-    size_t len;
+    ProtobufCBinaryData input;
     size_t out_len = key->len;
 
-    KM_TRY(signature_input(crypto, key, mech, use, s, buffer, &data, &len));
+    KM_TRY(signature_input(crypto, key, mech, use, s, buffer, &input));
 
-    uint8_t *out = malloc(key->len);
-    EVP_PKEY_CTX *ctx = get_ctx(crypto, key, s);
-    if (!out || !ctx || EVP_PKEY_sign(ctx, out, &out_len, data ? data : empty, len) != 1) {
-        EVP_PKEY_CTX_free(ctx);
-        free(out);
+    KM_CLEANUP(km_freep) uint8_t *out = malloc(key->len);
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = get_ctx(crypto, key, s);
+
+    if (!out || !ctx || EVP_PKEY_sign(ctx, out, &out_len, input.data, input.len) != 1)
         return was_too_large() ? CKR_DATA_INVALID : CKR_FUNCTION_FAILED;
-    }
 
-    km_loaded_key_put_ctx(key, kind_of(s), ctx);
-    *ret = out;
+    km_loaded_key_put_ctx(key, kind_of(s), KM_TAKE(ctx));
+    *ret = KM_TAKE(out);
     *ret_len = out_len;
     return CKR_OK;
 }
@@ -233,10 +226,9 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
                     const struct settings *s)
 {
     uint8_t buffer[KM_RSA_MODULUS_MAX];
-    const uint8_t *data;
-    size_t len;
+    ProtobufCBinaryData input;
 
-    KM_TRY(signature_input(crypto, key, mech, use, s, buffer, &data, &len));
+    KM_TRY(signature_input(crypto, key, mech, use, s, buffer, &input));
 
     if (use->signature.len != key->len)
         return CKR_SIGNATURE_LEN_RANGE;
@@ -245,8 +237,8 @@ static CK_RV verify(const struct km_algorithms *crypto, struct km_loaded_key *ke
     if (!ctx)
         return CKR_FUNCTION_FAILED;
 
-    bool is_valid =
-        km_rsa_verify(ctx, s->scheme, data, len, use->signature.data, use->signature.len);
+    bool is_valid = km_rsa_verify(ctx, s->scheme, input.data, input.len, use->signature.data,
+                                  use->signature.len);
     km_loaded_key_put_ctx(key, kind_of(s), ctx);
     return is_valid ? CKR_OK : CKR_SIGNATURE_INVALID;
 }

@@ -18,9 +18,9 @@
  * Errors: CKR_KEY_TYPE_INCONSISTENT, CKR_KEY_SIZE_RANGE, CKR_MECHANISM_PARAM_INVALID,
  * CKR_TEMPLATE_INCOMPLETE (the mechanism has no default length), CKR_DEVICE_MEMORY,
  * CKR_FUNCTION_FAILED. */
-CK_RV km_derive(const struct km_loaded_key *base, const struct km_loaded_key *other,
-                const struct km_mech *mech, const Kmw__Mechanism *param, const size_t *lens,
-                size_t n, struct km_secret *ret);
+CK_RV km_derive(const struct km_algorithms *crypto, const struct km_loaded_key *base,
+                const struct km_loaded_key *other, const struct km_mech *mech,
+                const Kmw__Mechanism *param, const size_t *lens, size_t n, struct km_secret *ret);
 
 /* Decodes the peer's public value for ECDH on an EC or Montgomery curve, and writes its
  * `param_set->public_len` bytes, uncompressed. It may be compressed, and may be in a DER OCTET
@@ -48,9 +48,9 @@ CK_RV km_kdf_hkdf(const Kmw__Mechanism *param, const struct km_secret *key,
 
 /* SP 800-108, for `n` keys with the lengths `lens`. Also fails with CKR_MECHANISM_PARAM_INVALID if
  * `key` does not suit the pseudorandom function, and as km_mech_check_work does. */
-CK_RV km_kdf_sp800_108(const struct km_mech *mech, const Kmw__Mechanism *param,
-                       const struct km_secret *key, const size_t *lens, size_t n,
-                       struct km_secret *ret);
+CK_RV km_kdf_sp800_108(const struct km_algorithms *crypto, const struct km_mech *mech,
+                       const Kmw__Mechanism *param, const struct km_secret *key, const size_t *lens,
+                       size_t n, struct km_secret *ret);
 
 /* PBKDF2 (RFC 8018), with the password in `param`. */
 CK_RV km_kdf_pbkdf2(const Kmw__Mechanism *param, struct km_secret *ret);

@@ -33,7 +33,7 @@ static const struct km_secret *find_key(const struct km_key_files *files, Protob
 /* Records which file holds the keyring's master key, if either does. Requires the lock. */
 static void note_origin(struct km_backend *backend)
 {
-    struct km_key_files *files = km_builtin_key_files(backend);
+    struct km_key_files *files = &km_builtin_of(backend)->files;
     uint8_t check[KM_MASTER_CHECK_LEN];
 
     km_keyring_check(backend->keyring, check);
@@ -46,7 +46,7 @@ static void note_origin(struct km_backend *backend)
 static bool read_files(struct km_backend *backend, bool must_sync,
                        struct km_key_file ret[KM_KEY_FILES])
 {
-    struct km_key_files *files = km_builtin_key_files(backend);
+    struct km_key_files *files = &km_builtin_of(backend)->files;
     struct km_secret keys[KM_KEY_FILES] = {0};
 
     /* All bytes of the result go to the network process, so the padding is cleared too. */
@@ -91,7 +91,7 @@ static bool is_step_back(const struct km_key_files *files, const struct km_secre
 static enum km_err load(struct km_backend *backend, ProtobufCBinaryData packed,
                         uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
-    struct km_key_files *files = km_builtin_key_files(backend);
+    struct km_key_files *files = &km_builtin_of(backend)->files;
     KM_CLEANUP(km_message_freep)
     Kml__MasterKeyState *state = kml__master_key_state__unpack(NULL, packed.len, packed.data);
     enum km_err err;
@@ -114,7 +114,7 @@ static enum km_err load(struct km_backend *backend, ProtobufCBinaryData packed,
 static enum km_err rotate(struct km_backend *backend, ProtobufCBinaryData packed,
                           ProtobufCBinaryData check, ProtobufCBinaryData *ret)
 {
-    struct km_key_files *files = km_builtin_key_files(backend);
+    struct km_key_files *files = &km_builtin_of(backend)->files;
     KM_CLEANUP(km_message_freep)
     Kml__MasterKeyState *state = kml__master_key_state__unpack(NULL, packed.len, packed.data);
     enum km_err err;
@@ -155,7 +155,7 @@ enum km_err km_builtin_open_files(const char *cluster, char *const sources[KM_KE
     if (err)
         return km_fail(error, err, "the built-in back end cannot start: %s", km_err_text(err));
 
-    struct km_key_files *files = km_builtin_key_files(*ret);
+    struct km_key_files *files = &km_builtin_of(*ret)->files;
     files->uses_next = uses_next;
     files->cluster = cluster;
     memcpy(files->sources, sources, sizeof(files->sources));

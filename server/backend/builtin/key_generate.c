@@ -52,18 +52,6 @@ static EVP_PKEY *generate_rsa(const Kml__Metadata *metadata)
     return pkey;
 }
 
-static EVP_PKEY *generate_named(const char *type, const char *group)
-{
-    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
-    EVP_PKEY *pkey = NULL;
-
-    if (!ctx || EVP_PKEY_keygen_init(ctx) != 1 ||
-        (group && EVP_PKEY_CTX_set_group_name(ctx, group) != 1) ||
-        EVP_PKEY_generate(ctx, &pkey) != 1)
-        return NULL;
-    return pkey;
-}
-
 /* FIPS 186-5 A.2.1: a random number 64 bits longer than the order n, modulo n-1, plus 1. */
 static EVP_PKEY *generate_with_extra_bits(const struct km_param_set *param_set)
 {
@@ -91,9 +79,9 @@ static EVP_PKEY *generate_by_mech(const struct km_mech *mech, const Kml__Metadat
     if (mech->type == CKM_EC_KEY_PAIR_GEN_W_EXTRA_BITS)
         return generate_with_extra_bits(param_set);
     if (mech->key_type == CKK_EC)
-        return generate_named("EC", param_set->name);
+        return EVP_PKEY_Q_keygen(NULL, NULL, "EC", param_set->name);
 
-    return generate_named(param_set->name, NULL /* group */);
+    return EVP_PKEY_Q_keygen(NULL, NULL, param_set->name);
 }
 
 /* The private key inherits the curve or parameter set in the form that the application gave for the
@@ -122,12 +110,11 @@ CK_RV km_pair_describe(const EVP_PKEY *pkey, Kml__Metadata *public_metadata,
 static CK_RV generate_pair(const struct km_mech *mech, Kml__Metadata *public_metadata,
                            Kml__Metadata *metadata, struct km_secret *ret_secret)
 {
-    EVP_PKEY *pkey = generate_by_mech(mech, public_metadata);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *pkey = generate_by_mech(mech, public_metadata);
     CK_RV rv = pkey ? km_pair_describe(pkey, public_metadata, metadata) : CKR_FUNCTION_FAILED;
 
     if (rv == CKR_OK)
         rv = km_key_encode(pkey, ret_secret);
-    EVP_PKEY_free(pkey);
     ERR_clear_error();
     return rv;
 }

@@ -41,17 +41,17 @@ CK_RV km_p11_compute(struct km_p11 *p11, CK_ATTRIBUTE_TYPE use, CK_MECHANISM_TYP
 /* Computes the HSM's input: the message, its hash, or the hash in a DigestInfo. */
 static CK_RV make_input(const struct km_p11 *p11, const struct km_loaded_key *key,
                         const struct km_mech *mech, const Kmw__CryptoRequest *use,
-                        uint8_t buffer[KM_RSA_MODULUS_MAX], const uint8_t **ret, size_t *ret_len)
+                        uint8_t buffer[KM_RSA_MODULUS_MAX], ProtobufCBinaryData *ret)
 {
     if (key->key_type == CKK_RSA && use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
-        return km_rsa_sign_input(&p11->crypto, key, mech, use, buffer, ret, ret_len);
+        return km_rsa_sign_input(&p11->crypto, key, mech, use, buffer, ret);
 
-    CK_RV rv = km_use_input(&p11->crypto, mech, use, buffer, ret, ret_len);
+    KM_TRY(km_use_input(&p11->crypto, mech, use, buffer, ret));
 
     /* Only the leftmost bits are used (PKCS#11 v3.2 6.3.12). */
-    if (mech->scheme == KM_MS_ECDSA && *ret_len > key->len)
-        *ret_len = key->len;
-    return rv;
+    if (mech->scheme == KM_MS_ECDSA && ret->len > key->len)
+        ret->len = key->len;
+    return CKR_OK;
 }
 
 static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
@@ -161,15 +161,13 @@ static CK_RV perform(struct km_p11 *p11, struct km_loaded_key *key, const struct
                      const Kmw__CryptoRequest *use, ProtobufCBinaryData *ret,
                      struct km_error *error)
 {
-    static const uint8_t nothing[1];
     enum km_hsm_gcm_iv iv_source = p11->library.conf->quirks.gcm_iv;
     bool is_gcm_encryption =
         mech->scheme == KM_MS_GCM && use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;
     uint8_t buffer[KM_RSA_MODULUS_MAX];
     CK_SESSION_HANDLE session;
-    const uint8_t *data;
+    ProtobufCBinaryData in;
     struct km_p11_mechanism translated;
-    size_t len;
     CK_RV rv;
 
     KM_TRY(km_p11_translate_mechanism(p11->library.conf, mech, use->mechanism, use->is_part,
@@ -177,21 +175,19 @@ static CK_RV perform(struct km_p11 *p11, struct km_loaded_key *key, const struct
 
     if (is_gcm_encryption)
         KM_TRY(begin_gcm(iv_source, use->mechanism, &translated.param.gcm, error));
-    KM_TRY(make_input(p11, key, mech, use, buffer, &data, &len));
-    if (len == 0)
-        data = nothing; /* instead of NULL */
+    KM_TRY(make_input(p11, key, mech, use, buffer, &in));
 
     CK_ULONG out_len =
-        OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : len);
+        OUT_EXTRA + (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN ? 0 : in.len);
     KM_CLEANUP(km_freep) uint8_t *out = malloc(out_len);
     if (!out)
         return CKR_HOST_MEMORY;
 
     KM_TRY(km_operation_session_take(&p11->library, &session));
     if (mech->scheme == KM_MS_CTR)
-        rv = run_ctr(p11, session, key->handle, &translated, use, data, len, out, &out_len);
+        rv = run_ctr(p11, session, key->handle, &translated, use, in.data, in.len, out, &out_len);
     else
-        rv = run(p11, session, key->handle, &translated, use, data, len, out, &out_len);
+        rv = run(p11, session, key->handle, &translated, use, in.data, in.len, out, &out_len);
     km_operation_session_release(&p11->library, session, rv);
     if (rv != CKR_OK)
         return rv;
@@ -212,14 +208,6 @@ static CK_RV perform(struct km_p11 *p11, struct km_loaded_key *key, const struct
 
 /* --- OAEP --- */
 
-static atomic_bool *oaep_proof_of(struct km_p11 *p11, const Kmw__Mechanism *param)
-{
-    int hash = km_algorithms_hash_index(param->hash);
-    int mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(param->mgf));
-
-    return &p11->is_oaep_proven[hash][mgf][param->label.len > 0];
-}
-
 /* Before the first decryption with each kind of parameter, the HSM must decrypt a known message. It
  * cannot if it ignores the label or a hash. The application's key is used, because many HSMs do not
  * import test keys. */
@@ -228,7 +216,9 @@ static CK_RV prove_oaep(struct km_p11 *p11, struct km_loaded_key *key, const str
 {
     static uint8_t text[] = "keymoot OAEP test";
     const ProtobufCBinaryData message = km_bytes(text, sizeof(text));
-    atomic_bool *is_proven = oaep_proof_of(p11, param);
+    int hash = km_algorithms_hash_index(param->hash);
+    int mgf = km_algorithms_hash_index_by_name(km_mech_mgf_md(param->mgf));
+    atomic_bool *is_proven = &p11->is_oaep_proven[hash][mgf][param->label.len > 0];
     Kmw__CryptoRequest test = KMW__CRYPTO_REQUEST__INIT;
     ProtobufCBinaryData ciphertext = {0, NULL};
     ProtobufCBinaryData decrypted = {0, NULL};
