@@ -19,10 +19,8 @@ keymootd_SOURCES = \
 	server/metrics.h \
 	server/preflight/access.c \
 	server/preflight/check.c \
-	server/preflight/check.h \
 	server/preflight/data.c \
 	server/preflight/ports.c \
-	server/preflight/ports.h \
 	server/preflight/preflight.c \
 	server/preflight/preflight.h \
 	server/server.c \
@@ -124,7 +122,6 @@ server_only_sources = \
 	server/auth/ticket_cache.c \
 	server/auth/ticket_cache.h \
 	server/backend/pkcs11/ceremony/attest.c \
-	server/backend/pkcs11/ceremony/attest.h \
 	server/backend/pkcs11/ceremony/ceremony.c \
 	server/backend/pkcs11/ceremony/ceremony.h \
 	server/backend/pkcs11/ceremony/ceremony_private.h \
@@ -151,7 +148,6 @@ server_only_sources = \
 	server/backend/pkcs11/child/p11.c \
 	server/backend/pkcs11/child/p11.h \
 	server/backend/pkcs11/child/proxy_child.c \
-	server/backend/pkcs11/child/proxy_child.h \
 	server/backend/pkcs11/child/record.c \
 	server/backend/pkcs11/child/record_check.c \
 	server/backend/pkcs11/child/wrap.c \
@@ -415,16 +411,13 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/builtin/builtin.h \
 	server/backend/builtin/builtin_derive.c \
 	server/backend/builtin/builtin_private.h \
-	server/backend/builtin/crypto.c \
 	server/backend/builtin/crypto.h \
-	server/backend/builtin/crypto_cipher.c \
 	server/backend/builtin/crypto_derive.c \
-	server/backend/builtin/crypto_ec.c \
 	server/backend/builtin/crypto_kdf.c \
 	server/backend/builtin/crypto_keywrap.c \
-	server/backend/builtin/crypto_mac.c \
-	server/backend/builtin/crypto_message.c \
 	server/backend/builtin/crypto_rsa.c \
+	server/backend/builtin/crypto_secret.c \
+	server/backend/builtin/crypto_signature.c \
 	server/backend/builtin/derive_wrap.h \
 	server/backend/builtin/key_backend.c \
 	server/backend/builtin/key_backend.h \
@@ -434,8 +427,6 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/builtin/key_files.c \
 	server/backend/builtin/key_generate.c \
 	server/backend/builtin/key_import.c \
-	server/backend/builtin/key_process.c \
-	server/backend/builtin/key_process.h \
 	server/backend/hsm.h \
 	server/backend/hsm_conf.c \
 	server/backend/hsm_conf.h \

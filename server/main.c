@@ -9,7 +9,7 @@
 #include "server/config/conf.h"
 #include "server/config/service_user.h"
 #include "server/disk/disk_full.h"
-#include "server/preflight/check.h"
+#include "server/preflight/preflight.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/known_servers.h"
 #include "server/recovery/recovery.h"

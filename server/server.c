@@ -25,7 +25,6 @@
 #include "server/metrics.h"
 #include "server/net/hello.h"
 #include "server/net/peers.h"
-#include "server/preflight/ports.h"
 #include "server/preflight/preflight.h"
 #include "server/raft/platform_uv.h"
 #include "server/recovery/data_dir.h"

@@ -3,7 +3,7 @@
  * keymootd --check: becomes the server's user, runs every check of preflight.h and reports all
  * problems at once. `keymoot doctor` reads the JSON form. Main thread.
  */
-#include "server/preflight/check.h"
+#include "server/preflight/preflight.h"
 
 #include "common/util/array.h"
 #include "common/util/file.h"
@@ -12,8 +12,6 @@
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/secret_source.h"
 #include "server/config/service_user.h"
-#include "server/preflight/ports.h"
-#include "server/preflight/preflight.h"
 #include "common/util/result.h"
 
 #include <jansson.h>

@@ -11,7 +11,6 @@
 #include "server/disk/directory.h"
 #include "server/disk/disk_load.h"
 #include "server/net/hello.h"
-#include "server/preflight/ports.h"
 #include "server/raft/io.h"
 #include "server/recovery/data_dir.h"
 #include "server/store/store_members.h"

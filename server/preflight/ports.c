@@ -7,7 +7,7 @@
  */
 #include "config.h"
 
-#include "server/preflight/ports.h"
+#include "server/preflight/preflight.h"
 
 #include "common/util/try.h"
 #include "server/net/listener.h"
@@ -117,10 +117,15 @@ static bool covers(const struct endpoint *a, const struct endpoint *b)
     return memcmp(&a->storage, &b->storage, sizeof(a->storage)) == 0;
 }
 
-enum km_err km_ports_check(const struct km_server_conf *conf, struct km_error *error)
+enum km_err km_ports_check(struct km_preflight *preflight, struct km_error *error)
 {
+    const struct km_server_conf *conf = preflight->conf;
     struct endpoint endpoints[ENDPOINTS_MAX];
     size_t n = list_endpoints(conf, endpoints);
+
+    /* The server's own ports cannot be told from those of others. */
+    if (preflight->is_data_inaccessible)
+        return KM_ERR_UNDECIDED;
 
     for (struct endpoint *at = endpoints; at < endpoints + n; at++) {
         if (km_listener_resolve(at->address, &at->storage, error) != KM_OK)

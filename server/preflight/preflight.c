@@ -14,7 +14,6 @@
 #include "server/backend/process/sandbox.h"
 #include "server/backend/secret_source.h"
 #include "server/net/listener.h"
-#include "server/preflight/ports.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/known_servers.h"
 #include "server/util/thread.h"
@@ -289,15 +288,6 @@ static enum km_err compare_master_key(struct km_preflight *preflight, struct km_
     return KM_OK;
 }
 
-static enum km_err check_addresses(struct km_preflight *preflight, struct km_error *error)
-{
-    /* The server's own ports cannot be told from those of others. */
-    if (preflight->is_data_inaccessible)
-        return KM_ERR_UNDECIDED;
-
-    return km_ports_check(preflight->conf, error);
-}
-
 /* The PIN is not tried, because wrong attempts lock an HSM. */
 static enum km_err check_hsm(struct km_preflight *preflight, struct km_error *error)
 {
@@ -339,7 +329,7 @@ const struct km_preflight_check km_preflight_checks[] = {
     {"master-key", KM_PREFLIGHT_ADVICE, check_protection, "see docs/reference/master-key.md"},
     {"data", KM_PREFLIGHT_ADVICE, km_preflight_watermark,
      "create watermark_dir with mode 0700, owned by the server's user"},
-    {"addresses", KM_PREFLIGHT_START, check_addresses, "correct the address in server.conf"},
+    {"addresses", KM_PREFLIGHT_START, km_ports_check, "correct the address in server.conf"},
     {"hsm", KM_PREFLIGHT_SERVICE, check_hsm, "correct library and pin under [hsm] in server.conf"},
     {0},
 };

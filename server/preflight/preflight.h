@@ -10,6 +10,8 @@
 #include "common/util/secret.h"
 #include "server/config/conf.h"
 
+#include <stdbool.h>
+
 /* What the checks have loaded so far. Set the first two fields, and zero the rest. */
 struct km_preflight {
     const struct km_server_conf *conf;
@@ -85,5 +87,26 @@ enum km_err km_preflight_data(struct km_preflight *preflight, struct km_error *e
 /* Checks that the external copy of the watermark can be written. */
 enum km_err km_preflight_watermark(struct km_preflight *preflight,
                                    struct km_error *error) KM_CHECKED;
+
+/* --- keymootd --check (check.c) --- */
+
+/* Runs all checks of preflight.h on the configuration in `path`, prints the results and returns the
+ * exit status. Under root, the process first becomes `user` for good; NULL selects the user that
+ * the server is expected to run as. */
+int km_check_main(const char *path, const char *user, bool is_json);
+
+/* --- whether a server can listen at its addresses, or is running already (ports.c) --- */
+
+/* Makes known to other processes that the server of `conf` is running, and on which ports. That
+ * lasts until the returned descriptor is closed. Returns -1 on failure, which affects only
+ * `keymootd --check`. */
+int km_ports_announce(const struct km_server_conf *conf);
+
+/* True if a running server has announced ports for the data directory of `conf`. */
+bool km_ports_are_announced(const struct km_server_conf *conf);
+
+/* Checks that every address can be bound, unless the running server has announced its port. Accepts
+ * no connection, and does not hinder a server that is starting. Errors: KM_ERR_NET. */
+enum km_err km_ports_check(struct km_preflight *preflight, struct km_error *error) KM_CHECKED;
 
 #endif

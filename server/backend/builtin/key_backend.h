@@ -7,8 +7,9 @@
 
 #include "server/backend/backend.h"
 
-/* Starts the key process and opens the back end; close it with ops->close. The monitor must be
- * running. Errors: those of km_key_process_open. */
+/* Has the monitor start the key process, waits until that has read a master key, and opens the back
+ * end; close it with ops->close. Errors: KM_ERR_NOMEM, KM_ERR_IO, and those of km_master_key_read
+ * except KM_ERR_BUSY. */
 enum km_err km_key_backend_open(struct km_backend **ret, struct km_error *error) KM_CHECKED;
 
 #endif

@@ -4,7 +4,7 @@
  * confirmations. Only the operator's trust anchors are trusted, never a root that is part of the
  * chain. Vendor extensions are ignored. No state; any thread.
  */
-#include "server/backend/pkcs11/ceremony/attest.h"
+#include "server/backend/pkcs11/ceremony/signed_file.h"
 
 #include "common/util/openssl_cleanup.h"
 

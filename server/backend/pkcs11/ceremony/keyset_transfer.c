@@ -9,7 +9,6 @@
 #include "server/backend/pkcs11/ceremony/signed_file.h"
 
 #include "common/util/try.h"
-#include "server/backend/pkcs11/ceremony/attest.h"
 #include "server/backend/pkcs11/ceremony/transport_key.h"
 
 #include <assert.h>

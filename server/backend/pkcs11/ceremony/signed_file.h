@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Ceremony files (requests and grants), signed with a server's TLS key.
+ * Ceremony files (requests and grants), signed with a server's TLS key, and their attestation.
  */
 #ifndef KM_BACKEND_PKCS11_CEREMONY_SIGNED_FILE_H
 #define KM_BACKEND_PKCS11_CEREMONY_SIGNED_FILE_H
 
 #include "common/wire/channel.h"
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
+#include "server/backend/process/hsm.pb-c.h"
 
 /* Loads this server's certificate, key and CA. Release `*ret` with km_tls_unref. Errors: those
  * of km_tls_new, KM_ERR_CONF (not a server certificate). */
@@ -31,5 +32,14 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
 
 /* True if two fingerprints are equal, ignoring hyphens and spaces. */
 bool km_signed_fingerprint_equals(const char *a, const char *b);
+
+/* --- attestation: a statement by a vendor that a key resides in one of its HSMs (attest.c) --- */
+
+/* Checks that a certificate in the attestation is for `key` and has a path to one of the trust
+ * anchors (RFC 5280 6). Writes the name of that certificate's issuer to `ret_issuer`. Errors:
+ * KM_ERR_CORRUPT (no certificates), KM_ERR_DENIED, KM_ERR_NOMEM. */
+enum km_err km_attestation_check(const struct km_hsm_attestation *attestation,
+                                 const Kmh__TransportKey *key, char ret_issuer[KM_HSM_ISSUER_SIZE],
+                                 struct km_error *error) KM_CHECKED;
 
 #endif

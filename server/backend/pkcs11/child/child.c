@@ -9,7 +9,6 @@
 
 #include "common/util/log.h"
 #include "server/backend/pkcs11/child/p11.h"
-#include "server/backend/pkcs11/child/proxy_child.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/sandbox.h"
@@ -208,6 +207,7 @@ static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
 
     if (!request)
         return false;
+
     km_sandbox_delay_kill(true);
     enum km_err err = km_p11_login(p11, &error);
     km_sandbox_delay_kill(false);

@@ -7,8 +7,15 @@
 #ifndef KM_BACKEND_PKCS11_CHILD_CHILD_H
 #define KM_BACKEND_PKCS11_CHILD_CHILD_H
 
+#include "common/pkcs11/cryptoki.h"
+#include "server/backend/process/channel.h"
+
 /* The child's main function. Every program that opens an HSM calls it first, with main's `argv`.
  * Returns the exit code, or -1 if this process is not such a child. */
 int km_hsm_child(char **argv);
+
+/* Executes the PKCS#11 calls that arrive on `channel` with `library`, until the channel is closed.
+ */
+void km_proxy_serve(struct km_ipc_channel *channel, CK_FUNCTION_LIST *library);
 
 #endif

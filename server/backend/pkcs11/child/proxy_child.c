@@ -3,7 +3,7 @@
  * The child's side of the PKCS#11 proxy (parent/proxy.h). The calls come from the parent and are
  * trusted. One thread.
  */
-#include "server/backend/pkcs11/child/proxy_child.h"
+#include "server/backend/pkcs11/child/child.h"
 
 #include "common/util/arena.h"
 #include "common/util/secret.h"

@@ -1,13 +1,35 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * ECDSA with loaded keys, reusing their OpenSSL contexts. Any thread.
+ * Hashes the message for signature mechanisms that include a hash, and signs and verifies with
+ * loaded keys other than RSA. ECDSA reuses their OpenSSL contexts. Any thread.
  */
 #include "server/backend/builtin/crypto.h"
 
 #include "common/crypto/ecdsa.h"
+#include "common/crypto/signature.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/wire/message.h"
 
 #include <stdlib.h>
+
+CK_RV km_use_input(const struct km_algorithms *crypto, const struct km_mech *mech,
+                   const Kmw__CryptoRequest *use, uint8_t buffer[EVP_MAX_MD_SIZE],
+                   ProtobufCBinaryData *ret)
+{
+    unsigned len = 0;
+
+    *ret = use->data.len > 0 ? use->data : km_bytes(buffer, 0);
+    if (mech->digest == CK_UNAVAILABLE_INFORMATION || use->data_is_digest)
+        return CKR_OK;
+    if (EVP_Digest(use->data.data, use->data.len, buffer, &len,
+                   crypto->md[km_algorithms_hash_index(mech->digest)], NULL) != 1)
+        return CKR_FUNCTION_FAILED;
+
+    *ret = km_bytes(buffer, len);
+    return CKR_OK;
+}
+
+/* --- ECDSA --- */
 
 #define KIND_SIGN 1
 #define KIND_VERIFY 2
@@ -75,4 +97,25 @@ CK_RV km_ec_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
 
     km_openssl_clear_errors();
     return rv;
+}
+
+/* --- EdDSA, ML-DSA and SLH-DSA, which common/crypto/signature.c implements --- */
+
+CK_RV km_message_use(const struct km_algorithms *crypto, struct km_loaded_key *key,
+                     const struct km_mech *mech, const Kmw__CryptoRequest *use, uint8_t **ret,
+                     size_t *ret_len)
+{
+    uint8_t digest[EVP_MAX_MD_SIZE];
+    ProtobufCBinaryData input;
+
+    KM_TRY(km_use_input(crypto, mech, use, digest, &input));
+
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__SIGN)
+        return km_signature_sign(key->pkey, key->param_set, mech, use->mechanism, input.data,
+                                 input.len, ret, ret_len);
+    if (use->operation == KMW__CRYPTO_REQUEST__OPERATION__VERIFY)
+        return km_signature_verify(NULL, key->pkey, key->param_set, mech, use->mechanism,
+                                   input.data, input.len, use->signature.data, use->signature.len);
+
+    return CKR_KEY_FUNCTION_NOT_PERMITTED;
 }
