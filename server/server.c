@@ -84,8 +84,7 @@ static void on_all_closed(uv_handle_t *handle)
     bool is_failed = server->is_failed;
 
     free(server);
-    if (on_stopped)
-        on_stopped(arg, is_failed);
+    on_stopped(arg, is_failed);
 }
 
 static void close_remaining(void *arg)
@@ -231,18 +230,16 @@ static void on_reload_timer(uv_timer_t *timer)
 static enum km_err start_backend(struct km_server *server, struct km_backend *builtin,
                                  struct km_error *error)
 {
-    struct km_router_conf router = {.falls_back_to_builtin =
-                                        server->conf->hsm.falls_back_to_builtin};
-    enum km_err err = KM_OK;
+    const struct km_conf_hsm *conf = &server->conf->hsm;
+    struct km_backend *hsm = NULL;
+    enum km_err err = conf->is_there ? km_hsm_open(&conf->conf, builtin, &hsm, error) : KM_OK;
 
-    if (server->conf->hsm.is_there)
-        err = km_hsm_open(&server->conf->hsm.conf, builtin, &router.hsm, error);
     if (err) {
         builtin->ops->close(builtin);
         return err;
     }
 
-    err = km_router_open(builtin, &router, &server->backend);
+    err = km_router_open(builtin, hsm, conf->falls_back_to_builtin, &server->backend);
     if (err)
         return km_fail(error, err, "the back ends cannot start: %s", km_err_text(err));
     return KM_OK;

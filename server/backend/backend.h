@@ -141,7 +141,7 @@ struct km_backend_ops {
                                      Kml__Object *ret, struct km_error *error);
 
     /* Creates a shared secret key and its ciphertext (ML-KEM). The caller frees `*ret_ciphertext`.
-     * NULL in an HSM's back end, as are `mac` and `random`: the router uses the built-in one. */
+     * NULL in an HSM's back end, as are `decapsulate`, `reveal`, `mac` and `random`. */
     enum km_backend_result (*encapsulate)(struct km_backend *backend, const Kml__Object *public_key,
                                           const struct km_mech *mech, const Kmw__Mechanism *param,
                                           Kml__Metadata *metadata, Kml__Object *ret,

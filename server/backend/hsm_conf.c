@@ -21,12 +21,11 @@ static const struct preset {
 #undef KM_HSM_PRESET
 };
 
-static const char *const names[] = {
-#define KM_HSM_PRESET(name, ...) name,
+const char km_hsm_preset_names[] =
+#define KM_HSM_PRESET(name, ...) " " name
 #include "server/backend/hsm_presets.def"
 #undef KM_HSM_PRESET
-    NULL,
-};
+    ;
 
 enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret)
 {
@@ -39,11 +38,6 @@ enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret)
     }
 
     return KM_ERR_NOT_FOUND;
-}
-
-const char *const *km_hsm_presets(void)
-{
-    return names;
 }
 
 static enum km_err set_bool(bool *target, const char *value, struct km_error *error)

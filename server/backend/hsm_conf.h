@@ -76,14 +76,13 @@ struct km_hsm_conf {
     const char *const *hidden;    /* paths that the library can neither read nor change */
     const char *const *read_only; /* paths that it cannot change */
     bool is_sandbox_optional;     /* load the library even if the kernel cannot confine it */
-    const char *program;          /* the executable of the child process; NULL: this program */
 };
 
 /* Returns the quirks of an HSM family, such as "softhsm". Errors: KM_ERR_NOT_FOUND. */
 enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret) KM_CHECKED;
 
-/* Returns the names of all presets, terminated by NULL; static storage. */
-const char *const *km_hsm_presets(void);
+/* The names of all presets, each after a space. */
+extern const char km_hsm_preset_names[];
 
 /* Sets one quirk by name. Errors: KM_ERR_CONF, with what was expected as the reason. */
 enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value,

@@ -51,6 +51,17 @@ static bool should_fall_back(const struct router *r, const struct km_backend *ta
     return result == KM_BE_UNSUPPORTED && target != r->builtin && r->falls_back_to_builtin;
 }
 
+/* Refuses an operation that no HSM performs. */
+static enum km_backend_result refuse_hsm_key(const struct router *r, const char *reason,
+                                             struct km_error *error)
+{
+    if (!r->hsm)
+        return KM_BE_RETRY_OTHER;
+
+    km_fail_rv(error, CKR_FUNCTION_FAILED, "%s", reason);
+    return KM_BE_UNSUPPORTED;
+}
+
 /* --- the interface --- */
 
 static enum km_backend_result router_generate(struct km_backend *backend,
@@ -113,10 +124,10 @@ static enum km_backend_result router_reveal(struct km_backend *backend, const Km
                                             struct km_secret *ret, struct km_error *error)
 {
     struct router *r = as_router(backend);
-    struct km_backend *target = backend_of_object(r, object);
 
-    return target ? map_result(r, target, target->ops->reveal(target, object, ret, error))
-                  : KM_BE_RETRY_OTHER;
+    if (km_seal_is_hsm(&object->seal))
+        return refuse_hsm_key(r, "the value of an HSM key cannot be read", error);
+    return r->builtin->ops->reveal(r->builtin, object, ret, error);
 }
 
 /* Reports the built-in mechanisms. They apply to every token, because readable keys belong to the
@@ -218,12 +229,11 @@ router_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
                    struct km_error *error)
 {
     struct router *r = as_router(backend);
-    struct km_backend *target = backend_of_object(r, private_key);
 
-    return target ? map_result(r, target,
-                               target->ops->decapsulate(target, private_key, mech, param,
-                                                        ciphertext, metadata, ret, error))
-                  : KM_BE_RETRY_OTHER;
+    if (km_seal_is_hsm(&private_key->seal))
+        return refuse_hsm_key(r, "HSM keys do not support decapsulation", error);
+    return r->builtin->ops->decapsulate(r->builtin, private_key, mech, param, ciphertext, metadata,
+                                        ret, error);
 }
 
 static void router_evict(struct km_backend *backend, const Kml__Object *object)
@@ -288,22 +298,22 @@ static const struct km_backend_ops router_ops = {
     .probe = router_probe,
 };
 
-enum km_err km_router_open(struct km_backend *builtin, const struct km_router_conf *conf,
-                           struct km_backend **ret)
+enum km_err km_router_open(struct km_backend *builtin, struct km_backend *hsm,
+                           bool falls_back_to_builtin, struct km_backend **ret)
 {
     struct router *r = calloc(1, sizeof(*r));
 
     if (!r) {
-        if (conf->hsm)
-            conf->hsm->ops->close(conf->hsm);
+        if (hsm)
+            hsm->ops->close(hsm);
         builtin->ops->close(builtin);
         return KM_ERR_NOMEM;
     }
 
     r->base.ops = &router_ops;
     r->builtin = builtin;
-    r->hsm = conf->hsm;
-    r->falls_back_to_builtin = conf->falls_back_to_builtin;
+    r->hsm = hsm;
+    r->falls_back_to_builtin = falls_back_to_builtin;
     *ret = &r->base;
     return KM_OK;
 }

@@ -10,15 +10,11 @@
 
 #include "server/backend/backend.h"
 
-struct km_router_conf {
-    struct km_backend *hsm;     /* NULL if this server has no HSM */
-    bool falls_back_to_builtin; /* keys that the HSM cannot hold go to the built-in back end */
-};
-
-/* Opens a router; close it with ops->close. Takes ownership of `builtin` and `conf->hsm`, even on
- * failure. Errors: KM_ERR_NOMEM. */
-enum km_err km_router_open(struct km_backend *builtin, const struct km_router_conf *conf,
-                           struct km_backend **ret) KM_CHECKED;
+/* Opens a router; close it with ops->close. Takes ownership of `builtin` and `hsm` (NULL if this
+ * server has none), even on failure. With `falls_back_to_builtin`, keys that the HSM cannot hold go
+ * to the built-in back end. Errors: KM_ERR_NOMEM. */
+enum km_err km_router_open(struct km_backend *builtin, struct km_backend *hsm,
+                           bool falls_back_to_builtin, struct km_backend **ret) KM_CHECKED;
 
 /* True if this server can use keys of class "hsm" now. False if `router` is another kind of back
  * end. Any thread. */

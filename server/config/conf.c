@@ -258,7 +258,7 @@ static enum km_err read_and_check(const char *path, struct km_server_conf *conf,
     if (!set_defaults(conf) || !list_protected_paths(path, conf))
         return km_fail(error, KM_ERR_NOMEM, "%s", km_err_text(KM_ERR_NOMEM));
     if (check_settings(conf, &cause) != KM_OK ||
-        !km_conf_hsm_check(&conf->hsm, conf->cluster, &cause)) {
+        km_conf_hsm_check(&conf->hsm, conf->cluster, &cause) != KM_OK) {
         km_error_set(&cause, "%s: %s", path, cause.reason);
         return km_fail_from(error, KM_ERR_CONF, &cause);
     }
@@ -292,7 +292,7 @@ enum km_err km_server_conf_read_hsm(const char *path, struct km_server_conf *ret
     }
 
     enum km_err err = km_conf_read(path, hsm, ret, error);
-    if (!err && !km_conf_hsm_check(&ret->hsm, NULL /* cluster */, error))
+    if (!err && km_conf_hsm_check(&ret->hsm, NULL /* cluster */, error) != KM_OK)
         err = km_fail(error, KM_ERR_CONF, "%s: %s", path, error->reason);
     if (err)
         km_server_conf_fini(ret);

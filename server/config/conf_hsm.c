@@ -116,18 +116,6 @@ enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const cha
     return append(hsm->quirks, name, value, error);
 }
 
-static bool find_preset(struct km_conf_hsm *hsm, struct km_error *error)
-{
-    if (km_hsm_preset(hsm->preset ? hsm->preset : "", &hsm->conf.quirks) == KM_OK)
-        return true;
-
-    km_error_set(error, "hsm: preset: %s, expected one of",
-                 hsm->preset ? hsm->preset : "is missing");
-    for (const char *const *names = km_hsm_presets(); *names; names++)
-        km_error_set(error, "%s %s", error->reason, *names);
-    return false;
-}
-
 /* Returns the name of a required setting that is missing, or NULL. */
 static const char *find_missing(const struct km_conf_hsm *hsm)
 {
@@ -138,35 +126,29 @@ static const char *find_missing(const struct km_conf_hsm *hsm)
     return hsm->pin ? NULL : "pin";
 }
 
-bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error)
+enum km_err km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error)
 {
     const char *missing = find_missing(hsm);
 
     if (!hsm->is_there)
-        return true;
-    if (missing) {
-        km_error_set(error, "hsm: %s: is missing; the section requires it", missing);
-        return false;
-    }
+        return KM_OK;
+    if (missing)
+        return km_fail(error, KM_ERR_CONF, "hsm: %s: is missing; the section requires it", missing);
+    if (!hsm->preset || km_hsm_preset(hsm->preset, &hsm->conf.quirks) != KM_OK)
+        return km_fail(error, KM_ERR_CONF, "hsm: preset: %s, expected one of%s",
+                       hsm->preset ? hsm->preset : "is missing", km_hsm_preset_names);
 
-    if (!find_preset(hsm, error))
-        return false;
-
+    /* km_conf_hsm_add has already reported a quirk that is invalid. */
     for (char **quirk = hsm->quirks; *quirk; quirk++) {
         char *value = strchr(*quirk, '=');
+
         *value = '\0';
-        enum km_err err = km_hsm_quirk_set(&hsm->conf.quirks, *quirk, value + 1, error);
+        KM_TRY(km_hsm_quirk_set(&hsm->conf.quirks, *quirk, value + 1, error));
         *value = '=';
-        if (err != KM_OK) {
-            km_error_set(error, "hsm: %s: %s", *quirk, error->reason);
-            return false;
-        }
     }
 
-    if (hsm->conf.quirks.mac == KM_HSM_MAC_RSA && hsm->conf.quirks.mode == KM_HSM_WRAP) {
-        km_error_set(error, "hsm: mac: rsa requires native mode");
-        return false;
-    }
+    if (hsm->conf.quirks.mac == KM_HSM_MAC_RSA && hsm->conf.quirks.mode == KM_HSM_WRAP)
+        return km_fail(error, KM_ERR_CONF, "hsm: mac: rsa requires native mode");
 
     hsm->min_hsms = hsm->min_hsms ? hsm->min_hsms : MIN_HSMS_DEFAULT;
     hsm->conf.cluster = cluster;
@@ -176,7 +158,7 @@ bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_e
     hsm->conf.environment = (const char *const *)hsm->environment;
     hsm->conf.hidden = (const char *const *)hsm->hidden;
     hsm->conf.read_only = (const char *const *)hsm->read_only;
-    return true;
+    return KM_OK;
 }
 
 void km_conf_hsm_fini(struct km_conf_hsm *hsm)

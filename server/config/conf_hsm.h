@@ -27,9 +27,9 @@ struct km_conf_hsm {
 /* Parses one line of the section. Errors: as for km_conf_row.each. */
 enum km_err km_conf_hsm_add(struct km_conf_hsm *hsm, const char *name, const char *value,
                             struct km_error *error) KM_CHECKED;
-/* Validates the whole section and fills hsm->conf. `cluster` is borrowed. Returns false and sets
- * `error` if the section is invalid. */
-bool km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster, struct km_error *error);
+/* Validates the whole section and fills hsm->conf. `cluster` is borrowed. Errors: KM_ERR_CONF. */
+enum km_err km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster,
+                              struct km_error *error) KM_CHECKED;
 /* Frees the strings and clears `hsm`. */
 void km_conf_hsm_fini(struct km_conf_hsm *hsm);
 /* Returns the limitations of this configuration as lines for the operator; static text. */

@@ -162,10 +162,10 @@ static int spawn(const struct program *program, Kmh__Conf *conf, unsigned n,
     return rc;
 }
 
-int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
-                   struct km_ipc_channel *ret_channels, struct km_child *ret)
+int km_child_spawn(Kmh__Conf *conf, unsigned n, struct km_ipc_channel *ret_channels,
+                   struct km_child *ret)
 {
-    const struct program hsm = {"keymootd", KM_HSM_CHILD, .path = program ? program : OWN_PROGRAM};
+    const struct program hsm = {"keymootd", KM_HSM_CHILD, .path = OWN_PROGRAM};
 
     return spawn(&hsm, conf, n, ret_channels, ret);
 }

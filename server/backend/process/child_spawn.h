@@ -28,12 +28,12 @@ enum km_child_action {
     KM_CHILD_REAP, /* waits for its exit */
 };
 
-/* Executes `program` (NULL: this program) as the HSM process, and sends it `conf` on the first of
- * `n` channels, which the caller closes. The child inherits only those, standard output and error,
- * and a minimal environment. It is killed when the calling thread ends; see km_sandbox_delay_kill.
- * Returns 0 or an errno value. */
-int km_child_spawn(const char *program, Kmh__Conf *conf, unsigned n,
-                   struct km_ipc_channel *ret_channels, struct km_child *ret);
+/* Executes this program as the HSM process, and sends it `conf` on the first of `n` channels, which
+ * the caller closes. The child inherits only those, standard output and error, and a minimal
+ * environment. It is killed when the calling thread ends; see km_sandbox_delay_kill. Returns 0 or
+ * an errno value. */
+int km_child_spawn(Kmh__Conf *conf, unsigned n, struct km_ipc_channel *ret_channels,
+                   struct km_child *ret);
 
 /* As km_child_spawn, for the key process. `program_fd` is from km_key_program_open. */
 int km_child_spawn_keys(int program_fd, Kmh__Conf *conf, unsigned n,

@@ -250,7 +250,7 @@ static int spawn(const Kmh__MonitorCall *call, struct km_ipc_channel *channels,
         return EINVAL;
 
     KM_CLEANUP(km_message_freep) Kmh__Conf *settings = km_child_conf(conf->hsm);
-    return settings ? km_child_spawn(NULL, settings, call->number, channels, ret) : ENOMEM;
+    return settings ? km_child_spawn(settings, call->number, channels, ret) : ENOMEM;
 }
 
 /* Starts a child, hands over its channels, and serves the calls about it. The kernel kills a child

@@ -67,8 +67,8 @@ enum km_err km_hsm_request_read(const struct km_hsm_conf *conf,
                                 struct km_hsm_request_info *ret, struct km_error *error) KM_CHECKED;
 
 /* On the sponsor: wraps every key set under the request's transport key. `fingerprint` is what the
- * operator read on the joining server; KM_ERR_DENIED if the request's differs. The grant contains
- * no plaintext secret. The caller frees ret_grant->data. */
+ * operator read on the joining server, with its hyphens; KM_ERR_DENIED if the request's differs.
+ * The grant contains no plaintext secret. The caller frees ret_grant->data. */
 enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
                            const struct km_hsm_credentials *credentials,
                            const ProtobufCBinaryData *request, const char *fingerprint,

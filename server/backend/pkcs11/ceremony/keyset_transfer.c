@@ -189,7 +189,7 @@ enum km_err km_hsm_sponsor(const struct km_hsm_conf *conf,
     KM_TRY(read_request(self, request, &signer, &key, error));
 
     km_signed_fingerprint(&key->modulus, actual);
-    if (!km_signed_fingerprint_equals(fingerprint, actual))
+    if (strcmp(fingerprint, actual) != 0)
         return km_fail(
             error, KM_ERR_DENIED,
             "the fingerprint of the request's transport key differs from the one you entered; the "

@@ -121,16 +121,3 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
         snprintf(ret + at, KM_HSM_FINGERPRINT_LEN - at, "%05u%s",
                  (unsigned)hash[2 * i] << 8 | hash[2 * i + 1], i + 1 < KM_HSM_GROUPS ? "-" : "");
 }
-
-bool km_signed_fingerprint_equals(const char *a, const char *b)
-{
-    for (;; a++, b++) {
-        while (*a == '-' || *a == ' ')
-            a++;
-
-        while (*b == '-' || *b == ' ')
-            b++;
-        if (*a != *b || *a == '\0')
-            return *a == *b;
-    }
-}

@@ -30,9 +30,6 @@ enum km_err km_signed_read(struct km_tls *self, const char *purpose,
  * five digits. */
 void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGERPRINT_LEN]);
 
-/* True if two fingerprints are equal, ignoring hyphens and spaces. */
-bool km_signed_fingerprint_equals(const char *a, const char *b);
-
 /* --- attestation: a statement by a vendor that a key resides in one of its HSMs (attest.c) --- */
 
 /* Checks that a certificate in the attestation is for `key` and has a path to one of the trust

@@ -36,12 +36,6 @@ static struct hsm *as_hsm(struct km_backend *backend)
     return (struct hsm *)backend;
 }
 
-static enum km_backend_result unsupported(struct km_error *error, const char *reason)
-{
-    km_fail_rv(error, CKR_FUNCTION_FAILED, "%s", reason);
-    return KM_BE_UNSUPPORTED;
-}
-
 /* Reads the HSM's status and compares its key sets with the log's. `ret_listed` is empty without a
  * store. */
 static void read_status(struct hsm *h, struct km_hsm_status *ret, struct km_keyset_list *ret_listed)
@@ -199,15 +193,6 @@ static enum km_backend_result hsm_reseal(struct km_backend *backend, const Kml__
     return rebuild_record(backend, KMH__REQUEST__OP__RESEAL, old, metadata, ret, error);
 }
 
-static enum km_backend_result hsm_reveal(struct km_backend *backend, const Kml__Object *object,
-                                         struct km_secret *ret, struct km_error *error)
-{
-    (void)backend;
-    (void)object;
-    (void)ret;
-    return unsupported(error, "the value of an HSM key cannot be read");
-}
-
 static bool hsm_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
                                CK_MECHANISM_INFO *ret)
 {
@@ -291,8 +276,11 @@ static enum km_backend_result hsm_derive(struct km_backend *backend, const struc
     Kmh__Request request =
         km_child_request_of(KMH__REQUEST__OP__DERIVE, d->base, d->mech, d->param);
 
-    if (!d->base || d->other || n != 1 || metadata[0]->class_ == CKO_DATA)
-        return unsupported(error, "an HSM can derive only a single key from a single HSM key");
+    if (!d->base || d->other || n != 1 || metadata[0]->class_ == CKO_DATA) {
+        km_fail_rv(error, CKR_FUNCTION_FAILED,
+                   "an HSM can derive only a single key from a single HSM key");
+        return KM_BE_UNSUPPORTED;
+    }
 
     return create_from_key(as_hsm(backend), &request, metadata[0], ret, error);
 }
@@ -376,22 +364,6 @@ static enum km_backend_result hsm_unwrap(struct km_backend *backend, const Kml__
     return KM_BE_ARG;
 }
 
-static enum km_backend_result
-hsm_decapsulate(struct km_backend *backend, const Kml__Object *private_key,
-                const struct km_mech *mech, const Kmw__Mechanism *param,
-                const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata, Kml__Object *ret,
-                struct km_error *error)
-{
-    (void)backend;
-    (void)private_key;
-    (void)mech;
-    (void)param;
-    (void)ciphertext;
-    (void)metadata;
-    (void)ret;
-    return unsupported(error, "HSM keys do not support decapsulation");
-}
-
 /* A failure is harmless: a restarted child has an empty cache. */
 static void hsm_evict(struct km_backend *backend, const Kml__Object *object)
 {
@@ -411,13 +383,8 @@ static enum km_backend_result hsm_probe(struct km_backend *backend)
 
 static void hsm_close(struct km_backend *backend)
 {
-    struct hsm *h = as_hsm(backend);
-
-    if (!h)
-        return;
-
-    km_supervisor_free(h->supervisor);
-    free(h);
+    km_supervisor_free(as_hsm(backend)->supervisor);
+    free(backend);
 }
 
 static const struct km_backend_ops ops = {
@@ -426,30 +393,30 @@ static const struct km_backend_ops ops = {
     .generate = hsm_generate,
     .import = hsm_import,
     .reseal = hsm_reseal,
-    .reveal = hsm_reveal,
     .use = hsm_use,
     .derive = hsm_derive,
     .wrap = hsm_wrap,
     .unwrap = hsm_unwrap,
-    .decapsulate = hsm_decapsulate,
     .evict = hsm_evict,
     .probe = hsm_probe,
 };
 
 /* --- token objects --- */
 
-/* Sends a request whose reply contains a packed message of `type`. */
+/* Sends a request whose reply contains a packed message of `type`. `ret` points to a pointer to
+ * such a message. */
 static enum km_backend_result query(struct km_backend *backend, const Kmh__Request *request,
                                     const ProtobufCMessageDescriptor *type,
-                                    ProtobufCAllocator *allocator, void **ret,
+                                    ProtobufCAllocator *allocator, void *ret,
                                     struct km_error *error)
 {
+    void **message = ret;
     KM_CLEANUP(km_child_reply_freep)
     Kmh__Reply *reply = km_supervisor_request(as_hsm(backend)->supervisor, request, error);
 
     KM_TRY(result_of(reply));
-    *ret = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
-    return *ret ? KM_BE_OK : KM_BE_NO_MEMORY;
+    *message = protobuf_c_message_unpack(type, allocator, reply->data.len, reply->data.data);
+    return *message ? KM_BE_OK : KM_BE_NO_MEMORY;
 }
 
 enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
@@ -458,15 +425,11 @@ enum km_backend_result km_hsm_list(struct km_backend *backend, uint64_t after,
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__LIST, NULL, NULL, NULL);
     Kmw__HsmObject cursor = KMW__HSM_OBJECT__INIT;
-    void *page = NULL;
 
     cursor.handle = after;
     request.token_object = &cursor;
 
-    enum km_backend_result result =
-        query(backend, &request, &kmw__hsm_list_reply__descriptor, allocator, &page, error);
-    *ret = page;
-    return result;
+    return query(backend, &request, &kmw__hsm_list_reply__descriptor, allocator, ret, error);
 }
 
 enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__HsmAdopt *adoption,
@@ -474,15 +437,11 @@ enum km_backend_result km_hsm_describe(struct km_backend *backend, const Kmw__Hs
                                        struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__DESCRIBE, NULL, NULL, NULL);
-    void *description = NULL;
 
     request.token_object = adoption->object;
     request.data = adoption->public_key;
 
-    enum km_backend_result result =
-        query(backend, &request, &kmh__description__descriptor, allocator, &description, error);
-    *ret = description;
-    return result;
+    return query(backend, &request, &kmh__description__descriptor, allocator, ret, error);
 }
 
 enum km_backend_result km_hsm_adopt(struct km_backend *backend, Kml__Metadata *metadata,

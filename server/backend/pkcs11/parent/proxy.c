@@ -376,7 +376,7 @@ enum km_err km_proxy_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST **ret
     assert(child.pid == 0);
     if (settings) {
         settings->is_proxy = true;
-        rc = km_child_spawn(conf->program, settings, 1, &channel, &child);
+        rc = km_child_spawn(settings, 1, &channel, &child);
     }
     if (rc != 0)
         return km_fail(error, KM_ERR_IO, "cannot start a process for the HSM's library: %s",

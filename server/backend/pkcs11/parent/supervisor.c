@@ -56,9 +56,9 @@ static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state,
     if (old == state)
         return;
     if (state == KM_HSM_UP)
-        km_log(KM_LOG_INFO, "the HSM %s is in use", supervisor->conf.token);
+        km_log(KM_LOG_INFO, "the HSM %s is in use", supervisor->conf->token);
     else
-        km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", supervisor->conf.token,
+        km_log(KM_LOG_ERROR, "the HSM %s is %s: %s", supervisor->conf->token,
                state == KM_HSM_STOPPED ? "stopped until its PIN's file changes" : "unavailable",
                reason);
 }
@@ -76,7 +76,7 @@ static enum km_err start_child(struct km_supervisor *supervisor, struct km_ipc_c
     if (km_monitor_is_attached())
         rc = km_child_request(true /* is_hsm */, n, channels, &child);
     else
-        rc = km_child_spawn(supervisor->conf.program, supervisor->copy, n, channels, &child);
+        rc = km_child_spawn(supervisor->conf, n, channels, &child);
     if (rc != 0)
         return km_fail(error, KM_ERR_IO, "cannot start the HSM process: %s", strerror(rc));
 
@@ -181,36 +181,9 @@ static bool log_in(struct km_supervisor *supervisor, bool *ret_refused, struct k
 
     /* Without a reply, the HSM may have counted a wrong PIN, unless this one has worked before. */
     bool has_worked =
-        supervisor->did_log_in && km_source_stamp(supervisor->copy->pin) == supervisor->pin_stamp;
+        supervisor->did_log_in && km_source_stamp(supervisor->conf->pin) == supervisor->pin_stamp;
     *ret_refused = err == KM_OK ? reply->is_pin_refused : !has_worked;
     return check_reply(err, reply, error);
-}
-
-/* Waits until the child has loaded the library and found the token. */
-static bool await_library(struct km_supervisor *supervisor, bool *ret_refused,
-                          struct km_error *error)
-{
-    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
-    enum km_err err = km_supervisor_receive(&supervisor->control, OPEN_MS, &reply);
-
-    *ret_refused = err == KM_OK && reply->is_pin_refused;
-    return check_reply(err, reply, error);
-}
-
-static void store_mechanisms(struct km_supervisor *supervisor, const Kmh__Reply *reply)
-{
-    struct mechanism_entry *mechanisms = calloc(reply->n_mechanisms + 1, sizeof(*mechanisms));
-
-    for (size_t i = 0; mechanisms && i < reply->n_mechanisms; i++)
-        mechanisms[i] = (struct mechanism_entry){
-            reply->mechanisms[i]->mechanism,
-            {reply->mechanisms[i]->min, reply->mechanisms[i]->max, reply->mechanisms[i]->flags}};
-
-    pthread_mutex_lock(&supervisor->lock);
-    free(supervisor->mechanisms);
-    supervisor->mechanisms = mechanisms;
-    supervisor->n_mechanisms = mechanisms ? reply->n_mechanisms : 0;
-    pthread_mutex_unlock(&supervisor->lock);
 }
 
 void km_supervisor_take_status(struct km_supervisor *supervisor, const Kmh__Status *from)
@@ -242,7 +215,7 @@ static bool mark_busy(struct km_supervisor *supervisor)
     pthread_mutex_unlock(&supervisor->lock);
 
     if (is_busy && !was_busy)
-        km_log(KM_LOG_INFO, "the HSM %s is busy generating a key", supervisor->conf.token);
+        km_log(KM_LOG_INFO, "the HSM %s is busy generating a key", supervisor->conf->token);
     return is_busy;
 }
 
@@ -309,9 +282,9 @@ static bool check_health(struct km_supervisor *supervisor, struct km_error *erro
  * retry. */
 static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct km_error *error)
 {
-    unsigned n = supervisor->conf.sessions;
+    unsigned n = supervisor->sessions;
     struct km_ipc_channel channels[KM_CHILD_CHANNELS_MAX];
-    Kmh__Request request = KMH__REQUEST__INIT;
+    Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__MECHANISMS, NULL, NULL, NULL);
     KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
 
     *ret_refused = false;
@@ -325,24 +298,32 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     supervisor->failure.reason[0] = '\0';
     pthread_mutex_unlock(&supervisor->lock);
 
-    if (!await_library(supervisor, ret_refused, error) || !log_in(supervisor, ret_refused, error))
+    /* The child replies when it has loaded the library and found the token. */
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *opened = NULL;
+    enum km_err err = km_supervisor_receive(&supervisor->control, OPEN_MS, &opened);
+
+    *ret_refused = err == KM_OK && opened->is_pin_refused;
+    if (!check_reply(err, opened, error) || !log_in(supervisor, ret_refused, error))
         return false;
 
     supervisor->did_log_in = true;
 
     /* Listing mechanisms may generate trial keys. If that was slow, reuse the last list. */
-    if (supervisor->n_mechanisms > 0 && supervisor->is_listing_slow)
+    if (supervisor->is_listing_slow && supervisor->listing->n_mechanisms > 0)
         return check_health(supervisor, error);
 
     int64_t start_ms = km_now_ms();
-    unsigned timeout_ms = OPEN_MS + TRIAL_KEYS * 1000 * supervisor->conf.generate_timeout_s;
-    request.op = KMH__REQUEST__OP__MECHANISMS;
-    enum km_err err = km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply);
+    unsigned timeout_ms = OPEN_MS + TRIAL_KEYS * 1000 * supervisor->generate_timeout_s;
+    err = km_supervisor_exchange(&supervisor->control, &request, timeout_ms, &reply);
     if (!check_reply(err, reply, error))
         return false;
 
     supervisor->is_listing_slow = km_now_ms() - start_ms > REQUEST_MS;
-    store_mechanisms(supervisor, reply);
+
+    pthread_mutex_lock(&supervisor->lock);
+    km_child_reply_free(supervisor->listing);
+    supervisor->listing = KM_TAKE(reply);
+    pthread_mutex_unlock(&supervisor->lock);
     return check_health(supervisor, error);
 }
 
@@ -390,7 +371,7 @@ static void monitor(struct km_supervisor *supervisor, struct km_error *error)
 /* Waits until the PIN's file no longer has `stamp`. Returns false if the supervisor must stop. */
 static bool await_new_pin(struct km_supervisor *supervisor, uint64_t stamp)
 {
-    while (km_source_stamp(supervisor->copy->pin) == stamp) {
+    while (km_source_stamp(supervisor->conf->pin) == stamp) {
         /* A request that has failed late would end every wait at once. */
         take_failure(supervisor, &(struct km_error){0});
         if (!sleep_until_event(supervisor, BACK_OFF_MAX_MS))
@@ -410,7 +391,7 @@ static void *supervise(void *arg)
     bool is_stopping = false;
 
     while (!is_stopping) {
-        const uint64_t pin_stamp = km_source_stamp(supervisor->copy->pin);
+        const uint64_t pin_stamp = km_source_stamp(supervisor->conf->pin);
 
         /* A changed file may hold a PIN that has never worked. */
         supervisor->did_log_in &= pin_stamp == supervisor->pin_stamp;
@@ -454,10 +435,13 @@ bool km_supervisor_mechanism_info(struct km_supervisor *supervisor, CK_MECHANISM
     bool is_there = false;
 
     pthread_mutex_lock(&supervisor->lock);
-    for (size_t i = 0; i < supervisor->n_mechanisms && !is_there; i++) {
-        is_there = supervisor->mechanisms[i].type == type;
+    for (size_t i = 0; supervisor->listing && i < supervisor->listing->n_mechanisms && !is_there;
+         i++) {
+        const Kmh__Mechanism *listed = supervisor->listing->mechanisms[i];
+
+        is_there = listed->mechanism == type;
         if (is_there)
-            *ret = supervisor->mechanisms[i].info;
+            *ret = (CK_MECHANISM_INFO){listed->min, listed->max, listed->flags};
     }
 
     pthread_mutex_unlock(&supervisor->lock);
@@ -468,25 +452,19 @@ bool km_supervisor_mechanism_info(struct km_supervisor *supervisor, CK_MECHANISM
 
 enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervisor **ret)
 {
-    struct km_supervisor *supervisor = calloc(1, sizeof(*supervisor));
+    KM_CLEANUP(km_freep) struct km_supervisor *supervisor = calloc(1, sizeof(*supervisor));
 
     if (!supervisor)
         return KM_ERR_NOMEM;
 
-    supervisor->copy = km_child_conf(conf);
-    if (!supervisor->copy) {
-        free(supervisor);
+    supervisor->conf = km_child_conf(conf);
+    if (!supervisor->conf)
         return KM_ERR_NOMEM;
-    }
 
-    supervisor->conf = (struct km_hsm_conf){
-        .token = supervisor->copy->token,
-        .sessions = conf->sessions ? MIN(conf->sessions, KM_HSM_SESSIONS_MAX) : KM_HSM_SESSIONS,
-        .generate_timeout_s =
-            conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S,
-        .program = conf->program ? strdup(conf->program) : NULL,
-    };
-
+    supervisor->sessions =
+        conf->sessions ? MIN(conf->sessions, KM_HSM_SESSIONS_MAX) : KM_HSM_SESSIONS;
+    supervisor->generate_timeout_s =
+        conf->generate_timeout_s ? conf->generate_timeout_s : KM_HSM_GENERATE_TIMEOUT_S;
     TAILQ_INIT(&supervisor->generating);
     km_ipc_init(&supervisor->control, -1);
     snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "connecting to the HSM");
@@ -495,21 +473,16 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
     km_cond_init_monotonic(&supervisor->free);
 
     if (!km_thread_start(&supervisor->thread, NULL, "km-supervisor", supervise, supervisor)) {
-        free((char *)supervisor->conf.program);
-        kmh__conf__free_unpacked(supervisor->copy, NULL);
-        free(supervisor);
+        kmh__conf__free_unpacked(supervisor->conf, NULL);
         return KM_ERR_IO;
     }
 
-    *ret = supervisor;
+    *ret = KM_TAKE(supervisor);
     return KM_OK;
 }
 
 void km_supervisor_free(struct km_supervisor *supervisor)
 {
-    if (!supervisor)
-        return;
-
     pthread_mutex_lock(&supervisor->lock);
     supervisor->is_stopping = true;
     while (supervisor->is_logging_in) /* for at most OPEN_MS */
@@ -529,8 +502,7 @@ void km_supervisor_free(struct km_supervisor *supervisor)
 
     while (supervisor->n_deferred > 0)
         kmh__request__free_unpacked(supervisor->deferred[--supervisor->n_deferred], NULL);
-    free(supervisor->mechanisms);
-    free((char *)supervisor->conf.program);
-    kmh__conf__free_unpacked(supervisor->copy, NULL);
+    km_child_reply_free(supervisor->listing);
+    kmh__conf__free_unpacked(supervisor->conf, NULL);
     free(supervisor);
 }

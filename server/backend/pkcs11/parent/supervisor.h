@@ -25,8 +25,8 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf,
 /* See km_hsm_interrupt. */
 void km_supervisor_interrupt(struct km_supervisor *supervisor);
 
-/* Ends the child process and frees `supervisor` (may be NULL). No request may be in flight. Waits
- * up to 15 seconds for a login that has begun. */
+/* Ends the child process and frees `supervisor`. No request may be in flight. Waits up to 15
+ * seconds for a login that has begun. */
 void km_supervisor_free(struct km_supervisor *supervisor);
 
 /* Sends a request and waits for the reply; any thread. Returns NULL if the HSM is unavailable, busy

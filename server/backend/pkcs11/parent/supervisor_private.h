@@ -21,11 +21,6 @@
 #define SLICE_MS 250    /* a waiting request checks the HSM's state at this interval */
 #define DEFERRED_MAX 4096
 
-struct mechanism_entry {
-    CK_MECHANISM_TYPE type;
-    CK_MECHANISM_INFO info;
-};
-
 /* A channel whose reply is outstanding, but for which no thread is waiting. */
 struct abandoned_request {
     struct km_ipc_channel channel;
@@ -39,15 +34,15 @@ struct running_generation {
 };
 
 struct km_supervisor {
-    struct km_hsm_conf conf;
-    Kmh__Conf *copy; /* the storage for `conf` */
+    Kmh__Conf *conf;
+    unsigned sessions;
+    unsigned generate_timeout_s;
     pthread_t thread;
     pthread_mutex_t lock; /* protects everything below */
     pthread_cond_t wake;  /* wakes the supervisor after a failure, or to stop */
     pthread_cond_t free;  /* a channel became idle, or the state changed */
     struct km_hsm_status status;
-    struct mechanism_entry *mechanisms;
-    size_t n_mechanisms;
+    Kmh__Reply *listing; /* of the mechanisms, or NULL */
     struct km_ipc_channel idle[KM_HSM_SESSIONS_MAX];
     size_t n_idle;
     int busy[BUSY_MAX]; /* borrowed descriptors; closed only under the lock */

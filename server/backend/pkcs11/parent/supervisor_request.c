@@ -328,7 +328,7 @@ static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_chan
 static enum km_err generate(struct km_supervisor *supervisor, struct km_ipc_channel *channel,
                             const Kmh__Request *request, Kmh__Reply **ret)
 {
-    unsigned timeout_s = supervisor->conf.generate_timeout_s;
+    unsigned timeout_s = supervisor->generate_timeout_s;
     struct running_generation self = {.start_ms = km_now_ms()};
 
     pthread_mutex_lock(&supervisor->lock);
@@ -340,7 +340,7 @@ static enum km_err generate(struct km_supervisor *supervisor, struct km_ipc_chan
         km_log(KM_LOG_ERROR,
                "the HSM %s generated no key within %u s; if it needs longer, raise "
                "generate_timeout_s in [hsm]",
-               supervisor->conf.token, timeout_s);
+               supervisor->conf->token, timeout_s);
 
     pthread_mutex_lock(&supervisor->lock);
     if (supervisor->status.is_busy || km_supervisor_is_generating_slowly(supervisor))
