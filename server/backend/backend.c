@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Helpers that all back ends share: the cancellation of requests, the uniform errors of unwrapping,
- * and the cost of operations. The cancellation check is thread-local; there is no other state. Any
- * thread.
+ * the functions that need no key, and the cost of operations. The cancellation check is
+ * thread-local; there is no other state. Any thread.
  */
 #include "server/backend/backend.h"
 
@@ -10,6 +10,8 @@
 #include "server/object/pubkey.h"
 
 #include <openssl/crypto.h>
+#include <openssl/err.h>
+#include <openssl/rand.h>
 #include <string.h>
 
 /* Limits of the cost classes, in bytes. */
@@ -52,6 +54,29 @@ CK_RV km_unwrap_refusal(struct km_error *error)
     return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
                       "the wrapped key does not decrypt to a key that matches the template; "
                       "check the unwrapping key, CKA_KEY_TYPE and CKA_VALUE_LEN");
+}
+
+enum km_backend_result km_software_random(struct km_backend *backend, uint8_t *ret, size_t len)
+{
+    (void)backend;
+    if (RAND_bytes_ex(NULL, ret, len, 0 /* the default strength */) == 1)
+        return KM_BE_OK;
+
+    ERR_clear_error();
+    return KM_BE_UNAVAILABLE;
+}
+
+/* The mechanism table describes the built-in back end exactly. The module computes digests. */
+bool km_software_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                                CK_MECHANISM_INFO *ret)
+{
+    (void)backend;
+    if (mech->flags & CKF_DIGEST)
+        return false;
+
+    *ret = (CK_MECHANISM_INFO){
+        .ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
+    return true;
 }
 
 enum km_err km_backend_verify_mac(struct km_backend *backend, uint32_t *generation,

@@ -230,6 +230,11 @@ struct km_backend {
     struct km_keyring *keyring; /* NULL unless this comes from km_builtin_open */
 };
 
+/* The functions of struct km_backend_ops that need no key, and so ignore `backend`. */
+enum km_backend_result km_software_random(struct km_backend *backend, uint8_t *ret, size_t len);
+bool km_software_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
+                                CK_MECHANISM_INFO *ret);
+
 /* Checks a "session" MAC in constant time, with the keys of `*generation` and of all earlier ones
  * that are not retired. Sets `*generation` to the one that matches. Errors: KM_ERR_DENIED (wrong
  * MAC), KM_ERR_CLOSED (the back end failed). */

@@ -40,65 +40,55 @@ enum km_err km_hsm_preset(const char *name, struct km_hsm_quirks *ret)
     return KM_ERR_NOT_FOUND;
 }
 
-static enum km_err set_bool(bool *target, const char *value, struct km_error *error)
+/* In the order of their enums. */
+static const char *const macs[] = {"generic", "typed", "rsa", NULL};
+static const char *const ivs[] = {"caller", "overwritten", "appended", NULL};
+static const char *const modes[] = {"wrap", "native", NULL};
+
+static enum km_err set_choice(int *target, const char *const *words, const char *value,
+                              const char *expected, struct km_error *error)
 {
-    if (strcmp(value, "yes") != 0 && strcmp(value, "no") != 0)
-        return km_conf_expected(error, "yes or no");
-    *target = strcmp(value, "yes") == 0;
-    return KM_OK;
+    for (int i = 0; words[i]; i++) {
+        if (strcmp(value, words[i]) == 0) {
+            *target = i;
+            return KM_OK;
+        }
+    }
+    return km_conf_expected(error, expected);
 }
 
 enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value,
                              struct km_error *error)
 {
-    if (strcmp(name, "value_len") == 0)
-        return set_bool(&quirks->wants_value_len, value, error);
-    if (strcmp(name, "unwrap_template") == 0)
-        return set_bool(&quirks->has_unwrap_template, value, error);
-    if (strcmp(name, "allowed_mechanisms") == 0)
-        return set_bool(&quirks->has_allowed_mechanisms, value, error);
-    if (strcmp(name, "trusted") == 0)
-        return set_bool(&quirks->has_trusted, value, error);
-    if (strcmp(name, "encrypts_private") == 0)
-        return set_bool(&quirks->encrypts_private, value, error);
-    if (strcmp(name, "clones_by_export") == 0)
-        return set_bool(&quirks->clones_by_export, value, error);
+    const struct {
+        const char *name;
+        bool *field;
+    } flags[] = {
+        {"value_len", &quirks->wants_value_len},
+        {"unwrap_template", &quirks->has_unwrap_template},
+        {"allowed_mechanisms", &quirks->has_allowed_mechanisms},
+        {"trusted", &quirks->has_trusted},
+        {"encrypts_private", &quirks->encrypts_private},
+        {"clones_by_export", &quirks->clones_by_export},
+        {"software", &quirks->is_software},
+        {"tpm", &quirks->is_tpm},
+    };
 
-    if (strcmp(name, "software") == 0)
-        return set_bool(&quirks->is_software, value, error);
-    if (strcmp(name, "tpm") == 0)
-        return set_bool(&quirks->is_tpm, value, error);
-    if (strcmp(name, "mac") == 0) {
-        if (strcmp(value, "generic") == 0)
-            quirks->mac = KM_HSM_MAC_GENERIC;
-        else if (strcmp(value, "typed") == 0)
-            quirks->mac = KM_HSM_MAC_TYPED;
-        else if (strcmp(value, "rsa") == 0)
-            quirks->mac = KM_HSM_MAC_RSA;
-        else
-            return km_conf_expected(error, "generic, typed or rsa");
+    for (size_t i = 0; i < KM_COUNT(flags); i++) {
+        if (strcmp(name, flags[i].name) != 0)
+            continue;
+        if (strcmp(value, "yes") != 0 && strcmp(value, "no") != 0)
+            return km_conf_expected(error, "yes or no");
+        *flags[i].field = strcmp(value, "yes") == 0;
         return KM_OK;
     }
 
-    if (strcmp(name, "gcm_iv") == 0) {
-        if (strcmp(value, "caller") == 0)
-            quirks->gcm_iv = KM_HSM_IV_CALLER;
-        else if (strcmp(value, "overwritten") == 0)
-            quirks->gcm_iv = KM_HSM_IV_OVERWRITTEN;
-        else if (strcmp(value, "appended") == 0)
-            quirks->gcm_iv = KM_HSM_IV_APPENDED;
-        else
-            return km_conf_expected(error, "caller, overwritten or appended");
-        return KM_OK;
-    }
-
-    if (strcmp(name, "mode") == 0) {
-        if (strcmp(value, "wrap") != 0 && strcmp(value, "native") != 0)
-            return km_conf_expected(error, "wrap or native");
-
-        quirks->mode = strcmp(value, "wrap") == 0 ? KM_HSM_WRAP : KM_HSM_NATIVE;
-        return KM_OK;
-    }
+    if (strcmp(name, "mac") == 0)
+        return set_choice(&quirks->mac, macs, value, "generic, typed or rsa", error);
+    if (strcmp(name, "gcm_iv") == 0)
+        return set_choice(&quirks->gcm_iv, ivs, value, "caller, overwritten or appended", error);
+    if (strcmp(name, "mode") == 0)
+        return set_choice(&quirks->mode, modes, value, "wrap or native", error);
 
     if (strcmp(name, "oaep_hash") == 0) {
         if (strcmp(value, "sha1") != 0 && strcmp(value, "sha256") != 0)

@@ -130,16 +130,6 @@ static enum km_backend_result router_reveal(struct km_backend *backend, const Km
     return r->builtin->ops->reveal(r->builtin, object, ret, error);
 }
 
-/* Reports the built-in mechanisms. They apply to every token, because readable keys belong to the
- * built-in back end even on a token that uses an HSM. */
-static bool router_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
-                                  CK_MECHANISM_INFO *ret)
-{
-    struct router *r = as_router(backend);
-
-    return r->builtin->ops->mechanism_info(r->builtin, mech, ret);
-}
-
 static enum km_backend_result router_use(struct km_backend *backend, const Kml__Object *object,
                                          const struct km_mech *mech, const Kmw__CryptoRequest *use,
                                          uint8_t **ret, size_t *ret_len, struct km_error *error)
@@ -255,13 +245,6 @@ static enum km_backend_result router_mac(struct km_backend *backend, const char 
     return builtin->ops->mac(builtin, purpose, generation, data, len, ret);
 }
 
-static enum km_backend_result router_random(struct km_backend *backend, uint8_t *ret, size_t len)
-{
-    struct km_backend *builtin = as_router(backend)->builtin;
-
-    return builtin->ops->random(builtin, ret, len);
-}
-
 static enum km_backend_result router_probe(struct km_backend *backend)
 {
     struct km_backend *builtin = as_router(backend)->builtin;
@@ -281,7 +264,9 @@ static void router_close(struct km_backend *backend)
 
 static const struct km_backend_ops router_ops = {
     .close = router_close,
-    .mechanism_info = router_mechanism_info,
+    /* The built-in mechanisms apply to every token, because readable keys belong to the built-in
+     * back end even on a token that uses an HSM. */
+    .mechanism_info = km_software_mechanism_info,
     .generate = router_generate,
     .import = router_import,
     .reseal = router_reseal,
@@ -294,7 +279,7 @@ static const struct km_backend_ops router_ops = {
     .decapsulate = router_decapsulate,
     .evict = router_evict,
     .mac = router_mac,
-    .random = router_random,
+    .random = km_software_random,
     .probe = router_probe,
 };
 

@@ -14,14 +14,10 @@
 #include "server/backend/key_cache.h"
 #include "server/object/metadata.h"
 
-#include <openssl/err.h>
-#include <openssl/rand.h>
-
 #include <stdlib.h>
 
 #define CACHE_KEYS 4096
 #define CACHE_IDLE_S 600 /* an unused key is wiped after this time */
-#define RANDOM_MAX 65536 /* bytes per call of RAND_bytes */
 
 static enum km_backend_result result_from_err(enum km_err err)
 {
@@ -296,22 +292,6 @@ static enum km_backend_result builtin_mac(struct km_backend *backend, const char
     return result_from_err(km_keyring_mac(backend->keyring, purpose, generation, data, len, ret));
 }
 
-enum km_backend_result km_builtin_random(struct km_backend *backend, uint8_t *ret, size_t len)
-{
-    (void)backend;
-    for (size_t done = 0; done < len;) {
-        size_t n = len - done < RANDOM_MAX ? len - done : RANDOM_MAX;
-        if (RAND_bytes(ret + done, (int)n) != 1) {
-            ERR_clear_error();
-            return KM_BE_UNAVAILABLE;
-        }
-
-        done += n;
-    }
-
-    return KM_BE_OK;
-}
-
 static enum km_backend_result builtin_probe(struct km_backend *backend)
 {
     uint8_t mac[32];
@@ -335,22 +315,9 @@ static void builtin_close(struct km_backend *backend)
     free(b);
 }
 
-/* The mechanism table describes this back end exactly. The module computes digests itself. */
-bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
-                               CK_MECHANISM_INFO *ret)
-{
-    (void)backend;
-    if (mech->flags & CKF_DIGEST)
-        return false;
-
-    *ret = (CK_MECHANISM_INFO){
-        .ulMinKeySize = mech->min, .ulMaxKeySize = mech->max, .flags = mech->flags};
-    return true;
-}
-
 static const struct km_backend_ops builtin_ops = {
     .close = builtin_close,
-    .mechanism_info = km_builtin_mechanism_info,
+    .mechanism_info = km_software_mechanism_info,
     .generate = builtin_generate,
     .import = builtin_import,
     .reseal = builtin_reseal,
@@ -364,7 +331,7 @@ static const struct km_backend_ops builtin_ops = {
     .decapsulate = km_builtin_decapsulate,
     .evict = builtin_evict,
     .mac = builtin_mac,
-    .random = km_builtin_random,
+    .random = km_software_random,
     .probe = builtin_probe,
 };
 

@@ -39,11 +39,6 @@ static inline struct km_builtin *km_builtin_of(struct km_backend *backend)
 
 extern const struct km_master_key_ops km_builtin_master_key_ops;
 
-/* The functions of struct km_backend_ops that need no key, and so ignore `backend`. */
-enum km_backend_result km_builtin_random(struct km_backend *backend, uint8_t *ret, size_t len);
-bool km_builtin_mechanism_info(struct km_backend *backend, const struct km_mech *mech,
-                               CK_MECHANISM_INFO *ret);
-
 /* Stores `rv` in `error`. Returns KM_BE_OK for CKR_OK, and otherwise KM_BE_ARG. */
 enum km_backend_result km_builtin_result(CK_RV rv, struct km_error *error);
 

@@ -11,7 +11,6 @@
 #include "common/util/log_limiter.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
-#include "server/backend/builtin/builtin_private.h"
 #include "server/backend/process/child_spawn.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/monitor.h"
@@ -74,12 +73,9 @@ static enum km_err send_batch(struct km_ipc_channel *channel, Kmh__Request **req
 static enum km_err receive_batch(struct km_ipc_channel *channel, unsigned timeout_ms, size_t n,
                                  Kmh__Reply **ret)
 {
-    ProtobufCMessage *message;
+    KM_CLEANUP(km_message_freep) Kmh__Batch *batch = NULL;
 
-    km_ipc_set_timeout(channel, timeout_ms);
-    KM_TRY(km_ipc_receive(channel, &kmh__batch__descriptor, &message));
-
-    KM_CLEANUP(km_message_freep) Kmh__Batch *batch = (Kmh__Batch *)message;
+    KM_TRY(km_ipc_receive(channel, &kmh__batch__descriptor, timeout_ms, &batch));
     if (batch->n_replies != n)
         return KM_ERR_PROTO;
 
@@ -107,9 +103,9 @@ static enum km_err start(struct key_process *process, struct km_error *error)
     if (rc != 0)
         return km_fail(error, KM_ERR_IO, "cannot start the key process: %s", strerror(rc));
 
-    km_ipc_set_timeout(&process->control, START_MS);
-    Kmh__Reply *reply = km_ipc_next(&process->control, &kmh__reply__descriptor);
-    if (!reply) {
+    KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
+
+    if (km_ipc_receive(&process->control, &kmh__reply__descriptor, START_MS, &reply) != KM_OK) {
         stop(process);
         return km_fail(error, KM_ERR_IO, "the key process ended while it was starting");
     }
@@ -121,8 +117,6 @@ static enum km_err start(struct key_process *process, struct km_error *error)
         process->retry_ms = km_now_ms() + RETRY_MS;
         stop(process);
     }
-
-    km_child_reply_free(reply);
     return err;
 }
 
@@ -223,6 +217,7 @@ static Kmh__Reply *call_locked(struct key_process *process, Kmh__Request__Op op,
 static enum km_err load_state(struct key_process *process, ProtobufCBinaryData state,
                               uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
+    KM_CLEANUP(km_child_reply_freep)
     Kmh__Reply *reply = call_locked(process, KMH__REQUEST__OP__LOAD_MASTER_KEY, state);
     enum km_err err = KM_ERR_CLOSED;
 
@@ -241,8 +236,6 @@ static enum km_err load_state(struct key_process *process, ProtobufCBinaryData s
         stop(process);
         err = KM_ERR_CLOSED;
     }
-
-    km_child_reply_free(reply);
     return err;
 }
 
@@ -601,7 +594,7 @@ static void close_backend(struct km_backend *backend)
 
 static const struct km_backend_ops ops = {
     .close = close_backend,
-    .mechanism_info = km_builtin_mechanism_info,
+    .mechanism_info = km_software_mechanism_info,
     .generate = generate,
     .import = import_key,
     .reseal = reseal,
@@ -615,7 +608,7 @@ static const struct km_backend_ops ops = {
     .decapsulate = decapsulate,
     .evict = evict,
     .mac = mac,
-    .random = km_builtin_random,
+    .random = km_software_random,
     .probe = probe,
 };
 

@@ -40,7 +40,7 @@ void km_ipc_fini(struct km_ipc_channel *channel)
     *channel = (struct km_ipc_channel){.fd = -1};
 }
 
-void km_ipc_set_timeout(struct km_ipc_channel *channel, unsigned ms)
+static void set_timeout(struct km_ipc_channel *channel, unsigned ms)
 {
     struct timeval t = {ms / 1000, (suseconds_t)(ms % 1000) * 1000};
 
@@ -146,33 +146,37 @@ static enum km_err fill(struct km_ipc_channel *channel, size_t *ret_used)
 }
 
 enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type,
-                           ProtobufCMessage **ret)
+                           unsigned timeout_ms, void *ret)
 {
+    ProtobufCMessage *message = NULL;
     size_t used;
+
+    set_timeout(channel, timeout_ms);
+
     enum km_err err = fill(channel, &used);
 
-    if (err == KM_OK) {
-        *ret = protobuf_c_message_unpack(type, NULL, used - HEADER, channel->buffer + HEADER);
-        err = *ret ? KM_OK : KM_ERR_PROTO;
-    }
-
-    /* The text in a reply comes from the vendor's library. */
-    if (err == KM_OK && type == &kmh__reply__descriptor && km_sanitize_message(*ret) != KM_OK) {
-        protobuf_c_message_free_unpacked(*ret, NULL);
-        *ret = NULL;
-        err = KM_ERR_PROTO;
-    }
-
+    if (err == KM_OK)
+        message = protobuf_c_message_unpack(type, NULL, used - HEADER, channel->buffer + HEADER);
     if (used > 0)
         wipe_buffer(channel, used);
-    return err;
+    if (!message)
+        return err ? err : KM_ERR_PROTO;
+
+    /* The text in a reply comes from the vendor's library. */
+    if (type == &kmh__reply__descriptor && km_sanitize_message(message) != KM_OK) {
+        protobuf_c_message_free_unpacked(message, NULL);
+        return KM_ERR_PROTO;
+    }
+
+    *(void **)ret = message;
+    return KM_OK;
 }
 
 void *km_ipc_next(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type)
 {
-    ProtobufCMessage *message = NULL;
+    void *message = NULL;
 
-    return km_ipc_receive(channel, type, &message) == KM_OK ? message : NULL;
+    return km_ipc_receive(channel, type, 0 /* timeout_ms */, &message) == KM_OK ? message : NULL;
 }
 
 /* --- passing descriptors --- */

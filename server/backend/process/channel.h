@@ -36,19 +36,17 @@ void km_ipc_init(struct km_ipc_channel *channel, int fd);
 /* Closes the socket and frees the buffer. May be called more than once. */
 void km_ipc_fini(struct km_ipc_channel *channel);
 
-/* Sets how long km_ipc_receive waits for a message to begin; 0: forever. */
-void km_ipc_set_timeout(struct km_ipc_channel *channel, unsigned timeout_ms);
-
 /* Sends a message. Errors: KM_ERR_CLOSED, KM_ERR_TOO_LARGE, KM_ERR_NOMEM. */
 enum km_err km_ipc_send(struct km_ipc_channel *channel, const ProtobufCMessage *message) KM_CHECKED;
 
-/* Receives a message of `type`. Free it with protobuf_c_message_free_unpacked. Errors:
+/* Receives a message of `type`, which must begin within `timeout_ms` (0: forever). `ret` points to
+ * a pointer to such a message; free it with protobuf_c_message_free_unpacked. Errors:
  * KM_ERR_TIMEOUT (nothing was read, so the call can be repeated), KM_ERR_CLOSED, KM_ERR_PROTO,
  * KM_ERR_TOO_LARGE, KM_ERR_NOMEM. */
 enum km_err km_ipc_receive(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type,
-                           ProtobufCMessage **ret) KM_CHECKED;
+                           unsigned timeout_ms, void *ret) KM_CHECKED;
 
-/* As km_ipc_receive, for a caller that treats all failures alike. Returns NULL on failure. */
+/* As km_ipc_receive, without a timeout. Returns NULL on any failure. */
 void *km_ipc_next(struct km_ipc_channel *channel, const ProtobufCMessageDescriptor *type);
 
 /* Sends a copy of the descriptor `fd` on the socket `over`. False, with errno, on failure. */

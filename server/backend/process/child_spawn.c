@@ -203,11 +203,11 @@ static enum km_err test_key_program(int fd, struct km_error *error)
     if (rc != 0)
         return km_fail(error, KM_ERR_IO, "%s", strerror(rc));
 
-    km_ipc_set_timeout(&channel, TEST_MS);
-    KM_CLEANUP(km_message_freep) Kmh__Reply *reply = km_ipc_next(&channel, &kmh__reply__descriptor);
+    KM_CLEANUP(km_message_freep) Kmh__Reply *reply = NULL;
+    enum km_err err = km_ipc_receive(&channel, &kmh__reply__descriptor, TEST_MS, &reply);
     km_child_end(&child, channel.fd);
     km_ipc_fini(&channel);
-    if (!reply)
+    if (err)
         return km_fail(error, KM_ERR_IO, "it does not answer");
 
     return reply->err ? km_fail(error, KM_ERR_IO, "%s", reply->reason) : KM_OK;

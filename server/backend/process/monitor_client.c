@@ -6,6 +6,7 @@
 
 #include "common/util/broker.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls_key.h"
 
@@ -23,7 +24,7 @@ static int monitor_fd = -1;
 
 Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__MonitorCall *call)
 {
-    ProtobufCMessage *reply = NULL;
+    Kmh__MonitorReply *reply = NULL;
     enum km_err err = channel->fd < 0 ? km_ipc_connect(monitor_fd, channel) : KM_OK;
 
     /* No child can ever start again. Logging may itself open a file, so that call only fails. */
@@ -37,11 +38,10 @@ Kmh__MonitorReply *km_monitor_call(struct km_ipc_channel *channel, const Kmh__Mo
     if (err)
         return NULL;
 
-    km_ipc_set_timeout(channel, call->timeout_ms);
     if (km_ipc_send(channel, &call->base) != KM_OK ||
-        km_ipc_receive(channel, &kmh__monitor_reply__descriptor, &reply) != KM_OK)
+        km_ipc_receive(channel, &kmh__monitor_reply__descriptor, call->timeout_ms, &reply) != KM_OK)
         errno = EIO;
-    return (Kmh__MonitorReply *)reply;
+    return reply;
 }
 
 static int open_file(const char *path)
@@ -71,8 +71,7 @@ static int resolve(const char *host, const char *port, const struct addrinfo *hi
     const struct addrinfo numeric = {.ai_socktype = SOCK_STREAM,
                                      .ai_flags = AI_NUMERICSERV | AI_NUMERICHOST};
     Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
-    struct km_ipc_channel channel = {.fd = -1};
-
+    KM_CLEANUP(km_ipc_fini) struct km_ipc_channel channel = {.fd = -1};
     int status = getaddrinfo(host, port, &numeric, ret);
     if (status == 0 || (hints->ai_flags & AI_NUMERICHOST))
         return status;
@@ -82,7 +81,8 @@ static int resolve(const char *host, const char *port, const struct addrinfo *hi
     call.number = (uint32_t)hints->ai_flags;
     call.timeout_ms = timeout_ms;
 
-    Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
+    KM_CLEANUP(km_message_freep) Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
+
     status = reply && reply->status != 0 ? reply->status : EAI_AGAIN;
 
     /* Each numeric host gives a list of one entry, and freeaddrinfo accepts their chain. */
@@ -94,8 +94,6 @@ static int resolve(const char *host, const char *port, const struct addrinfo *hi
         status = 0;
     }
 
-    kmh__monitor_reply__free_unpacked(reply, NULL);
-    km_ipc_fini(&channel);
     return status;
 }
 
@@ -147,30 +145,23 @@ enum km_err km_monitor_change_key(enum km_key_step step, ProtobufCBinaryData dat
 enum km_err km_monitor_request_restart_check(const atomic_bool *is_stopping, struct km_error *error)
 {
     Kmh__MonitorCall call = KMH__MONITOR_CALL__INIT;
-    struct km_ipc_channel channel = {.fd = -1};
-    ProtobufCMessage *message = NULL;
+    KM_CLEANUP(km_ipc_fini) struct km_ipc_channel channel = {.fd = -1};
 
     call.op = KMH__MONITOR_CALL__OP__CHECK_RESTART;
     call.timeout_ms = OPEN_MS;
 
-    Kmh__MonitorReply *reply = km_monitor_call(&channel, &call);
-    enum km_err err = reply ? KM_ERR_TIMEOUT : KM_ERR_IO;
-    kmh__monitor_reply__free_unpacked(reply, NULL);
+    KM_CLEANUP(km_message_freep) Kmh__MonitorReply *first = km_monitor_call(&channel, &call);
+    KM_CLEANUP(km_message_freep) Kmh__MonitorReply *result = NULL;
+    enum km_err err = first ? KM_ERR_TIMEOUT : KM_ERR_IO;
 
     /* An HSM that hangs must not hold up a shutdown. */
-    km_ipc_set_timeout(&channel, SLICE_MS);
     while (err == KM_ERR_TIMEOUT && !*is_stopping)
-        err = km_ipc_receive(&channel, &kmh__monitor_reply__descriptor, &message);
-
-    km_ipc_fini(&channel);
-    if (!message)
+        err = km_ipc_receive(&channel, &kmh__monitor_reply__descriptor, SLICE_MS, &result);
+    if (err)
         return km_fail(error, KM_ERR_IO, "the monitor process does not answer");
 
-    reply = (Kmh__MonitorReply *)message;
-    err = (enum km_err)reply->status;
-    km_error_copy(error, reply->reason, reply->cause_len);
-    kmh__monitor_reply__free_unpacked(reply, NULL);
-    return err;
+    km_error_copy(error, result->reason, result->cause_len);
+    return (enum km_err)result->status;
 }
 
 /* The storage key would also open the master key, so the monitor handles the TLS key's file. Every

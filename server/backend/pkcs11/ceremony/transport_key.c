@@ -8,11 +8,11 @@
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "server/object/metadata.h"
 
 #include <openssl/rand.h>
 
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 
 #define FOUND_MAX 256
@@ -79,15 +79,11 @@ static CK_RV make_pair(struct km_library *library, CK_SESSION_HANDLE session,
 static CK_RV read_number(struct km_library *library, CK_SESSION_HANDLE session,
                          CK_OBJECT_HANDLE key, CK_ATTRIBUTE_TYPE type, ProtobufCBinaryData *ret)
 {
-    CK_ATTRIBUTE attr = {type, malloc(KM_TRANSPORT_WRAPPED_MAX), KM_TRANSPORT_WRAPPED_MAX};
-    CK_RV rv =
-        attr.pValue ? library->f->C_GetAttributeValue(session, key, &attr, 1) : CKR_HOST_MEMORY;
+    uint8_t value[KM_TRANSPORT_WRAPPED_MAX];
+    CK_ATTRIBUTE attr = {type, value, sizeof(value)};
 
-    if (rv == CKR_OK)
-        *ret = km_bytes(attr.pValue, attr.ulValueLen);
-    else
-        free(attr.pValue);
-    return rv;
+    KM_TRY(library->f->C_GetAttributeValue(session, key, &attr, 1));
+    return km_metadata_bytes(ret, value, attr.ulValueLen) ? CKR_HOST_MEMORY : CKR_OK;
 }
 
 static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
@@ -102,12 +98,13 @@ static CK_RV find_all(struct km_library *library, CK_SESSION_HANDLE session,
 }
 
 /* Imports the public key as a wrapping key. A trusted key is created by the SO and as a token
- * object, because SoftHSMv2 accepts it in no other way. */
-static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session,
-                           const Kmh__TransportKey *key, CK_OBJECT_HANDLE *ret)
+ * object, because SoftHSMv2 accepts it in no other way. The SO is logged out afterwards. */
+static CK_RV import_transport_key(struct km_library *library, const Kmh__TransportKey *key,
+                                  CK_OBJECT_HANDLE *ret)
 {
     bool is_trusted = library->conf->quirks.has_trusted;
     struct km_attrs attrs = {.n = 0};
+    CK_SESSION_HANDLE session;
 
     if (!name_transport(library->conf, KM_TRANSPORT_JOIN, &attrs))
         return CKR_FUNCTION_FAILED;
@@ -123,7 +120,15 @@ static CK_RV import_public(struct km_library *library, CK_SESSION_HANDLE session
     km_attrs_bool(&attrs, CKA_VERIFY, false);
     if (is_trusted)
         km_attrs_bool(&attrs, CKA_TRUSTED, true);
-    return km_library_create(library, session, attrs, ret);
+
+    KM_TRY(km_library_session_take(library, &session));
+
+    CK_RV rv = km_library_create(library, session, attrs, ret);
+
+    if (is_trusted)
+        library->f->C_Logout(session);
+    km_library_session_release(library, session, rv);
+    return rv;
 }
 
 static CK_RV generate(struct km_library *library, enum km_transport_use use, Kmh__TransportKey *key)
@@ -165,22 +170,6 @@ enum km_err km_transport_check_so_pin(const struct km_hsm_conf *conf, const char
     return km_fail(error, KM_ERR_CONF,
                    "this HSM wraps key sets only under trusted keys, which requires the SO PIN; "
                    "use --so-pin-file FILE");
-}
-
-/* Imports the transport key. If the SO is logged in for that, it is logged out afterwards. */
-static CK_RV import_transport_key(struct km_library *library, const Kmh__TransportKey *key,
-                                  CK_OBJECT_HANDLE *ret)
-{
-    CK_SESSION_HANDLE session;
-
-    KM_TRY(km_library_session_take(library, &session));
-
-    CK_RV rv = import_public(library, session, key, ret);
-    if (library->conf->quirks.has_trusted)
-        library->f->C_Logout(session);
-
-    km_library_session_release(library, session, rv);
-    return rv;
 }
 
 enum km_err km_transport_open(const struct km_hsm_conf *conf, const Kmh__TransportKey *key,

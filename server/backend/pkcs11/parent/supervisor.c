@@ -115,12 +115,7 @@ static void stop_child(struct km_supervisor *supervisor)
 enum km_err km_supervisor_receive(struct km_ipc_channel *channel, unsigned timeout_ms,
                                   Kmh__Reply **ret)
 {
-    ProtobufCMessage *message = NULL;
-
-    km_ipc_set_timeout(channel, timeout_ms);
-    KM_TRY(km_ipc_receive(channel, &kmh__reply__descriptor, &message));
-    *ret = (Kmh__Reply *)message;
-    return KM_OK;
+    return km_ipc_receive(channel, &kmh__reply__descriptor, timeout_ms, ret);
 }
 
 enum km_err km_supervisor_exchange(struct km_ipc_channel *channel, const Kmh__Request *request,
@@ -324,6 +319,7 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     km_child_reply_free(supervisor->listing);
     supervisor->listing = KM_TAKE(reply);
     pthread_mutex_unlock(&supervisor->lock);
+
     return check_health(supervisor, error);
 }
 
