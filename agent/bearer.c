@@ -91,7 +91,7 @@ enum cli_exit bearer_open(struct agent_server *server, const char *source, bool 
     struct agent_bearer *bearer = &server->bearer;
     struct km_error error = {0};
 
-    KM_TRY(pin_obtain(NAME, source, generates, &bearer->token));
+    KM_TRY(pin_obtain(NAME, source, generates, stdout, &bearer->token));
     if (check_format(source, &bearer->token, &error) != KM_OK)
         return cli_fail(CLI_CONF, &error);
 

@@ -241,24 +241,17 @@ bool cluster_is_same_error(const struct km_error *a, const struct km_error *b)
     return memcmp(a->reason, b->reason, len) == 0;
 }
 
-enum cli_exit call_list_tokens(call_fn call, struct km_client *client, const char *wanted_label,
-                               Kmw__Reply **ret, struct km_error *error)
-{
-    Kmw__TokenList list = KMW__TOKEN_LIST__INIT;
-    Kmw__Request request = km_request_of(&list.base);
-
-    list.wanted_label = (char *)wanted_label;
-    return call(client, &request, ret, error);
-}
-
 enum cli_exit call_find_token(call_fn call, struct km_client *client, const char *label,
                               Kmw__Reply **ret_reply, Kmw__TokenInfo **ret, struct km_error *error)
 {
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *found = NULL;
     size_t n = 0;
 
-    KM_TRY(call_list_tokens(call, client, label, &reply, error));
+    body.wanted_label = (char *)label;
+    KM_TRY(call(client, &request, &reply, error));
 
     for (size_t i = 0; i < reply->token_list->n_tokens; i++) {
         Kmw__TokenInfo *token = reply->token_list->tokens[i];

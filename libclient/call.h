@@ -44,10 +44,6 @@ typedef enum cli_exit (*call_fn)(struct km_client *client, Kmw__Request *request
 /* True if two errors have the same reason, apart from the request ids. */
 bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
 
-/* Lists the tokens that the caller can see. `wanted_label` is as in kmw.TokenList. */
-enum cli_exit call_list_tokens(call_fn call, struct km_client *client, const char *wanted_label,
-                               Kmw__Reply **ret, struct km_error *error);
-
 /* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
 enum cli_exit call_find_token(call_fn call, struct km_client *client, const char *label,
                               Kmw__Reply **ret_reply, Kmw__TokenInfo **ret, struct km_error *error);

@@ -120,6 +120,11 @@ void login_close(struct login *login)
     free(login);
 }
 
+const char *login_get_token(const struct login *login)
+{
+    return login->label;
+}
+
 bool login_is_client(const struct login *login)
 {
     return login->is_client;
@@ -128,11 +133,6 @@ bool login_is_client(const struct login *login)
 void login_trust_all_keys(struct login *login)
 {
     login->trusts_all_keys = true;
-}
-
-const struct km_secret *login_get_pin(const struct login *login)
-{
-    return &login->pin;
 }
 
 /* --- logging in; the caller holds the lock --- */

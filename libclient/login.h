@@ -45,6 +45,10 @@ void login_act_for(Kmw__KmipClient *client);
 
 /* Wipes the PIN and frees `login`. Accepts NULL. */
 void login_close(struct login *login);
+KM_DEFINE_CLEANUP(login_closep, struct login, login_close)
+
+/* Returns the label of the token (borrowed). */
+const char *login_get_token(const struct login *login);
 
 /* True if the caller's certificate has the role `client`. */
 bool login_is_client(const struct login *login);
@@ -52,9 +56,6 @@ bool login_is_client(const struct login *login);
 /* Lets ObjectFind and key uses reach keys without CKA_PRIVATE, which they otherwise never do. It is
  * for an import that checks what it has stored. Only while no other thread uses `login`. */
 void login_trust_all_keys(struct login *login);
-
-/* Returns the PIN (borrowed), which may be empty. Only while no other thread uses `login`. */
-const struct km_secret *login_get_pin(const struct login *login);
 
 /* Sends `request` with the token and the login filled in. A change (`is_change`) is applied exactly
  * once. Returns CLI_OK and the reply if its result is CKR_OK. Otherwise `error` has the reason, and

@@ -381,11 +381,20 @@ static enum km_err load_to_change(struct transit_key *key, struct km_error *erro
     return err == KM_ERR_NOT_FOUND ? KM_ERR_ARG : err;
 }
 
+static enum km_err send_change(struct transit_key *key, ProtobufCMessage *body,
+                               struct km_error *error)
+{
+    Kmw__Request request = km_request_of(body);
+
+    if (login_try_call(key->agent->login, &request, true /* is_change */, NULL, error) != CLI_OK)
+        return login_classify(error);
+    return KM_OK;
+}
+
 static enum km_err mark_object(struct transit_key *key, ProtobufCBinaryData id, bool is_allowed,
                                struct km_error *error)
 {
     Kmw__ObjectSet body = KMW__OBJECT_SET__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     Kmw__Key reference = key_reference(id, 0 /* version */);
     struct key_template template;
 
@@ -393,10 +402,7 @@ static enum km_err mark_object(struct transit_key *key, ProtobufCBinaryData id, 
     key_template_add_bool(&template, CKA_KEYMOOT_DELETION_ALLOWED, is_allowed);
     body.key = &reference;
     body.template_ = &template.message;
-
-    if (login_try_call(key->agent->login, &request, true /* is_change */, NULL, error) != CLI_OK)
-        return login_classify(error);
-    return KM_OK;
+    return send_change(key, &body.base, error);
 }
 
 /* Stores the setting, and loads the key again. */
@@ -458,11 +464,7 @@ enum km_err transit_key_configure(struct agent *agent, const struct agent_reques
 /* Sends a change, and loads the key again. */
 static enum km_err change(struct transit_key *key, ProtobufCMessage *body, struct km_error *error)
 {
-    Kmw__Request request = km_request_of(body);
-
-    if (login_try_call(key->agent->login, &request, true /* is_change */, NULL, error) != CLI_OK)
-        return login_classify(error);
-
+    KM_TRY(send_change(key, body, error));
     return load(key, error);
 }
 

@@ -428,11 +428,6 @@ struct stored {
 
 enum scope { ONE_VERSION, ALL_VERSIONS };
 
-X509 *certificate_decode(const Kmw__KeyInfo *object)
-{
-    return km_x509_decode(object->certificate, KM_X509_STORED);
-}
-
 static void free_stored(struct stored *stored)
 {
     certificate_chain_free(stored->certificates);
@@ -475,7 +470,7 @@ static enum cli_exit find_stored(struct login *login, const Kmw__KeyInfo *versio
         Kmw__KeyInfo *object = ret->objects.keys[i];
         bool is_wanted = km_bytes_equal(object->series, version->series) &&
                          (scope == ALL_VERSIONS || object->key_version == version->key_version);
-        X509 *certificate = is_wanted ? certificate_decode(object) : NULL;
+        X509 *certificate = is_wanted ? km_x509_decode(object->certificate, KM_X509_STORED) : NULL;
         int position = sk_X509_num(ret->certificates);
 
         if (!certificate)
@@ -549,7 +544,6 @@ static enum cli_exit create_object(struct login *login, struct key_template *tem
         i2d_ASN1_INTEGER(X509_get0_serialNumber(certificate), &values[3]),
     };
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     Kmw__Key renewed;
 
     key_template_add_ulong(template, CKA_CLASS, CKO_CERTIFICATE);
@@ -567,7 +561,7 @@ static enum cli_exit create_object(struct login *login, struct key_template *tem
         body.renews = &renewed;
     }
 
-    enum cli_exit code = login_call(login, &request, true /* is_change */, NULL);
+    enum cli_exit code = login_change(login, &body.base, NULL);
 
     for (size_t i = 0; i < KM_COUNT(types); i++)
         OPENSSL_free(values[i]);

@@ -78,9 +78,6 @@ bool certificate_has_signed(const X509 *issuer, X509 *certificate);
 /* True if `certificate` has signed one in `list` that is for another key. */
 bool certificate_is_issuer_in(const STACK_OF(X509) * list, const X509 *certificate);
 
-/* Decodes a listed certificate, which the caller frees. Returns NULL unless it is X.509. */
-X509 *certificate_decode(const Kmw__KeyInfo *object);
-
 /* Returns the period of validity. */
 struct km_validity certificate_validity(const X509 *certificate);
 

@@ -231,10 +231,10 @@ enum cli_exit cluster_call_once(struct km_client *client, Kmw__Request *request,
 
 enum cli_exit cluster_list_tokens(struct km_client *client, Kmw__Reply **ret)
 {
-    struct km_error error = {0};
-    enum cli_exit code = call_list_tokens(cluster_try_call, client, "", ret, &error);
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
 
-    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
+    return cluster_call(client, &request, ret);
 }
 
 /* --- the status, and requests to single servers --- */

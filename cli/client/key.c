@@ -200,14 +200,6 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
 
 /* --- new keys --- */
 
-const struct key_algorithm *key_algorithm_parse(const char *name)
-{
-    struct km_error error = {0};
-    const struct key_algorithm *algorithm = key_algorithm_find(name, &error);
-
-    return algorithm ? algorithm : KM_LOG_REASON(NULL, &error);
-}
-
 enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
                            struct new_key *ret)
 {

@@ -111,9 +111,6 @@ void key_versions_add(struct cli_table *table, const Kmw__KeyInfo *version, bool
 /* Prints `n` keys as a table or as JSON. */
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json);
 
-/* As key_algorithm_find, but logs the reason. */
-const struct key_algorithm *key_algorithm_parse(const char *name);
-
 /* As new_key_try_init, but logs the reason. Returns CLI_OK or the exit status. */
 enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE type,
                            struct new_key *ret);

@@ -6,6 +6,7 @@
 
 #include "cli/core/pin.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 #include "common/util/try.h"
 
 #include <assert.h>
@@ -85,11 +86,11 @@ struct login *login_connect(void)
     return command_login;
 }
 
-enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
-                         Kmw__Reply **ret)
+enum cli_exit login_change(struct login *login, ProtobufCMessage *body, Kmw__Reply **ret)
 {
+    Kmw__Request request = km_request_of(body);
     struct km_error error = {0};
-    enum cli_exit code = login_try_call(login, request, is_change, ret, &error);
+    enum cli_exit code = login_try_call(login, &request, true /* is_change */, ret, &error);
 
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The logins of commands. The functions log their errors. Main thread, except for login_call.
+ * The logins of commands. The functions log their errors. Main thread, except for login_change.
  */
 #ifndef KM_CLI_CLIENT_LOGIN_H
 #define KM_CLI_CLIENT_LOGIN_H
@@ -19,9 +19,8 @@ enum cli_exit login_open(const char *token, const char *pin_file, struct login *
 /* Opens the login that cli_options describes, or exits. It is closed when the process exits. */
 struct login *login_connect(void);
 
-/* As login_try_call, but logs the reason. */
-enum cli_exit login_call(struct login *login, Kmw__Request *request, bool is_change,
-                         Kmw__Reply **ret);
+/* Sends the change `body` with login_try_call, and logs the reason for a failure. */
+enum cli_exit login_change(struct login *login, ProtobufCMessage *body, Kmw__Reply **ret);
 
 /* Sets login_hooks.renew for the logins that are opened later. */
 void login_set_renewal(enum cli_exit (*renew)(void));

@@ -170,7 +170,7 @@ void cli_table_cell(struct cli_table *table, const char *format, ...)
 /* Adds a text cell from `len` arbitrary bytes, truncating a long label. */
 void cli_table_label(struct cli_table *table, const void *data, size_t len);
 
-/* Adds a text cell with `n` items and `separator` between them. A very long list is truncated. */
+/* Adds a text cell with `n` items and `separator` between them. */
 void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n);
 
 /* Adds an integer cell, which right-aligns its column. */

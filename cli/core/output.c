@@ -8,6 +8,7 @@
 #include "cli/core/cli.h"
 
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <fnmatch.h>
@@ -134,7 +135,7 @@ static void add_cell(struct cli_table *table, const char *text, json_t *value)
 
 void cli_table_cell(struct cli_table *table, const char *format, ...)
 {
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
     va_list args;
 
     va_start(args, format);
@@ -143,7 +144,6 @@ void cli_table_cell(struct cli_table *table, const char *format, ...)
 
     km_sanitize_text(text);
     add_cell(table, text, text[0] != '\0' ? json_string(text) : json_null());
-    free(text);
 }
 
 void cli_table_label(struct cli_table *table, const void *data, size_t len)
@@ -151,18 +151,17 @@ void cli_table_label(struct cli_table *table, const void *data, size_t len)
     if (!table->rows)
         len = MIN(len, LABEL_SIZE - 1);
 
-    char *text = km_calloc(len + 1, 1);
+    KM_CLEANUP(km_freep) char *text = km_calloc(len + 1, 1);
     if (len > 0)
         memcpy(text, data, len);
 
     km_sanitize_bytes(text, len);
     cli_table_cell(table, "%s", text);
-    free(text);
 }
 
 void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n)
 {
-    char *text = NULL;
+    KM_CLEANUP(km_freep) char *text = NULL;
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
 
@@ -172,7 +171,6 @@ void cli_table_list(struct cli_table *table, const char *separator, char *const 
     km_check_allocation(fclose(out) == 0);
 
     cli_table_cell(table, "%s", text);
-    free(text);
 }
 
 void cli_table_number(struct cli_table *table, json_int_t number)

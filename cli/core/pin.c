@@ -288,24 +288,15 @@ static enum km_err read_terminal(const char *name, struct km_secret *ret, struct
     return KM_OK;
 }
 
-enum cli_exit pin_obtain(const char *name, const char *path, bool generates, struct km_secret *ret)
+enum cli_exit pin_obtain(const char *name, const char *path, bool generates, FILE *messages,
+                         struct km_secret *ret)
 {
     struct km_error error = {0};
 
     if (generates && !path)
         return KM_LOG_FAILURE(CLI_USAGE, "--generate needs a file for the %s; see --help", name);
 
-    enum km_err err = path ? read_file(name, path, generates, stdout, ret, &error)
+    enum km_err err = path ? read_file(name, path, generates, messages, ret, &error)
                            : read_terminal(name, ret, &error);
     return err ? cli_fail(CLI_FAILED, &error) : CLI_OK;
-}
-
-enum cli_exit pin_read_or_generate(const char *name, const char *path, FILE *messages,
-                                   struct km_secret *ret)
-{
-    struct km_error error = {0};
-
-    if (read_file(name, path, true /* generates */, messages, ret, &error) != KM_OK)
-        return cli_fail(CLI_FAILED, &error);
-    return CLI_OK;
 }

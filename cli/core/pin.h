@@ -55,12 +55,9 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
 
 /* Reads a new PIN from the source `path`, or asks for it twice on the terminal if that is NULL.
  * With `generates`, a missing file is first created with a random PIN. An existing file is never
- * changed, so an interrupted command can be repeated. `name`, such as "user PIN", is for messages.
- * The caller frees `ret`, also after a failure. Logs errors. Returns CLI_OK or the exit status. */
-enum cli_exit pin_obtain(const char *name, const char *path, bool generates, struct km_secret *ret);
-
-/* As pin_obtain with a `path` and `generates`, but reports to `messages`, not standard output. */
-enum cli_exit pin_read_or_generate(const char *name, const char *path, FILE *messages,
-                                   struct km_secret *ret);
+ * changed, so an interrupted command can be repeated. `name`, such as "user PIN", is for the
+ * `messages`. The caller frees `ret`, also after a failure. Logs errors. */
+enum cli_exit pin_obtain(const char *name, const char *path, bool generates, FILE *messages,
+                         struct km_secret *ret);
 
 #endif

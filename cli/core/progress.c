@@ -53,12 +53,6 @@ static void format_line(const struct progress *progress, int64_t now_ms, char re
              total, percent, rate, left_s / 60, left_s % 60);
 }
 
-/* A line that wraps could not be overwritten. */
-static int width_max(void)
-{
-    return km_terminal_width(stderr) - 1;
-}
-
 static void draw(struct progress *progress, const char *line)
 {
     pid_t foreground = tcgetpgrp(STDERR_FILENO);
@@ -66,7 +60,9 @@ static void draw(struct progress *progress, const char *line)
     if (foreground > 0 && foreground != getpgrp())
         return;
 
-    progress->width = fprintf(stderr, "\r%-*.*s", progress->width, width_max(), line) - 1;
+    /* A line that wraps could not be overwritten. */
+    int width_max = km_terminal_width(stderr) - 1;
+    progress->width = fprintf(stderr, "\r%-*.*s", progress->width, width_max, line) - 1;
 }
 
 void progress_start(struct progress *progress, const char *activity, int input_fd)

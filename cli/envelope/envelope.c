@@ -47,15 +47,15 @@ static enum cli_exit run(const char *verb, process_fn process, const struct argu
 static enum cli_exit create_header(const struct arguments *arguments, struct envelope_header *ret,
                                    struct km_secret *ret_state, struct km_error *error)
 {
-    KM_CLEANUP(envelope_close_token) struct envelope_token token = {0};
+    KM_CLEANUP(login_closep) struct login *login = NULL;
     KM_CLEANUP(km_secret_free) struct km_secret data_key = KM_SECRET_EMPTY;
     struct envelope_key key;
 
-    KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &token));
-    KM_TRY(envelope_find_key(&token, arguments->key, &key, error));
+    KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &login));
+    KM_TRY(envelope_find_key(login, arguments->key, &key, error));
     if (envelope_create(arguments->aad != NULL, ret, &data_key, ret_state, error) != KM_OK)
         return CLI_FAILED;
-    return envelope_wrap(&token, &key, arguments->aad, &data_key, NULL /* rewrap */, ret, error);
+    return envelope_wrap(login, &key, arguments->aad, &data_key, NULL /* rewrap */, ret, error);
 }
 
 static enum cli_exit encrypt_file(const struct arguments *arguments, struct envelope_io *io,
@@ -104,17 +104,17 @@ static enum cli_exit unwrap(const struct arguments *arguments, const struct enve
                             struct km_secret *ret_data_key, struct km_error *error)
 {
     const struct envelope_key named = envelope_get_key(header);
-    KM_CLEANUP(envelope_close_token) struct envelope_token token = {0};
+    KM_CLEANUP(login_closep) struct login *login = NULL;
     struct envelope_key required;
     struct envelope_key key;
 
     KM_TRY(envelope_open_token(cli_options.token ? cli_options.token : named.token,
-                               cli_options.pin_file, &token));
+                               cli_options.pin_file, &login));
     if (arguments->key)
-        KM_TRY(envelope_find_key(&token, arguments->key, &required, error));
-    KM_TRY(
-        envelope_choose_key(header, token.label, arguments->key ? &required : NULL, &key, error));
-    return envelope_unwrap(&token, &key, arguments->aad, header, ret_data_key, error);
+        KM_TRY(envelope_find_key(login, arguments->key, &required, error));
+    KM_TRY(envelope_choose_key(header, login_get_token(login), arguments->key ? &required : NULL,
+                               &key, error));
+    return envelope_unwrap(login, &key, arguments->aad, header, ret_data_key, error);
 }
 
 static enum cli_exit decrypt_file(const struct arguments *arguments, struct envelope_io *io,

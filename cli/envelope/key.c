@@ -16,16 +16,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum cli_exit envelope_open_token(const char *label, const char *pin_file,
-                                  struct envelope_token *ret)
+enum cli_exit envelope_open_token(const char *label, const char *pin_file, struct login **ret)
 {
-    *ret = (struct envelope_token){.label = label};
-
     if (sodium_init() < 0)
         return KM_LOG_FAILURE(CLI_FAILED, "cannot initialize libsodium");
 
-    KM_TRY(login_open(label, pin_file, &ret->login));
-    if (!login_is_client(ret->login))
+    KM_TRY(login_open(label, pin_file, ret));
+    if (!login_is_client(*ret))
         return KM_LOG_FAILURE(CLI_DENIED,
                               "only clients can use keys; use --context or --config with a "
                               "certificate of the role client");
@@ -50,26 +47,25 @@ static Kmw__Key reference_to(const struct envelope_key *key)
     return key_reference(km_bytes(key->series, sizeof(key->series)), key->version);
 }
 
-bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key)
+bool envelope_is_compromised(struct login *login, const struct envelope_key *key)
 {
     struct km_error error = {0};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    if (key_request_show(token->login, reference_to(key), &reply, &error) != CLI_OK)
+    if (key_request_show(login, reference_to(key), &reply, &error) != CLI_OK)
         return false;
 
     const Kmw__KeyInfo *version = key_find_version(reply->key_show, key->version);
     return version && version->state == KMW__KEY_STATE__KEY_COMPROMISED;
 }
 
-enum cli_exit envelope_find_current(const struct envelope_token *token,
-                                    const struct envelope_key *key, struct envelope_key *ret,
-                                    struct km_error *error)
+enum cli_exit envelope_find_current(struct login *login, const struct envelope_key *key,
+                                    struct envelope_key *ret, struct km_error *error)
 {
     struct envelope_key found = *key;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    enum cli_exit code = key_request_show(token->login, reference_to(key), &reply, error);
+    enum cli_exit code = key_request_show(login, reference_to(key), &reply, error);
     if (code != CLI_OK) {
         explain_missing_key(key, error);
         return code;
@@ -77,7 +73,7 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
 
     const Kmw__KeyInfo *current = reply->key_show->key;
 
-    snprintf(found.token, sizeof(found.token), "%s", token->label);
+    snprintf(found.token, sizeof(found.token), "%s", login_get_token(login));
     snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
              current->label.len > 0 ? (const char *)current->label.data : "");
     found.version = current->key_version;
@@ -87,39 +83,34 @@ enum cli_exit envelope_find_current(const struct envelope_token *token,
     return CLI_OK;
 }
 
-enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
-                                struct envelope_key *ret, struct km_error *error)
+enum cli_exit envelope_find_key(struct login *login, const char *label, struct envelope_key *ret,
+                                struct km_error *error)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
-    enum cli_exit code =
-        login_try_find(token->login, CKO_SECRET_KEY, label, &reply, &object, error);
+    enum cli_exit code = login_try_find(login, CKO_SECRET_KEY, label, &reply, &object, error);
     if (error->rv == CKR_OBJECT_HANDLE_INVALID)
         km_error_set(error,
                      "token '%s' has no AES key '%s', or the policy hides it, or it lacks "
                      "CKA_PRIVATE; see `keymoot key list`",
-                     token->label, label);
+                     login_get_token(login), label);
     if (code != CLI_OK)
         return code;
 
     struct envelope_key key = {.version = object->key_version};
-    if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false /* absent */)) {
-        km_error_set(error,
-                     "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
-                     "`keymoot key create --usage encrypt`",
-                     label);
-        return CLI_REFUSED;
-    }
-    if (object->series.len != sizeof(key.series)) {
-        km_error_set(error, CLUSTER_MALFORMED_REPLY);
-        return CLI_FAILED;
-    }
+    if (!km_attr_bool(object->attrs, object->n_attrs, CKA_DECRYPT, false /* absent */))
+        return CALL_FAILURE(CLI_REFUSED, error,
+                            "key '%s' cannot decrypt (CKA_DECRYPT is false); use a key from "
+                            "`keymoot key create --usage encrypt`",
+                            label);
+    if (object->series.len != sizeof(key.series))
+        return CALL_FAILURE(CLI_FAILED, error, CLUSTER_MALFORMED_REPLY);
 
-    snprintf(key.token, sizeof(key.token), "%s", token->label);
+    snprintf(key.token, sizeof(key.token), "%s", login_get_token(login));
     snprintf(key.label, sizeof(key.label), "%s", label);
     memcpy(key.series, object->series.data, sizeof(key.series));
-    return envelope_find_current(token, &key, ret, error);
+    return envelope_find_current(login, &key, ret, error);
 }
 
 bool envelope_is_same_key(const struct envelope_key *a, const struct envelope_key *b)
@@ -133,11 +124,9 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
 {
     struct envelope_key named = envelope_get_key(header);
 
-    if (!required && strcmp(named.token, token) != 0) {
-        km_error_set(error, "it needs a key of token '%s', not of --token '%s'", named.token,
-                     token);
-        return CLI_FAILED;
-    }
+    if (!required && strcmp(named.token, token) != 0)
+        return CALL_FAILURE(CLI_FAILED, error, "it needs a key of token '%s', not of --token '%s'",
+                            named.token, token);
 
     if (!required || envelope_is_same_key(&named, required)) {
         *ret = named;
@@ -150,9 +139,8 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
         return CLI_OK;
     }
 
-    km_error_set(error, "it needs key '%s' of token '%s', not --key '%s'", named.label, named.token,
-                 required->label);
-    return CLI_FAILED;
+    return CALL_FAILURE(CLI_FAILED, error, "it needs key '%s' of token '%s', not --key '%s'",
+                        named.label, named.token, required->label);
 }
 
 /* --- using keys --- */
@@ -178,8 +166,8 @@ static void explain_failed_use(const struct envelope_key *key, struct km_error *
     explain_missing_key(key, error);
 }
 
-enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
-                            const char *aad, const struct km_secret *data_key, Kmw__Rewrap *rewrap,
+enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key, const char *aad,
+                            const struct km_secret *data_key, Kmw__Rewrap *rewrap,
                             struct envelope_header *header, struct km_error *error)
 {
     struct wrapping_key wrapping = {.key = reference_to(key), .rewrap = rewrap};
@@ -187,8 +175,7 @@ enum cli_exit envelope_wrap(const struct envelope_token *token, const struct env
     envelope_set_key(header, key);
     wrapping.aad = new_associated_data(header, aad);
 
-    enum cli_exit code =
-        key_request_wrap(token->login, &wrapping, data_key, &header->wrapped_key, error);
+    enum cli_exit code = key_request_wrap(login, &wrapping, data_key, &header->wrapped_key, error);
     free(wrapping.aad.data);
     if (code == CLI_OK)
         return CLI_OK;
@@ -222,9 +209,9 @@ static const char *explain_wrong_tag(const struct envelope_header *header,
     return "its header was modified; use another copy";
 }
 
-enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct envelope_key *key,
-                              const char *aad, const struct envelope_header *header,
-                              struct km_secret *ret, struct km_error *error)
+enum cli_exit envelope_unwrap(struct login *login, const struct envelope_key *key, const char *aad,
+                              const struct envelope_header *header, struct km_secret *ret,
+                              struct km_error *error)
 {
     struct wrapping_key wrapping = {.key = reference_to(key)};
 
@@ -234,8 +221,7 @@ enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct e
         return CLI_FAILED;
 
     wrapping.aad = new_associated_data(header, aad);
-    enum cli_exit code =
-        key_request_unwrap(token->login, &wrapping, &header->wrapped_key, ret, error);
+    enum cli_exit code = key_request_unwrap(login, &wrapping, &header->wrapped_key, ret, error);
     free(wrapping.aad.data);
     if (code == CLI_OK)
         return CLI_OK;

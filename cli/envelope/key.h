@@ -16,34 +16,20 @@
      .help = "the text that was given to `keymoot encrypt`"}
 /* clang-format on */
 
-/* A token with its login. */
-struct envelope_token {
-    const char *label;
-    struct login *login;
-};
-
-/* Initializes libsodium and calls login_open, for a client only. Logs errors. Close `ret` also
- * after a failure. */
-enum cli_exit envelope_open_token(const char *label, const char *pin_file,
-                                  struct envelope_token *ret);
-
-/* Closes the login, if there is one. */
-static inline void envelope_close_token(struct envelope_token *token)
-{
-    login_close(token->login);
-}
+/* Initializes libsodium and calls login_open, for a client only. Logs errors. Close `*ret`, which
+ * starts as NULL, also after a failure. */
+enum cli_exit envelope_open_token(const char *label, const char *pin_file, struct login **ret);
 
 /* Finds the current version of the secret key with `label`, which must be able to decrypt. */
-enum cli_exit envelope_find_key(const struct envelope_token *token, const char *label,
-                                struct envelope_key *ret, struct km_error *error);
+enum cli_exit envelope_find_key(struct login *login, const char *label, struct envelope_key *ret,
+                                struct km_error *error);
 
 /* Finds the current version of the key that `key` is a version of. */
-enum cli_exit envelope_find_current(const struct envelope_token *token,
-                                    const struct envelope_key *key, struct envelope_key *ret,
-                                    struct km_error *error);
+enum cli_exit envelope_find_current(struct login *login, const struct envelope_key *key,
+                                    struct envelope_key *ret, struct km_error *error);
 
 /* True if the cluster answers, and reports that this version is compromised. */
-bool envelope_is_compromised(const struct envelope_token *token, const struct envelope_key *key);
+bool envelope_is_compromised(struct login *login, const struct envelope_key *key);
 
 /* True if `a` and `b` are versions of the same key. */
 bool envelope_is_same_key(const struct envelope_key *a, const struct envelope_key *b);
@@ -58,14 +44,14 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
 
 /* Encrypts `data_key` with `key`, and stores the result and the name of `key` in `header`.
  * `rewrap` is as in struct wrapping_key. */
-enum cli_exit envelope_wrap(const struct envelope_token *token, const struct envelope_key *key,
-                            const char *aad, const struct km_secret *data_key, Kmw__Rewrap *rewrap,
+enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key, const char *aad,
+                            const struct km_secret *data_key, Kmw__Rewrap *rewrap,
                             struct envelope_header *header, struct km_error *error);
 
 /* Decrypts the data key in `header` with `key`, which authenticates the header and `aad`. The
  * caller frees `ret`. */
-enum cli_exit envelope_unwrap(const struct envelope_token *token, const struct envelope_key *key,
-                              const char *aad, const struct envelope_header *header,
-                              struct km_secret *ret, struct km_error *error);
+enum cli_exit envelope_unwrap(struct login *login, const struct envelope_key *key, const char *aad,
+                              const struct envelope_header *header, struct km_secret *ret,
+                              struct km_error *error);
 
 #endif

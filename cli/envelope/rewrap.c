@@ -24,7 +24,7 @@
 /* One token, and the key in it that the command line names. */
 struct side {
     const char *key_label; /* NULL: none */
-    struct envelope_token token;
+    struct login *login;
     struct envelope_key key; /* its current version */
 };
 
@@ -41,7 +41,7 @@ struct rewrap {
 
 /* The move of one file. */
 struct move {
-    const struct envelope_token *old_token;
+    struct login *old_login;
     struct envelope_key old_key;
     struct envelope_key new_key;
     struct envelope_header old_header;
@@ -65,24 +65,24 @@ static enum cli_exit choose_keys(const struct rewrap *rewrap, int fd, struct mov
     /* An earlier run may have moved the file already. */
     move->old_key = envelope_get_key(&move->old_header);
     move->new_key = to->key;
-    move->old_token = &to->token;
+    move->old_login = to->login;
     if (to->key_label && envelope_is_same_key(&move->old_key, &to->key))
         return CLI_OK;
 
-    move->old_token = &from->token;
-    KM_TRY(envelope_choose_key(&move->old_header, from->token.label,
+    move->old_login = from->login;
+    KM_TRY(envelope_choose_key(&move->old_header, login_get_token(from->login),
                                from->key_label ? &from->key : NULL, &move->old_key, error));
     if (to->key_label)
         return CLI_OK;
 
-    KM_TRY(envelope_find_current(&from->token, &move->old_key, &move->new_key, error));
+    KM_TRY(envelope_find_current(from->login, &move->old_key, &move->new_key, error));
     if (move->new_key.is_current)
         return CLI_OK;
 
-    km_error_set(error,
-                 "the current version of key '%s' was destroyed; name another key with --to-key",
-                 move->new_key.label);
-    return CLI_REFUSED;
+    return CALL_FAILURE(
+        CLI_REFUSED, error,
+        "the current version of key '%s' was destroyed; name another key with --to-key",
+        move->new_key.label);
 }
 
 /* Chooses the keys and unwraps the data key, which authenticates the header. */
@@ -91,13 +91,13 @@ static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move
 {
     KM_TRY(choose_keys(rewrap, fd, move, error));
 
-    return envelope_unwrap(move->old_token, &move->old_key, rewrap->aad, &move->old_header,
+    return envelope_unwrap(move->old_login, &move->old_key, rewrap->aad, &move->old_header,
                            &move->data_key, error);
 }
 
 static void warn_if_compromised(const char *name, const struct move *move)
 {
-    if (envelope_is_compromised(move->old_token, &move->old_key))
+    if (envelope_is_compromised(move->old_login, &move->old_key))
         km_log(KM_LOG_WARN,
                "%s: version %u of key '%s' is compromised, and a rewrap keeps the data key; "
                "decrypt the file and encrypt it again",
@@ -109,7 +109,7 @@ static void warn_if_compromised(const char *name, const struct move *move)
 static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
                                  struct km_error *error)
 {
-    const struct envelope_token *new_token = &rewrap->to.token;
+    struct login *login = rewrap->to.login;
     KM_CLEANUP(km_secret_free) struct km_secret check = KM_SECRET_EMPTY;
     Kmw__Rewrap replaced = KMW__REWRAP__INIT;
 
@@ -117,10 +117,9 @@ static enum cli_exit make_header(const struct rewrap *rewrap, struct move *move,
         replaced.from_version = move->old_key.version;
     move->new_header = move->old_header;
 
-    KM_TRY(envelope_wrap(new_token, &move->new_key, rewrap->aad, &move->data_key,
+    KM_TRY(envelope_wrap(login, &move->new_key, rewrap->aad, &move->data_key,
                          rewrap->is_forced ? NULL : &replaced, &move->new_header, error));
-    return envelope_unwrap(new_token, &move->new_key, rewrap->aad, &move->new_header, &check,
-                           error);
+    return envelope_unwrap(login, &move->new_key, rewrap->aad, &move->new_header, &check, error);
 }
 
 /* --- a pipe --- */
@@ -220,10 +219,8 @@ static enum cli_exit rewrap_open_file(const struct rewrap *rewrap, const char *p
         return code;
 
     /* Sync a file that is up to date too, because an interrupted run may not have synced it. */
-    if (fdatasync(fd) != 0) {
-        km_error_set(error, "cannot write its header: %s", strerror(errno));
-        return CLI_FAILED;
-    }
+    if (fdatasync(fd) != 0)
+        return CALL_FAILURE(CLI_FAILED, error, "cannot write its header: %s", strerror(errno));
 
     warn_if_compromised(path, &move);
     km_result_append("files", "file=%s key=%s version=%u moved=%d", path, move.new_key.label,
@@ -240,20 +237,17 @@ static enum cli_exit rewrap_file(const struct rewrap *rewrap, const char *path,
     int fd = open(path, O_RDWR | O_CLOEXEC | O_NOCTTY | O_NONBLOCK | O_NOFOLLOW);
     struct stat st;
 
-    if (fd < 0) {
-        if (errno == ELOOP)
-            km_error_set(error,
-                         "cannot open it for writing: it is a symbolic link; name the file itself");
-        else
-            km_error_set(error, "cannot open it for writing: %s", strerror(errno));
-        return CLI_FAILED;
-    }
+    if (fd < 0 && errno == ELOOP)
+        return CALL_FAILURE(
+            CLI_FAILED, error,
+            "cannot open it for writing: it is a symbolic link; name the file itself");
+    if (fd < 0)
+        return CALL_FAILURE(CLI_FAILED, error, "cannot open it for writing: %s", strerror(errno));
 
     if (fstat(fd, &st) == 0 && S_ISREG(st.st_mode))
         return rewrap_open_file(rewrap, path, fd, error);
 
-    km_error_set(error, "it is not a regular file; pass it as standard input");
-    return CLI_FAILED;
+    return CALL_FAILURE(CLI_FAILED, error, "it is not a regular file; pass it as standard input");
 }
 
 /* Continues after a file that fails, unless the cluster or the login is the cause. */
@@ -318,7 +312,7 @@ static enum cli_exit find_key(struct side *side)
     if (!side->key_label)
         return CLI_OK;
 
-    enum cli_exit code = envelope_find_key(&side->token, side->key_label, &side->key, &error);
+    enum cli_exit code = envelope_find_key(side->login, side->key_label, &side->key, &error);
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
@@ -327,11 +321,11 @@ static enum cli_exit open_tokens(struct rewrap *rewrap)
     struct side *from = &rewrap->from;
     struct side *to = &rewrap->to;
 
-    KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &from->token));
+    KM_TRY(envelope_open_token(cli_options.token, cli_options.pin_file, &from->login));
     if (has_two_tokens(rewrap))
-        KM_TRY(envelope_open_token(rewrap->to_token, rewrap->to_pin_file, &to->token));
+        KM_TRY(envelope_open_token(rewrap->to_token, rewrap->to_pin_file, &to->login));
     else
-        to->token = from->token;
+        to->login = from->login;
 
     KM_TRY(find_key(from));
     return find_key(to);
@@ -397,8 +391,8 @@ enum cli_exit cli_rewrap(void)
     enum cli_exit code = run(&rewrap, &paths);
 
     if (has_two_tokens(&rewrap))
-        envelope_close_token(&rewrap.to.token);
-    envelope_close_token(&rewrap.from.token);
+        login_close(rewrap.to.login);
+    login_close(rewrap.from.login);
     free(paths.items);
     return code;
 }

@@ -61,7 +61,7 @@ static enum cli_exit create_token(const struct invite_options *opt)
                                          "device; give --pin-file a file or env:VARIABLE");
 
     KM_TRY(cli_disable_core_dumps());
-    KM_TRY(pin_read_or_generate("user PIN", opt->pin_file, stderr, &token.user_pin));
+    KM_TRY(pin_obtain("user PIN", opt->pin_file, true /* generates */, stderr, &token.user_pin));
     return new_token_create(&token, stderr);
 }
 

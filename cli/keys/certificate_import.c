@@ -181,7 +181,6 @@ static enum cli_exit promote(const struct job *job)
     const Kmw__KeyInfo *previous = key_require_versions(job->login, job->version)->key;
     Kmw__Key key = key_reference(job->version->series, job->version->key_version);
     Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
 
     if (previous->cka_id.len == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,
@@ -191,7 +190,7 @@ static enum cli_exit promote(const struct job *job)
                               previous->key_version);
 
     body.key = &key;
-    KM_TRY(login_call(job->login, &request, true /* is_change */, NULL));
+    KM_TRY(login_change(job->login, &body.base, NULL));
 
     km_result_set("is_current=%d previous_version=%u", true, previous->key_version);
     if (!previous->is_current)

@@ -8,6 +8,7 @@
 #include "common/crypto/cert.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
+#include "common/wire/x509.h"
 
 #define ROLE_TEXT "A client needs the token's user PIN. Operators, officers and auditors need none."
 
@@ -167,7 +168,7 @@ bool certificate_table_add(struct cli_table *table, const char *token, const Kmw
     if (has_key(object) && km_cert_issuer_key(object->cka_id))
         return false;
 
-    X509 *certificate = certificate_decode(object);
+    X509 *certificate = km_x509_decode(object->certificate, KM_X509_STORED);
     if (!certificate)
         return false;
 

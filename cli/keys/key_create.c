@@ -143,13 +143,14 @@ enum cli_exit cli_key_create(void)
         "certificate and the user PIN, or an officer certificate.",
         "tls --token web --algorithm ec-p256",
     };
+    struct km_error error = {0};
     struct new_key key;
 
     cli_parse(&usage);
 
-    const struct key_algorithm *algorithm = key_algorithm_parse(opt.algorithm);
+    const struct key_algorithm *algorithm = key_algorithm_find(opt.algorithm, &error);
     if (!algorithm)
-        return CLI_USAGE;
+        return KM_LOG_REASON(CLI_USAGE, &error);
 
     KM_TRY(new_key_init(&opt, algorithm->key_type, &key));
     return generate(&key, algorithm);

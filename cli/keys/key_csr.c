@@ -344,11 +344,10 @@ static const Kmw__KeyInfo *prepare_version(struct login *login, const Kmw__KeyIn
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Key reference = key_reference(key->id, 0 /* version */);
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
 
     body.key = &reference;
     body.mode = KMW__ROTATION_MODE__ROTATION_STAGED;
-    cli_exit_on_failure(login_call(login, &request, true /* is_change */, &reply));
+    cli_exit_on_failure(login_change(login, &body.base, &reply));
     if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || reply->objects->n_objects == 0)
         cli_exit(KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY));
 

@@ -176,13 +176,12 @@ static void build_template(const struct import *import, struct key_template *ret
 static enum cli_exit create_key(struct import *import)
 {
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
 
     build_template(import, &template);
     body.template_ = &template.message;
     body.needs_unused_label = true;
-    return login_call(import->login, &request, true /* is_change */, &import->created);
+    return login_change(import->login, &body.base, &import->created);
 }
 
 /* The same request creates the public key. */
@@ -191,7 +190,6 @@ static enum cli_exit create_version(struct import *import)
     Kmw__Key key = key_reference(import->predecessor->id, 0 /* version */);
     Kmw__ImportedVersion imported = KMW__IMPORTED_VERSION__INIT;
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
     struct key_template public_template;
 
@@ -213,7 +211,7 @@ static enum cli_exit create_version(struct import *import)
     if (import->mode)
         body.mode = strcmp(import->mode, "staged") == 0 ? KMW__ROTATION_MODE__ROTATION_STAGED
                                                         : KMW__ROTATION_MODE__ROTATION_VERSIONED;
-    return login_call(import->login, &request, true /* is_change */, &import->created);
+    return login_change(import->login, &body.base, &import->created);
 }
 
 /* Returns the secret or private key that this command has created, or NULL. */
@@ -394,12 +392,11 @@ static enum cli_exit store_key(struct import *import)
 static enum cli_exit create_public_key(const struct import *import)
 {
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
 
     key_template_of(&import->key, import->public_part, &template);
     body.template_ = &template.message;
-    return login_call(import->login, &request, true /* is_change */, NULL);
+    return login_change(import->login, &body.base, NULL);
 }
 
 static enum cli_exit store_rest(const struct import *import, bool *ret_is_changed)
@@ -580,14 +577,15 @@ enum cli_exit cli_key_import(void)
         "client certificate and the user PIN.",
         "tls.key --token web --label tls --certificate tls.crt",
     };
+    struct km_error error = {0};
     struct stat status;
 
     cli_parse(&usage);
     import.is_token = stat(import.file, &status) == 0 && S_ISDIR(status.st_mode);
     if (import.options.algorithm) {
-        import.algorithm = key_algorithm_parse(import.options.algorithm);
+        import.algorithm = key_algorithm_find(import.options.algorithm, &error);
         if (!import.algorithm)
-            return CLI_USAGE;
+            return KM_LOG_REASON(CLI_USAGE, &error);
     }
 
     const char *conflict = find_conflict(&import);

@@ -181,13 +181,11 @@ static enum cli_exit check_unique(const struct migration *migration, const Kml__
         bool is_other_half =
             other->class_ != key->class_ && km_metadata_same_value(key, other, CKA_PUBLIC_KEY_INFO);
 
-        if (!is_other_half && km_metadata_same_value(key, other, type)) {
-            km_error_set(error,
-                         "another key has its %s, which the policy requires to be unique; change "
-                         "it in SoftHSMv2",
-                         km_attr_name(type));
-            return CLI_REFUSED;
-        }
+        if (!is_other_half && km_metadata_same_value(key, other, type))
+            return CALL_FAILURE(CLI_REFUSED, error,
+                                "another key has its %s, which the policy requires to be unique; "
+                                "change it in SoftHSMv2",
+                                km_attr_name(type));
     }
 
     return CLI_OK;
@@ -218,11 +216,26 @@ static enum cli_exit check_its_key(const struct migration *migration, const Kml_
     }
 
     if (is_orphan)
-        km_error_set(error, "its private key is left out; remove the cause of that");
-    return is_orphan ? CLI_REFUSED : CLI_OK;
+        return CALL_FAILURE(CLI_REFUSED, error,
+                            "its private key is left out; remove the cause of that");
+    return CLI_OK;
 }
 
 /* --- the object in the cluster --- */
+
+/* Replaces `*page` with the next page of the matching objects, or with the first if it is NULL. */
+static enum cli_exit fetch_page(struct login *login, struct key_template *template,
+                                Kmw__Reply **page, struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *previous = KM_TAKE(*page);
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+
+    body.template_ = &template->message;
+    if (previous && previous->objects->n_objects > 0)
+        body.after = previous->objects->objects[previous->objects->n_objects - 1]->id;
+    return login_try_call(login, &request, false /* is_change */, page, error);
+}
 
 /* True if both have the attribute `type`, with different values. */
 static bool differs(const Kml__Metadata *object, const Kmw__Object *stored, CK_ATTRIBUTE_TYPE type)
@@ -296,15 +309,13 @@ static enum cli_exit compare(const struct migration *migration, const struct sof
     return CLI_OK;
 }
 
-/* Sets `*ret` to the copy of `object` within `*ret_reply`, or to NULL if it may be created. */
+/* Sets `*ret` to the copy of `object` within `*ret_reply`, or to NULL if it may be created.
+ * `*ret_reply` must be NULL. */
 static enum cli_exit find_copy(const struct migration *migration,
                                const struct softhsm_object *object, Kmw__Reply **ret_reply,
                                const Kmw__Object **ret, struct km_error *error)
 {
-    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
-    uint8_t after[KM_OBJECT_ID_LEN];
     size_t n_namesakes = 0;
 
     key_template_init(&template);
@@ -317,18 +328,13 @@ static enum cli_exit find_copy(const struct migration *migration,
 
     size_t n_originals = count_matches(migration, template.message.attrs, template.message.n_attrs,
                                        name_attrs, KM_COUNT(name_attrs));
-    if (migration->is_unreadable && has_twin(migration, object->metadata)) {
-        km_error_set(error, "only its value distinguishes it from another object, and the policy "
+    if (migration->is_unreadable && has_twin(migration, object->metadata))
+        return CALL_FAILURE(CLI_REFUSED, error,
+                            "only its value distinguishes it from another object, and the policy "
                             "forbids reading that; allow `export`, or rename it in SoftHSMv2");
-        return CLI_REFUSED;
-    }
 
-    body.template_ = &template.message;
     do {
-        cluster_free_reply(ret_reply);
-        *ret_reply = NULL;
-
-        KM_TRY(login_try_call(migration->login, &request, false /* is_change */, ret_reply, error));
+        KM_TRY(fetch_page(migration->login, &template, ret_reply, error));
 
         for (size_t i = 0; i < (*ret_reply)->objects->n_objects; i++) {
             const Kmw__Object *stored = (*ret_reply)->objects->objects[i];
@@ -340,8 +346,6 @@ static enum cli_exit find_copy(const struct migration *migration,
                 return CLI_OK;
             }
 
-            if (stored->id.len == sizeof(after))
-                body.after = km_bytes(memcpy(after, stored->id.data, sizeof(after)), sizeof(after));
             n_namesakes++;
         }
     } while ((*ret_reply)->objects->more);
@@ -368,24 +372,17 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
 {
     const ProtobufCBinaryData name = value_of(object, type);
     bool is_key = km_metadata_find(object, CKA_KEY_TYPE) != NULL;
-    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
-    Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct key_template template;
-    uint8_t after[KM_OBJECT_ID_LEN];
 
     if (name.len == 0 || object->class_ == CKO_DATA)
         return CLI_OK;
 
     key_template_init(&template);
     key_template_add(&template, type, name.data, name.len);
-    body.template_ = &template.message;
 
     do {
-        cluster_free_reply(&reply);
-        reply = NULL;
-
-        KM_TRY(login_try_call(migration->login, &request, false /* is_change */, &reply, error));
+        KM_TRY(fetch_page(migration->login, &template, &reply, error));
         for (size_t i = 0; i < reply->objects->n_objects; i++) {
             const Kmw__Object *other = reply->objects->objects[i];
             bool competes = km_attr_ulong(other->attrs, other->n_attrs, CKA_CLASS, CKO_DATA) ==
@@ -393,15 +390,11 @@ static enum cli_exit check_name(const struct migration *migration, const Kml__Me
                             (is_key && km_attr_find(other->attrs, other->n_attrs, CKA_KEY_TYPE)) ||
                             differs(object, other, CKA_PUBLIC_KEY_INFO);
 
-            if (competes && !is_from_source(migration, other)) {
-                km_error_set(error,
-                             "another object in the token has its %s; import into another token",
-                             km_attr_name(type));
-                return CLI_REFUSED;
-            }
-
-            if (other->id.len == sizeof(after))
-                body.after = km_bytes(memcpy(after, other->id.data, sizeof(after)), sizeof(after));
+            if (competes && !is_from_source(migration, other))
+                return CALL_FAILURE(
+                    CLI_REFUSED, error,
+                    "another object in the token has its %s; import into another token",
+                    km_attr_name(type));
         }
     } while (reply->objects->more);
 
@@ -466,9 +459,9 @@ static enum cli_exit refuse_adopted(struct login *login, const Kmw__Object *stor
     if (version && strcmp(version->backend, "adopted") != 0)
         return CLI_OK;
 
-    km_error_set(error, "the token has this key only as an adopted one, which stays in its HSM and "
+    return CALL_FAILURE(CLI_REFUSED, error,
+                        "the token has this key only as an adopted one, which stays in its HSM and "
                         "is in no backup; import into another token");
-    return CLI_REFUSED;
 }
 
 /* Uses the copy `stored` once. If it cannot be used, `compare` remains the only proof. */
@@ -502,6 +495,7 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *found = NULL;
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *created = NULL;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *copy = NULL;
     const Kmw__Object *stored = NULL;
 
     KM_TRY(check_readable(migration, object, &outcome->error));
@@ -510,10 +504,10 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
         KM_TRY(refuse_adopted(migration->login, stored, &outcome->error));
     if (stored && migration->is_unreadable) {
         outcome->result = "unproven";
-        km_error_set(&outcome->error,
-                     "the token has data with this name, but the policy forbids reading it, so its "
-                     "value may differ; allow `export`, or import into another token");
-        return CLI_REFUSED;
+        return CALL_FAILURE(CLI_REFUSED, &outcome->error,
+                            "the token has data with this name, but the policy forbids reading "
+                            "it, so its value may differ; allow `export`, or import into another "
+                            "token");
     }
     if (stored) {
         outcome->result = "present";
@@ -531,11 +525,10 @@ static enum cli_exit transfer(struct migration *migration, struct entry *entry,
         return CLI_OK;
 
     /* Look for the copy as an application or a later run would. */
-    KM_TRY(find_copy(migration, object, &found, &stored, &outcome->error));
-    if (!stored) {
-        km_error_set(&outcome->error, "the copy cannot be found; see `keymoot key list`");
-        return CLI_FAILED;
-    }
+    KM_TRY(find_copy(migration, object, &copy, &stored, &outcome->error));
+    if (!stored)
+        return CALL_FAILURE(CLI_FAILED, &outcome->error,
+                            "the copy cannot be found; see `keymoot key list`");
 
     return prove(migration, object, stored, outcome);
 }

@@ -213,7 +213,7 @@ static void end_token(struct listing *listing, struct key_list *list, enum cli_e
 
 static enum cli_exit list_with_login(struct listing *listing, const char *token)
 {
-    struct login *login = NULL;
+    KM_CLEANUP(login_closep) struct login *login = NULL;
     struct key_list list = begin_token(listing, token);
 
     enum cli_exit code = login_open(token, cli_options.pin_file, &login);
@@ -223,7 +223,6 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
         code = key_find_with_login(login, &listing->secrets, &list);
 
     end_token(listing, &list, code);
-    login_close(login);
     return code;
 }
 

@@ -19,9 +19,9 @@
 
 static enum cli_exit fail_proof(struct km_error *error)
 {
-    km_error_set(error, "the key in the cluster gives other results than the original; keep the "
+    return CALL_FAILURE(CLI_FAILED, error,
+                        "the key in the cluster gives other results than the original; keep the "
                         "original, and check the servers' back end");
-    return CLI_FAILED;
 }
 
 static const char *aes_name(ProtobufCBinaryData value, const char *mode, char ret[CIPHER_NAME_SIZE])

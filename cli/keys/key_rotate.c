@@ -55,11 +55,10 @@ static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct c
 /* Sends the change, or exits. Returns the version that it made, or else command->version. */
 static const Kmw__KeyInfo *change(struct command *command, ProtobufCMessage *body)
 {
-    Kmw__Request request = km_request_of(body);
     uint32_t number = command->version;
     Kmw__Reply *reply = NULL;
 
-    cli_exit_on_failure(login_call(command->login, &request, true /* is_change */, &reply));
+    cli_exit_on_failure(login_change(command->login, body, &reply));
 
     if (reply->result_case == KMW__REPLY__RESULT_OBJECTS && reply->objects->n_objects > 0)
         number = reply->objects->objects[0]->key_version;

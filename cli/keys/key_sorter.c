@@ -40,38 +40,23 @@ static void check_file(bool is_ok)
                                 directory(), strerror(errno)));
 }
 
-static ProtobufCBinaryData pack(const Kmw__KeyInfo *key)
-{
-    ProtobufCBinaryData packed = {0};
-
-    km_check_allocation(km_message_pack(&key->base, &packed) == KM_OK);
-    return packed;
-}
-
-/* Frees `packed`. */
-static Kmw__KeyInfo *unpack(ProtobufCBinaryData packed)
-{
-    Kmw__KeyInfo *key = kmw__key_info__unpack(NULL, packed.len, packed.data);
-
-    km_check_allocation(key != NULL);
-    free(packed.data);
-    return key;
-}
-
 /* At the end, closes the file and returns NULL. */
 static Kmw__KeyInfo *read_key(FILE *file)
 {
-    ProtobufCBinaryData packed;
+    size_t len;
 
-    if (fread(&packed.len, sizeof(packed.len), 1, file) != 1) {
+    if (fread(&len, sizeof(len), 1, file) != 1) {
         check_file(!ferror(file));
         fclose(file);
         return NULL;
     }
 
-    packed.data = km_calloc(packed.len, 1);
-    check_file(fread(packed.data, 1, packed.len, file) == packed.len);
-    return unpack(packed);
+    KM_CLEANUP(km_freep) uint8_t *packed = km_calloc(len, 1);
+    check_file(fread(packed, 1, len, file) == len);
+
+    Kmw__KeyInfo *key = kmw__key_info__unpack(NULL, len, packed);
+    km_check_allocation(key != NULL);
+    return key;
 }
 
 static int compare_descending(const void *a, const void *b)
@@ -101,8 +86,9 @@ static void write_run(struct key_sorter *sorter)
     sort(sorter);
     while (sorter->n_keys > 0) {
         Kmw__KeyInfo *key = sorter->keys[--sorter->n_keys];
-        ProtobufCBinaryData packed = pack(key);
+        ProtobufCBinaryData packed = {0};
 
+        km_check_allocation(km_message_pack(&key->base, &packed) == KM_OK);
         check_file(fwrite(&packed.len, sizeof(packed.len), 1, file) == 1 &&
                    fwrite(packed.data, 1, packed.len, file) == packed.len);
         free(packed.data);
@@ -122,7 +108,9 @@ void key_sorter_add(struct key_sorter *sorter, const Kmw__KeyInfo *key)
     if (sorter->n_keys == RUN_KEYS)
         write_run(sorter);
 
-    sorter->keys[sorter->n_keys++] = unpack(pack(key)); /* a deep copy */
+    Kmw__KeyInfo *copy = km_message_dup(&key->base);
+    km_check_allocation(copy != NULL);
+    sorter->keys[sorter->n_keys++] = copy;
     sorter->is_sorted = false;
 }
 

@@ -24,8 +24,8 @@ static enum cli_exit create(const struct options *opt)
     KM_CLEANUP(new_token_fini) struct new_token token = {.label = opt->label, .owner = opt->owner};
 
     if (opt->so_pin_file)
-        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, &token.so_pin));
-    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, &token.user_pin));
+        KM_TRY(pin_obtain("SO PIN", opt->so_pin_file, opt->generates, stdout, &token.so_pin));
+    KM_TRY(pin_obtain("user PIN", opt->user_pin_file, opt->generates, stdout, &token.user_pin));
 
     /* The application could otherwise erase the token. */
     if (km_secret_equal(&token.so_pin, &token.user_pin))

@@ -51,7 +51,7 @@ enum cli_exit cli_token_reset_pin(void)
     bool would_ask = !pin_file && !generates;
     bool would_write = pin_file && generates && !km_file_exists(pin_file);
     if (!cli_options.confirm.dry_run || !(would_ask || would_write))
-        KM_TRY(pin_obtain(name, pin_file, generates, &pin));
+        KM_TRY(pin_obtain(name, pin_file, generates, stdout, &pin));
 
     body.user_type = is_so ? CKU_SO : CKU_USER;
     body.pin = km_bytes(pin.data, pin.len);
