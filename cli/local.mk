@@ -144,7 +144,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/envelope/envelope.c \
 	cli/envelope/format.c \
 	cli/envelope/format.h \
-	cli/envelope/inspect.c \
 	cli/envelope/io.c \
 	cli/envelope/io.h \
 	cli/envelope/key.c \
@@ -181,7 +180,6 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/key_create.c \
 	cli/keys/key_csr.c \
 	cli/keys/key_destroy.c \
-	cli/keys/key_existing.c \
 	cli/keys/key_existing.h \
 	cli/keys/key_export.c \
 	cli/keys/key_file.c \
@@ -203,22 +201,15 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/key_transfer.c \
 	cli/keys/key_transfer.h \
 	cli/keys/key_uri.c \
-	cli/keys/secret_command.c \
+	cli/keys/secret.c \
 	cli/keys/secret_command.h \
-	cli/keys/secret_get.c \
-	cli/keys/secret_history.c \
-	cli/keys/secret_list.c \
 	cli/keys/secret_put.c \
 	cli/keys/softhsm.h \
 	cli/keys/softhsm_file.c \
 	cli/keys/softhsm_object.c \
 	cli/keys/softhsm_token.c \
-	cli/keys/token_create.c \
-	cli/keys/token_delete.c \
+	cli/keys/token.c \
 	cli/keys/token_list.c \
-	cli/keys/token_reset_pin.c \
-	cli/keys/token_set.c \
-	cli/keys/token_unlock.c \
 	cli/kmip/issue.c \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \
