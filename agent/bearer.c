@@ -3,7 +3,7 @@
  * Keeps the agent's bearer token equal to the content of its file. One mutex covers reading the
  * file and comparing a token.
  */
-#include "agent/bearer.h"
+#include "agent/setup.h"
 
 #include "cli/core/pin.h"
 #include "common/util/conf.h"

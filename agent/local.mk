@@ -14,7 +14,6 @@ EXTRA_DIST += agent/kms/kms.proto
 
 keymoot_agent_SOURCES = \
 	agent/bearer.c \
-	agent/bearer.h \
 	agent/core/cipher.c \
 	agent/core/cipher.h \
 	agent/core/unix_socket.c \
@@ -38,12 +37,11 @@ keymoot_agent_SOURCES = \
 	agent/kms/grpc.c \
 	agent/kms/grpc.h \
 	agent/kms/grpc_server.c \
-	agent/kms/grpc_server.h \
 	agent/kms/kms.c \
 	agent/kms/kms.h \
 	agent/main.c \
 	agent/mounts.c \
-	agent/mounts.h \
+	agent/setup.h \
 	agent/vault/agent.h \
 	agent/vault/answer.c \
 	agent/vault/http.c \

@@ -4,11 +4,10 @@
  * Kubernetes' KMS API, and to KMIP clients. While other threads serve requests, the main thread
  * renews the certificate and, during an outage, checks whether the cluster is back.
  */
-#include "agent/bearer.h"
+#include "agent/setup.h"
 #include "agent/kmip/listener.h"
-#include "agent/kms/grpc_server.h"
+#include "agent/kms/grpc.h"
 #include "agent/kms/kms.h"
-#include "agent/mounts.h"
 #include "agent/options.h"
 #include "agent/vault/agent.h"
 

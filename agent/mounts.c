@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "agent/mounts.h"
+#include "agent/setup.h"
 
 #include "cli/client/login.h"
 #include "common/util/log.h"

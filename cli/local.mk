@@ -40,27 +40,22 @@ cli_libkmcli_a_SOURCES = \
 	agent/options.h \
 	console/options.c \
 	console/options.h \
+	cli/audit/audit.h \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
 	cli/audit/cluster.h \
 	cli/audit/cursor.c \
-	cli/audit/cursor.h \
 	cli/audit/export.c \
 	cli/audit/file.c \
-	cli/audit/file.h \
 	cli/audit/report.c \
 	cli/audit/search.c \
 	cli/audit/selection.c \
-	cli/audit/selection.h \
 	cli/audit/signature.c \
-	cli/audit/signature.h \
 	cli/audit/stream.c \
 	cli/audit/stream.h \
 	cli/audit/summary.c \
-	cli/audit/summary.h \
 	cli/audit/tail.c \
 	cli/audit/text.c \
-	cli/audit/text.h \
 	cli/audit/verify.c \
 	cli/client/approval_wait.c \
 	cli/client/approval_wait.h \
@@ -170,39 +165,30 @@ cli_libkmcli_a_SOURCES = \
 	cli/governance/policy_usage.h \
 	cli/keys/certificate_import.c \
 	cli/keys/certificate_show.c \
-	cli/keys/certificate_show.h \
 	cli/keys/exec.c \
 	cli/keys/exec_files.c \
-	cli/keys/exec_files.h \
 	cli/keys/key_bundle.c \
 	cli/keys/key_bundle.h \
 	cli/keys/key_bundle_parts.c \
 	cli/keys/key_create.c \
 	cli/keys/key_csr.c \
 	cli/keys/key_destroy.c \
-	cli/keys/key_existing.h \
 	cli/keys/key_export.c \
 	cli/keys/key_file.c \
-	cli/keys/key_file.h \
 	cli/keys/key_import.c \
 	cli/keys/key_import_token.c \
-	cli/keys/key_import_token.h \
 	cli/keys/key_list.c \
-	cli/keys/key_list.h \
 	cli/keys/key_proof.c \
-	cli/keys/key_proof.h \
 	cli/keys/key_restore.c \
 	cli/keys/key_rotate.c \
-	cli/keys/key_rotate.h \
 	cli/keys/key_show.c \
 	cli/keys/key_sorter.c \
-	cli/keys/key_sorter.h \
 	cli/keys/key_state.c \
 	cli/keys/key_transfer.c \
 	cli/keys/key_transfer.h \
 	cli/keys/key_uri.c \
+	cli/keys/keys.h \
 	cli/keys/secret.c \
-	cli/keys/secret_command.h \
 	cli/keys/secret_put.c \
 	cli/keys/softhsm.h \
 	cli/keys/softhsm_file.c \
@@ -240,11 +226,10 @@ cli_libkmcli_a_SOURCES = \
 	cli/setup/setup.h \
 	cli/setup/start.c \
 	cli/signing/jwt.c \
-	cli/signing/jwt.h \
 	cli/signing/key_public.c \
 	cli/signing/output.c \
-	cli/signing/output.h \
 	cli/signing/sign.c \
+	cli/signing/signing.h \
 	cli/start/flags.h \
 	cli/start/start.c \
 	cli/start/start.h

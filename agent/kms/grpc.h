@@ -46,4 +46,21 @@ bool grpc_connection_serve(struct grpc_connection *connection);
 /* Wipes and frees `connection`. Accepts NULL. */
 void grpc_connection_free(struct grpc_connection *connection);
 
+/* --- grpc_server.c: a server on a Unix socket that only this user and root can connect to --- */
+
+struct grpc_server;
+
+/* Creates the socket `path`, replacing one on which nothing listens. Errors: KM_ERR_ARG,
+ * KM_ERR_EXISTS, KM_ERR_IO. */
+enum km_err grpc_server_open(const char *path, struct grpc_service service,
+                             struct grpc_server **ret, struct km_error *error) KM_CHECKED;
+
+/* Starts a thread that executes one call at a time, and inherits the caller's signal mask. Returns
+ * false if that fails. */
+bool grpc_server_start(struct grpc_server *server);
+
+/* Waits for the call in progress, closes all connections and frees `server`. The socket's file
+ * stays, so that no other user can take its name. Accepts NULL. */
+void grpc_server_close(struct grpc_server *server);
+
 #endif

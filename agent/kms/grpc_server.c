@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "agent/kms/grpc_server.h"
+#include "agent/kms/grpc.h"
 
 #include "agent/core/unix_socket.h"
 #include "common/program/values.h"

@@ -4,7 +4,7 @@
  * lines to a file. Main thread.
  */
 #include "cli/audit/cluster.h"
-#include "cli/audit/file.h"
+#include "cli/audit/audit.h"
 
 #include "common/audit/checkpoint.h"
 #include "common/util/clock.h"

@@ -3,7 +3,7 @@
  * A cursor is the last record of each log that `audit export` or `tail` has seen. This file resumes
  * streams from it, notices a log that a restore has begun again, and saves it as JSON.
  */
-#include "cli/audit/cursor.h"
+#include "cli/audit/audit.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"

@@ -6,8 +6,7 @@
  * durable. Whatever lies beyond that length is therefore from an interrupted run, and the next run
  * advances the cursor over it before it fetches anything. Main thread.
  */
-#include "cli/audit/cursor.h"
-#include "cli/audit/file.h"
+#include "cli/audit/audit.h"
 
 #include "common/util/log.h"
 #include "common/util/result.h"

@@ -4,7 +4,7 @@
  */
 #include "config.h"
 
-#include "cli/audit/file.h"
+#include "cli/audit/audit.h"
 
 #include "common/audit/line.h"
 #include "common/util/file.h"

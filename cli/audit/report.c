@@ -5,8 +5,7 @@
  */
 #include "config.h"
 
-#include "cli/audit/signature.h"
-#include "cli/audit/text.h"
+#include "cli/audit/audit.h"
 
 #include "common/program/process.h"
 #include "common/util/array.h"

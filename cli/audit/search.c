@@ -3,8 +3,7 @@
  * keymoot audit search: prints or summarizes the records that match a filter, which the servers
  * apply. Main thread.
  */
-#include "cli/audit/summary.h"
-#include "cli/audit/text.h"
+#include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
 #include "common/audit/page.h"

@@ -4,7 +4,7 @@
  * a summary of mixed requests, whose operation or identity is "*". test_audit_questions.py compares
  * the lists of operations with the server's source.
  */
-#include "cli/audit/selection.h"
+#include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
 #include "common/util/log.h"

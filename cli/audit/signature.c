@@ -3,7 +3,7 @@
  * Signs and verifies reports. The CA also certifies servers and clients, so a valid signature is
  * not enough: the signer must have the right role, and be the one that the report names.
  */
-#include "cli/audit/signature.h"
+#include "cli/audit/audit.h"
 
 #include "common/util/file.h"
 #include "common/util/hex.h"

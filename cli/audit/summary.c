@@ -3,7 +3,7 @@
  * keymoot audit search --summary: counts who used a key, and what else they touched. A client can
  * make any number of distinct rows, so their number is limited.
  */
-#include "cli/audit/summary.h"
+#include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
 #include "common/audit/page.h"

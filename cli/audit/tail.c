@@ -3,8 +3,7 @@
  * keymoot audit tail: prints the newest records of the cluster, and optionally those that follow.
  * Main thread.
  */
-#include "cli/audit/cursor.h"
-#include "cli/audit/text.h"
+#include "cli/audit/audit.h"
 #include "common/util/try.h"
 
 #include <stdlib.h>

@@ -3,7 +3,7 @@
  * Prints a record's most useful members, and parses the times of --since and --until. Clients
  * choose labels, so a value is quoted if it could be taken for further members.
  */
-#include "cli/audit/text.h"
+#include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
 #include "common/pkcs11/error_rv.h"

@@ -3,10 +3,8 @@
  * keymoot audit verify: verifies an export against checkpoints, every log and copy in the cluster
  * against the heads that all servers report, or the signature of a report. Main thread.
  */
-#include "cli/audit/file.h"
-#include "cli/audit/signature.h"
+#include "cli/audit/audit.h"
 #include "cli/audit/stream.h"
-#include "cli/audit/text.h"
 
 #include "common/audit/checkpoint.h"
 #include "common/audit/verifier.h"

@@ -3,7 +3,7 @@
  * keymoot policy apply and rollback. A change names the version that it replaces, so it fails if
  * the policy has changed since its differences were shown. Main thread.
  */
-#include "cli/audit/text.h"
+#include "cli/audit/audit.h"
 #include "cli/core/diff.h"
 #include "cli/governance/policy_file.h"
 #include "cli/governance/policy_usage.h"

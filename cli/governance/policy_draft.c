@@ -4,7 +4,7 @@
  * for each client and token that used it. Those keep its other conditions, so the draft never
  * allows more than the policy in force. Rules name no keys, and so outlast rotations. Main thread.
  */
-#include "cli/audit/text.h"
+#include "cli/audit/audit.h"
 #include "cli/core/diff.h"
 #include "cli/governance/policy_file.h"
 #include "cli/governance/policy_usage.h"

@@ -2,7 +2,7 @@
  *
  * keymoot certificate show and export, and the rows of certificate list. Main thread.
  */
-#include "cli/keys/certificate_show.h"
+#include "cli/keys/keys.h"
 
 #include "cli/client/certificate.h"
 #include "common/crypto/cert.h"

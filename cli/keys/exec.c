@@ -6,11 +6,10 @@
  */
 #include "config.h"
 
-#include "cli/keys/secret_command.h"
+#include "cli/keys/keys.h"
 
 #include "cli/client/context.h"
 #include "cli/core/pin.h"
-#include "cli/keys/exec_files.h"
 #include "cli/pki/workload.h"
 #include "common/util/file.h"
 #include "common/util/log.h"

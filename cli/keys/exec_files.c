@@ -7,7 +7,7 @@
  */
 #include "config.h"
 
-#include "cli/keys/exec_files.h"
+#include "cli/keys/keys.h"
 
 #include "cli/core/cli.h"
 #include "cli/pki/workload.h"

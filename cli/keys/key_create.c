@@ -5,7 +5,7 @@
  */
 #include "cli/client/key.h"
 #include "cli/client/login.h"
-#include "cli/keys/key_existing.h"
+#include "cli/keys/keys.h"
 
 #include "common/pkcs11/mech.h"
 #include "common/util/log.h"

@@ -5,7 +5,7 @@
  */
 #include "cli/client/login.h"
 #include "cli/core/pin.h"
-#include "cli/keys/key_file.h"
+#include "cli/keys/keys.h"
 #include "cli/keys/key_transfer.h"
 #include "libclient/key_request.h"
 

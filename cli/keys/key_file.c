@@ -2,7 +2,7 @@
  *
  * Reads files with keys or secrets, and their passphrases. Main thread.
  */
-#include "cli/keys/key_file.h"
+#include "cli/keys/keys.h"
 
 #include "cli/core/pin.h"
 #include "common/util/file.h"

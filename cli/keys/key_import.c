@@ -5,9 +5,7 @@
  * repeated after an interruption, it adds the objects that are missing. Main thread.
  */
 #include "cli/client/certificate.h"
-#include "cli/keys/key_existing.h"
-#include "cli/keys/key_file.h"
-#include "cli/keys/key_import_token.h"
+#include "cli/keys/keys.h"
 #include "cli/keys/key_transfer.h"
 #include "libclient/key_request.h"
 

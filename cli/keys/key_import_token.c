@@ -4,10 +4,9 @@
  * object again, so that only one key is in memory at a time, and creates it unless the cluster has
  * it. An interrupted run is therefore completed by repeating it. Main thread.
  */
-#include "cli/keys/key_import_token.h"
+#include "cli/keys/keys.h"
 
 #include "cli/client/key.h"
-#include "cli/keys/key_proof.h"
 #include "cli/keys/key_transfer.h"
 #include "cli/keys/softhsm.h"
 #include "libclient/key_request.h"

@@ -3,10 +3,7 @@
  * keymoot key list, certificate list and secret list --long: print the objects of one token or of
  * all, or those that do not comply with the policy. The servers decide on compliance. Main thread.
  */
-#include "cli/keys/key_list.h"
-
-#include "cli/keys/certificate_show.h"
-#include "cli/keys/key_sorter.h"
+#include "cli/keys/keys.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"

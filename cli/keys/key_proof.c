@@ -3,7 +3,7 @@
  * Proves that an imported key works, by using it once and checking the result here. The text is
  * fixed and has no meaning in any protocol, so its signature is of no use to anyone. Main thread.
  */
-#include "cli/keys/key_proof.h"
+#include "cli/keys/keys.h"
 
 #include "cli/client/signer.h"
 #include "libclient/key_request.h"

@@ -4,7 +4,7 @@
  * reports the state of the version and the next step. Repeating an interrupted command is safe.
  * Main thread.
  */
-#include "cli/keys/key_rotate.h"
+#include "cli/keys/keys.h"
 
 #include "cli/client/certificate.h"
 #include "libclient/key_request.h"

@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "cli/keys/key_sorter.h"
+#include "cli/keys/keys.h"
 
 #include "common/util/log.h"
 #include "common/wire/message.h"

@@ -3,7 +3,7 @@
  * keymoot key suspend, resume and revoke. These commands return once the new state is in effect
  * on every server. Main thread.
  */
-#include "cli/keys/key_rotate.h"
+#include "cli/keys/keys.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"

@@ -5,8 +5,7 @@
  */
 #include "cli/client/context.h"
 #include "cli/client/key.h"
-#include "cli/keys/key_list.h"
-#include "cli/keys/secret_command.h"
+#include "cli/keys/keys.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -275,7 +274,7 @@ enum cli_exit cli_secret_list(void)
     return print_list(login_connect(), prefix ? prefix : "", cli_options.is_json);
 }
 
-/* --- history --- */
+/* --- history and destroy, which both show the versions --- */
 
 static const struct cli_column version_columns[] = {
     {"VERSION", "version"},
@@ -360,8 +359,6 @@ enum cli_exit cli_secret_history(void)
 
     return CLI_OK;
 }
-
-/* --- destroy --- */
 
 /* Exits if the user declines. */
 static enum cli_exit confirm_destruction(struct login *login, const struct destroy_options *options)

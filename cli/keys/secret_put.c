@@ -3,8 +3,7 @@
  * keymoot secret put and rotate. Values come from a file, standard input, the terminal or the
  * cluster, and never from an argument. Main thread.
  */
-#include "cli/keys/key_file.h"
-#include "cli/keys/secret_command.h"
+#include "cli/keys/keys.h"
 
 #include "common/util/array.h"
 #include "common/util/log.h"

@@ -5,7 +5,7 @@
  */
 #include "config.h"
 
-#include "cli/signing/jwt.h"
+#include "cli/signing/signing.h"
 
 #include "common/util/array.h"
 #include "common/util/log.h"

@@ -4,8 +4,7 @@
  * `keymoot verify` accepts. Main thread.
  */
 #include "cli/pki/identity.h"
-#include "cli/signing/jwt.h"
-#include "cli/signing/output.h"
+#include "cli/signing/signing.h"
 
 #include "common/util/array.h"
 #include "common/util/log.h"

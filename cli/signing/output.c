@@ -3,7 +3,7 @@
  * Writes a signature, JWT or public key to a file, standard output or the JSON result. --out and
  * --force work as for encrypted files. Main thread.
  */
-#include "cli/signing/output.h"
+#include "cli/signing/signing.h"
 
 #include "cli/core/diff.h"
 #include "common/util/log.h"

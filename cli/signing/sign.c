@@ -7,8 +7,7 @@
 #include "cli/core/pin.h"
 #include "cli/envelope/io.h"
 #include "cli/pki/identity.h"
-#include "cli/signing/jwt.h"
-#include "cli/signing/output.h"
+#include "cli/signing/signing.h"
 #include "libclient/key_request.h"
 
 #include "common/util/log.h"

@@ -1,12 +1,17 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The format of signed JSON Web Tokens (RFC 7515, RFC 7519). The process exits if memory runs out.
- * Main thread only.
+ * What the commands that sign, verify and print public keys share. The process exits if memory runs
+ * out. Main thread only.
  */
-#ifndef KM_CLI_SIGNING_JWT_H
-#define KM_CLI_SIGNING_JWT_H
+#ifndef KM_CLI_SIGNING_SIGNING_H
+#define KM_CLI_SIGNING_SIGNING_H
 
 #include "cli/client/signer.h"
+#include "cli/envelope/io.h"
+
+#include <protobuf-c/protobuf-c.h>
+
+/* --- jwt.c: signed JSON Web Tokens (RFC 7515, RFC 7519) --- */
 
 /* A token that is decoded, but not verified. */
 struct jwt {
@@ -40,5 +45,24 @@ enum cli_exit jwt_check_times(const struct jwt *jwt);
 
 /* Frees the content of `jwt`. */
 void jwt_fini(struct jwt *jwt);
+
+/* --- output.c: writes to --out, the JSON result or standard output. These log their errors. --- */
+
+enum output_kind {
+    OUTPUT_TEXT,
+    OUTPUT_BINARY,     /* not for a terminal; base64 in JSON */
+    OUTPUT_CREDENTIAL, /* text without a final newline; its file has mode 0600 */
+};
+
+/* As envelope_io_open, for a result of `kind`. */
+enum cli_exit output_open(struct envelope_io *io, struct envelope_io_options *options,
+                          enum output_kind kind);
+
+/* Writes the whole result, whose name in JSON is `field`. */
+enum cli_exit output_write(struct envelope_io *io, enum output_kind kind, const char *field,
+                           ProtobufCBinaryData data);
+
+/* Returns the base64 of `data` as one line. The caller frees it. */
+char *output_base64(ProtobufCBinaryData data);
 
 #endif
