@@ -8,7 +8,6 @@
 
 #include "common/audit/checkpoint.h"
 #include "common/util/clock.h"
-#include "common/util/log.h"
 #include "common/util/try.h"
 
 #include <openssl/x509.h>

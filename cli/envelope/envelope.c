@@ -11,7 +11,6 @@
 #include "cli/envelope/key.h"
 
 #include "common/util/hex.h"
-#include "common/util/log.h"
 #include "common/util/try.h"
 
 #include <stdlib.h>

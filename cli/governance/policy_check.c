@@ -7,7 +7,6 @@
 #include "common/policy/check.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
-#include "common/util/log.h"
 
 /* A km_finding_fn. `name` points to the name of the text. */
 static void print_finding(void *name, const char *message)

@@ -8,7 +8,6 @@
 
 #include "common/policy/action.h"
 #include "common/policy/check.h"
-#include "common/policy/selector.h"
 #include "common/policy/syntax.h"
 #include "common/policy/workload.h"
 #include "common/util/clock.h"

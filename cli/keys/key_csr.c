@@ -14,7 +14,6 @@
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
-#include "common/wire/message.h"
 
 #include <ctype.h>
 #include <openssl/pem.h>

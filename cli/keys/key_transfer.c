@@ -4,7 +4,6 @@
  */
 #include "cli/keys/key_transfer.h"
 
-#include "cli/client/login.h"
 #include "libclient/key_request.h"
 #include "common/util/array.h"
 #include "common/util/log.h"

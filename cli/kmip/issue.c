@@ -8,7 +8,6 @@
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 #include "common/policy/syntax.h"
-#include "common/util/conf.h"
 #include "common/util/log.h"
 #include "common/util/random_id.h"
 #include "common/util/sanitize.h"
