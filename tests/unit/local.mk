@@ -60,6 +60,7 @@ tests_unit_test_attr_LDADD = $(unit_libs)
 
 tests_unit_test_audit_LDADD = $(unit_libs)
 
+tests_unit_test_call_LDFLAGS = $(AM_LDFLAGS) -Wl,--wrap=km_client_try_call
 tests_unit_test_call_LDADD = libclient/libkmclient.a $(net_libs)
 
 tests_unit_test_backend_input_SOURCES = tests/unit/test_backend_input.c $(hsm_fixture)

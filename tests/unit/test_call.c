@@ -6,6 +6,8 @@
 
 #include "libclient/call.h"
 
+#include <string.h>
+
 static enum cli_exit list_twins(struct km_client *client, Kmw__Request *request, Kmw__Reply **ret,
                                 struct km_error *error)
 {
@@ -42,10 +44,39 @@ static void an_ambiguous_label_yields_no_token(void **state)
     assert_null(token);
 }
 
+/* Stands in for a server that reports success, but sends no result. */
+enum km_err __wrap_km_client_try_call(struct km_client *client, Kmw__Request *request,
+                                      bool is_retryable, Kmw__Reply **ret, struct km_error *error);
+
+enum km_err __wrap_km_client_try_call(struct km_client *client, Kmw__Request *request,
+                                      bool is_retryable, Kmw__Reply **ret, struct km_error *error)
+{
+    (void)client;
+    (void)request;
+    (void)is_retryable;
+    (void)error;
+
+    *ret = kmw__reply__unpack(NULL, 0, NULL);
+    return KM_OK;
+}
+
+static void a_reply_without_the_wrapped_key_is_malformed(void **state)
+{
+    Kmw__KeyWrap body = KMW__KEY_WRAP__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    uint64_t approval = 0;
+    struct km_error error = {0};
+
+    (void)state;
+    assert_int_equal(call_send(NULL, &request, NULL, NULL, &approval, &error), CLI_FAILED);
+    assert_non_null(strstr(error.reason, CLUSTER_MALFORMED_REPLY));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_ambiguous_label_yields_no_token),
+        cmocka_unit_test(a_reply_without_the_wrapped_key_is_malformed),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
