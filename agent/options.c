@@ -36,20 +36,17 @@ enum cli_exit agent_parse_options(struct agent_options *ret)
          .help = "serve the KMIP gateway's /metrics here, over HTTP and without authentication"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Serves the token's secrets through Vault's KV API, version 2, and its keys through "
-        "the transit API. The token's label is a mount. With --kms-socket, it is the KMS v2 "
-        "plugin of Kubernetes' API server. With --kmip-certificate, it is a KMIP gateway. It "
-        "needs a client certificate, and renews it if it was enrolled.\n"
-        "If the cluster does not answer within --timeout, here 5 seconds by default, the agent "
-        "closes an HTTP connection without a status, and gives other clients an error. It runs "
-        "until SIGTERM or SIGINT.",
-        "--token db --pin-file db.pin --bearer-file db.bearer --generate",
-    };
 
     cli_options.timeout_s = DEFAULT_TIMEOUT_S;
-    cli_parse(&usage);
+    cli_parse(options,
+              "Serves the token's secrets through Vault's KV API, version 2, and its keys through "
+              "the transit API. The token's label is a mount. With --kms-socket, it is the KMS v2 "
+              "plugin of Kubernetes' API server. With --kmip-certificate, it is a KMIP gateway. It "
+              "needs a client certificate, and renews it if it was enrolled.\n"
+              "If the cluster does not answer within --timeout, here 5 seconds by default, the "
+              "agent closes an HTTP connection without a status, and gives other clients an error. "
+              "It runs until SIGTERM or SIGINT.",
+              "--token db --pin-file db.pin --bearer-file db.bearer --generate");
     ret->kmip.timeout_s = cli_options.timeout_s;
 
     if ((ret->kms_socket && !ret->kms_key) || (ret->kms_key && !ret->kms_socket))

@@ -20,19 +20,16 @@ void console_parse_options(struct console_options *ret)
          .help = "time to wait for a reply (default: 5)", .min = 1, .max = 30},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
-        "certificates, identities, the policy, approvals, alerts and the audit log. It cannot "
-        "change anything. An auditor's or officer's "
-        "certificate shows all of this, and an operator's all but the audit log.\n"
-        "The command prints an address with a random access token, and runs until SIGTERM or "
-        "SIGINT.",
-        "--context prod-auditor",
-    };
 
     *ret = (struct console_options){DEFAULT_ADDRESS, KM_CHART_JS, DEFAULT_TIMEOUT_S};
-    cli_parse(&usage);
+    cli_parse(options,
+              "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
+              "certificates, identities, the policy, approvals, alerts and the audit log. It "
+              "cannot change anything. An auditor's or officer's certificate shows all of this, "
+              "and an operator's all but the audit log.\n"
+              "The command prints an address with a random access token, and runs until SIGTERM or "
+              "SIGINT.",
+              "--context prod-auditor");
 }
 
 enum cli_exit cli_console(void)

@@ -122,17 +122,15 @@ enum cli_exit cli_audit_checkpoint(void)
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Each server signs the last record of every log, and the command writes one line for each "
-        "server. Run it from a timer, and keep the lines where the servers' administrators cannot "
-        "change them. `keymoot audit verify` needs them to verify an export.\n"
-        "If a server does not answer, the lines of the others are written and the exit status is "
-        "3.",
-        "--context prod-auditor --out checkpoints.jsonl",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Each server signs the last record of every log, and the command writes one line for "
+              "each server. Run it from a timer, and keep the lines where the servers' "
+              "administrators cannot change them. `keymoot audit verify` needs them to verify an "
+              "export.\n"
+              "If a server does not answer, the lines of the others are written and the exit "
+              "status is 3.",
+              "--context prod-auditor --out checkpoints.jsonl");
 
     enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)

@@ -151,17 +151,14 @@ enum cli_exit cli_audit_export(void)
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Writes the records of all servers as JSON lines, merged by time. With --out, each record "
-        "is written exactly once, even if the command is interrupted. With --cursor, the file can "
-        "be moved away between two runs.\n"
-        "The exit status is 3 if records are missing. Those of a server that is down are exported "
-        "by a later run.",
-        "--context prod-auditor --out audit.jsonl --cursor audit.cursor",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Writes the records of all servers as JSON lines, merged by time. With --out, each "
+              "record is written exactly once, even if the command is interrupted. With --cursor, "
+              "the file can be moved away between two runs.\n"
+              "The exit status is 3 if records are missing. Those of a server that is down are "
+              "exported by a later run.",
+              "--context prod-auditor --out audit.jsonl --cursor audit.cursor");
 
     enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)

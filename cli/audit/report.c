@@ -374,17 +374,15 @@ enum cli_exit cli_audit_report(void)
          .help = "verify the audit log against these earlier checkpoints"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The report covers the policy, keys and their rotation, approvals, backups, drills and the "
-        "audit log's verification. It is signed with your certificate's key, in FILE.p7s. Check it "
-        "with `keymoot audit verify --report`.\n"
-        "The exit status is 1 if the log fails verification, 3 if a section is incomplete, 6 for a "
-        "noncompliant key or a failed drill, and 7 for warnings. The report is still written.",
-        "--context prod-auditor --since 2027-01-01 --drills drills",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The report covers the policy, keys and their rotation, approvals, backups, drills "
+              "and the audit log's verification. It is signed with your certificate's key, in "
+              "FILE.p7s. Check it with `keymoot audit verify --report`.\n"
+              "The exit status is 1 if the log fails verification, 3 if a section is incomplete, 6 "
+              "for a noncompliant key or a failed drill, and 7 for warnings. The report is still "
+              "written.",
+              "--context prod-auditor --since 2027-01-01 --drills drills");
     if (!audit_parse_period(since, until, &since_ms, &until_ms))
         return CLI_USAGE;
     if (since_ms > km_utc_ms())

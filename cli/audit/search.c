@@ -170,17 +170,15 @@ enum cli_exit cli_audit_search(void)
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Prints the records of all servers that match all options. TIME is a date (2027-01-15, "
-        "today, yesterday), a UTC time (2027-01-15T18:00:00Z) or an age (30m, 7d). --key also "
-        "finds the key's copies, what it did under other labels, and the deletion of its token.\n"
-        "With --key, --summary shows who used the key, and what else they touched. The exit status "
-        "is 3 if records are missing.",
-        "--context prod-auditor --key card-1 --since 7d --summary",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Prints the records of all servers that match all options. TIME is a date "
+              "(2027-01-15, today, yesterday), a UTC time (2027-01-15T18:00:00Z) or an age (30m, "
+              "7d). --key also finds the key's copies, what it did under other labels, and the "
+              "deletion of its token.\n"
+              "With --key, --summary shows who used the key, and what else they touched. The exit "
+              "status is 3 if records are missing.",
+              "--context prod-auditor --key card-1 --since 7d --summary");
     if (!audit_parse_period(since, until, &filter.since_ms, &filter.until_ms) ||
         !audit_selection_check(&selection))
         return CLI_USAGE;

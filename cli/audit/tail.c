@@ -94,15 +94,12 @@ enum cli_exit cli_audit_tail(void)
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Each line has the time, the server's id and the record's number, the identity, the "
-        "operation and its outcome. The records of a server that is down are read from a copy. The "
-        "exit status is 3 if records are missing.",
-        "--context prod-auditor --follow",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Each line has the time, the server's id and the record's number, the identity, the "
+              "operation and its outcome. The records of a server that is down are read from a "
+              "copy. The exit status is 3 if records are missing.",
+              "--context prod-auditor --follow");
 
     enum cli_exit code = audit_cluster_open(&cluster);
     if (code == CLI_OK)

@@ -369,18 +369,15 @@ enum cli_exit cli_audit_verify(void)
         AUDIT_TIMEOUT_OPTION,
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "With --export, the command needs no server. It finds any record up to the last checkpoint "
-        "that was changed, removed, inserted or reordered, and says which records no checkpoint "
-        "covers.\n"
-        "Without --export, it reads every log and every copy from the servers, and compares them "
-        "with each other, with the committed heads and with any checkpoints.\n"
-        "The exit status is 1 if verification fails, and 3 if a server could not be checked.",
-        "--export audit.jsonl --checkpoints checkpoints.jsonl --ca ca.crt",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "With --export, the command needs no server. It finds any record up to the last "
+              "checkpoint that was changed, removed, inserted or reordered, and says which records "
+              "no checkpoint covers.\n"
+              "Without --export, it reads every log and every copy from the servers, and compares "
+              "them with each other, with the committed heads and with any checkpoints.\n"
+              "The exit status is 1 if verification fails, and 3 if a server could not be checked.",
+              "--export audit.jsonl --checkpoints checkpoints.jsonl --ca ca.crt");
     if (run.report && (run.export || run.checkpoints || until))
         return KM_LOG_FAILURE(CLI_USAGE, "--report takes only --ca; verify the log separately");
     if (!run.report && !run.checkpoints && (run.export || run.ca || until))

@@ -163,16 +163,14 @@ enum cli_exit cli_cluster_add(void)
          .help = "time to wait for the server to catch up (default: 60)", .min = 1, .max = 86400},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "`keymoot cluster invite` and `join` are simpler, but with this command the new server's "
-        "TLS key need not leave its machine.\n"
-        "First run `keymoot cluster init --join` on the new server and start keymootd there. "
-        "The command is safe to repeat. It requires an operator certificate.",
-        "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001 --certificate d.crt",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "`keymoot cluster invite` and `join` are simpler, but with this command the new "
+              "server's TLS key need not leave its machine.\n"
+              "First run `keymoot cluster init --join` on the new server and start keymootd there. "
+              "The command is safe to repeat. It requires an operator certificate.",
+              "--id 4 --name d --zone d --address 10.0.4.1:7000 --peer 10.0.4.1:7001 --certificate "
+              "d.crt");
     if (!is_name_valid(server.name) || !is_name_valid(server.zone) ||
         !is_address_valid(server.address) || !is_address_valid(server.peer_address))
         return CLI_USAGE;
@@ -215,14 +213,11 @@ enum cli_exit cli_cluster_move(void)
         {"peer", KM_OPT_TEXT, &peer, "HOST:PORT", .help = "new address for the other servers"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The server keeps its id, its data and its certificate. After this command, change the "
-        "addresses in its server.conf and restart it. The command is safe to repeat.",
-        "c --address 10.0.5.1:7000 --peer 10.0.5.1:7001",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The server keeps its id, its data and its certificate. After this command, change "
+              "the addresses in its server.conf and restart it. The command is safe to repeat.",
+              "c --address 10.0.5.1:7000 --peer 10.0.5.1:7001");
     if (!address && !peer)
         return KM_LOG_FAILURE(CLI_USAGE, "--address or --peer is required");
     if ((address && !is_address_valid(address)) || (peer && !is_address_valid(peer)))

@@ -588,18 +588,15 @@ enum cli_exit cli_backup(void)
         CLI_KEY_CONFIG_OPTION(&job.server_config),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The file contains all tokens, keys, PIN verifiers and replicated settings. It is "
-        "encrypted under a random key that is split into shares (Shamir's secret sharing), and "
-        "signed with the operator certificate.\n"
-        "Test the file with `keymoot backup verify`. A custodian obtains a share with "
-        "`keymoot backup share`.",
-        "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt "
-        "--master-key /etc/keymoot/server/master.key",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The file contains all tokens, keys, PIN verifiers and replicated settings. It is "
+              "encrypted under a random key that is split into shares (Shamir's secret sharing), "
+              "and signed with the operator certificate.\n"
+              "Test the file with `keymoot backup verify`. A custodian obtains a share with "
+              "`keymoot backup share`.",
+              "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt --master-key "
+              "/etc/keymoot/server/master.key");
     if ((job.custodian_paths && job.n_shares > 0) || (!job.custodian_paths && job.n_shares == 0))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
 
@@ -623,16 +620,13 @@ enum cli_exit cli_hsm_confirm_spare(void)
          .help = "the key set, as `keymoot backup verify` prints it"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "No backup contains a key set, so backups with HSM keys count only after this command. "
-        "First run `keymoot backup verify` with an HSM that would outlast all servers. The servers "
-        "cannot check your word: they then let data move to these keys, and old key sets be "
-        "retired. Repeat both steps after each `keymoot hsm rotate`.",
-        "5c0e7d1a9b3f42e6 --context prod-operator",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "No backup contains a key set, so backups with HSM keys count only after this "
+              "command. First run `keymoot backup verify` with an HSM that would outlast all "
+              "servers. The servers cannot check your word: they then let data move to these keys, "
+              "and old key sets be retired. Repeat both steps after each `keymoot hsm rotate`.",
+              "5c0e7d1a9b3f42e6 --context prod-operator");
     if (fingerprint[0] == '\0')
         return KM_LOG_FAILURE(CLI_USAGE, "FINGERPRINT is empty; see `keymoot backup verify`");
 

@@ -80,20 +80,17 @@ static bool add_server(struct cli_table *table, const Kmw__Server *server)
 
 enum cli_exit cli_status(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "The identity, cluster and token in use come first, also during an outage. The exit status "
-        "is 3 if no server serves keys to this machine. Administrators get more from `keymoot "
-        "cluster status`.",
-        "--json",
-    };
     Kmw__ServerList body = KMW__SERVER_LIST__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     struct km_identity self = {0};
     bool is_serving = false;
 
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "The identity, cluster and token in use come first, also during an outage. The exit "
+              "status is 3 if no server serves keys to this machine. Administrators get more from "
+              "`keymoot cluster status`.",
+              "--json");
 
     cli_exit_on_failure(read_identity(&self));
     print_caller(&self);

@@ -235,16 +235,13 @@ enum cli_exit cli_backup_share(void)
          .help = "first check the backup's signer against this CA certificate"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Give the printed line to the operator who runs `keymoot restore` or "
-        "`keymoot backup verify`.",
-        "monday.kmb --key-file alice.key --ca ca.crt",
-    };
     KM_CLEANUP(km_backup_fini) struct km_backup backup = {0};
     struct km_identity signer;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Give the printed line to the operator who runs `keymoot restore` or `keymoot backup "
+              "verify`.",
+              "monday.kmb --key-file alice.key --ca ca.crt");
 
     if (km_backup_read(from, &backup) != KM_OK)
         return CLI_FAILED;

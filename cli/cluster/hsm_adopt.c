@@ -180,16 +180,13 @@ enum cli_exit cli_hsm_adopt(void)
         CLI_DRY_RUN_OPTION(&cli_options.confirm.dry_run),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Run this on one running server whose HSM has the objects. keymoot never changes or "
-        "deletes them. Every user of the token can then use the keys. Repeat the command to see "
-        "which servers hold each key.",
-        "www --token web",
-    };
     KM_CLEANUP(hsm_objects_close) struct hsm_objects objects = {0};
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Run this on one running server whose HSM has the objects. keymoot never changes or "
+              "deletes them. Every user of the token can then use the keys. Repeat the command to "
+              "see which servers hold each key.",
+              "www --token web");
     if (!parse_selection(&adoption))
         return CLI_USAGE;
     if (public_key && !read_public_key(public_key, &adoption.body.public_key))

@@ -116,16 +116,13 @@ enum cli_exit cli_hsm_orphans(void)
          .help = "keep keys younger than this (default: 3600)", .max = UINT_MAX},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Orphans are the transport keys of unfinished joins, and keys that keymoot generated in "
-        "the HSM but no token refers to. Adopted keys, and keys from before a restore, are never "
-        "orphans. The server must be running.",
-        "--server-config /etc/keymoot/server.conf",
-    };
     KM_CLEANUP(hsm_objects_close) struct hsm_objects objects = {0};
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Orphans are the transport keys of unfinished joins, and keys that keymoot generated "
+              "in the HSM but no token refers to. Adopted keys, and keys from before a restore, "
+              "are never orphans. The server must be running.",
+              "--server-config /etc/keymoot/server.conf");
     KM_TRY(hsm_objects_open(config, min_age_s, &objects));
 
     size_t n_orphans = print_objects(&objects);

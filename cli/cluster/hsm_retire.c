@@ -19,11 +19,10 @@ static enum cli_exit run(const char *help,
 {
     const struct km_option options[] = {
         CLI_TIMEOUT_OPTION("time to wait for a reply (default: 30)"), {0}};
-    const struct cli_usage usage = {options, help, "--context prod-operator --dry-run"};
     Kmw__HsmSurvey body = KMW__HSM_SURVEY__INIT;
 
     cli_options.timeout_s = TIMEOUT_S;
-    cli_parse(&usage);
+    cli_parse(options, help, "--context prod-operator --dry-run");
 
     const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
     if (!reply->hsm_survey->listed)

@@ -233,14 +233,10 @@ static void print_status(const struct survey *survey)
 
 enum cli_exit cli_master_key_status(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "Each server rereads its key files. Keys are identified by check values, which reveal "
-        "nothing about them.",
-        "--context prod-operator",
-    };
-
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "Each server rereads its key files. Keys are identified by check values, which "
+              "reveal nothing about them.",
+              "--context prod-operator");
 
     print_status(require_survey(false /* needs_lease */));
     return CLI_OK;
@@ -482,15 +478,12 @@ enum cli_exit cli_master_key_rotate(void)
          .help = "time to wait without progress (default: 60)", .min = 1, .max = 86400},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Without --generate, first install the new key on every server, next to the old key file "
-        "and with \".next\" appended to its name. Applications keep running. Repeat the command if "
-        "it is interrupted.",
-        "--generate --context prod-operator",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Without --generate, first install the new key on every server, next to the old key "
+              "file and with \".next\" appended to its name. Applications keep running. Repeat the "
+              "command if it is interrupted.",
+              "--generate --context prod-operator");
 
     setvbuf(stdout, NULL, _IOLBF, 0);
     return rotate(require_survey(true /* needs_lease */), generates, stall_s);
@@ -529,14 +522,11 @@ static enum cli_exit retire(const struct survey *survey)
 
 enum cli_exit cli_master_key_retire(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "This destroys the session keys that were made under old master keys; logins stay valid. "
-        "Use it if an old key was disclosed. The servers never retire a key by themselves.",
-        "--context prod-operator --dry-run",
-    };
-
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "This destroys the session keys that were made under old master keys; logins stay "
+              "valid. Use it if an old key was disclosed. The servers never retire a key by "
+              "themselves.",
+              "--context prod-operator --dry-run");
 
     return retire(require_survey(true /* needs_lease */));
 }

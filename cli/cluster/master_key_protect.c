@@ -104,18 +104,15 @@ enum cli_exit cli_master_key_protect(void)
     const char *protection = NULL;
     const struct km_option options[] = {
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config), CLI_PROTECTION_OPTION(&protection), {0}};
-    const struct cli_usage usage = {
-        options,
-        "Run it as root on each server, which can keep running. The server's TLS key and "
-        "admin/operator.key get the same protection. If a file is encrypted already, "
-        "the command tests that the hardware still decrypts it; with --protection, it also "
-        "encrypts it anew. Repeat the command if it is interrupted.",
-        "--server-config /etc/keymoot/server.conf",
-    };
     KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
     struct km_error error = {0};
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Run it as root on each server, which can keep running. The server's TLS key and "
+              "admin/operator.key get the same protection. If a file is encrypted already, the "
+              "command tests that the hardware still decrypts it; with --protection, it also "
+              "encrypts it anew. Repeat the command if it is interrupted.",
+              "--server-config /etc/keymoot/server.conf");
     if (km_server_conf_read(config, &conf, &error) != KM_OK)
         return KM_LOG_FAILURE(CLI_CONF, "%s; --server-config takes a server.conf", error.reason);
 

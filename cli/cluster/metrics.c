@@ -112,14 +112,12 @@ enum cli_exit cli_cluster_metrics(void)
          .help = "print only this metric; may be repeated"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The samples are those of each server's /metrics page. The command requires an operator, "
-        "officer or auditor certificate. The exit status is 3 if a server does not answer.",
-        "keymoot_decryptions_total --context prod-operator",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The samples are those of each server's /metrics page. The command requires an "
+              "operator, officer or auditor certificate. The exit status is 3 if a server does not "
+              "answer.",
+              "keymoot_decryptions_total --context prod-operator");
 
     enum cli_exit code = print_all(&listing, cluster_require_status());
 

@@ -22,7 +22,7 @@ static enum cli_exit run_in_daemon(enum km_offline_command command, const char *
     struct km_option options[KM_OPTIONS_MAX];
 
     km_offline_options_init(&unused, command, options);
-    cli_parse(&(struct cli_usage){options, text, example});
+    cli_parse(options, text, example);
 
     /* Two words take the place of argv[0], and NULL ends the list. */
     char **arguments = km_calloc(argc + 2, sizeof(*arguments));
@@ -49,17 +49,15 @@ enum cli_exit cli_cluster_init(void)
         KM_JSON_OPTION(&is_json), /* keymootd prints the result */
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command creates the data directory, which `keymoot cluster create` and `join` do "
-        "themselves. Run it once on each server. The initial servers, all listed under [members] "
-        "in server.conf, form a new cluster. Servers that are added later need --join.\n"
-        "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
-        "keymoot, and in PATH.",
-        "--server-config /etc/keymoot/server.conf",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command creates the data directory, which `keymoot cluster create` and `join` "
+              "do themselves. Run it once on each server. The initial servers, all listed under "
+              "[members] in server.conf, form a new cluster. Servers that are added later need "
+              "--join.\n"
+              "The command runs `keymootd --init`. It looks for the program in $KEYMOOTD, next to "
+              "keymoot, and in PATH.",
+              "--server-config /etc/keymoot/server.conf");
 
     char *arguments[] = {"keymootd", "--init", "--config", (char *)config, NULL, NULL, NULL};
     char **next = &arguments[4]; /* room for two options and the final NULL */

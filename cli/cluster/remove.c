@@ -262,14 +262,11 @@ enum cli_exit cli_cluster_remove(void)
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The server stops. Its id and the keys of its certificates can never be used again. "
-        "Repeat the command if it is interrupted. It requires an operator certificate.",
-        "d",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The server stops. Its id and the keys of its certificates can never be used again. "
+              "Repeat the command if it is interrupted. It requires an operator certificate.",
+              "d");
     cluster_connect_for_reconfigure(timeout_s);
     return cluster_confirm_and_remove(&selector, timeout_s);
 }

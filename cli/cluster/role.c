@@ -28,11 +28,10 @@ static enum cli_exit assign(const char *role, const char *text)
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         {0},
     };
-    const struct cli_usage usage = {options, text, "d"};
     Kmw__ClusterAssign assign = KMW__CLUSTER_ASSIGN__INIT;
     Kmw__Request request = km_request_of(&assign.base);
 
-    cli_parse(&usage);
+    cli_parse(options, text, "d");
 
     cluster_connect_for_reconfigure(timeout_s);
     const Kmw__Server *server = cluster_require_server(&selector, NULL);

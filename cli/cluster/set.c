@@ -96,21 +96,18 @@ enum cli_exit cli_cluster_set(void)
          .max = 30 * 86400},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Settings that are not given stay unchanged. They take effect on all servers without a "
-        "restart. The defaults suit round trips of up to 300 ms.\n"
-        "A revocation waits for up to one lease after a server was lost, because that server may "
-        "still be using the key.\n"
-        "With --auto-promote, a voter that is down for too long trades roles with a standby, "
-        "preferably one in a zone without a voter.",
-        "--election-timeout 600ms --lease 2s",
-    };
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *before = NULL;
     struct km_error error = {0};
 
     promotion.voters = NOT_GIVEN;
-    cli_parse(&usage);
+    cli_parse(options,
+              "Settings that are not given stay unchanged. They take effect on all servers without "
+              "a restart. The defaults suit round trips of up to 300 ms.\n"
+              "A revocation waits for up to one lease after a server was lost, because that server "
+              "may still be using the key.\n"
+              "With --auto-promote, a voter that is down for too long trades roles with a standby, "
+              "preferably one in a zone without a voter.",
+              "--election-timeout 600ms --lease 2s");
 
     bool has_settings = set.election_ms != 0 || set.lease_ms != 0 || zone;
     if (promotion.after_s != 0 && promotion.voters == NOT_GIVEN)

@@ -547,17 +547,14 @@ static void print_report(const Kmw__ClusterStatusReply *status, bool is_json)
 
 enum cli_exit cli_cluster_status(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "The report comes from the leader if it is reachable. The command requires an operator "
-        "certificate.\n"
-        "UP: the reporting server is in contact with this one. SERVING: it accepts key "
-        "operations. LAG: the committed log entries that it has not applied. LEVEL: the highest "
-        "feature level that it supports. ROUND TRIP: the shortest of the last few seconds.",
-        "--context prod-operator",
-    };
-
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "The report comes from the leader if it is reachable. The command requires an "
+              "operator certificate.\n"
+              "UP: the reporting server is in contact with this one. SERVING: it accepts key "
+              "operations. LAG: the committed log entries that it has not applied. LEVEL: the "
+              "highest feature level that it supports. ROUND TRIP: the shortest of the last few "
+              "seconds.",
+              "--context prod-operator");
     print_report(cluster_require_status(), cli_options.is_json);
     return CLI_OK;
 }

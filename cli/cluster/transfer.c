@@ -111,14 +111,11 @@ enum cli_exit cli_cluster_transfer(void)
         CLUSTER_RECONFIGURE_OPTION(&timeout_s),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Give either SERVER or --zone. The next leader must be a voter that is serving. Changes "
-        "wait while it catches up and is elected.",
-        "--zone eu-west",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Give either SERVER or --zone. The next leader must be a voter that is serving. "
+              "Changes wait while it catches up and is elected.",
+              "--zone eu-west");
     if ((target.name && target.zone) || (!target.name && !target.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "give either a server's name or --zone ZONE");
 

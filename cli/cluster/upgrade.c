@@ -9,15 +9,11 @@
 
 enum cli_exit cli_cluster_upgrade(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "Raises the feature level, which enables the data formats of the new release. All servers "
-        "must run that release, and none can be downgraded afterwards. The command requires an "
-        "operator certificate.",
-        "--context prod-operator",
-    };
-
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "Raises the feature level, which enables the data formats of the new release. All "
+              "servers must run that release, and none can be downgraded afterwards. The command "
+              "requires an operator certificate.",
+              "--context prod-operator");
     const Kmw__ClusterStatusReply *status = cluster_require_status();
     unsigned level = cluster_common_level(status);
 

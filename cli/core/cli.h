@@ -104,20 +104,15 @@ extern struct cli_options {
      .help = "the server.conf whose HSM encrypts that file, if it is not in the usual place"}
 /* clang-format on */
 
-/* A command's options and help text. */
-struct cli_usage {
-    const struct km_option *options; /* its own, or NULL; each replaces a shared one of its name */
-    const char *text;    /* printed after the summary, with \n between paragraphs; may be NULL */
-    const char *example; /* the arguments of an example */
-};
-
 /* Prints `text` and a newline to standard output, whose cursor is at `column`. Wraps the text at
  * spaces with `line_break`, a newline and its indentation. A newline in it starts a paragraph. */
 void cli_print_wrapped(int column, const char *line_break, const char *text);
 
-/* Parses the command's own and shared options into their targets. Exits after printing the help for
- * --help, and after logging a usage error. */
-void cli_parse(const struct cli_usage *usage);
+/* Parses the command's `own` options, which may be NULL, and the shared ones into their targets. An
+ * own option replaces a shared one of its name. Exits after logging a usage error, and after
+ * printing the help for --help. That has `text` after the summary, with \n between paragraphs,
+ * unless it is NULL. `example` has the arguments of an example. */
+void cli_parse(const struct km_option *own, const char *text, const char *example);
 
 /* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
 enum cli_exit cli_confirm(const char *question);

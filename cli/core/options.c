@@ -143,26 +143,27 @@ static void print_example(const char *command, const char *arguments)
     putchar('\n');
 }
 
-static void print_help(const struct cli_command *self, const struct cli_usage *usage)
+static void print_help(const struct cli_command *self, const struct km_option *options,
+                       const char *text, const char *example)
 {
     char command[NAME_SIZE];
     char name[NAME_SIZE];
 
-    print_synopsis(format_command(self, command), usage->options);
+    print_synopsis(format_command(self, command), options);
     printf("\n%s.\n", self->summary);
-    if (usage->text) {
+    if (text) {
         putchar('\n');
-        cli_print_wrapped(0, "\n", usage->text);
+        cli_print_wrapped(0, "\n", text);
     }
 
     printf("\nOptions:\n");
-    for (const struct km_option *option = usage->options; option->target; option++)
+    for (const struct km_option *option = options; option->target; option++)
         if (option->help)
             print_option(format_option(option, name), option->help);
     print_option("--help", "print this help");
 
     printf("\nExample:\n");
-    print_example(command, usage->example);
+    print_example(command, example);
 }
 
 static bool has_option(const struct km_option *options, const char *name)
@@ -217,14 +218,14 @@ static bool is_standard_output(const char *path)
            named.st_dev == output.st_dev && named.st_ino == output.st_ino;
 }
 
-void cli_parse(const struct cli_usage *usage)
+void cli_parse(const struct km_option *own, const char *text, const char *example)
 {
     struct km_option options[KM_OPTIONS_MAX + 1] = {0};
     struct km_error error = {0};
     char **argv = cli_invocation.argv;
     char command[NAME_SIZE];
 
-    list_options(usage->options, options);
+    list_options(own, options);
     if (cli_invocation.complete) {
         cli_invocation.complete(options);
         cli_exit(CLI_OK);
@@ -233,8 +234,7 @@ void cli_parse(const struct cli_usage *usage)
     /* Help takes precedence over mistakes in the other arguments. */
     for (int i = 1; i < cli_invocation.argc && strcmp(argv[i], "--") != 0; i++) {
         if (strcmp(argv[i], "--help") == 0 || strcmp(argv[i], "-h") == 0) {
-            print_help(cli_invocation.command,
-                       &(struct cli_usage){options, usage->text, usage->example});
+            print_help(cli_invocation.command, options, text, example);
             cli_exit(CLI_OK);
         }
     }
@@ -253,7 +253,7 @@ void cli_parse(const struct cli_usage *usage)
 
     if (cli_options.is_json)
         km_result_open();
-    cli_invocation.apply_defaults(usage->options);
+    cli_invocation.apply_defaults(own);
 }
 
 enum cli_exit cli_fail(enum cli_exit code, const struct km_error *error)

@@ -277,18 +277,15 @@ enum cli_exit cli_doctor(void)
          .help = "time to wait for a server (default: 3)", .min = 1, .max = 600},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Checks this machine as a server, an application machine or both, and prints a remedy for "
-        "each problem. An administrator's certificate adds the checks of the whole cluster. Run it "
-        "as root on a server, and as the application's user elsewhere. It changes no file, but "
-        "logs in to the token of the application's context.\n"
-        "The exit status is 0 if all is well, 7 after warnings and 8 after errors.",
-        "--context prod-operator",
-    };
 
     cli_options.timeout_s = DEFAULT_TIMEOUT_S;
-    cli_parse(&usage);
+    cli_parse(options,
+              "Checks this machine as a server, an application machine or both, and prints a "
+              "remedy for each problem. An administrator's certificate adds the checks of the "
+              "whole cluster. Run it as root on a server, and as the application's user elsewhere. "
+              "It changes no file, but logs in to the token of the application's context.\n"
+              "The exit status is 0 if all is well, 7 after warnings and 8 after errors.",
+              "--context prod-operator");
 
     /* The libraries' warnings would repeat the results. */
     km_log_set_level(KM_LOG_ERROR);

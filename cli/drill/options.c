@@ -98,20 +98,6 @@ static void parse_run_options(struct drill_options *opt)
         SHARED_OPTIONS(opt),
         {0},
     };
-    const struct cli_usage usage = {
-        .options = rows,
-        .text = "The drill signs and updates an object continuously, as an application would, "
-                "while it injects the fault. It reports the recovery time (RTO), the number of "
-                "lost changes (RPO), elections, and which objectives were met. It requires an "
-                "operator certificate and root access to the servers. --dry-run describes the "
-                "fault and shows its commands. Ctrl-C ends the fault and prints the report.\n"
-                "lose-quorum causes an outage, so by default any number of calls may fail, and "
-                "the delays may include the fault's duration.\n"
-                "`all` chooses the targets and injects each fault that is safe for the cluster, "
-                "including expire-cert if --ca-dir is given. It waits for full health between "
-                "them, and stops if the cluster does not recover.",
-        .example = "kill-server --server b --client-context prod-drill --run 'ssh root@{host}'",
-    };
     const char *module = getenv("KEYMOOT_MODULE");
 
     opt->load.module = module ? module : KM_MODULE_FILE;
@@ -119,7 +105,18 @@ static void parse_run_options(struct drill_options *opt)
     opt->seconds = 5;
     opt->timeout_s = 60;
     opt->limits.errors = DRILL_ERRORS_ANY; /* until the fault is known */
-    cli_parse(&usage);
+    cli_parse(rows,
+              "The drill signs and updates an object continuously, as an application would, while "
+              "it injects the fault. It reports the recovery time (RTO), the number of lost "
+              "changes (RPO), elections, and which objectives were met. It requires an operator "
+              "certificate and root access to the servers. --dry-run describes the fault and shows "
+              "its commands. Ctrl-C ends the fault and prints the report.\n"
+              "lose-quorum causes an outage, so by default any number of calls may fail, and the "
+              "delays may include the fault's duration.\n"
+              "`all` chooses the targets and injects each fault that is safe for the cluster, "
+              "including expire-cert if --ca-dir is given. It waits for full health between them, "
+              "and stops if the cluster does not recover.",
+              "kill-server --server b --client-context prod-drill --run 'ssh root@{host}'");
 }
 
 static void apply_server_defaults(struct drill_options *opt)
@@ -238,16 +235,13 @@ void drill_parse_restore(struct drill_options *ret)
         SHARED_OPTIONS(ret),
         {0},
     };
-    const struct cli_usage usage = {
-        .options = rows,
-        .text = "The command reads the shares from standard input, one per line, restores the "
-                "backup in memory and tests every key. It reports how long that took, the "
-                "backup's age, and the keys that the cluster has gained since. It changes nothing "
-                "in the cluster, and writes no key to a file.",
-        .example = "monday.kmb --context prod-operator --max-age 26h --html restore.html",
-    };
 
-    cli_parse(&usage);
+    cli_parse(rows,
+              "The command reads the shares from standard input, one per line, restores the backup "
+              "in memory and tests every key. It reports how long that took, the backup's age, and "
+              "the keys that the cluster has gained since. It changes nothing in the cluster, and "
+              "writes no key to a file.",
+              "monday.kmb --context prod-operator --max-age 26h --html restore.html");
     if (ret->html && !drill_may_write_page(ret->html))
         cli_exit(CLI_FAILED);
 }

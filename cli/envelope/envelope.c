@@ -92,14 +92,12 @@ enum cli_exit cli_encrypt(void)
          .help = "file to encrypt (default: standard input)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The data is encrypted on this machine with a new data key. The cluster encrypts that key "
-        "with the current version of --key, and the result is stored in the file's header.",
-        "db.sql --key backups --out db.sql.enc --token files",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The data is encrypted on this machine with a new data key. The cluster encrypts "
+              "that key with the current version of --key, and the result is stored in the file's "
+              "header.",
+              "db.sql --key backups --out db.sql.enc --token files");
     return run("encrypt", encrypt_file, &arguments);
 }
 
@@ -151,15 +149,13 @@ enum cli_exit cli_decrypt(void)
          .help = "file to decrypt (default: standard input)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The file names its key and version. A truncated, extended or modified file is an error. "
-        "The file that --out names gets mode 0600, and appears only if the whole input is intact. "
-        "A reader of standard output must check the exit status before it uses the data.",
-        "--token files --out db.sql db.sql.enc",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The file names its key and version. A truncated, extended or modified file is an "
+              "error. The file that --out names gets mode 0600, and appears only if the whole "
+              "input is intact. A reader of standard output must check the exit status before it "
+              "uses the data.",
+              "--token files --out db.sql db.sql.enc");
 
     /* A file must not choose where a stored PIN is sent: wrong PINs lock the caller out of a token.
      * A prompt names the token, so there the user decides. */
@@ -217,15 +213,12 @@ enum cli_exit cli_inspect(void)
          .help = "files from `keymoot encrypt`; - is standard input", .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "KEY is the label that the key had when the header was written. OBJECT identifies the key "
-        "whatever its label: it is the object id of its first version. Nothing is authenticated, "
-        "so a forged file can show anything.",
-        "/srv/backups/*.enc",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "KEY is the label that the key had when the header was written. OBJECT identifies "
+              "the key whatever its label: it is the object id of its first version. Nothing is "
+              "authenticated, so a forged file can show anything.",
+              "/srv/backups/*.enc");
 
     struct cli_table *table = cli_table_new("files", columns, cli_options.is_json);
     size_t n_rows = 0;

@@ -376,15 +376,12 @@ enum cli_exit cli_rewrap(void)
          .help = "files to change (default: copy standard input to standard output)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Encrypts each file's data key with the current version of its key, or of --to-key, and "
-        "replaces the file's header in one write. The data is not encrypted again. Files that are "
-        "up to date are only checked, so an interrupted command can be repeated.",
-        "--token files /srv/backups/*.enc",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Encrypts each file's data key with the current version of its key, or of --to-key, "
+              "and replaces the file's header in one write. The data is not encrypted again. Files "
+              "that are up to date are only checked, so an interrupted command can be repeated.",
+              "--token files /srv/backups/*.enc");
     if (paths.n == 1 && strcmp(paths.items[0], "-") == 0)
         paths.n = 0;
 

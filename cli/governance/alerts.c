@@ -49,16 +49,13 @@ static void add_row(struct cli_table *table, const Kmw__Alert *alert)
 
 enum cli_exit cli_alerts(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "The rules are in the `alerts` section of the policy. There is one alert for each rule and "
-        "identity; SOURCE, TOKEN and KEY describe its last event. It stays open until an officer "
-        "runs `keymoot alerts clear ID`.",
-        "--context prod-auditor",
-    };
     Kmw__AlertList body = KMW__ALERT_LIST__INIT;
 
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "The rules are in the `alerts` section of the policy. There is one alert for each "
+              "rule and identity; SOURCE, TOKEN and KEY describe its last event. It stays open "
+              "until an officer runs `keymoot alerts clear ID`.",
+              "--context prod-auditor");
 
     Kmw__AlertListReply *list = cluster_call_or_exit(&body.base)->alert_list;
     if (list->n_alerts == 0 && !cli_options.is_json) {
@@ -88,15 +85,12 @@ enum cli_exit cli_alerts_clear(void)
          .is_required = true, .min = 1, .max = UINT_MAX},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires an officer certificate. If the alert blocks its identity, that block "
-        "ends. If the certificate may be stolen, run `keymoot identity revoke` first.",
-        "3 --context prod-officer",
-    };
     Kmw__AlertClear clear = KMW__ALERT_CLEAR__INIT;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command requires an officer certificate. If the alert blocks its identity, that "
+              "block ends. If the certificate may be stolen, run `keymoot identity revoke` first.",
+              "3 --context prod-officer");
     clear.id = id;
 
     bool is_unchanged = cluster_change_or_exit(NULL /* token */, &clear.base)->is_unchanged;

@@ -81,7 +81,7 @@ static enum cli_exit parse_id(const char *help, const char *example, uint64_t *r
         {0},
     };
 
-    cli_parse(&(struct cli_usage){options, help, example});
+    cli_parse(options, help, example);
 
     size_t n_digits = strspn(text, "0123456789abcdefABCDEF");
     *ret = strtoull(text, NULL, 16);
@@ -236,15 +236,12 @@ enum cli_exit cli_approval_list(void)
          .help = "also list recent approvals that are used, rejected, expired or void"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "A command or PKCS#11 call that the policy makes subject to approval is refused and "
-        "appears here. MISSING is the number of votes that it still needs. Once it is approved, "
-        "the requester repeats it; a command with --wait does so by itself.",
-        "--context prod-officer",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "A command or PKCS#11 call that the policy makes subject to approval is refused and "
+              "appears here. MISSING is the number of votes that it still needs. Once it is "
+              "approved, the requester repeats it; a command with --wait does so by itself.",
+              "--context prod-officer");
 
     const Kmw__ApprovalListReply *list = fetch_all();
     KM_CLEANUP(km_freep)

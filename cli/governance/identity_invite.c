@@ -281,17 +281,15 @@ enum cli_exit cli_identity_invite(void)
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace an existing file"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Whoever has the file can become this identity, once, with `keymoot enroll`. A new "
-        "invitation withdraws the previous one for the same name. A revoked name can be invited; "
-        "its earlier keys stay revoked. A KMIP client gets no file, and takes only --token, "
-        "--certificate, --namespace and --replace. The command requires an officer certificate.",
-        "client/web-1 --token web --create-token --context prod-officer",
-    };
     struct km_identity identity;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Whoever has the file can become this identity, once, with `keymoot enroll`. A new "
+              "invitation withdraws the previous one for the same name. A revoked name can be "
+              "invited; its earlier keys stay revoked. A KMIP client gets no file, and takes only "
+              "--token, --certificate, --namespace and --replace. The command requires an officer "
+              "certificate.",
+              "client/web-1 --token web --create-token --context prod-officer");
     KM_TRY(identity_parse(opt.who, &identity));
     if (km_is_kmip_client(opt.who))
         return admit(&opt, &kmip);

@@ -210,19 +210,16 @@ enum cli_exit cli_identity_list(void)
         {NULL, KM_OPT_TEXT, &only, "ROLE/NAME", .help = "list only this identity"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Each line is a certificate key, an invitation or a revoked name. A certificate of the "
-        "offline CA appears about a second after its first use. KEY is the start of the key's "
-        "fingerprint; --json has all of it, and the serial number. `keymoot cluster status` lists "
-        "the servers. Workloads and their issuers appear only if they are revoked or given as "
-        "ROLE/NAME.",
-        "--context prod-officer",
-    };
     struct km_identity identity;
     size_t n = 0;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Each line is a certificate key, an invitation or a revoked name. A certificate of "
+              "the offline CA appears about a second after its first use. KEY is the start of the "
+              "key's fingerprint; --json has all of it, and the serial number. `keymoot cluster "
+              "status` lists the servers. Workloads and their issuers appear only if they are "
+              "revoked or given as ROLE/NAME.",
+              "--context prod-officer");
 
     if (only && !km_is_issuer(only))
         KM_TRY(identity_parse(only, &identity));

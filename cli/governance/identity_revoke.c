@@ -150,21 +150,19 @@ enum cli_exit cli_identity_revoke(void)
          .help = "revoke an officer even if nobody can change the policy afterwards"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "When the command returns, no server serves the identity any more. Its tokens and keys are "
-        "kept. A revocation cannot be undone, but `keymoot identity invite` gives an application a "
-        "new key under the same name. The command requires an officer certificate.\n"
-        "issuer/NAME revokes all workloads of one of the policy's issuers. A revoked workload or "
-        "issuer needs a new name in the policy, which also readmits JWTs that are younger than "
-        "max_age. So use --jwts for a stolen JWT.\n"
-        "For server/NAME it does what `keymoot cluster remove` does, and requires an operator "
-        "certificate.",
-        "client/web-1 --reason 'host compromised' --context prod-officer",
-    };
     struct km_identity identity;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "When the command returns, no server serves the identity any more. Its tokens and "
+              "keys are kept. A revocation cannot be undone, but `keymoot identity invite` gives "
+              "an application a new key under the same name. The command requires an officer "
+              "certificate.\n"
+              "issuer/NAME revokes all workloads of one of the policy's issuers. A revoked "
+              "workload or issuer needs a new name in the policy, which also readmits JWTs that "
+              "are younger than max_age. So use --jwts for a stolen JWT.\n"
+              "For server/NAME it does what `keymoot cluster remove` does, and requires an "
+              "operator certificate.",
+              "client/web-1 --reason 'host compromised' --context prod-officer");
     if (km_is_issuer(opt.who) || opt.is_for_jwts)
         return revoke_identity(&opt);
 
@@ -187,9 +185,8 @@ static enum cli_exit change_suspension(Kmw__IdentityRevoke__Kind kind, const cha
         {"reason", KM_OPT_TEXT, &reason, "TEXT", .help = "for other officers and the audit log"},
         {0},
     };
-    const struct cli_usage usage = {options, details, "client/web-1 --context prod-officer"};
 
-    cli_parse(&usage);
+    cli_parse(options, details, "client/web-1 --context prod-officer");
     body.kind = kind;
     body.who = (char *)who;
     body.reason = (char *)reason;

@@ -36,13 +36,6 @@ struct change {
      .help = "do not show who would lose access"}
 /* clang-format on */
 
-static void parse_options(const struct cli_usage *usage, struct change *change)
-{
-    cli_parse(usage);
-    if (!audit_parse_time("since", change->since, &change->since_ms))
-        cli_exit(CLI_USAGE);
-}
-
 /* No failure here may stop a change, which could be the remedy for it. */
 static void print_impact(const struct change *change, const struct km_policy *proposed)
 {
@@ -135,15 +128,15 @@ enum cli_exit cli_policy_apply(void)
         IMPACT_OPTIONS(&change),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires an officer certificate. It shows the differences and who would "
-        "lose access, asks for confirmation, and returns when no server uses the old policy any "
-        "more. If the change needs approval, repeat the command once it has been approved.",
-        "policy.yaml --comment 'add the payments team'",
-    };
 
-    parse_options(&usage, &change);
+    cli_parse(options,
+              "The command requires an officer certificate. It shows the differences and who would "
+              "lose access, asks for confirmation, and returns when no server uses the old policy "
+              "any more. If the change needs approval, repeat the command once it has been "
+              "approved.",
+              "policy.yaml --comment 'add the payments team'");
+    if (!audit_parse_time("since", change.since, &change.since_ms))
+        return CLI_USAGE;
 
     KM_CLEANUP(km_freep) uint8_t *data = NULL;
     size_t len = 0;
@@ -184,14 +177,14 @@ enum cli_exit cli_policy_rollback(void)
         IMPACT_OPTIONS(&change),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command applies the text of an earlier version as a new version, with the same checks "
-        "and approvals as `keymoot policy apply`. `keymoot policy history` lists the versions.",
-        "3",
-    };
 
-    parse_options(&usage, &change);
+    cli_parse(options,
+              "The command applies the text of an earlier version as a new version, with the same "
+              "checks and approvals as `keymoot policy apply`. `keymoot policy history` lists the "
+              "versions.",
+              "3");
+    if (!audit_parse_time("since", change.since, &change.since_ms))
+        return CLI_USAGE;
 
     bool has_version = version != POLICY_IN_FORCE;
     if ((has_version && change.is_report_only) || (!has_version && !change.is_report_only))

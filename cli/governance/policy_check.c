@@ -91,18 +91,16 @@ enum cli_exit cli_policy_check(void)
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "policy file", .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command needs no cluster and no certificate. It parses the file, runs its tests, and "
-        "checks that the officers could still change the policy. It warns of entries that have "
-        "expired or can never apply, and of approvals that one officer can remove.\n"
-        "The exit status is 5 if the file cannot be parsed, and 1 if a test or the check fails. "
-        "Warnings do not affect it.",
-        "policy.yaml",
-    };
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command needs no cluster and no certificate. It parses the file, runs its "
+              "tests, and checks that the officers could still change the policy. It warns of "
+              "entries that have expired or can never apply, and of approvals that one officer can "
+              "remove.\n"
+              "The exit status is 5 if the file cannot be parsed, and 1 if a test or the check "
+              "fails. Warnings do not affect it.",
+              "policy.yaml");
     KM_TRY(policy_file_load(path, &policy));
 
     size_t n_tests = km_policy_count_tests(policy);

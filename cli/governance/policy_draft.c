@@ -338,17 +338,15 @@ enum cli_exit cli_policy_draft(void)
          .help = "use the audit records from this date or age on (default: 30d)"},
         {0},
     };
-    const struct cli_usage help = {
-        options,
-        "The command prints the policy in force, but replaces each rule that allows clients "
-        "\"all\" or \"use\" with what each client did in each token. It changes nothing, and "
-        "requires an officer or auditor certificate. The exit status is 3 if records are missing.",
-        "--since 90d >policy.yaml",
-    };
     struct draft draft = {0};
     struct usage usage = {.receive = grant, .arg = &draft};
 
-    cli_parse(&help);
+    cli_parse(options,
+              "The command prints the policy in force, but replaces each rule that allows clients "
+              "\"all\" or \"use\" with what each client did in each token. It changes nothing, and "
+              "requires an officer or auditor certificate. The exit status is 3 if records are "
+              "missing.",
+              "--since 90d >policy.yaml");
     if (!audit_parse_time("since", since, &usage.since_ms))
         return CLI_USAGE;
 

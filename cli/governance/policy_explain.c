@@ -458,19 +458,17 @@ enum cli_exit cli_policy_explain(void)
          .help = "use this policy file instead of the cluster's policy"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command prints the decision, the deciding rule, any approval that is needed, further "
-        "actions that such a request can count as, and why similar rules do not match. It covers "
-        "roles, rules, waiting periods, approvals and, without --file, identities that are shut "
-        "out, but not algorithms, limits, PINs, or the attributes and states of keys. It assumes "
-        "that a token holds keys of each of its classes. The exit status is 0 for any decision.\n"
-        "Without --action, it lists the rules that name the caller, and what they allow in each "
-        "token of the cluster that the caller owns or sees.",
-        "client/web-1 --action sign --token web --source 192.0.2.7",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command prints the decision, the deciding rule, any approval that is needed, "
+              "further actions that such a request can count as, and why similar rules do not "
+              "match. It covers roles, rules, waiting periods, approvals and, without --file, "
+              "identities that are shut out, but not algorithms, limits, PINs, or the attributes "
+              "and states of keys. It assumes that a token holds keys of each of its classes. The "
+              "exit status is 0 for any decision.\n"
+              "Without --action, it lists the rules that name the caller, and what they allow in "
+              "each token of the cluster that the caller owns or sees.",
+              "client/web-1 --action sign --token web --source 192.0.2.7");
     if (cli_options.is_token_given)
         query->token = cli_options.token;
 

@@ -275,14 +275,11 @@ enum cli_exit cli_policy_set_keys(void)
          .help = "the key set that the issuer publishes (default: standard input)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command changes only the file, and needs no cluster. Once the file is applied, "
-        "workloads whose JWT was signed by a removed key need a new one.",
-        "policy.yaml --issuer k8s --jwks jwks.json",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command changes only the file, and needs no cluster. Once the file is applied, "
+              "workloads whose JWT was signed by a removed key need a new one.",
+              "policy.yaml --issuer k8s --jwks jwks.json");
 
     json_auto_t *keys = require_keys(jwks);
     return set_keys(path, issuer, keys);

@@ -32,13 +32,9 @@ enum cli_exit cli_policy_show(void)
          .help = "the policy in report-only mode"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The output is the file that was applied, with its comments.",
-        ">policy.yaml",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options, "The output is the file that was applied, with its comments.",
+              ">policy.yaml");
     if (is_report_only && version != POLICY_IN_FORCE)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --version or --report-only");
 
@@ -75,13 +71,10 @@ enum cli_exit cli_policy_history(void)
         {"COMMENT", "comment"},
         {0},
     };
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "The cluster keeps the last 64 versions. The audit log has the SHA-256 of each one.",
-        "--json",
-    };
 
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "The cluster keeps the last 64 versions. The audit log has the SHA-256 of each one.",
+              "--json");
 
     const Kmw__PolicyReply *policy = policy_fetch(POLICY_IN_FORCE);
     struct cli_table *table = cli_table_new("policies", columns, cli_options.is_json);

@@ -241,16 +241,13 @@ enum cli_exit cli_certificate_import(void)
          .help = "then write the ordered chain to this file, such as a web server's"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The file may be PEM, DER or PKCS #7. Its public key selects the key and the version, and "
-        "it replaces the certificate that the version has. If the file has no issuers, those that "
-        "the key or --out has already are used.\n"
-        "The command requires a client certificate and the user PIN.",
-        "new.crt --token web --promote --out /etc/nginx/www.crt",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The file may be PEM, DER or PKCS #7. Its public key selects the key and the "
+              "version, and it replaces the certificate that the version has. If the file has no "
+              "issuers, those that the key or --out has already are used.\n"
+              "The command requires a client certificate and the user PIN.",
+              "new.crt --token web --promote --out /etc/nginx/www.crt");
     job.login = login_connect();
     return run(&job);
 }

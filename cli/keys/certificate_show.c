@@ -85,14 +85,11 @@ enum cli_exit cli_certificate_show(void)
         KEY_VERSION_OPTION(&version, VERSION_HELP),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The status goes only by the dates. The command checks neither trust nor "
-        "revocation.\n" ROLE_TEXT,
-        "tls --token web",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The status goes only by the dates. The command checks neither trust nor "
+              "revocation.\n" ROLE_TEXT,
+              "tls --token web");
 
     struct login *login = login_connect();
     STACK_OF(X509) *chain = require_chain(login, require_version(login, &selector, version));
@@ -127,14 +124,12 @@ enum cli_exit cli_certificate_export(void)
         KEY_OUT_OPTION(&out),
         {0},
     };
-    const struct cli_usage usage = {
+
+    cli_parse(
         options,
         "The key's certificate comes first, and its issuers follow in the order that TLS servers "
         "need. --out replaces a file only if it has nothing but one chain.\n" ROLE_TEXT,
-        "tls --token web --out tls.crt",
-    };
-
-    cli_parse(&usage);
+        "tls --token web --out tls.crt");
 
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = require_version(login, &selector, version);

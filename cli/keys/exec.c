@@ -494,20 +494,17 @@ enum cli_exit cli_exec(void)
          .help = "in an argument, {VARIABLE} is replaced by the path of its file"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "NAME#FIELD selects a field. --secret, --template and --env may be repeated. "
-        "The files are read-only and exist only in memory. If a secret cannot be read, the program "
-        "is not started. A workload's certificate is renewed as long as the program runs, also "
-        "without any secret.\n"
-        "The exit status is that of the program, or else 125 if keymoot fails, "
-        "126 if the program cannot be run and 127 if it is not found.",
-        "--token web --secret PASSWORD=db/password -- shop --password-file {PASSWORD}",
-    };
     int status = EXIT_NOT_STARTED;
 
     cli_invocation.usage_status = EXIT_NOT_STARTED;
-    cli_parse(&usage);
+    cli_parse(options,
+              "NAME#FIELD selects a field. --secret, --template and --env may be repeated. The "
+              "files are read-only and exist only in memory. If a secret cannot be read, the "
+              "program is not started. A workload's certificate is renewed as long as the program "
+              "runs, also without any secret.\n"
+              "The exit status is that of the program, or else 125 if keymoot fails, 126 if the "
+              "program cannot be run and 127 if it is not found.",
+              "--token web --secret PASSWORD=db/password -- shop --password-file {PASSWORD}");
     if (parse_bindings(&job, bindings) && find_user(&job, owner) && exec_files_keep_certificate() &&
         (!dir || exec_files_use_directory(dir)) && provide_all(&job))
         status = run_program(&job, &command);

@@ -203,20 +203,17 @@ enum cli_exit cli_key_create(void)
         NEW_KEY_OPTIONS(&opt),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "By default, the key is sensitive and unextractable, and has one purpose: cipher keys "
-        "encrypt, X25519 and X448 keys derive, ML-KEM keys wrap, and all others sign. Unless "
-        "--mechanisms is given, an AES key encrypts only with GCM and wraps only with KW and KWP, "
-        "so that it can be rotated transparently.\n"
-        "The command refuses a label that another key in the token has. It requires a client "
-        "certificate and the user PIN, or an officer certificate.",
-        "tls --token web --algorithm ec-p256",
-    };
     struct km_error error = {0};
     struct new_key key;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "By default, the key is sensitive and unextractable, and has one purpose: cipher "
+              "keys encrypt, X25519 and X448 keys derive, ML-KEM keys wrap, and all others sign. "
+              "Unless --mechanisms is given, an AES key encrypts only with GCM and wraps only with "
+              "KW and KWP, so that it can be rotated transparently.\n"
+              "The command refuses a label that another key in the token has. It requires a client "
+              "certificate and the user PIN, or an officer certificate.",
+              "tls --token web --algorithm ec-p256");
 
     const struct key_algorithm *algorithm = key_algorithm_find(opt.algorithm, &error);
     if (!algorithm)

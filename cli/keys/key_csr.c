@@ -420,15 +420,12 @@ enum cli_exit cli_key_csr(void)
         KEY_OUT_OPTION(&opt.out),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The result is in PEM form, and the key signs it in the cluster. Without --subject and "
-        "--san, it has the names of the key's current certificate. The command requires a client "
-        "certificate and the user PIN.",
-        "tls --token web --san DNS:www.example.com --out tls.csr",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The result is in PEM form, and the key signs it in the cluster. Without --subject "
+              "and --san, it has the names of the key's current certificate. The command requires "
+              "a client certificate and the user PIN.",
+              "tls --token web --san DNS:www.example.com --out tls.csr");
     if (opt.is_for_new_version && opt.version > 0)
         return KM_LOG_FAILURE(CLI_USAGE, "--new-version selects the version; omit --version");
     if (!opt.is_self_signed && (opt.days > 0 || opt.is_forced))

@@ -362,17 +362,14 @@ enum cli_exit cli_key_destroy(void)
          .help = "restore a key during its waiting period"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command destroys all versions of the key, with their public keys and certificates. "
-        "It leaves copies, and an adopted key stays in its HSMs. Older backups still hold the "
-        "key, unless it is an adopted or native HSM key. If the key's class has a waiting "
-        "period, the key is disabled at once and erased when that ends.\n"
-        "A client needs the token's user PIN. An officer needs none.",
-        "card-2019 --token pay --dry-run",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command destroys all versions of the key, with their public keys and "
+              "certificates. It leaves copies, and an adopted key stays in its HSMs. Older backups "
+              "still hold the key, unless it is an adopted or native HSM key. If the key's class "
+              "has a waiting period, the key is disabled at once and erased when that ends.\n"
+              "A client needs the token's user PIN. An officer needs none.",
+              "card-2019 --token pay --dry-run");
     opt.selector.prefers_waiting = opt.cancels;
 
     struct login *login = login_connect();

@@ -143,19 +143,16 @@ enum cli_exit cli_key_trust(void)
          .help = "the token's SO PIN (default: a prompt)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Whoever has the private key can then receive the token's extractable keys, as far as the "
-        "policy allows `export`. End that with `keymoot key destroy`.\n"
-        "The command requires a client certificate and the SO PIN, which an officer sets with "
-        "`keymoot token reset-pin --so`.",
-        "kms.pem --token pay --label kms",
-    };
     KM_CLEANUP(km_message_freep) Kml__Metadata *recipient = NULL;
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     struct new_key key;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Whoever has the private key can then receive the token's extractable keys, as far "
+              "as the policy allows `export`. End that with `keymoot key destroy`.\n"
+              "The command requires a client certificate and the SO PIN, which an officer sets "
+              "with `keymoot token reset-pin --so`.",
+              "kms.pem --token pay --label kms");
     cli_exit_on_failure(cli_disable_core_dumps());
     cli_exit_on_failure(new_key_init(&opt, CKK_RSA, &key));
 
@@ -254,15 +251,12 @@ enum cli_exit cli_key_export(void)
         {"out", KM_OPT_PATH, &path, "FILE", .help = "the file to create", .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The key must have been created with --extractable. The command requires a client "
-        "certificate, the user PIN, and the actions `export` and `wrap`. An approval is valid for "
-        "one export of this version to this recipient.",
-        "orders --token pay --wrapping-key kms --out orders.bin",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The key must have been created with --extractable. The command requires a client "
+              "certificate, the user PIN, and the actions `export` and `wrap`. An approval is "
+              "valid for one export of this version to this recipient.",
+              "orders --token pay --wrapping-key kms --out orders.bin");
 
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = key_require_one(login, &selector);

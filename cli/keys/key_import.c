@@ -564,21 +564,19 @@ enum cli_exit cli_key_import(void)
          .help = "for a SoftHSMv2 token: show what would be imported and change nothing"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "A private key may be in PEM, DER, PKCS#12, OpenSSH or JWK form. The token also gets its "
-        "public key and certificates. A secret key is raw bytes or a JWK. The attributes are those "
-        "of `keymoot key create`. Delete the file and its copies once a backup has the key.\n"
-        "From a SoftHSMv2 token, it imports all keys, certificates and data objects with their "
-        "attributes.\n"
-        "For a file, the command refuses a label that another key in the token has. It requires a "
-        "client certificate and the user PIN.",
-        "tls.key --token web --label tls --certificate tls.crt",
-    };
     struct km_error error = {0};
     struct stat status;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "A private key may be in PEM, DER, PKCS#12, OpenSSH or JWK form. The token also gets "
+              "its public key and certificates. A secret key is raw bytes or a JWK. The attributes "
+              "are those of `keymoot key create`. Delete the file and its copies once a backup has "
+              "the key.\n"
+              "From a SoftHSMv2 token, it imports all keys, certificates and data objects with "
+              "their attributes.\n"
+              "For a file, the command refuses a label that another key in the token has. It "
+              "requires a client certificate and the user PIN.",
+              "tls.key --token web --label tls --certificate tls.crt");
     import.is_token = stat(import.file, &status) == 0 && S_ISDIR(status.st_mode);
     if (import.options.algorithm) {
         import.algorithm = key_algorithm_find(import.options.algorithm, &error);

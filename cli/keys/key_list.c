@@ -335,15 +335,13 @@ enum cli_exit cli_key_list(void)
         KEY_LIST_JSON_LINES_OPTION(&listing.is_json_lines),
         {0},
     };
-    const struct cli_usage usage = {
+
+    cli_parse(
         options,
         "A key pair has one row, that of its private key. JSON also has the public key.\n"
         "A key is noncompliant if its rotation is overdue, or if its algorithm is retiring or no "
         "longer allowed. If --noncompliant finds one, the exit status is 6.\n" ROLE_TEXT,
-        "--noncompliant --context prod-auditor",
-    };
-
-    cli_parse(&usage);
+        "--noncompliant --context prod-auditor");
     return run(&listing);
 }
 
@@ -356,14 +354,11 @@ enum cli_exit cli_certificate_list(void)
         KEY_LIST_JSON_LINES_OPTION(&listing.is_json_lines),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The list has the X.509 certificates of all key versions, and those without a key. "
-        "`keymoot certificate show` has their issuers.\n" ROLE_TEXT,
-        "--token web",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The list has the X.509 certificates of all key versions, and those without a key. "
+              "`keymoot certificate show` has their issuers.\n" ROLE_TEXT,
+              "--token web");
     return run(&listing);
 }
 

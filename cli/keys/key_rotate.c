@@ -297,16 +297,14 @@ enum cli_exit cli_key_rotate(void)
          .help = "revoke a version in the same step (officers only)"},
         {0},
     };
-    const struct cli_usage usage = {
+
+    cli_parse(
         options,
         "The new version is generated like the current one, and no version is destroyed. The mode "
         "is that of the key's earlier versions or of its class. Otherwise it is transparent if "
         "that is safe, and else staged. A staged version becomes current with `keymoot key "
         "promote`.\n" ROLE_TEXT,
-        "tls --token web",
-    };
-
-    cli_parse(&usage);
+        "tls --token web");
 
     if (mode && !read_mode(mode, &command.mode))
         return KM_LOG_FAILURE(CLI_USAGE, "--mode takes transparent, versioned or staged, not '%s'",
@@ -368,14 +366,12 @@ enum cli_exit cli_key_promote(void)
         KEY_VERSION_OPTION(&command.version, "the version (default: the prepared one)"),
         {0},
     };
-    const struct cli_usage usage = {
+
+    cli_parse(
         options,
         "Applications that search by label then find this version. To go back, promote a previous "
         "version that is still active.\n" ROLE_TEXT,
-        "tls --token web",
-    };
-
-    cli_parse(&usage);
+        "tls --token web");
     return run(&command, promote);
 }
 

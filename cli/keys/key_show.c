@@ -250,15 +250,12 @@ enum cli_exit cli_key_show(void)
          .help = "select among secrets instead; no value is shown"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The owner, purpose and classification are those of the key's class in the policy. For a "
-        "key pair, the command shows the private key.\n"
-        "A client needs the token's user PIN. Operators, officers and auditors need none.",
-        "tls --token web",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The owner, purpose and classification are those of the key's class in the policy. "
+              "For a key pair, the command shows the private key.\n"
+              "A client needs the token's user PIN. Operators, officers and auditors need none.",
+              "tls --token web");
 
     struct login *login = login_connect();
     const Kmw__KeyInfo *key = key_require_one(login, &selector);

@@ -309,11 +309,10 @@ enum cli_exit cli_key_suspend(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {STATE_OPTIONS, PROCESS_OPTION, {0}};
-    const struct cli_usage usage = {options,
-                                    "Undo this with `keymoot key resume`.\n" STATE_TEXT
-                                    "The command requires an operator or officer certificate.",
-                                    "tls --token web"};
-    cli_parse(&usage);
+    cli_parse(options,
+              "Undo this with `keymoot key resume`.\n" STATE_TEXT
+              "The command requires an operator or officer certificate.",
+              "tls --token web");
     return run(&opt, KMW__KEY_STATE__KEY_SUSPENDED);
 }
 
@@ -321,9 +320,7 @@ enum cli_exit cli_key_resume(void)
 {
     struct options opt = {0};
     const struct km_option options[] = {STATE_OPTIONS, {0}};
-    const struct cli_usage usage = {options, "A revoked key cannot be resumed. " ROLE_TEXT,
-                                    "tls --token web"};
-    cli_parse(&usage);
+    cli_parse(options, "A revoked key cannot be resumed. " ROLE_TEXT, "tls --token web");
     return run(&opt, KMW__KEY_STATE__KEY_ACTIVE);
 }
 
@@ -338,16 +335,14 @@ enum cli_exit cli_key_revoke(void)
          .help = "mark the key as deactivated instead of compromised"},
         {0},
     };
-    const struct cli_usage usage = {
+
+    cli_parse(
         options,
         "This cannot be undone.\n" STATE_TEXT
         "With --version, --deactivated and --process, the command retires an old version of a key, "
         "and refuses the current one. A client may do that with the token's user PIN. Everything "
         "else requires an officer certificate.",
-        "tls --token web",
-    };
-
-    cli_parse(&usage);
+        "tls --token web");
 
     bool is_retirement = is_deactivated && opt.may_process && opt.version > 0;
     if (is_retirement && !opt.selector.fingerprint && !opt.secret)

@@ -207,15 +207,12 @@ enum cli_exit cli_key_uri(void)
         KEY_OUT_OPTION(&opt.out),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Applications such as nginx and PostgreSQL accept only key files; give them the output of "
-        "--pem. Neither form contains the key or the PIN.\n"
-        "The command checks that the key exists. For that, a client needs the user PIN, which it "
-        "can also read from the file of --pin-source.",
-        "tls --token web --pin-source /etc/keymoot/web.pin --pem --out tls.pem",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Applications such as nginx and PostgreSQL accept only key files; give them the "
+              "output of --pem. Neither form contains the key or the PIN.\n"
+              "The command checks that the key exists. For that, a client needs the user PIN, "
+              "which it can also read from the file of --pin-source.",
+              "tls --token web --pin-source /etc/keymoot/web.pin --pem --out tls.pem");
     return run(&opt);
 }

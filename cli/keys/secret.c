@@ -173,13 +173,11 @@ enum cli_exit cli_secret_get(void)
          .help = "write this file, with mode 0600 and the same owner (default: standard output)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires a client certificate and the action `export`. Each read is audited.",
-        "db/password --token web --pin-file web.pin",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command requires a client certificate and the action `export`. Each read is "
+              "audited.",
+              "db/password --token web --pin-file web.pin");
 
     return get(login_connect(), &wanted);
 }
@@ -259,14 +257,12 @@ enum cli_exit cli_secret_list(void)
         KEY_LIST_JSON_LINES_OPTION(&is_json_lines),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "With --long or --json-lines, the columns are those of `keymoot key list`, and the list "
-        "covers all visible tokens unless there is a --token or a client's default token.",
-        "db/ --token web",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "With --long or --json-lines, the columns are those of `keymoot key list`, and the "
+              "list covers all visible tokens unless there is a --token or a client's default "
+              "token.",
+              "db/ --token web");
     if (is_long || is_json_lines)
         return key_list_print_secrets(prefix, is_json_lines);
 
@@ -345,10 +341,9 @@ enum cli_exit cli_secret_history(void)
          .help = "first undelete this version, as a client or an officer"},
         {0},
     };
-    const struct cli_usage usage = {options, NULL, "db/password --token web"};
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    cli_parse(&usage);
+    cli_parse(options, NULL /* text */, "db/password --token web");
 
     struct login *login = login_connect();
     if (deleted_version != 0)
@@ -417,14 +412,11 @@ enum cli_exit cli_secret_destroy(void)
          .help = "undo a destruction during its waiting period"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "If the secret's class has a waiting period, the versions are disabled now and erased when "
-        "it ends. The command requires a client or officer certificate.",
-        "db/password --token web --version 1",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "If the secret's class has a waiting period, the versions are disabled now and "
+              "erased when it ends. The command requires a client or officer certificate.",
+              "db/password --token web --version 1");
     if (wanted.cancels && cli_options.confirm.dry_run)
         return KM_LOG_FAILURE(CLI_USAGE, "--cancel cannot be combined with --dry-run");
 

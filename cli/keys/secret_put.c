@@ -137,17 +137,14 @@ enum cli_exit cli_secret_put(void)
         EXPECTATION_OPTION(&put.expected_version),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "A file or standard input is stored exactly, including a final newline. Older versions "
-        "remain readable. The command requires a client certificate or, with --generate, an "
-        "officer certificate.",
-        "db/password --token web --generate alphanumeric",
-    };
     Kmw__SecretFormat format = KMW__SECRET_FORMAT__INIT;
     KM_CLEANUP(km_secret_free) struct km_secret value = KM_SECRET_EMPTY;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "A file or standard input is stored exactly, including a final newline. Older "
+              "versions remain readable. The command requires a client certificate or, with "
+              "--generate, an officer certificate.",
+              "db/password --token web --generate alphanumeric");
     KM_TRY(read_format(&put, &format));
 
     struct login *login = login_connect();
@@ -172,14 +169,11 @@ enum cli_exit cli_secret_rotate(void)
         EXPECTATION_OPTION(&put.expected_version),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The new version has the format and length of the newest one, which must have been made "
-        "with `keymoot secret put --generate`. Older versions remain readable.",
-        "db/password --token web",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The new version has the format and length of the newest one, which must have been "
+              "made with `keymoot secret put --generate`. Older versions remain readable.",
+              "db/password --token web");
 
     return store(login_connect(), &put, (struct secret_update){.rotates = true});
 }

@@ -91,15 +91,12 @@ enum cli_exit cli_token_create(void)
         PIN_GENERATE_OPTION(&opt.generates),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires an officer certificate. The policy decides what the owner and others "
-        "may do in the token. Applications need only the user PIN. The SO PIN can erase the token; "
-        "`keymoot token reset-pin --so` sets one later.",
-        "web --owner client/web-1 --generate --pin-file web.pin",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command requires an officer certificate. The policy decides what the owner and "
+              "others may do in the token. Applications need only the user PIN. The SO PIN can "
+              "erase the token; `keymoot token reset-pin --so` sets one later.",
+              "web --owner client/web-1 --generate --pin-file web.pin");
 
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__TokenInfo *token = NULL;
@@ -129,14 +126,12 @@ enum cli_exit cli_token_set(void)
          .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires an officer certificate. A strict token does not rely on "
-        "clocks, but each use takes a round trip, and its keys are unusable during an election.",
-        "web --consistency strict",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command requires an officer certificate. A strict token does not rely on "
+              "clocks, but each use takes a round trip, and its keys are unusable during an "
+              "election.",
+              "web --consistency strict");
 
     Kmw__TokenSet set = KMW__TOKEN_SET__INIT;
     set.is_strict = strcmp(consistency, "strict") == 0;
@@ -179,15 +174,12 @@ enum cli_exit cli_token_unlock(void)
         {"all", KM_OPT_FLAG, &is_for_all, NULL, .help = "unlock all identities"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires an officer certificate. It applies to the user PIN and the SO PIN. "
-        "The PINs do not change, so running applications stay logged in. `keymoot token list` "
-        "shows who is locked out.",
-        "web --identity client/web-1",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command requires an officer certificate. It applies to the user PIN and the SO "
+              "PIN. The PINs do not change, so running applications stay logged in. `keymoot token "
+              "list` shows who is locked out.",
+              "web --identity client/web-1");
 
     if (is_for_all && identity)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --identity or --all");
@@ -224,15 +216,12 @@ enum cli_exit cli_token_reset_pin(void)
         PIN_GENERATE_OPTION(&generates),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command requires an officer certificate, and returns once no server accepts the old "
-        "PIN or a login with it. It also clears the failed attempts at that PIN. If an application "
-        "is only locked out, use `keymoot token unlock`.",
-        "web --so --generate --pin-file web.new-so-pin",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command requires an officer certificate, and returns once no server accepts the "
+              "old PIN or a login with it. It also clears the failed attempts at that PIN. If an "
+              "application is only locked out, use `keymoot token unlock`.",
+              "web --so --generate --pin-file web.new-so-pin");
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), label);
     const char *name = is_so ? "SO PIN" : "user PIN";
@@ -305,16 +294,13 @@ enum cli_exit cli_token_delete(void)
          .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "This cannot be undone. The command requires an officer certificate, and returns once no "
-        "server uses the token's keys. Keys that were suspended or revoked stay so in a later "
-        "token with the same label.",
-        "web --dry-run",
-    };
     Kmw__TokenDelete body = KMW__TOKEN_DELETE__INIT;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "This cannot be undone. The command requires an officer certificate, and returns "
+              "once no server uses the token's keys. Keys that were suspended or revoked stay so "
+              "in a later token with the same label.",
+              "web --dry-run");
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
     print_contents(cli_options.token, token);

@@ -109,16 +109,13 @@ static void print_text(const Kmw__TokenListReply *list, struct cli_table *tokens
 
 enum cli_exit cli_token_list(void)
 {
-    const struct cli_usage usage = {
-        NULL /* options */,
-        "INSTANCE increases each time the token is initialized (C_InitToken). `keymoot token set` "
-        "changes CONSISTENCY. Administrators also see each token's owner, and the identities "
-        "that have entered wrong PINs or are locked out.",
-        "--config client.conf",
-    };
     Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
 
-    cli_parse(&usage);
+    cli_parse(NULL /* options */,
+              "INSTANCE increases each time the token is initialized (C_InitToken). `keymoot token "
+              "set` changes CONSISTENCY. Administrators also see each token's owner, and the "
+              "identities that have entered wrong PINs or are locked out.",
+              "--config client.conf");
     const Kmw__TokenListReply *list = cluster_call_or_exit(&body.base)->token_list;
 
     struct cli_table *tokens = cli_table_new("tokens", columns, cli_options.is_json);

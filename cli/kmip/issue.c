@@ -240,16 +240,13 @@ enum cli_exit cli_kmip_issue(void)
          .max = CA_DAYS},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Writes kmip.pem for a gateway, or ca.pem, client.crt, client.key and client.pem for a "
-        "client. It never replaces a file, and does not contact the cluster. A client has no "
-        "access until an officer admits it with `keymoot identity invite kmip/NAME`.",
-        "ceph --ca-dir kmip-ca",
-    };
     struct km_error error = {0};
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Writes kmip.pem for a gateway, or ca.pem, client.crt, client.key and client.pem for "
+              "a client. It never replaces a file, and does not contact the cluster. A client has "
+              "no access until an officer admits it with `keymoot identity invite kmip/NAME`.",
+              "ceph --ca-dir kmip-ca");
     if (!km_is_name(job.name))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid name '%s': expected " KM_NAME_SYNTAX, job.name);
     if (job.csr && job.hosts.n > 0)

@@ -23,17 +23,14 @@ enum cli_exit cli_pki_init(void)
          .help = "replace an existing CA; all certificates must then be reissued"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The CA is valid for ten years. Keep ca.key where neither servers nor applications can "
-        "read it.",
-        "prod --ca-dir pki",
-    };
     KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
     struct km_error error = {0};
     struct pki_paths paths;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The CA is valid for ten years. Keep ca.key where neither servers nor applications "
+              "can read it.",
+              "prod --ca-dir pki");
 
     if (!km_is_name(cluster))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid cluster name '%s': expected " KM_NAME_SYNTAX,

@@ -335,16 +335,13 @@ enum cli_exit cli_pki_install(void)
          .help = "for a new identity: any server of the cluster"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The command checks each certificate, and installs it with its intermediate CAs wherever "
-        "its key is in use. No process needs a restart. For a key from `keymoot pki request "
-        "ROLE/NAME`, it also writes the configuration DIR/NAME.conf. Repeat the command if it is "
-        "interrupted.",
-        "dora.crt --dir ~/keymoot --ca ca.crt --server a=192.0.2.1:7000",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The command checks each certificate, and installs it with its intermediate CAs "
+              "wherever its key is in use. No process needs a restart. For a key from `keymoot pki "
+              "request ROLE/NAME`, it also writes the configuration DIR/NAME.conf. Repeat the "
+              "command if it is interrupted.",
+              "dora.crt --dir ~/keymoot --ca ca.crt --server a=192.0.2.1:7000");
 
     km_result_merge(json_pack("{s:[], s:[]}", "installed", "configurations"));
     read_answers(&job);

@@ -214,17 +214,14 @@ enum cli_exit cli_pki_issue(void)
         {"force", KM_OPT_FLAG, &opt.is_forced, NULL, .help = "replace existing files"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Use the role server for keymootd and client for an application. An operator administers "
-        "the servers, an officer governs policy, identities, tokens and keys, an auditor only "
-        "reads, and a custodian holds a share of each backup's key.",
-        "client/web-1 --ca-dir pki --days 90",
-    };
     struct km_error error = {0};
     enum km_role role;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Use the role server for keymootd and client for an application. An operator "
+              "administers the servers, an officer governs policy, identities, tokens and keys, an "
+              "auditor only reads, and a custodian holds a share of each backup's key.",
+              "client/web-1 --ca-dir pki --days 90");
 
     const char *slash = strchr(who, '/');
     if (!slash)
@@ -334,14 +331,11 @@ enum cli_exit cli_pki_renew(void)
         {"days", KM_OPT_NUMBER, &days, "DAYS", .help = DAYS_HELP, .min = 1, .max = PKI_CA_DAYS},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The private key is not needed. Running servers and applications use the new certificate "
-        "once it is installed, even if they can no longer read their key file.",
-        "pki/web-1.crt --ca-dir pki",
-    };
     struct km_error error = {0};
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The private key is not needed. Running servers and applications use the new "
+              "certificate once it is installed, even if they can no longer read their key file.",
+              "pki/web-1.crt --ca-dir pki");
     return renew(path, dir, days, &error) == KM_OK ? CLI_OK : cli_fail(CLI_FAILED, &error);
 }

@@ -16,18 +16,15 @@ enum cli_exit cli_pki_master_key(void)
          .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The master key encrypts the keys that the servers store. Install the same file on all "
-        "servers and name it in server.conf: master_key = file:/path.\n"
-        "Anyone who has this file and a server's data can decrypt those keys. If every copy of "
-        "the file is lost, so are the keys.",
-        "--out /etc/keymoot/server/master.key",
-    };
     struct km_storage_key plain = {0};
     struct km_error error = {0};
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The master key encrypts the keys that the servers store. Install the same file on "
+              "all servers and name it in server.conf: master_key = file:/path.\n"
+              "Anyone who has this file and a server's data can decrypt those keys. If every copy "
+              "of the file is lost, so are the keys.",
+              "--out /etc/keymoot/server/master.key");
 
     /* There is no --force: replacing a master key in use would lose every key that it sealed. */
     if (km_master_key_write(out, NULL /* a new key */, &plain, KM_FILE_CREATE, &error) != KM_OK)

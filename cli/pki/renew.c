@@ -175,16 +175,13 @@ enum cli_exit cli_renew(void)
          .help = "use DIR/client.conf and DIR/admin/*.conf instead of --config"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "keymoot-renew.timer runs this command. It renews the certificate in the second half of "
-        "its lifetime, for the same key. It also updates history, [servers] and [revoked] in the "
-        "configuration. The files keep their owner and mode, and running applications need no "
-        "restart.",
-        "--config /etc/keymoot/client.conf",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "keymoot-renew.timer runs this command. It renews the certificate in the second half "
+              "of its lifetime, for the same key. It also updates history, [servers] and [revoked] "
+              "in the configuration. The files keep their owner and mode, and running applications "
+              "need no restart.",
+              "--config /etc/keymoot/client.conf");
     renewal.config = cli_options.config;
     if (dir && renewal.config)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --config or --dir");

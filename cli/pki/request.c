@@ -325,16 +325,13 @@ enum cli_exit cli_pki_request(void)
                  "(default: requests)"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "With ROLE/NAME, run it on that person's machine. It writes the private key DIR/NAME.key, "
-        "unless that exists, and the request DIR/NAME.csr.\n"
-        "Otherwise it writes a request for each key that is configured in DIR and, with --run, for "
-        "each server. `keymoot pki install` takes the CA's answers.",
-        "officer/dora --cluster prod --dir ~/keymoot",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "With ROLE/NAME, run it on that person's machine. It writes the private key "
+              "DIR/NAME.key, unless that exists, and the request DIR/NAME.csr.\n"
+              "Otherwise it writes a request for each key that is configured in DIR and, with "
+              "--run, for each server. `keymoot pki install` takes the CA's answers.",
+              "officer/dora --cluster prod --dir ~/keymoot");
 
     bool suits_new_identity = who && cluster && list.dir && !list.run && !out;
     if ((who || cluster) && !suits_new_identity)

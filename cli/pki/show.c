@@ -162,8 +162,7 @@ enum cli_exit cli_pki_show(void)
          .is_required = true},
         {0},
     };
-    const struct cli_usage usage = {options, NULL, "pki/web-1.crt"};
 
-    cli_parse(&usage);
+    cli_parse(options, NULL /* text */, "pki/web-1.crt");
     return show_file(path);
 }

@@ -247,17 +247,15 @@ enum cli_exit cli_cluster_create(void)
         SETUP_OPTIONS(&setup.options),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Run it as root on the first server. It creates the CA, the master key, server.conf, the "
-        "data directory, and configurations for an operator, an officer and an auditor in "
-        "DIR/admin. It then starts keymootd.service, or prints how to start the server. Repeat the "
-        "command if it is interrupted; it never replaces a CA, a master key or a server's data.",
-        "prod --server a --zone a --host 192.0.2.1",
-    };
     Kmw__Server server;
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Run it as root on the first server. It creates the CA, the master key, server.conf, "
+              "the data directory, and configurations for an operator, an officer and an auditor "
+              "in DIR/admin. It then starts keymootd.service, or prints how to start the server. "
+              "Repeat the command if it is interrupted; it never replaces a CA, a master key or a "
+              "server's data.",
+              "prod --server a --zone a --host 192.0.2.1");
 
     KM_TRY(member_options_read(&member, &server));
     if (!km_is_name(cluster))

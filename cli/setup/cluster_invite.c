@@ -304,16 +304,13 @@ enum cli_exit cli_cluster_invite(void)
         CLI_KEY_CONFIG_OPTION(&job.server_config),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Whoever has the invitation can become this server, once, with `keymoot cluster join`, and "
-        "so gets the master key. A new invitation withdraws the previous one for the same name. "
-        "The command requires an operator certificate, the CA's key and the master key. It also "
-        "lists the server in the administrators' configurations.",
-        "b --zone b --host 192.0.2.2",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Whoever has the invitation can become this server, once, with `keymoot cluster "
+              "join`, and so gets the master key. A new invitation withdraws the previous one for "
+              "the same name. The command requires an operator certificate, the CA's key and the "
+              "master key. It also lists the server in the administrators' configurations.",
+              "b --zone b --host 192.0.2.2");
 
     cli_options.config = cluster_find_config(cli_options.config);
 

@@ -299,17 +299,14 @@ enum cli_exit cli_cluster_join(void)
         SETUP_OPTIONS(&job.setup.options),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Run it as root on the new server. It writes the certificate, the master key, server.conf "
-        "and the data directory, and starts keymootd.service or prints how to start the server. "
-        "The server gets its vote once it is running and has caught up. Repeat the command if it "
-        "is interrupted. It waits for a server that you start yourself if it is repeated, or with "
-        "--timeout.",
-        "b.invitation",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Run it as root on the new server. It writes the certificate, the master key, "
+              "server.conf and the data directory, and starts keymootd.service or prints how to "
+              "start the server. The server gets its vote once it is running and has caught up. "
+              "Repeat the command if it is interrupted. It waits for a server that you start "
+              "yourself if it is repeated, or with --timeout.",
+              "b.invitation");
     job.awaits_start = job.setup.options.timeout_s != 0;
 
     KM_TRY(invitation_read(source, true /* is_for_server */, &job.invitation, &holder));

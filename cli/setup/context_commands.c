@@ -72,7 +72,7 @@ static enum cli_exit print_list(bool is_about_current)
 
 enum cli_exit cli_context_list(void)
 {
-    cli_parse(&(struct cli_usage){.example = "--json"});
+    cli_parse(NULL /* options */, NULL /* text */, "--json");
     return print_list(true /* is_about_current */);
 }
 
@@ -115,14 +115,11 @@ enum cli_exit cli_context_add(void)
         {"force", KM_OPT_FLAG, &is_forced, NULL, .help = "replace an existing context"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The context is stored in ~/.config/keymoot, and refers to the files without copying them. "
-        "Select it with --context, or with `keymoot context use`.",
-        "web --config client.conf --token web --pin-file web.pin",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The context is stored in ~/.config/keymoot, and refers to the files without copying "
+              "them. Select it with --context, or with `keymoot context use`.",
+              "web --config client.conf --token web --pin-file web.pin");
 
     /* The message leaves out the value, which may be the PIN itself. */
     if (context.pin_file && (!context.token || access(context.pin_file, R_OK) != 0))
@@ -147,14 +144,12 @@ enum cli_exit cli_context_use(void)
     KM_CLEANUP(context_fini) struct context context = {0};
     const char *name = NULL;
     const struct km_option options[] = {NAME_OPTION(&name), {0}};
-    const struct cli_usage usage = {
-        options,
-        "It applies to your commands without --context, --config and $KEYMOOT_CONF, in all shells. "
-        "The PKCS#11 module, `renew`, `agent` and the commands of systemd units ignore it.",
-        "prod-officer",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "It applies to your commands without --context, --config and $KEYMOOT_CONF, in all "
+              "shells. The PKCS#11 module, `renew`, `agent` and the commands of systemd units "
+              "ignore it.",
+              "prod-officer");
     if (context_read(name, &context, &error) != KM_OK || context_check(&context, &error) != KM_OK)
         return cli_fail(CLI_CONF, &error);
 
@@ -171,7 +166,7 @@ enum cli_exit cli_context_remove(void)
     const char *name = NULL;
     const struct km_option options[] = {NAME_OPTION(&name), {0}};
 
-    cli_parse(&(struct cli_usage){options, "The files that it names are kept.", "prod-officer"});
+    cli_parse(options, "The files that it names are kept.", "prod-officer");
 
     enum km_err err = context_remove(name, &error);
     if (err)

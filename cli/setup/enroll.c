@@ -461,15 +461,13 @@ enum cli_exit cli_enroll(void)
         CLI_TIMEOUT_OPTION("time to wait for a reply (default: 15)"),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Run it on the application's machine. It creates a private key, has the cluster certify "
-        "it, and writes client.key, client.crt, ca.crt, client.conf and any TOKEN.pin. With an "
-        "invitation, it adds a context for them. Repeat the command if it is interrupted.",
-        "web-1.invitation --zone a",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Run it on the application's machine. It creates a private key, has the cluster "
+              "certify it, and writes client.key, client.crt, ca.crt, client.conf and any "
+              "TOKEN.pin. With an invitation, it adds a context for them. Repeat the command if it "
+              "is interrupted.",
+              "web-1.invitation --zone a");
     if (job.zone && !km_is_name(job.zone))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid zone '%s': expected " KM_NAME_SYNTAX, job.zone);
 

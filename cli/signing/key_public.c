@@ -270,14 +270,11 @@ enum cli_exit cli_key_public(void)
         {"force", KM_OPT_FLAG, &files.is_forced, NULL, .help = "replace that file if it exists"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "A JWK set has all versions that may verify, including a prepared one, with their numbers "
-        "as kid. The command requires a client certificate and the user PIN.",
-        "releases --out releases.pub",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "A JWK set has all versions that may verify, including a prepared one, with their "
+              "numbers as kid. The command requires a client certificate and the user PIN.",
+              "releases --out releases.pub");
     for (size_t i = 0; i < KM_COUNT(formats); i++)
         if (strcmp(format, formats[i].name) == 0)
             return run(&command, &formats[i], &files);

@@ -190,15 +190,12 @@ enum cli_exit cli_sign(void)
         ENVELOPE_IO_OPTIONS(&command.files),
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "The signature has the form that `openssl dgst` or `openssl pkeyutl` verifies. A secret "
-        "key makes an HMAC or CMAC. Keys other than RSA and ECDSA need --prehash for more than 64 "
-        "MiB.",
-        "app.tar --key releases --out app.tar.sig",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "The signature has the form that `openssl dgst` or `openssl pkeyutl` verifies. A "
+              "secret key makes an HMAC or CMAC. Keys other than RSA and ECDSA need --prehash for "
+              "more than 64 MiB.",
+              "app.tar --key releases --out app.tar.sig");
     if (command.is_jwt)
         return run(&command, OUTPUT_CREDENTIAL, sign_jwt);
     if (command.valid_ms > 0)
@@ -338,14 +335,12 @@ enum cli_exit cli_verify(void)
         {"quiet", KM_OPT_FLAG, &command.files.is_quiet, NULL, .help = "do not show progress"},
         {0},
     };
-    const struct cli_usage usage = {
-        options,
-        "Give the same --hash, --pss and --prehash as for signing. Retired versions verify, but "
-        "suspended and compromised ones do not. The exit status is 1 for an invalid signature.",
-        "app.tar --key releases --signature app.tar.sig",
-    };
 
-    cli_parse(&usage);
+    cli_parse(options,
+              "Give the same --hash, --pss and --prehash as for signing. Retired versions verify, "
+              "but suspended and compromised ones do not. The exit status is 1 for an invalid "
+              "signature.",
+              "app.tar --key releases --signature app.tar.sig");
     if (command.is_jwt && command.signature_file.input)
         return KM_LOG_FAILURE(CLI_USAGE, "a JWT contains its signature; omit --signature");
 

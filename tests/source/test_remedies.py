@@ -35,7 +35,7 @@ UNIT = re.compile(
     r"(?:(?:systemctl|journalctl) ([a-z-]+) (?:--now )?|(?=keymoot[a-z-]*\.(?:service|timer)))"
     r"([a-z-]+(?:\.[a-z]+)?)"
 )
-HELP_TEXT = re.compile(r"struct cli_usage usage = \{.*?\};", re.DOTALL)
+HELP_TEXT = re.compile(rf'\bcli_parse\((?:{STRING}|[^";])*;')
 
 
 def messages(with_help):
