@@ -27,7 +27,7 @@ struct agent_cipher {
 /* Wipes and frees `bytes`, which is empty or from OPENSSL_malloc, and makes it empty. */
 void agent_bytes_free(ProtobufCBinaryData *bytes);
 
-/* Encrypts `plaintext` (PROTOCOL.md, "The agent's ciphertexts"). The result does not contain the
+/* Encrypts `plaintext` (docs/formats/ciphertexts.md). The result does not contain the
  * version, which the caller must record. */
 enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
                           ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;

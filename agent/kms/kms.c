@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Kubernetes' KMS calls. The API server stores a key id with each ciphertext, and replaces its seed
- * when Status reports another id. PROTOCOL.md, "The agent's ciphertexts", has the formats. No
+ * when Status reports another id. docs/formats/ciphertexts.md has the formats. No
  * state, so the agents of all API servers agree; any thread.
  */
 #include "agent/kms/kms.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The format of encrypted files: a header with the wrapped data key, followed by the data as a
- * signed libsodium secretstream. See PROTOCOL.md, "Encrypted files". Nothing here uses the cluster.
+ * signed libsodium secretstream. See docs/formats/ciphertexts.md. Nothing here uses the cluster.
  * The reasons of errors do not name the file, so the caller adds its name. Call sodium_init first.
  */
 #ifndef KM_CLI_ENVELOPE_FORMAT_H

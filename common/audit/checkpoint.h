@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A checkpoint is one line of JSON, in which a server signs the heads of all audit logs as it knows
- * them. PROTOCOL.md specifies the format. No state; any thread.
+ * them. docs/formats/audit.md specifies the format. No state; any thread.
  */
 #ifndef KM_COMMON_AUDIT_CHECKPOINT_H
 #define KM_COMMON_AUDIT_CHECKPOINT_H

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The backup file (see PROTOCOL.md), for keymoot and keymootd. Functions log their own errors
- * unless they take a struct km_error.
+ * The backup file (see docs/formats/backup.md), for keymoot and keymootd. Functions log their own
+ * errors unless they take a struct km_error.
  */
 #ifndef KM_COMMON_BACKUP_FILE_H
 #define KM_COMMON_BACKUP_FILE_H

@@ -122,8 +122,8 @@ enum km_err km_client_probe(struct km_client *client, Kmw__Request *request, Kmw
                             struct km_identity *ret_server, struct km_error *error) KM_CHECKED;
 
 /* True for requests that generate a key or check a private key. km_client_call sends them to one
- * server at a time, and waits beyond its deadlines while that server reports progress (PROTOCOL.md,
- * "Slow requests"). */
+ * server at a time, and waits beyond its deadlines while that server reports progress
+ * (docs/formats/wire.md, "Slow requests"). */
 bool km_request_may_be_slow(const Kmw__Request *request);
 
 /* Fetches revocations from a majority of the configured servers, and from at least two, unless

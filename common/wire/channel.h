@@ -4,7 +4,8 @@
  * converts between plaintext and frames, so clients, listeners and peers share this code. One
  * thread at a time uses a channel.
  *
- * A frame is the body of one nng message: a kind byte followed by TLS records (see PROTOCOL.md).
+ * A frame is the body of one nng message: a kind byte followed by TLS records
+ * (docs/formats/wire.md).
  *
  *   KM_FRAME_HANDSHAKE  the handshake; a client's first frame starts with "KMT" and the version
  *   KM_FRAME_DATA       a whole protobuf message, or its last part

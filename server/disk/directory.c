@@ -2,7 +2,7 @@
  *
  * Locks the data directory, and reads and writes its identity file. The file is text, so that an
  * operator can see which server owns the directory. Its last line is a checksum of the others.
- * PROTOCOL.md describes the format. Runs on the thread that starts the server.
+ * docs/formats/storage.md describes the format. Runs on the thread that starts the server.
  */
 #include "server/disk/directory.h"
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Implements struct km_disk with one SQLite database (raft.db) and a watermark file, in a
- * directory of their own. PROTOCOL.md describes the formats.
+ * directory of their own. docs/formats/storage.md describes the formats.
  *
  * If a write fails, the process logs the file and the error and calls _exit(KM_DISK_EXIT). Only
  * durable data has been acknowledged, so a restart can continue from what is on disk.

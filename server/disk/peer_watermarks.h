@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The file "claims", which stores the last known watermark of each other server (struct
- * km_peer_watermark). PROTOCOL.md describes the format.
+ * km_peer_watermark). docs/formats/storage.md describes the format.
  *
  * Thread: the storage thread.
  */

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The tables of raft.db, with a checksum in every row. PROTOCOL.md describes them. There is one
- * connection, in WAL mode with synchronous=FULL, so a commit is durable when it returns.
+ * The tables of raft.db, with a checksum in every row. docs/formats/storage.md describes them.
+ * There is one connection, in WAL mode with synchronous=FULL, so a commit is durable when it
+ * returns.
  *
  * Unless noted otherwise, functions fail with KM_ERR_IO (SQLite or the file system failed) or
  * KM_ERR_CORRUPT (damaged data), and leave the reason in `sql->error`. Only one thread may use a

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Reads and writes the watermark file. It has two slots, each smaller than a sector and in its
- * own page. They are written alternately, so one always survives a torn write. PROTOCOL.md
- * describes the format. After startup, only the storage thread uses it.
+ * own page. They are written alternately, so one always survives a torn write.
+ * docs/formats/storage.md describes the format. After startup, only the storage thread uses it.
  */
 #include "server/disk/watermark.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The hello that servers exchange before any other message (PROTOCOL.md, "Between servers").
+ * The hello that servers exchange before any other message (docs/formats/wire.md).
  *
  * Each data directory has a member key, to which the cluster binds the server's id. The member key
  * signs the hello together with the TLS channel binding, so a hello cannot be changed or replayed.

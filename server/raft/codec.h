@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Encodes and decodes libraft's messages. The sender's id and address are not encoded: they come
- * from the authenticated connection. PROTOCOL.md describes the format.
+ * from the authenticated connection. docs/formats/wire.md describes the format.
  *
  * All functions are stateless and may be called on any thread.
  */

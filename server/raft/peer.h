@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The format of messages between servers. Each has a fixed header, which carries ordering and
- * lease information, and a body, which is a Raft message or a control message. PROTOCOL.md
+ * lease information, and a body, which is a Raft message or a control message. docs/formats/wire.md
  * describes the layout.
  *
  * These functions use only the caller's state and may be called on any thread.

@@ -60,7 +60,7 @@ void km_member_keys_get_tls(struct km_replica *replica, uint64_t id, uint8_t ret
 
 /* --- every server --- */
 
-/* Publishes the history id and origin, which peers compare with their own (PROTOCOL.md). */
+/* Publishes the history id and origin, for peers to compare (docs/formats/wire.md). */
 static void publish_history(struct km_replica *replica, const Kml__ClusterState *cluster)
 {
     struct km_link_history history = {0}; /* zeros: not known yet, so any peer matches */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Transfers an encoded InstallSnapshot in chunks, with a bounded window of unacknowledged data,
- * so that a large snapshot delays neither the event loops nor the heartbeats. PROTOCOL.md
+ * so that a large snapshot delays neither the event loops nor the heartbeats. docs/formats/wire.md
  * describes the messages.
  *
  * Thread: the event loop.

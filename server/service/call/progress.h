@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Requests that may take minutes (PROTOCOL.md, "Slow requests"). The client polls with Progress
- * requests. Their replies tell it that the server is alive, and their arrival tells the server that
- * the result is still wanted. Functions that take a call run on that call's thread.
+ * Requests that may take minutes (docs/formats/wire.md, "Slow requests"). The client polls with
+ * Progress requests. Their replies tell it that the server is alive, and their arrival tells the
+ * server that the result is still wanted. Functions that take a call run on that call's thread.
  */
 #ifndef KM_SERVICE_CALL_PROGRESS_H
 #define KM_SERVICE_CALL_PROGRESS_H

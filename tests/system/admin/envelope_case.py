@@ -8,7 +8,7 @@ import subprocess
 from fixture import BUILD, USER_PIN, ClusterTest, ck, made, reference
 from fixture.environment import TIMEOUT_S
 
-# See "Encrypted files" in PROTOCOL.md.
+# See "Encrypted files" in docs/formats/ciphertexts.md.
 HEADER_LEN = 256
 CHUNK_LEN = 65536
 SIGNATURE_LEN = 64

@@ -51,7 +51,7 @@ def issue_expired_operator(pki):
 
 
 def sign_again(backup, certificate, key, **fields):
-    """Returns a copy of the backup with another signer and other header fields (PROTOCOL.md)."""
+    """Returns a copy of the backup with another signer and header (docs/formats/backup.md)."""
     data = backup.path.read_bytes()
     (header_len,) = struct.unpack_from("<I", data, 8)
     (signature_len,) = struct.unpack("<I", data[-4:])

@@ -527,8 +527,8 @@ class Rotation(MasterKeyTest):
         report = json.loads(load.communicate(timeout=TIMEOUT_S)[0])
         self.assertEqual((load.returncode, report["errors"]), (0, 0), progress.read_text())
 
-        # A wrong PIN that is retried across the switch counts twice (PROTOCOL.md), and the checker
-        # knows no switches, so leave the PINs out.
+        # A wrong PIN that is retried across the switch counts twice (docs/formats/wire.md), and
+        # the checker knows no switches, so leave the PINs out.
         for path in directory.glob("history.*"):
             path.write_text(re.sub(r"(?m)^pin-.*\n", "", path.read_text()))
 

@@ -48,7 +48,7 @@ def framed(message):
 
 
 def bound_data(ciphertext):
-    """The associated data of a ciphertext's data key, as in PROTOCOL.md."""
+    """The associated data of a ciphertext's data key, as in docs/formats/ciphertexts.md."""
     return ciphertext[:22] + hashlib.sha256(ciphertext[87:]).digest() + hashlib.sha256().digest()
 
 

@@ -31,12 +31,12 @@ UNBOUND = (
 
 
 def bound_data(header, text, associated_data=b""):
-    """The associated data of a data key, as in PROTOCOL.md."""
+    """The associated data of a data key, as in docs/formats/ciphertexts.md."""
     return header + hashlib.sha256(text).digest() + hashlib.sha256(associated_data).digest()
 
 
 def as_documented(iv):
-    """Encrypts TEXT as PROTOCOL.md says. The key and its series are zeros."""
+    """Encrypts TEXT as docs/formats/ciphertexts.md says. The key and its series are zeros."""
     header, data_key = b"KMTRN2" + bytes(16), b"k" * 32
     text = AESGCM(data_key).encrypt(bytes(12), base64.b64decode(TEXT), None)
     wrapped = AESGCM(bytes(32)).encrypt(iv, data_key, bound_data(header, text))
