@@ -382,16 +382,12 @@ server_only_sources = \
 	server/service/state/alert_queue.h \
 	server/service/state/health.c \
 	server/service/state/health.h \
-	server/service/state/keyset_status.c \
-	server/service/state/keyset_status.h \
 	server/service/state/master_keys.c \
 	server/service/state/master_keys.h \
 	server/service/state/peer_hsm_check.c \
 	server/service/state/peer_hsm_check.h \
 	server/service/state/policy_cache.c \
 	server/service/state/policy_cache.h \
-	server/service/state/recent_reads.c \
-	server/service/state/recent_reads.h \
 	server/service/state/state.c \
 	server/service/state/state.h \
 	server/service/state/state_private.h \

@@ -144,7 +144,7 @@ unsigned km_job_commit_alerts(void *arg)
 {
     struct km_alert_commit *state = arg;
     const struct km_job_env *env = state->env;
-    struct km_alert_queue *queue = km_service_alert_queue(env->service);
+    struct km_alert_queue *queue = env->service->alert_queue;
 
     size_t n = km_alert_queue_peek(queue, state->reports, KM_ALERT_REPORTS_MAX);
     if (n == 0)

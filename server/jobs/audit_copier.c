@@ -18,6 +18,7 @@
 #include "common/wire/message.h"
 #include "server/audit/copy.h"
 #include "server/service/state/policy_cache.h"
+#include "server/service/state/state_private.h"
 
 #include <inttypes.h>
 #include <stdlib.h>
@@ -33,10 +34,8 @@ enum result { RESULT_FAILED, RESULT_BEHIND, RESULT_CURRENT };
 
 struct round {
     const struct km_job_env *env;
-    uint64_t head;    /* the last record of this server to copy */
-    uint64_t applied; /* the index in the replicated log */
-    struct km_member members[KM_REPLICA_MEMBERS_MAX];
-    size_t n_members;
+    uint64_t head; /* the last record of this server to copy */
+    struct km_members members;
     char lines[KM_AUDIT_PAGE_MAX];
 
     /* The turn of one holder: */
@@ -46,14 +45,6 @@ struct round {
     int64_t end_ms;
     struct km_error error;
 };
-
-static const struct km_member *find_member(const struct round *round, uint64_t id)
-{
-    for (size_t i = 0; i < round->n_members; i++)
-        if (round->members[i].id == id)
-            return &round->members[i];
-    return NULL;
-}
 
 /* --- one holder --- */
 
@@ -191,7 +182,7 @@ static enum result copy_logs(struct round *round)
 
     /* Otherwise a former member's records would be lost when its holders are replaced too. */
     for (size_t i = 0; i < n && result == RESULT_CURRENT; i++)
-        if (!find_member(round, servers[i]))
+        if (!km_members_find(&round->members, servers[i]))
             result = copy_log(round, servers[i], km_audit_copy_head(audit, servers[i]).sequence);
 
     return result;
@@ -205,7 +196,7 @@ static struct km_copy_holder *holder_of(struct km_audit_copier *copier, const st
 
     for (size_t i = 0; i < KM_REPLICA_MEMBERS_MAX; i++) {
         struct km_copy_holder *holder = &copier->holders[i];
-        const struct km_member *owner = find_member(round, holder->id);
+        const struct km_member *owner = km_members_find(&round->members, holder->id);
 
         if (!owner || strcmp(owner->address, holder->address) != 0) {
             km_client_free(holder->client);
@@ -219,7 +210,7 @@ static struct km_copy_holder *holder_of(struct km_audit_copier *copier, const st
     if (!unused)
         return NULL;
 
-    unused->client = km_peer_client_new(km_service_peer_checker(copier->env->service), member);
+    unused->client = km_peer_client_new(copier->env->service->peer_checker, member);
     if (!unused->client)
         return NULL;
 
@@ -251,7 +242,7 @@ static enum result copy_to(struct km_audit_copier *copier, struct round *round,
     if (!holder)
         return RESULT_FAILED;
 
-    if (holder->head == round->head && holder->applied == round->applied &&
+    if (holder->head == round->head && holder->applied == round->members.status.applied &&
         km_now_ms() < holder->recheck_ms)
         return RESULT_CURRENT;
 
@@ -262,7 +253,7 @@ static enum result copy_to(struct km_audit_copier *copier, struct round *round,
     log_result(holder, round, result);
 
     holder->head = round->head;
-    holder->applied = round->applied;
+    holder->applied = round->members.status.applied;
     holder->recheck_ms = result == RESULT_CURRENT ? km_now_ms() + RECHECK_MS : 0;
     return result;
 }
@@ -287,18 +278,19 @@ static int by_preference(const void *left, const void *right, void *arg)
 static bool copy_to_holders(struct km_audit_copier *copier, struct round *round,
                             struct km_member self)
 {
+    size_t n_members = round->members.status.n_members;
     size_t n_asked = 0;
     bool has_copy = false;
     bool is_current = true;
 
-    qsort_r(round->members, round->n_members, sizeof(self), by_preference, &self);
+    qsort_r(round->members.list, n_members, sizeof(self), by_preference, &self);
 
     /* Further members stand in only while both holders fail. */
-    for (size_t i = 0; i < round->n_members && (n_asked < HOLDERS || !has_copy); i++) {
-        if (round->members[i].id == self.id)
+    for (size_t i = 0; i < n_members && (n_asked < HOLDERS || !has_copy); i++) {
+        if (round->members.list[i].id == self.id)
             continue;
 
-        enum result result = copy_to(copier, round, &round->members[i]);
+        enum result result = copy_to(copier, round, &round->members.list[i]);
         n_asked++;
         has_copy |= result != RESULT_FAILED;
         is_current &= result != RESULT_BEHIND;
@@ -310,20 +302,18 @@ static bool copy_to_holders(struct km_audit_copier *copier, struct round *round,
 bool km_audit_copier_run(struct km_audit_copier *copier, uint64_t head)
 {
     const struct km_job_env *env = copier->env;
-    struct km_replica_status status;
 
     KM_CLEANUP(km_freep)
-    struct round *round = km_service_peer_checker(env->service) ? malloc(sizeof(*round)) : NULL;
+    struct round *round = env->service->peer_checker ? malloc(sizeof(*round)) : NULL;
     if (!round)
         return true;
 
-    km_replica_status(env->replica, &status, round->members, KM_REPLICA_MEMBERS_MAX);
-    round->n_members = status.n_members;
+    km_replica_status(env->replica, &round->members.status, round->members.list,
+                      KM_REPLICA_MEMBERS_MAX);
     round->env = env;
     round->head = head;
-    round->applied = status.applied;
 
-    const struct km_member *self = find_member(round, env->server_id);
+    const struct km_member *self = km_members_find(&round->members, env->server_id);
     return !self || copy_to_holders(copier, round, *self);
 }
 

@@ -184,7 +184,7 @@ unsigned km_job_check_restart(void *arg)
     enum km_err err = env->check_restart(&state->is_stopping, &problem);
 
     /* That check does not read the data, so it cannot tell whether the key is the right one. */
-    struct km_master_keys *keys = km_service_master_keys(env->service);
+    struct km_master_keys *keys = env->service->master_keys;
     km_master_keys_read_files(keys, NULL);
     if (!err && km_master_keys_is_only_in_memory(keys))
         err = km_fail(&problem, KM_ERR_CONF, KM_MASTER_KEY_ONLY_IN_MEMORY);

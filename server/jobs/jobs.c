@@ -9,7 +9,6 @@
 #include "server/backend/router.h"
 #include "server/jobs/jobs_private.h"
 #include "server/jobs/scheduler.h"
-#include "server/service/state/keyset_status.h"
 
 #include <stdlib.h>
 
@@ -85,6 +84,15 @@ static void on_keyset_refresh(void *scheduler)
     km_scheduler_wake(scheduler, JOB_KEYSETS);
 }
 
+/* Lets requests wake the key set job through `scheduler`, or no longer if that is NULL. */
+static void connect_keyset_job(struct km_service *service, struct km_scheduler *scheduler)
+{
+    pthread_mutex_lock(&service->lock);
+    service->wake_keyset_job = scheduler ? on_keyset_refresh : NULL;
+    service->wake_keyset_job_arg = scheduler;
+    pthread_mutex_unlock(&service->lock);
+}
+
 enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
 {
     bool has_hsm = km_router_hsm(env->backend) != NULL;
@@ -107,8 +115,7 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     KM_TRY(start_scheduler(jobs, has_hsm));
     km_store_watch_removed(env->store, on_objects_removed, jobs->scheduler);
     if (has_hsm)
-        km_keyset_status_watch(km_service_keyset_status(env->service), on_keyset_refresh,
-                               jobs->scheduler);
+        connect_keyset_job(env->service, jobs->scheduler);
 
     *ret = KM_TAKE(jobs);
     return KM_OK;
@@ -126,7 +133,7 @@ void km_jobs_stop(struct km_jobs *jobs)
         return;
 
     km_store_watch_removed(jobs->env.store, NULL, NULL);
-    km_keyset_status_watch(km_service_keyset_status(jobs->env.service), NULL, NULL);
+    connect_keyset_job(jobs->env.service, NULL);
 
     jobs->housekeeping.is_stopping = true;
     jobs->keys.is_stopping = true;

@@ -9,7 +9,7 @@
 #include "server/jobs/audit_copier.h"
 #include "server/service/call/statistics.h"
 #include "server/service/state/alert_queue.h"
-#include "server/service/state/keyset_status.h"
+#include "server/service/state/state_private.h"
 #include "server/store/store_alerts.h"
 
 /* --- housekeeping.c --- */

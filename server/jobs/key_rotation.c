@@ -209,7 +209,7 @@ static void visit_object(struct round *round, const struct km_object *object)
 
 static void report_counts(const struct km_key_rotation *job)
 {
-    km_statistics_set_noncompliance(km_service_statistics(job->env->service), job->counts);
+    km_statistics_set_noncompliance(job->env->service->statistics, job->counts);
 }
 
 static bool has_budget(const struct round *round)

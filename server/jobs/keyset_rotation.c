@@ -28,7 +28,11 @@
 
 static void publish(struct km_keyset_rotation *rotation)
 {
-    km_keyset_status_publish(km_service_keyset_status(rotation->env->service), &rotation->report);
+    struct km_service *service = rotation->env->service;
+
+    pthread_mutex_lock(&service->lock);
+    service->keyset_report = rotation->report;
+    pthread_mutex_unlock(&service->lock);
 }
 
 /* True if enough other HSMs can use the rewrapped record, by the same rule as for a new key. */
@@ -49,8 +53,8 @@ static bool works_on_peers(struct km_keyset_rotation *rotation, const Kml__Objec
     if (km_message_pack(&object->base, &packed) != KM_OK)
         return false;
 
-    km_peer_check_key(km_service_peer_checker(env->service), &packed, env->min_hsms - 1,
-                      PEER_CHECK_MS, &check);
+    km_peer_check_key(env->service->peer_checker, &packed, env->min_hsms - 1, PEER_CHECK_MS,
+                      &check);
     free(packed.data);
     *error = check.error;
     return check.able + 1 /* this HSM */ >= env->min_hsms || check.unable == 0;
@@ -299,8 +303,7 @@ unsigned km_job_rotate_keysets(void *arg)
         set_problem(rotation, status.reason, true /* is_refused */);
 
     KM_CLEANUP(km_freep)
-    struct km_peer_hsms *peers =
-        km_peer_check_keysets(km_service_peer_checker(rotation->env->service));
+    struct km_peer_hsms *peers = km_peer_check_keysets(rotation->env->service->peer_checker);
     if (!peers)
         return PERIOD_MS;
 

@@ -30,8 +30,6 @@
 #define PROPOSAL_MS 2000
 #define CHECK_TEXT_SIZE KM_HEX_SIZE(KM_MASTER_CHECK_LEN)
 
-enum { CURRENT_FILE, NEXT_FILE }; /* master_key and next_master_key in server.conf */
-
 static bool propose(const struct km_job_env *env, Kml__Command *command)
 {
     KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
@@ -44,13 +42,11 @@ static bool propose(const struct km_job_env *env, Kml__Command *command)
 
 static unsigned majority(struct km_replica *replica)
 {
-    struct km_member members[KM_REPLICA_MEMBERS_MAX];
-    struct km_replica_status status;
-    unsigned n_voters = 0;
+    struct km_members members;
 
-    km_replica_status(replica, &status, members, KM_REPLICA_MEMBERS_MAX);
-    for (size_t i = 0; i < status.n_members; i++)
-        n_voters += members[i].role == RAFT_VOTER;
+    km_replica_status(replica, &members.status, members.list, KM_REPLICA_MEMBERS_MAX);
+
+    unsigned n_voters = km_members_voters(&members);
     return n_voters > 0 ? n_voters / 2 + 1 : 0;
 }
 
@@ -60,7 +56,7 @@ static void report_initial_key(const struct km_job_env *env, const Kml__MasterKe
     Kml__Command command = km_command_of(&body.base);
     uint8_t check[KM_MASTER_CHECK_LEN];
 
-    if (!km_master_keys_own_check(km_service_master_keys(env->service), check) ||
+    if (!km_master_keys_own_check(env->service->master_keys, check) ||
         km_master_check_is(km_master_key_report_of(state, env->server_id)->check, check))
         return;
 
@@ -95,14 +91,14 @@ static void log_fault(const struct km_job_env *env, struct km_master_key_rotatio
         return;
     }
 
-    km_master_keys_own_check(km_service_master_keys(env->service), check);
+    km_master_keys_own_check(env->service->master_keys, check);
     km_log(KM_LOG_ERROR, "not serving: %s (check value here: %s; see `keymoot master-key status`)",
            fault->reason, km_hex_encode(check, sizeof(check), text, sizeof(text)));
 }
 
 static void log_missing_file(const struct km_job_env *env, struct km_master_key_rotation *rotation)
 {
-    bool is_only_in_memory = km_master_keys_is_only_in_memory(km_service_master_keys(env->service));
+    bool is_only_in_memory = km_master_keys_is_only_in_memory(env->service->master_keys);
 
     if (is_only_in_memory && !rotation->was_only_in_memory)
         km_log(KM_LOG_ERROR, KM_MASTER_KEY_ONLY_IN_MEMORY);
@@ -115,10 +111,10 @@ static void log_replaced_key(const struct km_job_env *env, struct km_master_key_
 {
     struct km_key_file files[KM_KEY_FILES];
 
-    km_master_keys_files(km_service_master_keys(env->service), files);
+    km_master_keys_files(env->service->master_keys, files);
 
-    ProtobufCBinaryData next = km_bytes(files[NEXT_FILE].check, KM_MASTER_CHECK_LEN);
-    bool is_replaced = files[NEXT_FILE].has_key && km_master_key_find_old(state, next);
+    ProtobufCBinaryData next = km_bytes(files[KM_KEY_FILE_NEXT].check, KM_MASTER_CHECK_LEN);
+    bool is_replaced = files[KM_KEY_FILE_NEXT].has_key && km_master_key_find_old(state, next);
     if (is_replaced && !rotation->had_replaced_key)
         km_log(KM_LOG_WARN, "next_master_key holds a replaced master key, with which an intruder "
                             "could obtain the current one; move that file off this server");
@@ -129,8 +125,9 @@ static bool has_unreadable_file(const struct km_job_env *env)
 {
     struct km_key_file files[KM_KEY_FILES];
 
-    km_master_keys_files(km_service_master_keys(env->service), files);
-    return files[CURRENT_FILE].error.reason[0] != '\0' || files[NEXT_FILE].error.reason[0] != '\0';
+    km_master_keys_files(env->service->master_keys, files);
+    return files[KM_KEY_FILE_CURRENT].error.reason[0] != '\0' ||
+           files[KM_KEY_FILE_NEXT].error.reason[0] != '\0';
 }
 
 /* --- resealing --- */
@@ -294,9 +291,9 @@ static unsigned run_with_lease(const struct km_job_env *env,
     const Kml__MasterKeyState *state = km_cluster_master_key(cluster);
     struct km_error fault = {0};
 
-    km_master_keys_update(km_service_master_keys(env->service), &fault);
+    km_master_keys_update(env->service->master_keys, &fault);
 
-    km_master_keys_promote(km_service_master_keys(env->service), state->check);
+    km_master_keys_promote(env->service->master_keys, state->check);
     log_missing_file(env, rotation);
     log_replaced_key(env, rotation, state);
     if (state->check.len > 0 || initial_keys_differ(state))
@@ -320,14 +317,14 @@ unsigned km_job_rotate_master_key(void *arg)
 {
     struct km_master_key_rotation *rotation = arg;
     const struct km_job_env *env = rotation->env;
-    bool lacks_key = !km_master_keys_update(km_service_master_keys(env->service), NULL);
+    bool lacks_key = !km_master_keys_update(env->service->master_keys, NULL);
 
     /* A file can become readable without changing, when the HSM or the key process is back. */
     bool is_read_due = rotation->next_read_ms == 0 || ((lacks_key || has_unreadable_file(env)) &&
                                                        km_now_ms() >= rotation->next_read_ms);
 
-    if (is_read_due || km_master_keys_have_files_changed(km_service_master_keys(env->service))) {
-        km_master_keys_read_files(km_service_master_keys(env->service), NULL);
+    if (is_read_due || km_master_keys_have_files_changed(env->service->master_keys)) {
+        km_master_keys_read_files(env->service->master_keys, NULL);
         rotation->next_read_ms = km_now_ms() + REREAD_MS;
     }
 

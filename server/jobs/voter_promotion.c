@@ -21,11 +21,6 @@
 #define ASSIGN_TIMEOUT_MS 2000
 #define LAG_MAX 1000 /* log entries that a standby may be behind when it is promoted */
 
-struct membership {
-    struct km_replica_status status;
-    struct km_member members[KM_REPLICA_MEMBERS_MAX];
-};
-
 /* Finds the member's entry, or reuses the oldest one. */
 static struct km_last_seen *last_seen(struct km_voter_promotion *state, uint64_t id,
                                       uint64_t now_ms)
@@ -45,14 +40,14 @@ static struct km_last_seen *last_seen(struct km_voter_promotion *state, uint64_t
 
 /* Updates state->seen. Returns a voter that has been down for `timeout_s`, or NULL. */
 static const struct km_member *find_failed_voter(struct km_voter_promotion *state,
-                                                 const struct membership *cluster,
+                                                 const struct km_members *cluster,
                                                  uint32_t timeout_s)
 {
     const struct km_member *failed = NULL;
     uint64_t now_ms = km_now_ms();
 
     for (size_t i = 0; i < cluster->status.n_members; i++) {
-        const struct km_member *member = &cluster->members[i];
+        const struct km_member *member = &cluster->list[i];
         struct km_last_seen *seen = last_seen(state, member->id, now_ms);
 
         if (member->is_up)
@@ -64,19 +59,10 @@ static const struct km_member *find_failed_voter(struct km_voter_promotion *stat
     return failed;
 }
 
-static size_t count_voters(const struct membership *cluster)
-{
-    size_t n = 0;
-
-    for (size_t i = 0; i < cluster->status.n_members; i++)
-        n += cluster->members[i].role == RAFT_VOTER;
-    return n;
-}
-
-static bool zone_has_live_voter(const struct membership *cluster, const char *zone)
+static bool zone_has_live_voter(const struct km_members *cluster, const char *zone)
 {
     for (size_t i = 0; i < cluster->status.n_members; i++) {
-        const struct km_member *member = &cluster->members[i];
+        const struct km_member *member = &cluster->list[i];
 
         if (member->role == RAFT_VOTER && member->is_up && strcmp(member->zone, zone) == 0)
             return true;
@@ -86,12 +72,12 @@ static bool zone_has_live_voter(const struct membership *cluster, const char *zo
 }
 
 /* Returns a standby that is up to date, preferably in a zone without a voter, or NULL. */
-static const struct km_member *find_candidate(const struct membership *cluster)
+static const struct km_member *find_candidate(const struct km_members *cluster)
 {
     const struct km_member *first = NULL;
 
     for (size_t i = 0; i < cluster->status.n_members; i++) {
-        const struct km_member *member = &cluster->members[i];
+        const struct km_member *member = &cluster->list[i];
 
         if (member->role != RAFT_STANDBY || !member->is_up ||
             member->applied + LAG_MAX < cluster->status.commit_index)
@@ -172,7 +158,7 @@ unsigned km_job_promote_voters(void *arg)
 {
     struct km_voter_promotion *state = arg;
     const struct km_job_env *env = state->env;
-    struct membership cluster;
+    struct km_members cluster;
     uint32_t timeout_s;
 
     if (!km_replica_is_leader(env->replica)) {
@@ -181,7 +167,7 @@ unsigned km_job_promote_voters(void *arg)
     }
 
     uint32_t n_wanted = km_store_auto_promote(env->store, &timeout_s);
-    km_replica_status(env->replica, &cluster.status, cluster.members, KM_REPLICA_MEMBERS_MAX);
+    km_replica_status(env->replica, &cluster.status, cluster.list, KM_REPLICA_MEMBERS_MAX);
 
     const struct km_member *failed = find_failed_voter(state, &cluster, timeout_s);
     const struct km_member *candidate = find_candidate(&cluster);
@@ -190,7 +176,7 @@ unsigned km_job_promote_voters(void *arg)
 
     if (failed)
         assign_and_log(env, failed->id, RAFT_STANDBY, n_wanted);
-    else if (count_voters(&cluster) < n_wanted)
+    else if (km_members_voters(&cluster) < n_wanted)
         assign_and_log(env, candidate->id, RAFT_VOTER, n_wanted);
 
     return PERIOD_MS;

@@ -20,8 +20,6 @@
 #include "server/service/pipeline.h"
 #include "server/service/service_private.h"
 #include "server/service/state/alert_queue.h"
-#include "server/service/state/keyset_status.h"
-#include "server/service/state/recent_reads.h"
 #include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
 #include "server/util/fair_share.h"
@@ -178,7 +176,8 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     if (!service)
         return KM_ERR_NOMEM;
 
-    pthread_mutex_init(&service->key_certificates_lock, NULL);
+    pthread_mutex_init(&service->lock, NULL);
+    pthread_mutex_init(&service->progress.lock, NULL);
     service->conf = *conf;
     service->store = store;
     service->replica = replica;
@@ -194,18 +193,14 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->uncommitted = km_fair_share_new(KM_UNCOMMITTED_BYTES, KM_UNCOMMITTED_BYTES);
     service->hsm_sessions = km_fair_share_new(conf->hsm_threads, 1 /* reserve */);
     service->large_reads = km_fair_share_new(2 /* calls */, 1 /* reserve */);
-    service->recent_reads = km_recent_reads_new();
-    service->progress = km_progress_new();
     service->usage = km_usage_new();
     service->keygen_queue = km_keygen_queue_new();
-    service->keyset_status = km_keyset_status_new();
     service->rate_counters = km_rate_counters_new();
     service->alert_queue = km_alert_queue_new();
     service->statistics = km_statistics_new();
-    if (!service->progress || !service->keygen_queue || !service->pin_locks ||
-        !service->ticket_cache || !service->metadata_cache || !service->master_keys ||
-        !service->uncommitted || !service->keyset_status || !service->rate_counters ||
-        !service->alert_queue || !service->policy_cache || !service->recent_reads ||
+    if (!service->keygen_queue || !service->pin_locks || !service->ticket_cache ||
+        !service->metadata_cache || !service->master_keys || !service->uncommitted ||
+        !service->rate_counters || !service->alert_queue || !service->policy_cache ||
         !service->usage || !service->statistics || !service->hsm_sessions || !service->large_reads)
         return KM_ERR_NOMEM;
 
@@ -231,7 +226,7 @@ void km_service_interrupt(struct km_service *service)
     if (!service)
         return;
 
-    km_progress_cancel_all(service->progress);
+    service->progress.is_canceled = true;
     if (km_router_hsm(service->backend))
         km_hsm_interrupt(km_router_hsm(service->backend));
 }
@@ -250,11 +245,8 @@ void km_service_free(struct km_service *service)
     km_statistics_free(service->statistics);
     km_alert_queue_free(service->alert_queue);
     km_rate_counters_free(service->rate_counters);
-    km_keyset_status_free(service->keyset_status);
     km_keygen_queue_free(service->keygen_queue);
     km_usage_free(service->usage);
-    km_recent_reads_free(service->recent_reads);
-    km_progress_free(service->progress);
     km_policy_cache_free(service->policy_cache);
     km_pin_locks_free(service->pin_locks);
     km_ticket_cache_free(service->ticket_cache);
@@ -263,7 +255,8 @@ void km_service_free(struct km_service *service)
     km_fair_share_free(service->uncommitted);
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
-    pthread_mutex_destroy(&service->key_certificates_lock);
+    pthread_mutex_destroy(&service->progress.lock);
+    pthread_mutex_destroy(&service->lock);
     free(service);
 }
 

@@ -22,41 +22,9 @@
 #define RETRY_MS 30000
 #define RETRY_PAUSE_US 50000
 
-struct km_progress {
-    pthread_mutex_t lock; /* protects all fields, and each call's `polled_ms` */
-    LIST_HEAD(, km_call) calls;
-    bool is_canceled;
-};
-
-struct km_progress *km_progress_new(void)
-{
-    struct km_progress *progress = calloc(1, sizeof(*progress));
-
-    if (progress)
-        pthread_mutex_init(&progress->lock, NULL);
-    return progress;
-}
-
-void km_progress_free(struct km_progress *progress)
-{
-    if (progress)
-        pthread_mutex_destroy(&progress->lock);
-    free(progress);
-}
-
-void km_progress_cancel_all(struct km_progress *progress)
-{
-    if (!progress)
-        return;
-
-    pthread_mutex_lock(&progress->lock);
-    progress->is_canceled = true;
-    pthread_mutex_unlock(&progress->lock);
-}
-
 void km_progress_track(struct km_call *call)
 {
-    struct km_progress *progress = call->service->progress;
+    struct km_progress *progress = &call->service->progress;
 
     if (call->in->progress_id == 0 || !km_request_may_be_slow(call->in))
         return;
@@ -71,7 +39,7 @@ void km_progress_track(struct km_call *call)
 
 void km_progress_untrack(struct km_call *call)
 {
-    struct km_progress *progress = call->service->progress;
+    struct km_progress *progress = &call->service->progress;
 
     if (!call->progress.is_tracked)
         return;
@@ -92,13 +60,13 @@ static int64_t client_timeout_ms(const struct km_call *call)
 /* The caller holds the lock. */
 static bool has_expired(const struct km_call *call, int64_t now)
 {
-    return call->service->progress->is_canceled || now - call->received_ms > KM_PROGRESS_MAX_MS ||
+    return call->service->progress.is_canceled || now - call->received_ms > KM_PROGRESS_MAX_MS ||
            now - call->progress.polled_ms > MIN(client_timeout_ms(call), SILENCE_MAX_MS);
 }
 
 bool km_call_is_abandoned(const struct km_call *call)
 {
-    struct km_progress *progress = call->service->progress;
+    struct km_progress *progress = &call->service->progress;
 
     /* After one attempt times out, a client retries for at least as long again, and a retry
      * would get the result. */
@@ -156,7 +124,7 @@ static bool can_deliver(const struct km_call *call)
 
 enum km_flow km_progress_poll(struct km_call *poll)
 {
-    struct km_progress *progress = poll->service->progress;
+    struct km_progress *progress = &poll->service->progress;
     bool is_running = false;
 
     pthread_mutex_lock(&progress->lock);

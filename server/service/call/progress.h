@@ -9,15 +9,6 @@
 
 #include "server/service/call/call.h"
 
-/* Returns an empty list of tracked calls, or NULL when out of memory. */
-struct km_progress *km_progress_new(void);
-
-/* Frees the list, which must be empty. NULL is allowed. */
-void km_progress_free(struct km_progress *progress);
-
-/* Cancels all current and future tracked calls, for shutdown. NULL is allowed. */
-void km_progress_cancel_all(struct km_progress *progress);
-
 /* Tracks a decoded call if it has a progress_id and is of a kind that may be slow. */
 void km_progress_track(struct km_call *call);
 

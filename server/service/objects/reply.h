@@ -34,13 +34,7 @@ enum km_flow km_reply_session_object(struct km_call *call, const Kml__Metadata *
  * CKR_USER_NOT_LOGGED_IN if a retry lacks the login to see them. */
 enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result);
 
-/* This server's view of the cluster. */
-struct km_members {
-    struct km_replica_status status;
-    struct km_member list[KM_REPLICA_MEMBERS_MAX]; /* has status.n_members */
-};
-
-/* Returns the view in the call's memory, or NULL when out of memory. */
+/* Returns the members in the call's memory, or NULL when out of memory. */
 struct km_members *km_call_members(struct km_call *call);
 
 /* Initializes `server` with the id, name, zone and address of `member`, which it borrows. */

@@ -4,9 +4,26 @@
  */
 #include "server/service/state/state.h"
 
+#include "common/wire/message.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
-#include "common/wire/message.h"
+
+const struct km_member *km_members_find(const struct km_members *members, uint64_t id)
+{
+    for (size_t i = 0; i < members->status.n_members; i++)
+        if (members->list[i].id == id)
+            return &members->list[i];
+    return NULL;
+}
+
+unsigned km_members_voters(const struct km_members *members)
+{
+    unsigned n = 0;
+
+    for (size_t i = 0; i < members->status.n_members; i++)
+        n += members->list[i].role == RAFT_VOTER;
+    return n;
+}
 
 const struct km_policies *km_service_policies(const struct km_service *service)
 {
@@ -18,29 +35,9 @@ uint64_t km_service_rate_limited(const struct km_service *service)
     return service->n_rate_limited;
 }
 
-struct km_master_keys *km_service_master_keys(const struct km_service *service)
-{
-    return service->master_keys;
-}
-
-struct km_peer_checker *km_service_peer_checker(const struct km_service *service)
-{
-    return service->peer_checker;
-}
-
-struct km_keyset_status *km_service_keyset_status(const struct km_service *service)
-{
-    return service->keyset_status;
-}
-
 struct km_alert_queue *km_service_alert_queue(const struct km_service *service)
 {
     return service->alert_queue;
-}
-
-struct km_statistics *km_service_statistics(const struct km_service *service)
-{
-    return service->statistics;
 }
 
 void km_service_evict_key(struct km_service *service, const struct km_object *object)

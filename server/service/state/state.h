@@ -40,6 +40,18 @@ struct km_service_conf {
     struct km_server_credentials credentials; /* for requests to other servers */
 };
 
+/* This server's view of the cluster. */
+struct km_members {
+    struct km_replica_status status;
+    struct km_member list[KM_REPLICA_MEMBERS_MAX]; /* has status.n_members */
+};
+
+/* Returns the member with this id (borrowed), or NULL. */
+const struct km_member *km_members_find(const struct km_members *members, uint64_t id);
+
+/* Returns the number of voters. */
+unsigned km_members_voters(const struct km_members *members);
+
 /* Returns a reference to the policy in force, or NULL if it cannot be loaded. The caller releases
  * it with km_policies_unref. */
 const struct km_policies *km_service_policies(const struct km_service *service);
@@ -47,20 +59,8 @@ const struct km_policies *km_service_policies(const struct km_service *service);
 /* Returns how many requests the policy's rate limits have refused. Any thread. */
 uint64_t km_service_rate_limited(const struct km_service *service);
 
-/* Returns the service's master keys, borrowed. */
-struct km_master_keys *km_service_master_keys(const struct km_service *service);
-
-/* Returns the service's peer checker, borrowed. Never NULL on a server with an HSM. */
-struct km_peer_checker *km_service_peer_checker(const struct km_service *service);
-
-/* Returns the service's key set status, borrowed. */
-struct km_keyset_status *km_service_keyset_status(const struct km_service *service);
-
 /* Returns the service's alert queue, borrowed. */
 struct km_alert_queue *km_service_alert_queue(const struct km_service *service);
-
-/* Returns the service's statistics, borrowed. */
-struct km_statistics *km_service_statistics(const struct km_service *service);
 
 /* Makes the back end wipe its cached key for an object that has left the store. */
 void km_service_evict_key(struct km_service *service, const struct km_object *object);

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The state of the service. No file outside server/service includes this header.
+ * The state of the service, which requests and background jobs share. No file outside
+ * server/service and server/jobs includes this header.
  */
 #ifndef KM_SERVICE_STATE_STATE_PRIVATE_H
 #define KM_SERVICE_STATE_STATE_PRIVATE_H
 
+#include "common/util/sha256.h"
 #include "server/audit/audit.h"
 #include "server/auth/pin_lock.h"
 #include "server/auth/ticket_cache.h"
@@ -16,8 +18,32 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <sys/queue.h>
 
 KM_DEFINE_CLEANUP(km_object_unrefp, const struct km_object, km_object_unref)
+
+#define KM_RECENT_READS_MAX 256
+
+/* The slow calls that their clients poll; see progress.h. */
+struct km_progress {
+    pthread_mutex_t lock; /* protects `calls`, and each call's `polled_ms` */
+    LIST_HEAD(, km_call) calls;
+    atomic_bool is_canceled; /* all current and future ones, for shutdown */
+};
+
+/* The state of HSM key set rotation, as its background job last reported it. */
+struct km_keyset_report {
+    unsigned n_peers_up;               /* other servers whose HSMs work */
+    unsigned n_peers_down;             /* other servers whose HSMs do not, or that did not answer */
+    uint64_t n_records_left;           /* records under an older key set */
+    char warning[KM_ERROR_REASON_MAX]; /* a mismatch between key sets; may be empty */
+};
+
+/* A read of the audit log that was recorded in it. */
+struct km_recent_read {
+    uint8_t hash[KM_SHA256_LEN];
+    int64_t until_ms;
+};
 
 /* Constant after km_service_new, except for the atomic and the locked fields. */
 struct km_service {
@@ -37,18 +63,16 @@ struct km_service {
     struct km_ticket_cache *ticket_cache;
     struct km_metadata_cache *metadata_cache;
     struct km_executor *executor;
-    struct km_progress *progress;
+    struct km_progress progress;
     struct km_usage *usage;
-    struct km_recent_reads *recent_reads;
     struct km_keygen_queue *keygen_queue;
-    struct km_keyset_status *keyset_status;
     struct km_rate_counters *rate_counters; /* of rate limits and alert rules */
     struct km_alert_queue *alert_queue;
     struct km_statistics *statistics;
     struct km_fair_share *hsm_sessions;   /* see km_hsm_session_acquire */
     struct km_fair_share *large_reads;    /* see km_call_charge_decoding */
     struct km_fair_share *uncommitted;    /* bytes of changes that are being replicated */
-    struct km_peer_checker *peer_checker; /* NULL: the service has no certificate */
+    struct km_peer_checker *peer_checker; /* NULL: it has neither certificate nor HSM */
 
     atomic_bool is_backend_up;
     atomic_ullong n_rate_limited;
@@ -59,8 +83,13 @@ struct km_service {
     atomic_llong ca_start_s;
     atomic_llong ca_end_s;
 
-    pthread_mutex_t key_certificates_lock;
+    pthread_mutex_t lock; /* protects all below */
     struct km_certificate_expiry key_certificates;
+    struct km_recent_read recent_reads[KM_RECENT_READS_MAX]; /* a ring */
+    size_t next_recent_read;
+    struct km_keyset_report keyset_report;
+    void (*wake_keyset_job)(void *arg); /* does not block; NULL: there is no such job */
+    void *wake_keyset_job_arg;
 };
 
 #endif

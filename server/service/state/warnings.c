@@ -182,17 +182,17 @@ struct km_certificate_expiry km_service_survey_key_certificates(struct km_servic
     const struct km_certificate_expiry expiry = km_store_certificate_expiry(
         service->store, now_s, shares_class, policies ? policies->enforced : NULL);
 
-    pthread_mutex_lock(&service->key_certificates_lock);
+    pthread_mutex_lock(&service->lock);
     service->key_certificates = expiry;
-    pthread_mutex_unlock(&service->key_certificates_lock);
+    pthread_mutex_unlock(&service->lock);
     return expiry;
 }
 
 struct km_certificate_expiry km_service_key_certificates(struct km_service *service)
 {
-    pthread_mutex_lock(&service->key_certificates_lock);
+    pthread_mutex_lock(&service->lock);
     const struct km_certificate_expiry last = service->key_certificates;
-    pthread_mutex_unlock(&service->key_certificates_lock);
+    pthread_mutex_unlock(&service->lock);
 
     /* The caller may be an I/O thread, and a client can store very many certificates. */
     return last.n_examined > SURVEY_INLINE_MAX ? last : km_service_survey_key_certificates(service);

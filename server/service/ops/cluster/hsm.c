@@ -9,7 +9,6 @@
 #include "server/service/objects/keygen_queue.h"
 #include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
-#include "server/service/state/keyset_status.h"
 
 #include <string.h>
 
@@ -27,7 +26,6 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     Kmw__HsmStatus *out = hsm ? km_call_alloc(call, 1, sizeof(*out)) : NULL;
     struct km_hsm_status status;
     struct km_keyset_message *key_sets = out ? km_call_alloc(call, 1, sizeof(*key_sets)) : NULL;
-    struct km_keyset_report report;
     char model[80];
 
     if (!key_sets)
@@ -50,7 +48,10 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->min_hsms = service->conf.min_hsms;
     out->mode = (char *)service->conf.hsm_mode;
 
-    km_keyset_status_read(service->keyset_status, &report);
+    pthread_mutex_lock(&service->lock);
+    const struct km_keyset_report report = service->keyset_report;
+    pthread_mutex_unlock(&service->lock);
+
     out->peers_up = report.n_peers_up;
     out->peers_unavailable = report.n_peers_down;
     out->records_to_rewrap = report.n_records_left;

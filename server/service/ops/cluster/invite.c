@@ -149,8 +149,7 @@ KM_DEFINE_OP(km_op_cluster_invite, effects_of_invite, .parse = parse_invite,
 struct join {
     const Kml__ServerInvitation *record;
     struct km_member invited;
-    struct km_replica_status status;
-    struct km_member members[KM_REPLICA_MEMBERS_MAX];
+    struct km_members members;
 };
 
 static enum km_flow parse_join(struct km_call *call)
@@ -208,7 +207,7 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     ProtobufCBinaryData nonce = join->record->nonce;
     Kmw__ClusterJoinReply *out = km_call_alloc(call, 1, sizeof(*out));
     Kmw__Server **list =
-        km_call_alloc_messages(call, &kmw__server__descriptor, join->status.n_members);
+        km_call_alloc_messages(call, &kmw__server__descriptor, join->members.status.n_members);
     uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
 
     KM_CHECK_MEMORY(call, out && list && key);
@@ -222,11 +221,11 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
     out->id = join->invited.id;
     out->seal_key = km_bytes(key, SEAL_KEY_LEN);
     out->members = list;
-    out->n_members = join->status.n_members;
+    out->n_members = join->members.status.n_members;
 
     for (size_t i = 0; i < out->n_members; i++) {
-        km_server_init(list[i], &join->members[i]);
-        list[i]->peer_address = join->members[i].peer_address;
+        km_server_init(list[i], &join->members.list[i]);
+        list[i]->peer_address = join->members.list[i].peer_address;
     }
 
     return km_call_reply(call, &out->base);
@@ -235,14 +234,11 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
 /* Returns the invited server if it is a member, or NULL. */
 static const struct km_member *find_invited(const struct join *join)
 {
-    for (size_t i = 0; i < join->status.n_members; i++) {
-        const struct km_member *member = &join->members[i];
+    const struct km_member *member = km_members_find(&join->members, join->invited.id);
 
-        if (member->id == join->invited.id && member->has_first_key &&
-            memcmp(member->first_key, join->invited.first_key, KM_TLS_KEY_LEN) == 0)
-            return member;
-    }
-
+    if (member && member->has_first_key &&
+        memcmp(member->first_key, join->invited.first_key, KM_TLS_KEY_LEN) == 0)
+        return member;
     return NULL;
 }
 
@@ -270,7 +266,7 @@ static enum km_flow add(struct km_call *call, struct join *join)
         return km_call_rv(call, CKR_DEVICE_ERROR, "the cluster has no contact with it: %s",
                           member->down_reason[0] != '\0' ? member->down_reason
                                                          : "check its peer address");
-    if (member->applied == 0 || member->applied + LAG_MAX < join->status.commit_index)
+    if (member->applied == 0 || member->applied + LAG_MAX < join->members.status.commit_index)
         return km_call_rv(call, CKR_DEVICE_ERROR, "catching up");
     if (member->role == RAFT_VOTER || !join->record->is_voter)
         return km_call_done(call);
@@ -295,7 +291,8 @@ static enum km_flow execute_join(struct km_call *call)
     KM_STEP(claim(call, join));
     km_call_audit_number(call, "id", join->invited.id);
 
-    km_replica_status(call->service->replica, &join->status, join->members, KM_REPLICA_MEMBERS_MAX);
+    km_replica_status(call->service->replica, &join->members.status, join->members.list,
+                      KM_REPLICA_MEMBERS_MAX);
     return call->in->cluster_join->is_ready ? add(call, join) : reply_with_seal_key(call, join);
 }
 

@@ -7,7 +7,6 @@
 #include "server/backend/router.h"
 #include "server/service/ops/cluster/status.h"
 #include "server/service/ops/operations.h"
-#include "server/service/state/keyset_status.h"
 
 #include <string.h>
 
@@ -66,7 +65,11 @@ static enum km_flow execute_survey(struct km_call *call)
 
     if (hsm)
         km_hsm_rescan(hsm);
-    km_keyset_status_refresh(call->service->keyset_status);
+
+    pthread_mutex_lock(&call->service->lock);
+    if (call->service->wake_keyset_job)
+        call->service->wake_keyset_job(call->service->wake_keyset_job_arg);
+    pthread_mutex_unlock(&call->service->lock);
 
     struct km_peer_hsms *peers = survey_peers(call, call->in->hsm_survey->skips_peers);
     KM_STEP(km_call_sync(call));

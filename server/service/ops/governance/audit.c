@@ -9,23 +9,17 @@
 #include "common/audit/reader.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/audit/copy.h"
 #include "server/service/ops/operations.h"
-#include "server/service/state/recent_reads.h"
 
 #include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
 
-static const struct km_member *find_member(const struct km_members *members, uint64_t id)
-{
-    for (size_t i = 0; i < members->status.n_members; i++)
-        if (members->list[i].id == id)
-            return &members->list[i];
-    return NULL;
-}
+#define RECENT_MS (10 * 60 * 1000)
 
 /* The last durable record of this server's own log or of a copy. */
 static struct km_audit_chain stored_head(struct km_service *service, uint64_t server)
@@ -156,7 +150,7 @@ static enum km_err collect_heads(struct km_service *service, const struct km_mem
             find_position(out->committed, out->n_committed, copy->server);
         uint64_t first = 0;
 
-        if (!find_member(members, copy->server))
+        if (!km_members_find(members, copy->server))
             first = first_in_copy(service->audit, copy->server);
 
         /* A longer copy may be from before a restore, so keep the committed head too. */
@@ -171,7 +165,7 @@ static enum km_err collect_heads(struct km_service *service, const struct km_mem
     for (size_t i = 0; i < out->n_committed; i++) {
         uint64_t server = out->committed[i]->server;
 
-        if (server != out->own->server && find_member(members, server) &&
+        if (server != out->own->server && km_members_find(members, server) &&
             !find_position(out->copies, out->n_copies, server))
             KM_TRY(add_head(heads, out->committed[i], 0 /* first */));
     }
@@ -260,13 +254,47 @@ static enum km_flow parse_read(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* The log is read most urgently when it is full, so a failure to record the read does not stop
- * it. */
+/* Reads are the same if they have the same certificate, source address, log and filter. */
+static bool hash_read(const struct km_call *call, uint8_t ret[KM_SHA256_LEN])
+{
+    const struct km_identity *identity = call->identity;
+    Kmw__AuditRead any_page = *call->in->audit_read;
+
+    any_page.from = 0;
+    any_page.to = 0;
+
+    KM_CLEANUP(km_freep) uint8_t *packed = malloc(kmw__audit_read__get_packed_size(&any_page) + 1);
+    KM_CLEANUP(km_md_ctx_freep) EVP_MD_CTX *md = EVP_MD_CTX_new();
+    return packed && md && EVP_DigestInit(md, EVP_sha256()) &&
+           EVP_DigestUpdate(md, identity->who, strlen(identity->who) + 1) &&
+           EVP_DigestUpdate(md, identity->serial, strlen(identity->serial) + 1) &&
+           EVP_DigestUpdate(md, identity->address, sizeof(identity->address)) &&
+           EVP_DigestUpdate(md, packed, kmw__audit_read__pack(&any_page, packed)) &&
+           EVP_DigestFinal(md, ret, NULL);
+}
+
+static bool is_recent(struct km_service *service, const uint8_t hash[KM_SHA256_LEN])
+{
+    int64_t now_ms = km_now_ms();
+    bool is_found = false;
+
+    pthread_mutex_lock(&service->lock);
+    for (size_t i = 0; i < KM_RECENT_READS_MAX && !is_found; i++)
+        is_found = now_ms < service->recent_reads[i].until_ms &&
+                   memcmp(service->recent_reads[i].hash, hash, KM_SHA256_LEN) == 0;
+    pthread_mutex_unlock(&service->lock);
+    return is_found;
+}
+
+/* Further pages of a recent read are not recorded, or else following the log would make it grow.
+ * The log is read most urgently when it is full, so a failure to record a read does not stop it. */
 static void record_read(struct km_call *call)
 {
-    struct km_recent_reads *recent = call->service->recent_reads;
+    struct km_service *service = call->service;
+    struct km_recent_read read = {0};
+    bool has_hash = hash_read(call, read.hash);
 
-    if (km_recent_reads_has(recent, call->identity, call->in->audit_read))
+    if (has_hash && is_recent(service, read.hash))
         return;
 
     call->parsed.is_audited = true;
@@ -278,8 +306,13 @@ static void record_read(struct km_call *call)
                "audit: %s reads the log, which cannot be recorded in it now (request %016" PRIx64
                ")",
                call->identity->who, call->in->id);
-    else
-        km_recent_reads_add(recent, call->identity, call->in->audit_read);
+    if (err || !has_hash)
+        return;
+
+    read.until_ms = km_now_ms() + RECENT_MS;
+    pthread_mutex_lock(&service->lock);
+    service->recent_reads[service->next_recent_read++ % KM_RECENT_READS_MAX] = read;
+    pthread_mutex_unlock(&service->lock);
 }
 
 static enum km_flow execute_read(struct km_call *call)
@@ -316,7 +349,7 @@ KM_DEFINE_OP(km_op_audit_read, km_effects_of_operation, .parse = parse_read,
 /* A member's log is accepted only from that member. Any member passes on a former member's. */
 static bool may_append(struct km_call *call, const struct km_members *members, uint64_t server)
 {
-    const struct km_member *owner = find_member(members, server);
+    const struct km_member *owner = km_members_find(members, server);
     struct km_audit_chain committed;
 
     if (owner)
