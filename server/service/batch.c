@@ -36,24 +36,22 @@ static enum km_flow reply_to_batch(struct km_batch *batch)
 {
     struct km_call *call = batch->call;
     size_t n = call->in->batch->n_messages;
-    Kmw__Batch *out = km_call_alloc(call, 1, sizeof(*out));
-    ProtobufCBinaryData *replies = km_call_alloc(call, n, sizeof(*replies));
+    Kmw__Batch out = KMW__BATCH__INIT;
     ProtobufCBinaryData refusal;
 
-    KM_CHECK_MEMORY(call, out && replies);
+    out.messages = km_call_alloc(call, n, sizeof(*out.messages));
+    KM_CHECK_MEMORY(call, out.messages);
 
     KM_STEP(km_call_encode(call, &not_batchable.base, &refusal));
     for (size_t i = 0; i < n; i++) {
         const struct km_call *member = batch->members[i];
 
-        replies[i] =
+        out.messages[i] =
             member->packed_len > 0 ? km_bytes(member->packed, member->packed_len) : refusal;
     }
 
-    kmw__batch__init(out);
-    out->n_messages = n;
-    out->messages = replies;
-    return km_call_reply(call, &out->base);
+    out.n_messages = n;
+    return km_call_reply(call, &out.base);
 }
 
 void km_batch_gather(struct km_batch *batch)

@@ -11,6 +11,7 @@
 #include "common/util/log_limiter.h"
 #include "common/wire/message.h"
 #include "server/service/call/call.h"
+#include "server/service/call/memory.h"
 #include "server/service/state/state_private.h"
 
 #include <inttypes.h>
@@ -135,12 +136,16 @@ enum km_flow km_call_done(struct km_call *call)
 {
     static Kmw__Empty empty = KMW__EMPTY__INIT;
 
-    return km_call_reply(call, &empty.base);
+    km_message_select(&call->out.base, &empty.base);
+    return km_call_rv(call, CKR_OK, NULL);
 }
 
-enum km_flow km_call_reply(struct km_call *call, ProtobufCMessage *result)
+enum km_flow km_call_reply(struct km_call *call, const ProtobufCMessage *result)
 {
-    km_message_select(&call->out.base, result);
+    ProtobufCMessage *copy = km_call_copy(call, result, result->descriptor->sizeof_message);
+    KM_CHECK_MEMORY(call, copy);
+
+    km_message_select(&call->out.base, copy);
     return km_call_rv(call, CKR_OK, NULL);
 }
 

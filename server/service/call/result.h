@@ -51,8 +51,9 @@ bool km_call_was_deferred(const struct km_call *call);
 /* Replies with an empty success. */
 enum km_flow km_call_done(struct km_call *call);
 
-/* Succeeds with `result`, which must last as long as the call; see km_message_select. */
-enum km_flow km_call_reply(struct km_call *call, ProtobufCMessage *result);
+/* Succeeds with a shallow copy of `result`: what that points to must last as long as the call. See
+ * km_message_select. Errors: out of memory. */
+enum km_flow km_call_reply(struct km_call *call, const ProtobufCMessage *result);
 
 /* Translates an internal error into a return value or verdict. `what` names the failed step, such
  * as "reading the object". */

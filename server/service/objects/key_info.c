@@ -9,8 +9,8 @@
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
 #include "common/wire/message.h"
-#include "server/object/metadata.h"
 #include "server/backend/hsm_record.h"
+#include "server/object/metadata.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
@@ -383,15 +383,13 @@ static bool stands_for_key(const struct km_call *call, const struct km_resolved_
 
 enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
 {
-    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__KeyInfo **keys = km_call_alloc(call, page->n_objects, sizeof(*keys));
+    Kmw__KeyListReply out = KMW__KEY_LIST_REPLY__INIT;
 
-    KM_CHECK_MEMORY(call, out && keys);
+    out.keys = km_call_alloc(call, page->n_objects, sizeof(*out.keys));
+    KM_CHECK_MEMORY(call, out.keys);
 
-    kmw__key_list_reply__init(out);
-    out->keys = keys;
     if (page->has_more)
-        out->next = page->objects[page->n_objects - 1].policy_object.metadata->id;
+        out.next = page->objects[page->n_objects - 1].policy_object.metadata->id;
 
     for (size_t i = 0; i < page->n_objects; i++) {
         const struct km_resolved_object *object = &page->objects[i];
@@ -403,8 +401,8 @@ enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page)
             KM_STEP(describe(call, object->stored, object->policy_object.metadata, &info));
 
         if (info)
-            keys[out->n_keys++] = info;
+            out.keys[out.n_keys++] = info;
     }
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }

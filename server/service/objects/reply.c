@@ -175,16 +175,15 @@ enum km_flow km_reply_result(struct km_call *call, const Kml__Result *result)
 
 enum km_flow km_reply_bytes(struct km_call *call, uint8_t *data, size_t len)
 {
-    Kmw__CryptoReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__CryptoReply out = KMW__CRYPTO_REPLY__INIT;
 
-    KM_CHECK_MEMORY(call, km_call_own(call, data, len) && out);
+    KM_CHECK_MEMORY(call, km_call_own(call, data, len));
 
-    kmw__crypto_reply__init(out);
-    out->data = km_bytes(data, len);
+    out.data = km_bytes(data, len);
     if (call->resolved.keys[KM_KEY_MAIN])
-        out->key_version = call->resolved.keys[KM_KEY_MAIN]->policy_object.version.number;
+        out.key_version = call->resolved.keys[KM_KEY_MAIN]->policy_object.version.number;
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 struct km_members *km_call_members(struct km_call *call)

@@ -367,10 +367,10 @@ static void describe_backup(struct km_subject *subject)
 
 static enum km_flow execute_backup(struct km_call *call)
 {
-    Kmw__BackupReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__BackupReply out = KMW__BACKUP_REPLY__INIT;
     uint8_t *piece = km_call_alloc(call, PIECE_LEN + KM_BACKUP_GCM_TAG_LEN, 1);
 
-    KM_CHECK_MEMORY(call, out && piece);
+    KM_CHECK_MEMORY(call, piece);
 
     /* A lease does not prove that the store has the newest keys. */
     if (call->in->backup->index == 0)
@@ -379,15 +379,14 @@ static enum km_flow execute_backup(struct km_call *call)
     if (km_call_is_dry_run(call))
         return km_call_done(call);
 
-    kmw__backup_reply__init(out);
-    out->data.data = piece;
+    out.data.data = piece;
 
     pthread_mutex_lock(&lock);
-    enum km_flow flow = read_piece(call, out);
+    enum km_flow flow = read_piece(call, &out);
     pthread_mutex_unlock(&lock);
     KM_STEP(flow);
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
@@ -460,33 +459,31 @@ static enum km_flow record_spare(struct km_call *call)
 static enum km_flow reply_coverage(struct km_call *call, uint64_t index)
 {
     const struct km_backup_status status = km_store_backup_status(call->service->store);
-    Kmw__BackupDoneReply *out = km_call_alloc(call, 1, sizeof(*out));
-    uint32_t *spares = km_call_alloc(call, KM_KEYSETS_MAX, sizeof(*spares));
+    Kmw__BackupDoneReply out = KMW__BACKUP_DONE_REPLY__INIT;
     struct km_keyset_list listed;
 
-    KM_CHECK_MEMORY(call, out && spares);
+    out.spare_key_sets = km_call_alloc(call, KM_KEYSETS_MAX, sizeof(*out.spare_key_sets));
+    KM_CHECK_MEMORY(call, out.spare_key_sets);
 
     if (index == 0)
         index = MAX(status.reported_index, 1);
 
-    kmw__backup_done_reply__init(out);
     if (index <= status.index)
-        out->coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__COMPLETE;
+        out.coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__COMPLETE;
     else if (index <= status.keyed_index)
-        out->coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE;
+        out.coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE;
 
     if (index >= status.switch_index) {
-        out->key_backup_index = status.key_index;
-        out->key_backup_time_ms = status.key_time_ms;
+        out.key_backup_index = status.key_index;
+        out.key_backup_time_ms = status.key_time_ms;
     }
 
     km_store_keysets(call->service->store, &listed);
-    out->spare_key_sets = spares;
     for (size_t i = 0; i < listed.n; i++)
         if (listed.sets[i].has_spare)
-            spares[out->n_spare_key_sets++] = listed.sets[i].number;
+            out.spare_key_sets[out.n_spare_key_sets++] = listed.sets[i].number;
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 static enum km_flow execute_backup_done(struct km_call *call)

@@ -305,31 +305,28 @@ static enum km_flow execute_adopt(struct km_call *call)
 
     const Kml__Metadata *metadata = call->prepared.drafts[0];
 
-    Kmw__HsmAdoptReply *out = km_call_alloc(call, 1, sizeof(*out));
-    KM_CHECK_MEMORY(call, out);
-
-    kmw__hsm_adopt_reply__init(out);
+    Kmw__HsmAdoptReply out = KMW__HSM_ADOPT_REPLY__INIT;
 
     if (km_metadata_is_secret_or_private_key(metadata)) {
-        KM_STEP(make_key_record(call, &locator, records, out));
-        KM_STEP(check_claim(call, &records[0], out));
-        KM_STEP(find_holders(call, &records[0], out));
+        KM_STEP(make_key_record(call, &locator, records, &out));
+        KM_STEP(check_claim(call, &records[0], &out));
+        KM_STEP(find_holders(call, &records[0], &out));
     } else {
-        out->was_present = token_has(call, metadata, CKA_VALUE, CKA_ID);
+        out.was_present = token_has(call, metadata, CKA_VALUE, CKA_ID);
     }
 
     /* Requirements that were added after an adoption do not keep it from being repeated. */
-    if (out->was_present) {
+    if (out.was_present) {
         km_call_audit_number(call, "was_present", 1);
-        return km_call_reply(call, &out->base);
+        return km_call_reply(call, &out.base);
     }
 
     KM_STEP(authorize_drafts(call));
     if (in->object->cka_label.len > 0)
-        out->shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
+        out.shares_label = token_has(call, metadata, CKA_LABEL, CKA_TOKEN);
     KM_STEP(commit(call, records));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_hsm_adopt, km_effects_of_operation, .parse = parse_adopt,

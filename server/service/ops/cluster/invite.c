@@ -130,14 +130,12 @@ static enum km_flow reply_invite(struct km_call *call, const Kml__Result *result
     if (result->n_ids == 0) /* a withdrawal has no nonce */
         return km_call_done(call);
 
-    Kmw__ClusterInviteReply *out = km_call_alloc(call, 1, sizeof(*out));
-    KM_CHECK_MEMORY(call, out);
+    Kmw__ClusterInviteReply out = KMW__CLUSTER_INVITE_REPLY__INIT;
 
-    kmw__cluster_invite_reply__init(out);
-    out->nonce = result->ids[0];
-    KM_STEP(certify(call, &holder, &out->certificate));
+    out.nonce = result->ids[0];
+    KM_STEP(certify(call, &holder, &out.certificate));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_cluster_invite, effects_of_invite, .parse = parse_invite,
@@ -205,30 +203,29 @@ static enum km_flow reply_with_seal_key(struct km_call *call, struct join *join)
 {
     struct km_backend *backend = call->service->backend;
     ProtobufCBinaryData nonce = join->record->nonce;
-    Kmw__ClusterJoinReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__ClusterJoinReply out = KMW__CLUSTER_JOIN_REPLY__INIT;
     Kmw__Server **list =
         km_call_alloc_messages(call, &kmw__server__descriptor, join->members.status.n_members);
     uint8_t *key = km_call_alloc(call, SEAL_KEY_LEN, 1);
 
-    KM_CHECK_MEMORY(call, out && list && key);
+    KM_CHECK_MEMORY(call, list && key);
 
     KM_STEP(km_call_backend(call,
                             backend->ops->mac(backend, KM_INVITATION_PURPOSE, KM_MAC_CURRENT,
                                               nonce.data, nonce.len, key),
                             NULL));
 
-    kmw__cluster_join_reply__init(out);
-    out->id = join->invited.id;
-    out->seal_key = km_bytes(key, SEAL_KEY_LEN);
-    out->members = list;
-    out->n_members = join->members.status.n_members;
+    out.id = join->invited.id;
+    out.seal_key = km_bytes(key, SEAL_KEY_LEN);
+    out.members = list;
+    out.n_members = join->members.status.n_members;
 
-    for (size_t i = 0; i < out->n_members; i++) {
+    for (size_t i = 0; i < out.n_members; i++) {
         km_server_init(list[i], &join->members.list[i]);
         list[i]->peer_address = join->members.list[i].peer_address;
     }
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 /* Returns the invited server if it is a member, or NULL. */

@@ -74,16 +74,15 @@ static enum km_flow execute_survey(struct km_call *call)
     struct km_peer_hsms *peers = survey_peers(call, call->in->hsm_survey->skips_peers);
     KM_STEP(km_call_sync(call));
 
-    Kmw__HsmSurveyReply *out = km_call_alloc(call, 1, sizeof(*out));
-    KM_CHECK_MEMORY(call, peers && out);
+    Kmw__HsmSurveyReply out = KMW__HSM_SURVEY_REPLY__INIT;
+    KM_CHECK_MEMORY(call, peers);
 
     km_store_count_keysets(call->service->store, &listed);
-    kmw__hsm_survey_reply__init(out);
-    out->listed = encode_list(call, &listed);
-    KM_CHECK_MEMORY(call, out->listed && add_hsms(call, peers, out) &&
-                              km_call_list_revocations(call, &out->notices, &out->n_notices));
+    out.listed = encode_list(call, &listed);
+    KM_CHECK_MEMORY(call, out.listed && add_hsms(call, peers, &out) &&
+                              km_call_list_revocations(call, &out.notices, &out.n_notices));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_hsm_survey, km_effects_of_operation, .execute = execute_survey);

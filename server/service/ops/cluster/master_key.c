@@ -289,11 +289,11 @@ static enum km_flow offer_public_key(struct km_call *call, ProtobufCBinaryData c
 /* Replies with the new key's check value, so that the caller switches to no other. */
 static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state)
 {
-    Kmw__MasterKeyStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__MasterKeyStatusReply out = KMW__MASTER_KEY_STATUS_REPLY__INIT;
     uint8_t public_keys[KM_REPLICA_MEMBERS_MAX][KM_ENVELOPE_KEY_LEN];
     const struct km_members *members = km_call_members(call);
 
-    KM_CHECK_MEMORY(call, out && members);
+    KM_CHECK_MEMORY(call, members);
 
     size_t n = members->status.n_members;
     for (size_t i = 0; i < n; i++) {
@@ -309,11 +309,10 @@ static enum km_flow generate_key(struct km_call *call, Kml__MasterKeyState state
     KM_STEP(run_key_step(call, state.check, KM_KEY_STEP_GENERATE,
                          km_bytes(public_keys, n * KM_ENVELOPE_KEY_LEN), &state.envelopes));
 
-    kmw__master_key_status_reply__init(out);
-    out->check = km_bytes(state.envelopes.data, KM_MASTER_CHECK_LEN); /* the first field */
+    out.check = km_bytes(state.envelopes.data, KM_MASTER_CHECK_LEN); /* the first field */
 
     enum km_flow flow = commit_state(call, &state);
-    return call->outcome.is_committed ? km_call_reply(call, &out->base) : flow;
+    return call->outcome.is_committed ? km_call_reply(call, &out.base) : flow;
 }
 
 static enum km_flow prepare_key(struct km_call *call, const Kml__MasterKeyState *state,

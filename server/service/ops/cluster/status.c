@@ -172,56 +172,55 @@ static enum km_flow execute_status(struct km_call *call)
 {
     struct km_service *service = call->service;
     uint64_t digest_index;
-    Kmw__ClusterStatusReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__ClusterStatusReply out = KMW__CLUSTER_STATUS_REPLY__INIT;
     struct km_members *members = km_call_members(call);
     Kmw__Server **list = km_call_alloc_messages(call, &kmw__server__descriptor, KM_SERVERS_MAX);
     uint8_t *digest = km_call_alloc(call, STATE_DIGEST_LEN, 1);
     struct km_error *problem = km_call_alloc(call, 1, sizeof(*problem));
 
-    KM_CHECK_MEMORY(call, out && members && list && digest && problem);
+    KM_CHECK_MEMORY(call, members && list && digest && problem);
 
     const struct km_replica_status status = members->status;
     km_store_digest(service->store, digest, &digest_index);
-    kmw__cluster_status_reply__init(out);
-    out->cluster = (char *)service->conf.cluster;
-    out->release = (char *)PACKAGE_VERSION;
-    out->term = status.term;
-    out->commit_index = status.commit_index;
-    out->leader = status.leader;
-    out->answered_by = service->conf.server_id;
-    out->lease_valid = status.has_lease;
-    out->feature_level = km_store_feature_level(service->store);
-    out->auto_promote_voters = km_store_auto_promote(service->store, &out->auto_promote_after_s);
-    out->settings = km_call_settings(call);
-    out->digest = km_bytes(digest, STATE_DIGEST_LEN);
-    out->hsm = km_hsm_report(call);
-    out->audit = audit_status_of(call);
+    out.cluster = (char *)service->conf.cluster;
+    out.release = (char *)PACKAGE_VERSION;
+    out.term = status.term;
+    out.commit_index = status.commit_index;
+    out.leader = status.leader;
+    out.answered_by = service->conf.server_id;
+    out.lease_valid = status.has_lease;
+    out.feature_level = km_store_feature_level(service->store);
+    out.auto_promote_voters = km_store_auto_promote(service->store, &out.auto_promote_after_s);
+    out.settings = km_call_settings(call);
+    out.digest = km_bytes(digest, STATE_DIGEST_LEN);
+    out.hsm = km_hsm_report(call);
+    out.audit = audit_status_of(call);
     if (!km_service_is_healthy(service, problem))
-        out->problem = problem->reason;
+        out.problem = problem->reason;
     if (status.has_lease && km_master_keys_is_only_in_memory(service->master_keys))
-        out->master_key_warning = (char *)KM_MASTER_KEY_ONLY_IN_MEMORY;
+        out.master_key_warning = (char *)KM_MASTER_KEY_ONLY_IN_MEMORY;
 
     struct km_key_file key_files[KM_KEY_FILES];
     km_master_keys_files(service->master_keys, key_files);
-    out->is_master_key_encrypted = key_files[KM_KEY_FILE_CURRENT].is_encrypted;
+    out.is_master_key_encrypted = key_files[KM_KEY_FILE_CURRENT].is_encrypted;
 
     const struct km_backup_status backups = km_store_backup_status(service->store);
-    out->backup_index = backups.index;
-    out->backup_time_ms = backups.time_ms;
-    out->keys_since_backup = backups.n_keys_missing;
+    out.backup_index = backups.index;
+    out.backup_time_ms = backups.time_ms;
+    out.keys_since_backup = backups.n_keys_missing;
 
     struct km_alert_totals alerts = km_store_alert_totals(service->store);
-    out->open_alerts = alerts.open;
-    out->blocked_identities = alerts.blocked;
+    out.open_alerts = alerts.open;
+    out.blocked_identities = alerts.blocked;
 
-    out->servers = list;
-    out->n_servers = status.n_members;
-    for (size_t i = 0; i < out->n_servers; i++)
+    out.servers = list;
+    out.n_servers = status.n_members;
+    for (size_t i = 0; i < out.n_servers; i++)
         put_member(list[i], &members->list[i]);
 
-    KM_CHECK_MEMORY(call, put_history_and_keys(call, out) && put_warnings(call, out));
+    KM_CHECK_MEMORY(call, put_history_and_keys(call, &out) && put_warnings(call, &out));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_cluster_status, km_effects_of_operation, .execute = execute_status);
@@ -295,35 +294,32 @@ static enum km_flow put_endorsements(struct km_call *call, const struct km_membe
 
 static enum km_flow execute_server_list(struct km_call *call)
 {
-    Kmw__ServerListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__ServerListReply out = KMW__SERVER_LIST_REPLY__INIT;
     struct km_members *members = km_call_members(call);
-    Kmw__Server **list = km_call_alloc_messages(call, &kmw__server__descriptor, KM_SERVERS_MAX);
 
-    KM_CHECK_MEMORY(call, out && members && list);
-
-    kmw__server_list_reply__init(out);
-    out->servers = list;
+    out.servers = km_call_alloc_messages(call, &kmw__server__descriptor, KM_SERVERS_MAX);
+    KM_CHECK_MEMORY(call, members && out.servers);
 
     /* Without a lease, leave out the members, which may be out of date. A signed revocation always
      * stays valid. */
-    out->n_servers = members->status.has_lease ? members->status.n_members : 0;
-    for (size_t i = 0; i < out->n_servers; i++) {
-        list[i]->name = members->list[i].name;
-        list[i]->zone = members->list[i].zone;
-        list[i]->address = members->list[i].address;
+    out.n_servers = members->status.has_lease ? members->status.n_members : 0;
+    for (size_t i = 0; i < out.n_servers; i++) {
+        out.servers[i]->name = members->list[i].name;
+        out.servers[i]->zone = members->list[i].zone;
+        out.servers[i]->address = members->list[i].address;
         if (call->identity->role == KM_ROLE_SERVER)
-            list[i]->peer_address = members->list[i].peer_address;
+            out.servers[i]->peer_address = members->list[i].peer_address;
     }
 
     /* An anonymous caller gets only what it needs to keep its JWT from a removed server. */
     if (!call->identity->is_anonymous) {
-        KM_STEP(put_endorsements(call, members->list, out));
-        KM_CHECK_MEMORY(call, put_own_state(call, out));
+        KM_STEP(put_endorsements(call, members->list, &out));
+        KM_CHECK_MEMORY(call, put_own_state(call, &out));
     }
 
-    KM_CHECK_MEMORY(call, km_call_list_revocations(call, &out->notices, &out->n_notices));
+    KM_CHECK_MEMORY(call, km_call_list_revocations(call, &out.notices, &out.n_notices));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_server_list, km_effects_of_operation, .execute = execute_server_list);

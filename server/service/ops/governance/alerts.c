@@ -68,18 +68,17 @@ static enum km_flow execute_list(struct km_call *call)
 
     /* Leaves room for alerts that are raised in the meantime. */
     size_t capacity = km_store_alert_totals(store).open + KM_ALERT_REPORTS_MAX;
-    Kmw__AlertListReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__AlertListReply out = KMW__ALERT_LIST_REPLY__INIT;
     Kmw__Alert **alerts = km_call_alloc(call, capacity, sizeof(*alerts));
-    struct listing listing = {.call = call, .out = out, .capacity = capacity};
+    struct listing listing = {.call = call, .out = &out, .capacity = capacity};
 
-    KM_CHECK_MEMORY(call, out && alerts);
+    KM_CHECK_MEMORY(call, alerts);
 
-    kmw__alert_list_reply__init(out);
-    out->alerts = alerts;
+    out.alerts = alerts;
     km_store_each_alert(store, add_alert, &listing);
     KM_CHECK_MEMORY(call, !listing.has_failed);
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_alert_list, km_effects_of_operation, .execute = execute_list);

@@ -11,8 +11,8 @@
 #include "server/store/store_identity.h"
 #include "server/store/store_policy.h"
 
-#include <sys/param.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define ALL 0 /* in place of an id: all approvals, without their details */
 #define APPROVALS_MAX (3 * KM_APPROVALS_PER_ROLE) /* of clients, operators and officers */
@@ -216,19 +216,17 @@ static enum km_flow reply_approvals(struct km_call *call, uint64_t id)
 
     KM_STEP(select_approvals(call, id, &selection));
 
-    Kmw__ApprovalListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__ApprovalInfo **infos = km_call_alloc(call, selection.n + 1, sizeof(*infos));
-    KM_CHECK_MEMORY(call, out && infos);
+    Kmw__ApprovalListReply out = KMW__APPROVAL_LIST_REPLY__INIT;
+    out.approvals = km_call_alloc(call, selection.n + 1, sizeof(*out.approvals));
+    KM_CHECK_MEMORY(call, out.approvals);
 
     for (size_t i = 0; i < selection.n; i++) {
-        infos[i] = info_of(call, selection.approvals[i], id != ALL /* has_details */);
-        KM_CHECK_MEMORY(call, infos[i]);
+        out.approvals[i] = info_of(call, selection.approvals[i], id != ALL /* has_details */);
+        KM_CHECK_MEMORY(call, out.approvals[i]);
     }
 
-    kmw__approval_list_reply__init(out);
-    out->approvals = infos;
-    out->n_approvals = selection.n;
-    return km_call_reply(call, &out->base);
+    out.n_approvals = selection.n;
+    return km_call_reply(call, &out.base);
 }
 
 static enum km_flow execute_list(struct km_call *call)

@@ -202,30 +202,29 @@ static enum km_flow execute_heads(struct km_call *call)
 {
     struct km_service *service = call->service;
     uint64_t self = service->conf.server_id;
-    Kmw__AuditHeadsReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__AuditHeadsReply out = KMW__AUDIT_HEADS_REPLY__INIT;
     struct km_members *members = km_call_members(call);
     struct km_audit_chain committed;
     struct km_audit_status status;
 
-    KM_CHECK_MEMORY(call, out && members);
+    KM_CHECK_MEMORY(call, members);
 
     km_store_audit_head(service->store, self, &committed.sequence, committed.hash);
     if (stored_head(service, self).sequence < committed.sequence)
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER,
                                "the audit log has not been compared with the committed head yet");
 
-    kmw__audit_heads_reply__init(out);
-    if (put_committed(call, out))
-        out->own = new_position(call, self, stored_head(service, self));
-    KM_CHECK_MEMORY(call, out->own && put_copies(call, out) && put_members(call, members, out));
+    if (put_committed(call, &out))
+        out.own = new_position(call, self, stored_head(service, self));
+    KM_CHECK_MEMORY(call, out.own && put_copies(call, &out) && put_members(call, members, &out));
 
     km_audit_status(service->audit, &status);
-    out->damage_record = status.damage_record;
+    out.damage_record = status.damage_record;
 
     if (call->in->audit_heads->wants_checkpoint)
-        KM_STEP(put_checkpoint(call, members, out));
+        KM_STEP(put_checkpoint(call, members, &out));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_audit_heads, km_effects_of_operation, .execute = execute_heads);
@@ -318,12 +317,12 @@ static void record_read(struct km_call *call)
 static enum km_flow execute_read(struct km_call *call)
 {
     Kmw__AuditRead request = *call->in->audit_read;
-    Kmw__AuditReadReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__AuditReadReply out = KMW__AUDIT_READ_REPLY__INIT;
     struct km_audit_page page = {.lines = km_call_alloc(call, KM_AUDIT_PAGE_MAX, 1)};
     struct km_error error = {0};
     char dir[KM_AUDIT_DIR_MAX];
 
-    KM_CHECK_MEMORY(call, out && page.lines);
+    KM_CHECK_MEMORY(call, page.lines);
 
     request.to = MIN(request.to, stored_head(call->service, request.server).sequence);
     record_read(call);
@@ -332,13 +331,12 @@ static enum km_flow execute_read(struct km_call *call)
     if (request.from <= request.to && km_audit_page_read(dir, &request, &page, &error) != KM_OK)
         return km_call_error(call, CKR_FUNCTION_FAILED, &error);
 
-    kmw__audit_read_reply__init(out);
-    out->first = page.first;
-    out->last = page.last;
-    out->predecessor = MIN(page.predecessor, page.first - 1);
-    out->lines = km_bytes(page.lines, page.len);
+    out.first = page.first;
+    out.last = page.last;
+    out.predecessor = MIN(page.predecessor, page.first - 1);
+    out.lines = km_bytes(page.lines, page.len);
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_audit_read, km_effects_of_operation, .parse = parse_read,

@@ -134,17 +134,13 @@ static enum km_flow execute_list(struct km_call *call)
 {
     const Kmw__IdentityList *in = call->in->identity_list;
     struct page *page = km_call_alloc(call, 1, sizeof(*page));
-    Kmw__IdentityListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__IdentityInfo **entries =
-        km_call_alloc_messages(call, &kmw__identity_info__descriptor, ENTRIES_MAX);
+    Kmw__IdentityListReply out = KMW__IDENTITY_LIST_REPLY__INIT;
     size_t n_done = 0;
 
     if (strlen(in->after) >= KM_WHO_MAX || strlen(in->only) >= KM_WHO_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "an identity has the form ROLE/NAME");
-    KM_CHECK_MEMORY(call, page && out && entries);
-
-    kmw__identity_list_reply__init(out);
-    out->entries = entries;
+    out.entries = km_call_alloc_messages(call, &kmw__identity_info__descriptor, ENTRIES_MAX);
+    KM_CHECK_MEMORY(call, page && out.entries);
 
     page->in = in;
     if (in->only[0] != '\0')
@@ -153,7 +149,7 @@ static enum km_flow execute_list(struct km_call *call)
     else
         km_store_table_each(call->service->store, KM_TABLE_IDENTITIES, collect_name, page);
 
-    while (n_done < page->n && out->n_entries < PAGE_ENTRIES) {
+    while (n_done < page->n && out.n_entries < PAGE_ENTRIES) {
         const char *who = page->who[n_done++];
         Kml__Identity *record =
             km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
@@ -161,16 +157,16 @@ static enum km_flow execute_list(struct km_call *call)
             continue;
 
         KM_CHECK_MEMORY(call, km_call_own_message(call, &record->base));
-        add_record(call, out, record);
+        add_record(call, &out, record);
     }
 
     /* The table lacks workloads, but an officer must be able to tell them from a misspelling. */
     if (km_policy_has_workloads(call->policy, in->only) &&
         !km_store_is_revoked(call->service->store, in->only, NULL))
-        add_entry(out, in->only, "workload", NULL)->is_enrolled = true;
+        add_entry(&out, in->only, "workload", NULL)->is_enrolled = true;
 
-    out->has_more = n_done < page->n || page->n == PAGE_ENTRIES;
-    return km_call_reply(call, &out->base);
+    out.has_more = n_done < page->n || page->n == PAGE_ENTRIES;
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_identity_list, km_effects_of_operation, .execute = execute_list);

@@ -16,12 +16,10 @@
 
 static enum km_flow reply_namespace(struct km_call *call, const struct km_identity *client)
 {
-    Kmw__KmipNamespace *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__KmipNamespace out = KMW__KMIP_NAMESPACE__INIT;
 
-    KM_CHECK_MEMORY(call, out);
-    kmw__kmip_namespace__init(out);
-    out->key_namespace = (char *)client->key_namespace;
-    return km_call_reply(call, &out->base);
+    out.key_namespace = (char *)client->key_namespace;
+    return km_call_reply(call, &out.base);
 }
 
 /* --- admission --- */

@@ -69,24 +69,21 @@ static enum km_flow add_history(struct km_call *call, Kmw__PolicyReply *out)
 static enum km_flow execute_get(struct km_call *call)
 {
     const Kmw__PolicyGet *in = call->in->policy_get;
-    Kmw__PolicyReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__PolicyReply out = KMW__POLICY_REPLY__INIT;
 
-    KM_CHECK_MEMORY(call, out);
-
-    kmw__policy_reply__init(out);
-    out->version = km_store_policy_version(call->service->store);
-    KM_STEP(add_history(call, out));
+    out.version = km_store_policy_version(call->service->store);
+    KM_STEP(add_history(call, &out));
 
     Kml__Policy *report_only = km_store_report_only_policy(call->service->store);
     if (report_only)
-        KM_STEP(describe_version(call, report_only, &out->report_only));
+        KM_STEP(describe_version(call, report_only, &out.report_only));
 
     if (in->is_report_only && !report_only)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "no policy is in report-only mode; see `keymoot policy apply --help`");
     if (in->is_report_only)
-        out->text = report_only->text;
-    if (out->text.len == 0)
+        out.text = report_only->text;
+    if (out.text.len == 0)
         return km_call_refuse(call, KM_FAILURE(NOT_FOUND), CKR_ARGUMENTS_BAD,
                               "the cluster has no such version of the policy; see `keymoot policy "
                               "history`");
@@ -94,7 +91,7 @@ static enum km_flow execute_get(struct km_call *call)
     /* The command that applied this policy may have been interrupted. */
     KM_STEP(km_change_await_revocations(call));
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_policy_get, km_effects_of_operation, .execute = execute_get);

@@ -555,13 +555,10 @@ static enum km_flow execute_key(struct km_call *call)
 /* Lists the changed objects that still exist. */
 static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
 {
-    Kmw__KeyListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__KeyInfo **keys = km_call_alloc_messages(call, &kmw__key_info__descriptor, result->n_ids);
+    Kmw__KeyListReply out = KMW__KEY_LIST_REPLY__INIT;
 
-    KM_CHECK_MEMORY(call, out && keys);
-
-    kmw__key_list_reply__init(out);
-    out->keys = keys;
+    out.keys = km_call_alloc_messages(call, &kmw__key_info__descriptor, result->n_ids);
+    KM_CHECK_MEMORY(call, out.keys);
 
     for (size_t i = 0; i < result->n_ids; i++) {
         const uint8_t *id = result->ids[i].data;
@@ -570,14 +567,14 @@ static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
         if (!object)
             continue;
 
-        Kmw__KeyInfo *info = keys[out->n_keys++];
+        Kmw__KeyInfo *info = out.keys[out.n_keys++];
         info->id = result->ids[i];
         info->class_ = object->class;
         info->key_version = km_store_version_of(call->service->store, id).number;
         info->erase_ms = destruction_of(call, id).erase_ms;
     }
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_key_destroy, effects_of_destruction, .parse = parse_key, .prepare = prepare,

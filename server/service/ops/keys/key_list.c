@@ -108,18 +108,16 @@ static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
 static enum km_flow describe_destroyed(struct km_call *call, const Kml__Series *series,
                                        const Kml__SeriesVersion *version, Kmw__KeyInfo **ret)
 {
-    Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
+    Kmw__KeyInfo info = KMW__KEY_INFO__INIT;
 
-    KM_CHECK_MEMORY(call, info);
+    info.state = KMW__KEY_STATE__KEY_DESTROYED;
+    info.series = series->id;
+    info.key_version = version->number;
+    info.is_current = version->number == series->current;
+    info.is_prepared = version->is_prepared;
 
-    kmw__key_info__init(info);
-    info->state = KMW__KEY_STATE__KEY_DESTROYED;
-    info->series = series->id;
-    info->key_version = version->number;
-    info->is_current = version->number == series->current;
-    info->is_prepared = version->is_prepared;
-    *ret = info;
-    return KM_FLOW_CONTINUE;
+    *ret = km_call_copy(call, &info, sizeof(info));
+    return *ret ? KM_FLOW_CONTINUE : km_call_no_memory(call);
 }
 
 static enum km_flow put_version(struct km_call *call, const Kml__Series *series,

@@ -612,22 +612,19 @@ static enum km_flow predict(struct km_call *call, const struct item *item, Kmw__
 
 static enum km_flow report_missing(struct km_call *call, const struct item *items, size_t n)
 {
-    Kmw__KeyRestoreReply *out = km_call_alloc(call, 1, sizeof(*out));
-    protobuf_c_boolean *is_missing = km_call_alloc(call, n, sizeof(*is_missing));
-    Kmw__KeyInfo **keys = km_call_alloc(call, n, sizeof(*keys));
+    Kmw__KeyRestoreReply out = KMW__KEY_RESTORE_REPLY__INIT;
 
-    KM_CHECK_MEMORY(call, out && is_missing && keys);
+    out.is_missing = km_call_alloc(call, n, sizeof(*out.is_missing));
+    out.keys = km_call_alloc(call, n, sizeof(*out.keys));
+    KM_CHECK_MEMORY(call, out.is_missing && out.keys);
 
     for (size_t i = 0; i < n; i++) {
-        is_missing[i] = items[i].is_missing;
-        KM_STEP(predict(call, &items[i], &keys[i]));
+        out.is_missing[i] = items[i].is_missing;
+        KM_STEP(predict(call, &items[i], &out.keys[i]));
     }
 
-    kmw__key_restore_reply__init(out);
-    out->is_missing = is_missing;
-    out->keys = keys;
-    out->n_is_missing = out->n_keys = n;
-    return km_call_reply(call, &out->base);
+    out.n_is_missing = out.n_keys = n;
+    return km_call_reply(call, &out.base);
 }
 
 static enum km_flow execute_restore(struct km_call *call)

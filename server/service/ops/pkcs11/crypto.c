@@ -184,16 +184,15 @@ static enum km_flow execute_random(struct km_call *call)
 {
     struct km_backend *backend = call->service->backend;
     size_t len = call->in->random->len;
-    Kmw__RandomReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__RandomReply out = KMW__RANDOM_REPLY__INIT;
     uint8_t *data = km_call_alloc(call, len, 1);
 
-    KM_CHECK_MEMORY(call, out && data);
+    KM_CHECK_MEMORY(call, data);
 
     KM_STEP(km_call_backend(call, backend->ops->random(backend, data, len), NULL));
 
-    kmw__random_reply__init(out);
-    out->data = km_bytes(data, len);
-    return km_call_reply(call, &out->base);
+    out.data = km_bytes(data, len);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_random, km_effects_of_operation, .parse = parse_random,

@@ -222,10 +222,10 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
             return km_call_err(call, KM_ERR_CRYPTO, "issuing the ticket");
 
     size_t len = 0;
-    Kmw__LoginReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__LoginReply out = KMW__LOGIN_REPLY__INIT;
     uint8_t *data = km_call_alloc(call, KM_TICKET_MAX, 1);
 
-    KM_CHECK_MEMORY(call, out && data);
+    KM_CHECK_MEMORY(call, data);
 
     struct km_pin_binding pin_id = km_pin_binding_of(&call->resolved.token, user_type);
     memcpy(ticket.token, pin_id.token, KM_ID_LEN);
@@ -240,9 +240,8 @@ static enum km_flow reply_ticket(struct km_call *call, uint64_t user_type,
     if (err)
         return km_call_err(call, err, "issuing the ticket");
 
-    kmw__login_reply__init(out);
-    out->ticket = km_bytes(data, len);
-    return km_call_reply(call, &out->base);
+    out.ticket = km_bytes(data, len);
+    return km_call_reply(call, &out.base);
 }
 
 enum km_flow km_pin_check_user_type(struct km_call *call, uint64_t user_type)

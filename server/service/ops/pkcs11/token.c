@@ -178,15 +178,11 @@ static enum km_flow execute_list(struct km_call *call)
     struct km_omission omission = {0};
     struct km_token *tokens = NULL;
     size_t n = 0;
+    Kmw__TokenListReply out = KMW__TOKEN_LIST_REPLY__INIT;
 
     KM_STEP(read_tokens(call, &tokens, &n));
-    Kmw__TokenListReply *out = km_call_alloc(call, 1, sizeof(*out));
-    Kmw__TokenInfo **list = km_call_alloc_messages(call, &kmw__token_info__descriptor, n);
-
-    KM_CHECK_MEMORY(call, out && list);
-
-    kmw__token_list_reply__init(out);
-    out->tokens = list;
+    out.tokens = km_call_alloc_messages(call, &kmw__token_info__descriptor, n);
+    KM_CHECK_MEMORY(call, out.tokens);
 
     for (size_t i = 0; i < n; i++) {
         struct km_policy_request request = {.operation = KM_OPERATION_TOKEN_SEE,
@@ -196,31 +192,31 @@ static enum km_flow execute_list(struct km_call *call)
         if (!km_omission_check(call, &omission, &request, is_named))
             continue;
 
-        Kmw__TokenInfo *info = list[out->n_tokens++];
+        Kmw__TokenInfo *info = out.tokens[out.n_tokens++];
         put_info(call, &tokens[i], info);
         KM_STEP(put_identities(call, &tokens[i], info));
     }
 
-    if (out->n_tokens == 0)
+    if (out.n_tokens == 0)
         KM_STEP(km_call_require_current(call));
     if (may_create_token(call))
-        out->free_slot = km_store_free_slot(call->service->store);
+        out.free_slot = km_store_free_slot(call->service->store);
 
     /* A new application that is offered a free slot has not been refused. */
-    bool is_empty = out->n_tokens == 0 && out->free_slot == 0;
+    bool is_empty = out.n_tokens == 0 && out.free_slot == 0;
     KM_STEP(
         km_omission_report(call, &omission, is_empty || omission.interest == KM_INTEREST_NAMED));
 
     bool hsm_mechanisms = call->in->token_list->hsm_mechanisms;
     if (hsm_mechanisms && !km_router_hsm(call->service->backend))
         return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
-    KM_CHECK_MEMORY(call, put_mechanisms(call, hsm_mechanisms, out));
+    KM_CHECK_MEMORY(call, put_mechanisms(call, hsm_mechanisms, &out));
 
     /* The HSM has not been available since this server started. */
-    if (out->n_mechanisms == 0)
+    if (out.n_mechanisms == 0)
         return km_call_backend(call, KM_BE_RETRY_OTHER, NULL);
 
-    return km_call_reply(call, &out->base);
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_token_list, km_effects_of_operation, .execute = execute_list);
@@ -229,9 +225,7 @@ static enum km_flow execute_register(struct km_call *call)
 {
     Kml__ClientRegister body = KML__CLIENT_REGISTER__INIT;
     const Kml__Result *result = NULL;
-    Kmw__ClientRegisterReply *out = km_call_alloc(call, 1, sizeof(*out));
-
-    KM_CHECK_MEMORY(call, out);
+    Kmw__ClientRegisterReply out = KMW__CLIENT_REGISTER_REPLY__INIT;
 
     body.identity = (char *)call->identity->uri;
     KM_STEP(km_change_propose(call, &body.base, &result));
@@ -241,11 +235,10 @@ static enum km_flow execute_register(struct km_call *call)
     call->outcome.is_committed = true;
     km_call_audit_number(call, "session", result->session);
 
-    kmw__client_register_reply__init(out);
-    out->session = result->session;
-    out->window = KM_CLIENT_WINDOW;
-    out->ttl_ms = KM_CLIENT_TTL_MS;
-    return km_call_reply(call, &out->base);
+    out.session = result->session;
+    out.window = KM_CLIENT_WINDOW;
+    out.ttl_ms = KM_CLIENT_TTL_MS;
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_client_register, km_effects_of_operation, .execute = execute_register);
@@ -452,10 +445,10 @@ static enum km_flow execute_init(struct km_call *call)
 
 enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
 {
-    Kmw__TokenInitReply *out = km_call_alloc(call, 1, sizeof(*out));
+    Kmw__TokenInitReply out = KMW__TOKEN_INIT_REPLY__INIT;
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
 
-    KM_CHECK_MEMORY(call, out && info);
+    KM_CHECK_MEMORY(call, info);
 
     if (result->n_ids != 1 || result->ids[0].len != KM_ID_LEN)
         return km_call_err(call, KM_ERR_CORRUPT, "reading the new token");
@@ -472,9 +465,8 @@ enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
             "the change was made, but this identity no longer has access to the token");
 
     put_info(call, &call->resolved.token, info);
-    kmw__token_init_reply__init(out);
-    out->token = info;
-    return km_call_reply(call, &out->base);
+    out.token = info;
+    return km_call_reply(call, &out.base);
 }
 
 KM_DEFINE_OP(km_op_token_init, effects_of_init, .parse = parse_init, .prepare = prepare_init,
