@@ -122,7 +122,7 @@ static bool propose(struct km_alert_commit *state, size_t n)
     Kml__AlertReport *list[KM_ALERT_REPORTS_MAX];
     Kml__AlertRaise body = KML__ALERT_RAISE__INIT;
     Kml__Command command = km_command_of(&body.base);
-    Kml__Result *result = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
 
     for (size_t i = 0; i < n; i++) {
         encode_report(&state->reports[i], &reports[i], &alerts[i]);
@@ -136,7 +136,6 @@ static bool propose(struct km_alert_commit *state, size_t n)
 
     if (result->rv != CKR_OK)
         km_log(KM_LOG_ERROR, "cannot store %zu alerts: %s", n, result->reason);
-    kml__result__free_unpacked(result, NULL);
     return true;
 }
 

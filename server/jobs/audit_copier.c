@@ -52,7 +52,7 @@ static bool send_lines(struct round *round, uint64_t server, char *lines, size_t
 {
     Kmw__AuditCopy body = KMW__AUDIT_COPY__INIT;
     Kmw__Request request = km_request_of(&body.base);
-    Kmw__Reply *reply = NULL;
+    KM_CLEANUP(km_message_freep) Kmw__Reply *reply = NULL;
 
     body.server = server;
     body.lines = km_bytes(lines, len);
@@ -69,7 +69,6 @@ static bool send_lines(struct round *round, uint64_t server, char *lines, size_t
         km_client_disconnect(round->client); /* reconnecting loads a renewed certificate */
     }
 
-    kmw__reply__free_unpacked(reply, NULL);
     return is_done;
 }
 
@@ -210,7 +209,8 @@ static struct km_copy_holder *holder_of(struct km_audit_copier *copier, const st
     if (!unused)
         return NULL;
 
-    unused->client = km_peer_client_new(copier->env->service->peer_checker, member);
+    unused->client =
+        km_peer_client_new(copier->env->service->peer_checker, member, true /* is_pinned */);
     if (!unused->client)
         return NULL;
 

@@ -53,7 +53,7 @@ static void add_if_due(const struct km_job_env *env, const uint8_t id[KM_ID_LEN]
 static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN],
                         struct erasure *ret)
 {
-    Kml__Series *series = km_store_series(env->store, id);
+    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(env->store, id);
 
     ret->n = 0;
     if (!series) {
@@ -64,8 +64,6 @@ static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN
     for (size_t i = 0; i < series->n_versions; i++)
         for (size_t j = 0; j < series->versions[i]->n_ids; j++)
             add_if_due(env, series->versions[i]->ids[j].data, ret);
-
-    kml__series__free_unpacked(series, NULL);
 }
 
 /* --- erasing --- */
@@ -74,8 +72,7 @@ static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN
 static enum km_err audit(const struct km_job_env *env, const struct km_object *object,
                          const Kml__Result *result)
 {
-    KM_CLEANUP(km_message_freep)
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     if (!metadata)
         return KM_ERR_NOMEM;
 

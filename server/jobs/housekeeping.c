@@ -7,6 +7,7 @@
 #include "server/jobs/jobs_private.h"
 
 #include "common/util/clock.h"
+#include "common/util/log.h"
 #include "server/disk/old_log.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/cluster/backup.h"
@@ -58,8 +59,13 @@ unsigned km_job_probe_backend(void *arg)
 {
     const struct km_housekeeping *state = arg;
     struct km_backend *backend = state->env->backend;
+    bool is_up = backend->ops->probe(backend) == KM_BE_OK;
+    bool was_up = atomic_exchange(&state->env->service->is_backend_up, is_up);
 
-    km_service_set_backend_up(state->env->service, backend->ops->probe(backend) == KM_BE_OK);
+    if (is_up && !was_up)
+        km_log(KM_LOG_WARN, "the back end is available again");
+    if (!is_up && was_up)
+        km_log(KM_LOG_ERROR, "the back end is unavailable; this server cannot use keys");
     return PERIOD_MS;
 }
 

@@ -53,13 +53,11 @@ struct round {
 static bool is_pending(struct km_store *store, const uint8_t id[KM_ID_LEN],
                        const Kml__SeriesVersion *version)
 {
+    KM_CLEANUP(km_object_unrefp)
     const struct km_object *object = km_store_version_object(store, id, version->number);
-    bool is_pending =
-        version->is_prepared && object &&
-        km_store_key_state(store, object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
 
-    km_object_unref(object);
-    return is_pending;
+    return version->is_prepared && object &&
+           km_store_key_state(store, object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
 }
 
 /* Returns the number of the newest version if the key with the current version `object` is due, or
@@ -90,6 +88,7 @@ static void send_request(struct round *round, const struct km_object *object, Km
     char id[KM_HEX_SIZE(KM_ID_LEN)];
 
     request->token = km_bytes(object->token, KM_ID_LEN);
+    KM_CLEANUP(km_message_freep)
     Kmw__Reply *reply = km_service_call_as_system(round->job->env->service, request);
     bool is_answered = reply && reply->verdict == KMW__REPLY__VERDICT__ANSWER;
 
@@ -101,8 +100,6 @@ static void send_request(struct round *round, const struct km_object *object, Km
                        "key list --noncompliant`",
                        km_hex_encode(object->id, KM_ID_LEN, id, sizeof(id)), round->token->label,
                        reply ? reply->reason : "out of memory");
-
-    kmw__reply__free_unpacked(reply, NULL);
 }
 
 static void rotate_key(struct round *round, const struct km_object *object, uint32_t newest)
@@ -192,7 +189,7 @@ static void visit_object(struct round *round, const struct km_object *object)
     if (!km_version_is_current(&version))
         return;
 
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     if (!metadata)
         return;
 
@@ -201,16 +198,9 @@ static void visit_object(struct round *round, const struct km_object *object)
         rotate_if_due(round, object, metadata);
     if (km_metadata_deleted_ms(metadata) == 0)
         count_violations(round, object, metadata);
-
-    kml__metadata__free_unpacked(metadata, NULL);
 }
 
 /* --- passes --- */
-
-static void report_counts(const struct km_key_rotation *job)
-{
-    km_statistics_set_noncompliance(job->env->service->statistics, job->counts);
-}
 
 static bool has_budget(const struct round *round)
 {
@@ -245,7 +235,7 @@ static bool visit_token(struct round *round)
 static void continue_pass(struct round *round)
 {
     struct km_key_rotation *job = round->job;
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     size_t n = 0;
     bool is_complete = true;
 
@@ -264,8 +254,7 @@ static void continue_pass(struct round *round)
 
     job->is_in_pass = !is_complete;
     if (is_complete)
-        report_counts(job);
-    free(tokens);
+        km_statistics_set_noncompliance(job->env->service->statistics, job->counts);
 }
 
 /* Returns the time from the start of one pass to the next. */
@@ -320,7 +309,7 @@ unsigned km_job_rotate_keys(void *arg)
         job->is_in_pass = false;
         job->pass_ms = 0;
         job->counts.n_overdue = -1; /* unknown */
-        report_counts(job);
+        km_statistics_set_noncompliance(job->env->service->statistics, job->counts);
         return IDLE_MS;
     }
 

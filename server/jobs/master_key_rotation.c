@@ -218,7 +218,7 @@ static bool mask_verifier(const struct km_job_env *env, struct km_token *token, 
 /* Returns false if it made no progress. */
 static bool mask_slice(const struct km_job_env *env, uint32_t generation)
 {
-    struct km_token *tokens = NULL;
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     size_t n = 0;
     bool has_progress = false;
 
@@ -232,7 +232,6 @@ static bool mask_slice(const struct km_job_env *env, uint32_t generation)
             has_progress |= mask_verifier(env, &tokens[i], CKU_USER, generation);
     }
 
-    free(tokens);
     return has_progress;
 }
 

@@ -6,10 +6,11 @@
  */
 #include "server/jobs/rewrap.h"
 
-#include "server/service/call/audit.h"
-#include "server/service/objects/change.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
+#include "server/service/call/audit.h"
+#include "server/service/objects/change.h"
 
 #include <errno.h>
 #include <semaphore.h>
@@ -99,8 +100,7 @@ static bool replace_if_pending(void *arg, const struct km_object *object)
     if (!job->is_pending(job->arg, &old))
         return true;
 
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
-
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     if (!metadata)
         return false;
 
@@ -112,7 +112,6 @@ static bool replace_if_pending(void *arg, const struct km_object *object)
         step = KM_REWRAP_STOP;
 
     km_object_clear(&record);
-    kml__metadata__free_unpacked(metadata, NULL);
     return step != KM_REWRAP_STOP;
 }
 

@@ -75,16 +75,6 @@ enum km_err km_metadata_new(Kml__Metadata **ret)
     return KM_OK;
 }
 
-enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret)
-{
-    Kml__Metadata *copy = km_message_dup(&metadata->base);
-    if (!copy)
-        return KM_ERR_NOMEM;
-
-    *ret = copy;
-    return KM_OK;
-}
-
 Kml__Metadata *km_metadata_unpack(const Kml__Object *record)
 {
     return kml__metadata__unpack(NULL, record->metadata.len, record->metadata.data);
@@ -183,9 +173,7 @@ bool km_metadata_belongs_to_secret(const Kml__Metadata *metadata)
 
 uint64_t km_metadata_deleted_ms(const Kml__Metadata *metadata)
 {
-    const ProtobufCBinaryData *value = km_metadata_value(metadata, CKA_KEYMOOT_DELETED_MS);
-
-    return value && value->len == sizeof(uint64_t) ? km_attr_get_u64(value->data) : 0;
+    return km_metadata_ulong(metadata, CKA_KEYMOOT_DELETED_MS, 0);
 }
 
 bool km_metadata_is_readable(const Kml__Metadata *metadata)

@@ -24,9 +24,6 @@
 /* Allocates metadata with a random id and version 1. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_metadata_new(Kml__Metadata **ret) KM_CHECKED;
 
-/* Makes a deep copy. Errors: KM_ERR_NOMEM. */
-enum km_err km_metadata_dup(const Kml__Metadata *metadata, Kml__Metadata **ret) KM_CHECKED;
-
 /* Unpacks a record's metadata without authenticating it. NULL: malformed, or out of memory. */
 Kml__Metadata *km_metadata_unpack(const Kml__Object *record);
 

@@ -141,7 +141,7 @@ void km_lineage_inherit_limits(const Kml__Metadata *previous, Kml__Metadata *met
 }
 
 /* Anyone who has a public key can encrypt and verify with it, so those usages are not recorded. */
-void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
+enum km_err km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
 {
     Kml__Lineage *pair = metadata->lineage;
     Kml__Lineage *other = public_metadata->lineage;
@@ -151,16 +151,11 @@ void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata)
     other->was_sensitive = pair->was_sensitive;
     other->unwrap_usages = pair->unwrap_usages;
     other->may_unwrap_oaep = pair->may_unwrap_oaep;
-}
 
-enum km_err km_lineage_share_template(Kml__Metadata *public_metadata, const Kml__Metadata *metadata)
-{
     const ProtobufCBinaryData *imposed = km_metadata_value(metadata, CKA_UNWRAP_TEMPLATE);
-
     if (!imposed || !km_lineage_is_kek(metadata))
         return KM_OK;
-    return km_metadata_bytes(&public_metadata->lineage->unwrap_template, imposed->data,
-                             imposed->len);
+    return km_metadata_bytes(&other->unwrap_template, imposed->data, imposed->len);
 }
 
 /* --- strength --- */

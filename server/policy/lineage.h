@@ -37,13 +37,9 @@ enum km_err km_lineage_init(Kml__Metadata *metadata, Kml__Lineage__Origin origin
 void km_lineage_inherit_limits(const Kml__Metadata *previous, Kml__Metadata *metadata);
 
 /* Gives both keys of a new pair the same lineage: that of the private key `metadata`, plus the
- * public key's actions to wrap and encapsulate. */
-void km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata);
-
-/* Copies a KEK pair's CKA_UNWRAP_TEMPLATE into the public key's lineage, for decisions about
- * wrapping. Errors: KM_ERR_NOMEM. */
-enum km_err km_lineage_share_template(Kml__Metadata *public_metadata,
-                                      const Kml__Metadata *metadata) KM_CHECKED;
+ * public key's actions to wrap and encapsulate. The public key of a KEK also gets its
+ * CKA_UNWRAP_TEMPLATE, for decisions about wrapping. Errors: KM_ERR_NOMEM. */
+enum km_err km_lineage_pair(Kml__Metadata *public_metadata, Kml__Metadata *metadata) KM_CHECKED;
 
 /* Gives the derived key `metadata` the protection that it inherits from `base` and `other` (NULL:
  * none). Errors: KM_ERR_NOMEM. PKCS#11 v3.2 6.44. */

@@ -72,7 +72,7 @@ static void finish_member(struct km_call *member)
 /* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
 static bool start_member(struct km_call *member, const ProtobufCBinaryData *message)
 {
-    if (!km_pipeline_decode(member, message->data, message->len) ||
+    if (km_pipeline_decode(member, message->data, message->len) != KM_FLOW_CONTINUE ||
         member->in->op_case != KMW__REQUEST__OP_USE)
         return false;
 

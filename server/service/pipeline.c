@@ -71,7 +71,7 @@ static const struct km_op_row rows[] = {
 
 /* --- decode --- */
 
-static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len)
+enum km_flow km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
 {
     struct km_error error = {0};
     enum km_err err = km_message_check(&kmw__request__descriptor, data, len, &error);
@@ -100,11 +100,6 @@ static enum km_flow decode(struct km_call *call, const uint8_t *data, size_t len
     km_call_renew_deadline(call);
 
     return KM_FLOW_CONTINUE;
-}
-
-bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len)
-{
-    return decode(call, data, len) == KM_FLOW_CONTINUE;
 }
 
 /* --- authenticate --- */
@@ -150,7 +145,8 @@ static enum km_flow authenticate(struct km_call *call)
                           "its server's log");
 
     /* A revoked key must not raise alerts, which could block its successor. */
-    KM_STEP(km_caller_authenticate(call));
+    KM_STEP(km_caller_check_standing(call));
+    km_usage_note_certificate(call->service, identity);
     call->access.has_valid_certificate = !identity->is_anonymous;
 
     KM_STEP(check_role(call, call->row->name));

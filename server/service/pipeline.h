@@ -8,8 +8,8 @@
 
 #include "server/service/call/call.h"
 
-/* Decodes the `len` bytes of a request into the call's memory. False: call->out has the error. */
-bool km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);
+/* Decodes the `len` bytes of a request into the call's memory. */
+enum km_flow km_pipeline_decode(struct km_call *call, const uint8_t *data, size_t len);
 
 /* Runs the stages up to and including execution. Never returns KM_FLOW_CONTINUE. After
  * KM_FLOW_NEEDS_WORKER or KM_FLOW_NEEDS_BLOCKING, call it again on a suitable thread. */

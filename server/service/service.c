@@ -130,39 +130,13 @@ void km_service_on_request(void *arg, struct km_client_request *request,
 
     call->request = request;
 
-    if (!km_pipeline_decode(call, data, len)) {
+    if (km_pipeline_decode(call, data, len) != KM_FLOW_CONTINUE) {
         km_call_finish(call);
         return;
     }
 
     km_progress_track(call);
     run_call(&call->work);
-}
-
-void km_service_call(struct km_service *service, const struct km_identity *identity,
-                     const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len)
-{
-    struct km_call *call = km_call_new(service, identity);
-
-    *ret = NULL;
-    *ret_len = 0;
-    if (!call)
-        return;
-    if (km_pipeline_decode(call, data, len)) {
-        call->context = KM_CONTEXT_BLOCKING;
-        enum km_flow flow = km_pipeline_run(call);
-        assert(flow == KM_FLOW_REPLY);
-    }
-
-    km_pipeline_finish(call);
-    if (pack_reply(call))
-        *ret = malloc(call->packed_len ? call->packed_len : 1);
-    if (*ret) {
-        memcpy(*ret, call->packed, call->packed_len);
-        *ret_len = call->packed_len;
-    }
-
-    km_call_free(call);
 }
 
 KM_DEFINE_CLEANUP(service_freep, struct km_service, km_service_free)
@@ -178,6 +152,7 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
 
     pthread_mutex_init(&service->lock, NULL);
     pthread_mutex_init(&service->progress.lock, NULL);
+    pthread_mutex_init(&service->policies_lock, NULL);
     service->conf = *conf;
     service->store = store;
     service->replica = replica;
@@ -185,7 +160,6 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->audit = audit;
     service->is_backend_up = true;
     service->concurrency = km_listener_threads();
-    service->policy_cache = km_policy_cache_new(store);
     service->pin_locks = km_pin_locks_new();
     service->ticket_cache = km_ticket_cache_new();
     service->metadata_cache = km_metadata_cache_new();
@@ -194,14 +168,13 @@ enum km_err km_service_new(const struct km_service_conf *conf, struct km_store *
     service->hsm_sessions = km_fair_share_new(conf->hsm_threads, 1 /* reserve */);
     service->large_reads = km_fair_share_new(2 /* calls */, 1 /* reserve */);
     service->usage = km_usage_new();
-    service->keygen_queue = km_keygen_queue_new();
     service->rate_counters = km_rate_counters_new();
     service->alert_queue = km_alert_queue_new();
     service->statistics = km_statistics_new();
-    if (!service->keygen_queue || !service->pin_locks || !service->ticket_cache ||
-        !service->metadata_cache || !service->master_keys || !service->uncommitted ||
-        !service->rate_counters || !service->alert_queue || !service->policy_cache ||
-        !service->usage || !service->statistics || !service->hsm_sessions || !service->large_reads)
+    if (!service->pin_locks || !service->ticket_cache || !service->metadata_cache ||
+        !service->master_keys || !service->uncommitted || !service->rate_counters ||
+        !service->alert_queue || !service->usage || !service->statistics ||
+        !service->hsm_sessions || !service->large_reads)
         return KM_ERR_NOMEM;
 
     const unsigned threads[KM_N_POOLS] = {
@@ -245,9 +218,8 @@ void km_service_free(struct km_service *service)
     km_statistics_free(service->statistics);
     km_alert_queue_free(service->alert_queue);
     km_rate_counters_free(service->rate_counters);
-    km_keygen_queue_free(service->keygen_queue);
     km_usage_free(service->usage);
-    km_policy_cache_free(service->policy_cache);
+    km_policies_unref(service->policies);
     km_pin_locks_free(service->pin_locks);
     km_ticket_cache_free(service->ticket_cache);
     km_fair_share_free(service->large_reads);
@@ -256,6 +228,7 @@ void km_service_free(struct km_service *service)
     km_metadata_cache_free(service->metadata_cache);
     km_master_keys_free(service->master_keys);
     pthread_mutex_destroy(&service->progress.lock);
+    pthread_mutex_destroy(&service->policies_lock);
     pthread_mutex_destroy(&service->lock);
     free(service);
 }
@@ -265,23 +238,24 @@ void km_service_free(struct km_service *service)
 Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
                                Kmw__Request *request)
 {
-    uint8_t *packed_reply = NULL;
-    size_t reply_len = 0;
+    struct km_call *call = km_call_new(service, identity);
+    ProtobufCBinaryData packed;
 
-    request->version = KM_WIRE_VERSION;
-
-    size_t len = kmw__request__get_packed_size(request);
-    uint8_t *packed = malloc(len);
-    if (!packed)
+    if (!call)
         return NULL;
 
-    kmw__request__pack(request, packed);
-    km_service_call(service, identity, packed, len, &packed_reply, &reply_len);
-    km_wipe(packed, len); /* the request may contain a PIN */
-    free(packed);
+    /* The pipeline checks the request while it decodes it, and works on its own copy. */
+    request->version = KM_WIRE_VERSION;
+    if (km_call_encode(call, &request->base, &packed) == KM_FLOW_CONTINUE &&
+        km_pipeline_decode(call, packed.data, packed.len) == KM_FLOW_CONTINUE) {
+        call->context = KM_CONTEXT_BLOCKING;
+        enum km_flow flow = km_pipeline_run(call);
+        assert(flow == KM_FLOW_REPLY);
+    }
 
-    Kmw__Reply *reply = packed_reply ? kmw__reply__unpack(NULL, reply_len, packed_reply) : NULL;
-    free(packed_reply);
+    km_pipeline_finish(call);
+    Kmw__Reply *reply = km_message_dup(&call->out.base);
+    km_call_free(call);
     return reply;
 }
 

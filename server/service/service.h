@@ -29,11 +29,6 @@ void km_service_free(struct km_service *service);
 void km_service_on_request(void *service, struct km_client_request *request,
                            const struct km_identity *identity, const uint8_t *data, size_t len);
 
-/* Processes one request on the calling thread, without a network. The caller frees the encoded
- * reply `*ret`, which is NULL when out of memory. Blocks. */
-void km_service_call(struct km_service *service, const struct km_identity *identity,
-                     const uint8_t *data, size_t len, uint8_t **ret, size_t *ret_len);
-
 /* --- for background jobs; any thread --- */
 
 /* Processes `request`, which contains no secret, as KM_SYSTEM_IDENTITY. A change needs no number.

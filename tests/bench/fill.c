@@ -94,12 +94,11 @@ static Kml__Metadata *copy_metadata(const Kml__Metadata *first, unsigned number)
 {
     CK_BYTE id[4] = {(CK_BYTE)(number >> 24), (CK_BYTE)(number >> 16), (CK_BYTE)(number >> 8),
                      (CK_BYTE)number};
-    Kml__Metadata *metadata = NULL;
+    Kml__Metadata *metadata = km_message_dup(&first->base);
     char label[32];
     int len = snprintf(label, sizeof(label), "key %u", number);
 
-    require(km_metadata_dup(first, &metadata) == KM_OK &&
-                km_metadata_set_random_id(metadata) == KM_OK &&
+    require(metadata && km_metadata_set_random_id(metadata) == KM_OK &&
                 km_metadata_put(metadata, CKA_LABEL, label, (size_t)len) == KM_OK &&
                 km_metadata_put(metadata, CKA_ID, id, sizeof(id)) == KM_OK,
             "out of memory");

@@ -33,6 +33,7 @@ fuzz_mutator = tests/fuzz/message.c tests/fuzz/message.h tests/fuzz/mutator.c te
 fuzz_libs = common/libkmtools.la common/libkmcommon.la $(CRYPTO_LIBS) $(PROTOBUFC_LIBS)
 
 tests_fuzz_fuzz_service_SOURCES = tests/fuzz/fuzz_service.c tests/fuzz/fuzz_service.h \
+	tests/unit/service_call.h \
 	tests/fuzz/service_replica.c tests/fuzz/service_replica.h tests/fuzz/service_seeds.c \
 	tests/fuzz/service_server.c tests/fuzz/service_server.h $(fuzz_mutator) $(fuzz_main)
 nodist_tests_fuzz_fuzz_service_SOURCES = tests/fuzz/fuzz.pb-c.c

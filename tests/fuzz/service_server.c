@@ -15,6 +15,7 @@
 #include "server/util/thread.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"
+#include "tests/unit/service_call.h"
 
 #include <errno.h>
 #include <openssl/rand.h>
@@ -109,7 +110,7 @@ int __wrap_EVP_PKEY_generate(EVP_PKEY_CTX *context, EVP_PKEY **ret)
     return __real_EVP_PKEY_generate(context, ret);
 }
 
-/* km_service_call needs no threads, and starting them costs more than most requests. */
+/* service_call needs no threads, and starting them costs more than most requests. */
 WRAP(km_thread_start);
 bool __wrap_km_thread_start(pthread_t *ret, const pthread_attr_t *attributes, const char *name,
                             void *(*run)(void *), void *arg)
@@ -338,8 +339,7 @@ ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBin
         while (sem_wait(&has_reply) != 0)
             continue;
     } else {
-        km_service_call(server.service, identity, request.data, request.len, &reply.data,
-                        &reply.len);
+        service_call(server.service, identity, request.data, request.len, &reply.data, &reply.len);
     }
 
     current_fault = KMF__STEP__FAULT__NONE;

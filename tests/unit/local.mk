@@ -50,6 +50,7 @@ hsm_fixture = tests/unit/hsm_fixture.c tests/unit/hsm_fixture.h tests/unit/unit.
 	$(builtin_fixture)
 disk_fixture = tests/unit/disk_fixture.c tests/unit/disk_fixture.h tests/unit/unit.h
 server_fixture = tests/unit/server_fixture.c tests/unit/server_fixture.h tests/unit/unit.h \
+	tests/unit/service_call.h \
 	tests/unit/sample_jwt.h
 net_fixture = tests/unit/net_fixture.c tests/unit/net_fixture.h tests/unit/pki.c \
 	tests/unit/pki.h

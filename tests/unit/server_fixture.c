@@ -14,6 +14,7 @@
 #include "tests/unit/wait.h"
 #include "server/store/store_policy.h"
 #include "tests/unit/sample_jwt.h"
+#include "tests/unit/service_call.h"
 
 #include <ftw.h>
 #include <pthread.h>
@@ -232,7 +233,7 @@ void fixture_call(const struct km_identity *identity, const uint8_t *data, size_
                   uint8_t **ret, size_t *ret_len)
 {
     for (;;) {
-        km_service_call(fixture_service, identity, data, len, ret, ret_len);
+        service_call(fixture_service, identity, data, len, ret, ret_len);
 
         Kmw__Reply *reply = kmw__reply__unpack(NULL, *ret_len, *ret);
         assert_non_null(reply);

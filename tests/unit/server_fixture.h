@@ -2,7 +2,7 @@
  *
  * A complete server without a network, inside the test's process: disk, replica (a single
  * voter), store, built-in back end, audit log, service and background jobs. Requests go through
- * km_service_call.
+ * service_call.
  */
 #ifndef KM_TESTS_LOOP_SERVER_FIXTURE_H
 #define KM_TESTS_LOOP_SERVER_FIXTURE_H
@@ -48,7 +48,7 @@ int fixture_teardown(void **state);
 /* The server's replica, borrowed until fixture_teardown. */
 struct km_replica *fixture_replica(void);
 
-/* As km_service_call. The server loses its lease whenever the process stalls; this then waits for
+/* As service_call. The server loses its lease whenever the process stalls; this then waits for
  * the lease and repeats the request, as a client does. */
 void fixture_call(const struct km_identity *identity, const uint8_t *data, size_t len,
                   uint8_t **ret, size_t *ret_len);

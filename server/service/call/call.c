@@ -193,12 +193,11 @@ void km_call_name_key(struct km_call *call, enum km_key_role role, const Kmw__Ke
 
 enum km_flow km_call_load_policy(struct km_call *call)
 {
-    struct km_policy_cache *cache = call->service->policy_cache;
 
-    if (call->policies && km_policy_cache_is_current(cache, call->policies))
+    if (call->policies && km_policy_cache_is_current(call->service, call->policies))
         return KM_FLOW_CONTINUE;
 
-    const struct km_policies *policies = km_policy_cache_get(cache, &call->error);
+    const struct km_policies *policies = km_policy_cache_get(call->service, &call->error);
     if (!policies)
         return km_call_verdict(call, KMW__REPLY__VERDICT__RETRY_OTHER, call->error.reason);
     KM_CHECK_MEMORY(call, km_call_own_policy(call, policies));

@@ -160,7 +160,7 @@ struct km_call {
     struct km_work work; /* first, so that the executor's pointer to it is one to the call */
     struct km_service *service;
     const struct km_op_row *row;       /* NULL: the request could not be decoded */
-    struct km_client_request *request; /* NULL: from km_service_call, or a member of a batch */
+    struct km_client_request *request; /* NULL: from km_service_call_as, or a member of a batch */
     bool is_in_batch;
     struct km_batch *batch;             /* set while a member of a batch runs on a pool */
     const struct km_identity *peer;     /* the holder of the connection's certificate */

@@ -164,13 +164,6 @@ enum km_flow km_caller_check_standing(struct km_call *call)
     }
 }
 
-enum km_flow km_caller_authenticate(struct km_call *call)
-{
-    KM_STEP(km_caller_check_standing(call));
-    km_usage_note_certificate(call->service, call->identity);
-    return KM_FLOW_CONTINUE;
-}
-
 enum km_flow km_caller_check(struct km_call *call)
 {
     if (!(call->row->flags & KM_ROW_NO_LEASE) && !km_replica_has_lease(call->service->replica))

@@ -15,9 +15,6 @@
 /* Checks the caller against this server's store, which may be out of date. */
 enum km_flow km_caller_check_standing(struct km_call *call);
 
-/* As km_caller_check_standing, and notes a certificate that the cluster has not seen before. */
-enum km_flow km_caller_authenticate(struct km_call *call);
-
 /* As km_caller_check_standing, but first requires a lease, unless the operation has
  * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned. */
 enum km_flow km_caller_check(struct km_call *call);

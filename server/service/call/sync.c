@@ -80,7 +80,7 @@ static bool has_newer_state(const struct km_call *call)
      * large call. So repeat those only after a change of their token or the policy. */
     return !km_store_token(service->store, call->resolved.token.id, &token) ||
            token.version != call->resolved.token.version ||
-           !km_policy_cache_is_current(service->policy_cache, call->policies);
+           !km_policy_cache_is_current(service, call->policies);
 }
 
 enum km_flow km_call_confirm_refusal(struct km_call *call)

@@ -424,26 +424,19 @@ enum km_flow km_draft_successor(struct km_call *call, const Kmw__Template *templ
 
 enum km_flow km_draft_for_secret(struct km_call *call, const char *name)
 {
-    uint8_t class[8];
-    uint8_t yes = CK_TRUE;
-    uint8_t no = CK_FALSE;
-    const struct {
-        CK_ATTRIBUTE_TYPE type;
-        ProtobufCBinaryData value;
-    } rows[] = {
-        {CKA_CLASS, {sizeof(class), class}},
-        {CKA_LABEL, km_text_bytes(name)},
-        {CKA_TOKEN, {1, &yes}},
-        {CKA_PRIVATE, {1, &yes}},
-        {CKA_MODIFIABLE, {1, &no}},
-        {CKA_COPYABLE, {1, &no}},
-    };
+    static uint8_t class[8] = {CKO_DATA}; /* little-endian */
+    const ProtobufCBinaryData yes = {1, &(uint8_t){CK_TRUE}};
+    const ProtobufCBinaryData no = {1, &(uint8_t){CK_FALSE}};
+    const ProtobufCBinaryData label = km_text_bytes(name);
     Kmw__Template *template = NULL;
 
-    km_attr_put_u64(class, CKO_DATA);
     KM_STEP(km_draft_template(call, &template));
-    for (size_t i = 0; i < KM_COUNT(rows); i++)
-        km_draft_template_add(template, rows[i].type, &rows[i].value);
+    km_draft_template_add(template, CKA_CLASS, &(ProtobufCBinaryData){sizeof(class), class});
+    km_draft_template_add(template, CKA_LABEL, &label);
+    km_draft_template_add(template, CKA_TOKEN, &yes);
+    km_draft_template_add(template, CKA_PRIVATE, &yes);
+    km_draft_template_add(template, CKA_MODIFIABLE, &no);
+    km_draft_template_add(template, CKA_COPYABLE, &no);
 
     enum km_flow flow = km_draft_new(call, template, KM_PHASE_CREATE, CKO_DATA);
 
@@ -470,10 +463,9 @@ enum km_flow km_drafts_pair(struct km_call *call)
     Kml__Metadata *public_key = call->prepared.drafts[0];
     Kml__Metadata *private_key = call->prepared.drafts[1];
 
-    km_lineage_pair(public_key, private_key);
+    KM_STEP(check_memory(call, km_lineage_pair(public_key, private_key)));
     KM_STEP(check_memory(call, km_class_pair(public_key, private_key)));
-    KM_STEP(share_label(call, public_key, private_key));
-    return check_memory(call, km_lineage_share_template(public_key, private_key));
+    return share_label(call, public_key, private_key);
 }
 
 /* Adds the attributes that `key` imposes to `merged`, which has room for KM_ATTRS_MAX. */

@@ -65,8 +65,8 @@ static void add_label(struct km_call *call, struct km_effects *effects, const Km
     if (draft->class_ == CKO_CERTIFICATE && request->operation == KM_OPERATION_OBJECT_CREATE)
         return;
 
-    Kml__Metadata *as_new = NULL;
-    if (km_metadata_dup(draft, &as_new) || !km_call_own_message(call, &as_new->base) ||
+    Kml__Metadata *as_new = km_message_dup(&draft->base);
+    if (!as_new || !km_call_own_message(call, &as_new->base) ||
         km_metadata_string(&as_new->key_class, "")) {
         effects->has_failed = true;
         return;

@@ -8,12 +8,6 @@
 
 #include "server/service/call/call.h"
 
-/* Returns an empty queue, or NULL when out of memory. */
-struct km_keygen_queue *km_keygen_queue_new(void);
-
-/* Frees the queue, which must be empty. NULL is allowed. */
-void km_keygen_queue_free(struct km_keygen_queue *queue);
-
 /* Waits until the call may generate its drafts; keys of the built-in back end never wait. Call
  * km_keygen_leave afterwards in any case. Errors: verdict BUSY, once km_call_may_wait is false. */
 enum km_flow km_keygen_enter(struct km_call *call);
@@ -25,6 +19,6 @@ void km_keygen_record(struct km_call *call, int64_t duration_ms);
 void km_keygen_leave(struct km_call *call);
 
 /* Fills in `is_generating` and `generation_wait_ms`. Does not block. */
-void km_keygen_report(struct km_keygen_queue *queue, Kmw__HsmStatus *out);
+void km_keygen_report(Kmw__HsmStatus *out);
 
 #endif

@@ -15,7 +15,7 @@
  * BLOCKING has proposed is not deduplicated, so it stands. */
 static enum km_flow recheck_policy(struct km_call *call)
 {
-    if (km_policy_cache_is_current(call->service->policy_cache, call->policies) ||
+    if (km_policy_cache_is_current(call->service, call->policies) ||
         (call->row->kind == KM_KIND_BLOCKING && call->outcome.is_proposed))
         return KM_FLOW_CONTINUE;
 

@@ -87,10 +87,10 @@ static CK_RV check_kmip(const Kml__Metadata *old, const Kml__Metadata *draft, bo
 static CK_RV change(const Kml__Metadata *old, const Kmw__Template *template, unsigned allowed,
                     bool is_so, Kml__Metadata **ret_metadata, struct km_error *error)
 {
-    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
-
     KM_TRY(check_duplicates(template, error));
-    if (km_metadata_dup(old, &metadata) != KM_OK)
+
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_message_dup(&old->base);
+    if (!metadata)
         return km_fail_rv(error, CKR_HOST_MEMORY, "out of memory");
 
     for (size_t i = 0; i < template->n_attrs; i++)

@@ -53,13 +53,3 @@ bool km_service_is_healthy(struct km_service *service, struct km_error *error)
            km_audit_admits(service->audit, KM_AUDIT_APPLICATION, error) &&
            (!hsm || is_hsm_up(hsm, error));
 }
-
-void km_service_set_backend_up(struct km_service *service, bool is_up)
-{
-    bool was_up = atomic_exchange(&service->is_backend_up, is_up);
-
-    if (is_up && !was_up)
-        km_log(KM_LOG_WARN, "the back end is available again");
-    if (!is_up && was_up)
-        km_log(KM_LOG_ERROR, "the back end is unavailable; this server cannot use keys");
-}

@@ -19,7 +19,4 @@ bool km_service_is_healthy(struct km_service *service, struct km_error *error);
  * master key, the clock and the built-in back end. */
 bool km_service_is_operational(struct km_service *service, struct km_error *error);
 
-/* Records the result of probing the back end, and logs it if it has changed. */
-void km_service_set_backend_up(struct km_service *service, bool is_up);
-
 #endif

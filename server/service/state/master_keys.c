@@ -200,15 +200,3 @@ bool km_master_keys_update(struct km_master_keys *keys, struct km_error *error)
         km_error_set_constant(error, fault);
     return !fault;
 }
-
-/* --- preparing a new state --- */
-
-void km_master_key_state_retire(Kml__MasterKeyState *state)
-{
-    for (size_t i = 0; i < state->n_old_keys; i++) {
-        Kml__OldMasterKey *old = state->old_keys[i];
-
-        free(old->sealed.data);
-        old->sealed = (ProtobufCBinaryData){0, NULL};
-    }
-}

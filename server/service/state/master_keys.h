@@ -50,8 +50,4 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys);
 /* Describes the key files as they were last read. */
 void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM_KEY_FILES]);
 
-/* Drops the old keys from `state`, an unpacked message. Their check values stay, so that they
- * cannot become the master key again. */
-void km_master_key_state_retire(Kml__MasterKeyState *state);
-
 #endif

@@ -121,19 +121,13 @@ static unsigned timeout_for(const struct km_member *member)
            (1 + MIN(member->round_trip_us / ROUND_TRIP_STEP_US, TIMEOUT_STEPS_MAX));
 }
 
-static struct km_client *member_client_new(const struct km_peer_checker *checker,
-                                           const struct km_member *member, bool is_pinned)
+struct km_client *km_peer_client_new(const struct km_peer_checker *checker,
+                                     const struct km_member *member, bool is_pinned)
 {
     const struct km_member *configured = km_replica_configured_member(checker->replica, member);
 
     return client_new(&checker->conf, member->name, configured ? configured->address : NULL,
                       member->address, timeout_for(member), is_pinned);
-}
-
-struct km_client *km_peer_client_new(const struct km_peer_checker *checker,
-                                     const struct km_member *member)
-{
-    return member_client_new(checker, member, true /* is_pinned */);
 }
 
 /* The caller holds the lock. Returns NULL if the client cannot be created. */
@@ -143,7 +137,7 @@ static struct peer *add_peer(struct km_peer_checker *checker, const struct km_me
     if (!peer)
         return NULL;
 
-    peer->client = member_client_new(checker, member, false /* is_pinned */);
+    peer->client = km_peer_client_new(checker, member, false /* is_pinned */);
     if (!peer->client) {
         free(peer);
         return NULL;

@@ -38,10 +38,10 @@ enum km_err km_peer_checker_new(const struct km_server_credentials *conf,
 /* Closes the connections and frees the checker. NULL is allowed. */
 void km_peer_checker_free(struct km_peer_checker *checker);
 
-/* Returns a client for `member` whose requests fail at once while that server refuses connections.
- * NULL and ownership: as km_server_client_new. */
+/* Returns a client for `member`. If `is_pinned`, its requests fail at once while that server
+ * refuses connections. NULL and ownership: as km_server_client_new. */
 struct km_client *km_peer_client_new(const struct km_peer_checker *checker,
-                                     const struct km_member *member);
+                                     const struct km_member *member, bool is_pinned);
 
 struct km_peer_hsm_load {
     /* HSMs that are generating a slow key, or have waited to do so for longer than the caller. */

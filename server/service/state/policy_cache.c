@@ -5,6 +5,7 @@
  */
 #include "server/service/state/policy_cache.h"
 
+#include "server/service/state/state_private.h"
 #include "server/store/store_policy.h"
 
 #include <inttypes.h>
@@ -17,12 +18,6 @@ struct entry {
     struct km_policies policies; /* first, so that a pointer to it is one to the entry */
     uint64_t stamp;              /* of the store before the policy was read */
     atomic_uint refs;
-};
-
-struct km_policy_cache {
-    struct km_store *store;
-    pthread_mutex_t lock;
-    struct entry *current; /* protected by `lock`; NULL until the first use */
 };
 
 /* Grows whenever either table changes. */
@@ -40,7 +35,7 @@ static enum km_err parse(const Kml__Policy *stored, struct km_policy **ret, stru
     return km_policy_parse((const char *)stored->text.data, stored->text.len, ret, error);
 }
 
-static struct entry *load(struct km_store *store, struct km_error *error)
+static struct km_policies *load(struct km_store *store, struct km_error *error)
 {
     struct km_error cause = {.reason = "out of memory"};
     struct entry *entry = calloc(1, sizeof(*entry));
@@ -67,52 +62,29 @@ static struct entry *load(struct km_store *store, struct km_error *error)
         return NULL;
     }
 
-    return entry;
+    return &entry->policies;
 }
 
-struct km_policy_cache *km_policy_cache_new(struct km_store *store)
+const struct km_policies *km_policy_cache_get(struct km_service *service, struct km_error *error)
 {
-    struct km_policy_cache *cache = malloc(sizeof(*cache));
-
-    if (cache)
-        *cache = (struct km_policy_cache){.store = store, .lock = PTHREAD_MUTEX_INITIALIZER};
-    return cache;
-}
-
-void km_policy_cache_free(struct km_policy_cache *cache)
-{
-    if (!cache)
-        return;
-
-    if (cache->current)
-        km_policies_unref(&cache->current->policies);
-    pthread_mutex_destroy(&cache->lock);
-    free(cache);
-}
-
-const struct km_policies *km_policy_cache_get(struct km_policy_cache *cache, struct km_error *error)
-{
-    pthread_mutex_lock(&cache->lock);
-    struct entry *entry = cache->current;
-
-    if (!entry || entry->stamp != read_stamp(cache->store)) {
-        if (entry)
-            km_policies_unref(&entry->policies);
-        entry = load(cache->store, error);
-        cache->current = entry;
+    pthread_mutex_lock(&service->policies_lock);
+    if (!service->policies || !km_policy_cache_is_current(service, service->policies)) {
+        km_policies_unref(service->policies);
+        service->policies = load(service->store, error);
     }
 
-    if (entry)
-        entry->refs++;
-    pthread_mutex_unlock(&cache->lock);
+    struct km_policies *policies = service->policies;
+    if (policies)
+        ((struct entry *)policies)->refs++;
+    pthread_mutex_unlock(&service->policies_lock);
 
-    return entry ? &entry->policies : NULL;
+    return policies;
 }
 
-bool km_policy_cache_is_current(const struct km_policy_cache *cache,
+bool km_policy_cache_is_current(const struct km_service *service,
                                 const struct km_policies *policies)
 {
-    return ((const struct entry *)policies)->stamp == read_stamp(cache->store);
+    return ((const struct entry *)policies)->stamp == read_stamp(service->store);
 }
 
 void km_policies_unref(const struct km_policies *policies)

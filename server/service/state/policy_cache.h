@@ -16,22 +16,15 @@ struct km_policies {
     struct km_policy *report_only; /* the policy in report-only mode, or NULL */
 };
 
-struct km_policy_cache;
-
-/* Returns a cache for `store`, which is borrowed, or NULL if out of memory. */
-struct km_policy_cache *km_policy_cache_new(struct km_store *store);
-
-/* Frees the cache. References to its policies stay valid. Accepts NULL. */
-void km_policy_cache_free(struct km_policy_cache *cache);
+struct km_service;
 
 /* Returns a reference to the policy that the store has now. The caller releases it with
  * km_policies_unref. Returns NULL and sets `error`, which may be NULL, if it cannot be parsed.
  */
-const struct km_policies *km_policy_cache_get(struct km_policy_cache *cache,
-                                              struct km_error *error);
+const struct km_policies *km_policy_cache_get(struct km_service *service, struct km_error *error);
 
 /* True if km_policy_cache_get would still return `policies`. Lock-free. */
-bool km_policy_cache_is_current(const struct km_policy_cache *cache,
+bool km_policy_cache_is_current(const struct km_service *service,
                                 const struct km_policies *policies);
 
 /* Releases a reference. Accepts NULL. */

@@ -25,9 +25,9 @@ unsigned km_members_voters(const struct km_members *members)
     return n;
 }
 
-const struct km_policies *km_service_policies(const struct km_service *service)
+const struct km_policies *km_service_policies(struct km_service *service)
 {
-    return km_policy_cache_get(service->policy_cache, NULL);
+    return km_policy_cache_get(service, NULL);
 }
 
 uint64_t km_service_rate_limited(const struct km_service *service)

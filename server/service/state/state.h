@@ -54,7 +54,7 @@ unsigned km_members_voters(const struct km_members *members);
 
 /* Returns a reference to the policy in force, or NULL if it cannot be loaded. The caller releases
  * it with km_policies_unref. */
-const struct km_policies *km_service_policies(const struct km_service *service);
+const struct km_policies *km_service_policies(struct km_service *service);
 
 /* Returns how many requests the policy's rate limits have refused. Any thread. */
 uint64_t km_service_rate_limited(const struct km_service *service);

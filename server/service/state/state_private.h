@@ -58,14 +58,12 @@ struct km_service {
 
     /* Owned: */
     struct km_master_keys *master_keys;
-    struct km_policy_cache *policy_cache;
     struct km_pin_locks *pin_locks;
     struct km_ticket_cache *ticket_cache;
     struct km_metadata_cache *metadata_cache;
     struct km_executor *executor;
     struct km_progress progress;
     struct km_usage *usage;
-    struct km_keygen_queue *keygen_queue;
     struct km_rate_counters *rate_counters; /* of rate limits and alert rules */
     struct km_alert_queue *alert_queue;
     struct km_statistics *statistics;
@@ -82,6 +80,9 @@ struct km_service {
     atomic_llong certificate_end_s;
     atomic_llong ca_start_s;
     atomic_llong ca_end_s;
+
+    pthread_mutex_t policies_lock;
+    struct km_policies *policies; /* see policy_cache.h; NULL until the first use */
 
     pthread_mutex_t lock; /* protects all below */
     struct km_certificate_expiry key_certificates;

@@ -179,9 +179,9 @@ static enum km_backend_result rebuild_record(struct km_backend *backend, Kmh__Re
                                              Kml__Object *ret, struct km_error *error)
 {
     Kmh__Request request = km_child_request_of(op, old, NULL, NULL);
-    KM_CLEANUP(km_message_freep) Kml__Metadata *copy = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *copy = km_message_dup(&metadata->base);
 
-    if (km_metadata_dup(metadata, &copy) != KM_OK)
+    if (!copy)
         return KM_BE_NO_MEMORY;
     return create_object(as_hsm(backend), &request, NULL, copy, NULL, ret, NULL, error);
 }

@@ -57,7 +57,7 @@ Kmw__HsmStatus *km_hsm_report(struct km_call *call)
     out->records_to_rewrap = report.n_records_left;
     out->reason = copy_text(call, status.state == KM_HSM_UP ? report.warning : status.reason);
 
-    km_keygen_report(service->keygen_queue, out);
+    km_keygen_report(out);
     if (status.state == KM_HSM_UP && status.is_busy) {
         out->state = (char *)"busy";
         out->reason = (char *)"it is generating a key";

@@ -383,6 +383,17 @@ static enum km_flow switch_key(struct km_call *call, Kml__MasterKeyState *state,
     }
 }
 
+/* Drops the old keys from `state`, an unpacked message. Their check values stay, so that they
+ * cannot become the master key again. */
+static void retire_old_keys(Kml__MasterKeyState *state)
+{
+    for (size_t i = 0; i < state->n_old_keys; i++) {
+        Kml__OldMasterKey *old = state->old_keys[i];
+
+        free(old->sealed.data);
+        old->sealed = (ProtobufCBinaryData){0, NULL};
+    }
+}
 static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
                              ProtobufCBinaryData check)
 {
@@ -405,7 +416,7 @@ static enum km_flow run_step(struct km_call *call, Kml__MasterKeyState *state,
         if (refusal)
             return km_call_refuse(call, KM_FAILURE(OTHER), CKR_ACTION_PROHIBITED, refusal);
 
-        km_master_key_state_retire(state);
+        retire_old_keys(state);
         return commit_state(call, state);
     }
 

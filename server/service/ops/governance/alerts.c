@@ -2,6 +2,7 @@
  *
  * Lists and clears the open alerts. Runs on a thread that may block.
  */
+#include "common/wire/message.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_alerts.h"
 
@@ -17,26 +18,14 @@ struct listing {
     bool has_failed;
 };
 
-static void *copy_bytes(struct listing *listing, const void *data, size_t len)
-{
-    void *copy = km_call_copy(listing->call, data, len);
-
-    listing->has_failed |= !copy;
-    return copy;
-}
-
-static char *copy_text(struct listing *listing, const char *text)
-{
-    return copy_bytes(listing, text, strlen(text));
-}
-
-static void add_alert(void *arg, const Kml__Alert *alert)
+static void add_alert(void *arg, const Kml__Alert *stored)
 {
     struct listing *listing = arg;
-    Kmw__Alert out = KMW__ALERT__INIT;
-    char source[KM_ADDRESS_TEXT_MAX] = "";
+    Kml__Alert *alert = km_message_dup(&stored->base);
+    char *source = km_call_alloc(listing->call, KM_ADDRESS_TEXT_MAX, 1);
 
-    if (listing->out->n_alerts == listing->capacity) {
+    if (!alert || !km_call_own_message(listing->call, &alert->base) || !source ||
+        listing->out->n_alerts == listing->capacity) {
         listing->has_failed = true;
         return;
     }
@@ -44,22 +33,20 @@ static void add_alert(void *arg, const Kml__Alert *alert)
     if (alert->source.len == KM_ADDRESS_LEN)
         km_address_format(alert->source.data, source);
 
-    out.id = alert->id;
-    out.who = copy_text(listing, alert->who);
-    out.rule = copy_text(listing, alert->rule);
-    out.kind = copy_text(listing, alert->kind);
-    out.blocks = alert->blocks;
-    out.count = alert->count;
-    out.first_ms = alert->first_ms;
-    out.last_ms = alert->last_ms;
-    out.source = copy_text(listing, source);
-    out.operation = copy_text(listing, alert->operation);
-    out.token = copy_text(listing, alert->token);
-    out.key.len = alert->key.len;
-    out.key.data = copy_bytes(listing, alert->key.data, alert->key.len);
-    out.key_label = copy_text(listing, alert->key_label);
-
-    listing->out->alerts[listing->out->n_alerts++] = copy_bytes(listing, &out, sizeof(out));
+    Kmw__Alert *out = listing->out->alerts[listing->out->n_alerts++];
+    out->id = alert->id;
+    out->who = alert->who;
+    out->rule = alert->rule;
+    out->kind = alert->kind;
+    out->blocks = alert->blocks;
+    out->count = alert->count;
+    out->first_ms = alert->first_ms;
+    out->last_ms = alert->last_ms;
+    out->source = source;
+    out->operation = alert->operation;
+    out->token = alert->token;
+    out->key = alert->key;
+    out->key_label = alert->key_label;
 }
 
 static enum km_flow execute_list(struct km_call *call)
@@ -69,12 +56,11 @@ static enum km_flow execute_list(struct km_call *call)
     /* Leaves room for alerts that are raised in the meantime. */
     size_t capacity = km_store_alert_totals(store).open + KM_ALERT_REPORTS_MAX;
     Kmw__AlertListReply out = KMW__ALERT_LIST_REPLY__INIT;
-    Kmw__Alert **alerts = km_call_alloc(call, capacity, sizeof(*alerts));
     struct listing listing = {.call = call, .out = &out, .capacity = capacity};
 
-    KM_CHECK_MEMORY(call, alerts);
+    out.alerts = km_call_alloc_messages(call, &kmw__alert__descriptor, capacity);
+    KM_CHECK_MEMORY(call, out.alerts);
 
-    out.alerts = alerts;
     km_store_each_alert(store, add_alert, &listing);
     KM_CHECK_MEMORY(call, !listing.has_failed);
 

@@ -68,18 +68,13 @@ static bool select_approval(void *arg, ProtobufCBinaryData key, const void *valu
         approval.n_description = MIN(approval.n_description, 1);
     }
 
-    size_t len = kml__approval__get_packed_size(&approval);
-    uint8_t *packed = km_call_alloc(call, len, 1);
-    Kml__Approval *copy = NULL;
+    Kml__Approval *copy = km_message_dup(&approval.base);
+    selection->has_failed = !copy || !km_call_own_message(call, &copy->base);
+    if (selection->has_failed)
+        return false;
 
-    if (packed)
-        copy = kml__approval__unpack(&call->arena.allocator, kml__approval__pack(&approval, packed),
-                                     packed);
-    if (copy)
-        selection->approvals[selection->n++] = copy;
-
-    selection->has_failed = !copy;
-    return copy && selection->n < selection->max;
+    selection->approvals[selection->n++] = copy;
+    return selection->n < selection->max;
 }
 
 static enum km_flow select_approvals(struct km_call *call, uint64_t id, struct selection *ret)

@@ -155,9 +155,9 @@ static enum km_flow find_secret_series(struct km_call *call, struct item *item)
 
 static enum km_flow set_label(struct km_call *call, struct item *item, ProtobufCBinaryData label)
 {
-    Kml__Metadata *old = NULL;
+    Kml__Metadata *old = km_message_dup(&item->metadata->base);
 
-    if (km_metadata_dup(item->metadata, &old) || !km_call_own_message(call, &old->base) ||
+    if (!old || !km_call_own_message(call, &old->base) ||
         km_metadata_put(item->metadata, CKA_LABEL, label.data, label.len) ||
         km_class_inherit(old, item->metadata))
         return km_call_no_memory(call);
