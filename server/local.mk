@@ -208,11 +208,8 @@ server_only_sources = \
 	server/disk/watermark.c \
 	server/disk/watermark.h \
 	server/jobs/alert_commit.c \
-	server/jobs/audit_copier.c \
-	server/jobs/audit_copier.h \
 	server/jobs/audit_upkeep.c \
 	server/jobs/destruction.c \
-	server/jobs/environment.h \
 	server/jobs/housekeeping.c \
 	server/jobs/jobs.c \
 	server/jobs/jobs.h \
@@ -251,7 +248,6 @@ server_only_sources = \
 	server/recovery/recovery.c \
 	server/recovery/recovery.h \
 	server/recovery/restore.c \
-	server/service/batch.c \
 	server/service/call/audit.c \
 	server/service/call/audit.h \
 	server/service/call/call.c \
@@ -261,7 +257,6 @@ server_only_sources = \
 	server/service/call/dispatch.def \
 	server/service/call/executor.c \
 	server/service/call/executor.h \
-	server/service/call/flow.h \
 	server/service/call/memory.c \
 	server/service/call/memory.h \
 	server/service/call/op_table.h \
@@ -277,11 +272,8 @@ server_only_sources = \
 	server/service/governance/alert_rules.h \
 	server/service/governance/approval.c \
 	server/service/governance/approval.h \
-	server/service/governance/approval_quorum.c \
-	server/service/governance/approval_quorum.h \
 	server/service/governance/approval_subject.c \
 	server/service/governance/approval_subject.h \
-	server/service/governance/approval_subject_object.c \
 	server/service/governance/gateway.c \
 	server/service/governance/gateway.h \
 	server/service/governance/rate_limit.c \
@@ -292,12 +284,8 @@ server_only_sources = \
 	server/service/objects/change.h \
 	server/service/objects/draft.c \
 	server/service/objects/draft.h \
-	server/service/objects/draft_version.c \
-	server/service/objects/draft_version.h \
 	server/service/objects/effects.c \
 	server/service/objects/effects.h \
-	server/service/objects/generated_iv.c \
-	server/service/objects/generated_iv.h \
 	server/service/objects/hsm_keys.c \
 	server/service/objects/hsm_keys.h \
 	server/service/objects/key_info.c \
@@ -322,21 +310,15 @@ server_only_sources = \
 	server/service/objects/secret_lookup.h \
 	server/service/objects/template.c \
 	server/service/objects/template.h \
-	server/service/objects/template_change.c \
-	server/service/objects/template_rules.h \
 	server/service/objects/version_select.c \
 	server/service/objects/version_select.h \
 	server/service/ops/cluster/backup.c \
 	server/service/ops/cluster/backup.h \
 	server/service/ops/cluster/hsm.c \
-	server/service/ops/cluster/hsm_adopt.c \
 	server/service/ops/cluster/hsm_objects.c \
-	server/service/ops/cluster/hsm_objects.h \
-	server/service/ops/cluster/invite.c \
 	server/service/ops/cluster/keyset.c \
 	server/service/ops/cluster/master_key.c \
 	server/service/ops/cluster/membership.c \
-	server/service/ops/cluster/membership.h \
 	server/service/ops/cluster/settings.c \
 	server/service/ops/cluster/status.c \
 	server/service/ops/cluster/status.h \
@@ -352,14 +334,8 @@ server_only_sources = \
 	server/service/ops/keys/key_list.c \
 	server/service/ops/keys/key_restore.c \
 	server/service/ops/keys/key_state.c \
-	server/service/ops/keys/key_state.h \
-	server/service/ops/keys/key_state_effects.c \
-	server/service/ops/keys/key_state_versions.c \
 	server/service/ops/keys/rotate.c \
 	server/service/ops/keys/secret.c \
-	server/service/ops/keys/secret_annotate.c \
-	server/service/ops/keys/secret_delete.c \
-	server/service/ops/keys/token_admin.c \
 	server/service/ops/operations.h \
 	server/service/ops/pkcs11/crypto.c \
 	server/service/ops/pkcs11/crypto.h \
@@ -371,17 +347,13 @@ server_only_sources = \
 	server/service/ops/pkcs11/login.h \
 	server/service/ops/pkcs11/object.c \
 	server/service/ops/pkcs11/token.c \
-	server/service/ops/pkcs11/token.h \
 	server/service/ops/pkcs11/wrap.c \
 	server/service/pipeline.c \
 	server/service/pipeline.h \
 	server/service/service.c \
 	server/service/service.h \
-	server/service/service_private.h \
 	server/service/state/alert_queue.c \
 	server/service/state/alert_queue.h \
-	server/service/state/health.c \
-	server/service/state/health.h \
 	server/service/state/master_keys.c \
 	server/service/state/master_keys.h \
 	server/service/state/peer_hsm_check.c \

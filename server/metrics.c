@@ -18,7 +18,7 @@
 #include "server/backend/router.h"
 #include "server/service/call/statistics.h"
 #include "server/service/state/alert_queue.h"
-#include "server/service/state/health.h"
+#include "server/service/state/state.h"
 #include "server/service/state/warnings.h"
 #include "server/store/store_alerts.h"
 #include "server/store/store_approval.h"

@@ -11,8 +11,8 @@
 #include "server/disk/old_log.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/cluster/backup.h"
-#include "server/service/state/health.h"
 #include "server/service/state/master_keys.h"
+#include "server/service/state/state.h"
 #include "server/service/state/usage.h"
 #include "server/service/state/warnings.h"
 

@@ -5,6 +5,7 @@
  */
 #include "server/jobs/jobs.h"
 
+#include "common/client/client.h"
 #include "common/util/try.h"
 #include "server/backend/router.h"
 #include "server/jobs/jobs_private.h"
@@ -105,7 +106,6 @@ enum km_err km_jobs_start(const struct km_job_env *env, struct km_jobs **ret)
     jobs->housekeeping.env = &jobs->env;
     jobs->alerts.env = &jobs->env;
     jobs->audit.env = &jobs->env;
-    jobs->audit.copier.env = &jobs->env;
     jobs->voters.env = &jobs->env;
     jobs->leader_zone.env = &jobs->env;
     jobs->master_key.env = &jobs->env;
@@ -139,6 +139,7 @@ void km_jobs_stop(struct km_jobs *jobs)
     jobs->keys.is_stopping = true;
     jobs->keysets.is_stopping = true;
     km_scheduler_stop(jobs->scheduler);
-    km_audit_copier_fini(&jobs->audit.copier);
+    for (size_t i = 0; i < KM_REPLICA_MEMBERS_MAX; i++)
+        km_client_free(jobs->audit.holders[i].client);
     free(jobs);
 }

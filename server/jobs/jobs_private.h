@@ -6,7 +6,7 @@
 #ifndef KM_JOBS_JOBS_PRIVATE_H
 #define KM_JOBS_JOBS_PRIVATE_H
 
-#include "server/jobs/audit_copier.h"
+#include "server/jobs/jobs.h"
 #include "server/service/call/statistics.h"
 #include "server/service/state/alert_queue.h"
 #include "server/service/state/state_private.h"
@@ -75,10 +75,26 @@ unsigned km_job_commit_alerts(void *alert_commit);
 
 /* --- audit_upkeep.c --- */
 
+/* A member that has been asked to keep copies. */
+struct km_copy_holder {
+    uint64_t id;
+    char address[256];
+    struct km_client *client; /* NULL: the entry is unused */
+    int64_t failing_since_ms; /* 0: the last round succeeded */
+    bool has_warned;
+
+    /* It was current at this head and log index. While neither changes, it is asked less often. */
+    uint64_t head;
+    uint64_t applied;
+    int64_t recheck_ms;
+};
+
 struct km_audit_upkeep {
     const struct km_job_env *env;
-    struct km_audit_copier copier; /* used only by km_job_commit_audit_head */
-    bool is_compared;              /* used only by km_job_maintain_audit */
+    bool is_compared; /* used only by km_job_maintain_audit */
+
+    /* Used only by km_job_commit_audit_head: */
+    struct km_copy_holder holders[KM_REPLICA_MEMBERS_MAX];
 };
 
 /* Copies this server's new audit records to other members, and commits its audit head to the

@@ -16,8 +16,8 @@
 #include "server/auth/login.h"
 #include "server/jobs/rewrap.h"
 #include "server/service/call/audit.h"
-#include "server/service/state/health.h"
 #include "server/service/state/master_keys.h"
+#include "server/service/state/state.h"
 
 #include <stdlib.h>
 #include <string.h>

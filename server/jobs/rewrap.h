@@ -6,7 +6,7 @@
 #ifndef KM_JOBS_REWRAP_H
 #define KM_JOBS_REWRAP_H
 
-#include "server/jobs/environment.h"
+#include "server/jobs/jobs.h"
 
 enum km_rewrap_step {
     KM_REWRAP_REPLACE, /* propose the new record */

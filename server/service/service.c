@@ -1,12 +1,22 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Receives requests from the network, runs each as far as the current thread may, moves it to a
- * thread pool if necessary, and sends the reply. Each call gets exactly one reply and is then
- * wiped and freed.
+ * thread pool if necessary, and sends the reply. Each call gets exactly one reply and is then wiped
+ * and freed.
+ *
+ * A batch has several CryptoRequests in one message. Each member is a separate call with its own
+ * checks, audit record and result. The receiving thread sends the quick members to the key process
+ * as one message. The others run in parallel on the pools, and the thread that finishes the last
+ * one sends the reply.
+ *
+ * A member that is slow or would block is refused with BUSY, so that it cannot delay the others.
+ * The client then sends it separately. But a refused member waits for the leader's confirmation
+ * within the batch, because each denial must be audited exactly once.
  */
 #include "server/service/service.h"
 
 #include "common/client/client.h"
+#include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
@@ -15,10 +25,12 @@
 #include "server/service/call/progress.h"
 #include "server/service/call/result.h"
 #include "server/service/call/statistics.h"
+#include "server/service/governance/rate_limit.h"
 #include "server/service/objects/change.h"
 #include "server/service/objects/keygen_queue.h"
+#include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/crypto.h"
 #include "server/service/pipeline.h"
-#include "server/service/service_private.h"
 #include "server/service/state/alert_queue.h"
 #include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
@@ -28,6 +40,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+static void submit_call(struct km_call *call, enum km_exec_context context);
+static void gather_batch(struct km_batch *batch);
 
 /* Encodes the reply into the call's arena. Returns false when out of memory. */
 static bool pack_reply(struct km_call *call)
@@ -41,7 +56,9 @@ static bool pack_reply(struct km_call *call)
     return true;
 }
 
-void km_call_pack(struct km_call *call)
+/* Encodes call->out into call->packed. Without memory for that, it encodes an UNDECIDED reply or,
+ * failing that too, sets call->packed_len to 0. */
+static void pack_call(struct km_call *call)
 {
     /* Only a large reply can run out of memory, so try a small one instead. */
     if (!pack_reply(call)) {
@@ -51,17 +68,19 @@ void km_call_pack(struct km_call *call)
     }
 }
 
-void km_call_finish(struct km_call *call)
+/* Rechecks and audits the result, sends the reply and frees the call. A member of a batch is handed
+ * to its batch instead. */
+static void finish_call(struct km_call *call)
 {
     km_pipeline_finish(call);
 
     /* The identity is valid only until the reply is sent. */
     km_progress_untrack(call);
-    km_call_pack(call);
+    pack_call(call);
 
     /* The batch owns the call. */
     if (call->batch) {
-        km_batch_gather(call->batch);
+        gather_batch(call->batch);
         return;
     }
 
@@ -76,11 +95,11 @@ static void run_call(struct km_work *work)
 
     assert(flow != KM_FLOW_CONTINUE);
     if (flow == KM_FLOW_REPLY)
-        km_call_finish(call);
+        finish_call(call);
     else if (flow == KM_FLOW_NEEDS_WORKER)
-        km_call_submit(call, km_call_worker_context(call));
+        submit_call(call, km_call_worker_context(call));
     else if (flow == KM_FLOW_NEEDS_BLOCKING)
-        km_call_submit(call, KM_CONTEXT_BLOCKING);
+        submit_call(call, KM_CONTEXT_BLOCKING);
 }
 
 static enum km_pool_kind choose_pool(const struct km_call *call)
@@ -95,7 +114,9 @@ static enum km_pool_kind choose_pool(const struct km_call *call)
     }
 }
 
-void km_call_submit(struct km_call *call, enum km_exec_context context)
+/* Continues the call on the thread pool for `context`. If the identity is over a limit, finishes
+ * the call with BUSY instead. The caller must not use the call afterwards. */
+static void submit_call(struct km_call *call, enum km_exec_context context)
 {
     struct km_error error = {0};
 
@@ -112,7 +133,7 @@ void km_call_submit(struct km_call *call, enum km_exec_context context)
         call->context = KM_CONTEXT_NETWORK; /* this may still be a network thread */
         if (!call->out.is_unconfirmed)
             km_call_busy(call, error.reason);
-        km_call_finish(call);
+        finish_call(call);
     }
 }
 
@@ -131,13 +152,144 @@ void km_service_on_request(void *arg, struct km_client_request *request,
     call->request = request;
 
     if (km_pipeline_decode(call, data, len) != KM_FLOW_CONTINUE) {
-        km_call_finish(call);
+        finish_call(call);
         return;
     }
 
     km_progress_track(call);
     run_call(&call->work);
 }
+
+/* --- batches --- */
+
+_Static_assert(KM_BATCH_MAX <= KM_BACKEND_BATCH_MAX, "a batch must fit in one message");
+
+struct km_batch {
+    struct km_call *call;
+    struct km_call *members[KM_BATCH_MAX]; /* owned by `call`; one without a reply was refused */
+    atomic_uint n_pending;                 /* members in a pool, plus one while submitting */
+};
+
+static const Kmw__Reply not_batchable = {
+    PROTOBUF_C_MESSAGE_INIT(&kmw__reply__descriptor),
+    .version = KM_WIRE_VERSION,
+    .verdict = KMW__REPLY__VERDICT__BUSY,
+    .reason = (char *)"this request cannot run in a batch; send it alone",
+};
+
+static enum km_flow reply_to_batch(struct km_batch *batch)
+{
+    struct km_call *call = batch->call;
+    size_t n = call->in->batch->n_messages;
+    Kmw__Batch out = KMW__BATCH__INIT;
+    ProtobufCBinaryData refusal;
+
+    out.messages = km_call_alloc(call, n, sizeof(*out.messages));
+    KM_CHECK_MEMORY(call, out.messages);
+
+    KM_STEP(km_call_encode(call, &not_batchable.base, &refusal));
+    for (size_t i = 0; i < n; i++) {
+        const struct km_call *member = batch->members[i];
+
+        out.messages[i] =
+            member->packed_len > 0 ? km_bytes(member->packed, member->packed_len) : refusal;
+    }
+
+    out.n_messages = n;
+    return km_call_reply(call, &out.base);
+}
+
+/* Reports that one member has finished. After the last one, it replies to the batch and frees it
+ * with all its members. Any thread. */
+static void gather_batch(struct km_batch *batch)
+{
+    if (atomic_fetch_sub(&batch->n_pending, 1) != 1)
+        return;
+
+    (void)reply_to_batch(batch);
+    finish_call(batch->call);
+}
+
+static void finish_member(struct km_call *member)
+{
+    km_pipeline_finish(member);
+    pack_call(member);
+}
+
+/* Runs a member up to its use of the key. Returns true if that may happen within the batch. */
+static bool start_member(struct km_call *member, const ProtobufCBinaryData *message)
+{
+    if (km_pipeline_decode(member, message->data, message->len) != KM_FLOW_CONTINUE ||
+        member->in->op_case != KMW__REQUEST__OP_USE)
+        return false;
+
+    member->is_in_batch = true;
+    enum km_flow flow = km_pipeline_run(member);
+    if (flow == KM_FLOW_REPLY)
+        finish_member(member);
+
+    bool is_batchable = member->out.concurrency > 0;
+    return (flow == KM_FLOW_NEEDS_WORKER && is_batchable) ||
+           (flow == KM_FLOW_NEEDS_BLOCKING && member->sync.is_confirming);
+}
+
+static enum km_flow execute_batch(struct km_call *call)
+{
+    const Kmw__Batch *in = call->in->batch;
+    struct km_batch *batch = km_call_alloc(call, 1, sizeof(*batch));
+    struct km_call *pending[KM_BATCH_MAX];
+    struct km_call *quick[KM_BATCH_MAX];
+    unsigned n_pending = 0;
+    unsigned n_quick = 0;
+
+    if (in->n_messages == 0 || in->n_messages > KM_BATCH_MAX)
+        return km_call_rv(call, CKR_DEVICE_ERROR, "a batch has 1 to 8 requests");
+
+    for (size_t i = 0; i < in->n_messages; i++)
+        if (in->messages[i].len > KM_BATCH_ENTRY_LEN_MAX)
+            return km_call_rv(call, CKR_DEVICE_ERROR,
+                              "a request in a batch has at most 4096 bytes");
+    KM_CHECK_MEMORY(call, batch);
+
+    batch->call = call;
+    for (size_t i = 0; i < in->n_messages; i++) {
+        struct km_call *member = km_call_new(call->service, call->identity);
+        KM_CHECK_MEMORY(call, member && km_call_own_call(call, member));
+
+        batch->members[i] = member;
+        bool is_ready = start_member(member, &in->messages[i]);
+        if (is_ready && !member->sync.is_confirming && km_use_is_quick(member))
+            quick[n_quick++] = member;
+        else if (is_ready && call->request) /* it came from the network */
+            pending[n_pending++] = member;
+        else if (is_ready && member->sync.is_confirming) /* a caller in this process has no pools */
+            finish_member(member);
+        else if (member->packed_len == 0) /* the client will send it alone */
+            km_rate_limit_refund(member);
+    }
+
+    km_batch_use_keys(quick, n_quick);
+    for (unsigned i = 0; i < n_quick; i++)
+        finish_member(quick[i]);
+
+    if (n_pending == 0)
+        return reply_to_batch(batch);
+
+    atomic_init(&batch->n_pending, n_pending + 1);
+    for (unsigned i = 0; i < n_pending; i++) {
+        pending[i]->batch = batch;
+        submit_call(pending[i], pending[i]->sync.is_confirming
+                                    ? KM_CONTEXT_BLOCKING
+                                    : km_call_worker_context(pending[i]));
+    }
+
+    gather_batch(batch);
+    return KM_FLOW_PENDING;
+}
+
+KM_DEFINE_OP(km_op_batch, km_effects_of_operation, .execute = execute_batch);
+
+/* --- starting and stopping --- */
 
 KM_DEFINE_CLEANUP(service_freep, struct km_service, km_service_free)
 

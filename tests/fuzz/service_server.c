@@ -11,7 +11,7 @@
 #include "server/audit/audit.h"
 #include "server/backend/builtin/builtin.h"
 #include "server/jobs/jobs_private.h"
-#include "server/service/state/health.h"
+#include "server/service/state/state.h"
 #include "server/util/thread.h"
 #include "tests/fuzz/fuzz.h"
 #include "tests/fuzz/service_replica.h"

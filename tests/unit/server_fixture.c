@@ -10,7 +10,7 @@
 #include "server/disk/disk_sqlite.h"
 #include "server/jobs/jobs.h"
 #include "server/raft/platform_uv.h"
-#include "server/service/state/health.h"
+#include "server/service/state/state.h"
 #include "tests/unit/wait.h"
 #include "server/store/store_policy.h"
 #include "tests/unit/sample_jwt.h"

@@ -7,7 +7,7 @@
 #define KM_SERVICE_CALL_AUDIT_H
 
 #include "server/audit/audit.h"
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 #include "server/service/state/state.h"
 
 /* Adds a numeric argument to the call's records; at most KM_CALL_ARGS_MAX in all. `name` is static.

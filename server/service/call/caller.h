@@ -8,7 +8,7 @@
 #define KM_SERVICE_CALL_CALLER_H
 
 #include "common/policy/policy.h"
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 #include "server/store/store_identity.h"
 #include <openssl/types.h>
 

@@ -6,7 +6,7 @@
 #define KM_SERVICE_CALL_MEMORY_H
 
 #include "server/object/metadata_cache.h"
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 #include "server/service/state/policy_cache.h"
 #include "server/store/store.h"
 

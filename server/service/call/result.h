@@ -9,7 +9,7 @@
 
 #include "server/backend/backend.h"
 #include "server/policy/decision.h"
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 
 #define KM_REPLY_REASON_MAX 240 /* bytes, including the terminating NUL */
 

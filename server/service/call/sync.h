@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_CALL_SYNC_H
 #define KM_SERVICE_CALL_SYNC_H
 
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 
 #include <stdbool.h>
 

@@ -6,7 +6,7 @@
 #define KM_SERVICE_GOVERNANCE_ALERT_RULES_H
 
 #include "common/util/identity.h"
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 
 /* Refuses the call if an alert blocks its identity. Errors: CKR_ACTION_PROHIBITED, with the alert's
  * rule as the rule that denied. */

@@ -3,15 +3,18 @@
  * Holds back requests that need approval. The server keeps only a digest of such a request, and the
  * requester sends it again once it is approved. So no PIN or key is stored, and the request is
  * authorized anew when it takes effect. Runs on the call's thread.
+ *
+ * Votes are counted when an approval is used, so revoking an officer also withdraws that officer's
+ * votes.
  */
 #include "server/service/governance/approval.h"
 
 #include "common/util/hex.h"
+#include "common/wire/message.h"
 #include "server/service/call/audit.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
-#include "server/service/governance/approval_quorum.h"
 #include "server/service/governance/approval_subject.h"
 #include "server/service/objects/change.h"
 #include "server/service/state/state_private.h"
@@ -20,8 +23,80 @@
 #include <inttypes.h>
 #include <openssl/rand.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define ID_SIZE KM_HEX_SIZE(sizeof(uint64_t))
+
+/* --- votes --- */
+
+bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval *approval)
+{
+    for (size_t i = 0; i < approval->n_rules; i++)
+        if (strcmp(approval->rules[i], rule->id) == 0)
+            return true;
+
+    return false;
+}
+
+bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
+                        const struct km_pinned_key *approver, const Kml__Approval *approval)
+{
+    return km_patterns_match(&rule->by, approver->who) &&
+           strcmp(approver->who, approval->excluded) != 0 &&
+           !km_store_is_revoked(call->service->store, approver->who, approver->key);
+}
+
+unsigned km_quorum_voters(const struct km_call *call, const struct km_approval_rule *rule,
+                          const Kml__Approval *approval)
+{
+    unsigned n = 0;
+
+    for (size_t i = 0; i < call->policy->n_approvers; i++)
+        n += km_quorum_includes(call, rule, &call->policy->approvers[i], approval);
+    return n;
+}
+
+unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
+                        const Kml__Approval *approval)
+{
+    if (approval->excluded[0] == '\0')
+        return rule->need;
+
+    /* The excluded officer cannot vote. Demand no more than the others can cast, down to two. */
+    unsigned n_voters = km_quorum_voters(call, rule, approval);
+    return MIN(rule->need, MAX(n_voters, 2));
+}
+
+bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approval *approval)
+{
+    for (size_t i = 0; i < approval->n_voters; i++) {
+        const Kml__Voter *voter = approval->voters[i];
+
+        if (strcmp(voter->who, approver->who) == 0 &&
+            km_bytes_equal(voter->tls_key, km_bytes(approver->key, KM_TLS_KEY_LEN)))
+            return true;
+    }
+
+    return false;
+}
+
+unsigned km_quorum_count(const struct km_call *call, const struct km_approval_rule *rule,
+                         const Kml__Approval *approval)
+{
+    unsigned n = 0;
+
+    for (size_t i = 0; i < call->policy->n_approvers; i++) {
+        const struct km_pinned_key *approver = &call->policy->approvers[i];
+
+        if (km_quorum_has_vote(approver, approval) &&
+            km_quorum_includes(call, rule, approver, approval))
+            n++;
+    }
+
+    return n;
+}
+
+/* --- requests --- */
 
 enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id)
 {

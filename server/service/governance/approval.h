@@ -5,7 +5,9 @@
 #ifndef KM_SERVICE_GOVERNANCE_APPROVAL_H
 #define KM_SERVICE_GOVERNANCE_APPROVAL_H
 
-#include "server/service/call/flow.h"
+#include "server/service/call/call.h"
+#include "server/service/call/op_table.h"
+#include "server/store/store_approval.h"
 
 #include <stdint.h>
 
@@ -18,5 +20,31 @@ enum km_flow km_approval_require(struct km_call *call);
 /* Adds an approval's id to the call's audit records, or replaces the one that they have. Errors:
  * out of memory. */
 enum km_flow km_call_audit_approval(struct km_call *call, uint64_t id);
+
+/* --- whose votes count, under the call's policy --- */
+
+/* True if `rule` is one of those that `approval` must meet. */
+bool km_quorum_applies(const struct km_approval_rule *rule, const Kml__Approval *approval);
+
+/* True if `rule` accepts a vote by `approver` on `approval`. It accepts none by an officer who is
+ * revoked, or whom the change would revoke. */
+bool km_quorum_includes(const struct km_call *call, const struct km_approval_rule *rule,
+                        const struct km_pinned_key *approver, const Kml__Approval *approval);
+
+/* Returns the number of approvers whose votes on `approval` the rule would accept. */
+unsigned km_quorum_voters(const struct km_call *call, const struct km_approval_rule *rule,
+                          const Kml__Approval *approval);
+
+/* Returns the number of votes that `rule` demands for `approval`. The revocation of an officer
+ * needs no more than the other approvers can cast, but the demand is never lowered below two. */
+unsigned km_quorum_need(const struct km_call *call, const struct km_approval_rule *rule,
+                        const Kml__Approval *approval);
+
+/* True if `approver` has voted for `approval` with the pinned key. */
+bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approval *approval);
+
+/* Returns the number of votes for `approval` that `rule` accepts now. */
+unsigned km_quorum_count(const struct km_call *call, const struct km_approval_rule *rule,
+                         const Kml__Approval *approval);
 
 #endif

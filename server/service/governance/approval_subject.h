@@ -75,7 +75,7 @@ void km_subject_allow_repetition_while(struct km_subject *subject, uint64_t gene
 /* Describes the request as its audit record does: by its operation, token, key and arguments. */
 void km_subject_describe_arguments(struct km_subject *subject);
 
-/* --- approval_subject_object.c --- */
+/* --- objects --- */
 
 /* Writes a name such as "private key 'tls'" and returns `ret`. */
 const char *km_subject_object_name(const Kml__Metadata *object, char ret[KM_SUBJECT_NAME_SIZE]);

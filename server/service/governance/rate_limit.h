@@ -5,7 +5,7 @@
 #ifndef KM_SERVICE_GOVERNANCE_RATE_LIMIT_H
 #define KM_SERVICE_GOVERNANCE_RATE_LIMIT_H
 
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 
 /* Counts an authorized call once against each limit that it matches. Errors, after which it counts
  * against none: CKR_FUNCTION_FAILED, with the limit as the rule that denied; CKR_ACTION_PROHIBITED

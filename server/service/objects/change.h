@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_OBJECTS_CHANGE_H
 #define KM_SERVICE_OBJECTS_CHANGE_H
 
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 #include "server/service/state/state.h"
 
 /* Bytes of changes that a server replicates at a time for each class of identities. Heartbeats and

@@ -6,7 +6,7 @@
 #ifndef KM_SERVICE_OBJECTS_HSM_KEYS_H
 #define KM_SERVICE_OBJECTS_HSM_KEYS_H
 
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 #include "server/store/store.h"
 
 struct km_service;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Decides whether and how a key can get a new version (docs/reference/rotation.md). Runs on the
- * call's thread.
+ * Decides whether and how a key can get a new version, and drafts it (docs/reference/rotation.md).
+ * Runs on the call's thread.
  */
 #ifndef KM_SERVICE_OBJECTS_ROTATION_PLAN_H
 #define KM_SERVICE_OBJECTS_ROTATION_PLAN_H
@@ -36,5 +36,14 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
  * key's state nor the policy's rules and algorithms. */
 bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
                        enum km_rotation_mode wanted, struct km_error *error);
+
+/* Drafts a secret key or a key pair like rotation->model, and sets the call's mechanism to one that
+ * generates it. `*ret_public` is the model's public key; its `stored` is NULL if the token has
+ * none. With `imported`, which may be NULL, the drafts get that value instead, and there is no
+ * mechanism. Errors: CKR_MECHANISM_INVALID if such keys cannot be generated; those of template.h.
+ */
+enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *rotation,
+                              const Kmw__ImportedVersion *imported,
+                              struct km_resolved_object *ret_public);
 
 #endif

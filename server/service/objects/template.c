@@ -1,9 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Builds the metadata of a new object from its template. The first pass checks each attribute
- * against its row of attr.def. The second pass goes over that table to find missing attributes
- * and to add defaults. The rules that involve several attributes come last. Values are
- * untrusted, so each is checked before it is used. No state; any thread.
+ * against its row of attr.def. The second pass goes over that table to find missing attributes and
+ * to add defaults. The rules that involve several attributes come last. Values are untrusted, so
+ * each is checked before it is used. No state; any thread.
+ *
+ * C_CopyObject and C_SetAttributeValue follow the same table. An attribute that can change in only
+ * one direction is restricted in copies too.
  */
 #include "server/service/objects/template.h"
 
@@ -13,8 +16,8 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
+#include "server/policy/attributes.h"
 #include "server/policy/lineage.h"
-#include "server/service/objects/template_rules.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -62,7 +65,8 @@ static bool is_nested_valid(const ProtobufCBinaryData *value)
     return true;
 }
 
-bool km_template_is_valid(const struct km_attr_row *row, const ProtobufCBinaryData *value)
+/* True if the value has the format that its row of attr.def requires. */
+static bool is_value_valid(const struct km_attr_row *row, const ProtobufCBinaryData *value)
 {
     if (!km_attr_is_valid(row->type, value->data, value->len))
         return false;
@@ -109,7 +113,7 @@ static CK_RV check_attr(const struct builder *builder, const struct km_attr_row 
     if ((row->flags & flag) == 0)
         return km_attr_refuse(builder->error, CKR_ATTRIBUTE_READ_ONLY, attr->type,
                               KM_ATTR_IS_READ_ONLY);
-    if (!km_template_is_valid(row, &attr->value))
+    if (!is_value_valid(row, &attr->value))
         return km_attr_refuse(builder->error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type,
                               KM_ATTR_IS_MALFORMED);
     if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !builder->is_so)
@@ -180,7 +184,9 @@ static CK_RV add_defaults(struct builder *builder, const Kmw__Template *template
 
 /* --- rules over several attributes --- */
 
-CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
+/* Checks the rules that involve several attributes, for new or changed metadata. Errors:
+ * CKR_TEMPLATE_INCONSISTENT. */
+static CK_RV check_combination(const Kml__Metadata *metadata, struct km_error *error)
 {
     const Kml__Attr *start = km_metadata_find(metadata, CKA_START_DATE);
     const Kml__Attr *end = km_metadata_find(metadata, CKA_END_DATE);
@@ -201,7 +207,8 @@ CK_RV km_template_check(const Kml__Metadata *metadata, struct km_error *error)
     return CKR_OK;
 }
 
-void km_template_read_flags(Kml__Metadata *metadata)
+/* Sets is_session and is_private from the attributes. */
+static void read_flags(Kml__Metadata *metadata)
 {
     metadata->is_session = !km_metadata_bool(metadata, CKA_TOKEN, false);
     metadata->is_private = km_metadata_bool(metadata, CKA_PRIVATE, true);
@@ -454,7 +461,7 @@ static CK_RV set_class_and_type(const Kmw__Template *template, struct builder *b
     return check_memory(builder, km_metadata_put_ulong(metadata, CKA_CLASS, metadata->class_));
 }
 
-/* --- public functions --- */
+/* --- new objects --- */
 
 CK_RV km_template_take_secrets(Kml__Metadata *metadata, Kml__Attr ***ret, size_t *ret_n)
 {
@@ -505,11 +512,11 @@ CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phas
         KM_TRY(take_attr(&builder, template->attrs[i]));
     KM_TRY(add_defaults(&builder, template));
 
-    km_template_read_flags(builder.metadata);
+    read_flags(builder.metadata);
     if (km_metadata_is_key(builder.metadata))
         KM_TRY(check_memory(&builder, add_origin(&builder, mech)));
 
-    KM_TRY(km_template_check(builder.metadata, error));
+    KM_TRY(check_combination(builder.metadata, error));
     if (phase == KM_PHASE_GENERATE)
         KM_TRY(check_request(&builder, mech));
     if (phase == KM_PHASE_CREATE)
@@ -522,5 +529,151 @@ CK_RV km_template_new(const Kmw__Template *template, enum km_template_phase phas
     *ret_secrets = builder.secrets;
     *ret_n_secrets = builder.n_secrets;
     builder = (struct builder){0};
+    return CKR_OK;
+}
+
+/* --- copies and changes --- */
+
+static CK_RV change_attr(Kml__Metadata *metadata, const Kmw__Attr *attr, unsigned allowed,
+                         bool is_so, struct km_error *error)
+{
+    const struct km_attr_row *row = km_attr_row(attr->type, metadata->class_, metadata->key_type);
+    const Kml__Attr *existing = km_metadata_find(metadata, attr->type);
+
+    if (!row)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_TYPE_INVALID, attr->type, KM_ATTR_IS_FOREIGN);
+    if ((row->flags & KM_AF_SECRET) != 0)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, "cannot be changed");
+    if (!is_value_valid(row, &attr->value))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, attr->type, KM_ATTR_IS_MALFORMED);
+    if (km_attr_is(existing, &attr->value) &&
+        ((allowed & KM_AF_COPY) != 0 || (row->flags & allowed) != 0))
+        return CKR_OK; /* applications repeat unchanged values when they copy */
+
+    const char *refusal = km_attributes_change_refusal(row, &attr->value, allowed);
+    if (refusal)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, refusal);
+    if ((row->flags & KM_AF_SO) != 0 && attr->value.data[0] != 0 && !is_so)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, attr->type, KM_ATTR_NEEDS_SO);
+    if (km_metadata_put(metadata, attr->type, attr->value.data, attr->value.len) != KM_OK)
+        return no_memory(error);
+
+    return CKR_OK;
+}
+
+/* Two different values for one attribute would make the result depend on their order. */
+static CK_RV check_duplicates(const Kmw__Template *template, struct km_error *error)
+{
+    if (template->n_attrs > KM_ATTRS_MAX)
+        return km_fail_rv(error, CKR_ARGUMENTS_BAD, "a template has at most 128 attributes");
+
+    for (size_t i = 0; i < template->n_attrs; i++)
+        for (size_t j = 0; j < i; j++)
+            if (template->attrs[i]->type == template->attrs[j]->type &&
+                !km_bytes_equal(template->attrs[i]->value, template->attrs[j]->value))
+                return km_attr_refuse(error, CKR_TEMPLATE_INCONSISTENT, template->attrs[i]->type,
+                                      KM_ATTR_IS_REPEATED);
+
+    return CKR_OK;
+}
+
+/* `draft` is a change or a copy of `old`. */
+static CK_RV check_kmip(const Kml__Metadata *old, const Kml__Metadata *draft, bool is_copy,
+                        struct km_error *error)
+{
+    const CK_ATTRIBUTE_TYPE type = CKA_KEYMOOT_REVOCATION;
+    CK_ULONG state = km_metadata_ulong(draft, type, 0);
+
+    if (!is_copy && km_metadata_find(old, CKA_KEYMOOT_KMIP) &&
+        !km_metadata_same_value(old, draft, CKA_ID))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, CKA_ID,
+                              "identifies the key to KMIP clients, and cannot be changed");
+    if (is_copy && km_metadata_ulong(old, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER) !=
+                       km_metadata_ulong(draft, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, CKA_KEYMOOT_DEACTIVATION,
+                              "cannot be changed in a copy");
+    if (!km_metadata_find(draft, type) || km_metadata_same_value(old, draft, type))
+        return CKR_OK;
+
+    if (is_copy || draft->is_session || !km_metadata_find(draft, CKA_KEYMOOT_KMIP))
+        return km_attr_refuse(error, CKR_ATTRIBUTE_READ_ONLY, type,
+                              "can be set only on an existing token key with CKA_KEYMOOT_KMIP");
+    if (state < km_metadata_ulong(old, type, KMW__KEY_STATE__KEY_DEACTIVATED) ||
+        state > KMW__KEY_STATE__KEY_COMPROMISED)
+        return km_attr_refuse(error, CKR_ATTRIBUTE_VALUE_INVALID, type,
+                              "must be 2 (deactivated) or 3 (compromised), and cannot decrease");
+    return CKR_OK;
+}
+
+static CK_RV change(const Kml__Metadata *old, const Kmw__Template *template, unsigned allowed,
+                    bool is_so, Kml__Metadata **ret_metadata, struct km_error *error)
+{
+    KM_TRY(check_duplicates(template, error));
+
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_message_dup(&old->base);
+    if (!metadata)
+        return no_memory(error);
+
+    for (size_t i = 0; i < template->n_attrs; i++)
+        KM_TRY(change_attr(metadata, template->attrs[i], allowed, is_so, error));
+
+    read_flags(metadata);
+    KM_TRY(check_combination(metadata, error));
+    KM_TRY(check_kmip(old, metadata, allowed & KM_AF_COPY, error));
+
+    *ret_metadata = KM_TAKE(metadata);
+    return CKR_OK;
+}
+
+CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
+                       Kml__Metadata **ret_metadata, struct km_error *error)
+{
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
+
+    KM_TRY(change(old, template, KM_AF_SET | KM_AF_COPY, is_so, &metadata, error));
+    if (km_metadata_set_random_id(metadata) != KM_OK)
+        return km_fail_rv(error, CKR_HOST_MEMORY,
+                          "cannot generate an object id: out of memory or random bytes");
+
+    metadata->version = 1;
+    metadata->revised = 0;
+
+    /* A token object does not depend on a login or on the keys that it came from. */
+    if (!metadata->is_session) {
+        metadata->login_epoch = 0;
+        free(metadata->session_history.data);
+        metadata->session_history = (ProtobufCBinaryData){0, NULL};
+        for (size_t i = 0; i < metadata->n_ancestors; i++)
+            free(metadata->ancestors[i].data);
+
+        free(metadata->ancestors);
+        free(metadata->ancestors_revised);
+        metadata->ancestors = NULL;
+        metadata->ancestors_revised = NULL;
+        metadata->n_ancestors = metadata->n_ancestors_revised = 0;
+    }
+
+    *ret_metadata = KM_TAKE(metadata);
+    return CKR_OK;
+}
+
+/* True for attributes that only name or describe an object and do not affect its use. */
+static bool is_name(CK_ATTRIBUTE_TYPE type)
+{
+    return type == CKA_LABEL || type == CKA_ID || type == CKA_SUBJECT || type == CKA_KEYMOOT_KMIP ||
+           type == CKA_KEYMOOT_DELETION_ALLOWED;
+}
+
+CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
+                      Kml__Metadata **ret_metadata, struct km_error *error)
+{
+    KM_TRY(change(old, template, KM_AF_SET, is_so, ret_metadata, error));
+
+    (*ret_metadata)->version = old->version + 1;
+    for (size_t i = 0; i < template->n_attrs; i++)
+        if (!is_name(template->attrs[i]->type) &&
+            !km_attr_is(km_metadata_find(old, template->attrs[i]->type),
+                        &template->attrs[i]->value))
+            (*ret_metadata)->revised = (*ret_metadata)->version;
     return CKR_OK;
 }

@@ -1,10 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Gives requests and background jobs access to the state of the service. Any thread.
+ * Gives requests, background jobs and monitoring access to the state of the service, and combines
+ * the states of the server's parts into one health status. A health check may wait only for the key
+ * process. Any thread.
  */
 #include "server/service/state/state.h"
 
+#include "common/util/log.h"
 #include "common/wire/message.h"
+#include "server/backend/hsm.h"
+#include "server/backend/router.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
 
@@ -76,4 +81,50 @@ enum km_err km_service_propose(struct km_service *service, Kml__Command *command
         return KM_ERR_NOMEM;
 
     return km_replica_change(service->replica, copy, timeout_ms, &index, ret);
+}
+
+/* --- health --- */
+
+bool km_service_is_operational(struct km_service *service, struct km_error *error)
+{
+    if (!km_master_keys_update(service->master_keys, error))
+        return false;
+    if (!km_replica_check_clock(service->replica, error))
+        return false;
+
+    if (!service->is_backend_up) {
+        km_error_set(error, "this server's back end is unavailable");
+        return false;
+    }
+
+    return true;
+}
+
+static bool is_hsm_up(struct km_backend *hsm, struct km_error *error)
+{
+    struct km_hsm_status status;
+
+    km_hsm_status(hsm, &status);
+    if (status.state == KM_HSM_UP)
+        return true;
+
+    km_error_set(error, "this server serves only keys outside HSMs: its HSM is %s%s%s",
+                 km_hsm_state_name(status.state), status.reason[0] != '\0' ? ": " : "",
+                 status.reason);
+    return false;
+}
+
+bool km_service_is_healthy(struct km_service *service, struct km_error *error)
+{
+    struct km_backend *hsm = km_router_hsm(service->backend);
+
+    /* The lease comes first: the other checks compare with a state that may be out of date. */
+    if (!km_replica_has_lease(service->replica)) {
+        km_replica_explain_no_lease(service->replica, error);
+        return false;
+    }
+
+    return km_service_is_operational(service, error) &&
+           km_audit_admits(service->audit, KM_AUDIT_APPLICATION, error) &&
+           (!hsm || is_hsm_up(hsm, error));
 }

@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The configuration of the service, and the parts of its state that background jobs use. Any
+ * The configuration of the service, its health, and the parts of its state that others use. Any
  * thread.
  */
 #ifndef KM_SERVICE_STATE_STATE_H
 #define KM_SERVICE_STATE_STATE_H
 
 #include "common/net/samples.h"
+#include "common/util/error.h"
 #include "server/backend/backend.h"
 #include "server/raft/replica.h"
 #include "server/service/state/peer_hsm_check.h"
 #include "server/service/state/policy_cache.h"
+#include <stdbool.h>
 
 struct km_service;
 struct km_audit;
@@ -79,5 +81,13 @@ bool km_service_is_key_revoked(void *store, const char *who, const uint8_t *key)
  * km_replica_change. */
 enum km_err km_service_propose(struct km_service *service, Kml__Command *command,
                                unsigned timeout_ms, Kml__Result **ret) KM_CHECKED;
+
+/* True if applications can use all keys on this server now. Otherwise `error`, which may be NULL,
+ * gets the reason. This is what /health and `keymoot cluster status` report. */
+bool km_service_is_healthy(struct km_service *service, struct km_error *error);
+
+/* As km_service_is_healthy, but ignores the lease, the audit log and the HSM: checks only the
+ * master key, the clock and the built-in back end. */
+bool km_service_is_operational(struct km_service *service, struct km_error *error);
 
 #endif

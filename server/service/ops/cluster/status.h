@@ -6,7 +6,7 @@
 #define KM_SERVICE_OPS_CLUSTER_STATUS_H
 
 #include "common/wire/wire.pb-c.h"
-#include "server/service/call/flow.h"
+#include "server/service/call/op_table.h"
 
 #include <stdbool.h>
 

@@ -6,7 +6,6 @@
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"
 #include "server/service/governance/approval.h"
-#include "server/service/governance/approval_quorum.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_policy.h"

@@ -10,7 +10,7 @@
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "server/service/call/caller.h"
-#include "server/service/governance/approval_quorum.h"
+#include "server/service/governance/approval.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"

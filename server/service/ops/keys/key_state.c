@@ -1,26 +1,249 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Changes the states of keys (NIST SP 800-57 part 1 rev. 5, section 7). Officers
- * suspend, resume and revoke keys; operators only suspend them. A key that is not active applies no
- * protection: it does not sign, encrypt, wrap or derive. The standard leaves open whether it may
- * still process data that was protected earlier (verify, decrypt, unwrap). A server cannot tell
- * when data was protected, so it refuses unless the state has may_process.
+ * Changes the states of keys (NIST SP 800-57 part 1 rev. 5, section 7). Officers suspend, resume
+ * and revoke keys; operators only suspend them. A key that is not active applies no protection: it
+ * does not sign, encrypt, wrap or derive. The standard leaves open whether it may still process
+ * data that was protected earlier (verify, decrypt, unwrap). A server cannot tell when data was
+ * protected, so it refuses unless the state has may_process.
  *
  * The state is not part of the sealed metadata, so a key can be disabled while its HSM is
  * unavailable. Runs on a thread that may block.
+ *
+ * Each version of a key has a state of its own, and the store changes them all in one log entry.
+ *
+ * Only a change that is permanent or lifts a restriction needs votes. The digest of its approval
+ * covers no versions or labels of objects, because a client could change those to keep an officer
+ * from acting.
  */
-#include "server/service/ops/keys/key_state.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/util/array.h"
+#include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
+#include "server/service/call/call.h"
 #include "server/service/objects/key_info.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"
 
 #include <assert.h>
+#include <endian.h>
+#include <stdlib.h>
 #include <string.h>
+
+#define ACTIVE KML__KEY_STATUS__STATE__ACTIVE
+#define SUSPENDED KML__KEY_STATUS__STATE__SUSPENDED
+
+/* A key that the request names, with all its copies. */
+struct planned_key {
+    struct km_state_name name;
+    Kml__KeyStatus status;          /* is read once, so that effects, approval and command agree */
+    const struct km_object *object; /* one of the copies; NULL if a fingerprint names the key */
+};
+
+/* What `prepare` has selected besides call->resolved.listed. It is call->prepared.extra. */
+struct state_plan {
+    struct km_fingerprint fingerprint;  /* selects the keys; empty if call->resolved.listed does */
+    const Kml__Series *series;          /* the change applies to all these versions, or NULL */
+    struct km_resolved_object *holders; /* for each fingerprint, see km_resolve_fingerprint */
+    size_t n_holders;
+    struct planned_key keys[KM_OBJECTS_PER_COMMAND]; /* with distinct names */
+    size_t n_keys;
+    bool resumes_key; /* a resumption has found a restriction to lift */
+};
+
+/* Returns the state that the request sets. */
+static Kml__KeyStatus wanted_status(const struct km_call *call)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
+
+    status.state = (Kml__KeyStatus__State)in->state;
+    status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
+    return status;
+}
+
+/* --- finding the versions --- */
+
+/* Sets `*ret` to the series of the object `id` in the call's token, or to NULL. */
+static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
+                                const Kml__Series **ret)
+{
+    const Kml__Series *series;
+
+    KM_STEP(km_call_series(call, id, &series));
+
+    bool is_found =
+        series && km_bytes_equal(series->token, km_bytes(call->resolved.token.id, KM_ID_LEN));
+    *ret = is_found ? series : NULL;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Returns the log index at which the object `id` was created, or UINT64_MAX if it has no series. */
+static uint64_t version_index(struct km_store *store, const uint8_t id[KM_ID_LEN])
+{
+    uint32_t number = km_store_version_of(store, id).number;
+    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, id);
+    const Kml__SeriesVersion *version = series ? km_series_version(series, number) : NULL;
+
+    return version ? version->created_index : UINT64_MAX;
+}
+
+/* A client can copy a key and rotate the copy. The original is the oldest object. */
+static enum km_flow find_by_fingerprint(struct km_call *call, const Kml__Series **ret)
+{
+    struct km_store *store = call->service->store;
+    struct km_fingerprint fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
+    struct km_copy_cursor cursor = {0};
+    const struct km_object *key;
+    uint64_t oldest_index = UINT64_MAX;
+    uint8_t oldest[KM_ID_LEN];
+
+    while ((key = km_store_next_copy(store, call->resolved.token.id, fingerprint, &cursor))) {
+        uint64_t index = version_index(store, key->id);
+
+        if (index < oldest_index) {
+            oldest_index = index;
+            memcpy(oldest, key->id, KM_ID_LEN);
+        }
+
+        km_object_unref(key);
+    }
+
+    return oldest_index < UINT64_MAX ? read_series(call, oldest, ret) : KM_FLOW_CONTINUE;
+}
+
+/* Sets `*ret` to the versions of the key that the request names, which the call owns, or to NULL if
+ * it was never rotated. Errors: out of memory. */
+static enum km_flow find_series(struct km_call *call, const Kml__Series **ret)
+{
+    const Kmw__KeySetState *in = call->in->key_state;
+
+    *ret = NULL;
+    if (in->n_ids == 0)
+        return find_by_fingerprint(call, ret);
+
+    for (size_t i = 0; i < in->n_ids && i < KM_OBJECTS_PER_COMMAND && !*ret; i++)
+        if (in->ids[i].len == KM_ID_LEN)
+            KM_STEP(read_series(call, in->ids[i].data, ret));
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* Makes the objects of `version` the ones that the call names. */
+static enum km_flow list_version(struct km_call *call, const Kml__SeriesVersion *version)
+{
+    struct km_resolved_object *objects = km_call_alloc(call, version->n_ids, sizeof(*objects));
+
+    KM_CHECK_MEMORY(call, objects);
+
+    for (size_t i = 0; i < version->n_ids; i++) {
+        KM_STEP(km_resolve_id(call, version->ids[i].data, &objects[i]));
+        if (!objects[i].stored)
+            return km_call_busy(call, "a version was destroyed during the request");
+    }
+
+    call->resolved.listed = objects;
+    call->parsed.listed_ids = version->ids;
+    call->parsed.n_listed = version->n_ids;
+    return KM_FLOW_CONTINUE;
+}
+
+/* For a key that has versions, sets call->resolved.listed to the version that the request selects.
+ * If it selects all, that is the newest, and plan->series is set too. Errors:
+ * CKR_OBJECT_HANDLE_INVALID (no such version), CKR_ARGUMENTS_BAD. */
+static enum km_flow select_versions(struct km_call *call)
+{
+    struct state_plan *plan = call->prepared.extra;
+    uint32_t number = call->in->key_state->version;
+    const Kml__SeriesVersion *version = NULL;
+    const Kml__Series *series;
+
+    KM_STEP(find_series(call, &series));
+    if (number > 0)
+        km_call_audit_number(call, "key_version", number);
+    if (!series && number <= 1)
+        return KM_FLOW_CONTINUE;
+
+    if (series)
+        version = number > 0 ? km_series_version(series, number) : km_series_last(series);
+    if (!version || version->n_ids == 0)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
+                          "the key has no such version; see `keymoot key show`, or name a "
+                          "destroyed version with the --fingerprint from the audit log");
+
+    for (size_t i = 0; i < call->parsed.n_listed; i++)
+        if (memcmp(call->resolved.listed[i].policy_object.version.series, series->id.data,
+                   KM_ID_LEN) != 0)
+            return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                              "a key that has versions must be the only key of the request");
+
+    if (number == 0) {
+        km_call_audit_number(call, "versions", km_series_count(series));
+        plan->series = series;
+    }
+
+    return list_version(call, version);
+}
+
+/* --- the states of versions --- */
+
+/* Reads the present state of `version` from the store. Returns false if it was destroyed. */
+static bool read_version_status(const struct km_call *call, const Kml__SeriesVersion *version,
+                                Kml__KeyStatus *ret)
+{
+    struct km_store *store = call->service->store;
+    const struct km_object *key =
+        version->n_ids > 0 ? km_store_object(store, version->ids[0].data) : NULL;
+
+    if (!key)
+        return false;
+
+    *ret = km_store_key_state(store, key).stored;
+    km_object_unref(key);
+    return true;
+}
+
+/* Sets call->parsed.operation and plan->resumes_key for a change of plan->series. Errors:
+ * CKR_ACTION_PROHIBITED. */
+static enum km_flow prepare_versions(struct km_call *call)
+{
+    struct state_plan *plan = call->prepared.extra;
+    const Kml__Series *series = plan->series;
+    const Kml__KeyStatus wanted = wanted_status(call);
+    const Kml__KeyStatus *newest = &plan->keys[0].status;
+    bool restricts_any = false;
+    Kml__KeyStatus now;
+
+    for (size_t i = 0; i < series->n_versions; i++) {
+        if (!read_version_status(call, series->versions[i], &now))
+            continue;
+
+        restricts_any |= now.state < wanted.state;
+        if (wanted.may_process && wanted.state > SUSPENDED && now.state == SUSPENDED &&
+            !now.may_process)
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "a suspended version may not process data now; leave out --process, "
+                              "or first repeat the suspension with --process");
+    }
+
+    /* As for a single key, adding may_process to the present state is a resumption. */
+    if (wanted.may_process && !restricts_any && newest->state == wanted.state &&
+        !newest->may_process)
+        call->parsed.operation = KM_OPERATION_KEY_RESUME;
+    if (call->parsed.operation != KM_OPERATION_KEY_RESUME)
+        return KM_FLOW_CONTINUE;
+
+    plan->resumes_key = series->is_suspended && wanted.state == ACTIVE;
+    for (size_t i = 0; i < series->n_versions; i++)
+        if (read_version_status(call, series->versions[i], &now))
+            plan->resumes_key |= !km_status_is_same(
+                now, km_status_of_version(now, wanted, true /* is_resumption */));
+
+    return KM_FLOW_CONTINUE;
+}
+
+/* --- the request --- */
 
 static enum km_flow parse_state(struct km_call *call)
 {
@@ -56,7 +279,7 @@ static enum km_flow parse_state(struct km_call *call)
 static enum km_flow add_key(struct km_call *call, struct km_state_name name,
                             const struct km_object *object)
 {
-    struct km_state_plan *plan = call->prepared.extra;
+    struct state_plan *plan = call->prepared.extra;
     struct km_resolved_object *holder = &plan->holders[plan->n_holders];
 
     for (size_t i = 0; i < plan->n_keys; i++)
@@ -64,7 +287,7 @@ static enum km_flow add_key(struct km_call *call, struct km_state_name name,
             return KM_FLOW_CONTINUE;
 
     assert(plan->n_keys < KM_COUNT(plan->keys));
-    plan->keys[plan->n_keys++] = (struct km_planned_key){
+    plan->keys[plan->n_keys++] = (struct planned_key){
         .name = name,
         .status = km_store_status(call->service->store, call->resolved.token.id, name),
         .object = object,
@@ -80,7 +303,7 @@ static enum km_flow add_key(struct km_call *call, struct km_state_name name,
 }
 
 /* True if the request keeps the state of its keys, and sets may_process where it was not set. */
-static bool only_allows_processing(const struct km_state_plan *plan, Kml__KeyStatus wanted)
+static bool only_allows_processing(const struct state_plan *plan, Kml__KeyStatus wanted)
 {
     bool is_disabled = false;
 
@@ -99,23 +322,13 @@ static bool lifts_restriction(Kml__KeyStatus now, Kml__KeyStatus wanted)
            (wanted.state == KML__KEY_STATUS__STATE__ACTIVE || !now.may_process);
 }
 
-Kml__KeyStatus km_key_state_wanted(const struct km_call *call)
-{
-    const Kmw__KeySetState *in = call->in->key_state;
-    Kml__KeyStatus status = KML__KEY_STATUS__INIT;
-
-    status.state = (Kml__KeyStatus__State)in->state;
-    status.may_process = in->may_process && in->state != KMW__KEY_STATE__KEY_ACTIVE;
-    return status;
-}
-
 static enum km_flow prepare_state(struct km_call *call)
 {
-    struct km_state_plan *plan = call->prepared.extra = km_call_alloc(call, 1, sizeof(*plan));
+    struct state_plan *plan = call->prepared.extra = km_call_alloc(call, 1, sizeof(*plan));
     KM_CHECK_MEMORY(call, plan);
 
     KM_STEP(km_call_sync(call));
-    KM_STEP(km_key_state_select_versions(call));
+    KM_STEP(select_versions(call));
 
     plan->holders = km_call_alloc(call, call->parsed.n_listed + 1, sizeof(*plan->holders));
     KM_CHECK_MEMORY(call, plan->holders);
@@ -142,9 +355,9 @@ static enum km_flow prepare_state(struct km_call *call)
     }
 
     if (plan->series)
-        return km_key_state_prepare_versions(call);
+        return prepare_versions(call);
 
-    const Kml__KeyStatus wanted = km_key_state_wanted(call);
+    const Kml__KeyStatus wanted = wanted_status(call);
 
     if (only_allows_processing(plan, wanted))
         call->parsed.operation = KM_OPERATION_KEY_RESUME;
@@ -156,8 +369,8 @@ static enum km_flow prepare_state(struct km_call *call)
 
 static bool is_unchanged(const struct km_call *call)
 {
-    const struct km_state_plan *plan = call->prepared.extra;
-    const Kml__KeyStatus wanted = km_key_state_wanted(call);
+    const struct state_plan *plan = call->prepared.extra;
+    const Kml__KeyStatus wanted = wanted_status(call);
     Kml__KeyStatus now;
 
     if (call->parsed.operation == KM_OPERATION_KEY_RESUME)
@@ -168,7 +381,7 @@ static bool is_unchanged(const struct km_call *call)
             return false;
 
     for (size_t i = 0; plan->series && i < plan->series->n_versions; i++)
-        if (km_key_state_of_version(call, plan->series->versions[i], &now) &&
+        if (read_version_status(call, plan->series->versions[i], &now) &&
             !km_status_is_same(now, km_status_of_version(now, wanted, false /* is_resumption */)))
             return false;
     return true;
@@ -227,7 +440,7 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
     struct km_page page = {0};
 
     (void)result;
-    KM_STEP(km_key_state_find_series(call, &series));
+    KM_STEP(find_series(call, &series));
     if (!series && in->fingerprint.len == 0)
         KM_STEP(add_keys_to_page(call, in->ids, in->n_ids, &page));
     else if (!series)
@@ -256,7 +469,7 @@ static enum km_flow disable_unrotated(struct km_call *call, Kml__KeyState body)
 
     /* The key's first rotation may have overtaken this request. Its versions were not authorized,
      * so start again. */
-    KM_STEP(km_key_state_find_series(call, &series));
+    KM_STEP(find_series(call, &series));
     if (series)
         return km_call_conflict(call, "the key was rotated during the request");
     return KM_FLOW_CONTINUE;
@@ -265,11 +478,11 @@ static enum km_flow disable_unrotated(struct km_call *call, Kml__KeyState body)
 /* True if the request names a key with versions, and all of them are revoked and unusable. */
 static bool has_only_revoked_versions(const struct km_call *call)
 {
-    const struct km_state_plan *plan = call->prepared.extra;
+    const struct state_plan *plan = call->prepared.extra;
     Kml__KeyStatus now;
 
     for (size_t i = 0; plan->series && i < plan->series->n_versions; i++)
-        if (km_key_state_of_version(call, plan->series->versions[i], &now) &&
+        if (read_version_status(call, plan->series->versions[i], &now) &&
             (now.state <= KML__KEY_STATUS__STATE__SUSPENDED || now.may_process))
             return false;
     return plan->series != NULL;
@@ -277,10 +490,10 @@ static bool has_only_revoked_versions(const struct km_call *call)
 
 static enum km_flow execute_state(struct km_call *call)
 {
-    const struct km_state_plan *plan = call->prepared.extra;
+    const struct state_plan *plan = call->prepared.extra;
     ProtobufCBinaryData names[KM_OBJECTS_PER_COMMAND];
     Kml__KeyState body = KML__KEY_STATE__INIT;
-    Kml__KeyStatus status = km_key_state_wanted(call);
+    Kml__KeyStatus status = wanted_status(call);
 
     call->out.is_unchanged = is_unchanged(call);
 
@@ -328,6 +541,258 @@ static enum km_flow execute_state(struct km_call *call)
     return km_change_commit(call, &body.base);
 }
 
-KM_DEFINE_OP(km_op_key_state, km_effects_of_key_state, .parse = parse_state,
-             .prepare = prepare_state, .describe = km_key_state_describe, .execute = execute_state,
-             .reply = reply_state);
+/* --- effects --- */
+
+/* Adds `action` on the copies of `key`, which can differ in class. */
+static void add_copies(struct km_call *call, struct km_effects *effects, enum km_action action,
+                       const struct planned_key *key)
+{
+    const struct km_fingerprint fingerprint = km_state_name_fingerprint(key->name);
+    const struct km_object *copy;
+
+    if (fingerprint.len == 0) {
+        km_effects_add_sample(call, effects, action, key->object);
+        return;
+    }
+
+    /* Skip public keys: a client could import one into a class whose rules stop the officer. */
+    struct km_copy_cursor cursor = {.skips_public_keys = true};
+    while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
+                                      &cursor))) {
+        km_effects_add_sample(call, effects, action, copy);
+        km_object_unref(copy);
+    }
+
+    /* If the token lacks the secret, the state applies when that is unwrapped, into any class. */
+    if (!cursor.is_started)
+        km_effects_add(effects, (struct km_effect){
+                                    .action = action, .is_any_class = true, .is_implied = true});
+}
+
+/* The rules must allow the action on these keys. Whether it changes them is decided for each copy,
+ * unless the request is for all versions. */
+static void add_keys(const struct state_plan *plan, struct km_effects *effects,
+                     const struct km_resolved_object *keys, size_t n)
+{
+    struct km_effect effect = {
+        .action = km_operation_action(effects->request->operation),
+        .covers_versions = plan->series != NULL,
+    };
+
+    effect.is_routine = !plan->series || (effect.action == KM_ACTION_RESUME && !plan->resumes_key);
+
+    for (size_t i = 0; i < n; i++) {
+        effect.object = &keys[i].policy_object;
+        effect.state_name = &keys[i].stored->state_name;
+        km_effects_add(effects, effect);
+    }
+}
+
+static void effects_of_state(struct km_call *call, struct km_effects *effects)
+{
+    const struct state_plan *plan = call->prepared.extra;
+    enum km_action action = km_operation_action(call->parsed.operation);
+    const Kml__KeyStatus wanted = wanted_status(call);
+
+    add_keys(plan, effects, call->resolved.listed, call->parsed.n_listed);
+    add_keys(plan, effects, plan->holders, plan->n_holders);
+    if (effects->n == 0)
+        km_effects_add(effects, (struct km_effect){.action = action,
+                                                   .state_name = &plan->keys[0].name,
+                                                   .is_routine = true});
+
+    /* A suspension is for emergencies, so no copy that a client makes may prevent or delay it. */
+    if (plan->series || action == KM_ACTION_SUSPEND)
+        return;
+
+    /* A resumption lifts even a suspension that overtakes it, so it counts for all its keys. */
+    for (size_t i = 0; i < plan->n_keys; i++) {
+        const struct planned_key *key = &plan->keys[i];
+
+        if (plan->resumes_key)
+            add_copies(call, effects, KM_ACTION_RESUME, key);
+        if (key->status.state != wanted.state && wanted.state > KML__KEY_STATUS__STATE__SUSPENDED)
+            add_copies(call, effects, KM_ACTION_REVOKE, key);
+    }
+}
+
+/* --- approval --- */
+
+/* What the digest covers of a key and all its copies. The numbers are big-endian. */
+struct bound_key {
+    uint64_t kind; /* these two are its km_state_name */
+    uint8_t id[KM_ID_LEN];
+    uint64_t state; /* these three are the restriction that a resumption lifts */
+    uint64_t may_process;
+    uint64_t since_ms;
+};
+
+/* Each object takes two lines. The other four are for the text around the list. */
+static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_COMMAND + KM_SUBJECT_LISTED_MAX),
+              "approvers see every key");
+
+static void list_key(struct km_subject *subject, const struct planned_key *key)
+{
+    const struct km_fingerprint fingerprint = km_state_name_fingerprint(key->name);
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    if (fingerprint.len == 0)
+        km_subject_list_object(subject, key->object, true /* must_show */);
+    else if (!km_subject_list_copies(subject, fingerprint, NULL))
+        km_subject_say(subject, "public or destroyed key, fingerprint %s",
+                       km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex)));
+}
+
+static int compare_keys(const void *a, const void *b)
+{
+    return memcmp(a, b, sizeof(struct bound_key));
+}
+
+/* The digest must not depend on the copies by which the request names its keys, or their order. */
+static void omit_key_names(struct km_subject *subject)
+{
+    Kmw__KeySetState *request =
+        km_call_copy(subject->call, subject->call->in->key_state, sizeof(*request));
+
+    if (!request) {
+        subject->has_failed = true;
+        return;
+    }
+
+    request->n_ids = 0;
+    request->fingerprint.len = 0;
+    subject->request = &request->base;
+}
+
+static void bind_keys(struct km_subject *subject, const struct state_plan *plan)
+{
+    struct bound_key bound[KM_OBJECTS_PER_COMMAND] = {0};
+
+    for (size_t i = 0; i < plan->n_keys; i++) {
+        const struct planned_key *key = &plan->keys[i];
+
+        bound[i].kind = htobe64(key->name.kind);
+        memcpy(bound[i].id, key->name.id, KM_ID_LEN);
+        if (plan->resumes_key) {
+            bound[i].state = htobe64(key->status.state);
+            bound[i].may_process = htobe64(key->status.may_process != 0);
+            bound[i].since_ms = htobe64(key->status.since_ms);
+        }
+    }
+
+    omit_key_names(subject);
+    qsort(bound, plan->n_keys, sizeof(bound[0]), compare_keys);
+    km_subject_bind(subject, bound, plan->n_keys * sizeof(bound[0]));
+}
+
+static const char *verb_of_state_change(const struct km_call *call)
+{
+    if (call->parsed.operation == KM_OPERATION_KEY_DEACTIVATE)
+        return "permanently retire";
+    if (call->parsed.operation == KM_OPERATION_KEY_REVOKE)
+        return "permanently revoke";
+
+    return wanted_status(call).may_process ? "partly resume" : "resume";
+}
+
+/* A client can copy a key, and rotate the copy under a harmless label. */
+static void list_copies_of_versions(struct km_subject *subject, const Kml__Series *series)
+{
+    for (size_t i = 0; i < series->n_versions; i++) {
+        const Kml__SeriesVersion *version = series->versions[i];
+
+        for (size_t j = 0; j < version->n_ids; j++) {
+            const struct km_object *key =
+                km_store_object(subject->call->service->store, version->ids[j].data);
+
+            if (key && (key->class != CKO_PUBLIC_KEY || version->n_ids == 1))
+                km_subject_list_copies(subject, key->fingerprint, key->id);
+            km_object_unref(key);
+        }
+    }
+
+    km_subject_end_list(subject, "copies");
+}
+
+/* Votes against a key must not carry over to the replacement that an officer has made since. */
+static void bind_replacement(struct km_subject *subject, const Kml__Series *series)
+{
+    uint32_t number = 0;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        if (km_has_role(series->versions[i]->creator, KM_ROLE_OFFICER))
+            number = htobe32(series->versions[i]->number);
+
+    km_subject_bind(subject, &number, sizeof(number));
+}
+
+/* A client could keep an officer from revoking a key by rotating it, so the digest covers a
+ * client's versions only if a resumption lifts their restrictions. */
+static void describe_all_versions(struct km_subject *subject)
+{
+    const struct state_plan *plan = subject->call->prepared.extra;
+    const struct km_call *call = subject->call;
+    const Kml__Series *series = plan->series;
+    const struct km_resolved_object *newest = &call->resolved.listed[call->parsed.n_listed - 1];
+    const Kml__Metadata *metadata = newest->policy_object.metadata;
+
+    km_subject_say(subject, "this applies to all %zu versions of the key, and to their copies",
+                   km_series_count(series));
+    if (!plan->resumes_key)
+        km_subject_say(subject, "and to versions that applications or the schedule add meanwhile");
+    km_subject_say_object(subject, "the newest is ", metadata, newest->stored->fingerprint);
+    list_copies_of_versions(subject, series);
+
+    omit_key_names(subject);
+    km_subject_bind(subject, series->id.data, series->id.len);
+    bind_replacement(subject, series);
+
+    for (size_t i = 0; i < series->n_versions && plan->resumes_key; i++) {
+        Kml__KeyStatus now;
+
+        if (!read_version_status(call, series->versions[i], &now) ||
+            now.state == KML__KEY_STATUS__STATE__ACTIVE)
+            continue;
+
+        const uint64_t lifted[] = {htobe64(series->versions[i]->number), htobe64(now.state),
+                                   htobe64(now.may_process != 0), htobe64(now.since_ms)};
+        km_subject_bind(subject, lifted, sizeof(lifted));
+    }
+}
+
+static void describe_state(struct km_subject *subject)
+{
+    const struct state_plan *plan = subject->call->prepared.extra;
+    const struct km_call *call = subject->call;
+    const struct km_fingerprint fingerprint = plan->fingerprint;
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    subject->is_commenting = true;
+    km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
+    km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
+                   *hex ? "key " : "keys", hex, call->resolved.token.label);
+
+    if (wanted_status(call).may_process)
+        km_subject_say(subject, "the key may then %s",
+                       km_subject_remaining_uses(wanted_status(call)));
+    else if (plan->series && !plan->resumes_key)
+        km_subject_allow_repetition_while(subject, plan->series->newest);
+    else
+        km_subject_allow_repetition(subject);
+
+    if (plan->series) {
+        describe_all_versions(subject);
+        return;
+    }
+
+    if (call->in->key_state->version > 0)
+        km_subject_say(subject, "this applies only to version %u", call->in->key_state->version);
+
+    for (size_t i = 0; i < plan->n_keys; i++)
+        list_key(subject, &plan->keys[i]);
+    km_subject_end_list(subject, "copies of these keys");
+    bind_keys(subject, plan);
+}
+
+KM_DEFINE_OP(km_op_key_state, effects_of_state, .parse = parse_state, .prepare = prepare_state,
+             .describe = describe_state, .execute = execute_state, .reply = reply_state);

@@ -6,7 +6,7 @@
  */
 #include "common/wire/message.h"
 #include "server/policy/lineage.h"
-#include "server/service/objects/draft_version.h"
+#include "server/service/objects/rotation_plan.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/generate.h"
 

@@ -1,14 +1,25 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * SecretPut: creates a secret or adds a version (docs/reference/secrets.md). The request is
- * authorized against the newest version that this server has. If another one is added meanwhile,
- * the store reports a conflict and the request is decided again. The value never enters a template
- * or a draft, so no audit record or approval can show it. Runs on a thread that may block.
+ * Changes secrets (docs/reference/secrets.md). Runs on a thread that may block.
+ *
+ * SecretPut creates a secret or adds a version. The request is authorized against the newest
+ * version that this server has. If another one is added meanwhile, the store reports a conflict and
+ * the request is decided again. The value never enters a template or a draft, so no audit record or
+ * approval can show it.
+ *
+ * SecretDelete deletes a version, or undoes that. The time of the deletion is an attribute of the
+ * version, and km_key_state disables a version that has one. The states that administrators set are
+ * stored elsewhere, so undeleting cannot lift them.
+ *
+ * SecretAnnotate sets the custom metadata. Vault's clients write them before the first version, so
+ * they are a data object of their own, the annotation. Its id follows from the name, so a secret
+ * has at most one.
  */
 #include "common/pkcs11/secret_object.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
+#include "server/policy/key_class.h"
 #include "server/service/objects/authorize.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
@@ -24,7 +35,7 @@ struct put {
     const Kmw__SecretFormat *format;    /* NULL unless the value is generated */
 };
 
-/* --- parse --- */
+/* --- SecretPut: parse --- */
 
 /* True if a value has fewer than 128 random bits. */
 static bool is_guessable(const Kmw__SecretFormat *format)
@@ -63,7 +74,7 @@ static enum km_flow parse_put(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-/* --- prepare --- */
+/* --- SecretPut: prepare --- */
 
 /* A version that was destroyed alone must not block the next one during its waiting period. Selects
  * the version that will be the newest after the erasure. */
@@ -183,7 +194,7 @@ static void effects_of_put(struct km_call *call, struct km_effects *effects)
         km_effects_add_drafts(effects);
 }
 
-/* --- generating a value --- */
+/* --- SecretPut: generating a value --- */
 
 #define ALPHANUMERIC "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
@@ -235,7 +246,7 @@ static enum km_flow generate_value(struct km_call *call, const Kmw__SecretFormat
     return KM_FLOW_CONTINUE;
 }
 
-/* --- execute --- */
+/* --- SecretPut: execute --- */
 
 static enum km_flow check_expectation(struct km_call *call, const struct put *put)
 {
@@ -344,3 +355,170 @@ static enum km_flow execute_put(struct km_call *call)
 
 KM_DEFINE_OP(km_op_secret_put, effects_of_put, .parse = parse_put, .prepare = prepare_put,
              .execute = execute_put, .reply = km_reply_result);
+
+/* --- SecretDelete --- */
+
+static enum km_flow parse_delete(struct km_call *call)
+{
+    const Kmw__SecretDelete *in = call->in->secret_delete;
+
+    if (!in->cancels)
+        call->parsed.operation = KM_OPERATION_SECRET_DELETE;
+    else if (km_call_is_officer(call))
+        call->parsed.operation = KM_OPERATION_SECRET_RESUME;
+    else
+        call->parsed.operation = KM_OPERATION_SECRET_UNDELETE;
+
+    call->parsed.needs_current_version = true;
+    km_call_name_key(call, KM_KEY_MAIN, in->key, CKR_OBJECT_HANDLE_INVALID);
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_delete(struct km_call *call)
+{
+    const struct km_policy_object *version = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
+    uint8_t deleted_ms[8];
+
+    if (version->erase_ms != 0)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the version is destroyed");
+
+    km_call_audit_number(call, "key_version", version->version.number);
+    km_attr_put_u64(deleted_ms, call->in->secret_delete->cancels ? 0 : km_call_time_ms(call));
+
+    KM_STEP(km_draft_update(call, NULL /* template */));
+    KM_CHECK_MEMORY(call, !km_metadata_put(call->prepared.drafts[0], CKA_KEYMOOT_DELETED_MS,
+                                           deleted_ms, sizeof(deleted_ms)));
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow execute_delete(struct km_call *call)
+{
+    const struct km_resolved_object *version = call->resolved.keys[KM_KEY_MAIN];
+    bool is_deleted = km_metadata_deleted_ms(version->policy_object.metadata) != 0;
+    struct km_backend *backend = call->service->backend;
+    Kml__ObjectReplace body = KML__OBJECT_REPLACE__INIT;
+    Kml__Object record = KML__OBJECT__INIT;
+    struct km_error error = {0};
+
+    if (!km_metadata_is_named_secret(version->policy_object.metadata))
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the object is not a secret");
+
+    if (is_deleted == !call->in->secret_delete->cancels) {
+        KM_STEP(km_change_await_revocations(call)); /* an earlier one may have been interrupted */
+        return km_call_done(call);
+    }
+
+    enum km_backend_result result =
+        backend->ops->reseal(backend, &version->record, call->prepared.drafts[0], &record, &error);
+    KM_STEP(km_call_take_records(call, result, &record, &error));
+
+    body.object = &record;
+    body.expect_version = version->stored->version;
+    return km_change_commit(call, &body.base);
+}
+
+KM_DEFINE_OP(km_op_secret_delete, km_effects_of_operation, .parse = parse_delete,
+             .prepare = prepare_delete, .execute = execute_delete);
+
+/* --- SecretAnnotate --- */
+
+/* What `prepare` passes to `execute`. Either object may be absent. */
+struct annotate {
+    struct km_resolved_object newest; /* version of the secret */
+    struct km_resolved_object old;    /* annotation */
+    bool is_change;
+};
+
+static enum km_flow parse_annotate(struct km_call *call)
+{
+    const Kmw__SecretAnnotate *in = call->in->secret_annotate;
+
+    km_call_audit_text(call, "secret", in->name);
+    if (in->custom_metadata.len > KM_CUSTOM_METADATA_MAX)
+        return km_call_rv(call, CKR_ARGUMENTS_BAD,
+                          "the custom metadata of a secret have at most 16 KiB");
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow draft_annotation(struct km_call *call, const struct annotate *annotate)
+{
+    const Kmw__SecretAnnotate *in = call->in->secret_annotate;
+    uint8_t id[KM_ID_LEN];
+
+    KM_STEP(km_draft_for_secret(call, in->name));
+
+    Kml__Metadata *draft = call->prepared.drafts[0];
+
+    km_named_secret_annotation_id(call, km_text_bytes(in->name), id);
+    if (km_metadata_set_id(draft, id) ||
+        km_metadata_put(draft, CKA_KEYMOOT_CUSTOM_METADATA, in->custom_metadata.data,
+                        in->custom_metadata.len))
+        return km_call_no_memory(call);
+
+    /* The secret keeps its class even if the policy now gives its name to another. */
+    if (annotate->newest.stored)
+        KM_CHECK_MEMORY(call, !km_class_inherit(annotate->newest.policy_object.metadata, draft));
+    if (annotate->old.stored)
+        draft->version = annotate->old.stored->version + 1;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow prepare_annotate(struct km_call *call)
+{
+    const Kmw__SecretAnnotate *in = call->in->secret_annotate;
+    struct annotate *annotate = call->prepared.extra = km_call_alloc(call, 1, sizeof(*annotate));
+    struct km_named_secret secret;
+
+    KM_CHECK_MEMORY(call, annotate);
+
+    KM_STEP(km_call_sync(call));
+    KM_STEP(km_named_secret_lookup(call, in->name, &secret));
+    KM_STEP(km_resolve_version(call, secret.id, secret.last_existing, &annotate->newest));
+    KM_STEP(km_named_secret_resolve_annotation(call, km_text_bytes(in->name), &annotate->old));
+    KM_STEP(draft_annotation(call, annotate));
+
+    ProtobufCBinaryData old = {0};
+    if (annotate->old.stored)
+        old = *km_metadata_value(annotate->old.policy_object.metadata, CKA_KEYMOOT_CUSTOM_METADATA);
+
+    annotate->is_change = !in->only_authorizes && !km_bytes_equal(old, in->custom_metadata);
+    return KM_FLOW_CONTINUE;
+}
+
+static void effects_of_annotate(struct km_call *call, struct km_effects *effects)
+{
+    const struct annotate *annotate = call->prepared.extra;
+
+    km_effects_add(effects, (struct km_effect){.action = KM_ACTION_MODIFY,
+                                               .metadata = call->prepared.drafts[0]});
+    if (annotate->is_change && !annotate->old.stored)
+        km_effects_add_drafts(effects);
+}
+
+static enum km_flow execute_annotate(struct km_call *call)
+{
+    const struct annotate *annotate = call->prepared.extra;
+    Kml__Object record = KML__OBJECT__INIT;
+    Kml__ObjectReplace replacement = KML__OBJECT_REPLACE__INIT;
+
+    if (!annotate->is_change)
+        return km_call_done(call);
+    if (annotate->newest.policy_object.stored_status.state == KML__KEY_STATUS__STATE__SUSPENDED)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the secret is suspended; ask an officer about resuming it");
+    if (annotate->old.policy_object.erase_ms != 0)
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the secret is scheduled for destruction; `keymoot secret destroy "
+                          "--cancel` restores it");
+
+    KM_STEP(km_call_encode(call, &call->prepared.drafts[0]->base, &record.metadata));
+    if (!annotate->old.stored)
+        return km_drafts_publish(call, &record);
+
+    replacement.object = &record;
+    replacement.expect_version = annotate->old.stored->version;
+    return km_change_commit(call, &replacement.base);
+}
+
+KM_DEFINE_OP(km_op_secret_annotate, effects_of_annotate, .parse = parse_annotate,
+             .prepare = prepare_annotate, .execute = execute_annotate);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Uses several keys at once, for the members of a batch.
+ * What batches and key wrapping share with the other uses of keys. Runs on the call's thread.
  */
 #ifndef KM_SERVICE_OPS_PKCS11_CRYPTO_H
 #define KM_SERVICE_OPS_PKCS11_CRYPTO_H
@@ -13,5 +13,13 @@ void km_batch_use_keys(struct km_call *const *calls, size_t n);
 
 /* True if the authorized key use `call` has a built-in key and may run on a network thread. */
 bool km_use_is_quick(const struct km_call *call);
+
+/* Copies the call's parameter to `ret` for the back end, with a random IV if the request asks for
+ * one. An HSM may replace that IV. `ret` borrows from the call. */
+enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret);
+
+/* Like km_reply_bytes, but puts the IV of `param` before `data` if it was generated. */
+enum km_flow km_iv_reply(struct km_call *call, const Kmw__Mechanism *param, uint8_t *data,
+                         size_t len);
 
 #endif

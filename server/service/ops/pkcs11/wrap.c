@@ -4,10 +4,10 @@
  * runs on the compute or HSM pool, unwrapping on a thread that may block.
  */
 #include "server/policy/separation.h"
-#include "server/service/objects/generated_iv.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/objects/version_select.h"
 #include "server/service/ops/operations.h"
+#include "server/service/ops/pkcs11/crypto.h"
 
 static enum km_flow parse_wrap(struct km_call *call)
 {
