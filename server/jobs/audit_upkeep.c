@@ -21,7 +21,6 @@
 #include "server/disk/directory.h"
 #include "server/jobs/jobs_private.h"
 #include "server/service/state/policy_cache.h"
-#include "server/service/state/state_private.h"
 
 #include <inttypes.h>
 #include <limits.h>

@@ -12,7 +12,6 @@
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/cluster/backup.h"
 #include "server/service/state/master_keys.h"
-#include "server/service/state/state.h"
 #include "server/service/state/usage.h"
 #include "server/service/state/warnings.h"
 

@@ -22,10 +22,8 @@
 #include "server/policy/rotation.h"
 #include "server/service/call/statistics.h"
 #include "server/service/objects/key_info.h"
-#include "server/service/state/state.h"
 #include "server/store/store_series.h"
 
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 

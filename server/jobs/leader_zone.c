@@ -11,7 +11,6 @@
 #include "common/util/clock.h"
 #include "common/util/log.h"
 #include "server/service/call/audit.h"
-#include "server/service/state/state.h"
 #include "server/store/store_members.h"
 
 #include <raft.h>

@@ -17,9 +17,7 @@
 #include "server/jobs/rewrap.h"
 #include "server/service/call/audit.h"
 #include "server/service/state/master_keys.h"
-#include "server/service/state/state.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #define IDLE_MS 1000

@@ -7,7 +7,6 @@
 #include "server/policy/rules.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/policy/action.h"
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 

@@ -39,7 +39,6 @@
 #include "server/service/objects/recheck.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/login.h"
-#include "server/service/state/state.h"
 #include "server/service/state/usage.h"
 
 #include <string.h>

@@ -20,26 +20,19 @@
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"
 #include "server/net/listener.h"
-#include "server/service/call/call.h"
-#include "server/service/call/memory.h"
 #include "server/service/call/progress.h"
-#include "server/service/call/result.h"
 #include "server/service/call/statistics.h"
 #include "server/service/governance/rate_limit.h"
-#include "server/service/objects/change.h"
-#include "server/service/objects/keygen_queue.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/crypto.h"
 #include "server/service/pipeline.h"
 #include "server/service/state/alert_queue.h"
-#include "server/service/state/state_private.h"
 #include "server/service/state/usage.h"
 #include "server/util/fair_share.h"
 
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 static void submit_call(struct km_call *call, enum km_exec_context context);
 static void gather_batch(struct km_batch *batch);

@@ -16,7 +16,6 @@
 #include "server/service/call/sync.h"
 #include "server/service/state/alert_queue.h"
 #include "server/service/state/state_private.h"
-#include "server/service/state/usage.h"
 #include "server/store/store_alerts.h"
 
 #include <assert.h>

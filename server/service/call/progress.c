@@ -12,7 +12,6 @@
 #include "server/service/state/state_private.h"
 
 #include <pthread.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 #include <unistd.h>

@@ -7,7 +7,6 @@
  */
 #include "server/service/governance/gateway.h"
 
-#include "common/wire/message.h"
 #include "server/service/call/audit.h"
 #include "server/service/call/caller.h"
 #include "server/service/call/memory.h"

@@ -6,7 +6,6 @@
 #include "server/service/objects/draft.h"
 
 #include "common/pkcs11/attr.h"
-#include "common/util/array.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -16,7 +15,6 @@
 #include "server/policy/key_class.h"
 #include "server/policy/lineage.h"
 #include "server/policy/separation.h"
-#include "server/service/call/call.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/progress.h"
 #include "server/service/call/result.h"
@@ -25,7 +23,6 @@
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/objects/kmip_names.h"
 #include "server/service/objects/reply.h"
-#include "server/service/objects/resolve.h"
 #include "server/service/state/state_private.h"
 
 #include <assert.h>

@@ -11,7 +11,6 @@
 #include "common/util/clock.h"
 #include "server/backend/router.h"
 #include "server/object/pubkey.h"
-#include "server/service/call/call.h"
 #include "server/service/call/progress.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"

@@ -8,7 +8,6 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/transparent.h"
-#include "server/service/call/call.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/objects/resolve.h"

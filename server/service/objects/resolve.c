@@ -20,7 +20,6 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/policy/transparent.h"
-#include "server/service/call/call.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"

@@ -11,7 +11,6 @@
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
-#include "server/service/call/call.h"
 #include "server/service/call/result.h"
 #include "server/service/call/sync.h"
 #include "server/service/objects/resolve.h"

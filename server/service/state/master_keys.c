@@ -11,7 +11,6 @@
 #include "server/backend/secret_source.h"
 
 #include <pthread.h>
-#include <stdatomic.h>
 #include <stdlib.h>
 
 #define NO_VERSION UINT64_MAX

@@ -6,7 +6,6 @@
  */
 #include "server/service/state/state.h"
 
-#include "common/util/log.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm.h"
 #include "server/backend/router.h"

@@ -20,7 +20,6 @@
 #include "server/backend/router.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
-#include "server/service/call/call.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/operations.h"
 #include <string.h>

@@ -12,7 +12,6 @@
 #include "config.h"
 #include "server/service/call/statistics.h"
 #include "server/service/ops/operations.h"
-#include "server/service/state/state.h"
 #include "server/service/state/warnings.h"
 #include "server/store/store_alerts.h"
 #include "server/util/rate_counters.h"

@@ -7,7 +7,6 @@
 #include "server/store/store_alerts.h"
 
 #include <stdio.h>
-#include <string.h>
 
 /* --- list --- */
 

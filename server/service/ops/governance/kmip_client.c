@@ -4,7 +4,6 @@
  * run on a thread that may block.
  */
 #include "common/util/sanitize.h"
-#include "common/wire/message.h"
 #include "server/service/governance/gateway.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_table.h"

@@ -16,12 +16,10 @@
  * from acting.
  */
 
-#include "common/pkcs11/attr.h"
 #include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
-#include "server/service/call/call.h"
 #include "server/service/objects/key_info.h"
 #include "server/service/objects/search.h"
 #include "server/service/ops/operations.h"

@@ -14,10 +14,6 @@
 
 #include "common/util/array.h"
 #include "common/wire/message.h"
-#include "server/service/call/memory.h"
-#include "server/service/call/result.h"
-#include "server/service/objects/reply.h"
-#include "server/service/state/state_private.h"
 
 #include <assert.h>
 #include <stdlib.h>
