@@ -116,6 +116,21 @@ static const Kmw__KeyInfo *find_version(const struct transit_key *key, uint32_t 
     return number > 0 ? key_find_version(key->shown->key_show, number) : key->shown->key_show->key;
 }
 
+/* Opens key->signer for `version`, which is a part of key->shown. */
+static enum km_err open_signer(struct transit_key *key, const Kmw__KeyInfo *version,
+                               struct km_error *error)
+{
+    if (key->signer.version == version)
+        return KM_OK;
+
+    signer_close(&key->signer);
+    if (signer_try_open(key->agent->login, version, &key->signer, error) == CLI_OK)
+        return KM_OK;
+
+    signer_close(&key->signer);
+    return login_classify(error);
+}
+
 enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct km_error *error)
 {
     KM_TRY(fetch_versions(key, error));
@@ -141,15 +156,7 @@ enum km_err transit_key_select(struct transit_key *key, uint32_t number, struct 
 
     /* Signatures are verified in the agent, so no server would refuse a revoked version. */
     KM_TRY(check_state(key, version, error));
-    if (key->signer.version == version)
-        return KM_OK;
-
-    signer_close(&key->signer);
-    if (signer_try_open(key->agent->login, version, &key->signer, error) == CLI_OK)
-        return KM_OK;
-
-    signer_close(&key->signer);
-    return login_classify(error);
+    return open_signer(key, version, error);
 }
 
 enum km_err transit_key_list(struct agent *agent, const struct agent_request *request, json_t **ret,
@@ -216,7 +223,7 @@ static enum km_err add_version(struct transit_key *key, const Kmw__KeyInfo *vers
     if (version->class_ == CKO_SECRET_KEY) {
         entry = json_integer((json_int_t)(version->created_ms / 1000));
     } else {
-        KM_TRY(transit_key_select(key, version->key_version, error));
+        KM_TRY(open_signer(key, version, error));
 
         entry = json_pack("{s:s, s:s, s:o, s:s, s:s}", "name", type_of(version).public_name,
                           "creation_time", km_format_time(version->created_ms, time), "public_key",
