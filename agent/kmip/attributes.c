@@ -320,7 +320,7 @@ static enum kmip_result put_digest(struct kmip_call *call)
     ttlv_put_bytes(call->out, TAG_ATTRIBUTE_NAME, km_text_bytes("Digest"));
 
     size_t value = ttlv_begin(call->out, TAG_ATTRIBUTE_VALUE);
-    KMIP_STEP(kmip_put_digest(call));
+    KM_TRY(kmip_put_digest(call));
 
     ttlv_end(call->out, value);
     ttlv_end(call->out, attribute);
@@ -450,11 +450,11 @@ enum kmip_result kmip_draft_new(struct kmip_call *call, struct ttlv list, struct
 {
     if (ttlv_find(list, TAG_NAME).tag)
         return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "named templates are not supported");
-    KMIP_STEP(kmip_check_attributes(call, list));
+    KM_TRY(kmip_check_attributes(call, list));
 
     init_draft((struct ttlv){0}, ret);
     for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);)
-        KMIP_STEP(set_for_client(call, attribute, index_in(list, attribute), ret));
+        KM_TRY(set_for_client(call, attribute, index_in(list, attribute), ret));
     return KMIP_OK;
 }
 
@@ -492,8 +492,8 @@ static enum kmip_result add_or_modify(struct kmip_call *call, bool adds)
                          NAME_OF(attribute));
 
     kmip_draft_copy(&call->object, &draft);
-    KMIP_STEP(set_for_client(call, attribute, index, &draft));
-    KMIP_STEP(kmip_store_update(call, &draft));
+    KM_TRY(set_for_client(call, attribute, index, &draft));
+    KM_TRY(kmip_store_update(call, &draft));
 
     put_attribute(call->out, name_of(attribute), index, value_of(attribute));
     return KMIP_OK;

@@ -9,6 +9,7 @@
 #include "agent/kmip/message.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/kmip_id.h"
+#include "common/util/try.h"
 
 #define KMIP_NAME_MAX 255 /* bytes */
 #define KMIP_UID_SIZE (KM_KMIP_UID_MAX + 1)
@@ -64,14 +65,6 @@ struct kmip_call {
 
 /* Sets the reason, and evaluates to `result`. */
 #define KMIP_FAIL(call, result, ...) (km_error_set(&(call)->error, __VA_ARGS__), (result))
-
-/* Returns from the calling function unless `step` succeeds. */
-#define KMIP_STEP(step)                        \
-    do {                                       \
-        enum kmip_result step_result = (step); \
-        if (step_result != KMIP_OK)            \
-            return step_result;                \
-    } while (0)
 
 /* --- operations (KMIP 1.4 section 4); each reads call->payload and writes to call->out --- */
 

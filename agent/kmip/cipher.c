@@ -101,7 +101,7 @@ enum kmip_result kmip_encrypt(struct kmip_call *call)
     ProtobufCBinaryData output = {0};
     uint8_t iv[BLOCK_LEN];
 
-    KMIP_STEP(read_mechanism(call, &mechanism));
+    KM_TRY(read_mechanism(call, &mechanism));
 
     const bool chooses_iv = mechanism.iv.len == 0;
     if (!chooses_iv && ttlv_find_number(parameters_of(call), TAG_RANDOM_IV, false))
@@ -120,7 +120,7 @@ enum kmip_result kmip_encrypt(struct kmip_call *call)
     body.mechanism = &mechanism;
     body.data = ttlv_find(call->payload, TAG_DATA).value;
 
-    KMIP_STEP(kmip_store_use(call, body, &output));
+    KM_TRY(kmip_store_use(call, body, &output));
 
     const bool is_complete = output.len >= body.data.len + mechanism.tag_bits / 8;
     if (is_complete)
@@ -142,7 +142,7 @@ enum kmip_result kmip_decrypt(struct kmip_call *call)
     uint8_t buffer[KMIP_REQUEST_MAX]; /* both parts are from one request, so they fit */
     struct km_writer input = {.data = buffer};
 
-    KMIP_STEP(read_mechanism(call, &mechanism));
+    KM_TRY(read_mechanism(call, &mechanism));
     if (mechanism.iv.len == 0)
         return KMIP_FAIL(call, KMIP_INVALID_MESSAGE, "the request has no IV");
 
@@ -153,7 +153,7 @@ enum kmip_result kmip_decrypt(struct kmip_call *call)
     body.mechanism = &mechanism;
     body.data = km_bytes(input.data, input.len);
 
-    KMIP_STEP(kmip_store_use(call, body, &output));
+    KM_TRY(kmip_store_use(call, body, &output));
 
     ttlv_put_bytes(call->out, TAG_DATA, output);
     km_wipe(output.data, output.len);

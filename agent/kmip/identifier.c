@@ -59,7 +59,7 @@ static enum kmip_result add_holders(struct kmip_call *call, const struct km_kmip
     const Kmw__Object *key = NULL;
 
     for (;;) {
-        KMIP_STEP(kmip_store_next(call, &search, &key));
+        KM_TRY(kmip_store_next(call, &search, &key));
         if (!key)
             return KMIP_OK;
         if (key->state != KMW__KEY_STATE__KEY_DESTROYED)
@@ -88,7 +88,7 @@ static enum kmip_result find_holders(struct kmip_call *call, ProtobufCBinaryData
     if (!kmip_is_text(uid, KM_KMIP_UID_MAX))
         return KMIP_OK;
     if (km_kmip_id_from_hex(call->caller->name_space, uid, &id))
-        KMIP_STEP(add_holders(call, &id, ret));
+        KM_TRY(add_holders(call, &id, ret));
     if (is_reserved(call, uid))
         return KMIP_OK;
 
@@ -102,7 +102,7 @@ enum kmip_result kmip_uid_find(struct kmip_call *call, ProtobufCBinaryData uid,
     KM_CLEANUP(holders_fini) struct holders holders = {0};
 
     /* An application's key can have any id. Refuse to guess which key is meant. */
-    KMIP_STEP(find_holders(call, uid, &holders));
+    KM_TRY(find_holders(call, uid, &holders));
     if (holders.n_present > 1)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
                          "several keys have the identifier %.*s; see `keymoot key list`",
@@ -133,7 +133,7 @@ static enum kmip_result keep_uid(struct kmip_call *call, ProtobufCBinaryData uid
                          "key without one",
                          2 * KM_KMIP_RANDOM_ID_LEN);
 
-    KMIP_STEP(find_holders(call, uid, &holders));
+    KM_TRY(find_holders(call, uid, &holders));
     if (holders.n_present + holders.n_destroyed > 0)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                          "object %.*s exists already, or waits to be erased; use another namespace",

@@ -96,7 +96,7 @@ static enum kmip_result collect(struct kmip_call *call, struct matches *matches)
         return KMIP_OK; /* nothing is ever archived */
 
     while (km_now_ms() < deadline_ms) {
-        KMIP_STEP(kmip_load_next(call, &search));
+        KM_TRY(kmip_load_next(call, &search));
         if (!call->object.key)
             return KMIP_OK;
         if (wants_fresh && !kmip_is_fresh(&call->object))
@@ -114,10 +114,10 @@ enum kmip_result kmip_locate(struct kmip_call *call)
     const int64_t first = ttlv_find_number(call->payload, TAG_OFFSET_ITEMS, 0);
     KM_CLEANUP(matches_fini) struct matches matches = {0};
 
-    KMIP_STEP(check_fields(call));
+    KM_TRY(check_fields(call));
     assert(first >= 0);
 
-    KMIP_STEP(collect(call, &matches));
+    KM_TRY(collect(call, &matches));
     if (matches.n > 0)
         qsort(matches.items, (size_t)matches.n, sizeof(*matches.items), newest_first);
 

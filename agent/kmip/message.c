@@ -155,9 +155,9 @@ static enum kmip_result execute(struct kmip_call *call, struct ttlv item)
             return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "%s is not supported",
                              unsupported_fields[i].feature);
 
-    KMIP_STEP(kmip_check_attributes(call, call->payload));
+    KM_TRY(kmip_check_attributes(call, call->payload));
     if (operation->takes_object) {
-        KMIP_STEP(kmip_load(call));
+        KM_TRY(kmip_load(call));
 
         /* Each response begins with the identifier, except that Get puts the type before it. */
         if (operation->run == kmip_get)

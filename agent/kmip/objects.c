@@ -93,7 +93,7 @@ enum kmip_result kmip_load_next(struct kmip_call *call, struct kmip_search *sear
 
     for (;;) {
         call->object.key = NULL;
-        KMIP_STEP(kmip_store_next(call, search, &key));
+        KM_TRY(kmip_store_next(call, search, &key));
         if (!key)
             return KMIP_OK;
         if (key->state == KMW__KEY_STATE__KEY_DESTROYED)
@@ -115,7 +115,7 @@ enum kmip_result kmip_load(struct kmip_call *call)
     if (uid.len == 0)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the request has no Unique Identifier");
 
-    KMIP_STEP(kmip_uid_find(call, uid, &key));
+    KM_TRY(kmip_uid_find(call, uid, &key));
     if (!key)
         return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "namespace '%s' has no object %.*s",
                          call->caller->name_space, (int)MIN(uid.len, KM_KMIP_UID_MAX),
@@ -131,7 +131,7 @@ static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
     const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
     struct km_kmip_id id;
 
-    KMIP_STEP(kmip_uid_assign(call, kmip_attribute(list, "Unique Identifier"), &id));
+    KM_TRY(kmip_uid_assign(call, kmip_attribute(list, "Unique Identifier"), &id));
 
     const struct kmip_new_key key = {
         .id = km_bytes(id.data, id.len),
@@ -147,7 +147,7 @@ static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
     if (draft->name.len == 0)
         draft->name = km_text_bytes(call->placeholder);
 
-    KMIP_STEP(kmip_store_create(call, &key, draft));
+    KM_TRY(kmip_store_create(call, &key, draft));
 
     ttlv_put_bytes(call->out, TAG_UNIQUE_IDENTIFIER, km_text_bytes(call->placeholder));
     return KMIP_OK;
@@ -176,8 +176,8 @@ enum kmip_result kmip_create(struct kmip_call *call)
     if (kmip_attribute(list, "Unique Identifier").tag)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "only Register takes a Unique Identifier");
 
-    KMIP_STEP(kmip_draft_new(call, list, &draft));
-    KMIP_STEP(check_aes(call, algorithm, bits));
+    KM_TRY(kmip_draft_new(call, list, &draft));
+    KM_TRY(check_aes(call, algorithm, bits));
 
     ttlv_put_number(call->out, TAG_OBJECT_TYPE, KMIP_SYMMETRIC_KEY);
     return add_object(call, KMIP_SYMMETRIC_KEY, km_bytes(NULL, (size_t)bits / 8), &draft);
@@ -215,11 +215,11 @@ enum kmip_result kmip_register(struct kmip_call *call)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
                          "a Key Value that is wrapped or has attributes is not supported");
 
-    KMIP_STEP(check_format(call, ttlv_find_number(block, TAG_KEY_FORMAT_TYPE, FORMAT_RAW)));
+    KM_TRY(check_format(call, ttlv_find_number(block, TAG_KEY_FORMAT_TYPE, FORMAT_RAW)));
     if (material.type != TTLV_BYTES || material.value.len == 0)
         return KMIP_FAIL(call, KMIP_MISSING_DATA, "the object has no Key Material");
 
-    KMIP_STEP(kmip_draft_new(call, list, &draft));
+    KM_TRY(kmip_draft_new(call, list, &draft));
     if (type == KMIP_SYMMETRIC_KEY) {
         const int64_t bits = 8 * (int64_t)material.value.len;
         int64_t algorithm = ttlv_number(kmip_attribute(list, "Cryptographic Algorithm"), 0);
@@ -231,7 +231,7 @@ enum kmip_result kmip_register(struct kmip_call *call)
         if (algorithm == KMIP_AES && (bits == 512 || bits == 1024))
             ttlv_put_number(&draft.out, TAG_OBJECT_TYPE, KMIP_SYMMETRIC_KEY);
         else
-            KMIP_STEP(check_aes(call, algorithm, bits));
+            KM_TRY(check_aes(call, algorithm, bits));
     }
 
     /* Clients check that they get these fields back, so store them beside the attributes. */
@@ -282,8 +282,8 @@ enum kmip_result kmip_get(struct kmip_call *call)
         return KMIP_FAIL(call, KMIP_KEY_COMPRESSION_NOT_SUPPORTED,
                          "key compression is not supported");
 
-    KMIP_STEP(check_format(call, format));
-    KMIP_STEP(prepare_export(call));
+    KM_TRY(check_format(call, format));
+    KM_TRY(prepare_export(call));
 
     size_t start = ttlv_begin(out, tag_of(object->type));
     if (object->type == KMIP_SECRET_DATA)
@@ -294,7 +294,7 @@ enum kmip_result kmip_get(struct kmip_call *call)
     ttlv_put_number(out, TAG_KEY_FORMAT_TYPE, format);
 
     size_t value = ttlv_begin(out, TAG_KEY_VALUE);
-    KMIP_STEP(kmip_store_export(call));
+    KM_TRY(kmip_store_export(call));
     ttlv_end(out, value);
 
     if (object->type == KMIP_SYMMETRIC_KEY) {
@@ -313,7 +313,7 @@ enum kmip_result kmip_put_digest(struct kmip_call *call)
 
     /* The value passes through the response's buffer, which is made for keys, and is wiped. */
     size_t start = ttlv_begin(call->out, TAG_KEY_VALUE);
-    KMIP_STEP(kmip_store_export(call));
+    KM_TRY(kmip_store_export(call));
 
     const struct ttlv material = ttlv_find(ttlv_end(call->out, start), TAG_KEY_MATERIAL);
     if (!material.tag)

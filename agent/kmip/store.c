@@ -51,7 +51,7 @@ enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_M
     enum cli_exit code =
         login_try_call(login, &request, false /* is_change */, &reply, &call.error);
     *error = call.error;
-    KMIP_STEP(result_of(&call, code));
+    KM_TRY(result_of(&call, code));
 
     if (!km_is_name(reply->kmip_namespace->key_namespace)) {
         km_error_set(error, CLUSTER_MALFORMED_REPLY);
@@ -100,7 +100,7 @@ static enum kmip_result fetch_page(struct kmip_call *call, struct kmip_search *s
     if (search->position > 0)
         body.after = call->page->objects->objects[search->position - 1]->id;
 
-    KMIP_STEP(send_request(call, km_request_of(&body.base), false /* is_change */, &reply));
+    KM_TRY(send_request(call, km_request_of(&body.base), false /* is_change */, &reply));
     kmw__reply__free_unpacked(call->page, NULL);
     call->page = reply;
     search->position = 0;
@@ -116,7 +116,7 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
 {
     if (search->position == 0 ||
         (search->position == call->page->objects->n_objects && call->page->objects->more))
-        KMIP_STEP(fetch_page(call, search));
+        KM_TRY(fetch_page(call, search));
 
     *ret = NULL;
     if (search->position < call->page->objects->n_objects)
@@ -177,7 +177,7 @@ static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
     const bool is_renaming = body->descriptor == &kmw__object_set__descriptor;
     const enum kmip_result conflict = is_renaming ? KMIP_ILLEGAL_OPERATION : KMIP_INVALID_FIELD;
 
-    KMIP_STEP(kmip_store_next(call, &search, &other));
+    KM_TRY(kmip_store_next(call, &search, &other));
     if (other && other->state == KMW__KEY_STATE__KEY_DESTROYED)
         return KMIP_FAIL(call, conflict,
                          "key '%s' keeps its name until it is erased; choose another name", label);
@@ -287,7 +287,7 @@ enum kmip_result kmip_store_export(struct kmip_call *call)
     body.with_secrets = true;
     request.export_id = km_random_id(); /* retries share an approval */
 
-    KMIP_STEP(send_request(call, request, false /* is_change */, &reply));
+    KM_TRY(send_request(call, request, false /* is_change */, &reply));
     if (reply->objects->n_objects != 1)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, CLUSTER_MALFORMED_REPLY);
 
