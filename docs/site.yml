@@ -22,7 +22,7 @@ theme:
 
 markdown_extensions:
   - meta
-  - pymdownx.highlight
+  - pymdownx.highlight: {pygments_lang_class: true}
   - pymdownx.superfences
   - toc:
       permalink: true

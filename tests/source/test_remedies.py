@@ -95,7 +95,7 @@ def test_documents_show_only_options_that_the_help_shows():
     faults = set()
     pages = set(SOURCE.glob("docs/**/*.md")) - set(SOURCE.glob("docs/internals/*"))
     for path in SOURCE / "README.md", *pages:
-        text = re.sub(r"\\\n>?", " ", path.read_text())
+        text = re.sub(r"\\\n", " ", path.read_text())
         for line in re.findall(r"\bkeymoot ((?:(?! -- |\$\()[^\n`|;#])*)", text):
             found = faults_in(f"`keymoot {re.sub('[][()=]', ' ', line)}`")
             faults |= {(path.name, line) for fault in found if fault.startswith("--")}

@@ -10,7 +10,7 @@ from fixture import backup
 from fixture.audit import Auditor
 from fixture.enrollment import as_officer, invite, revoke, succeeded
 from fixture.environment import SOURCE
-from fixture.guide import STEP, GuideTest
+from fixture.guide import GuideTest, steps_of
 
 GUIDE = "docs/guides/restore.md"
 LATER_CHANGES = [
@@ -41,7 +41,7 @@ class RestoreGuide(GuideTest):
         self.variables = {"taken": re.search(r"suspended after (.*? UTC)", output)[1]}
         self.cluster.start()
 
-        search = STEP.search((SOURCE / GUIDE).read_text())["command"].replace("\n> ", "\n")
+        search = next(step.command for step in steps_of(GUIDE) if not step.hosts)
         lines = map(json.loads, self.run_command(search).output.splitlines())
         found = [(op, label or args["target"]) for _, op, args, _, label in lines]
         self.assertCountEqual(found, LATER_CHANGES)

@@ -4,7 +4,6 @@
 import json
 import os
 import pwd
-import re
 import shlex
 
 import pytest
@@ -17,6 +16,7 @@ from fixture.backup import restore, take_backup
 from fixture.client import USER_PIN
 from fixture.console import Console
 from fixture.environment import SOURCE
+from fixture.guide import steps_of
 from fixture.production_case import ProductionCase
 
 SECRET = "correct horse battery staple"
@@ -154,8 +154,8 @@ class Investigation(Steps, ProductionCase):
         self.assertGreater(page.run(f"return -1000 * {first} - performance.now()"), 5000)
 
     def test_the_pages_lead_to_each_other(self):
-        guide = (SOURCE / "docs/guides/console.md").read_text()
-        self.assertEqual(re.findall(r"\$ (.*)", guide), ["keymoot console --context prod-auditor"])
+        (step,) = steps_of("docs/guides/console.md")
+        self.assertEqual(step.command, "keymoot console --context prod-auditor\n")
         self.make_history()
         page = self.open_console()
 

@@ -76,7 +76,7 @@ echo /proc/$!
 
 
 def _in_one_line(text):
-    return " ".join(re.sub(r"\\\n>?", " ", text).split())
+    return " ".join(re.sub(r"\\\n", " ", text).split())
 
 
 @functools.cache

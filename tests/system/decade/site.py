@@ -12,7 +12,7 @@ import json
 import re
 
 from fixture.environment import SOURCE, wait_until
-from fixture.guide import FINGERPRINT, host_steps, hosts_of
+from fixture.guide import FINGERPRINT, host_steps
 
 from .machines import Machines
 from .siem import Siem
@@ -45,8 +45,8 @@ CLONE_HSM = f"""
 def guide_steps(guide):
     """Yields the machines' names and the command for each step of a guide."""
     for step in host_steps(guide):
-        if not step["command"].startswith("apt "):
-            yield hosts_of(step), step["command"]
+        if not step.command.startswith("apt "):
+            yield step.hosts, step.command
 
 
 def write_report(machine, name, options):

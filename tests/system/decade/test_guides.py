@@ -7,7 +7,7 @@ import unittest
 import pytest
 
 from fixture import wait_until
-from fixture.guide import Result, host_steps, hosts_of
+from fixture.guide import Result, host_steps
 from fixture.kms import SOCKET, snippet, with_kms
 
 from .machines import page
@@ -33,12 +33,12 @@ class Guides(unittest.TestCase):
     def follow(self, guide, start=""):
         """Runs a guide from the command that begins with `start`, and compares the output."""
         steps = host_steps(guide)
-        while not steps[0]["command"].startswith(start):
+        while not steps[0].command.startswith(start):
             del steps[0]
 
         for step in steps:
-            for host in hosts_of(step):
-                self.check(host, guide, step["command"], step["output"])
+            for host in step.hosts:
+                self.check(host, guide, step.command, step.output)
 
     def check(self, host, guide, command, expected):
         machine = self.site.machines[host]

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from fixture.environment import SOURCE
-from fixture.guide import FINGERPRINT, Result, host_steps, hosts_of
+from fixture.guide import FINGERPRINT, Result, host_steps
 
 STEPS = host_steps(
     "guides/install.md",
@@ -126,7 +126,7 @@ def run(host, command, stdin=""):
 
 
 def find_step(start):
-    return next(step for step in STEPS if step["command"].startswith(start))
+    return next(step for step in STEPS if step.command.startswith(start))
 
 
 class Deployment(unittest.TestCase):
@@ -170,7 +170,7 @@ class Deployment(unittest.TestCase):
         commands = [
             command.replace("\\\n", "").split()
             for step in host_steps("guides/deploy.md")
-            for command in re.split(r"\||&&|;", step["command"]) * len(hosts_of(step))
+            for command in re.split(r"\||&&|;", step.command) * len(step.hosts)
         ]
 
         print(f"{len(commands)} commands to the first signature", flush=True)
@@ -184,7 +184,7 @@ class Deployment(unittest.TestCase):
             self.assertNotRegex(" ".join(words), "[<>]|--config")
 
     def test_the_guides_keep_the_custodians_keys_off_the_servers_disks(self):
-        commands = "".join(step["command"] for step in STEPS).replace("\\\n", "")
+        commands = "".join(step.command for step in STEPS).replace("\\\n", "")
         (directory,) = re.findall(r"pki issue custodian/.* --out (\S+)/", commands)
 
         self.assertRegex(directory, "^/run/")
@@ -203,8 +203,8 @@ class Deployment(unittest.TestCase):
         self.boot_hosts()
         self.prepare_the_spare()
         for step in STEPS:
-            for host in hosts_of(step):
-                self.check(host, step["command"], step["output"])
+            for host in step.hosts:
+                self.check(host, step.command, step.output)
 
         for host in SERVERS:
             self.check(host, "ps -o user= -C keymootd,keymoot-hsm", "keymoot\nkeymoot\n")
@@ -221,10 +221,10 @@ class Deployment(unittest.TestCase):
     def prepare_the_spare(self):
         """Its guide refers to the servers' steps before the first one with server.conf."""
         for step in STEPS:
-            if "server.conf" in step["command"]:
+            if "server.conf" in step.command:
                 return
-            if hosts_of(step) == SERVERS:
-                self.check("spare", step["command"], step["output"])
+            if step.hosts == SERVERS:
+                self.check("spare", step.command, step.output)
 
     def wait_for_servers(self, n):
         command = "keymoot cluster status --json --config /etc/keymoot/admin/operator.conf"
@@ -285,8 +285,8 @@ class Deployment(unittest.TestCase):
 
     def check_that_repeated_commands_keep_the_hsm(self):
         for step in STEPS:
-            if re.search("openssl rand|--init-token", step["command"]):
-                run("c", step["command"])
+            if re.search("openssl rand|--init-token", step.command):
+                run("c", step.command)
 
         self.check("c", "systemctl restart keymootd", "")
         status = find_step("keymoot hsm status")

@@ -217,7 +217,7 @@ def policy():
 
 def nginx_guide(host):
     """Returns the guide's commands, without its request to a fixed address."""
-    steps = [step["command"] for step in host_steps("guides/nginx.md")]
+    steps = [step.command for step in host_steps("guides/nginx.md")]
     script = "".join(step for step in steps if not step.startswith("curl"))
     script = script.replace("/web.pin", f"/{host}.pin")
 

@@ -23,7 +23,7 @@ run_snip() {
 
 # Prints the top-level directives of nginx's guide. The tests' client.conf is not in /etc/keymoot.
 nginx_main() {
-    sed -n "s/^web# echo '\(.*\)' >.*/\1/p" "$src/docs/guides/nginx.md"
+    sed -n "s/^echo '\(.*\)' >.*/\1/p" "$src/docs/guides/nginx.md"
     echo "env KEYMOOT_CONF;"
 }
 
