@@ -305,6 +305,13 @@ class KmipIdentities(ApprovalTest):
         reply = self.relay("a", client=described("a", "returned"), kmip_connect={})
         self.assertEqual(reply.kmip_namespace.key_namespace, "b")
 
+        # Beyond 16 keys, the store reuses the places of revoked ones.
+        for n in range(14):
+            admit(f"filler-{n}", "b", replaces=True)
+        admit("moved again", "c", replaces=True)
+        self.identity("revoke", "kmip/a", "--yes")
+        self.assertEqual(admit("returned again").key_namespace, "c")
+
     def test_an_approval_is_for_one_key_namespace_token_and_client(self):
         self.deploy(entry("invite"), entry("export", name="fetch"))
 

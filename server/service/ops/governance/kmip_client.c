@@ -49,23 +49,25 @@ static enum km_flow parse_admit(struct km_call *call)
     return km_call_audit_hex(call, "fingerprint", in->client->key);
 }
 
-/* Gives the client the namespace of its valid keys, which all have the same, or else of its last.
- */
+/* Gives the client the namespace of its valid keys, which all have the same, or else of the key
+ * that was revoked last. */
 static bool keep_namespace(void *arg, ProtobufCBinaryData who, const void *value)
 {
     const Kml__Identity *record = value;
     struct km_identity *client = arg;
+    uint64_t latest_ms = 0;
 
     (void)who;
     for (size_t i = 0; i < record->n_keys; i++) {
         const Kml__IdentityKey *key = record->keys[i];
+        const uint64_t end_ms = key->revocation ? key->revocation->time_ms : UINT64_MAX;
 
-        if (key->key_namespace[0] == '\0') /* revoked by fingerprint, but never admitted */
+        /* A key that was revoked by its fingerprint, but never admitted, has no namespace. */
+        if (key->key_namespace[0] == '\0' || end_ms < latest_ms)
             continue;
 
         snprintf(client->key_namespace, sizeof(client->key_namespace), "%s", key->key_namespace);
-        if (!key->revocation)
-            break;
+        latest_ms = end_ms;
     }
 
     return true;
