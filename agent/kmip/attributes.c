@@ -15,6 +15,7 @@
 
 #define ATTRIBUTES_PER_LIST_MAX 64
 #define DESCRIPTION_MAX (KMIP_ATTRIBUTES_MAX + 2048) /* bytes of stored and computed attributes */
+#define PERMANENT_VALUE_MAX (KMIP_ATTRIBUTES_RESERVE / 2) /* bytes, if it cannot be deleted */
 #define NAME_IS_TEXT 1
 #define ON_REQUEST 99 /* as a version: returned only by name, because PyKMIP cannot decode it */
 
@@ -48,7 +49,7 @@ static const struct rule {
     {"Contact Information", TTLV_TEXT, SINGLE, 0},
     {"Cryptographic Algorithm", TTLV_ENUMERATION, PARAMETER, 0},
     {"Cryptographic Length", TTLV_INTEGER, PARAMETER, 0},
-    {"Cryptographic Usage Mask", TTLV_INTEGER, AT_CREATION, 0},
+    {"Cryptographic Usage Mask", TTLV_INTEGER, PARAMETER, 0},
     {"Deactivation Date", TTLV_DATE, UNTIL_DEACTIVATED, 0},
     {"Description", TTLV_TEXT, SINGLE, 4},
     {"Digest", TTLV_STRUCTURE, NEVER, 0},
@@ -93,6 +94,14 @@ static struct rule rule_of(struct ttlv attribute)
         if (is_named(attribute, rules[i].name))
             return rules[i];
     return (struct rule){.type = TTLV_ANY, .access = ANY_NUMBER};
+}
+
+static bool is_deletable(struct ttlv attribute)
+{
+    const struct rule rule = rule_of(attribute);
+
+    return (rule.access == ANY_NUMBER || rule.access == SINGLE) && rule.type != TTLV_DATE &&
+           !is_named(attribute, "Name");
 }
 
 static struct ttlv find_instance(struct ttlv list, ProtobufCBinaryData name, int64_t index)
@@ -148,6 +157,9 @@ enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an attribute lacks its name or its value");
         if (rule.type != TTLV_ANY && value.type != rule.type)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has the wrong type", rule.name);
+        if (!is_deletable(attribute) && value.value.len > PERMANENT_VALUE_MAX)
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has at most %d bytes", rule.name,
+                             PERMANENT_VALUE_MAX);
         if (is_named(attribute, "Name") &&
             !kmip_is_text(ttlv_find(value, TAG_NAME_VALUE).value, KMIP_NAME_MAX))
             return KMIP_FAIL(call, KMIP_INVALID_FIELD,
@@ -170,6 +182,39 @@ static void put_attribute(struct ttlv_writer *out, ProtobufCBinaryData name, int
 }
 
 /* --- reading --- */
+
+/* True if a client's request could have put `attribute` into the stored `list`. */
+static bool is_storable(struct ttlv list, struct ttlv attribute)
+{
+    const struct rule rule = rule_of(attribute);
+    const struct ttlv value = value_of(attribute);
+
+    if (name_of(attribute).len == 0 || !value.tag)
+        return false;
+    if (rule.type != TTLV_ANY && value.type != rule.type)
+        return false;
+    if (rule.access == PARAMETER || rule.access == UNENFORCED || is_named(attribute, "Name") ||
+        is_named(attribute, "State") || is_named(attribute, "Digest"))
+        return false;
+    if (rule.access != ANY_NUMBER && index_in(list, attribute) > 0)
+        return false;
+    return is_deletable(attribute) || value.value.len <= PERMANENT_VALUE_MAX;
+}
+
+void kmip_read_stored(struct kmip_object *object, struct ttlv list)
+{
+    struct ttlv_writer out = {.data = object->buffer, .size = sizeof(object->buffer)};
+    size_t start = ttlv_begin(&out, TAG_TEMPLATE_ATTRIBUTE);
+
+    for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);)
+        if (is_storable(list, attribute))
+            put_attribute(&out, name_of(attribute), 0 /* index */, value_of(attribute));
+
+    /* No client can store this much, and it would keep the key from being fetched. */
+    if (out.is_full)
+        ttlv_truncate(&out, TTLV_HEADER_LEN);
+    object->stored = ttlv_end(&out, start);
+}
 
 static void put_number(struct ttlv_writer *out, const char *name, enum ttlv_type type,
                        int64_t number)
@@ -226,10 +271,10 @@ static struct ttlv describe(const struct kmip_object *object, uint8_t buffer[DES
         put_number(&out, "Cryptographic Length", TTLV_INTEGER, object->bits);
     }
 
-    if (!kmip_attribute(object->stored, "Cryptographic Usage Mask").tag)
-        put_number(&out, "Cryptographic Usage Mask", TTLV_INTEGER,
-                   kmip_has_flag(object, CKA_ENCRYPT) * KMIP_MAY_ENCRYPT |
-                       kmip_has_flag(object, CKA_DECRYPT) * KMIP_MAY_DECRYPT);
+    const int64_t usages = kmip_has_flag(object, CKA_ENCRYPT) * KMIP_MAY_ENCRYPT |
+                           kmip_has_flag(object, CKA_DECRYPT) * KMIP_MAY_DECRYPT;
+    put_number(&out, "Cryptographic Usage Mask", TTLV_INTEGER,
+               ttlv_find_number(object->format, TAG_CRYPTOGRAPHIC_USAGE_MASK, usages));
 
     for (struct ttlv attribute = {0}; ttlv_next(object->stored, TAG_ATTRIBUTE, &attribute);)
         ttlv_put_item(&out, TAG_ATTRIBUTE, attribute);
@@ -360,7 +405,8 @@ enum kmip_result kmip_get_attribute_list(struct kmip_call *call)
 
 /* --- drafts --- */
 
-/* Replaces an instance, or appends one if there is none with `index`. */
+/* Replaces an instance, or appends one if there is none with `index`. An absent `value` removes the
+ * instance, which must exist. */
 static void set_instance(struct kmip_draft *draft, ProtobufCBinaryData name, int64_t index,
                          struct ttlv value)
 {
@@ -375,10 +421,10 @@ static void set_instance(struct kmip_draft *draft, ProtobufCBinaryData name, int
 
     const struct ttlv old = find_instance(list, name, index);
     for (struct ttlv item = {0}; ttlv_next(list, TAG_ANY, &item);) {
-        if (item.value.data == old.value.data)
-            put_attribute(&draft->out, name, 0 /* index */, value);
-        else
+        if (item.value.data != old.value.data)
             ttlv_put_item(&draft->out, item.tag, item);
+        else if (value.tag)
+            put_attribute(&draft->out, name, 0 /* index */, value);
     }
 
     if (!old.tag)
@@ -507,4 +553,27 @@ enum kmip_result kmip_add_attribute(struct kmip_call *call)
 enum kmip_result kmip_modify_attribute(struct kmip_call *call)
 {
     return add_or_modify(call, false /* adds */);
+}
+
+enum kmip_result kmip_delete_attribute(struct kmip_call *call)
+{
+    const int64_t index = ttlv_find_number(call->payload, TAG_ATTRIBUTE_INDEX, 0);
+    const ProtobufCBinaryData name = name_of(call->payload);
+    uint8_t buffer[DESCRIPTION_MAX];
+    struct kmip_draft draft;
+
+    const struct ttlv attribute = find_instance(describe(&call->object, buffer), name, index);
+    if (!attribute.tag)
+        return KMIP_FAIL(call, KMIP_ITEM_NOT_FOUND, "the object has no '%.*s' with this index",
+                         NAME_OF(call->payload));
+    if (!is_deletable(attribute))
+        return KMIP_FAIL(call, KMIP_PERMISSION_DENIED, "'%.*s' cannot be deleted",
+                         NAME_OF(attribute));
+
+    kmip_draft_copy(&call->object, &draft);
+    set_instance(&draft, name, index, (struct ttlv){0});
+    KM_TRY(kmip_store_update(call, &draft));
+
+    put_attribute(call->out, name, index, value_of(attribute));
+    return KMIP_OK;
 }

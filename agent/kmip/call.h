@@ -18,6 +18,7 @@
 /* Bytes of a key's stored attributes. Clients cannot use the reserve, so Revoke always fits. */
 #define KMIP_ATTRIBUTES_MAX 8192
 #define KMIP_ATTRIBUTES_RESERVE 2048
+#define KMIP_ROOM_FOR_GET 128 /* by which the first Get may enlarge them */
 
 /* Enumerations (KMIP 1.4 9.1.3.2 and 9.1.3.3). */
 enum kmip_type { KMIP_SYMMETRIC_KEY = 2, KMIP_SECRET_DATA = 7 };
@@ -25,7 +26,7 @@ enum { KMIP_AES = 3 };
 enum { KMIP_MAY_ENCRYPT = 4, KMIP_MAY_DECRYPT = 8 };
 enum kmip_state { KMIP_PRE_ACTIVE = 1, KMIP_ACTIVE, KMIP_DEACTIVATED, KMIP_COMPROMISED };
 
-/* A key in the cluster, which it borrows from. */
+/* A key in the cluster, which it borrows from. It must not be copied. */
 struct kmip_object {
     const Kmw__Object *key;
     char uid[KMIP_UID_SIZE];
@@ -33,7 +34,9 @@ struct kmip_object {
     int64_t bits;
     enum kmip_type type;
     enum kmip_state state;
+    struct ttlv format; /* its CKA_KEYMOOT_KMIP_FORMAT; absent if it was not made through KMIP */
     struct ttlv stored; /* its CKA_KEYMOOT_KMIP; absent if no KMIP client has fetched it */
+    uint8_t buffer[KMIP_ATTRIBUTES_MAX - KMIP_ROOM_FOR_GET]; /* holds `stored` */
 };
 
 /* The next content of a key's label and CKA_KEYMOOT_KMIP. It must not be copied. */
@@ -79,6 +82,7 @@ enum kmip_result kmip_get_attributes(struct kmip_call *call);
 enum kmip_result kmip_get_attribute_list(struct kmip_call *call);
 enum kmip_result kmip_add_attribute(struct kmip_call *call);
 enum kmip_result kmip_modify_attribute(struct kmip_call *call);
+enum kmip_result kmip_delete_attribute(struct kmip_call *call);
 enum kmip_result kmip_activate(struct kmip_call *call);
 enum kmip_result kmip_revoke(struct kmip_call *call);
 enum kmip_result kmip_destroy(struct kmip_call *call);
@@ -125,6 +129,10 @@ struct ttlv kmip_attribute(struct ttlv list, const char *name);
 /* Checks that the Attributes in `list` are complete, and that those known have the right type. */
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list);
 
+/* Sets object->stored from `list`. Anyone who may modify a key can store anything, so this leaves
+ * out what no client could have set, and could not remove either. */
+void kmip_read_stored(struct kmip_object *object, struct ttlv list);
+
 /* True if the key has the CK_BBOOL attribute `type` set. */
 bool kmip_has_flag(const struct kmip_object *object, CK_ATTRIBUTE_TYPE type);
 
@@ -157,8 +165,9 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
 
 struct kmip_new_key {
     ProtobufCBinaryData id;
-    ProtobufCBinaryData value; /* without `data`, the cluster generates `len` bytes */
-    bool is_aes;               /* otherwise a generic secret, which can only be fetched */
+    ProtobufCBinaryData value;  /* without `data`, the cluster generates `len` bytes */
+    ProtobufCBinaryData format; /* its CKA_KEYMOOT_KMIP_FORMAT */
+    bool is_aes;                /* otherwise a generic secret, which can only be fetched */
     bool is_sensitive;
     bool is_extractable;
     int64_t usage_mask;

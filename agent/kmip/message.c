@@ -44,6 +44,7 @@ static const struct operation {
     {0x0C, "GetAttributeList", kmip_get_attribute_list, true, 0},
     {0x0D, "AddAttribute", kmip_add_attribute, true, 0},
     {0x0E, "ModifyAttribute", kmip_modify_attribute, true, 0},
+    {0x0F, "DeleteAttribute", kmip_delete_attribute, true, 0},
     {0x12, "Activate", kmip_activate, true, 0},
     {0x13, "Revoke", kmip_revoke, true, 0},
     {0x14, "Destroy", kmip_destroy, true, 0},

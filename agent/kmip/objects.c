@@ -10,7 +10,7 @@
 #include <openssl/sha.h>
 #include <sys/param.h>
 
-#define ROOM_FOR_GET 128 /* bytes by which the first Get may enlarge the stored attributes */
+#define FORMAT_SIZE 128 /* bytes of a CKA_KEYMOOT_KMIP_FORMAT that the gateway writes */
 
 enum { FORMAT_RAW = 1, FORMAT_OPAQUE };
 enum { KEY_COMPROMISE = 2, CA_COMPROMISE, REVOCATION_CODE_MAX = 7 };
@@ -36,22 +36,14 @@ static ProtobufCBinaryData bytes_of(const Kmw__Object *key, CK_ATTRIBUTE_TYPE ty
     return attr ? attr->value : km_text_bytes("");
 }
 
-/* Anyone who may modify a key can store junk, which must not put the key out of reach. It counts as
- * an empty list. Returns an absent item if the key has never been used through KMIP. */
-static struct ttlv stored_attributes(const Kmw__Object *key)
+/* Returns the attribute `type` of `key` as an item, which is absent if it is not well-formed. */
+static struct ttlv item_of(const Kmw__Object *key, CK_ATTRIBUTE_TYPE type)
 {
-    const ProtobufCBinaryData bytes = bytes_of(key, CKA_KEYMOOT_KMIP);
-    const struct ttlv empty = {TAG_TEMPLATE_ATTRIBUTE, TTLV_STRUCTURE, km_text_bytes("")};
-    struct ttlv list = {0};
+    struct ttlv item = {0};
 
-    if (bytes.len == 0)
-        return list;
-    if (bytes.len > KMIP_ATTRIBUTES_MAX - ROOM_FOR_GET || ttlv_decode(bytes, &list, NULL) ||
-        list.tag != TAG_TEMPLATE_ATTRIBUTE)
-        return empty;
-
-    const int64_t format = ttlv_find_number(list, TAG_KEY_FORMAT_TYPE, FORMAT_RAW);
-    return format == FORMAT_RAW || format == FORMAT_OPAQUE ? list : empty;
+    if (ttlv_decode(bytes_of(key, type), &item, NULL) != KM_OK)
+        return (struct ttlv){0};
+    return item;
 }
 
 /* Applications can add keys to the token too, so nothing about `key` is taken for granted. */
@@ -65,7 +57,7 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
 
     *object = (struct kmip_object){
         .key = key,
-        .stored = stored_attributes(key),
+        .format = item_of(key, CKA_KEYMOOT_KMIP_FORMAT),
         .name = km_bytes(label.data + prefix_len, label.len - prefix_len),
         .type = type == CKK_AES ? KMIP_SYMMETRIC_KEY : KMIP_SECRET_DATA,
         .bits = (int64_t)(8 * km_attr_ulong(key->attrs, key->n_attrs, CKA_VALUE_LEN, 0)),
@@ -80,7 +72,9 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
                          "key '%.*s' %s; give it a label outside of the namespace, or destroy it",
                          (int)MIN(label.len, KMIP_NAME_MAX), (char *)label.data, defect);
 
-    if (ttlv_find_number(object->stored, TAG_OBJECT_TYPE, 0) == KMIP_SYMMETRIC_KEY)
+    if (bytes_of(key, CKA_KEYMOOT_KMIP).len > 0)
+        kmip_read_stored(object, item_of(key, CKA_KEYMOOT_KMIP));
+    if (ttlv_find_number(object->format, TAG_OBJECT_TYPE, 0) == KMIP_SYMMETRIC_KEY)
         object->type = KMIP_SYMMETRIC_KEY;
 
     object->state = state_of(key);
@@ -125,10 +119,36 @@ enum kmip_result kmip_load(struct kmip_call *call)
 
 /* --- creating --- */
 
+static uint32_t tag_of(int64_t type)
+{
+    return type == KMIP_SECRET_DATA ? TAG_SECRET_DATA : TAG_SYMMETRIC_KEY;
+}
+
+/* Returns the fields of a Create or Register that clients expect back with the value, in `buffer`.
+ * They are kept apart from the attributes, so that nobody can change them later. */
+static ProtobufCBinaryData encode_format(struct ttlv payload, uint8_t buffer[FORMAT_SIZE])
+{
+    const struct ttlv type = ttlv_find(payload, TAG_OBJECT_TYPE);
+    const struct ttlv object = ttlv_find(payload, tag_of(ttlv_number(type, 0)));
+    const struct ttlv block = ttlv_find(object, TAG_KEY_BLOCK);
+    const struct ttlv list = ttlv_find(payload, TAG_TEMPLATE_ATTRIBUTE);
+    const struct ttlv mask = kmip_attribute(list, "Cryptographic Usage Mask");
+    struct ttlv_writer out = {.data = buffer, .size = FORMAT_SIZE};
+
+    size_t start = ttlv_begin(&out, TAG_KEY_BLOCK);
+    ttlv_put_item(&out, TAG_OBJECT_TYPE, type);
+    ttlv_put_item(&out, TAG_SECRET_DATA_TYPE, ttlv_find(object, TAG_SECRET_DATA_TYPE));
+    ttlv_put_item(&out, TAG_KEY_FORMAT_TYPE, ttlv_find(block, TAG_KEY_FORMAT_TYPE));
+    ttlv_put_item(&out, TAG_CRYPTOGRAPHIC_USAGE_MASK, mask);
+    ttlv_end(&out, start);
+    return km_bytes(buffer, out.len);
+}
+
 static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
                                    ProtobufCBinaryData value, struct kmip_draft *draft)
 {
     const struct ttlv list = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
+    uint8_t format[FORMAT_SIZE];
     struct km_kmip_id id;
 
     KM_TRY(kmip_uid_assign(call, kmip_attribute(list, "Unique Identifier"), &id));
@@ -136,6 +156,7 @@ static enum kmip_result add_object(struct kmip_call *call, enum kmip_type type,
     const struct kmip_new_key key = {
         .id = km_bytes(id.data, id.len),
         .value = value,
+        .format = encode_format(call->payload, format),
         .is_aes = type == KMIP_SYMMETRIC_KEY && 8 * value.len <= KMIP_AES_BITS_MAX,
         .is_sensitive = ttlv_number(kmip_attribute(list, "Sensitive"), false),
         .is_extractable = ttlv_number(kmip_attribute(list, "Extractable"), true),
@@ -183,11 +204,6 @@ enum kmip_result kmip_create(struct kmip_call *call)
     return add_object(call, KMIP_SYMMETRIC_KEY, km_bytes(NULL, (size_t)bits / 8), &draft);
 }
 
-static uint32_t tag_of(int64_t type)
-{
-    return type == KMIP_SECRET_DATA ? TAG_SECRET_DATA : TAG_SYMMETRIC_KEY;
-}
-
 static enum kmip_result check_format(struct kmip_call *call, int64_t format)
 {
     if (format == FORMAT_RAW || format == FORMAT_OPAQUE)
@@ -226,17 +242,11 @@ enum kmip_result kmip_register(struct kmip_call *call)
 
         algorithm = ttlv_find_number(block, TAG_CRYPTOGRAPHIC_ALGORITHM, algorithm);
 
-        /* XTS keys and Rook's passphrases come as AES keys too. They are stored like secret data,
-         * so only this field tells their type. */
-        if (algorithm == KMIP_AES && (bits == 512 || bits == 1024))
-            ttlv_put_number(&draft.out, TAG_OBJECT_TYPE, KMIP_SYMMETRIC_KEY);
-        else
+        /* XTS keys and Rook's passphrases come as AES keys too, and are stored like secret data. */
+        if (algorithm != KMIP_AES || (bits != 512 && bits != 1024))
             KM_TRY(check_aes(call, algorithm, bits));
     }
 
-    /* Clients check that they get these fields back, so store them beside the attributes. */
-    ttlv_put_item(&draft.out, TAG_SECRET_DATA_TYPE, ttlv_find(object, TAG_SECRET_DATA_TYPE));
-    ttlv_put_item(&draft.out, TAG_KEY_FORMAT_TYPE, ttlv_find(block, TAG_KEY_FORMAT_TYPE));
     return add_object(call, (enum kmip_type)type, material.value, &draft);
 }
 
@@ -269,7 +279,7 @@ static int64_t format_of(const struct kmip_object *object)
 {
     const int64_t usual = object->type == KMIP_SECRET_DATA ? FORMAT_OPAQUE : FORMAT_RAW;
 
-    return ttlv_find_number(object->stored, TAG_KEY_FORMAT_TYPE, usual);
+    return ttlv_find_number(object->format, TAG_KEY_FORMAT_TYPE, usual);
 }
 
 enum kmip_result kmip_get(struct kmip_call *call)
@@ -288,7 +298,7 @@ enum kmip_result kmip_get(struct kmip_call *call)
     size_t start = ttlv_begin(out, tag_of(object->type));
     if (object->type == KMIP_SECRET_DATA)
         ttlv_put_number(out, TAG_SECRET_DATA_TYPE,
-                        ttlv_find_number(object->stored, TAG_SECRET_DATA_TYPE, PASSWORD));
+                        ttlv_find_number(object->format, TAG_SECRET_DATA_TYPE, PASSWORD));
 
     size_t block = ttlv_begin(out, TAG_KEY_BLOCK);
     ttlv_put_number(out, TAG_KEY_FORMAT_TYPE, format);

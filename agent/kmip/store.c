@@ -197,6 +197,7 @@ enum kmip_result kmip_store_create(struct kmip_call *call, const struct kmip_new
     key_template_add_ulong(&template, CKA_CLASS, CKO_SECRET_KEY);
     key_template_add_ulong(&template, CKA_KEY_TYPE, is_aes ? CKK_AES : CKK_GENERIC_SECRET);
     key_template_add(&template, CKA_ID, key->id.data, key->id.len);
+    key_template_add(&template, CKA_KEYMOOT_KMIP_FORMAT, key->format.data, key->format.len);
     key_template_add_bool(&template, CKA_TOKEN, true);
     key_template_add_bool(&template, CKA_PRIVATE, true);
     key_template_add_bool(&template, CKA_SENSITIVE, key->is_sensitive);

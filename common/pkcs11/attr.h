@@ -31,6 +31,9 @@
  * versions, so such a key is never rotated. */
 #define CKA_KEYMOOT_KMIP (CKA_VENDOR_DEFINED | 0x4B4D0002UL)
 
+/* The KMIP fields that describe the key's value, such as its Object Type. They never change. */
+#define CKA_KEYMOOT_KMIP_FORMAT (CKA_VENDOR_DEFINED | 0x4B4D0004UL)
+
 /* CK_ULONG: the KeyState, deactivated or compromised, that a client has given this one object. The
  * key may still process data. */
 #define CKA_KEYMOOT_REVOCATION (CKA_VENDOR_DEFINED | 0x4B4D0003UL)

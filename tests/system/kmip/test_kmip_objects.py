@@ -26,7 +26,7 @@ from fixture.members import PEER_PORT_OFFSET
 from fixture.network import Network
 from fixture.production_case import ProductionCase
 from fixture.ttlv import KmipClient, KmipError, attributes, creation, date, enums, operation
-from fixture.ttlv import registration, result
+from fixture.ttlv import encode, registration, result
 
 ACTIVE = {"Activation Date": date(0)}
 
@@ -190,6 +190,53 @@ class Objects(SharedGatewayTest, ApprovalTest):
             change = {"key": reference(key), "template": template(KEYMOOT_KMIP=junk)}
             self.assert_ok(self.user.call(object_set=change))
             self.assertEqual((client.locate(), client.get(uid)), ([uid], value))
+
+    def test_a_client_can_repair_whatever_was_written_to_its_attributes(self):
+        client = self.connect("repairs")
+        mask = {"Cryptographic Usage Mask": 4}
+        uid = client.register(os.urandom(128), "key", mask)
+        before = client.call("GET", uid)
+        self.user.login()
+
+        forged = {"State": enums.State.ACTIVE, "Name": "other", "Cryptographic Usage Mask": 8}
+        long_reason = {"Revocation Reason": {"REVOCATION_MESSAGE": "x" * 6000}}
+        long_name = "x-" + "x" * 6000
+
+        for junk, to_delete in [
+            ({"OBJECT_TYPE": enums.ObjectType.SECRET_DATA, "KEY_MATERIAL": bytes(6040)}, None),
+            ({"ATTRIBUTE": attributes(forged)}, None),
+            ({"ATTRIBUTE": attributes(long_reason)}, None),
+            ({"ATTRIBUTE": attributes({"Initial Date": date(0)}) * 130}, None),
+            ({"ATTRIBUTE": attributes({long_name: "x"})}, long_name),
+        ]:
+            key = made(self.user.find(LABEL=b"repairs/key"))
+            self.assert_ok(self.user.set(key, KEYMOOT_KMIP=encode({"TEMPLATE_ATTRIBUTE": junk})))
+            self.assertEqual(client.call("GET", uid), before)
+            self.assertEqual(client.locate("other"), [])
+            self.assertEqual(client.locate(None, {"State": enums.State.ACTIVE}), [])
+
+            if to_delete:
+                client.call("DELETE_ATTRIBUTE", uid, ATTRIBUTE_NAME=to_delete)
+            client.add(uid, "Object Group", "g" * 100)
+            self.assertEqual(client.locate(None, mask | {"Object Group": "g" * 100}), [uid])
+
+    def test_delete_attribute_removes_one_instance_of_a_clients_own(self):
+        uid = self.client.create("deletes", {"x-note": "first"})
+        self.client.add(uid, "x-note", "second")
+
+        reply = self.client.call("DELETE_ATTRIBUTE", uid, ATTRIBUTE_NAME="x-note")
+        self.assertEqual(reply["ATTRIBUTE"]["ATTRIBUTE_VALUE"], "first")
+        self.assertEqual(self.client.attributes(uid, "x-note"), {"x-note": ["second"]})
+
+        for name, index, reason in [
+            ("x-note", 1, "ITEM_NOT_FOUND"),
+            ("x-note", -1, "ITEM_NOT_FOUND"),
+            ("x-absent", 0, "ITEM_NOT_FOUND"),
+            ("Name", 0, "PERMISSION_DENIED"),
+            ("Initial Date", 0, "PERMISSION_DENIED"),
+        ]:
+            item = operation("DELETE_ATTRIBUTE", uid, ATTRIBUTE_NAME=name, ATTRIBUTE_INDEX=index)
+            self.assertEqual(result(*self.client.batch(item)), reason)
 
     def test_a_first_name_gives_a_key_its_class(self):
         self.client.add(self.client.create(None), "Name", "kept-late")

@@ -26,6 +26,7 @@ LIFE = {
     "GET_ATTRIBUTE_LIST": {},
     "ADD_ATTRIBUTE": {"ATTRIBUTE": attributes({"x-note": "added"})},
     "MODIFY_ATTRIBUTE": {"ATTRIBUTE": attributes({"x-note": "modified"})},
+    "DELETE_ATTRIBUTE": {"ATTRIBUTE_NAME": "x-note"},
     "ACTIVATE": {},
     "ENCRYPT": BLOCK,
     "DECRYPT": BLOCK,
