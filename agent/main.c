@@ -84,7 +84,7 @@ static void warn_without(const char *part)
 
 /* Confines the process permanently, so call it before the process has threads. It can then open no
  * Unix stream socket, and besides system files only those in the directories of its configured
- * files. SECURITY.md lists the limits. */
+ * files. docs/security/access.md lists the limits. */
 static enum cli_exit enter_sandbox(const struct agent_server *server,
                                    const struct agent_options *options)
 {

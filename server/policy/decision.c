@@ -105,7 +105,7 @@ static const char *role_hint(unsigned roles)
         return "an auditor may do that";
     if (roles & CLIENT)
         return "a client may do that";
-    return "SECURITY.md lists what each role may do";
+    return "docs/security/access.md lists what each role may do";
 }
 
 static struct km_decision check_role(const struct km_policy_request *request)

@@ -175,7 +175,7 @@ enum km_err km_store_check(const struct km_store *store, const uint8_t *data, si
  *   CKR_TOKEN_NOT_PRESENT              the token does not exist
  *   CKR_OBJECT_HANDLE_INVALID          the object does not exist
  *   CKR_DEVICE_ERROR                   not executed: see KM_ERR_DENIED of km_store_result
- *   CKR_ARGUMENTS_BAD and others       invalid fields; docs/formats/storage.md has the full list
+ *   CKR_ARGUMENTS_BAD and others       invalid fields, or a refusal that `reason` explains
  *
  * After an error the store is unchanged and the server must stop. Errors: KM_ERR_VERSION
  * (unknown command or field, or unsupported feature level), KM_ERR_CORRUPT (malformed command,

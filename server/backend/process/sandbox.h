@@ -2,7 +2,7 @@
  *
  * The sandboxes of the HSM process, the key process and the network process. All run as the
  * server's user, so each sandbox denies that user's access to files and to other processes.
- * SECURITY.md lists the limits.
+ * docs/security/servers.md lists the limits.
  */
 #ifndef KM_BACKEND_PROCESS_SANDBOX_H
 #define KM_BACKEND_PROCESS_SANDBOX_H

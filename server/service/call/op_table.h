@@ -52,7 +52,7 @@ enum km_row_flag {
     KM_ROW_URGENT = 1 << 9,        /* may use the reserves of an audit log that is full */
 
     /* Is served without a lease, and so possibly to an identity that has been revoked. Only for
-     * what is needed to diagnose and end an outage; SECURITY.md lists these operations. */
+     * what is needed to diagnose and end an outage; docs/security/access.md lists these. */
     KM_ROW_NO_LEASE = 1 << 10,
 
     KM_ROW_ANONYMOUS = 1 << 11, /* is open to a caller without a certificate */

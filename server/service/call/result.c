@@ -277,7 +277,7 @@ static struct km_error *reason_or(struct km_call *call, const struct km_error *e
     return &call->error;
 }
 
-/* The client takes this reply as the answer once no other server is left (docs/formats/wire.md). */
+/* The client takes this reply as the answer once no other server is left. */
 static enum km_flow report_hsm_refusal(struct km_call *call, struct km_error *error)
 {
     const char *name = call->service->conf.server_name;

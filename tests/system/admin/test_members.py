@@ -384,7 +384,7 @@ class Endorsements(RemovedServerTest):
         for name, attack in attacks.items():
             self.assertFalse(self.gets_pin_by_relaying(attack), name)
 
-        # The limit that SECURITY.md states, which also shows that the forgeries are well-formed.
+        # A limit in docs/security/servers.md. It also shows that the forgeries are well-formed.
         with_key_of_b = functools.partial(self.forge, "b")
         wait_until(lambda: self.gets_pin_by_relaying(with_key_of_b), "two servers' keys suffice")
 
@@ -521,6 +521,6 @@ class Applications(RemovedServerTest):
         self.assertFalse(self.start_application(sections=self.deny_list).succeeds("login"))
         self.assertEqual(self.operations, [])
 
-        # The limit that SECURITY.md states: a new process without the deny list.
+        # A limit in docs/security/servers.md: a new process without the deny list.
         self.start_application().succeeds("login")
         self.assertIn("login", self.operations)
