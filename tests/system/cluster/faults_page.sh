@@ -6,12 +6,12 @@ page=$here/../../../docs/internals/faults.md
 results=${KEYMOOT_BUILD:-$here/../../../build}/faults.results
 [ -e "$results" ] || results=/dev/null
 
-# last_of NAME: prints the last two columns of that fault's row.
+# last_of NAME: prints the last column of that fault's row.
 last_of() {
-    awk -F'|' -v name="$1" '$1 == name {printf "%s | %s, %s: %s\n", $4, $2, $3, $5}' "$results" |
+    awk -F'|' -v name="$1" '$1 == name {printf "%s, %s: %s\n", $2, $3, $5}' "$results" |
         tail -n 1 | grep . ||
-        sed -n "s/^| [^|]*|[^|]*|[^|]*| \`$1\` | \(.*\) |\$/\1/p" "$page" 2>/dev/null | grep . ||
-        echo "- | has not run"
+        sed -n "s/^| \`$1\`: .*| \(.*\) |\$/\1/p" "$page" 2>/dev/null | grep . ||
+        echo "has not run"
 }
 cat <<END
 # Fault injection results
@@ -24,7 +24,8 @@ while three processes generate load. \`FAULTS="kill-leader loss-leader"\` select
 
 A test passes if all of the following are true:
 
-- The load was running, and there is evidence that the fault took effect.
+- The load was running, and the fault took effect. \`faults.results\` in the build directory has
+  the evidence.
 - The history of calls and replies is linearizable (\`tests/system/cluster/check_history.c\`). No
   acknowledged change is lost or applied twice, and no key is used after its destruction
   returned. Only while a change has not returned may one server show it and another not.
@@ -32,11 +33,9 @@ A test passes if all of the following are true:
 - The expectation is met. **serve**: no call fails, and calls complete during the fault. **heal**:
   calls may fail (their timeout is 3 s), and the cluster recovers without intervention.
 
-"Without effect" means that the damage hit an unused part of a file.
-
-| fault | property tested | expected | test | evidence | last result |
-|---|---|---|---|---|---|
+| fault | expected | last result |
+|---|---|---|
 END
-rows | while IFS='|' read -r name _ _ expected what property; do
-    echo "| $what | $property | $expected | \`$name\` | $(last_of "$name") |"
+rows | while IFS='|' read -r name _ _ expected what _; do
+    echo "| \`$name\`: $what | $expected | $(last_of "$name") |"
 done
