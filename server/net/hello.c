@@ -166,9 +166,8 @@ const char *km_hello_reason(enum km_hello_verdict verdict)
             "`restore`; keep each until you know which has the keys (docs/reference/backup.md)",
         [KM_HELLO_OTHER_KEY] = "the id is bound to another member key; a new data directory needs "
                                "a new id (`keymoot cluster remove`, `invite` and `join`)",
-        [KM_HELLO_OTHER_FIRST_KEY] =
-            "the server was added with a certificate for another key; see `cluster add` in "
-            "docs/reference/cli.md",
+        [KM_HELLO_OTHER_FIRST_KEY] = "the server was added with a certificate for another key; see "
+                                     "docs/reference/servers.md",
     };
 
     return reasons[verdict];

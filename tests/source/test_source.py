@@ -113,6 +113,17 @@ def test_refusals_are_recognized_whatever_their_status():
     assert not product_files_with(r"[=!]= CLI_REFUSED|case CLI_REFUSED")
 
 
+def test_each_error_code_and_each_check_of_the_doctor_is_explained():
+    page = (SOURCE / "docs/reference/errors.md").read_text()
+    statuses = dict(re.findall(r"(CLI_\w+) = (\d+)", (SOURCE / "libclient/status.h").read_text()))
+    names = re.findall(r'\[(CLI_\w+)] = "(\w+)"', (SOURCE / "cli/core/options.c").read_text())
+    codes = {(code, statuses[name]) for name, code in names}
+    checks = re.findall(r'{"([\w-]+)", doctor_', (SOURCE / "cli/doctor/doctor.c").read_text())
+
+    assert codes and codes == set(re.findall(r"(?m)^### (\w+) \((\d+)\)$", page))
+    assert checks and set(checks) == set(re.findall(r"(?m)^\| `([a-z-]+)` ", page))
+
+
 def test_documents(run_suite):
     run_suite("docs/check")
 

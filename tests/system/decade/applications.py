@@ -61,7 +61,7 @@ class Application:
 
     def create_token(self, label, machine):
         command = "keymoot token create {} --owner client/{} --generate --pin-file {}.pin"
-        self.site.officer.follow("cli.md", command, label, machine.name, label)
+        self.site.officer.follow("commands.md", command, label, machine.name, label)
         self.site.officer.shell(f"scp -p {label}.pin {machine.name}:")
 
 
@@ -75,7 +75,7 @@ class ScheduledKey:
         self._rotation_day = 0
 
     def _new_versions(self):
-        listed = self._site.officer.follow("cli.md", "keymoot key list", options=self._options)
+        listed = self._site.officer.follow("commands.md", "keymoot key list", options=self._options)
         return set(map(int, re.findall(r'"version": (\d+)', listed.stdout))) - set(self.versions)
 
     def await_rotation(self):

@@ -166,11 +166,11 @@ class Machine:
         """Runs a command as root, and fails unless the page `name` shows it.
 
         Each {} stands for a word of the page that the reader replaces, here with one of `values`.
-        `options` are appended, and must be in the page or in cli.md. Returns the finished process.
+        `options` are appended, and must be in the page or in commands.md. Returns the process.
         """
         assert _is_documented(name, command), f"{name} does not show: {command}"
         for option in re.findall(r"--[\w-]+", options):
-            assert _is_documented(name, option) or _is_documented("cli.md", option), option
+            assert _is_documented(name, option) or _is_documented("commands.md", option), option
 
         for value in values:
             command = command.replace("{}", str(value), 1)

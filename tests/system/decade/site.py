@@ -174,7 +174,7 @@ class Site:
     def apply_policy(self, needs_approval=True):
         for role, people in (("officer", self.officers), ("custodian", self.custodians)):
             for person in people:
-                shown = person.follow("cli.md", "keymoot pki show {}", f"{person.name}.crt")
+                shown = person.follow("commands.md", "keymoot pki show {}", f"{person.name}.crt")
                 key = re.search(r"(?m)^key +(\w+)", shown.stdout)[1]
                 self.policy = re.sub(rf"(?<={role}/{person.name}: sha256:)\w+", key, self.policy)
 
@@ -235,16 +235,17 @@ class Site:
 
         # From now on, every approval has the new officer's vote.
         self.officers.reverse()
-        revoke = ("cli.md", "keymoot identity revoke {}", f"officer/{old_name}")
+        revoke = ("commands.md", "keymoot identity revoke {}", f"officer/{old_name}")
         self.with_approval(self.officer, *revoke, options="--yes")
-        assert "revoked" in old.follow("cli.md", "keymoot identity list", check=False).stderr
+        assert "revoked" in old.follow("commands.md", "keymoot identity list", check=False).stderr
         del self.machines.by_name[old_name]
 
     # --- time ---
 
     def status(self):
         options = f"--json --config {OPERATOR}"
-        process = self.a.follow("cli.md", "keymoot cluster status", options=options, check=False)
+        command = "keymoot cluster status"
+        process = self.a.follow("commands.md", command, options=options, check=False)
         return json.loads(process.stdout or "{}")
 
     def wait_until_serving(self):

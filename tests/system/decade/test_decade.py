@@ -261,6 +261,7 @@ class Decade(unittest.TestCase):
             (self.site.officer, OFFICER),
         ):
             options = f"--config {config} --timeout 30"
-            report = machine.follow("cli.md", "keymoot doctor", options=options, check=False).stdout
+            done = machine.follow("commands.md", "keymoot doctor", options=options, check=False)
+            report = done.stdout
             for name, address in self.site.addresses.items():
                 self.assertRegex(report, f"server {name} at {address}:.* of a removed server")
