@@ -137,7 +137,7 @@ int main(void)
         "C_GetMechanismInfo report the same information.\n\n"
         "Key sizes are in the standard's unit for each mechanism: bits for RSA, EC and generic\n"
         "secrets, bytes for AES and MAC keys, and bytes of the public key for ML-KEM, ML-DSA and\n"
-        "SLH-DSA. Creating SHA-1 signatures, and RSA keys below 2048 bits, work only if the\n"
+        "SLH-DSA. SHA-1 signing and RSA keys below 2048 bits are refused unless the\n"
         "[policy](policy.md#algorithms) names them.\n\n"
         "CKM_ECDH1_DERIVE and CKM_ECDH1_COFACTOR_DERIVE accept CKD_NULL, CKD_*_KDF (ANSI X9.63)\n"
         "and CKD_*_KDF_SP800 (the one-step KDF of NIST SP 800-56A and 800-56C, with the shared\n"
