@@ -7,7 +7,6 @@
 #include "agent/kmip/call.h"
 
 #include "common/util/array.h"
-#include "common/util/sanitize.h"
 
 #include <assert.h>
 #include <sys/param.h>
@@ -130,18 +129,6 @@ struct ttlv kmip_attribute(struct ttlv list, const char *name)
     return value_of(find_instance(list, km_text_bytes(name), 0 /* index */));
 }
 
-bool kmip_is_text(ProtobufCBinaryData text, size_t len_max)
-{
-    char copy[KMIP_NAME_MAX + 1] = "";
-
-    assert(len_max < sizeof(copy));
-    if (text.len == 0 || text.len > len_max)
-        return false;
-
-    memcpy(copy, text.data, text.len);
-    return strlen(copy) == text.len && km_is_printable(copy);
-}
-
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
 {
     size_t n = 0;
@@ -161,9 +148,9 @@ enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has at most %d bytes", rule.name,
                              PERMANENT_VALUE_MAX);
         if (is_named(attribute, "Name") &&
-            !kmip_is_text(ttlv_find(value, TAG_NAME_VALUE).value, KMIP_NAME_MAX))
+            !km_kmip_is_text(ttlv_find(value, TAG_NAME_VALUE).value, KM_KMIP_NAME_MAX))
             return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                             "a name must be 1 to %d bytes of printable UTF-8", KMIP_NAME_MAX);
+                             "a name must be 1 to %d bytes of printable UTF-8", KM_KMIP_NAME_MAX);
     }
 
     return KMIP_OK;
@@ -480,6 +467,7 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
     if (index > 0 && rule.access != ANY_NUMBER)
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an object can have only one '%s'", rule.name);
 
+    draft->edited = name_of(attribute);
     if (is_named(attribute, "Name"))
         draft->name = ttlv_find(value_of(attribute), TAG_NAME_VALUE).value;
     else if (rule.access != PARAMETER)

@@ -11,7 +11,6 @@
 #include "common/pkcs11/kmip_id.h"
 #include "common/util/try.h"
 
-#define KMIP_NAME_MAX 255 /* bytes */
 #define KMIP_UID_SIZE (KM_KMIP_UID_MAX + 1)
 #define KMIP_AES_BITS_MAX 256
 
@@ -41,10 +40,11 @@ struct kmip_object {
 
 /* The next content of a key's label and CKA_KEYMOOT_KMIP. It must not be copied. */
 struct kmip_draft {
-    ProtobufCBinaryData name; /* empty: unchanged, or none */
-    Kmw__KeyState revocation; /* KEY_ACTIVE: unchanged */
-    int64_t date;             /* of the change, in seconds since 1970 */
-    struct ttlv_writer out;   /* an open structure at position 0 */
+    ProtobufCBinaryData name;   /* empty: unchanged, or none */
+    ProtobufCBinaryData edited; /* the attribute that the client has set last, or empty */
+    Kmw__KeyState revocation;   /* KEY_ACTIVE: unchanged */
+    int64_t date;               /* of the change, in seconds since 1970 */
+    struct ttlv_writer out;     /* an open structure at position 0 */
     uint8_t buffer[KMIP_ATTRIBUTES_MAX];
 };
 
@@ -119,9 +119,6 @@ enum kmip_result kmip_uid_assign(struct kmip_call *call, struct ttlv wanted,
                                  struct km_kmip_id *ret);
 
 /* --- attributes.c --- */
-
-/* True if `text` has 1 to `len_max` bytes, at most KMIP_NAME_MAX, of printable UTF-8. */
-bool kmip_is_text(ProtobufCBinaryData text, size_t len_max);
 
 /* Returns the value of the first Attribute in `list` that has `name`, or an absent item. */
 struct ttlv kmip_attribute(struct ttlv list, const char *name);

@@ -34,7 +34,7 @@ bool kmip_uid_of(const struct kmip_call *call, const Kmw__Object *key, char ret[
     }
 
     snprintf(ret, KMIP_UID_SIZE, "%.*s", (int)text.len, (char *)text.data);
-    return kmip_is_text(text, KM_KMIP_UID_MAX) && !is_reserved(call, text);
+    return km_kmip_is_text(text, KM_KMIP_UID_MAX) && !is_reserved(call, text);
 }
 
 /* --- finding --- */
@@ -85,7 +85,7 @@ static enum kmip_result find_holders(struct kmip_call *call, ProtobufCBinaryData
 {
     struct km_kmip_id id;
 
-    if (!kmip_is_text(uid, KM_KMIP_UID_MAX))
+    if (!km_kmip_is_text(uid, KM_KMIP_UID_MAX))
         return KMIP_OK;
     if (km_kmip_id_from_hex(call->caller->name_space, uid, &id))
         KM_TRY(add_holders(call, &id, ret));
@@ -121,7 +121,7 @@ static enum kmip_result keep_uid(struct kmip_call *call, ProtobufCBinaryData uid
 {
     KM_CLEANUP(holders_fini) struct holders holders = {0};
 
-    if (!kmip_is_text(uid, KM_KMIP_UID_MAX))
+    if (!km_kmip_is_text(uid, KM_KMIP_UID_MAX))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                          "a Unique Identifier must be 1 to %d bytes of printable UTF-8",
                          KM_KMIP_UID_MAX);

@@ -65,14 +65,14 @@ static enum kmip_result read_object(struct kmip_call *call, const Kmw__Object *k
 
     if (type != CKK_AES && type != CKK_GENERIC_SECRET)
         defect = "is neither an AES key nor a generic secret";
-    else if (!kmip_uid_of(call, key, object->uid) || object->name.len > KMIP_NAME_MAX)
+    else if (!kmip_uid_of(call, key, object->uid) || object->name.len > KM_KMIP_NAME_MAX)
         defect = "has no id, or too long an id or label";
     if (defect)
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE,
                          "key '%.*s' %s; give it a label outside of the namespace, or destroy it",
-                         (int)MIN(label.len, KMIP_NAME_MAX), (char *)label.data, defect);
+                         (int)MIN(label.len, KM_KMIP_NAME_MAX), (char *)label.data, defect);
 
-    if (bytes_of(key, CKA_KEYMOOT_KMIP).len > 0)
+    if (km_attr_find(key->attrs, key->n_attrs, CKA_KEYMOOT_KMIP))
         kmip_read_stored(object, item_of(key, CKA_KEYMOOT_KMIP));
     if (ttlv_find_number(object->format, TAG_OBJECT_TYPE, 0) == KMIP_SYMMETRIC_KEY)
         object->type = KMIP_SYMMETRIC_KEY;

@@ -13,7 +13,7 @@
 #include <stdio.h>
 #include <sys/param.h>
 
-#define LABEL_SIZE (KM_NAME_MAX + 1 + KMIP_NAME_MAX + 1)
+#define LABEL_SIZE (KM_NAME_MAX + 1 + KM_KMIP_NAME_MAX + 1)
 
 static enum kmip_result result_of(struct kmip_call *call, enum cli_exit code)
 {
@@ -145,13 +145,15 @@ static void add_date(struct key_template *template, CK_ATTRIBUTE_TYPE type,
     key_template_add_ulong(template, type, seconds <= draft->date ? 0 : (CK_ULONG)seconds);
 }
 
-/* Adds the date `name` if `draft` changes that of call->object. */
+/* Adds the date `name` if `draft` changes that of call->object, or if the client has set it. The
+ * servers' date may differ from the stored attribute after a theft. */
 static void add_changed_date(const struct kmip_call *call, struct key_template *template,
                              CK_ATTRIBUTE_TYPE type, struct kmip_draft *draft, const char *name)
 {
     const struct ttlv date = date_of(draft, name);
 
-    if (!km_bytes_equal(date.value, kmip_attribute(call->object.stored, name).value))
+    if (km_bytes_equal(draft->edited, km_text_bytes(name)) ||
+        !km_bytes_equal(date.value, kmip_attribute(call->object.stored, name).value))
         add_date(template, type, draft, date);
 }
 

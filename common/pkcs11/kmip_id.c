@@ -6,12 +6,26 @@
 #include "common/pkcs11/kmip_id.h"
 
 #include "common/util/hex.h"
+#include "common/util/sanitize.h"
 #include "common/wire/message.h"
 
+#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #define KEPT_PREFIX "kmip:"
+
+bool km_kmip_is_text(ProtobufCBinaryData text, size_t len_max)
+{
+    char copy[KM_KMIP_NAME_MAX + 1] = "";
+
+    assert(len_max < sizeof(copy));
+    if (text.len == 0 || text.len > len_max)
+        return false;
+
+    memcpy(copy, text.data, text.len);
+    return strlen(copy) == text.len && km_is_printable(copy);
+}
 
 static bool begins_with(ProtobufCBinaryData id, const void *prefix, size_t len)
 {

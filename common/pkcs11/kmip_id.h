@@ -10,6 +10,7 @@
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
 
+#define KM_KMIP_NAME_MAX 255    /* bytes of a key's name */
 #define KM_KMIP_UID_MAX 128     /* bytes of a Unique Identifier */
 #define KM_KMIP_RANDOM_ID_LEN 8 /* as for `keymoot key create` */
 
@@ -18,6 +19,9 @@ struct km_kmip_id {
     uint8_t data[256];
     size_t len;
 };
+
+/* True if `text` has 1 to `len_max` bytes, at most KM_KMIP_NAME_MAX, of printable UTF-8. */
+bool km_kmip_is_text(ProtobufCBinaryData text, size_t len_max);
 
 /* True if `id` has the length of a random id, and is not a kept identifier of any namespace. */
 bool km_kmip_id_is_random(ProtobufCBinaryData id);

@@ -68,7 +68,7 @@ static struct key *add_key(uint64_t type, uint64_t len)
 
 static enum kmip_result commit(struct kmip_call *call, struct key *key, struct kmip_draft *draft)
 {
-    char label[sizeof(NAMESPACE "/") + KMIP_NAME_MAX] = NAMESPACE "/";
+    char label[sizeof(NAMESPACE "/") + KM_KMIP_NAME_MAX] = NAMESPACE "/";
     struct ttlv stored;
 
     if (!ttlv_end(&draft->out, 0 /* start */).tag)
@@ -102,7 +102,7 @@ enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *sea
     if (!call->page)
         call->page = kmw__reply__unpack(NULL, kmw__reply__pack(&page, packed), packed);
 
-    assert(search->name.len <= KMIP_NAME_MAX && search->id.len <= sizeof(struct km_kmip_id));
+    assert(search->name.len <= KM_KMIP_NAME_MAX && search->id.len <= sizeof(struct km_kmip_id));
     *ret = search->position < n_keys ? &keys[n_keys - ++search->position].object : NULL;
 
     /* The gateway searches for both forms of an identifier, and only one of them may match. */

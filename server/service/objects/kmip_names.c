@@ -52,12 +52,33 @@ static ProtobufCBinaryData id_of(const Kml__Metadata *key)
     return id ? *id : km_bytes(NULL, 0);
 }
 
+/* Refuses a name under which no gateway could serve the key, or rename it. The policy's decision
+ * refuses labels outside the namespace. */
+static enum km_flow check_name(struct km_call *call, const ProtobufCBinaryData *label)
+{
+    const size_t prefix_len = strlen(call->identity->key_namespace) + 1;
+
+    if (!label || !km_is_in_namespace(*label, call->identity->key_namespace))
+        return KM_FLOW_CONTINUE;
+    if (km_kmip_is_text(km_bytes(label->data + prefix_len, label->len - prefix_len),
+                        KM_KMIP_NAME_MAX))
+        return KM_FLOW_CONTINUE;
+
+    return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                      "a KMIP key's name must be 1 to %d bytes of printable UTF-8",
+                      KM_KMIP_NAME_MAX);
+}
+
 enum km_flow km_kmip_check_id(struct km_call *call, const Kml__Metadata *draft)
 {
     const char *name_space = call->identity->key_namespace;
     struct km_kmip_id other;
 
-    if (!km_call_gateway(call) || km_kmip_id_is_random(id_of(draft)))
+    if (!km_call_gateway(call))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(check_name(call, km_metadata_value(draft, CKA_LABEL)));
+    if (km_kmip_id_is_random(id_of(draft)))
         return KM_FLOW_CONTINUE;
 
     const ProtobufCBinaryData uid = km_kmip_id_kept_text(name_space, id_of(draft));
@@ -84,6 +105,8 @@ enum km_flow km_kmip_check_changes(struct km_call *call)
     for (size_t i = 0; i < changes->n_attrs; i++) {
         const CK_ATTRIBUTE_TYPE type = changes->attrs[i]->type;
 
+        if (type == CKA_LABEL)
+            KM_STEP(check_name(call, &changes->attrs[i]->value));
         if (type == CKA_LABEL || type == CKA_KEYMOOT_KMIP || type == CKA_KEYMOOT_REVOCATION ||
             type == CKA_KEYMOOT_ACTIVATION || type == CKA_KEYMOOT_DEACTIVATION)
             continue;

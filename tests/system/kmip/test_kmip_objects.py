@@ -220,6 +220,24 @@ class Objects(SharedGatewayTest, ApprovalTest):
             client.add(uid, "Object Group", "g" * 100)
             self.assertEqual(client.locate(None, mask | {"Object Group": "g" * 100}), [uid])
 
+    def test_setting_a_date_again_overrides_the_one_that_the_servers_have(self):
+        later = int(time.time()) + 365 * 86400
+        uid = self.client.create("dated", ACTIVE | {"Deactivation Date": date(later)})
+        self.user.login()
+        key = made(self.user.find(LABEL=b"db/dated"))
+        self.assert_ok(self.user.set(key, KEYMOOT_DEACTIVATION=later - 86400))
+
+        self.client.modify(uid, "Deactivation Date", date(later))
+        self.assertTrue(self.user.find(KEYMOOT_DEACTIVATION=later).objects.objects)
+
+    def test_empty_attributes_do_not_make_get_activate_a_key(self):
+        uid = self.client.create("emptied")
+        self.user.login()
+        self.assert_ok(self.user.set(made(self.user.find(LABEL=b"db/emptied")), KEYMOOT_KMIP=b""))
+
+        self.client.get(uid)
+        self.assertEqual(self.client.state(uid), "PRE_ACTIVE")
+
     def test_delete_attribute_removes_one_instance_of_a_clients_own(self):
         uid = self.client.create("deletes", {"x-note": "first"})
         self.client.add(uid, "x-note", "second")

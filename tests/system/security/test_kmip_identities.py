@@ -289,6 +289,16 @@ class KmipIdentities(ApprovalTest):
         report = self.keymoot("officer/chi", "policy", "apply", path, "--dry-run").stderr
         self.assertRegex(report, "(?s)client/gateway loses all access.*kmip/a loses all access")
 
+    def test_a_gateway_cannot_give_a_key_a_name_that_kmip_cannot_serve(self):
+        self.deploy()
+        self.admit("a")
+        key = made(self.relay("a", **generation(b"a/key")))
+
+        for name in b"", b"x" * 256, b"nul\0", b"\xff":
+            for request in generation(b"a/" + name), renaming(key, b"a/" + name):
+                self.assert_refused(self.relay("a", **request), "ACTION_PROHIBITED")
+        self.assert_ok(self.relay("a", **renaming(key, b"a/" + b"x" * 255)))
+
     def test_a_client_keeps_its_namespace_unless_another_is_given(self):
         self.deploy()
 
