@@ -95,6 +95,11 @@ static struct rule rule_of(struct ttlv attribute)
     return (struct rule){.type = TTLV_ANY, .access = ANY_NUMBER};
 }
 
+static bool is_complete(struct ttlv attribute)
+{
+    return km_kmip_is_text(name_of(attribute), KM_KMIP_NAME_MAX) && value_of(attribute).tag;
+}
+
 static bool is_deletable(struct ttlv attribute)
 {
     const struct rule rule = rule_of(attribute);
@@ -140,8 +145,10 @@ enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
         if (++n > ATTRIBUTES_PER_LIST_MAX)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "a request has at most %d attributes",
                              ATTRIBUTES_PER_LIST_MAX);
-        if (name_of(attribute).len == 0 || !value.tag)
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "an attribute lacks its name or its value");
+        if (!is_complete(attribute))
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                             "an attribute needs a value, and a name of 1 to %d printable bytes",
+                             KM_KMIP_NAME_MAX);
         if (rule.type != TTLV_ANY && value.type != rule.type)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has the wrong type", rule.name);
         if (!is_deletable(attribute) && value.value.len > PERMANENT_VALUE_MAX)
@@ -176,7 +183,7 @@ static bool is_storable(struct ttlv list, struct ttlv attribute)
     const struct rule rule = rule_of(attribute);
     const struct ttlv value = value_of(attribute);
 
-    if (name_of(attribute).len == 0 || !value.tag)
+    if (!is_complete(attribute))
         return false;
     if (rule.type != TTLV_ANY && value.type != rule.type)
         return false;

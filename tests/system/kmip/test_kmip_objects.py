@@ -200,14 +200,14 @@ class Objects(SharedGatewayTest, ApprovalTest):
 
         forged = {"State": enums.State.ACTIVE, "Name": "other", "Cryptographic Usage Mask": 8}
         long_reason = {"Revocation Reason": {"REVOCATION_MESSAGE": "x" * 6000}}
-        long_name = "x-" + "x" * 6000
 
         for junk, to_delete in [
             ({"OBJECT_TYPE": enums.ObjectType.SECRET_DATA, "KEY_MATERIAL": bytes(6040)}, None),
             ({"ATTRIBUTE": attributes(forged)}, None),
             ({"ATTRIBUTE": attributes(long_reason)}, None),
             ({"ATTRIBUTE": attributes({"Initial Date": date(0)}) * 130}, None),
-            ({"ATTRIBUTE": attributes({long_name: "x"})}, long_name),
+            ({"ATTRIBUTE": attributes({"x-\x1b": "x" * 6000})}, None),
+            ({"ATTRIBUTE": attributes({"x-filler": "x" * 6000})}, "x-filler"),
         ]:
             key = made(self.user.find(LABEL=b"repairs/key"))
             self.assert_ok(self.user.set(key, KEYMOOT_KMIP=encode({"TEMPLATE_ATTRIBUTE": junk})))
