@@ -235,6 +235,7 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
         km_pool_note_success(call->pool, server);
         call->without_key &= ~(1u << server);
         return KM_ATTEMPT_ANSWERED;
+    default: /* a verdict of a later release; the request may have had an effect */
     case KMW__REPLY__VERDICT__UNDECIDED:
         call->may_have_executed = true;
         km_failures_add(&call->failures, server, KM_ERR_UNDECIDED, "undecided: %s", reply->reason);
@@ -263,10 +264,6 @@ static enum km_attempt_result handle_verdict(struct km_outgoing_request *call, u
             call->unavailable |= 1u << server;
             km_pool_avoid(call->pool, server, RETRY_OTHER_AVOID_MS);
         }
-        break;
-    default:
-        km_failures_add(&call->failures, server, KM_ERR_PROTO, "unknown verdict %d",
-                        (int)reply->verdict);
         break;
     }
 

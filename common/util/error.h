@@ -10,6 +10,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+/* Servers send each other these codes by number, so add new ones only at the end. */
 #define KM_ERRORS(X)                                            \
     X(NOMEM, "out of memory")                                   \
     X(ARG, "invalid argument")                                  \

@@ -29,7 +29,7 @@
 typedef struct ssl_session_st SSL_SESSION;
 STACK_OF(X509);
 
-#define KM_FRAME_VERSION 1
+#define KM_FRAME_VERSION 1                 /* never changes: a later format is offered with ALPN */
 #define KM_FRAME_MAX (64u * 1024)          /* bytes per frame, including the kind byte */
 #define KM_PART_MAX (60u * 1024)           /* plaintext bytes per frame */
 #define KM_MESSAGE_MAX (68u * 1024 * 1024) /* plaintext bytes per message */

@@ -28,6 +28,15 @@ static enum km_err malformed(struct km_error *error)
     return km_fail(error, KM_ERR_PROTO, "the message is not valid protobuf");
 }
 
+/* Ignoring what is unknown could drop a restriction that the sender relies on. */
+static enum km_err unknown(const char *what, uint64_t number, const char *type,
+                           struct km_error *error)
+{
+    return km_fail(error, KM_ERR_UNSUPPORTED,
+                   "the %s %" PRIu64 " of %s is unknown to this release; upgrade the servers", what,
+                   number, type);
+}
+
 static bool read_varint(struct km_reader *in, uint64_t *ret)
 {
     uint64_t value = 0;
@@ -98,8 +107,10 @@ static enum km_err check_number(const ProtobufCFieldDescriptor *field, uint64_t 
         return malformed(error);
     if (field->type != PROTOBUF_C_TYPE_ENUM)
         return KM_OK;
-    if (number > INT32_MAX || !protobuf_c_enum_descriptor_get_value(field->descriptor, (int)number))
-        return km_fail(error, KM_ERR_PROTO, "the message has an unknown enum value");
+
+    const ProtobufCEnumDescriptor *values = field->descriptor;
+    if (number > INT32_MAX || !protobuf_c_enum_descriptor_get_value(values, (int)number))
+        return unknown("value", number, values->name, error);
 
     return KM_OK;
 }
@@ -151,18 +162,17 @@ static enum km_err check_message(const ProtobufCMessageDescriptor *descriptor, s
         uint64_t number = 0;
         struct km_reader bytes = {0};
 
-        if (!read_varint(&in, &tag) || tag > UINT32_MAX)
+        if (!read_varint(&in, &tag) || tag > UINT32_MAX || tag >> 3 == 0)
             return malformed(error);
 
         unsigned field_id = (unsigned)tag >> 3;
         unsigned wire_type = tag & 7;
-        if (field_id == 0 || !read_value(&in, wire_type, &number, &bytes))
-            return malformed(error);
-
         const ProtobufCFieldDescriptor *field =
             protobuf_c_message_descriptor_get_field(descriptor, field_id);
         if (!field)
-            return km_fail(error, KM_ERR_UNSUPPORTED, "the message has an unknown field");
+            return unknown("field", field_id, descriptor->name, error);
+        if (!read_value(&in, wire_type, &number, &bytes))
+            return malformed(error);
 
         size_t index = presence_index(descriptor, field);
         if (is_present[index] && field->label != PROTOBUF_C_LABEL_REPEATED)

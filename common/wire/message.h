@@ -21,9 +21,9 @@
 /* Checks the `len` bytes at `data` against `descriptor` without allocating. Unpacking an accepted
  * message takes `len` bytes plus a constant for each field. A message inside a `bytes` field is not
  * examined and needs its own check. `error` may be NULL.
- * Errors: KM_ERR_UNSUPPORTED for an unknown field, since the sender may be a newer release;
- * KM_ERR_PROTO for a malformed encoding, an unknown enum value, a second occurrence of a singular
- * field or oneof, a NUL in a string, or one of the limits above. */
+ * Errors: KM_ERR_UNSUPPORTED for an unknown field or enum value, since the sender may be a newer
+ * release; KM_ERR_PROTO for a malformed encoding, a second occurrence of a singular field or oneof,
+ * a NUL in a string, or one of the limits above. */
 enum km_err km_message_check(const ProtobufCMessageDescriptor *descriptor, const uint8_t *data,
                              size_t len, struct km_error *error) KM_CHECKED;
 

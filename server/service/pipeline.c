@@ -84,8 +84,8 @@ enum km_flow km_pipeline_decode(struct km_call *call, const uint8_t *data, size_
     if (!call->in)
         return km_call_rv(call, CKR_DEVICE_ERROR, "malformed request");
     if (call->in->version != KM_WIRE_VERSION)
-        return km_call_rv(call, CKR_DEVICE_ERROR,
-                          "this server does not support the request's protocol version");
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
+                          "the protocol version is unknown to this release; upgrade the servers");
 
     for (size_t i = 0; i < KM_N_OPS; i++)
         if (rows[i].op == call->in->op_case)

@@ -142,6 +142,25 @@ static void the_local_zone_is_preferred_and_others_are_the_fallback(void **state
     net_stop_three(servers);
 }
 
+static void an_unknown_verdict_leaves_the_outcome_open(void **state)
+{
+    (void)state;
+    struct net_server servers[3];
+    net_start_three(servers);
+
+    struct km_client *client = net_client_with_timeout("app", servers, 3, CALL_TIMEOUT_MS);
+    struct call call = {.client = client};
+
+    for (int i = 0; i < 3; i++)
+        servers[i].verdict = (Kmw__Reply__Verdict)99;
+    call_start(&call);
+    WAIT_UNTIL(servers[0].n_calls >= 2);
+    assert_int_equal(call_expire(&call), KM_ERR_UNDECIDED);
+
+    km_client_free(client);
+    net_stop_three(servers);
+}
+
 static void calls_fail_over_and_time_out_only_if_all_servers_are_down(void **state)
 {
     (void)state;
@@ -872,6 +891,7 @@ int main(void)
     signal(SIGPIPE, SIG_DFL); /* as in an application, a SIGPIPE would be fatal */
     const struct CMUnitTest tests[] = {
         MANUAL_CLOCK_TEST(the_local_zone_is_preferred_and_others_are_the_fallback),
+        MANUAL_CLOCK_TEST(an_unknown_verdict_leaves_the_outcome_open),
         MANUAL_CLOCK_TEST(calls_fail_over_and_time_out_only_if_all_servers_are_down),
         MANUAL_CLOCK_TEST(error_logging_is_rate_limited),
         MANUAL_CLOCK_TEST(a_stalled_handshake_starts_a_parallel_connection),

@@ -325,6 +325,8 @@ static void headers_and_control_messages_round_trip_unless_truncated(void **stat
 
     for (size_t cut = 0; cut < sizeof(bytes); cut++)
         assert_int_equal(km_peer_header_decode(bytes, cut, &back), KM_ERR_PROTO);
+    bytes[2] = KM_PEER_LAST + 1; /* the kind */
+    assert_int_equal(km_peer_header_decode(bytes, sizeof(bytes), &back), KM_ERR_PROTO);
     bytes[1]++;
     assert_int_equal(km_peer_header_decode(bytes, sizeof(bytes), &back), KM_ERR_VERSION);
 

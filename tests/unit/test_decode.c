@@ -45,8 +45,10 @@ static void unknown_content_is_refused_at_any_depth(void **state)
     (void)state;
     assert_int_equal(CHECK(kmw__request, "\xc0\x3e\x01"), KM_ERR_UNSUPPORTED);
     assert_int_equal(CHECK(kmw__request, "\xda\x01\x04\x0a\x02\x78\x01"), KM_ERR_UNSUPPORTED);
-    assert_refused(CHECK(kmw__crypto_request, "\x08\x4d"), "enum");
-    assert_refused(CHECK(kmw__crypto_request, "\x08\x81\x80\x80\x80\x10"), "enum"); /* 2^32 + 1 */
+    assert_int_equal(CHECK(kmw__request, "\xc5\x3e\0\0\0\0"), KM_ERR_UNSUPPORTED); /* fixed32 */
+    assert_int_equal(CHECK(kmw__crypto_request, "\x08\x4d"), KM_ERR_UNSUPPORTED);
+    /* The enum value 2^32 + 1. */
+    assert_int_equal(CHECK(kmw__crypto_request, "\x08\x81\x80\x80\x80\x10"), KM_ERR_UNSUPPORTED);
     assert_refused(CHECK(kmw__token_init, "\x1a\x03x\0y"), "NUL");
 }
 

@@ -372,6 +372,27 @@ static void a_name_is_looked_up_and_all_its_addresses_are_tried(void **state)
     node_close(&nodes[1]);
 }
 
+/* A later release negotiates another hello or frame format in this way. */
+static void a_peer_that_offers_another_protocol_is_served_in_this_one(void **state)
+{
+    (void)state;
+    static const uint8_t offer[] = "\x09keymoot/2";
+    static struct node nodes[2];
+
+    node_open(&nodes[0], 1, NULL, NULL);
+    node_open(&nodes[1], 2, NULL, NULL);
+    assert_int_equal(SSL_CTX_set_alpn_protos(nodes[1].client_tls->ctx, offer, sizeof(offer) - 1),
+                     0);
+    set_all_members(nodes, 2);
+
+    assert_true(run_until(is_set, &nodes[1].is_up[1], WAIT_TIMEOUT_MS));
+    send_one(&nodes[1], 1, 1, 100);
+    assert_true(run_until(has_message, &nodes[0], WAIT_TIMEOUT_MS));
+
+    node_close(&nodes[0]);
+    node_close(&nodes[1]);
+}
+
 static void only_members_can_connect_and_send(void **state)
 {
     (void)state;
@@ -589,6 +610,7 @@ int main(void)
         MANUAL_CLOCK_TEST(a_snapshot_of_many_megabytes_crosses),
         cmocka_unit_test(a_restarted_server_is_found_again),
         cmocka_unit_test(a_name_is_looked_up_and_all_its_addresses_are_tried),
+        cmocka_unit_test(a_peer_that_offers_another_protocol_is_served_in_this_one),
         cmocka_unit_test(only_members_can_connect_and_send),
         cmocka_unit_test(unauthenticated_connections_do_not_lock_out_members),
         MANUAL_CLOCK_TEST(messages_do_not_wait_for_a_handshake_in_either_direction),

@@ -189,7 +189,7 @@ static void applications_cannot_change_states_and_officers_cannot_use_keys(void 
               CKR_FUNCTION_REJECTED);
     EXPECT_RV(&officer, req_crypt(KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT, &key.id, NULL), false,
               CKR_FUNCTION_REJECTED);
-    EXPECT_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_DEVICE_ERROR);
+    EXPECT_RV(&officer, req_state(&key, (Kmw__KeyState)9, false), true, CKR_FUNCTION_NOT_SUPPORTED);
     key.id_bytes[3] ^= 1;
     EXPECT_RV(&officer, req_state(&key, KMW__KEY_STATE__KEY_SUSPENDED, false), true,
               CKR_OBJECT_HANDLE_INVALID);

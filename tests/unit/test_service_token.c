@@ -54,7 +54,7 @@ static void malformed_and_unknown_requests_are_refused(void **state)
     Kmw__Request request = KMW__REQUEST__INIT;
     uint8_t packed[256];
     assert_int_equal(rv_of(send_bytes(&app, (const uint8_t *)"\xff\xff\xff", 3)), CKR_DEVICE_ERROR);
-    assert_int_equal(rv_of(send_bytes(&app, NULL, 0)), CKR_DEVICE_ERROR); /* version 0 */
+    assert_int_equal(rv_of(send_bytes(&app, NULL, 0)), CKR_FUNCTION_NOT_SUPPORTED); /* version 0 */
     request.version = KM_WIRE_VERSION;
     assert_int_equal(rv_of(send_bytes(&app, packed, kmw__request__pack(&request, packed))),
                      CKR_FUNCTION_NOT_SUPPORTED);
@@ -62,7 +62,7 @@ static void malformed_and_unknown_requests_are_refused(void **state)
     Kmw__Request *list = req_token_list();
     list->version = 99;
     assert_int_equal(rv_of(send_bytes(&app, packed, kmw__request__pack(list, packed))),
-                     CKR_DEVICE_ERROR);
+                     CKR_FUNCTION_NOT_SUPPORTED);
 }
 
 static void the_token_list_has_the_supported_mechanisms(void **state)
