@@ -105,7 +105,7 @@ static enum kmip_result fetch_page(struct kmip_call *call, struct kmip_search *s
     call->page = reply;
     search->position = 0;
 
-    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS || !reply->objects->is_exhaustive ||
+    if (reply->result_case != KMW__REPLY__RESULT_OBJECTS ||
         (reply->objects->more && reply->objects->n_objects == 0))
         return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, CLUSTER_MALFORMED_REPLY);
     return KMIP_OK;

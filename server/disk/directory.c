@@ -176,12 +176,6 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
                        KM_DISK_IDENTITY_FILE
                        ": format %d was written by a newer keymoot; install that release",
                        version);
-    if (version > 0 && version < FORMAT_VERSION)
-        return km_fail(
-            error, KM_ERR_VERSION,
-            "%s: data format %d is from a development version and cannot be upgraded; "
-            "run the version that wrote it, or create a new cluster in another directory",
-            dir, version);
 
     int fields = sscanf(
         text,

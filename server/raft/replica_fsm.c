@@ -165,8 +165,7 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buf)
 
     if (err != KM_OK) {
         snprintf(reason, sizeof(reason), "the snapshot cannot be restored: %s",
-                 err == KM_ERR_VERSION ? "it is of a newer release or an unsupported development "
-                                         "version; install the version that wrote it"
+                 err == KM_ERR_VERSION ? "a newer release wrote it; install that release"
                                        : km_err_text(err));
         km_replica_fatal(replica, reason);
         return RAFT_CORRUPT;

@@ -302,7 +302,6 @@ class Searches(GatewayTest):
         self.assert_ok(self.user.destroy_key(key))
 
         reply = search(self.user, "kept")
-        self.assertTrue(reply.objects.is_exhaustive)
         self.assertEqual((made(reply).id, made(reply).state), (key.id, STATES["KEY_DESTROYED"]))
         self.assertFalse(self.assert_ok(search(self.other, "open", ID=b"id")).objects.objects)
 

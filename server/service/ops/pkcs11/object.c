@@ -528,7 +528,6 @@ static enum km_flow execute_find(struct km_call *call)
             call->out.objects->objects[i]->state = KMW__KEY_STATE__KEY_DESTROYED;
     }
 
-    call->out.objects->is_exhaustive = in->key_namespace[0] != '\0';
     call->out.objects->more = page.has_more;
     return km_call_rv(call, CKR_OK, NULL);
 }
