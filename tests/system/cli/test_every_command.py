@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs every command of commands.def, once for a script and once in a terminal.
 
-A new command needs a step in Walk.
+A new command needs a step in Walk. ForScripts also compares the JSON fields with the release's.
 """
 
 import base64
+import collections
 import contextlib
 import json
 import os
+import pickle
 import pty
 import re
 import shutil
@@ -17,13 +19,14 @@ from pathlib import Path
 
 import pytest
 
-from fixture import BUILD, ClusterTest, keyset, wait_until
+from fixture import BUILD, ClusterTest, interface, keyset, wait_until
 from fixture.approval import POLICY, entry, id_in
 from fixture.backup import take_backup
 from fixture.bootstrap import CALLER, place
 from fixture.cluster import SANITIZER_REPORT, Server
 from fixture.environment import TIMEOUT_S
 from fixture.issuer import Issuer
+from fixture.json_fields import Fields
 from fixture.remedy import COMMANDS
 
 ALL = COMMANDS - {"keymootd"}
@@ -335,6 +338,7 @@ class Walk:
         self.step(f"alerts list {OFFICER}", "alerts")
         self.step(f"alerts clear 1 {OFFICER}", "id=1")
         self.step(f"policy rollback 0 --yes {OFFICER}", "version=2")
+        self.step(f"audit export {OFFICER}", "seq")  # for the fields of the later records
 
     def members(self):
         new = Server(self.cluster.directory, self.host, 4)
@@ -374,6 +378,24 @@ class Walk:
 
 @pytest.mark.program("pkcs11-tool")
 class ForScripts(Walk, ClusterTest):
+    def test_every_command(self):
+        self.seen = Fields()
+        self.n_steps = collections.Counter()
+        super().test_every_command()
+
+        if path := os.environ.get("KEYMOOT_SAVE_FIELDS"):  # by tests/release/record-interface
+            Path(path).write_bytes(pickle.dumps(self.seen))
+        else:
+            interface.require_none(self.seen.incompatibilities(interface.released("json")))
+
+    def note_fields(self, command, results, is_stream):
+        self.n_steps[command] += 1
+        for result in results:
+            if is_stream and "op" in result:
+                self.seen.add_audit_record(result)
+            else:
+                self.seen.add(command, self.n_steps[command], result)
+
     def check(self, command, words, fields, status, stdin):
         # These two make a missing configuration a finding of their report.
         if "--config" in words and command not in self.walked | {"doctor", "drill restore"}:
@@ -396,7 +418,8 @@ class ForScripts(Walk, ClusterTest):
         self.assertEqual(process.returncode, status, output + errors)
 
         is_stream = command in PRINT_LINES and not {"--out", "--summary"} & set(words)
-        result, *_ = map(json.loads, output.splitlines() if is_stream else [output or "{}"])
+        result, *rest = map(json.loads, output.splitlines() if is_stream else [output or "{}"])
+        self.note_fields(command, [result, *rest], is_stream)
         for name, _, value in (field.partition("=") for field in fields.split()):
             if value:
                 self.assertEqual(json.dumps(result[name]), value, name)
