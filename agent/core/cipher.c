@@ -19,7 +19,7 @@
 
 #define IV_LEN 12
 #define TAG_LEN 16
-#define FORMAT_LEN 6
+#define FORMAT_LEN 6 /* a name, and one character for its version */
 #define SERIES_LEN 16
 #define OVERHEAD (sizeof(struct header) + TAG_LEN)
 
@@ -153,7 +153,7 @@ enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plain
 bool agent_has_format(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext)
 {
     return ciphertext.len >= FORMAT_LEN &&
-           memcmp(ciphertext.data, formats[cipher->format], FORMAT_LEN) == 0;
+           memcmp(ciphertext.data, formats[cipher->format], FORMAT_LEN - 1) == 0;
 }
 
 static enum km_err explain_failed_unwrap(const struct agent_cipher *cipher,
@@ -182,7 +182,11 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
     struct binding binding;
 
     if (!agent_has_format(cipher, ciphertext))
-        return km_fail(error, KM_ERR_ARG, "the ciphertext is not from this version of keymoot");
+        return km_fail(error, KM_ERR_ARG, "the ciphertext is not from keymoot");
+    if (memcmp(ciphertext.data, formats[cipher->format], FORMAT_LEN) != 0)
+        return km_fail(error, KM_ERR_ARG,
+                       "the ciphertext has an unknown format; it is damaged or needs a newer "
+                       "release of keymoot");
     if (ciphertext.len < OVERHEAD)
         return km_fail(error, KM_ERR_ARG, TOO_SHORT);
 

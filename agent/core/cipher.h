@@ -32,7 +32,7 @@ void agent_bytes_free(ProtobufCBinaryData *bytes);
 enum km_err agent_encrypt(struct agent_cipher *cipher, ProtobufCBinaryData plaintext,
                           ProtobufCBinaryData *ret, struct km_error *error) KM_CHECKED;
 
-/* True if `ciphertext` begins with the name of the cipher's format. */
+/* True if `ciphertext` begins with the name of the cipher's format, in any version. */
 bool agent_has_format(const struct agent_cipher *cipher, ProtobufCBinaryData ciphertext);
 
 /* Decrypts the result of agent_encrypt. Fails with KM_ERR_ARG if it is not authentic. */

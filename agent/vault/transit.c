@@ -110,7 +110,7 @@ static enum km_err open_ciphertext(const struct transit_key *key, const json_t *
         return agent_decrypt_vault_format(&cipher, data, ret, error);
 
     return km_fail(error, KM_ERR_ARG,
-                   "the ciphertext is not in the format of this version of keymoot; if Vault has "
+                   "the ciphertext is not in keymoot's format; if Vault has "
                    "made it, see docs/guides/migrate-from-vault.md");
 }
 

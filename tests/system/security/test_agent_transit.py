@@ -309,6 +309,9 @@ class Transit(ProductionCase):
         for text in UNBOUND, UNBOUND.replace("v1:", "v1:" + encode(b"KMTRN1")):
             self.post("decrypt/old", 400, ciphertext=text)
 
+        newer = "vault:v1:" + encode(b"KMTRN9" + bytes(100))
+        self.assertIn("newer release", *self.post("decrypt/old", 400, ciphertext=newer))
+
         (reason,) = self.post("decrypt/old", 400, **self.encrypted)
         command = re.search("`keymoot (.*)`", reason)[1].split()
         self.assertRegex(self.succeeds("officer/officer", *command, "--token", "db"), r"\baes\s")
