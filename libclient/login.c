@@ -12,6 +12,7 @@
 #include "common/util/secret.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "common/wire/tls.h"
 #include "libclient/key_template.h"
 
 #include <pthread.h>
@@ -33,6 +34,7 @@ struct access {
 struct login {
     struct km_client *client;
     struct login_hooks hooks;
+    char cluster[KM_NAME_MAX + 1];
     const char *label;
     const char *pin_file; /* NULL: the PIN came from the terminal, or there is none */
     bool is_client;
@@ -82,7 +84,12 @@ static enum km_err read_pin(struct login *login, struct km_error *error)
 enum km_err login_new(struct km_client *client, const char *token, const char *pin_file,
                       const struct login_hooks *hooks, struct login **ret, struct km_error *error)
 {
-    struct login *login = calloc(1, sizeof(*login));
+    struct km_tls *tls = km_client_tls(client);
+    struct login *login = tls ? calloc(1, sizeof(*login)) : NULL;
+
+    if (login)
+        strcpy(login->cluster, km_tls_self(tls)->cluster);
+    km_tls_unref(tls);
     if (!login) {
         km_client_free(client);
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
@@ -123,6 +130,11 @@ void login_close(struct login *login)
 const char *login_get_token(const struct login *login)
 {
     return login->label;
+}
+
+const char *login_get_cluster(const struct login *login)
+{
+    return login->cluster;
 }
 
 bool login_is_client(const struct login *login)

@@ -50,6 +50,9 @@ KM_DEFINE_CLEANUP(login_closep, struct login, login_close)
 /* Returns the label of the token (borrowed). */
 const char *login_get_token(const struct login *login);
 
+/* Returns the name (borrowed) of the cluster. */
+const char *login_get_cluster(const struct login *login);
+
 /* True if the caller's certificate has the role `client`. */
 bool login_is_client(const struct login *login);
 

@@ -168,13 +168,8 @@ enum cli_exit cli_decrypt(void)
 /* --- inspect: prints the headers of encrypted files, without the cluster --- */
 
 static const struct cli_column columns[] = {
-    {"FILE", "file"},
-    {"TOKEN", "token"},
-    {"KEY", "key"},
-    {"VERSION", "version"},
-    {"AAD", "has_aad"},
-    {"OBJECT", "object"},
-    {0},
+    {"FILE", "file"},   {"TOKEN", "token"},   {"KEY", "key"},         {"VERSION", "version"},
+    {"AAD", "has_aad"}, {"OBJECT", "object"}, {"CLUSTER", "cluster"}, {0},
 };
 
 static void add_row(struct cli_table *table, const char *path, const struct envelope_header *header)
@@ -188,6 +183,7 @@ static void add_row(struct cli_table *table, const char *path, const struct enve
     cli_table_number(table, key.version);
     cli_table_bool(table, header->has_aad);
     cli_table_cell(table, "%s", km_hex_encode(key.series, sizeof(key.series), id, sizeof(id)));
+    cli_table_cell(table, "%s", key.cluster);
 }
 
 static enum cli_exit inspect_file(struct cli_table *table, const char *path)

@@ -22,14 +22,15 @@
 #include <string.h>
 
 #define MAGIC "KMCIPHER"
-#define FORMAT 3
+#define FORMAT 1
+#define ALGORITHM 1 /* AES-GCM for the data key; XChaCha20-Poly1305 and Ed25519 for the data */
 
 #define CIPHER_OVERHEAD crypto_secretstream_xchacha20poly1305_ABYTES
 #define OVERHEAD (CIPHER_OVERHEAD + crypto_sign_BYTES)
 #define TAG_MESSAGE crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
 #define TAG_FINAL crypto_secretstream_xchacha20poly1305_TAG_FINAL
 
-static_assert(sizeof(struct envelope_header) == 256, "the header has the documented size");
+static_assert(sizeof(struct envelope_header) == 512, "the header has the documented size");
 static_assert(ENVELOPE_KEY_LEN == DATA_KEY_LEN, "the data key fits the cipher");
 
 struct chunk {
@@ -60,7 +61,8 @@ enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
         envelope_new_secret(ret_state, sizeof(struct envelope_state), error))
         return KM_ERR_NOMEM;
 
-    *ret_header = (struct envelope_header){.format = FORMAT, .has_aad = has_aad};
+    *ret_header =
+        (struct envelope_header){.format = FORMAT, .has_aad = has_aad, .algorithm = ALGORITHM};
     memcpy(ret_header->magic, MAGIC, sizeof(ret_header->magic));
 
     struct envelope_state *state = (struct envelope_state *)ret_state->data;
@@ -70,6 +72,13 @@ enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
     crypto_secretstream_xchacha20poly1305_init_push(&state->cipher, ret_header->stream,
                                                     ret_data_key->data);
     return KM_OK;
+}
+
+static enum km_err fail_unknown(const char *field, unsigned value, struct km_error *error)
+{
+    return km_fail(error, KM_ERR_VERSION,
+                   "it has the unknown %s %u; it is damaged or needs a newer release of keymoot",
+                   field, value);
 }
 
 enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_error *error)
@@ -83,13 +92,12 @@ enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_
         return km_fail(error, KM_ERR_CORRUPT, "it is empty");
     if (memcmp(header.magic, MAGIC, sizeof(header.magic)) != 0)
         return km_fail(error, KM_ERR_CORRUPT, "it was not written by `keymoot encrypt`");
+    if (len > (ssize_t)sizeof(header.magic) && header.format != FORMAT)
+        return fail_unknown("format", header.format, error);
     if (len != sizeof(header))
         return km_fail(error, KM_ERR_CORRUPT, "its header is truncated; use another copy");
-    if (header.format != FORMAT)
-        return km_fail(
-            error, KM_ERR_VERSION,
-            "it has the unknown format %u; it is damaged or needs another version of keymoot",
-            header.format);
+    if (header.algorithm != ALGORITHM)
+        return fail_unknown("algorithm", header.algorithm, error);
 
     /* In a request, version 0 would leave the choice to the server. */
     if (header.has_aad > 1 || envelope_get_key(&header).version == 0)
@@ -103,11 +111,13 @@ struct envelope_key envelope_get_key(const struct envelope_header *header)
 {
     struct envelope_key key = {0};
 
+    memcpy(key.cluster, header->cluster, sizeof(header->cluster));
     memcpy(key.token, header->token, sizeof(header->token));
     memcpy(key.label, header->label, sizeof(header->label));
     memcpy(key.series, header->series, sizeof(header->series));
     memcpy(&key.version, header->version, sizeof(header->version));
 
+    km_sanitize_text(key.cluster);
     km_sanitize_text(key.token);
     km_sanitize_text(key.label);
     key.version = le32toh(key.version);
@@ -124,6 +134,7 @@ void envelope_set_key(struct envelope_header *header, const struct envelope_key 
 {
     uint32_t version = htole32(key->version);
 
+    set_label(header->cluster, sizeof(header->cluster), key->cluster);
     set_label(header->token, sizeof(header->token), key->token);
     set_label(header->label, sizeof(header->label), key->label);
     memcpy(header->series, key->series, sizeof(header->series));

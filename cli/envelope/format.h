@@ -10,6 +10,7 @@
 #include "libclient/wrapped_key.h"
 #include "cli/core/progress.h"
 
+#include "common/util/identity.h"
 #include "common/util/secret.h"
 
 #include <sodium.h>
@@ -31,6 +32,9 @@ struct envelope_header {
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint8_t version[4];
     uint8_t stream[crypto_secretstream_xchacha20poly1305_HEADERBYTES];
+    uint8_t algorithm;
+    uint8_t cluster[KM_NAME_MAX];
+    uint8_t spare[191]; /* zero; for later fields that a reader may ignore */
     struct wrapped_key wrapped_key;
 };
 
@@ -39,6 +43,7 @@ struct envelope_header {
 
 /* One version of a cluster key. The labels are printable. */
 struct envelope_key {
+    char cluster[KM_NAME_MAX + 1]; /* only for messages; the key may have been imported elsewhere */
     char token[ENVELOPE_TOKEN_LEN + 1];
     char label[ENVELOPE_LABEL_LEN + 1]; /* only for messages; may be truncated or out of date */
     uint8_t series[ENVELOPE_SERIES_LEN];

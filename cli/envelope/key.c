@@ -31,10 +31,19 @@ enum cli_exit envelope_open_token(const char *label, const char *pin_file, struc
 
 /* --- finding keys --- */
 
-static void explain_missing_key(const struct envelope_key *key, struct km_error *error)
+static void explain_missing_key(const struct login *login, const struct envelope_key *key,
+                                struct km_error *error)
 {
     if (error->rv != CKR_KEY_HANDLE_INVALID && error->rv != CKR_OBJECT_HANDLE_INVALID)
         return;
+
+    if (key->cluster[0] != '\0' && strcmp(key->cluster, login_get_cluster(login)) != 0) {
+        km_error_set(error,
+                     "it needs key '%s' of cluster %s; use that cluster's --context, or --key if "
+                     "the key was imported here",
+                     key->label, key->cluster);
+        return;
+    }
 
     km_error_set(error,
                  "version %u of key '%s' is not in token '%s'; it was destroyed or lost in a "
@@ -67,12 +76,13 @@ enum cli_exit envelope_find_current(struct login *login, const struct envelope_k
 
     enum cli_exit code = key_request_show(login, reference_to(key), &reply, error);
     if (code != CLI_OK) {
-        explain_missing_key(key, error);
+        explain_missing_key(login, key, error);
         return code;
     }
 
     const Kmw__KeyInfo *current = reply->key_show->key;
 
+    snprintf(found.cluster, sizeof(found.cluster), "%s", login_get_cluster(login));
     snprintf(found.token, sizeof(found.token), "%s", login_get_token(login));
     snprintf(found.label, sizeof(found.label), "%.*s", (int)current->label.len,
              current->label.len > 0 ? (const char *)current->label.data : "");
@@ -159,11 +169,12 @@ static ProtobufCBinaryData new_associated_data(const struct envelope_header *hea
     return km_bytes(data, ENVELOPE_ASSOCIATED_LEN + aad_len);
 }
 
-static void explain_failed_use(const struct envelope_key *key, struct km_error *error)
+static void explain_failed_use(const struct login *login, const struct envelope_key *key,
+                               struct km_error *error)
 {
     if (!login_is_unavailable(error))
         km_error_set(error, "version %u of key '%s': %s", key->version, key->label, error->reason);
-    explain_missing_key(key, error);
+    explain_missing_key(login, key, error);
 }
 
 enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key, const char *aad,
@@ -180,7 +191,7 @@ enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key,
     if (code == CLI_OK)
         return CLI_OK;
 
-    explain_failed_use(key, error);
+    explain_failed_use(login, key, error);
     if (error->rv == CKR_KEY_TYPE_INCONSISTENT || error->rv == CKR_MECHANISM_INVALID)
         km_error_set(error, "%s; use an AES key that allows CKM_AES_GCM", error->reason);
     return code;
@@ -227,7 +238,7 @@ enum cli_exit envelope_unwrap(struct login *login, const struct envelope_key *ke
         return CLI_OK;
 
     km_secret_free(ret);
-    explain_failed_use(key, error);
+    explain_failed_use(login, key, error);
     if (error->rv != CKR_ENCRYPTED_DATA_INVALID && error->rv != CKR_AEAD_DECRYPT_FAILED)
         return code;
 

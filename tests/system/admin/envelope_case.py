@@ -9,12 +9,13 @@ from fixture import BUILD, USER_PIN, ClusterTest, ck, made, reference
 from fixture.environment import TIMEOUT_S
 
 # See "Encrypted files" in docs/formats/ciphertexts.md.
-HEADER_LEN = 256
+HEADER_LEN = 512
 CHUNK_LEN = 65536
 SIGNATURE_LEN = 64
 OVERHEAD = 17 + SIGNATURE_LEN
 TOKEN_FIELD = slice(10, 42)
 LABEL_FIELD = slice(42, 115)
+CLUSTER_FIELD = slice(192, 256)
 
 DATA = os.urandom(2 * CHUNK_LEN + 1000)
 

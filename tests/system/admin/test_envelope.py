@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from .envelope_case import CHUNK_LEN, DATA, HEADER_LEN, LABEL_FIELD, OVERHEAD, TOKEN_FIELD
-from .envelope_case import SIGNATURE_LEN, EnvelopeCase, with_field, with_flipped_bit
+from .envelope_case import CLUSTER_FIELD, SIGNATURE_LEN, EnvelopeCase, with_field, with_flipped_bit
 from fixture import BUILD, TEST_POLICY, USER_PIN, ck, mechanism, wait_until
 from fixture.backup import restore, take_backup
 from fixture.environment import TIMEOUT_S
@@ -52,14 +52,15 @@ class Encryption(EnvelopeCase):
         self.assertNotEqual(self.unwrap(self.encrypt()), self.unwrap(self.encrypt()))
 
     def unwrap(self, file, context=b""):
-        gcm = mechanism("AES_GCM", iv=file[192:204], aad=file[:191] + context, tag_bits=128)
-        return self.assert_ok(self.user.use("DECRYPT", self.key, gcm, file[208:256])).use.data
+        gcm = mechanism("AES_GCM", iv=file[448:460], aad=file[:447] + context, tag_bits=128)
+        return self.assert_ok(self.user.use("DECRYPT", self.key, gcm, file[464:512])).use.data
 
     def test_a_program_that_follows_the_protocol_document_can_decrypt(self):
         self.start()
         file = self.encrypt("--associated-data", "row 7")
-        self.assertEqual(file[:10], b"KMCIPHER\3\1")
+        self.assertEqual(file[:10], b"KMCIPHER\1\1")
         self.assertEqual(file[147:167], self.key.id + (1).to_bytes(4, "little"))
+        self.assertEqual(file[191:447], b"\1quickstart".ljust(256, b"\0"))
 
         sodium = ctypes.CDLL("libsodium.so")
         state = ctypes.create_string_buffer(64)
@@ -208,6 +209,25 @@ class HostileFiles(EnvelopeCase):
             self.assertNotIn(b"Sanitizer:", process.stderr)
             self.assertEqual(process.stdout, b"")
 
+    def test_an_unknown_format_or_algorithm_is_named(self):
+        self.refuse("unknown format 2", "decrypt", stdin=b"KMCIPHER\2")
+        newer = with_field(self.file, slice(191, 192), b"\2")
+        self.refuse("unknown algorithm 2", "decrypt", stdin=newer)
+
+    def test_another_clusters_name_and_later_fields_do_not_prevent_decryption(self):
+        def gcm(file):
+            return mechanism("AES_GCM", iv=file[448:460], aad=file[:447], tag_bits=128)
+
+        data_key = self.user.use("DECRYPT", self.key, gcm(self.file), self.file[464:512]).use.data
+        file = with_field(with_field(self.file, CLUSTER_FIELD, b"old"), slice(256, 447), b"later")
+        file = file[:464] + self.user.encrypt(self.key, gcm(file), data_key).use.data + file[512:]
+        (self.files / "moved").write_bytes(file)
+
+        self.assert_decrypts("moved")
+        self.assertEqual(self.inspect(self.files / "moved")["cluster"], "old")
+        self.assert_ok(self.user.destroy(self.key))
+        self.refuse("needs key 'key' of cluster old", "decrypt", "moved", status=9)
+
     def test_damaged_data_is_an_error_and_leaves_no_file(self):
         header, body = self.file[:HEADER_LEN], self.file[HEADER_LEN:]
         starts = range(0, len(body), SEALED_CHUNK_LEN)
@@ -216,16 +236,16 @@ class HostileFiles(EnvelopeCase):
             ("it is empty", b""),
             ("not written by `keymoot encrypt`", DATA),
             ("header is truncated", header[:-1]),
-            ("unknown format 1", with_field(self.file, slice(8, 9), b"\1")),
+            ("unknown format 2", with_field(self.file, slice(8, 9), b"\2")),
             ("it is truncated", header),
             ("it is truncated", header + first + second),
             ("truncated, extended or modified", self.file[:-1]),
             ("truncated, extended or modified", self.file + b"\0"),
             ("truncated, extended or modified", header + first + last),
-            ("modified after byte 131490", self.file + self.file),
-            ("modified after byte 256", header + second + first + last),
-            ("modified after byte 256", header + self.encrypt()[HEADER_LEN:]),
-            ("modified after byte 65873", with_flipped_bit(self.file, 100000)),
+            ("modified after byte 131746", self.file + self.file),
+            ("modified after byte 512", header + second + first + last),
+            ("modified after byte 512", header + self.encrypt()[HEADER_LEN:]),
+            ("modified after byte 66129", with_flipped_bit(self.file, 100000)),
         ]
 
         (self.files / "old").write_text("old")
@@ -255,11 +275,11 @@ class HostileFiles(EnvelopeCase):
         self.refuse("needs key 'key'", "decrypt", "--key", "other", stdin=self.file)
 
         # The author of this file may use "key", and has made a valid header that names "other".
-        header = with_field(self.file, LABEL_FIELD, b"other")[:208]
-        old = mechanism("AES_GCM", iv=header[192:204], aad=self.file[:191], tag_bits=128)
-        new = mechanism("AES_GCM", iv=header[192:204], aad=header[:191], tag_bits=128)
-        data_key = self.user.use("DECRYPT", self.key, old, self.file[208:256]).use.data
-        forged = header + self.user.encrypt(self.key, new, data_key).use.data + self.file[256:]
+        header = with_field(self.file, LABEL_FIELD, b"other")[:464]
+        old = mechanism("AES_GCM", iv=header[448:460], aad=self.file[:447], tag_bits=128)
+        new = mechanism("AES_GCM", iv=header[448:460], aad=header[:447], tag_bits=128)
+        data_key = self.user.use("DECRYPT", self.key, old, self.file[464:512]).use.data
+        forged = header + self.user.encrypt(self.key, new, data_key).use.data + self.file[512:]
 
         self.assertEqual(self.succeed("decrypt", stdin=forged), DATA)
         self.refuse("another key with the same label", "decrypt", "--key", "other", stdin=forged)
