@@ -231,10 +231,11 @@ static enum km_err describe_snapshot(struct job *job)
     size_t n_custodians = job->custodian_paths ? job->n_shares : 0;
     if (first->n_inner_shares == 0 || first->n_inner_shares == n_custodians)
         job->summary = kmw__backup_header__unpack(NULL, first->summary.len, first->summary.data);
-    if (first->summary.len == 0 || !job->summary)
+    if (!job->summary || job->summary->id.len != KM_BACKUP_ID_LEN)
         return KM_LOG_FAILURE(KM_ERR_PROTO, CLUSTER_MALFORMED_REPLY);
 
     job->payload.snapshot = first->data;
+    header->id = job->summary->id;
     header->history = job->summary->history;
     header->index = job->summary->index;
     header->objects = job->summary->objects;
@@ -344,7 +345,7 @@ static enum km_err generate_shares(struct job *job)
             share->inner = job->first->backup->inner_shares[i];
 
         if (job->custodian_paths)
-            KM_TRY(km_share_seal(job->custodians[i].certificate, share->number,
+            KM_TRY(km_share_seal(job->custodians[i].certificate, job->header.id.data, share->number,
                                  job->key_shares.data + i * KM_SHARE_LEN, &share->sealed));
     }
 
@@ -360,7 +361,8 @@ static enum km_err print_shares(const struct job *job)
     bool is_printed = true;
 
     for (unsigned i = 0; i < job->n_shares && is_printed; i++) {
-        km_share_format(i + 1, job->key_shares.data + i * KM_SHARE_LEN, KM_SHARE_LEN, text);
+        km_share_format(job->header.id.data, i + 1, job->key_shares.data + i * KM_SHARE_LEN,
+                        KM_SHARE_LEN, text);
         is_printed = print_share(i + 1, text);
     }
 
@@ -391,6 +393,8 @@ static enum km_err read_own_file(const struct job *job, struct km_backup *ret)
     struct km_identity signer;
 
     KM_TRY(km_backup_read(job->out, ret));
+    if (ret->is_damaged)
+        return KM_ERR_CORRUPT;
     return km_backup_check_signer(ret, job->conf.ca, &signer);
 }
 

@@ -161,36 +161,56 @@ bool custodians_check(const char *config, const char *paths, unsigned quorum, bo
     return is_accepted;
 }
 
-/* Accepts only a well-formed share, so that a crafted file cannot have other messages decrypted. */
-static bool open_share(ProtobufCBinaryData sealed, EVP_PKEY *key, unsigned *ret_number,
-                       uint8_t ret[KM_SHARE_LEN])
+/* Unauthenticated ciphers and PKCS#1 v1.5 would let crafted files probe the custodian's key. */
+static bool has_sound_algorithms(CMS_ContentInfo *cms)
+{
+    X509_ALGOR *transport = NULL;
+
+    if (OBJ_obj2nid(CMS_get0_type(cms)) != NID_id_smime_ct_authEnvelopedData ||
+        sk_CMS_RecipientInfo_num(CMS_get0_RecipientInfos(cms)) != 1)
+        return false;
+
+    CMS_RecipientInfo *recipient = sk_CMS_RecipientInfo_value(CMS_get0_RecipientInfos(cms), 0);
+    return CMS_RecipientInfo_type(recipient) == CMS_RECIPINFO_AGREE ||
+           (CMS_RecipientInfo_ktri_get0_algs(recipient, NULL, NULL, &transport) == 1 &&
+            OBJ_obj2nid(transport->algorithm) == NID_rsaesOaep);
+}
+
+/* Accepts only a share of this backup, so that a crafted file cannot have other messages decrypted.
+ */
+static bool open_share(ProtobufCBinaryData sealed, const uint8_t *backup_id, EVP_PKEY *key,
+                       unsigned *ret_number, uint8_t ret[KM_SHARE_LEN])
 {
     const uint8_t *der = sealed.data;
     CMS_ContentInfo *cms = der ? d2i_CMS_ContentInfo(NULL, &der, (long)sealed.len) : NULL;
     KM_CLEANUP(km_bio_freep) BIO *out = BIO_new(BIO_s_secmem());
     char text[KM_SHARE_TEXT_SIZE] = "";
 
-    bool is_open = cms && out && CMS_decrypt(cms, key, NULL, NULL, out, 0) == 1 &&
+    bool is_open = cms && out && has_sound_algorithms(cms) &&
+                   CMS_decrypt(cms, key, NULL, NULL, out, 0) == 1 &&
                    BIO_read(out, text, sizeof(text) - 1) > 0 &&
-                   km_share_parse(text, KM_SHARE_LEN, ret_number, ret);
+                   km_share_parse(text, backup_id, KM_SHARE_LEN, ret_number, ret) == KM_OK;
 
     km_wipe(text, sizeof(text));
     CMS_ContentInfo_free(cms);
     return is_open;
 }
 
-static bool print_share(const Kmw__BackupShare *entry, unsigned len, EVP_PKEY *key)
+static bool print_share(const struct km_backup *backup, const Kmw__BackupShare *entry,
+                        EVP_PKEY *key)
 {
+    const uint8_t *id = backup->header->id.data;
+    const unsigned len = km_backup_key_len(backup);
     char text[KM_SHARE_TEXT_SIZE];
     uint8_t share[KM_SHARE_LEN_MAX];
     unsigned number;
 
-    bool is_open = open_share(entry->sealed, key, &number, share);
+    bool is_open = open_share(entry->sealed, id, key, &number, share);
     if (is_open && len > KM_SHARE_LEN) /* the server has encrypted the snapshot too */
-        is_open = open_share(entry->inner, key, &number, share + KM_SHARE_LEN);
+        is_open = open_share(entry->inner, id, key, &number, share + KM_SHARE_LEN);
 
     if (is_open) {
-        km_share_format(number, share, len, text);
+        km_share_format(id, number, share, len, text);
         km_result_set("number=%u", number);
         if (!cli_options.is_json)
             puts(text);
@@ -214,7 +234,7 @@ static enum cli_exit print_own_share(const struct km_backup *backup, const char 
                               km_openssl_reason());
 
     for (size_t i = 0; i < backup->header->n_shares; i++)
-        if (print_share(backup->header->shares[i], km_backup_key_len(backup), key))
+        if (print_share(backup, backup->header->shares[i], key))
             return CLI_OK;
 
     return KM_LOG_FAILURE(

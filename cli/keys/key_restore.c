@@ -200,7 +200,8 @@ static void add_object(struct job *job, const Kml__BackupObject *source, Kml__Me
     job->objects[job->n++] = object;
 }
 
-static enum km_err select_object(void *arg, const Kml__BackupObject *found)
+static enum km_err select_object(void *arg, const Kml__BackupObject *found,
+                                 const Kml__BackupDescription *description)
 {
     struct job *job = arg;
     Kml__BackupObject source = *found;
@@ -208,7 +209,7 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
     ProtobufCBinaryData seal = {0};
     enum km_err err = KM_OK;
 
-    if (strcmp(source.token, cli_options.token) != 0)
+    if (strcmp(description->token, cli_options.token) != 0)
         return KM_OK;
 
     Kml__Metadata *metadata =
@@ -219,7 +220,8 @@ static enum km_err select_object(void *arg, const Kml__BackupObject *found)
     if (metadata->class_ == CKO_CERTIFICATE)
         key = km_store_certificate_key(job->store, metadata->token.data, record.metadata);
 
-    if (!is_selected(job, metadata, source.place->number) && !(key && is_key_selected(job, key))) {
+    if (!is_selected(job, metadata, description->place->number) &&
+        !(key && is_key_selected(job, key))) {
         km_object_unref(key);
         kml__metadata__free_unpacked(metadata, NULL);
         return KM_OK;
@@ -312,7 +314,7 @@ static enum km_err read_backup(struct job *job)
     KM_TRY(km_backup_read(job->from, &backup));
     if (job->reseal)
         KM_TRY(read_master_keys(job, backup.header));
-    KM_TRY(km_shares_ask(backup.header->quorum, km_backup_key_len(&backup), &key));
+    KM_TRY(km_shares_ask(backup.header, km_backup_key_len(&backup), &key));
     KM_TRY(km_backup_decrypt(&backup, &key, &payload));
     return select_objects(job, &payload);
 }

@@ -2,7 +2,7 @@
  *
  * Writes and reads the backup file, a block at a time. No state; any thread. The layout is:
  *
- *     magic | length, header | ciphertext | GCM tag | signature, length
+ *     magic | length, header | ciphertext | GCM tag | signature, length | parity
  *
  * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything
  * before the ciphertext is associated data, so a genuine ciphertext cannot be signed again under
@@ -18,6 +18,7 @@
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
 
@@ -34,8 +35,9 @@
 #define MAGIC_LEN 8
 #define LENGTH_LEN 4
 #define TAG_LEN KM_BACKUP_GCM_TAG_LEN
-#define HEADER_MAX (1024 * 1024)
+#define HEAD_MAX (MAGIC_LEN + LENGTH_LEN + 1024 * 1024)
 #define BLOCK_LEN 65536 /* also the limit for a signature */
+#define STRIPES 16
 #define SIGNED_PREFIX "keymoot backup "
 #define SIGNED_TEXT_SIZE (sizeof(SIGNED_PREFIX) + 2 * SHA256_DIGEST_LENGTH)
 
@@ -66,10 +68,79 @@ static bool take_field(ProtobufCBinaryData *rest, ProtobufCBinaryData *ret)
     return true;
 }
 
+/* --- the parity --- */
+
+/* The body, which is all before the parity, is cut into stripes of this length. The parity is their
+ * XOR. It only proposes corrections; the signature decides. */
+static size_t stripe_len(size_t body_len)
+{
+    return howmany(body_len, STRIPES);
+}
+
+/* XORs `len` bytes of a file, at most BLOCK_LEN, into `data`. */
+static bool xor_file(int fd, size_t offset, uint8_t *data, size_t len)
+{
+    uint8_t block[BLOCK_LEN];
+
+    if (pread(fd, block, len, (off_t)offset) != (ssize_t)len)
+        return false;
+
+    for (size_t i = 0; i < len; i++)
+        data[i] ^= block[i];
+    return true;
+}
+
+/* XORs the `len` bytes from `column` on of each stripe into `data`. */
+static bool xor_stripes(int fd, size_t body_len, size_t column, uint8_t *data, size_t len)
+{
+    for (size_t at = column; at < body_len; at += stripe_len(body_len))
+        if (!xor_file(fd, at, data, MIN(len, body_len - at)))
+            return false;
+    return true;
+}
+
+/* Likewise with the parity too, which flips exactly the bits that are wrong in one stripe. */
+static bool xor_errors(const struct km_backup *backup, size_t column, uint8_t *data, size_t len)
+{
+    int fd = fileno(backup->file);
+
+    return xor_stripes(fd, backup->body_len, column, data, len) &&
+           xor_file(fd, backup->body_len + column, data, len);
+}
+
+static bool has_valid_parity(const struct km_backup *backup)
+{
+    const size_t total = stripe_len(backup->body_len);
+    uint8_t errors[BLOCK_LEN] = {0};
+
+    for (size_t at = 0; at < total; at += BLOCK_LEN) {
+        if (!xor_errors(backup, at, errors, MIN(total - at, BLOCK_LEN)))
+            return false;
+
+        for (size_t i = 0; i < BLOCK_LEN; i++)
+            if (errors[i] != 0)
+                return false;
+    }
+
+    return true;
+}
+
 static bool read_at(const struct km_backup *backup, size_t offset, uint8_t *ret, size_t len)
 {
-    return fseeko(backup->file, (off_t)offset, SEEK_SET) == 0 &&
-           fread(ret, 1, len, backup->file) == len;
+    const size_t stripe = backup->repair_offset;
+
+    if (fseeko(backup->file, (off_t)offset, SEEK_SET) != 0 ||
+        fread(ret, 1, len, backup->file) != len)
+        return false;
+    if (stripe == SIZE_MAX)
+        return true;
+
+    const size_t end = MIN(offset + len, stripe + stripe_len(backup->body_len));
+
+    for (size_t at = MAX(offset, stripe); at < end; at += BLOCK_LEN)
+        if (!xor_errors(backup, at - stripe, ret + (at - offset), MIN(end - at, BLOCK_LEN)))
+            return false;
+    return true;
 }
 
 /* --- the cipher --- */
@@ -236,6 +307,7 @@ struct writer {
     const struct km_backup_output *output;
     EVP_CIPHER_CTX *cipher;
     EVP_MD_CTX *hash;
+    size_t len;      /* written so far */
     enum km_err err; /* set if the failure has been logged */
     uint8_t block[BLOCK_LEN];
 };
@@ -244,6 +316,8 @@ static bool put_unsigned(struct writer *w, const uint8_t *data, size_t len)
 {
     if (!km_file_write_all(w->output->fd, data, len))
         w->err = KM_LOG_FAILURE(KM_ERR_IO, "cannot write %s: %s", w->output->path, strerror(errno));
+
+    w->len += len;
     return !w->err;
 }
 
@@ -301,6 +375,24 @@ static bool put_signature(struct writer *w, EVP_PKEY *signer)
     return put_unsigned(w, w->block, len + LENGTH_LEN);
 }
 
+static bool put_parity(struct writer *w)
+{
+    const size_t body_len = w->len;
+
+    for (size_t at = 0; !w->err && at < stripe_len(body_len); at += BLOCK_LEN) {
+        size_t len = MIN(stripe_len(body_len) - at, BLOCK_LEN);
+
+        memset(w->block, 0, len);
+        if (xor_stripes(w->output->fd, body_len, at, w->block, len))
+            put_unsigned(w, w->block, len);
+        else
+            w->err = KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s back: %s", w->output->path,
+                                    strerror(errno));
+    }
+
+    return !w->err;
+}
+
 enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__BackupHeader *header,
                             const struct km_backup_payload *payload, const struct km_secret *key,
                             EVP_PKEY *signer)
@@ -317,7 +409,7 @@ enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__Ba
         is_ok = put_encrypted(&w, piece) && (w.err = output->next(output->arg, &piece)) == KM_OK;
 
     is_ok = is_ok && km_backup_cipher_finish(w.cipher, w.block) && put(&w, w.block, TAG_LEN) &&
-            put_signature(&w, signer);
+            put_signature(&w, signer) && put_parity(&w);
 
     km_wipe(w.block, sizeof(w.block));
     EVP_CIPHER_CTX_free(w.cipher);
@@ -329,12 +421,15 @@ enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__Ba
 
 /* --- reading --- */
 
-static enum km_err decode(struct km_backup *backup, size_t file_len)
+static enum km_err decode(struct km_backup *backup)
 {
+    const size_t body_len = backup->body_len;
     ProtobufCBinaryData *head = &backup->head;
     ProtobufCBinaryData packed;
     uint8_t length[LENGTH_LEN];
 
+    kmw__backup_header__free_unpacked(KM_TAKE(backup->header), NULL); /* of an earlier attempt */
+    head->len = MIN(body_len, HEAD_MAX);
     if (head->len < MAGIC_LEN || !read_at(backup, 0, head->data, head->len) ||
         memcmp(head->data, MAGIC, MAGIC_LEN) != 0)
         return KM_ERR_CORRUPT;
@@ -345,30 +440,50 @@ static enum km_err decode(struct km_backup *backup, size_t file_len)
 
     head->len -= rest.len;
     size_t frame_len = head->len + TAG_LEN + LENGTH_LEN;
-    if (file_len < frame_len || !read_at(backup, file_len - LENGTH_LEN, length, LENGTH_LEN))
+    if (body_len < frame_len || !read_at(backup, body_len - LENGTH_LEN, length, LENGTH_LEN))
         return KM_ERR_CORRUPT;
 
     Kmw__BackupHeader *header = kmw__backup_header__unpack(NULL, packed.len, packed.data);
     backup->header = header;
     if (!header || km_sanitize_message(&header->base) != KM_OK)
         return KM_ERR_CORRUPT;
-    if (header->version != KM_BACKUP_VERSION)
+    if (header->version > KM_BACKUP_VERSION)
         return KM_ERR_VERSION;
-    if (header->quorum == 0 || header->quorum > header->n_shares ||
-        header->n_shares > KM_SHARES_MAX)
+    if (header->version == 0 || header->id.len != KM_BACKUP_ID_LEN || header->quorum == 0 ||
+        header->quorum > header->n_shares || header->n_shares > KM_SHARES_MAX)
         return KM_ERR_CORRUPT;
 
     size_t signature_len = get_length(length);
-    if (signature_len > file_len - frame_len || header->n_certificates == 0)
+    if (signature_len > body_len - frame_len || header->n_certificates == 0)
         return KM_ERR_CORRUPT;
 
-    backup->payload_len = file_len - frame_len - signature_len;
+    backup->payload_len = body_len - frame_len - signature_len;
     return has_valid_signature(backup, signature_len) ? KM_OK : KM_ERR_CORRUPT;
+}
+
+/* The parity does not tell which stripe is damaged, so this tries each. */
+static enum km_err decode_or_repair(struct km_backup *backup)
+{
+    enum km_err err = decode(backup);
+
+    backup->is_damaged = !has_valid_parity(backup);
+    if (!err || !backup->is_damaged)
+        return err;
+
+    for (size_t i = 0; i < STRIPES; i++) {
+        backup->repair_offset = i * stripe_len(backup->body_len);
+        if (decode(backup) == KM_OK)
+            return KM_OK;
+    }
+
+    /* Report what is wrong with the file as it is. */
+    backup->repair_offset = SIZE_MAX;
+    return decode(backup);
 }
 
 enum km_err km_backup_read(const char *path, struct km_backup *ret)
 {
-    struct km_backup backup = {.path = path};
+    struct km_backup backup = {.path = path, .repair_offset = SIZE_MAX};
     struct stat st;
 
     int fd = km_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK, 0);
@@ -379,11 +494,16 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
         return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: not a regular file", path);
     }
 
-    backup.head.len = MIN((size_t)st.st_size, MAGIC_LEN + LENGTH_LEN + HEADER_MAX);
-    backup.head.data = malloc(backup.head.len + 1);
+    backup.body_len = (size_t)st.st_size - howmany((size_t)st.st_size, STRIPES + 1);
+    backup.head.data = malloc(HEAD_MAX);
 
-    enum km_err err = backup.head.data ? decode(&backup, (size_t)st.st_size) : KM_ERR_NOMEM;
+    enum km_err err = backup.head.data ? decode_or_repair(&backup) : KM_ERR_NOMEM;
     if (!err) {
+        if (backup.is_damaged)
+            km_log(KM_LOG_WARN,
+                   "%s is damaged, but its parity has corrected that; check its storage, and take "
+                   "a new backup",
+                   path);
         *ret = backup;
         return KM_OK;
     }
@@ -392,8 +512,8 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
         err = KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: %s", path, strerror(errno));
     else if (err == KM_ERR_VERSION)
         km_log(KM_LOG_ERROR,
-               "%s has backup format %u, but this release reads format %d; use the release that "
-               "wrote it",
+               "%s has backup format %u, but this release reads only formats up to %d; use a "
+               "newer release of keymoot",
                path, backup.header->version, KM_BACKUP_VERSION);
     else
         km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed",
@@ -423,7 +543,7 @@ static enum km_err decrypt_payload(struct km_backup *backup, const uint8_t *key)
                               backup->path);
     if (!km_backup_cipher_finish(cipher, tag))
         return KM_LOG_FAILURE(KM_ERR_CRYPTO,
-                              "the shares do not open %s; each backup has its own shares",
+                              "the shares do not open %s; one is wrong, or the file is forged",
                               backup->path);
     return KM_OK;
 }

@@ -16,7 +16,8 @@
 #include <openssl/x509.h>
 #include <stdio.h>
 
-#define KM_BACKUP_VERSION 3
+#define KM_BACKUP_VERSION 1 /* that is written; every earlier one must stay readable */
+#define KM_BACKUP_ID_LEN 8
 #define KM_BACKUP_GCM_TAG_LEN 16
 
 /* The encrypted part. All fields are borrowed. */
@@ -31,6 +32,9 @@ struct km_backup {
     Kmw__BackupHeader *header;
     char fingerprint[KM_HEX_SIZE(SHA256_DIGEST_LENGTH)]; /* of everything but the signature */
     FILE *file;
+    size_t body_len;      /* of the file without its parity */
+    bool is_damaged;      /* but the fingerprint and all that is read are as they were written */
+    size_t repair_offset; /* of the stripe that is read through the parity, or SIZE_MAX */
     ProtobufCBinaryData head; /* the bytes before the payload */
     size_t payload_len;       /* without the tag */
     uint8_t *payload;         /* NULL until it is decrypted */
@@ -48,7 +52,7 @@ bool km_backup_cipher_finish(EVP_CIPHER_CTX *cipher, uint8_t tag[KM_BACKUP_GCM_T
 
 /* Where km_backup_write puts the file, and where it gets the snapshot. */
 struct km_backup_output {
-    int fd;
+    int fd;           /* of an empty file, open for reading too */
     const char *path; /* for messages */
 
     /* Replaces `piece` with the snapshot's next piece, or an empty one at the end. Logs errors. */
@@ -65,6 +69,7 @@ enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__Ba
 
 /* Opens a file and checks its signature against the embedded certificate. That does not
  * authenticate the signer; see km_backup_check_signer. The header's strings are safe to print.
+ * Damage that the parity corrects gives only a warning; the file is not changed.
  * Free with km_backup_fini. Errors: KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_VERSION. */
 enum km_err km_backup_read(const char *path, struct km_backup *ret) KM_CHECKED;
 

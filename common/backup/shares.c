@@ -14,13 +14,16 @@
 
 #include <libgfshare.h>
 #include <openssl/cms.h>
+#include <openssl/ec.h>
 #include <openssl/rand.h>
+#include <openssl/rsa.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <termios.h>
 #include <unistd.h>
 
+#define PREFIX "km1-"
 #define CHECKSUM_LEN 4
 
 /* libgfshare has no way to report a failure here. */
@@ -80,61 +83,79 @@ static enum km_err combine(uint8_t *numbers, uint8_t *shares, unsigned n, unsign
     return KM_OK;
 }
 
-void km_share_format(unsigned number, const uint8_t *share, unsigned len,
-                     char ret[KM_SHARE_TEXT_SIZE])
+void km_share_format(const uint8_t backup_id[KM_BACKUP_ID_LEN], unsigned number,
+                     const uint8_t *share, unsigned len, char ret[KM_SHARE_TEXT_SIZE])
 {
-    uint8_t input[1 + KM_SHARE_LEN_MAX] = {(uint8_t)number};
     uint8_t digest[KM_SHA256_LEN];
+    char id[KM_HEX_SIZE(KM_BACKUP_ID_LEN)];
     char digits[KM_HEX_SIZE(KM_SHARE_LEN_MAX)];
-    char checksum[KM_HEX_SIZE(CHECKSUM_LEN)];
 
-    memcpy(input + 1, share, len);
-    km_sha256(input, 1 + len, digest);
-
+    km_hex_encode(backup_id, KM_BACKUP_ID_LEN, id, sizeof(id));
     km_hex_encode(share, len, digits, sizeof(digits));
-    km_hex_encode(digest, CHECKSUM_LEN, checksum, sizeof(checksum));
-    snprintf(ret, KM_SHARE_TEXT_SIZE, "km1-%u-%s-%s", number, digits, checksum);
+    int n = snprintf(ret, KM_SHARE_TEXT_SIZE, PREFIX "%s-%u-%s-", id, number, digits);
 
-    km_wipe(input, sizeof(input));
+    km_sha256(ret, (size_t)n, digest);
+    km_hex_encode(digest, CHECKSUM_LEN, ret + n, KM_HEX_SIZE(CHECKSUM_LEN));
     km_wipe(digits, sizeof(digits));
 }
 
-bool km_share_parse(const char *text, unsigned len, unsigned *ret_number, uint8_t *ret_share)
+enum km_err km_share_parse(const char *text, const uint8_t backup_id[KM_BACKUP_ID_LEN],
+                           unsigned len, unsigned *ret_number, uint8_t *ret_share)
 {
     char expected[KM_SHARE_TEXT_SIZE];
+    char digits[KM_HEX_SIZE(KM_BACKUP_ID_LEN)] = "";
+    uint8_t id[KM_BACKUP_ID_LEN];
     int offset = 0;
 
-    if (sscanf(text, "km1-%2u-%n", ret_number, &offset) != 1 || offset == 0)
-        return false;
+    if (sscanf(text, PREFIX "%16s-%2u-%n", digits, ret_number, &offset) != 2 || offset == 0 ||
+        !km_hex_decode(digits, id, sizeof(id)))
+        return KM_ERR_CORRUPT;
+    if (memcmp(id, backup_id, sizeof(id)) != 0)
+        return KM_ERR_IDENTITY;
     if (*ret_number == 0 || *ret_number > KM_SHARES_MAX ||
         !km_hex_decode(text + offset, ret_share, len))
-        return false;
+        return KM_ERR_CORRUPT;
 
-    km_share_format(*ret_number, ret_share, len, expected);
+    km_share_format(id, *ret_number, ret_share, len, expected);
     bool is_valid = strcasecmp(text, expected) == 0;
     km_wipe(expected, sizeof(expected));
-    return is_valid;
+    return is_valid ? KM_OK : KM_ERR_CORRUPT;
 }
 
-enum km_err km_share_seal(X509 *certificate, unsigned number, const uint8_t share[KM_SHARE_LEN],
+/* OpenSSL's defaults are PKCS#1 v1.5 for RSA, and SHA-1 for the key derivation of ECDH. */
+static bool add_recipient(CMS_ContentInfo *cms, X509 *certificate)
+{
+    CMS_RecipientInfo *recipient = CMS_add1_recipient_cert(cms, certificate, CMS_KEY_PARAM);
+    EVP_PKEY_CTX *ctx = recipient ? CMS_RecipientInfo_get0_pkey_ctx(recipient) : NULL;
+
+    if (!ctx)
+        return false;
+    if (CMS_RecipientInfo_type(recipient) == CMS_RECIPINFO_AGREE)
+        return EVP_PKEY_CTX_set_ecdh_kdf_md(ctx, EVP_sha256()) > 0;
+
+    return EVP_PKEY_CTX_set_rsa_padding(ctx, RSA_PKCS1_OAEP_PADDING) > 0 &&
+           EVP_PKEY_CTX_set_rsa_oaep_md(ctx, EVP_sha256()) > 0 &&
+           EVP_PKEY_CTX_set_rsa_mgf1_md(ctx, EVP_sha256()) > 0;
+}
+
+enum km_err km_share_seal(X509 *certificate, const uint8_t backup_id[KM_BACKUP_ID_LEN],
+                          unsigned number, const uint8_t share[KM_SHARE_LEN],
                           ProtobufCBinaryData *ret)
 {
-    STACK_OF(X509) *recipients = sk_X509_new_null();
-    CMS_ContentInfo *cms = NULL;
+    CMS_ContentInfo *cms = CMS_encrypt(NULL, NULL, EVP_aes_256_gcm(), CMS_BINARY | CMS_PARTIAL);
     char text[KM_SHARE_TEXT_SIZE];
 
-    km_share_format(number, share, KM_SHARE_LEN, text);
+    km_share_format(backup_id, number, share, KM_SHARE_LEN, text);
     BIO *in = BIO_new_mem_buf(text, -1);
-    if (recipients && in && sk_X509_push(recipients, certificate) > 0)
-        cms = CMS_encrypt(recipients, in, EVP_aes_256_cbc(), CMS_BINARY);
+    bool is_encrypted =
+        cms && in && add_recipient(cms, certificate) && CMS_final(cms, in, NULL, CMS_BINARY) == 1;
 
-    int len = cms ? i2d_CMS_ContentInfo(cms, NULL) : 0;
+    int len = is_encrypted ? i2d_CMS_ContentInfo(cms, NULL) : 0;
     uint8_t *der = len > 0 ? malloc((size_t)len) : NULL;
     bool is_sealed = der && i2d_CMS_ContentInfo(cms, &(uint8_t *){der}) == len;
 
     CMS_ContentInfo_free(cms);
     BIO_free(in);
-    sk_X509_free(recipients);
     km_wipe(text, sizeof(text));
     if (!is_sealed) {
         free(der);
@@ -170,7 +191,7 @@ static bool read_hidden_line(char *ret, int size)
 /* Cuts off the text around a share, such as the "share 1: " that `keymoot backup create` prints. */
 static const char *trim_share(char *line)
 {
-    char *share = strstr(line, "km1-");
+    char *share = strstr(line, PREFIX);
     if (!share)
         return line;
 
@@ -178,8 +199,10 @@ static const char *trim_share(char *line)
     return share;
 }
 
-enum km_err km_shares_ask(unsigned quorum, unsigned len, struct km_secret *ret_key)
+enum km_err km_shares_ask(const Kmw__BackupHeader *header, unsigned len, struct km_secret *ret_key)
 {
+    const unsigned quorum = header->quorum;
+    char id[KM_HEX_SIZE(KM_BACKUP_ID_LEN)];
     KM_CLEANUP(km_secret_free) struct km_secret shares = KM_SECRET_EMPTY;
     uint8_t numbers[KM_SHARES_MAX] = {0};
     char line[2 * KM_SHARE_TEXT_SIZE];
@@ -188,6 +211,7 @@ enum km_err km_shares_ask(unsigned quorum, unsigned len, struct km_secret *ret_k
     if (km_secret_new(&shares, quorum * len) != KM_OK)
         return fail_memory();
 
+    km_hex_encode(header->id.data, KM_BACKUP_ID_LEN, id, sizeof(id));
     setvbuf(stdin, NULL, _IONBF, 0); /* a buffer would keep a copy */
     while (n < quorum) {
         unsigned number;
@@ -196,8 +220,13 @@ enum km_err km_shares_ask(unsigned quorum, unsigned len, struct km_secret *ret_k
         if (!read_hidden_line(line, sizeof(line)))
             break;
 
-        if (!km_share_parse(trim_share(line), len, &number, shares.data + n * len))
-            fprintf(stderr, "not a share, or mistyped; expected km1-NUMBER-...\n");
+        enum km_err err =
+            km_share_parse(trim_share(line), header->id.data, len, &number, shares.data + n * len);
+        if (err == KM_ERR_IDENTITY)
+            fprintf(stderr, "a share of another backup, or mistyped; expected " PREFIX "%s-...\n",
+                    id);
+        else if (err)
+            fprintf(stderr, "not a share, or mistyped; expected " PREFIX "%s-...\n", id);
         else if (memchr(numbers, (int)number, n))
             fprintf(stderr, "share %u was given already\n", number);
         else

@@ -263,7 +263,7 @@ static enum km_err open_draft(struct km_file_draft *draft, const char *path, con
     *draft = (struct km_file_draft){.fd = -1, .path = path, .name = name, .policy = policy};
 
     if (access("/proc/self/fd", F_OK) == 0)
-        draft->fd = open_parent(path, O_WRONLY | O_TMPFILE);
+        draft->fd = open_parent(path, O_RDWR | O_TMPFILE);
     if (draft->fd < 0 && name_draft(draft, "XXXXXX"))
         draft->fd = mkostemp(draft->temporary, O_CLOEXEC);
     if (draft->fd >= 0)

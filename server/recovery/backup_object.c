@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Describes and tags the objects of a backup. The server and `keymoot key restore` use the same
- * walk, so a backup needs to store only the tags. Any thread.
+ * Describes and tags the objects of a backup. A tag covers only bytes that the backup stores, so it
+ * stays valid if a later release describes objects in another way. Any thread.
  */
 #include "server/recovery/backup_object.h"
 
+#include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/store/store_series.h"
@@ -30,17 +31,14 @@ enum km_err km_backup_object_tag(const Kml__BackupObject *object,
                                  const uint8_t key[KM_BACKUP_TAG_KEY_LEN],
                                  uint8_t ret[KM_BACKUP_TAG_LEN])
 {
-    Kml__BackupObject covered = *object;
-    Kml__Object record = *object->record;
+    uint8_t hashes[2][KM_SHA256_LEN];
     uint8_t mac[EVP_MAX_MD_SIZE];
 
     /* Leave out the seal, which is bound to the metadata and may be moved to a newer master key. */
-    record.seal = covered.tag = (ProtobufCBinaryData){0};
-    covered.record = &record;
-
-    KM_CLEANUP(km_freep) uint8_t *packed = malloc(kml__backup_object__get_packed_size(&covered));
-    if (!packed || !HMAC(EVP_sha256(), key, KM_BACKUP_TAG_KEY_LEN, packed,
-                         kml__backup_object__pack(&covered, packed), mac, NULL))
+    km_sha256(object->record->metadata.data, object->record->metadata.len, hashes[0]);
+    km_sha256(object->description.data, object->description.len, hashes[1]);
+    if (!HMAC(EVP_sha256(), key, KM_BACKUP_TAG_KEY_LEN, (const uint8_t *)hashes, sizeof(hashes),
+              mac, NULL))
         return KM_ERR_NOMEM;
 
     memcpy(ret, mac, KM_BACKUP_TAG_LEN);
@@ -57,11 +55,21 @@ bool km_backup_object_is_authentic(const Kml__BackupObject *object,
            CRYPTO_memcmp(tag, object->tag.data, sizeof(tag)) == 0;
 }
 
-struct walk {
+/* Activates the versions that have waited for this backup, as the cluster does afterwards. */
+static void record_backup(struct km_store *store)
+{
+    Kml__BackupRecord backup = KML__BACKUP_RECORD__INIT;
+
+    backup.index = km_store_index(store);
+    km_store_set_backup(store, &backup);
+}
+
+/* --- writing --- */
+
+struct writer {
     struct km_store *store;
-    uint8_t *tag; /* of the next object */
-    km_backup_visit_fn *visit;
-    void *arg;
+    const uint8_t *key;
+    ProtobufCBinaryData *snapshot;
     enum km_err err;
 };
 
@@ -102,21 +110,21 @@ static void add_copies(struct km_store *store, const struct km_object *key, stru
     }
 }
 
-static bool describe(void *arg, const struct km_object *stored)
+/* Returns the packed kml.BackupDescription of `stored`. The caller frees `ret->data`. */
+static enum km_err describe(struct km_store *store, const struct km_object *stored,
+                            ProtobufCBinaryData *ret)
 {
-    struct walk *walk = arg;
-    struct km_version version = km_store_version_of(walk->store, stored->id);
+    struct km_version version = km_store_version_of(store, stored->id);
     struct km_token token = {0};
-    Kml__KeyStatus status = km_store_key_state(walk->store, stored).stored;
-    Kml__Object record = km_object_record(stored);
+    Kml__KeyStatus status = km_store_key_state(store, stored).stored;
     Kml__VersionPlace place = KML__VERSION_PLACE__INIT;
-    Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
+    Kml__BackupDescription description = KML__BACKUP_DESCRIPTION__INIT;
     struct key_names names = {0};
 
-    km_store_token(walk->store, stored->token, &token);
+    km_store_token(store, stored->token, &token);
     token.label[km_token_label_len(token.label)] = '\0';
     if (status.state != KML__KEY_STATUS__STATE__ACTIVE)
-        object.status = &status;
+        description.status = &status;
 
     place.series = km_bytes(version.series, KM_ID_LEN);
     place.mode = version.mode;
@@ -127,62 +135,104 @@ static bool describe(void *arg, const struct km_object *stored)
 
     if (version.number > 1 && place.first_name.len > 0)
         add_name(&names, version.first_name);
-    add_copies(walk->store, stored, &names);
+    add_copies(store, stored, &names);
     place.key_names = names.fields;
     place.n_key_names = names.n;
 
-    object.record = &record;
-    object.token = token.label;
-    object.place = &place;
-    object.time_ms = km_store_time_ms(walk->store);
-    object.tag = km_bytes(walk->tag, KM_BACKUP_TAG_LEN);
+    description.token = token.label;
+    description.place = &place;
+    description.time_ms = km_store_time_ms(store);
+    return km_message_pack(&description.base, ret);
+}
 
-    walk->tag += KM_BACKUP_TAG_LEN;
-    walk->err = walk->visit(walk->arg, &object);
-    return !walk->err;
+static enum km_err append(ProtobufCBinaryData *snapshot, Kml__BackupObject *object)
+{
+    Kml__Snapshot field = KML__SNAPSHOT__INIT;
+
+    field.backup_objects = &object;
+    field.n_backup_objects = 1;
+
+    uint8_t *data = realloc(snapshot->data, snapshot->len + kml__snapshot__get_packed_size(&field));
+    if (!data)
+        return KM_ERR_NOMEM;
+
+    snapshot->data = data;
+    snapshot->len += kml__snapshot__pack(&field, data + snapshot->len);
+    return KM_OK;
+}
+
+static bool add_object(void *arg, const struct km_object *stored)
+{
+    struct writer *w = arg;
+    Kml__Object record = km_object_record(stored);
+    Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
+    uint8_t tag[KM_BACKUP_TAG_LEN];
+
+    object.id = km_bytes(stored->id, KM_ID_LEN);
+    object.record = &record;
+    object.tag = km_bytes(tag, sizeof(tag));
+
+    w->err = describe(w->store, stored, &object.description);
+    if (!w->err)
+        w->err = km_backup_object_tag(&object, w->key, tag);
+
+    object.record = NULL; /* the snapshot has it already */
+    if (!w->err)
+        w->err = append(w->snapshot, &object);
+
+    free(object.description.data);
+    return !w->err;
+}
+
+enum km_err km_backup_add_objects(ProtobufCBinaryData *snapshot, struct km_store *store,
+                                  const uint8_t key[KM_BACKUP_TAG_KEY_LEN])
+{
+    struct writer w = {.store = store, .key = key, .snapshot = snapshot};
+
+    record_backup(store);
+    KM_TRY(km_store_walk(store, add_object, &w));
+    return w.err;
+}
+
+/* --- reading --- */
+
+static enum km_err visit_object(ProtobufCBinaryData packed, struct km_store *store,
+                                km_backup_visit_fn *visit, void *arg)
+{
+    KM_CLEANUP(km_message_freep)
+    Kml__BackupObject *found = kml__backup_object__unpack(NULL, packed.len, packed.data);
+    if (!found || found->id.len != KM_ID_LEN)
+        return KM_ERR_CORRUPT;
+
+    KM_CLEANUP(km_message_freep)
+    Kml__BackupDescription *description =
+        kml__backup_description__unpack(NULL, found->description.len, found->description.data);
+    if (!description || !description->place)
+        return KM_ERR_CORRUPT;
+
+    const struct km_object *stored = km_store_object(store, found->id.data);
+    if (!stored)
+        return KM_ERR_CORRUPT;
+
+    Kml__Object record = km_object_record(stored);
+    Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
+
+    object.record = &record;
+    object.description = found->description;
+    object.tag = found->tag;
+
+    enum km_err err = visit(arg, &object, description);
+    km_object_unref(stored);
+    return err;
 }
 
 enum km_err km_backup_each_object(ProtobufCBinaryData snapshot, struct km_store *store,
                                   km_backup_visit_fn *visit, void *arg)
 {
-    size_t tags_len = km_store_object_count(store) * KM_BACKUP_TAG_LEN;
-    struct walk walk = {.store = store, .visit = visit, .arg = arg};
-    Kml__BackupRecord backup = KML__BACKUP_RECORD__INIT;
+    ProtobufCBinaryData packed = {0};
 
-    /* Activate the versions that have waited for this backup, as the cluster then did. */
-    backup.index = km_store_index(store);
-    km_store_set_backup(store, &backup);
-
-    assert(tags_len <= snapshot.len); /* each object takes more room than its tag */
-    walk.tag = snapshot.data + snapshot.len - tags_len;
-
-    KM_TRY(km_store_walk(store, describe, &walk));
-    return walk.err;
-}
-
-static enum km_err fill_tag(void *key, const Kml__BackupObject *object)
-{
-    return km_backup_object_tag(object, key, object->tag.data);
-}
-
-enum km_err km_backup_add_tags(ProtobufCBinaryData *snapshot, struct km_store *store,
-                               const uint8_t key[KM_BACKUP_TAG_KEY_LEN])
-{
-    Kml__Snapshot tail = KML__SNAPSHOT__INIT;
-    uint8_t *data = NULL;
-
-    /* Append the field with zeros, and then fill it in place. */
-    tail.backup_tags.len = km_store_object_count(store) * KM_BACKUP_TAG_LEN;
-    tail.backup_tags.data = calloc(tail.backup_tags.len + 1, 1);
-    if (tail.backup_tags.data)
-        data = realloc(snapshot->data, snapshot->len + kml__snapshot__get_packed_size(&tail));
-    if (data) {
-        snapshot->data = data;
-        snapshot->len += kml__snapshot__pack(&tail, data + snapshot->len);
-    }
-
-    free(tail.backup_tags.data);
-    if (!data)
-        return KM_ERR_NOMEM;
-    return km_backup_each_object(*snapshot, store, fill_tag, (void *)key);
+    record_backup(store);
+    while (km_snapshot_next_backup_object(snapshot, &packed))
+        KM_TRY(visit_object(packed, store, visit, arg));
+    return KM_OK;
 }

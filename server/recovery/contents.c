@@ -32,7 +32,7 @@ enum km_err km_contents_load(ProtobufCBinaryData snapshot, struct km_store **ret
         km_store_free(store);
         return KM_LOG_FAILURE(
             err, "cannot load the cluster's state: %s%s", km_err_text(err),
-            err == KM_ERR_VERSION ? "; use the release of the servers that wrote it" : "");
+            err == KM_ERR_VERSION ? "; a newer release wrote it, so use that or a later one" : "");
     }
 
     *ret = store;
@@ -64,7 +64,8 @@ static bool compute_content_id(struct km_store *store, const Kml__ClusterState *
     return EVP_DigestFinal(ctx, ret, NULL);
 }
 
-enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *ret)
+enum km_err km_contents_summarize(struct km_store *store, const uint8_t backup_id[KM_BACKUP_ID_LEN],
+                                  ProtobufCBinaryData *ret)
 {
     KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(store);
     Kmw__BackupHeader header = KMW__BACKUP_HEADER__INIT;
@@ -78,6 +79,7 @@ enum km_err km_contents_summarize(struct km_store *store, ProtobufCBinaryData *r
 
     km_store_count_keysets(store, &key_sets);
     header.key_sets = km_keyset_list_encode(&key_sets, &key_sets_message);
+    header.id = km_bytes(backup_id, KM_BACKUP_ID_LEN);
     header.history = cluster->history;
     header.index = km_store_index(store);
     header.objects = km_store_object_count(store);
@@ -126,6 +128,8 @@ void km_contents_print_header(const struct km_backup *backup)
     char hex[KM_HEX_SIZE(32)];
     struct km_keyset_list list;
 
+    printf("backup id:   %s\n", km_hex_encode(header->id.data, header->id.len, hex, sizeof(hex)));
+    km_result_set("backup_id=%s", hex);
     printf("cluster:     %s\n", header->cluster);
     printf("history:     %s\n",
            km_hex_encode(header->history.data, header->history.len, hex, sizeof(hex)));

@@ -416,8 +416,7 @@ static enum km_err decrypt(struct job *job)
     struct km_secret key = KM_SECRET_EMPTY;
     const int64_t start_ms = km_now_ms();
 
-    enum km_err err =
-        km_shares_ask(job->backup.header->quorum, km_backup_key_len(&job->backup), &key);
+    enum km_err err = km_shares_ask(job->backup.header, km_backup_key_len(&job->backup), &key);
     job->shares_ms = km_now_ms() - start_ms;
 
     if (!err)
@@ -564,6 +563,11 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
         return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
             "some HSM keys were not checked; give a server.conf whose [hsm] has them");
+    if (job.backup.is_damaged)
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "%s is still usable, but may not survive more damage; keep it until "
+                              "you have replaced it",
+                              options->from);
 
     if (options->header_only)
         km_print(stdout, "%s is authentic and intact. Its shares and keys were NOT checked.\n",

@@ -209,6 +209,10 @@ void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n);
  * KM_ERR_CORRUPT (including a digest mismatch), KM_ERR_VERSION, KM_ERR_NOMEM. */
 enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len) KM_CHECKED;
 
+/* Advances `object`, which is zeroed at first, to the next packed kml.BackupObject in a `snapshot`
+ * that km_store_restore has accepted. Returns false if there is none. */
+bool km_snapshot_next_backup_object(ProtobufCBinaryData snapshot, ProtobufCBinaryData *object);
+
 /* Returns the number of objects in all tokens. Event loop thread. */
 size_t km_store_object_count(const struct km_store *store);
 

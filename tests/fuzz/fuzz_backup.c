@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Fuzzes the input of `keymoot restore`. Each input is tried as a backup file and as the text of
- * a share. Only the genuine file may decrypt. The snapshot inside a backup is covered by
- * fuzz_store.
+ * a share. Only the genuine file, or a repaired one, may decrypt. The snapshot inside a backup is
+ * covered by fuzz_store.
  */
 #define _GNU_SOURCE /* memfd_create */
 #include "tests/fuzz/fuzz.h"
@@ -17,6 +17,8 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+static const uint8_t backup_id[KM_BACKUP_ID_LEN] = "backup!";
+static uint8_t snapshot[] = "snapshot";
 static struct km_secret key;
 static ProtobufCBinaryData genuine;
 
@@ -44,7 +46,6 @@ static enum km_err end_snapshot(void *arg, ProtobufCBinaryData *piece)
 
 void fuzz_seeds(void (*add)(const void *data, size_t len))
 {
-    uint8_t snapshot[] = "snapshot";
     const struct km_backup_payload payload = {.snapshot = {sizeof(snapshot), snapshot}};
     ProtobufCBinaryData certificate = {0};
     Kmw__BackupShare share = KMW__BACKUP_SHARE__INIT;
@@ -59,6 +60,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     share.number = 1;
     share.custodian = "custodian.crt";
     header.version = KM_BACKUP_VERSION;
+    header.id = (ProtobufCBinaryData){sizeof(backup_id), (uint8_t *)backup_id};
     header.cluster = "fuzz";
     header.quorum = 2;
     header.shares = shares;
@@ -80,7 +82,7 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
     OPENSSL_free(certificate.data);
     add(genuine.data, genuine.len);
 
-    km_share_format(1, key.data, KM_SHARE_LEN, text);
+    km_share_format(backup_id, 1, key.data, KM_SHARE_LEN, text);
     add(text, strlen(text));
 
     fuzz_limit_time(1000 /* ms */);
@@ -99,7 +101,10 @@ static void read_as_file(const uint8_t *data, size_t len)
 
     bool is_accepted = km_backup_read(path, &backup) == KM_OK &&
                        km_backup_decrypt(&backup, &key, &payload) == KM_OK;
-    assert(is_accepted == is_genuine);
+    assert((is_accepted && !backup.is_damaged) == is_genuine);
+    if (is_accepted)
+        assert(payload.snapshot.len == sizeof(snapshot) &&
+               !memcmp(payload.snapshot.data, snapshot, sizeof(snapshot)));
 
     km_backup_fini(&backup);
     close(fd);
@@ -111,7 +116,7 @@ static void read_as_share(const uint8_t *data, size_t len)
     uint8_t share[KM_SHARE_LEN];
     unsigned number;
 
-    if (km_share_parse(text, KM_SHARE_LEN, &number, share))
+    if (km_share_parse(text, backup_id, KM_SHARE_LEN, &number, share) == KM_OK)
         assert(number >= 1 && number <= KM_SHARES_MAX);
     free(text);
 }

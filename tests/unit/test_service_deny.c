@@ -56,6 +56,7 @@ static ProtobufCBinaryData *key_from_backup(void)
         km_store_object(fixture_store, created->objects->objects[0]->id.data);
     Kml__Object record = km_object_record(stored);
     Kml__VersionPlace place = KML__VERSION_PLACE__INIT;
+    Kml__BackupDescription description = KML__BACKUP_DESCRIPTION__INIT;
     Kml__BackupObject object = KML__BACKUP_OBJECT__INIT;
     struct km_token token;
     uint8_t key[KM_BACKUP_TAG_KEY_LEN];
@@ -64,14 +65,16 @@ static ProtobufCBinaryData *key_from_backup(void)
     assert_true(km_store_token(fixture_store, app.token, &token));
     place.series = created->objects->objects[0]->id;
     object.record = &record;
-    object.token = token.label;
-    object.place = &place;
+    description.token = token.label;
+    description.place = &place;
+    assert_int_equal(km_message_pack(&description.base, &object.description), KM_OK);
     object.tag = (ProtobufCBinaryData){sizeof(tag), tag};
 
     assert_int_equal(km_backup_tag_key(fixture_service->backend, KM_MAC_CURRENT, key), KM_BE_OK);
     assert_int_equal(km_backup_object_tag(&object, key, tag), KM_OK);
     assert_true(kml__backup_object__get_packed_size(&object) <= sizeof(data));
     packed.len = kml__backup_object__pack(&object, data);
+    free(object.description.data);
     km_object_unref(stored);
     return &packed;
 }

@@ -13,12 +13,14 @@
 #include "server/store/state/client.h"
 #include "server/util/thread.h"
 
+#include <assert.h>
 #include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define PARSING_THREADS 4
-#define MANY_OBJECTS 4096 /* a smaller snapshot needs no further thread */
+#define FIRST_RELEASED_VERSION 3 /* never raise it: backups contain snapshots */
+#define MANY_OBJECTS 4096        /* a smaller snapshot needs no further thread */
 
 struct reader {
     struct km_state *state;
@@ -219,7 +221,8 @@ static enum km_err restore_scalar(struct reader *r, uint64_t field, uint64_t val
 {
     switch ((enum km_snapshot_field)field) {
     case KM_SNAPSHOT_VERSION_FIELD:
-        return value == KM_SNAPSHOT_VERSION ? KM_OK : KM_ERR_VERSION;
+        return value >= FIRST_RELEASED_VERSION && value <= KM_SNAPSHOT_VERSION ? KM_OK
+                                                                               : KM_ERR_VERSION;
     case KM_SNAPSHOT_INDEX:
         r->state->index = value;
         return KM_OK;
@@ -257,7 +260,7 @@ static enum km_err restore_record(struct reader *r, uint64_t field, const uint8_
     case KM_SNAPSHOT_ENTRIES:
         KM_TRY(unpack(&kml__table_entry__descriptor, data, len, &message));
         return restore_table_entry(r, message);
-    case KM_SNAPSHOT_BACKUP_TAGS: /* they are no part of the state */
+    case KM_SNAPSHOT_BACKUP_OBJECTS: /* they are no part of the state */
         return KM_OK;
     default:
         return KM_ERR_CORRUPT;
@@ -276,10 +279,11 @@ static enum km_err read_fields(struct reader *r, const uint8_t *at, const uint8_
             return KM_ERR_CORRUPT;
 
         uint64_t field = KM_WIRE_FIELD_OF(tag);
-        if (field > KM_SNAPSHOT_BACKUP_TAGS)
+        if (field > KM_SNAPSHOT_BACKUP_OBJECTS)
             return KM_ERR_VERSION;
 
-        bool is_list = field >= KM_SNAPSHOT_ENTRIES && field <= KM_SNAPSHOT_CLIENTS;
+        bool is_list = (field >= KM_SNAPSHOT_ENTRIES && field <= KM_SNAPSHOT_CLIENTS) ||
+                       field == KM_SNAPSHOT_BACKUP_OBJECTS;
         bool is_in_order = field > r->last_field || (field == r->last_field && is_list);
         if (!is_in_order || (r->last_field == 0 && field != KM_SNAPSHOT_VERSION_FIELD))
             return KM_ERR_CORRUPT;
@@ -363,4 +367,29 @@ enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
     else
         *ret = r.state;
     return err;
+}
+
+bool km_snapshot_next_backup_object(ProtobufCBinaryData snapshot, ProtobufCBinaryData *object)
+{
+    const uint8_t *at = snapshot.data + sizeof(km_snapshot_magic);
+    const uint8_t *end = snapshot.data + snapshot.len;
+    uint64_t tag;
+    uint64_t value;
+
+    if (object->data)
+        at = object->data + object->len;
+
+    while (km_varint_read(&at, end, &tag) && km_varint_read(&at, end, &value)) {
+        if (KM_WIRE_TYPE_OF(tag) == KM_WIRE_VARINT)
+            continue;
+
+        assert(value <= (uint64_t)(end - at));
+        if (KM_WIRE_FIELD_OF(tag) == KM_SNAPSHOT_BACKUP_OBJECTS) {
+            *object = (ProtobufCBinaryData){value, (uint8_t *)at};
+            return true;
+        }
+        at += value;
+    }
+
+    return false;
 }

@@ -31,7 +31,7 @@ enum km_snapshot_field {
     KM_SNAPSHOT_CLIENTS,
     KM_SNAPSHOT_DIGEST,
     KM_SNAPSHOT_CLUSTER,
-    KM_SNAPSHOT_BACKUP_TAGS,
+    KM_SNAPSHOT_BACKUP_OBJECTS,
 };
 
 /* Reads a varint at `*at` and advances `*at`. Returns false if it extends past `end` or is

@@ -8,9 +8,9 @@ import struct
 import subprocess
 
 from .backup_case import KEYMOOT, BackupCase, execute
-from fixture import keyset, master_key, wait_until, wire
+from fixture import ck, keyset, master_key, wait_until, wire
 from fixture.backup import Backup, printed_shares, recover, restore, take_backup, try_restore
-from fixture.backup import verify
+from fixture.backup import STRIPES, issue_rsa_custodian, verify, with_parity, without_parity
 from fixture.hsm_objects import Hsm, adopt
 
 CA_CONFIG = """
@@ -50,14 +50,23 @@ def issue_expired_operator(pki):
     return pki / "expired.crt"
 
 
+def flipped(data, *offsets):
+    changed = bytearray(data)
+    for offset in offsets:
+        changed[offset] ^= 1
+    return bytes(changed)
+
+
 def sign_again(backup, certificate, key, **fields):
     """Returns a copy of the backup with another signer and header (docs/formats/backup.md)."""
-    data = backup.path.read_bytes()
+    data = without_parity(backup.path.read_bytes())
     (header_len,) = struct.unpack_from("<I", data, 8)
     (signature_len,) = struct.unpack("<I", data[-4:])
     ciphertext = data[12 + header_len : -4 - signature_len]
 
     header = wire.BackupHeader.FromString(data[12 : 12 + header_len])
+    for name in fields:
+        header.ClearField(name)
     header.MergeFrom(wire.BackupHeader(**fields))
     header.certificates[:] = [ssl.PEM_cert_to_DER_cert(certificate.read_text())]
     body = data[:8] + struct.pack("<I", header.ByteSize()) + header.SerializeToString() + ciphertext
@@ -65,7 +74,7 @@ def sign_again(backup, certificate, key, **fields):
     text = "keymoot backup " + hashlib.sha256(body).hexdigest()
     signature = openssl("dgst", "-sha256", "-sign", key, stdin=text.encode())
     path = backup.path.with_suffix(".forged")
-    path.write_bytes(body + signature + struct.pack("<I", len(signature)))
+    path.write_bytes(with_parity(body + signature + struct.pack("<I", len(signature))))
     return Backup(path, backup.shares)
 
 
@@ -194,7 +203,7 @@ class BuiltinKeys(RefusalCase):
         self.assert_succeeds(execute(command, backup.shares), "3 working, 0 unusable")
         self.assert_succeeds(execute([*command, "--header-only"]), "NOT checked")
         self.assert_fails(execute(command), "too few shares")
-        self.assert_fails(execute(command, other.shares), "do not open")
+        self.assert_fails(execute(command, other.shares), "a share of another backup")
 
     def test_only_an_operator_of_the_cluster_can_sign(self):
         backup = take_backup(self.cluster)
@@ -215,11 +224,77 @@ class BuiltinKeys(RefusalCase):
 
     def test_a_damaged_file_is_refused(self):
         backup = take_backup(self.cluster)
-        data = backup.path.read_bytes()
+        data = without_parity(backup.path.read_bytes())
 
         for offset in (20, len(data) - 200, len(data) - 10, len(data) - 1):
-            backup.path.write_bytes(data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :])
+            backup.path.write_bytes(with_parity(flipped(data, offset)))
             self.assert_refused_early(backup, "changed after it was signed")
+
+        backup.path.write_bytes(flipped(with_parity(data), 20, len(data) - 200))
+        self.assert_refused_early(backup, "changed after it was signed")
+
+    def test_damage_within_one_stripe_is_corrected_and_reported(self):
+        # With these, a stripe is longer than the blocks in which the file is read.
+        for _ in range(40):
+            self.assert_ok(self.user.create(CLASS=ck.CKO_DATA, TOKEN=True, VALUE=bytes(30000)))
+
+        backup = take_backup(self.cluster)
+        data = backup.path.read_bytes()
+        end = len(without_parity(data))
+        stripe = len(data) - end
+        self.assertEqual(data, with_parity(data[:end]))
+        self.assertGreater(stripe, 65536)
+
+        bits = [[offset] for offset in (0, 11, 13, (STRIPES - 1) * stripe, end - 1, end)]
+        for offsets in *bits, range(stripe, 2 * stripe):
+            backup.path.write_bytes(flipped(data, *offsets))
+            process = verify(self.cluster, backup)
+            self.assert_fails(process, "is still usable")
+            self.assertIn(backup.fingerprint, process.stdout)
+
+        process = try_restore(self.cluster, backup)
+        self.assert_succeeds(process)
+        self.assertIn("is damaged", process.stderr)
+        self.cluster.start()
+        self.assert_keys_work()
+
+    def test_a_newer_format_is_refused_by_name(self):
+        backup = take_backup(self.cluster)
+        newer = sign_again(backup, self.pki / "ops.crt", self.pki / "ops.key", version=1000)
+        self.assert_refused_early(newer, "has backup format 1000")
+
+    def test_a_custodian_opens_only_sound_shares_of_this_backup(self):
+        rsa = self.pki / "bob.key"
+        custodians = [self.issue("custodian", "alice"), issue_rsa_custodian(self.pki, "bob")]
+        self.assert_succeeds(self.try_backup("--custodians", ",".join(map(str, custodians))))
+
+        data = self.out.read_bytes()
+        header = wire.BackupHeader.FromString(data[12:][: struct.unpack_from("<I", data, 8)[0]])
+        names = "dhSinglePass-stdDH-sha256kdf", "rsaesOaep"
+        for share, name in zip(header.shares, names):
+            shown = openssl("asn1parse", "-inform", "DER", stdin=share.sealed).decode()
+            self.assertRegex(shown, f"(?s)authEnvelopedData.*{name}.*aes-256-gcm")
+            self.assertNotIn("sha1", shown)
+
+        text = self.open_share(self.out, "bob").strip()
+        self.assertIn(f"km1-{header.id.hex()}-2-", text)
+        shares = self.open_share(self.out, "alice") + text
+        self.assert_succeeds(verify(self.cluster, Backup(self.out, shares)))
+
+        def try_share(key, **fields):
+            signer = self.pki / "ops.crt", self.pki / "ops.key"
+            forged = sign_again(Backup(self.out, ""), *signer, quorum=1, **fields)
+            return execute([KEYMOOT, "backup", "share", forged.path, "--key-file", key])
+
+        def sealed(*options):
+            command = ["cms", "-encrypt", "-binary", "-outform", "DER", "-recip", custodians[1]]
+            return [{"sealed": openssl(*command, *options, stdin=text.encode())}]
+
+        oaep = "-keyopt", "rsa_padding_mode:oaep"
+        self.assert_fails(try_share(rsa, id=bytes(8)), "has no share")
+        self.assert_succeeds(try_share(rsa, shares=sealed("-aes-256-gcm", *oaep)))
+        self.assert_fails(try_share(rsa, shares=sealed("-aes-256-cbc", *oaep)), "has no share")
+        self.assert_fails(try_share(rsa, shares=sealed("-aes-256-gcm")), "has no share")
 
     def test_a_backup_outlives_its_signers_certificate_and_the_authority(self):
         backup = take_backup(self.cluster)

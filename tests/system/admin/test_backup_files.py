@@ -12,7 +12,7 @@ from pathlib import Path
 
 from .backup_case import BackupCase
 from fixture import wait_until
-from fixture.backup import run_timer, take_backup, try_restore, verify
+from fixture.backup import run_timer, take_backup, try_restore, verify, with_parity, without_parity
 from .test_backup import sign_again
 
 EVP_CTRL_AEAD_GET_TAG = 0x10
@@ -38,14 +38,14 @@ def aes_gcm(key, associated, data):
 
 def replace_in_payload(backup, old, new):
     """Changes a backup with a single share, which is its key. The signature becomes invalid."""
-    key = bytes.fromhex(backup.shares.split("-")[2])
-    data = backup.path.read_bytes()
+    key = bytes.fromhex(backup.shares.split("-")[3])
+    data = without_parity(backup.path.read_bytes())
     start = 12 + struct.unpack_from("<I", data, 8)[0]
     end = len(data) - 4 - struct.unpack("<I", data[-4:])[0]
 
     payload, _ = aes_gcm(key, b"", data[start : end - TAG_LEN])
     ciphertext, tag = aes_gcm(key, data[:start], payload.replace(old, new))
-    backup.path.write_bytes(data[:start] + ciphertext + tag + data[end:])
+    backup.path.write_bytes(with_parity(data[:start] + ciphertext + tag + data[end:]))
 
 
 class MasterKeyFile(BackupCase):

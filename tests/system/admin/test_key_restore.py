@@ -8,7 +8,7 @@ from unittest import mock
 
 from fixture import BUILD, SO_PIN, USER_PIN, attribute, ck, is_ok, keyset, made, master_key
 from fixture.approval import ApprovalTest, entry, id_in
-from fixture.backup import backup_object, restore, take_backup
+from fixture.backup import backup_object, redescribed, restore, take_backup
 from fixture.cluster import Cluster
 from fixture.enrollment import succeeded
 from fixture.interrupt import interruptions
@@ -614,8 +614,8 @@ class HostileOfficer(Steps, ApprovalTest):
 
         for reply in (
             send(public, record={"metadata": public.record.metadata.replace(b"www", b"xxx")}),
-            send(private, place={"number": 2}),
-            send(private, other, token="other"),
+            send(private, description=redescribed(private, place={"number": 2})),
+            send(private, other, description=redescribed(private, token="other")),
         ):
             self.assert_refused(reply, "ARGUMENTS_BAD", "altered")
 

@@ -58,7 +58,7 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
     grep -q 'too few' "$scratch/output"
     if {
         share alice
-        share alice | sed 's/km1-1-\(..\)/km1-1-00/'
+        share alice | sed 's/-1-../-1-00/'
         share alice
     } | restore a 2>"$scratch/output"; then fail "one share was enough, given twice"; fi
     [ ! -e "$c/a/data" ] && [ ! -e "$c/pki/master.key" ]

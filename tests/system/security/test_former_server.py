@@ -2,6 +2,7 @@
 """What a server that left before a master key rotation can do with later data. Each attack also
 runs with the current key, where it must succeed."""
 
+import hashlib
 import hmac
 import os
 import re
@@ -131,11 +132,10 @@ def metadata_mutations(metadata):
 
 
 def retagged(saved, first, key):
-    forged = log.BackupObject(token=saved.token, place=saved.place, time_ms=1)
-    forged.record.metadata = saved.record.metadata
+    forged = log.BackupObject(record=saved.record, description=backup.redescribed(saved, time_ms=1))
+    covered = (hashlib.sha256(x).digest() for x in (saved.record.metadata, forged.description))
     tag_key = mac(first, b"backup", b"") + mac(key, b"backup", b"")
-    forged.tag = hmac.digest(tag_key, forged.SerializeToString(), "sha256")[:16]
-    forged.record.seal = saved.record.seal
+    forged.tag = hmac.digest(tag_key, b"".join(covered), "sha256")[:16]
     return forged
 
 

@@ -116,8 +116,8 @@ static enum km_flow refuse_revoked_custodians(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
-static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_secret *shares,
-                              ProtobufCBinaryData *ret)
+static enum km_err seal_share(struct km_call *call, const uint8_t *backup_id, unsigned i,
+                              const struct km_secret *shares, ProtobufCBinaryData *ret)
 {
     struct km_identity identity;
     KM_CLEANUP(km_x509_freep) X509 *certificate = decode_custodian(call->in->backup, i, &identity);
@@ -125,12 +125,13 @@ static enum km_err seal_share(struct km_call *call, unsigned i, const struct km_
     if (!certificate)
         return KM_ERR_NOMEM;
 
-    KM_TRY(km_share_seal(certificate, i + 1, shares->data + i * KM_SHARE_LEN, ret));
+    KM_TRY(km_share_seal(certificate, backup_id, i + 1, shares->data + i * KM_SHARE_LEN, ret));
     return km_call_own(call, ret->data, ret->len) ? KM_OK : KM_ERR_NOMEM;
 }
 
 /* Returns a cipher with a new key, and puts that key's shares into `out`. */
-static enum km_err new_cipher(struct km_call *call, Kmw__BackupReply *out, EVP_CIPHER_CTX **ret)
+static enum km_err new_cipher(struct km_call *call, const uint8_t *backup_id, Kmw__BackupReply *out,
+                              EVP_CIPHER_CTX **ret)
 {
     unsigned n = (unsigned)call->in->backup->n_custodians;
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
@@ -143,7 +144,7 @@ static enum km_err new_cipher(struct km_call *call, Kmw__BackupReply *out, EVP_C
 
     KM_TRY(km_shares_generate(n, call->in->backup->quorum, &key, &shares));
     for (unsigned i = 0; i < n; i++)
-        KM_TRY(seal_share(call, i, &shares, &out->inner_shares[i]));
+        KM_TRY(seal_share(call, backup_id, i, &shares, &out->inner_shares[i]));
 
     *ret = km_backup_cipher_new(key.data, true /* encrypts */);
     return *ret ? KM_OK : KM_ERR_CRYPTO;
@@ -156,6 +157,7 @@ static struct copy {
     char identity[KM_IDENTITY_MAX];
     int64_t used_ms; /* 0: free */
     uint64_t index;
+    uint8_t backup_id[KM_BACKUP_ID_LEN];
     struct km_snapshot_part *parts;
     size_t n_parts;
     size_t len;             /* of all parts */
@@ -214,13 +216,13 @@ static enum km_err take_snapshot(struct km_call *call, const uint8_t key[KM_BACK
     if (call->sync.mac_generation != km_store_mac_generation(call->service->store))
         return KM_ERR_CLOSED;
 
-    KM_TRY(km_contents_summarize(view, ret_summary));
+    KM_TRY(km_contents_summarize(view, copy->backup_id, ret_summary));
     if (!km_call_own(call, ret_summary->data, ret_summary->len))
         return KM_ERR_NOMEM;
 
     struct km_snapshot_part *last = &copy->parts[copy->n_parts - 1];
     ProtobufCBinaryData end = {last->len, last->base};
-    enum km_err err = km_backup_add_tags(&end, view, key);
+    enum km_err err = km_backup_add_objects(&end, view, key);
 
     *last = (struct km_snapshot_part){end.data, end.len};
     copy->index = km_store_index(view);
@@ -235,13 +237,14 @@ static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__Back
     uint8_t key[KM_BACKUP_TAG_KEY_LEN];
     enum km_err err = KM_ERR_CLOSED;
 
+    arc4random_buf(copy->backup_id, sizeof(copy->backup_id));
     if (km_backup_tag_key(call->service->backend, call->sync.mac_generation, key) == KM_BE_OK)
         err = take_snapshot(call, key, copy, &out->summary);
     km_wipe(key, sizeof(key));
     malloc_trim(0); /* or this thread's heap would keep the snapshot's working memory */
 
     if (!err && is_encrypted) {
-        err = new_cipher(call, out, &copy->cipher);
+        err = new_cipher(call, copy->backup_id, out, &copy->cipher);
 
         /* Two encrypted copies of one state differ. Name this one at random, so that a client
          * cannot continue with the pieces of another. The summary has the log index. */

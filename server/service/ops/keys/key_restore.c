@@ -29,6 +29,7 @@
 /* call->prepared.extra is an array of these, one for each object of the request. */
 struct item {
     Kml__BackupObject *source;
+    Kml__BackupDescription *description;
     Kml__Metadata *metadata; /* as the object returns */
     struct km_policy_object facts;
     struct km_fingerprint fingerprint;
@@ -117,19 +118,26 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, str
     const char *label = call->resolved.token.label;
     Kml__BackupObject *source = km_message_decode(&kml__backup_object__descriptor,
                                                   &call->arena.allocator, packed.data, packed.len);
+    Kml__BackupDescription *description = NULL;
 
-    if (!source || !source->record || !source->place || source->place->series.len != KM_ID_LEN ||
+    if (source)
+        description =
+            km_message_decode(&kml__backup_description__descriptor, &call->arena.allocator,
+                              source->description.data, source->description.len);
+    if (!description || !source->record || !description->place ||
+        description->place->series.len != KM_ID_LEN ||
         !km_metadata_is_well_formed(source->record->metadata, false /* is_session */))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "an object of the backup was altered; use another backup");
 
     ret->source = source;
+    ret->description = description;
     ret->metadata = km_metadata_unpack(source->record);
     KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
 
     KM_STEP(check_tag(call, ret));
-    if (strlen(source->token) != km_token_label_len(label) ||
-        strncmp(source->token, label, strlen(source->token)) != 0)
+    if (strlen(description->token) != km_token_label_len(label) ||
+        strncmp(description->token, label, strlen(description->token)) != 0)
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "an object returns only to a token with the label that it had");
 
@@ -149,7 +157,7 @@ static enum km_flow find_secret_series(struct km_call *call, struct item *item)
         snprintf(name, sizeof(name), "%.*s", (int)label->len, (const char *)label->data);
 
     KM_STEP(km_named_secret_lookup(call, name, &secret));
-    memcpy(item->source->place->series.data, secret.id, KM_ID_LEN);
+    memcpy(item->description->place->series.data, secret.id, KM_ID_LEN);
     return KM_FLOW_CONTINUE;
 }
 
@@ -175,7 +183,7 @@ static bool is_issuer(const struct item *item)
 static enum km_flow choose_label(struct km_call *call, struct item *item)
 {
     const ProtobufCBinaryData wanted = km_text_bytes(call->in->key_restore->new_label);
-    const uint8_t *id = item->source->place->series.data;
+    const uint8_t *id = item->description->place->series.data;
     struct km_resolved_object relative = {0};
     const Kml__Series *series;
 
@@ -217,8 +225,8 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
 {
     const Kml__Metadata *metadata = item->metadata;
     bool is_same_class = holder->class_ == metadata->class_;
-    bool is_older = holder->created_ms <= item->source->time_ms;
-    bool is_from_same_backup = holder->backup_ms == item->source->time_ms;
+    bool is_older = holder->created_ms <= item->description->time_ms;
+    bool is_from_same_backup = holder->backup_ms == item->description->time_ms;
     bool is_same_key =
         item->fingerprint.len > 0 &&
         memcmp(stored->fingerprint.data, item->fingerprint.data, KM_FINGERPRINT_LEN) == 0;
@@ -321,7 +329,8 @@ static enum km_flow draft(struct km_call *call, struct item *item)
     memcpy(metadata->token.data, call->resolved.token.id, KM_ID_LEN);
     metadata->token_instance = call->resolved.token.instance;
     metadata->is_restored = true;
-    metadata->backup_ms = call->in->key_restore->new_label[0] == '\0' ? item->source->time_ms : 0;
+    metadata->backup_ms =
+        call->in->key_restore->new_label[0] == '\0' ? item->description->time_ms : 0;
 
     /* Session keys that were made from the object ended with it, and must not work again. */
     metadata->revised = ++metadata->version;
@@ -339,12 +348,12 @@ static void join_pair(struct item *public_key, const struct item *private_key)
         public_key->metadata->class_ == CKO_PUBLIC_KEY &&
         private_key->metadata->class_ == CKO_PRIVATE_KEY &&
         !memcmp(public_key->fingerprint.data, private_key->fingerprint.data, KM_FINGERPRINT_LEN);
-    bool was_rotated = public_key->source->place->mode != KML__SERIES__MODE__NONE ||
-                       private_key->source->place->mode != KML__SERIES__MODE__NONE;
+    bool was_rotated = public_key->description->place->mode != KML__SERIES__MODE__NONE ||
+                       private_key->description->place->mode != KML__SERIES__MODE__NONE;
 
     if (public_key->is_missing && is_pair && !was_rotated &&
         km_metadata_same_value(public_key->metadata, private_key->metadata, CKA_LABEL))
-        public_key->source->place->series = private_key->metadata->id;
+        public_key->description->place->series = private_key->metadata->id;
 }
 
 static enum km_flow prepare_restore(struct km_call *call)
@@ -361,7 +370,7 @@ static enum km_flow prepare_restore(struct km_call *call)
         KM_STEP(draft(call, &items[i]));
 
         for (size_t j = 0; j < i; j++) {
-            if (items[j].source->time_ms != items[i].source->time_ms ||
+            if (items[j].description->time_ms != items[i].description->time_ms ||
                 km_bytes_equal(items[j].metadata->id, items[i].metadata->id))
                 return km_call_rv(call, CKR_ARGUMENTS_BAD,
                                   "a request restores distinct objects of one backup");
@@ -378,7 +387,7 @@ static enum km_flow prepare_restore(struct km_call *call)
         }
     }
 
-    km_call_audit_number(call, "backup_time_ms", items[0].source->time_ms);
+    km_call_audit_number(call, "backup_time_ms", items[0].description->time_ms);
     call->prepared.extra = items;
     return KM_FLOW_CONTINUE;
 }
@@ -414,7 +423,7 @@ static bool is_revoked_elsewhere(const struct km_call *call, const struct item *
 /* The store checks the call's own token when it applies the command. */
 static bool is_whole_key_revoked_elsewhere(const struct km_call *call, const struct item *item)
 {
-    const Kml__VersionPlace *place = item->source->place;
+    const Kml__VersionPlace *place = item->description->place;
     const ProtobufCBinaryData *label = km_metadata_value(item->metadata, CKA_LABEL);
 
     for (size_t i = 0; i < place->n_key_names; i++)
@@ -468,8 +477,8 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
 
     kml__restoration__init(restoration);
     restoration->id = metadata->id;
-    restoration->place = item->source->place;
-    restoration->status = item->source->status;
+    restoration->place = item->description->place;
+    restoration->status = item->description->status;
     restoration->is_doubtful = is_whole_key_revoked_elsewhere(call, item);
     restoration->created_ms = metadata->created_ms;
     restoration->creator = metadata->owner;
@@ -558,7 +567,7 @@ static void describe_restore(struct km_subject *subject)
     char text[64];
 
     km_subject_say(subject, "restore objects to token '%s' from the backup of %s",
-                   call->resolved.token.label, km_utc_format(items[0].source->time_ms, date));
+                   call->resolved.token.label, km_utc_format(items[0].description->time_ms, date));
 
     /* Bind the tags instead of the request, whose seals differ in each run with --reseal. */
     subject->request = &no_fields.base;
@@ -572,7 +581,7 @@ static void describe_restore(struct km_subject *subject)
 
         /* Point out an extractable key, because its owner may have restricted it since. */
         bool is_extractable = km_metadata_bool(items[i].metadata, CKA_EXTRACTABLE, false);
-        snprintf(text, sizeof(text), "version %u of %s", items[i].source->place->number,
+        snprintf(text, sizeof(text), "version %u of %s", items[i].description->place->number,
                  is_extractable ? "the extractable " : "");
         km_subject_say_object(subject, text, items[i].metadata, items[i].fingerprint);
         has_new_token |= items[i].is_from_erased_token;
@@ -588,7 +597,7 @@ static void describe_restore(struct km_subject *subject)
 /* Describes the object as the token would list it. A key that exists keeps its current version. */
 static enum km_flow predict(struct km_call *call, const struct item *item, Kmw__KeyInfo **ret)
 {
-    const Kml__VersionPlace *place = item->source->place;
+    const Kml__VersionPlace *place = item->description->place;
     const ProtobufCBinaryData *label = km_metadata_value(item->metadata, CKA_LABEL);
     Kmw__KeyInfo *info = km_call_alloc(call, 1, sizeof(*info));
     const Kml__Series *series;
