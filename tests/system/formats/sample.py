@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The committed sample of each file format, and a server that can open it.
+"""What the writer and the readers of the samples share.
 
-The sample was written on a fixed day in the past, and the programs that read it have their clocks
+Each sample was written on a fixed day in the past, and the programs that read it have their clocks
 set to that day. Its certificates, approvals and waiting periods therefore never end. Its keys and
 PINs protect nothing.
 """
 
 import contextlib
 import datetime
+import hashlib
 import json
 import os
 import re
@@ -19,12 +20,18 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
-from fixture import GCM, USER_PIN, attribute, made, mechanism, outcome
+import grpc
+
+from fixture import GCM, USER_PIN, attribute, keyset, made, mechanism, outcome
+from fixture.agent import Agent
 from fixture.clock import HOUR, Clock
 from fixture.cluster import Cluster
-from fixture.environment import BUILD, TIMEOUT_S
+from fixture.environment import BUILD, SOURCE, TIMEOUT_S
+from fixture.kmip import Gateway
+from fixture.messages import load_messages
+from fixture.ttlv import KmipClient
 
-SAMPLE = Path(__file__).parent / "sample"
+RELEASES = Path(__file__).parent / "releases"
 
 WRITTEN_AT = datetime.datetime(2015, 6, 1, tzinfo=datetime.timezone.utc).timestamp()
 READ_AT = WRITTEN_AT + HOUR / 2  # well before the invitations expire
@@ -35,6 +42,9 @@ PARTS = ("snapshot", "log")
 # More than one chunk of an encrypted file.
 PLAINTEXT = "".join(f"line {number}\n" for number in range(6700))
 CONTEXT = "the sample's context"
+
+SHORT_TEXT = b"32 bytes, like a Kubernetes seed"
+CUSTODIANS = ("alice", "bob")  # with an EC and an RSA key
 
 TOKEN_FIELDS = "slot label serial objects user_pin so_pin instance consistency owner"
 KEY_FIELDS = "token label class algorithm version id state since backend object fingerprint"
@@ -53,6 +63,16 @@ class SampleCluster(Cluster):
         context = super()._tls_context(identity)
         context.verify_flags |= X509_V_FLAG_NO_CHECK_TIME
         return context
+
+    def addCleanup(self, function):
+        """Lets the cluster own agents, as a test would."""
+        self._cleanup.callback(function)
+
+    def placeholders(self):
+        """The values in configuration files that depend on the machine or the run."""
+        (server,) = self.servers
+        library = re.search(r"\S+/libsofthsm2.so", server.config.read_text())[0]
+        return {"@DIR@": str(self.directory), "@HOST@": server.address[0], "@LIBRARY@": library}
 
     def run_as(self, identity, *arguments, **options):
         return self.run(*arguments, config=self.config(identity), **options)
@@ -103,6 +123,49 @@ def install(source, target):
         else:
             (target / path.name).touch(0o600)
             (target / path.name).write_bytes(path.read_bytes())
+
+
+def checksums(directory):
+    """Returns the text of a sample's SHA256SUMS."""
+    paths = sorted(set(filter(Path.is_file, directory.rglob("*"))) - {directory / "SHA256SUMS"})
+    sums = {path: hashlib.sha256(path.read_bytes()).hexdigest() for path in paths}
+    return "".join(f"{sums[path]}  {path.relative_to(directory)}\n" for path in paths)
+
+
+def start_agent(cluster):
+    """Serves the token "apps" with Vault's API, and to Kubernetes."""
+    agent = Agent(cluster, cluster, token="apps")
+    return agent.start(options=["--kms-key", "etcd", "--kms-socket", agent.directory / "socket"])
+
+
+def call_kms(agent, method, **fields):
+    kms = load_messages(SOURCE / "agent/kms/kms.proto")
+    request = getattr(kms, f"{method}Request")(**fields).SerializeToString()
+
+    with grpc.insecure_channel(f"unix:{agent.directory}/socket") as channel:
+        response = channel.unary_unary(f"/v2.KeyManagementService/{method}")(request, TIMEOUT_S)
+    return getattr(kms, f"{method}Response").FromString(response)
+
+
+def start_gateway(cluster):
+    return Gateway(cluster, cluster, token="databases").start()
+
+
+def connect_kmip(gateway, directory):
+    return KmipClient(gateway.address, directory, verify_flags=X509_V_FLAG_NO_CHECK_TIME)
+
+
+def new_hsm(cluster):
+    """Returns an HSM without keys, and its server.conf."""
+    hsm = keyset.make_spare(cluster)
+    hsm.name = "spare"
+    keyset.empty_token(hsm)
+    return hsm
+
+
+def token_directory(server):
+    (path,) = (server.directory / "hsm/tokens").iterdir()
+    return path
 
 
 def keymoot(*arguments):
