@@ -506,6 +506,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/state/fingerprint.c \
 	server/store/state/helpers.c \
 	server/store/state/index.c \
+	server/store/state/level.c \
 	server/store/state/metadata.c \
 	server/store/state/object.h \
 	server/store/state/record.c \

@@ -116,7 +116,7 @@ void policy_warn_of_hidden_token(struct km_client *client, const char *who, cons
         return;
 
     const ProtobufCBinaryData text = reply->policy->text;
-    if (km_policy_parse((const char *)text.data, text.len, &policy, NULL) != KM_OK)
+    if (km_policy_load((const char *)text.data, text.len, &policy, NULL) != KM_OK)
         return;
 
     const struct km_query query = {

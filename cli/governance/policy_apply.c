@@ -42,7 +42,7 @@ static void print_impact(const struct change *change, const struct km_policy *pr
     ProtobufCBinaryData old = change->in_force->text;
     KM_CLEANUP(policy_freep) struct km_policy *in_force = NULL;
 
-    if (policy_parse("the policy in force", old.data, old.len, &in_force) == CLI_OK &&
+    if (policy_load("the policy in force", old, &in_force) == CLI_OK &&
         policy_print_impact(in_force, proposed, change->since_ms) && !change->is_rollback)
         km_print(stderr,
                  "An officer can try the policy without denying anything: `keymoot policy apply "

@@ -45,6 +45,17 @@ enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
     return CLI_CONF;
 }
 
+enum cli_exit policy_load(const char *name, ProtobufCBinaryData text, struct km_policy **ret)
+{
+    struct km_error error = {0};
+
+    if (km_policy_load((const char *)text.data, text.len, ret, &error) == KM_OK)
+        return CLI_OK;
+
+    print_error(&name, error.reason);
+    return CLI_CONF;
+}
+
 enum cli_exit policy_file_load(const char *path, struct km_policy **ret)
 {
     KM_CLEANUP(km_freep) uint8_t *text = NULL;

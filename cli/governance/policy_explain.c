@@ -416,7 +416,7 @@ static enum cli_exit run(const struct arguments *arguments)
         const Kmw__PolicyReply *in_force = policy_fetch(POLICY_IN_FORCE);
 
         snprintf(version, sizeof(version), "version %" PRIu64, in_force->version);
-        KM_TRY(policy_parse(version, in_force->text.data, in_force->text.len, &policy));
+        KM_TRY(policy_load(version, in_force->text, &policy));
         explanation.verdict = fetch_denial(policy, arguments->query.who);
     }
 

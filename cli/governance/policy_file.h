@@ -28,7 +28,11 @@ enum cli_exit policy_file_read(const char *path, uint8_t **ret, size_t *ret_len)
 enum cli_exit policy_parse(const char *name, const uint8_t *text, size_t len,
                            struct km_policy **ret);
 
-/* Reads and parses a policy file, with the results and errors of the two functions above. */
+/* Like policy_parse, for a text that the cluster has stored; see km_policy_load. */
+enum cli_exit policy_load(const char *name, ProtobufCBinaryData text, struct km_policy **ret);
+
+/* Reads and parses a policy file, with the results and errors of policy_file_read and
+ * policy_parse. */
 enum cli_exit policy_file_load(const char *path, struct km_policy **ret);
 
 /* Prints which backups the pinned custodians exempt from approval, if there are any. */

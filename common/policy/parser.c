@@ -23,6 +23,14 @@ struct km_seen_id {
     struct km_seen_id *next;
 };
 
+/* The values of km_read_word that releases after the first have added, such as actions. */
+static const struct later_word {
+    const char *word;
+    uint32_t level;
+} later_words[] = {
+    {0},
+};
+
 /* --- errors and memory --- */
 
 bool km_parser_fail(struct km_parser *parser, const struct km_node *node, const char *format, ...)
@@ -77,6 +85,16 @@ bool km_parser_count_patterns(struct km_parser *parser, const struct km_node *no
     return true;
 }
 
+void km_parser_need_level(struct km_parser *parser, const struct km_node *node, uint32_t level)
+{
+    struct km_policy_private *private = parser->policy->private;
+
+    if (level > private->level) {
+        private->level = level;
+        private->level_position = node->position;
+    }
+}
+
 static void append_word(char list[WORD_LIST_MAX], const char *word)
 {
     size_t len = strlen(list);
@@ -91,9 +109,12 @@ static bool check_key(struct km_parser *parser, const struct km_node *key,
 {
     char keys[WORD_LIST_MAX] = "";
 
-    for (const struct km_field *field = fields; field->key; field++)
-        if (strcmp(field->key, key->text) == 0)
+    for (const struct km_field *field = fields; field->key; field++) {
+        if (strcmp(field->key, key->text) == 0) {
+            km_parser_need_level(parser, key, field->level);
             return true;
+        }
+    }
 
     for (const struct km_field *field = fields; field->key; field++)
         append_word(keys, field->key);
@@ -201,6 +222,10 @@ bool km_read_word(struct km_parser *parser, const struct km_node *node, const ch
 {
     char list[WORD_LIST_MAX] = "";
     char expected[sizeof("one of ") + WORD_LIST_MAX];
+
+    for (const struct later_word *later = later_words; later->word; later++)
+        if (strcmp(node->text, later->word) == 0)
+            km_parser_need_level(parser, node, later->level);
 
     for (unsigned i = 0; words[i]; i++) {
         if (strcmp(node->text, words[i]) == 0) {

@@ -8,6 +8,9 @@
  *   parser_issuers.c    the section `issuers`
  *   parser_tests.c      the section `tests`
  *
+ * Every server must be able to load the stored policy. So a new word, or a value that an earlier
+ * release refuses, needs a feature level; and a new restriction must spare a stored policy.
+ *
  * Every function that returns bool returns false after it has recorded an error in the parser.
  */
 #ifndef KM_COMMON_POLICY_PARSER_H
@@ -31,6 +34,7 @@ struct km_parser {
     size_t n_groups;
     struct km_seen_id *ids;
     size_t n_patterns;
+    bool is_stored; /* the cluster has accepted this text, perhaps under an earlier release */
     enum km_err err;
     struct km_error *error;
 };
@@ -44,6 +48,7 @@ struct km_field {
     km_read_fn *read;
     size_t offset; /* of the result in the mapping's struct */
     bool is_required;
+    uint32_t level; /* the feature level that introduced the key; 0 for the first release */
 
     /* Only for an array, whose entries `read` reads: */
     size_t entry_size;
@@ -51,7 +56,9 @@ struct km_field {
     enum km_node_kind kind;
 };
 
-#define KM_OPTIONAL(name, reader, type, member) {name, reader, .offset = offsetof(type, member)}
+/* Further members, such as `.level = 2`, may follow `member`. */
+#define KM_OPTIONAL(name, reader, type, member, ...) \
+    {name, reader, .offset = offsetof(type, member), __VA_ARGS__}
 #define KM_REQUIRED(name, reader, type, member) \
     {name, reader, offsetof(type, member), .is_required = true}
 
@@ -89,6 +96,9 @@ void *km_parser_alloc(struct km_parser *parser, size_t n, size_t size);
 
 /* Counts `n` more patterns or networks against KM_PATTERNS_MAX. */
 bool km_parser_count_patterns(struct km_parser *parser, const struct km_node *node, size_t n);
+
+/* Records that `node` may be used only from feature level `level` on. */
+void km_parser_need_level(struct km_parser *parser, const struct km_node *node, uint32_t level);
 
 /* Reads a mapping into the struct `ret`, in the order of `fields`. Refuses other keys. */
 bool km_read_fields(struct km_parser *parser, const struct km_node *node,

@@ -120,7 +120,9 @@ static bool read_algorithm(struct km_parser *parser, const struct km_node *node,
 
     if (!km_read_pattern(parser, node, pattern))
         return false;
-    if (!km_algorithm_pattern_is_valid(*pattern))
+
+    /* Algorithms need no feature level: on a server that lacks one, its name matches nothing. */
+    if (!parser->is_stored && !km_algorithm_pattern_is_valid(*pattern))
         return km_parser_fail(parser, node,
                               "unknown algorithm; use default, or a name such as ec-p256, "
                               "rsa-3072 or aes-256 (see docs/reference/policy.md)");
@@ -641,10 +643,10 @@ static enum km_err read_document(struct km_parser *parser, const char *text, siz
     return km_rule_index_init(&private->forbid_index, policy, true /* forbids */, &private->arena);
 }
 
-enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret,
-                            struct km_error *error)
+static enum km_err parse(const char *text, size_t len, bool is_stored, struct km_policy **ret,
+                         struct km_error *error)
 {
-    struct km_parser parser = {.error = error};
+    struct km_parser parser = {.is_stored = is_stored, .error = error};
     enum km_err err = KM_ERR_NOMEM;
 
     if (len > KM_POLICY_TEXT_MAX)
@@ -668,4 +670,28 @@ enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret
 
     *ret = parser.policy;
     return KM_OK;
+}
+
+enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret,
+                            struct km_error *error)
+{
+    return parse(text, len, false /* is_stored */, ret, error);
+}
+
+enum km_err km_policy_load(const char *text, size_t len, struct km_policy **ret,
+                           struct km_error *error)
+{
+    return parse(text, len, true /* is_stored */, ret, error);
+}
+
+enum km_err km_policy_check_level(const struct km_policy *policy, uint32_t level,
+                                  struct km_error *error)
+{
+    if (policy->private->level <= level)
+        return KM_OK;
+
+    return km_fail_at(error, policy->private->level_position,
+                      "this word needs feature level %u, but the cluster has level %u; remove it, "
+                      "or run `keymoot cluster upgrade`",
+                      policy->private->level, level);
 }

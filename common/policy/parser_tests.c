@@ -80,6 +80,10 @@ bool km_read_tests(struct km_parser *parser, const struct km_node *node, void *r
     struct km_policy_private *private = ((struct km_policy *)ret)->private;
     size_t n_max = TEST_WORK_MAX / (parser->n_patterns + 1) / (parser->policy->n_classes + 1);
 
+    /* Tests only decide whether a policy is accepted. */
+    if (parser->is_stored)
+        return true;
+
     if (node->n_children > n_max)
         return km_parser_fail(parser, node,
                               "a policy of this size can have at most %zu tests; remove tests, "

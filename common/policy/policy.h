@@ -272,11 +272,21 @@ struct km_query {
 /* The text of the policy that a new cluster has. */
 extern const char km_starter_policy[];
 
-/* Parses `len` bytes of YAML. The caller frees `*ret`. This checks only what does not depend on the
- * time, so a text that was accepted once always is. Errors: KM_ERR_NOMEM; KM_ERR_CONF, with a
- * reason of the form "LINE:COLUMN: cause". */
+/* Parses `len` bytes of YAML as a new policy. The caller frees `*ret`. This checks only what does
+ * not depend on the time. Errors: KM_ERR_NOMEM; KM_ERR_CONF, with a reason of the form
+ * "LINE:COLUMN: cause". */
 enum km_err km_policy_parse(const char *text, size_t len, struct km_policy **ret,
                             struct km_error *error) KM_CHECKED;
+
+/* Like km_policy_parse, for a text that a cluster has stored. It accepts every text that an earlier
+ * release has accepted, and ignores the section `tests`. */
+enum km_err km_policy_load(const char *text, size_t len, struct km_policy **ret,
+                           struct km_error *error) KM_CHECKED;
+
+/* Checks that a policy uses no word above the feature level `level`. Errors: KM_ERR_CONF, with a
+ * reason as for km_policy_parse. */
+enum km_err km_policy_check_level(const struct km_policy *policy, uint32_t level,
+                                  struct km_error *error) KM_CHECKED;
 
 /* Frees a policy. Accepts NULL. */
 void km_policy_free(struct km_policy *policy);

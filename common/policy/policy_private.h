@@ -37,6 +37,8 @@ struct km_policy_test {
 
 struct km_policy_private {
     struct km_arena arena; /* all that the policy points to */
+    uint32_t level;        /* the highest feature level of its words; 0 for the first release */
+    struct km_position level_position;
     struct km_position rules_position;
     struct km_rule_index allow_index;
     struct km_rule_index forbid_index;

@@ -21,7 +21,8 @@
 
 /* The body of KM_PEER_RAFT is a Raft message (codec.h), followed by the sender's watermark. All
  * other bodies are a struct km_peer_control, whose fields are used as described here. `id` matches
- * a reply to its request, and `err` is a reply's status. */
+ * a reply to its request, and `err` is a reply's status. A kind's number gives its feature level
+ * (km_number_level). The layouts are fixed, so a message that needs more is a new kind. */
 enum km_peer_kind {
     KM_PEER_RAFT = 1,
 

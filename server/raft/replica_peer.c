@@ -330,7 +330,8 @@ void km_replica_send(struct km_replica *replica, uint64_t id, enum km_peer_kind 
     if (peer && kind == KM_PEER_RAFT)
         data = km_watermarks_attach(replica, data, &len);
 
-    if (!peer || !data) {
+    /* A message above the cluster's level counts as lost: the receiver might not know its kind. */
+    if (!peer || !data || km_number_level(kind) > km_store_feature_level(replica->store)) {
         free(data);
         return;
     }

@@ -188,17 +188,15 @@ static bool supports_level(const struct km_replica *replica, uint64_t id, uint32
     return level <= (id == replica->conf.id ? KM_FEATURE_LEVEL : known);
 }
 
-/* Returns false if the command would stop a server: it exceeds the committed feature level, or
- * it sets a level that some member does not support. `leader` is the server that would propose
- * it. */
+/* Returns false if the command would stop a server: it sets a level that some member does not
+ * support. `leader` is the server that would propose it. */
 static bool is_level_allowed(const struct km_replica *replica, const Kml__Command *command,
                              uint64_t leader)
 {
     const struct raft_configuration *configuration = km_raft_configuration(replica->raft);
-    uint32_t level = km_command_level(command);
 
     if (command->body_case != KML__COMMAND__BODY_FEATURE_LEVEL)
-        return level <= km_store_feature_level(replica->store);
+        return true;
     if (leader != replica->conf.id)
         return supports_level(replica, leader, command->feature_level->level);
 
@@ -214,7 +212,12 @@ static bool is_level_allowed(const struct km_replica *replica, const Kml__Comman
 static enum km_err encode_checked(const struct km_replica *replica, Kml__Command *command,
                                   struct raft_buffer *ret)
 {
+    uint32_t level = km_message_level(&command->base);
     struct km_error cause = {0};
+
+    /* An upgrade would not help a command with an unknown field, which km_store_check refuses. */
+    if (level > km_store_feature_level(replica->store) && level <= KM_FEATURE_LEVEL)
+        return KM_ERR_VERSION;
 
     command->version = KM_LOG_VERSION;
     size_t len = kml__command__get_packed_size(command);

@@ -22,10 +22,7 @@
 #define KM_LOG_VERSION 1
 #define KM_SNAPSHOT_VERSION 3
 
-/* The highest feature level that this build supports. The rolling-upgrade test raises it. */
-#ifndef KM_FEATURE_LEVEL
-#define KM_FEATURE_LEVEL 1
-#endif
+#define KM_FEATURE_LEVEL 1     /* the highest that this release supports */
 #define KM_FEATURE_LEVEL_MIN 1 /* the level of an empty store */
 
 /* Limits on client sessions. At the last three, the least recently used session is evicted. */
@@ -308,9 +305,13 @@ void km_store_audit_head(struct km_store *store, uint64_t server, uint64_t *ret_
 /* Returns the cluster's committed feature level. Lock-free. */
 uint32_t km_store_feature_level(const struct km_store *store);
 
-/* Returns the feature level that must be committed before `command` may be proposed, or
- * UINT32_MAX for an unknown command. */
-uint32_t km_command_level(const Kml__Command *command);
+/* Returns the feature level that introduced the field, enum value, table or kind of peer message
+ * with this number: 1 below 200, 2 from 200 to 299, and so on. */
+uint32_t km_number_level(uint32_t number);
+
+/* Returns the highest level of the fields and enum values that `message` uses, at any depth and in
+ * the packed metadata of objects, or UINT32_MAX if one of them is unknown. */
+uint32_t km_message_level(const ProtobufCMessage *message);
 
 /* Returns the number of voters that automatic promotion maintains, or 0 if it is disabled.
  * `*ret_after_s` is how long a voter may be down before a standby replaces it. */

@@ -35,7 +35,7 @@ static void commands_that_cannot_be_applied_are_not_proposed(void **state)
     assert_int_equal(PROPOSE("\xaa\x01\x07\x0a\x05\x0a\x03\xf8\x07\x01"), KM_ERR_ARG);
 
     /* No body, and feature level 127. */
-    assert_int_equal(PROPOSE(""), KM_ERR_VERSION);
+    assert_int_equal(PROPOSE(""), KM_ERR_ARG);
     assert_int_equal(PROPOSE("\xba\x01\x02\x08\x7f"), KM_ERR_VERSION);
 
     assert_int_equal(PROPOSE(TICK), KM_OK);

@@ -507,6 +507,11 @@ enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *o
 {
     uint8_t placeholder[TAG_LEN] = {0};
     Kml__Object tagged = *object;
+    uint32_t level = km_store_feature_level(call->service->store);
+
+    /* The client may present the object to a server of the previous release. */
+    if (level < KM_FEATURE_LEVEL && km_message_level(&object->base) > level)
+        return km_call_err(call, KM_ERR_VERSION, "session object");
 
     tagged.tag = km_bytes(placeholder, TAG_LEN);
     KM_STEP(km_call_encode(call, &tagged.base, ret));

@@ -30,9 +30,9 @@ static uint64_t read_stamp(const struct km_store *store)
 static enum km_err parse(const Kml__Policy *stored, struct km_policy **ret, struct km_error *error)
 {
     if (!stored)
-        return km_policy_parse(km_starter_policy, strlen(km_starter_policy), ret, error);
+        return km_policy_load(km_starter_policy, strlen(km_starter_policy), ret, error);
 
-    return km_policy_parse((const char *)stored->text.data, stored->text.len, ret, error);
+    return km_policy_load((const char *)stored->text.data, stored->text.len, ret, error);
 }
 
 static struct km_policies *load(struct km_store *store, struct km_error *error)

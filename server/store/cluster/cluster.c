@@ -28,6 +28,7 @@ void km_cluster_put(struct km_state *state, const Kml__ClusterState *cluster)
     ProtobufCBinaryData packed = {.data =
                                       km_xcalloc(kml__cluster_state__get_packed_size(cluster) + 1)};
 
+    km_state_assert_level(state, &cluster->base);
     packed.len = kml__cluster_state__pack(cluster, packed.data);
 
     struct km_sum sum = cluster_sum(state);

@@ -21,9 +21,10 @@
 #include "common/util/array.h"
 #include "common/util/clock.h"
 
+#include <assert.h>
 #include <string.h>
 
-#define KM_COMMAND(NAME, member, type, level, flags)                              \
+#define KM_COMMAND(NAME, member, type, flags)                                     \
     static bool run_##member(struct km_state *state, const Kml__Command *command, \
                              struct km_outcome *ret)                              \
     {                                                                             \
@@ -45,14 +46,12 @@ enum {
 
 struct row {
     Kml__Command__BodyCase body;
-    uint32_t level;
     unsigned flags;
     bool (*run)(struct km_state *state, const Kml__Command *command, struct km_outcome *ret);
 };
 
 static const struct row rows[] = {
-#define KM_COMMAND(NAME, member, type, level, flags) \
-    {KML__COMMAND__BODY_##NAME, level, flags, run_##member},
+#define KM_COMMAND(NAME, member, type, flags) {KML__COMMAND__BODY_##NAME, flags, run_##member},
 #include "server/store/command.def"
 #undef KM_COMMAND
 };
@@ -65,35 +64,19 @@ static const struct row *row_of(const Kml__Command *command)
     return NULL;
 }
 
-uint32_t km_command_level(const Kml__Command *command)
+static bool has_snapshot_fields(const Kml__Object *object)
 {
-    const struct row *row = row_of(command);
-
-    return row ? row->level : UINT32_MAX;
+    return object && (object->charged_to.len > 0 || object->created_index != 0);
 }
 
-static bool object_has_unknown(const Kml__Object *object)
-{
-    if (object->charged_to.len > 0 || object->created_index != 0) /* defined in snapshots only */
-        return true;
-
-    KM_CLEANUP(km_message_freep)
-    Kml__Metadata *metadata =
-        kml__metadata__unpack(&km_xallocator, object->metadata.len, object->metadata.data);
-
-    /* The handler refuses metadata that cannot be unpacked. */
-    return metadata && km_has_unknown_fields(&metadata->base);
-}
-
-static bool any_object_has_unknown(const Kml__Command *command)
+static bool any_object_has_snapshot_fields(const Kml__Command *command)
 {
     if (command->body_case == KML__COMMAND__BODY_OBJECT_REPLACE)
-        return command->object_replace->object &&
-               object_has_unknown(command->object_replace->object);
+        return has_snapshot_fields(command->object_replace->object);
 
     if (command->body_case == KML__COMMAND__BODY_OBJECT_CREATE)
         for (size_t i = 0; i < command->object_create->n_objects; i++)
-            if (object_has_unknown(command->object_create->objects[i]))
+            if (has_snapshot_fields(command->object_create->objects[i]))
                 return true;
 
     return false;
@@ -103,15 +86,17 @@ static bool any_object_has_unknown(const Kml__Command *command)
 static enum km_err check_command(const Kml__Command *command, uint32_t feature_level,
                                  struct km_error *error)
 {
+    uint32_t level = km_message_level(&command->base);
+
     if (command->version != KM_LOG_VERSION)
         return km_fail(error, KM_ERR_VERSION, "unknown format version");
-    if (km_has_unknown_fields(&command->base))
+    if (level > KM_FEATURE_LEVEL)
         return km_fail(error, KM_ERR_VERSION, "unknown kind of command, or unknown field");
-    if (any_object_has_unknown(command))
+    if (any_object_has_snapshot_fields(command))
         return km_fail(error, KM_ERR_VERSION, "unknown field in an object");
     if (!row_of(command))
         return km_fail(error, KM_ERR_CORRUPT, "empty command");
-    if (km_command_level(command) > feature_level)
+    if (level > feature_level)
         return km_fail(error, KM_ERR_VERSION, "command above the cluster's feature level");
     if (command->body_case == KML__COMMAND__BODY_FEATURE_LEVEL &&
         command->feature_level->level > KM_FEATURE_LEVEL)
@@ -293,6 +278,7 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
     state->index = index;
 
     bool has_succeeded = execute(state, command, ret);
+    assert(km_message_level(&(*ret)->base) <= state->feature_level);
     if (may_leave_secrets(command, has_succeeded))
         state->obsolete_index = index;
 }

@@ -10,6 +10,7 @@
 #include "server/store/state/client.h"
 #include "server/store/state/object.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -21,6 +22,7 @@ struct writer {
     size_t len;
     size_t cap;
     bool has_failed;
+    uint32_t feature_level;
 };
 
 /* Appends `len` uninitialized bytes and returns them, or NULL if out of memory. */
@@ -75,6 +77,8 @@ static size_t field_size(size_t len)
 /* Writes the fields of a message, without a tag. */
 static void put_fields(struct writer *w, const ProtobufCMessage *message)
 {
+    assert(km_message_level(message) <= w->feature_level);
+
     uint8_t *out = reserve(w, protobuf_c_message_get_packed_size(message));
     if (out)
         protobuf_c_message_pack(message, out);
@@ -159,8 +163,8 @@ enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_p
                                     size_t *ret_n)
 {
     const struct km_state *state = store->state;
-    struct writer before = {0};
-    struct writer after = {0};
+    struct writer before = {.feature_level = state->feature_level};
+    struct writer after = {.feature_level = state->feature_level};
     struct part_list list = {calloc(state->n_objects + 2, sizeof(struct km_snapshot_part)), 1};
     Kml__Snapshot first = KML__SNAPSHOT__INIT;
     uint8_t digest[KM_DIGEST_LEN];

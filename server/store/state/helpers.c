@@ -65,43 +65,6 @@ static void xallocator_free(void *arg, void *p)
 
 ProtobufCAllocator km_xallocator = {.alloc = xallocator_alloc, .free = xallocator_free};
 
-static bool member_has_unknown(const ProtobufCMessage *message,
-                               const ProtobufCFieldDescriptor *field)
-{
-    const char *base = (const char *)message;
-    const void *member = base + field->offset;
-
-    if (field->label == PROTOBUF_C_LABEL_REPEATED) {
-        size_t n = *(const size_t *)(base + field->quantifier_offset);
-        ProtobufCMessage *const *messages = *(ProtobufCMessage *const *const *)member;
-        for (size_t i = 0; i < n; i++)
-            if (km_has_unknown_fields(messages[i]))
-                return true;
-        return false;
-    }
-
-    if ((field->flags & PROTOBUF_C_FIELD_FLAG_ONEOF) &&
-        *(const uint32_t *)(base + field->quantifier_offset) != field->id)
-        return false;
-
-    const ProtobufCMessage *inner = *(ProtobufCMessage *const *)member;
-    return inner && km_has_unknown_fields(inner);
-}
-
-bool km_has_unknown_fields(const ProtobufCMessage *message)
-{
-    if (message->n_unknown_fields)
-        return true;
-
-    for (unsigned i = 0; i < message->descriptor->n_fields; i++) {
-        const ProtobufCFieldDescriptor *field = &message->descriptor->fields[i];
-        if (field->type == PROTOBUF_C_TYPE_MESSAGE && member_has_unknown(message, field))
-            return true;
-    }
-
-    return false;
-}
-
 int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
     if (a.len != b.len)

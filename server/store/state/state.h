@@ -117,8 +117,13 @@ void *km_xmessage_dup(const ProtobufCMessage *message);
  * input. It is compatible with the default allocator. */
 extern ProtobufCAllocator km_xallocator;
 
-/* True if `message` or a message inside it has fields that this program does not know. */
+/* True if `message` or a message inside it has a field or an enum value that this program does not
+ * know. */
 bool km_has_unknown_fields(const ProtobufCMessage *message);
+
+/* Asserts that a command's handler stores nothing above the cluster's feature level. Servers of the
+ * previous release would compute another state, and could not read this server's snapshots. */
+void km_state_assert_level(const struct km_state *state, const ProtobufCMessage *value);
 
 /* Orders byte strings by length, then by content; the result is like that of memcmp. */
 int km_bytes_cmp(ProtobufCBinaryData a, ProtobufCBinaryData b);
@@ -212,7 +217,7 @@ void km_tables_free(struct km_state *state);
 
 /* One handler per row of command.def. It returns false if it refused the command, with the
  * reason in `ret`. It cannot fail in any other way. */
-#define KM_COMMAND(NAME, member, type, level, flags) \
+#define KM_COMMAND(NAME, member, type, flags) \
     bool km_apply_##member(struct km_state *state, const Kml__##type *body, struct km_outcome *ret);
 #include "server/store/command.def"
 #undef KM_COMMAND

@@ -125,6 +125,9 @@ void km_table_put(struct km_state *state, enum km_table table, const void *key, 
 {
     struct entry *entry = new_entry(table, key, key_len, value);
 
+    assert(km_number_level(tables[table].number) <= state->feature_level);
+    km_state_assert_level(state, value);
+
     entry->value = unpack(table, entry->packed.value);
     km_table_remove(state, table, entry->bytes, key_len);
     insert(state, table, entry);

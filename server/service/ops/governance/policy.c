@@ -188,6 +188,7 @@ static enum km_err check_document(const struct km_call *call, const struct km_po
         return km_fail(error, KM_ERR_CONF, "it is for cluster %s, but this is %s", policy->cluster,
                        cluster);
 
+    KM_TRY(km_policy_check_level(policy, km_store_feature_level(call->service->store), error));
     KM_TRY(km_policy_check(policy, km_call_time_ms(call), error));
 
     if (!km_call_is_changeable(call, policy))
