@@ -53,6 +53,7 @@ EXTRA_DIST += tests/run tests/debian13 tests/pytest.ini tests/tsan.supp tests/su
 	tests/system/kmip/mongodb_field.c
 EXTRA_DIST += $(filter-out %.py %__pycache__,$(wildcard $(srcdir)/tests/protections/*))
 EXTRA_DIST += tests/release/record-interface $(wildcard $(srcdir)/tests/release/*.txt)
+EXTRA_DIST += tests/release/last $(wildcard $(srcdir)/tests/release/*.patch)
 EXTRA_DIST += contrib/hosts/snippet contrib/cluster.sh contrib/quickstart
 
 # The tarball and the packages.

@@ -45,7 +45,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          fetch-depth: 0 # the lint asks which files have changed recently
+          fetch-depth: 0 # for the last release, and for the files that changed recently
 
       # git refuses a work tree that belongs to another user.
       - name: Take over the work tree

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-# Clusters of real servers: failover, membership, recovery, upgrades and faults.
+# Clusters of real servers: failover, membership, recovery and faults.
 check_PROGRAMS += tests/system/cluster/relay tests/system/cluster/lost_reply \
 	tests/system/cluster/hostile_client tests/system/cluster/load tests/system/cluster/check_history \
 	tests/system/cluster/link_emulator tests/system/cluster/last_use
 check_PROGRAMS += tests/system/cluster/poison_log
-dist_check_SCRIPTS += tests/system/cluster/upgrade tests/system/cluster/test-bad-entry.sh \
+dist_check_SCRIPTS += tests/system/cluster/test-bad-entry.sh \
 	tests/system/cluster/test-dev.sh tests/system/cluster/test-daemon.sh \
 	tests/system/cluster/test-members.sh \
 	tests/system/cluster/test-recovery.sh tests/system/cluster/leases \
@@ -55,13 +55,3 @@ check-faults: test-programs
 	test -z "$(PAIRS)" || $(run_test)/system/cluster/faults pairs $(PAIRS) || rc=1; \
 	$(run_test)/system/cluster/faults page >faults.md && \
 	mv faults.md $(srcdir)/docs/internals/ && exit $$rc
-
-# The newer server of the upgrade test. Nothing is released yet, so it is this source with the next
-# feature level. Only the files that use the level are compiled again, and replace the library's.
-check_DATA += tests/system/cluster/keymootd-next
-CLEANFILES += tests/system/cluster/keymootd-next tests/system/cluster/keymoot-keys
-tests/system/cluster/keymootd-next: keymootd$(EXEEXT)
-	$(AM_V_CCLD)mkdir -p $(@D) && $(LINK) $(DEFS) $(AM_CPPFLAGS) -DKM_FEATURE_LEVEL=2 \
-		$$(grep -rlw --include='*.c' KM_FEATURE_LEVEL $(srcdir)/server) \
-		$(keymootd_OBJECTS) $(keymootd_LDADD) $(LIBS)
-	@ln -sf ../../../keymoot-keys $(@D)

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from fixture.environment import BUILD, SOURCE
+from fixture.environment import SOURCE
 
 pytestmark = pytest.mark.program("pkcs11-tool")
 
@@ -93,7 +93,3 @@ def test_a_short_election_timeout_can_be_raised(run_suite):
 @pytest.mark.program("nft", "ethtool", "softhsm2-util")
 def test_regions(run_suite):
     run_suite("tests/system/cluster/regions")
-
-
-def test_upgrade(run_suite):
-    run_suite("tests/system/cluster/upgrade", BUILD / "tests/system/cluster/keymootd-next")
