@@ -5,6 +5,7 @@
  */
 #include "cli/drill/report.h"
 
+#include "common/pkcs11/error_rv.h"
 #include "common/util/array.h"
 #include "common/util/try.h"
 
@@ -154,7 +155,6 @@ static void judge_delay(struct drill_result *result, enum drill_kind kind, const
                         delay_ms);
 }
 
-/* Only CKR_DEVICE_ERROR, which means that no server replied, is common enough to be named. */
 static bool judge_errors(struct drill_result *result, CK_RV error)
 {
     const unsigned long n = result->kinds[DRILL_USE].errors + result->kinds[DRILL_CHANGE].errors;
@@ -164,10 +164,8 @@ static bool judge_errors(struct drill_result *result, CK_RV error)
 
     if (result->limits.errors != DRILL_ERRORS_ANY)
         snprintf(limit, sizeof(limit), "%u", result->limits.errors);
-    if (error == CKR_DEVICE_ERROR)
-        snprintf(example, sizeof(example), ", such as CKR_DEVICE_ERROR");
-    else if (error != CKR_OK)
-        snprintf(example, sizeof(example), ", such as CKR 0x%lx", error);
+    if (error != CKR_OK)
+        snprintf(example, sizeof(example), ", such as %s", KM_RV_NAME(error));
 
     drill_add_objective(result, "errors", "Failed calls", is_met, limit, "%lu%s", n, example);
     return is_met;

@@ -4,6 +4,7 @@
  * would list for it. Public keys and the originals of imported keys are in the built-in back end,
  * so OpenSSL checks the HSM's results. Main thread.
  */
+#include "common/pkcs11/error_rv.h"
 #include "server/tools/hsm_check.h"
 
 #include "common/pkcs11/attr.h"
@@ -317,7 +318,6 @@ static bool wait_until_up(struct tester *t)
 static bool run_step(struct tester *t, step_fn *step, struct key *key, const struct km_mech *mech)
 {
     enum km_backend_result result = KM_BE_UNAVAILABLE;
-    char rv_text[KM_FAULT_TEXT_SIZE];
 
     for (int i = 0; i < ATTEMPTS && !t->is_stopped && wait_until_up(t); i++) {
         *t->error = (struct km_error){0};
@@ -336,7 +336,7 @@ static bool run_step(struct tester *t, step_fn *step, struct key *key, const str
     }
 
     if (t->error->reason[0] == '\0')
-        km_error_set(t->error, "%s", km_fault_text(t->error->rv, rv_text));
+        km_error_set(t->error, "%s", KM_RV_NAME(t->error->rv));
     return result == KM_BE_OK;
 }
 

@@ -4,6 +4,7 @@
  * belongs to no key set, because a server needs it before any ceremony and after any rotation.
  * OpenSSL encrypts, because some HSMs keep no public keys. One thread.
  */
+#include "common/pkcs11/error_rv.h"
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 
 #include "common/crypto/pubkey.h"
@@ -106,7 +107,6 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
     bool uses_sha1 = input->data[0] != 0;
     CK_RSA_PKCS_OAEP_PARAMS param;
     CK_MECHANISM mechanism = km_keyset_oaep(&param, uses_sha1 ? CKM_SHA_1 : CKM_SHA256);
-    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_RV init_rv = CKR_OK;
     CK_RV rv = CKR_OK;
 
@@ -150,7 +150,7 @@ static enum km_err decrypt(struct job *job, const struct km_secret *input, struc
         error, KM_ERR_NOT_FOUND,
         "no key in the token decrypts it (%s); restart no server; connect its HSM, or run `keymoot "
         "restore --master-key-only` (\"Lost hardware\" in docs/reference/master-key.md)",
-        job->keys.n > 0 ? km_fault_text(rv, rv_text) : "there is no such key");
+        job->keys.n > 0 ? KM_RV_NAME(rv) : "there is no such key");
 }
 
 static void job_fini(struct job *job)

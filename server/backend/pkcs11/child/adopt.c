@@ -6,6 +6,7 @@
 #include "server/backend/pkcs11/child/adopt.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/error_rv.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/openssl_cleanup.h"
@@ -380,7 +381,6 @@ static CK_RV describe(struct km_p11 *p11, CK_SESSION_HANDLE session, Kmh__Reques
 enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request,
                                        struct km_p11_reply *ret, struct km_error *error)
 {
-    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_RV rv = km_object_request_run(p11, describe, request, ret);
 
     /* Only keymoot's own refusals come with a reason. */
@@ -391,7 +391,7 @@ enum km_backend_result km_p11_describe(struct km_p11 *p11, Kmh__Request *request
 
     /* km_p11_map_error leaves most input errors without a reason. */
     if (km_fault_of(rv) == KM_FAULT_INPUT)
-        km_error_set(error, "cannot read the object: %s", km_fault_text(rv, rv_text));
+        km_error_set(error, "cannot read the object: %s", KM_RV_NAME(rv));
     return km_p11_map_error(p11, rv, "reading the object", KM_BE_DENIED, error);
 }
 

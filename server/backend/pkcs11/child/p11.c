@@ -7,6 +7,7 @@
  */
 #include "server/backend/pkcs11/child/p11.h"
 
+#include "common/pkcs11/error_rv.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
 #include "common/util/try.h"
@@ -527,12 +528,10 @@ enum km_err km_p11_open(const struct km_hsm_conf *conf, CK_FUNCTION_LIST *functi
     KM_TRY(km_library_open(conf, functions, &p11->library, error));
     p11->n_listed = KM_HSM_MECHANISMS_MAX;
 
-    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_RV rv = p11->library.f->C_GetMechanismList(p11->library.slot, p11->listed, &p11->n_listed);
 
     if (rv != CKR_OK)
-        return km_fail(error, KM_ERR_IO, "listing mechanisms: the HSM returned %s",
-                       km_fault_text(rv, rv_text));
+        return km_fail(error, KM_ERR_IO, "listing mechanisms: the HSM returned %s", KM_RV_NAME(rv));
     *ret = KM_TAKE(p11);
     return KM_OK;
 }

@@ -6,6 +6,7 @@
  */
 #include "server/backend/pkcs11/token/library.h"
 
+#include "common/pkcs11/error_rv.h"
 #include "common/util/array.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
@@ -30,9 +31,8 @@ static const struct timespec retry_pause = {.tv_nsec = 20 * 1000000L};
 static const struct {
     CK_RV rv;
     enum km_fault fault;
-    const char *name;
 } faults[] = {
-#define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault, #rv},
+#define KM_FAULT(rv, fault) {rv, KM_FAULT_##fault},
 #include "server/backend/pkcs11/token/fault.def"
 #undef KM_FAULT
 };
@@ -52,16 +52,6 @@ bool km_fault_may_be_refusal(CK_RV rv)
     return fault == KM_FAULT_INPUT || fault == KM_FAULT_AMBIGUOUS ||
            fault == KM_FAULT_UNSUPPORTED || fault == KM_FAULT_DENIED ||
            rv == CKR_KEY_FUNCTION_NOT_PERMITTED;
-}
-
-const char *km_fault_text(CK_RV rv, char ret[KM_FAULT_TEXT_SIZE])
-{
-    for (size_t i = 0; i < KM_COUNT(faults); i++)
-        if (faults[i].rv == rv)
-            return faults[i].name;
-
-    snprintf(ret, KM_FAULT_TEXT_SIZE, "CKR 0x%lx", rv);
-    return ret;
 }
 
 /* --- opening --- */
@@ -99,7 +89,6 @@ static void append_label(struct km_error *list, CK_TOKEN_INFO info)
 
 static enum km_err find_slot(struct km_library *library, struct km_error *error)
 {
-    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_SLOT_ID slots[SLOTS_MAX];
     CK_ULONG n = SLOTS_MAX;
     CK_RV rv = library->f->C_GetSlotList(CK_TRUE, slots, &n);
@@ -107,8 +96,7 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
     int n_found = 0;
 
     if (rv != CKR_OK)
-        return km_fail(error, KM_ERR_IO, "cannot list the HSM's tokens: %s",
-                       km_fault_text(rv, rv_text));
+        return km_fail(error, KM_ERR_IO, "cannot list the HSM's tokens: %s", KM_RV_NAME(rv));
 
     for (CK_ULONG i = 0; i < n; i++) {
         CK_TOKEN_INFO info;
@@ -142,14 +130,13 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
  * initialized at that moment lacks the token until it is initialized again. */
 static enum km_err initialize(struct km_library *library, struct km_error *error)
 {
-    char rv_text[KM_FAULT_TEXT_SIZE];
     CK_C_INITIALIZE_ARGS args = {.flags = CKF_OS_LOCKING_OK};
 
     for (int attempt = 1;; attempt++) {
         CK_RV rv = library->f->C_Initialize(&args);
         if (rv != CKR_OK && rv != CKR_CRYPTOKI_ALREADY_INITIALIZED)
             return km_fail(error, KM_ERR_IO, "cannot initialize the HSM's library: %s",
-                           km_fault_text(rv, rv_text));
+                           KM_RV_NAME(rv));
         library->is_initialized = true;
 
         enum km_err err = find_slot(library, error);
@@ -245,8 +232,6 @@ enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *e
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error)
 {
-    char rv_text[KM_FAULT_TEXT_SIZE];
-
     static const struct {
         CK_FLAGS locked;
         CK_FLAGS last;
@@ -286,9 +271,9 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)
         return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", pin_name,
-                       source, km_fault_text(rv, rv_text));
+                       source, KM_RV_NAME(rv));
 
-    return km_fail(error, KM_ERR_IO, "cannot log in to the HSM: %s", km_fault_text(rv, rv_text));
+    return km_fail(error, KM_ERR_IO, "cannot log in to the HSM: %s", KM_RV_NAME(rv));
 }
 
 /* --- sessions --- */

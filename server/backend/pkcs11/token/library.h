@@ -41,12 +41,6 @@ enum km_fault km_fault_of(CK_RV rv);
 /* True if a working HSM may return `rv` every time that it gets the same call. */
 bool km_fault_may_be_refusal(CK_RV rv);
 
-#define KM_FAULT_TEXT_SIZE 32
-
-/* Returns the name of `rv` if fault.def lists it. Otherwise formats its number in `ret` and returns
- * that. */
-const char *km_fault_text(CK_RV rv, char ret[KM_FAULT_TEXT_SIZE]);
-
 struct km_session_pool {
     CK_SESSION_HANDLE idle[KM_SESSIONS_MAX];
     size_t n_idle;

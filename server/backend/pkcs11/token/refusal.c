@@ -6,6 +6,7 @@
 #include "server/backend/pkcs11/token/refusal.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/pkcs11/error_rv.h"
 
 #include <assert.h>
 #include <stdio.h>
@@ -145,7 +146,6 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
 {
     const struct km_failed_call call = last; /* probes overwrite it */
     const struct km_mech *mech = km_mech(call.mechanism);
-    char rv_text[KM_FAULT_TEXT_SIZE];
     char mechanism[64] = "";
     char cause[64] = "";
 
@@ -154,7 +154,7 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
 
     if (rv != call.rv || !km_fault_may_be_refusal(rv)) {
         error->hsm = (struct km_hsm_failure){.kind = KM_HSM_FAULT};
-        km_error_set(error, "%s: the HSM returned %s", action, km_fault_text(rv, rv_text));
+        km_error_set(error, "%s: the HSM returned %s", action, KM_RV_NAME(rv));
         return;
     }
 
@@ -180,5 +180,5 @@ void km_refusal_explain(struct km_library *library, CK_RV rv, const char *action
         .is_missing = is_missing,
     };
     km_error_set(error, "%s: the HSM refuses %s%s%s: %s; %s", action, call.function, mechanism,
-                 cause, km_fault_text(rv, rv_text), remedy);
+                 cause, KM_RV_NAME(rv), remedy);
 }
