@@ -338,18 +338,7 @@ Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf)
         message.n_read_only++;
     message.is_sandbox_optional = conf->is_sandbox_optional;
 
-    message.mode = (uint32_t)conf->quirks.mode;
-    message.wrap_mechanism = conf->quirks.wrap_mechanism;
-    message.oaep_hash = conf->quirks.oaep_hash;
-    message.wants_value_len = conf->quirks.wants_value_len;
-    message.has_unwrap_template = conf->quirks.has_unwrap_template;
-    message.has_allowed_mechanisms = conf->quirks.has_allowed_mechanisms;
-    message.gcm_iv = (uint32_t)conf->quirks.gcm_iv;
-    message.has_trusted = conf->quirks.has_trusted;
-    message.encrypts_private = conf->quirks.encrypts_private;
-    message.mac = (uint32_t)conf->quirks.mac;
-    message.clones_by_export = conf->quirks.clones_by_export;
-    message.is_tpm = conf->quirks.is_tpm;
+    message.quirks = km_bytes(&conf->quirks, sizeof(conf->quirks));
     message.cache = conf->cache;
 
     return km_message_dup(&message.base);

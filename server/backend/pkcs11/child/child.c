@@ -136,32 +136,24 @@ static const char *const *end_list(char ***field, size_t n)
     return (const char *const *)list;
 }
 
-/* `ret` points into `from`. Returns false if out of memory. */
+/* `ret` points into `from`. Returns false if `from` is malformed or memory runs out. */
 static bool read_conf(Kmh__Conf *from, struct km_hsm_conf *ret)
 {
+    if (from->quirks.len != sizeof(ret->quirks))
+        return false;
+
     *ret = (struct km_hsm_conf){
         .cluster = from->cluster,
         .library = from->library,
         .token = from->token,
         .pin = from->pin,
         .is_sandbox_optional = from->is_sandbox_optional,
-        .quirks = {.mode = (int)from->mode,
-                   .wrap_mechanism = from->wrap_mechanism,
-                   .oaep_hash = from->oaep_hash,
-                   .wants_value_len = from->wants_value_len,
-                   .has_unwrap_template = from->has_unwrap_template,
-                   .has_allowed_mechanisms = from->has_allowed_mechanisms,
-                   .gcm_iv = (int)from->gcm_iv,
-                   .has_trusted = from->has_trusted,
-                   .encrypts_private = from->encrypts_private,
-                   .mac = (int)from->mac,
-                   .clones_by_export = from->clones_by_export,
-                   .is_tpm = from->is_tpm},
         .cache = from->cache,
         .environment = end_list(&from->environment, from->n_environment),
         .hidden = end_list(&from->hidden, from->n_hidden),
         .read_only = end_list(&from->read_only, from->n_read_only),
     };
+    memcpy(&ret->quirks, from->quirks.data, sizeof(ret->quirks));
     return ret->environment && ret->hidden && ret->read_only;
 }
 
