@@ -93,14 +93,9 @@ char *certificate_alt_names_text(const X509 *certificate)
 
 /* --- expiry --- */
 
-struct km_validity certificate_validity(const X509 *certificate)
-{
-    return km_cert_validity(X509_get0_notBefore(certificate), X509_get0_notAfter(certificate));
-}
-
 const char *certificate_status(const X509 *certificate)
 {
-    const struct km_validity validity = certificate_validity(certificate);
+    const struct km_validity validity = km_validity_of(certificate);
     long long now_s = (long long)(km_utc_ms() / 1000);
 
     if (now_s > validity.end_s)
@@ -130,7 +125,7 @@ uint64_t certificate_chain_end_ms(const STACK_OF(X509) * chain)
 {
     const X509 *first = certificate_chain_first_to_expire(chain);
 
-    return first ? (uint64_t)certificate_validity(first).end_s * 1000 : 0;
+    return first ? (uint64_t)km_validity_of(first).end_s * 1000 : 0;
 }
 
 /* --- files --- */

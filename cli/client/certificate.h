@@ -78,9 +78,6 @@ bool certificate_has_signed(const X509 *issuer, X509 *certificate);
 /* True if `certificate` has signed one in `list` that is for another key. */
 bool certificate_is_issuer_in(const STACK_OF(X509) * list, const X509 *certificate);
 
-/* Returns the period of validity. */
-struct km_validity certificate_validity(const X509 *certificate);
-
 /* Returns "valid", "expiring", "expired" or "not yet valid" (static). */
 const char *certificate_status(const X509 *certificate);
 

@@ -290,7 +290,7 @@ static void note_expiry(struct doctor_view *view, const char *token, const Kmw__
     if (!certificate)
         return;
 
-    const struct km_validity validity = certificate_validity(certificate);
+    const struct km_validity validity = km_validity_of(certificate);
     long long now_s = (long long)(km_utc_ms() / 1000);
     char name[CERTIFICATE_NAME_SIZE];
     char date[KM_UTC_TEXT_MAX];

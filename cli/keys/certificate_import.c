@@ -132,7 +132,7 @@ static enum cli_exit add_issuers(struct job *job)
 /* Checks the dates, so that a file from the wrong year cannot replace a working certificate. */
 static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
 {
-    const struct km_validity validity = certificate_validity(certificate);
+    const struct km_validity validity = km_validity_of(certificate);
     bool enters_service = job->promotes || job->out || job->version->is_current;
     long long now_s = (long long)(km_utc_ms() / 1000);
     char name[CERTIFICATE_NAME_SIZE];

@@ -68,9 +68,9 @@ static void add_properties(struct cli_table *table, const X509 *certificate)
 
     cli_table_cell(table, "%s", certificate_name_text(X509_get_subject_name(certificate), name));
     cli_table_cell(table, "%s", certificate_name_text(X509_get_issuer_name(certificate), name));
-    cli_table_time(table, (uint64_t)certificate_validity(certificate).end_s * 1000);
+    cli_table_time(table, (uint64_t)km_validity_of(certificate).end_s * 1000);
     cli_table_cell(table, "%s", certificate_status(certificate));
-    cli_table_time(table, (uint64_t)certificate_validity(certificate).start_s * 1000);
+    cli_table_time(table, (uint64_t)km_validity_of(certificate).start_s * 1000);
     cli_table_cell(table, "%s", names);
     key_hex_cell(table, &serial);
     key_hex_cell(table, &(ProtobufCBinaryData){sizeof(hash), hash});

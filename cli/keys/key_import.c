@@ -448,7 +448,7 @@ static void warn_of_chain(const struct import *import)
 
     for (int i = 0; i < sk_X509_num(chain); i++) {
         const X509 *certificate = sk_X509_value(chain, i);
-        const struct km_validity validity = certificate_validity(certificate);
+        const struct km_validity validity = km_validity_of(certificate);
 
         if (now_s < validity.start_s || now_s > validity.end_s)
             km_log(KM_LOG_WARN, "the certificate '%s' is %s; check that it is the right file",

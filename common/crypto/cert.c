@@ -109,16 +109,3 @@ const uint8_t *km_cert_issuer_key(ProtobufCBinaryData cka_id)
 
     return cka_id.data + KM_ISSUER_ID_PREFIX_LEN;
 }
-
-static long long unix_time_s(const ASN1_TIME *time)
-{
-    struct tm tm;
-    long long time_s = ASN1_TIME_to_tm(time, &tm) == 1 ? timegm(&tm) : 0;
-
-    return MAX(time_s, 0);
-}
-
-struct km_validity km_cert_validity(const ASN1_TIME *not_before, const ASN1_TIME *not_after)
-{
-    return (struct km_validity){unix_time_s(not_before), unix_time_s(not_after)};
-}

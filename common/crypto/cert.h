@@ -9,7 +9,6 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
-#include "common/util/expiry.h"
 
 #include <openssl/types.h>
 #include <protobuf-c/protobuf-c.h>
@@ -53,8 +52,5 @@ CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_
 
 /* Returns the object id within such a CKA_ID, or NULL for any other. */
 const uint8_t *km_cert_issuer_key(ProtobufCBinaryData cka_id);
-
-/* Converts a certificate's times. One that is invalid or before 1970 becomes 0. */
-struct km_validity km_cert_validity(const ASN1_TIME *not_before, const ASN1_TIME *not_after);
 
 #endif

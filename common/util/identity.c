@@ -181,13 +181,19 @@ static bool seconds_of(const ASN1_TIME *time, long long *ret)
     return true;
 }
 
+struct km_validity km_validity_between(const ASN1_TIME *not_before, const ASN1_TIME *not_after)
+{
+    long long start_s = 0;
+    long long end_s = 0;
+
+    seconds_of(not_before, &start_s);
+    seconds_of(not_after, &end_s);
+    return (struct km_validity){MAX(start_s, 0), MAX(end_s, 0)};
+}
+
 struct km_validity km_validity_of(const X509 *cert)
 {
-    struct km_validity validity = {0};
-
-    seconds_of(X509_get0_notBefore(cert), &validity.start_s);
-    seconds_of(X509_get0_notAfter(cert), &validity.end_s);
-    return validity;
+    return km_validity_between(X509_get0_notBefore(cert), X509_get0_notAfter(cert));
 }
 
 void km_serial_format(const X509 *cert, char ret[KM_SERIAL_MAX])

@@ -122,7 +122,10 @@ void km_address_format(const uint8_t address[KM_ADDRESS_LEN], char ret[KM_ADDRES
 /* Writes the serial number of `cert` in hexadecimal, truncated to the standard's length. */
 void km_serial_format(const X509 *cert, char ret[KM_SERIAL_MAX]);
 
-/* Returns the period of validity of `cert`. A malformed time is 0. */
+/* Converts a certificate's times. One that is malformed or before 1970 becomes 0. */
+struct km_validity km_validity_between(const ASN1_TIME *not_before, const ASN1_TIME *not_after);
+
+/* Returns the period of validity of `cert`, as km_validity_between does. */
 struct km_validity km_validity_of(const X509 *cert);
 
 #endif

@@ -4,6 +4,7 @@
  * reads only the fields that it needs: d2i_X509 would also decode each public key, which is slow.
  * Commands do not depend on these functions. Any thread.
  */
+#include "common/util/identity.h"
 #include "server/store/store_certificate.h"
 
 #include "common/crypto/cert.h"
@@ -151,7 +152,7 @@ static struct km_validity validity_of(ProtobufCBinaryData der)
     }
 
     if (times)
-        validity = km_cert_validity(times->notBefore, times->notAfter);
+        validity = km_validity_between(times->notBefore, times->notAfter);
 
     X509_VAL_free(times);
     ERR_clear_error();
