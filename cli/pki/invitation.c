@@ -355,13 +355,6 @@ BIO *client_settings_format(const struct client_settings *settings)
 
 KM_DEFINE_CLEANUP(keyring_freep, struct km_keyring, km_keyring_free)
 
-static enum km_err copy_secret(const uint8_t *data, size_t len, struct km_secret *ret)
-{
-    KM_TRY(km_secret_new(ret, len));
-    memcpy(ret->data, data, len);
-    return KM_OK;
-}
-
 static enum km_err seal(Kmw__InvitationFile *file, ProtobufCBinaryData nonce,
                         const struct km_secret *master_key, ProtobufCBinaryData tls_key)
 {
@@ -402,16 +395,16 @@ static enum km_err unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData s
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
     KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
 
-    KM_TRY(copy_secret(seal_key.data, seal_key.len, &key));
+    KM_TRY(km_secret_new_from(&key, seal_key.data, seal_key.len));
     KM_TRY(km_algorithms_open(&crypto));
     KM_TRY(km_unseal(&crypto, &(struct km_master_key){.secret = key}, &file->server_certificate,
                      &file->sealed, &content));
     if (content.len <= KM_MASTER_KEY_LEN)
         return KM_ERR_CORRUPT;
 
-    KM_TRY(copy_secret(content.data, KM_MASTER_KEY_LEN, ret_master_key));
-    return copy_secret(content.data + KM_MASTER_KEY_LEN, content.len - KM_MASTER_KEY_LEN,
-                       ret_tls_key);
+    KM_TRY(km_secret_new_from(ret_master_key, content.data, KM_MASTER_KEY_LEN));
+    return km_secret_new_from(ret_tls_key, content.data + KM_MASTER_KEY_LEN,
+                              content.len - KM_MASTER_KEY_LEN);
 }
 
 enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,

@@ -99,8 +99,7 @@ static enum cli_exit certify_server(struct setup *setup, const struct km_issuer 
     KM_CLEANUP(km_bio_freep) BIO *cert_text = identity_certificate_pem(cert);
     ProtobufCBinaryData pem = identity_bio_bytes(key_text);
 
-    km_check_allocation(km_secret_new(&setup->tls_key, pem.len) == KM_OK);
-    memcpy(setup->tls_key.data, pem.data, pem.len);
+    km_check_allocation(km_secret_new_from(&setup->tls_key, pem.data, pem.len) == KM_OK);
     return setup_store_certificates(setup, identity_bio_bytes(ca_text),
                                     identity_bio_bytes(cert_text));
 }

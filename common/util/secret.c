@@ -10,6 +10,7 @@
 #include "common/util/secret.h"
 
 #include "common/util/log.h"
+#include "common/util/try.h"
 
 #include <assert.h>
 #include <errno.h>
@@ -71,6 +72,14 @@ enum km_err km_secret_new(struct km_secret *secret, size_t len)
     }
 
     *secret = (struct km_secret){data, len, cap};
+    return KM_OK;
+}
+
+enum km_err km_secret_new_from(struct km_secret *secret, const void *data, size_t len)
+{
+    KM_TRY(km_secret_new(secret, len));
+    if (len > 0)
+        memcpy(secret->data, data, len);
     return KM_OK;
 }
 

@@ -24,6 +24,9 @@ struct km_secret {
  * km_secret_free. Errors: KM_ERR_NOMEM (also when the locked-memory limit is reached). */
 enum km_err km_secret_new(struct km_secret *secret, size_t len) KM_CHECKED;
 
+/* As km_secret_new, but `secret` gets a copy of the `len` bytes at `data`. */
+enum km_err km_secret_new_from(struct km_secret *secret, const void *data, size_t len) KM_CHECKED;
+
 /* From now on, km_secret_new warns once instead of failing if memory cannot be locked. For the
  * module and client commands, which do not control the limits of their process. */
 void km_secret_allow_unlocked(void);

@@ -117,10 +117,9 @@ static struct km_local_key copy_from(const Kmw__Reply *reply, int64_t requested_
     const ProtobufCBinaryData *value = km_attr_value_of(reply->objects->objects[0], CKA_VALUE);
 
     if (!value || value->len == 0 || value->len > KEY_MAX ||
-        km_secret_new(&local.value, value->len) != KM_OK)
+        km_secret_new_from(&local.value, value->data, value->len) != KM_OK)
         return local;
 
-    memcpy(local.value.data, value->data, value->len);
     local.expires_ms = requested_ms + use->lifetime_ms;
     local.may_encrypt = use->may_encrypt;
     local.may_decrypt = use->may_decrypt;

@@ -98,10 +98,9 @@ static enum km_err add_master(struct keys *keys, const struct km_secret *key)
 
     struct km_master_key *master = &keys->masters[keys->n_masters];
 
-    KM_TRY(km_secret_new(&master->secret, key->len));
+    KM_TRY(km_secret_new_from(&master->secret, key->data, key->len));
 
     keys->n_masters++;
-    memcpy(master->secret.data, key->data, key->len);
     return km_master_key_check(key, master->check);
 }
 

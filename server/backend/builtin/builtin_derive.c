@@ -273,9 +273,7 @@ static CK_RV decrypt(struct km_backend *backend, struct km_loaded_key *with,
     if (text_len == 0)
         return CKR_WRAPPED_KEY_INVALID;
 
-    bool has_memory = km_secret_new(ret, text_len) == KM_OK;
-    if (has_memory)
-        memcpy(ret->data, text, text_len);
+    bool has_memory = km_secret_new_from(ret, text, text_len) == KM_OK;
     km_wipe(text, text_len);
     return has_memory ? CKR_OK : CKR_DEVICE_MEMORY;
 }

@@ -22,11 +22,7 @@ KM_DEFINE_CLEANUP(pkcs8_freep, PKCS8_PRIV_KEY_INFO, PKCS8_PRIV_KEY_INFO_free)
 
 static CK_RV copy_to_secret(const uint8_t *data, size_t len, struct km_secret *ret)
 {
-    if (km_secret_new(ret, len) != KM_OK)
-        return CKR_DEVICE_MEMORY;
-
-    memcpy(ret->data, data, len);
-    return CKR_OK;
+    return km_secret_new_from(ret, data, len) == KM_OK ? CKR_OK : CKR_DEVICE_MEMORY;
 }
 
 CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret)

@@ -450,12 +450,9 @@ static enum km_backend_result reveal(struct km_backend *backend, const Kml__Obje
     Kmh__Request request = km_child_request_of(KMH__REQUEST__OP__REVEAL, object, NULL, NULL);
     Kmh__Reply *reply = call(backend, &request, NULL);
 
-    if (reply && reply->result == KM_BE_OK) {
-        if (km_secret_new(ret, reply->data.len) == KM_OK)
-            memcpy(ret->data, reply->data.data, ret->len);
-        else
-            reply->result = KM_BE_NO_MEMORY;
-    }
+    if (reply && reply->result == KM_BE_OK &&
+        km_secret_new_from(ret, reply->data.data, reply->data.len) != KM_OK)
+        reply->result = KM_BE_NO_MEMORY;
 
     return finish(reply, NULL, NULL, error);
 }

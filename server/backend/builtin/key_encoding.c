@@ -263,8 +263,7 @@ static enum km_err load_key(const Kml__Metadata *metadata, const Kmw__Template *
         !km_secret_len_is_valid(metadata->key_type, value->value.len))
         return KM_ERR_CRYPTO;
 
-    KM_TRY(km_secret_new(&key->raw, value->value.len));
-    memcpy(key->raw.data, value->value.data, value->value.len);
+    KM_TRY(km_secret_new_from(&key->raw, value->value.data, value->value.len));
     key->len = value->value.len;
     return KM_OK;
 }

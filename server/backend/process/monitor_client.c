@@ -118,10 +118,8 @@ static enum km_err call_about_key(Kmh__MonitorCall__Op op, unsigned number,
     enum km_err err = (enum km_err)reply->status;
     if (err)
         km_error_copy(error, reply->reason, reply->cause_len);
-    else if (ret && km_secret_new(ret, reply->data.len) != KM_OK)
+    else if (ret && km_secret_new_from(ret, reply->data.data, reply->data.len) != KM_OK)
         err = km_fail(error, KM_ERR_NOMEM, KM_NO_LOCKED_MEMORY);
-    else if (ret)
-        memcpy(ret->data, reply->data.data, ret->len);
 
     km_wipe(reply->data.data, reply->data.len);
     kmh__monitor_reply__free_unpacked(reply, NULL);
