@@ -5,6 +5,7 @@
  */
 #include "cli/keys/key_bundle.h"
 
+#include "common/crypto/pubkey.h"
 #include "common/util/array.h"
 #include "common/util/openssl_cleanup.h"
 
@@ -26,19 +27,6 @@ enum { RSA_N, RSA_E, RSA_D, RSA_QINV, RSA_P, RSA_Q, RSA_DP, RSA_DQ, RSA_NUMBERS 
 #define RSA_PARTS RSA_DP
 
 /* --- building keys; these return NULL for an invalid key --- */
-
-static EVP_PKEY *build_key(const char *type, OSSL_PARAM_BLD *builder)
-{
-    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, type, NULL);
-    OSSL_PARAM *params = OSSL_PARAM_BLD_to_param(builder);
-    EVP_PKEY *pkey = NULL;
-
-    if (ctx && params && EVP_PKEY_fromdata_init(ctx) == 1)
-        EVP_PKEY_fromdata(ctx, &pkey, EVP_PKEY_KEYPAIR, params);
-
-    OSSL_PARAM_free(params);
-    return pkey;
-}
 
 static bool read_number(struct part part, BIGNUM *ret)
 {
@@ -80,7 +68,7 @@ static EVP_PKEY *build_rsa_key(const struct part parts[RSA_PARTS])
         is_ok = is_ok && OSSL_PARAM_BLD_push_BN(builder, names[i], numbers[i]);
     }
 
-    EVP_PKEY *pkey = is_ok ? build_key("RSA", builder) : NULL;
+    EVP_PKEY *pkey = is_ok ? km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, builder) : NULL;
 
     BN_CTX_end(ctx);
     BN_CTX_free(ctx);
@@ -100,10 +88,10 @@ static EVP_PKEY *build_curve_key(bool is_ec, const char *curve, struct part poin
 
     if (is_ec && OSSL_PARAM_BLD_push_utf8_string(builder, OSSL_PKEY_PARAM_GROUP_NAME, curve, 0) &&
         OSSL_PARAM_BLD_push_BN(builder, OSSL_PKEY_PARAM_PRIV_KEY, scalar))
-        return build_key("EC", builder);
+        return km_pkey_from(NULL, "EC", EVP_PKEY_KEYPAIR, builder);
     if (!is_ec && OSSL_PARAM_BLD_push_octet_string(builder, OSSL_PKEY_PARAM_PRIV_KEY, secret.data,
                                                    secret.len))
-        return build_key(curve, builder);
+        return km_pkey_from(NULL, curve, EVP_PKEY_KEYPAIR, builder);
     return NULL;
 }
 
