@@ -27,14 +27,6 @@ double drill_ms(uint64_t from_ns, uint64_t to_ns)
 
 /* --- statistics --- */
 
-static int by_value(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a;
-    uint64_t y = *(const uint64_t *)b;
-
-    return (x > y) - (x < y);
-}
-
 /* Returns a copy of the calls of `kind`, which the caller frees. */
 static struct load_call *collect(const struct drill_load *load, enum drill_kind kind, size_t *ret_n)
 {
@@ -131,8 +123,8 @@ static void measure_kind(const struct drill_load *load, enum drill_kind kind,
         }
     }
 
-    qsort(ends, n, sizeof(*ends), by_value);
-    qsort(durations, n, sizeof(*durations), by_value);
+    qsort(ends, n, sizeof(*ends), km_compare_u64);
+    qsort(durations, n, sizeof(*durations), km_compare_u64);
     stats->calls = n_calls;
     stats->errors = n_calls - n;
     stats->p50_ms = (double)durations[n / 2] / NS_PER_MS;

@@ -5,6 +5,7 @@
  */
 #include "common/audit/segment.h"
 
+#include "common/util/array.h"
 #include "common/util/try.h"
 
 #include <dirent.h>
@@ -80,14 +81,6 @@ static bool add_entries(DIR *stream, uint64_t **list, size_t *n)
     return true;
 }
 
-static int by_number(const void *a, const void *b)
-{
-    uint64_t x = *(const uint64_t *)a;
-    uint64_t y = *(const uint64_t *)b;
-
-    return (x > y) - (x < y);
-}
-
 enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n, struct km_error *error)
 {
     KM_CLEANUP(km_freep) uint64_t *list = NULL;
@@ -107,7 +100,7 @@ enum km_err km_segment_list(const char *dir, uint64_t **ret, size_t *ret_n, stru
         return km_fail(error, KM_ERR_NOMEM, "cannot list %s: out of memory", dir);
 
     if (n > 0)
-        qsort(list, n, sizeof(*list), by_number);
+        qsort(list, n, sizeof(*list), km_compare_u64);
 
     *ret_n = 0;
     for (size_t i = 0; i < n; i++)

@@ -9,6 +9,7 @@
  * affects no decision. Leases do not depend on any of this. The event loop thread writes; any
  * thread reads.
  */
+#include "common/util/array.h"
 #include "server/raft/replica_private.h"
 
 #include "common/util/clock.h"
@@ -34,14 +35,6 @@ static uint64_t distance(uint64_t a, uint64_t b)
     return a > b ? a - b : b - a;
 }
 
-static int compare_clocks(const void *left, const void *right)
-{
-    uint64_t a = *(const uint64_t *)left;
-    uint64_t b = *(const uint64_t *)right;
-
-    return (a > b) - (a < b);
-}
-
 static struct group group_from(const uint64_t *clocks, size_t n)
 {
     size_t size = 1;
@@ -55,7 +48,7 @@ static struct group choose_group(uint64_t *clocks, size_t n, uint64_t log_ms)
 {
     struct group best = {0};
 
-    qsort(clocks, n, sizeof(*clocks), compare_clocks);
+    qsort(clocks, n, sizeof(*clocks), km_compare_u64);
     for (size_t i = 0; i < n; i++) {
         struct group group = group_from(clocks + i, n - i);
         bool is_closer = distance(group.median_ms, log_ms) < distance(best.median_ms, log_ms);
