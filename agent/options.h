@@ -2,8 +2,7 @@
  *
  * The options of the agent. keymoot links them too, for its help and shell completion.
  */
-#ifndef KM_AGENT_OPTIONS_H
-#define KM_AGENT_OPTIONS_H
+#pragma once
 
 #include "agent/kmip/listener.h"
 #include "common/util/options.h"
@@ -23,5 +22,3 @@ struct agent_options {
 /* Calls cli_parse, and fills the zeroed `ret`. The caller frees ret->mounts.items. Logs errors.
  * Returns CLI_OK or CLI_USAGE. */
 enum cli_exit agent_parse_options(struct agent_options *ret);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * What the agent reads at its start: the bearer token, and the PINs of the tokens.
  */
-#ifndef KM_AGENT_SETUP_H
-#define KM_AGENT_SETUP_H
+#pragma once
 
 #include "agent/options.h"
 #include "agent/vault/agent.h"
@@ -25,5 +24,3 @@ enum cli_exit mounts_open(struct agent_server *server, const struct agent_option
 
 /* Closes the logins, and frees the mounts. */
 void mounts_close(struct agent_server *server);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The table of commands, and the help and completion that come from it. Main thread.
  */
-#ifndef KM_CLI_COMMANDS_H
-#define KM_CLI_COMMANDS_H
+#pragma once
 
 #include "cli/start/start.h"
 
@@ -25,5 +24,3 @@ enum cli_exit cli_fail_unknown(int n, char **words);
 /* Prints the completions of the last of `n` words, at least one, each on a line. Changes `words`.
  */
 enum cli_exit cli_complete(int n, char **words);
-
-#endif

@@ -4,8 +4,7 @@
  * fixed set of read-only keymoot commands as child processes, and passes their JSON to the page in
  * console/page/. Any thread; all functions exit the process if memory runs out.
  */
-#ifndef KM_CONSOLE_CONSOLE_H
-#define KM_CONSOLE_CONSOLE_H
+#pragma once
 
 #include "common/net/local_http.h"
 #include "common/program/values.h"
@@ -124,5 +123,3 @@ const struct console_query *console_query_find(const char *name);
  * another one. Blocks. */
 json_t *console_query_run(const struct console *console, const struct console_query *query,
                           struct MHD_Connection *request);
-
-#endif

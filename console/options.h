@@ -2,8 +2,7 @@
  *
  * The options of the console. keymoot links them too, for its help and shell completion.
  */
-#ifndef KM_CONSOLE_OPTIONS_H
-#define KM_CONSOLE_OPTIONS_H
+#pragma once
 
 struct console_options {
     const char *address;
@@ -13,5 +12,3 @@ struct console_options {
 
 /* Calls cli_parse, and fills `ret`. */
 void console_parse_options(struct console_options *ret);
-
-#endif

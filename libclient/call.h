@@ -4,8 +4,7 @@
  * nothing and do not exit. The caller frees replies, usually through
  * KM_CLEANUP(cluster_free_reply). Any thread.
  */
-#ifndef KM_LIBCLIENT_CALL_H
-#define KM_LIBCLIENT_CALL_H
+#pragma once
 
 #include "common/client/client.h"
 #include "common/util/try.h"
@@ -47,5 +46,3 @@ bool cluster_is_same_error(const struct km_error *a, const struct km_error *b);
 /* Finds the token with `label`. `*ret` points into `*ret_reply`, and its id has 16 bytes. */
 enum cli_exit call_find_token(call_fn call, struct km_client *client, const char *label,
                               Kmw__Reply **ret_reply, Kmw__TokenInfo **ret, struct km_error *error);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Finds the keys of a token. Any thread.
  */
-#ifndef KM_LIBCLIENT_KEY_LIST_H
-#define KM_LIBCLIENT_KEY_LIST_H
+#pragma once
 
 #include "libclient/login.h"
 
@@ -66,5 +65,3 @@ bool key_read_id(const char *text, uint8_t ret[KEY_ID_MAX], size_t *ret_len,
 
 /* Returns the name of a state in NIST SP 800-57 (static). */
 const char *key_state_name(Kmw__KeyState state);
-
-#endif

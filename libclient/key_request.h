@@ -4,8 +4,7 @@
  * errors are those of login_try_call, or CLI_FAILED with CKR_OK in error->rv if the reply is
  * malformed. The caller frees replies with kmw__reply__free_unpacked(reply, NULL). Any thread.
  */
-#ifndef KM_LIBCLIENT_KEY_REQUEST_H
-#define KM_LIBCLIENT_KEY_REQUEST_H
+#pragma once
 
 #include "common/util/secret.h"
 #include "libclient/login.h"
@@ -64,5 +63,3 @@ enum cli_exit key_request_wrap(struct login *login, struct wrapping_key *wrappin
 enum cli_exit key_request_unwrap(struct login *login, struct wrapping_key *wrapping,
                                  const struct wrapped_key *wrapped, struct km_secret *data_key,
                                  struct km_error *error);
-
-#endif

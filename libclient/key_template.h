@@ -2,8 +2,7 @@
  *
  * Templates, and the attributes of new keys. Any thread.
  */
-#ifndef KM_LIBCLIENT_KEY_TEMPLATE_H
-#define KM_LIBCLIENT_KEY_TEMPLATE_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 #include "libclient/key_list.h"
@@ -77,5 +76,3 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
  * algorithm. Errors: as login_try_call. */
 enum cli_exit new_key_generate(struct login *login, const struct new_key *key,
                                const struct key_algorithm *algorithm, struct km_error *error);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Describes a KMIP client to the servers, which decide whether it is admitted. Any thread.
  */
-#ifndef KM_LIBCLIENT_KMIP_CLIENT_H
-#define KM_LIBCLIENT_KMIP_CLIENT_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "common/wire/message.h"
@@ -18,5 +17,3 @@ struct kmip_client {
 
 /* Fills `ret`, except for the message's address. Returns false unless the CN is a valid name. */
 bool kmip_client_of(const X509 *cert, struct kmip_client *ret);
-
-#endif

@@ -4,8 +4,7 @@
  * again whenever the login ends. Other roles do not log in. After login_new, any thread may send
  * requests. The caller frees replies with kmw__reply__free_unpacked(reply, NULL).
  */
-#ifndef KM_LIBCLIENT_LOGIN_H
-#define KM_LIBCLIENT_LOGIN_H
+#pragma once
 
 #include "common/util/secret.h"
 #include "libclient/call.h"
@@ -89,5 +88,3 @@ enum km_err login_classify(const struct km_error *error);
  * several. */
 enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
                              Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
-
-#endif

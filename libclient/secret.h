@@ -5,8 +5,7 @@
  *
  * On failure, they fill `error` and return KM_ERR_NOMEM or a result of login_classify.
  */
-#ifndef KM_LIBCLIENT_SECRET_H
-#define KM_LIBCLIENT_SECRET_H
+#pragma once
 
 #include "libclient/login.h"
 
@@ -106,5 +105,3 @@ enum km_err secret_check_access(struct login *login, const char *name,
  * that during the period. */
 enum km_err secret_destroy(struct login *login, const char *name, uint32_t version, bool cancels,
                            uint64_t *ret_erase_ms, struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Signing and verifying with one version of a key, for files, JWTs and certificates. Errors are as
  * for login_try_call. Any thread.
  */
-#ifndef KM_LIBCLIENT_SIGNER_H
-#define KM_LIBCLIENT_SIGNER_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "libclient/login.h"
@@ -68,5 +67,3 @@ enum cli_exit signer_try_sign(const struct signer *signer, ProtobufCBinaryData i
 enum cli_exit signer_verify(const struct signer *signer, ProtobufCBinaryData input,
                             ProtobufCBinaryData signature, bool *ret_is_valid,
                             struct km_error *error);
-
-#endif

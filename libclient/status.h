@@ -2,8 +2,7 @@
  *
  * The outcome of a request or a command. A program that ends with one makes it its exit status.
  */
-#ifndef KM_LIBCLIENT_STATUS_H
-#define KM_LIBCLIENT_STATUS_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -34,5 +33,3 @@ static inline bool cli_is_refusal(enum cli_exit code)
 
 /* The reason for a failure of km_secret_new. */
 #define CLI_NO_LOCKED_MEMORY "cannot allocate locked memory; raise `ulimit -l`"
-
-#endif

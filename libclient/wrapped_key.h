@@ -3,8 +3,7 @@
  * A data key that the cluster has encrypted with AES-GCM, as encrypted files and the agent's
  * ciphertexts store it.
  */
-#ifndef KM_LIBCLIENT_WRAPPED_KEY_H
-#define KM_LIBCLIENT_WRAPPED_KEY_H
+#pragma once
 
 #include <stdint.h>
 
@@ -16,5 +15,3 @@ struct wrapped_key {
     uint8_t iv[16]; /* padded with zero bytes */
     uint8_t ciphertext[DATA_KEY_LEN + WRAPPED_KEY_TAG_LEN];
 };
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The metrics of a server's state, and the HTTP pages for monitoring.
  */
-#ifndef KM_SERVER_METRICS_H
-#define KM_SERVER_METRICS_H
+#pragma once
 
 #include "common/net/http.h"
 #include "server/config/conf.h"
@@ -31,5 +30,3 @@ void km_metrics_collect(void *metrics, struct km_samples *samples);
 /* The pages, which take a struct km_metrics as `arg`. /metrics uses the Prometheus text format,
  * version 0.0.4. /health reports whether applications are served, and on loopback also why not. */
 extern const struct km_http_page km_metrics_pages[];
-
-#endif

@@ -3,8 +3,7 @@
  * Assembles one key server from its disk, peer links, replica, store, back end, audit log,
  * service, background jobs and listeners. Call all functions on the event loop thread.
  */
-#ifndef KM_SERVER_SERVER_H
-#define KM_SERVER_SERVER_H
+#pragma once
 
 #include "server/config/conf.h"
 #include "server/service/service.h"
@@ -40,5 +39,3 @@ void km_server_reload_certificates(struct km_server *server);
 
 /* Starts the periodic check that this server would work after a restart now. Does not block. */
 void km_server_check_restart(struct km_server *server);
-
-#endif

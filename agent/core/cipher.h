@@ -4,8 +4,7 @@
  * their errors are those of login_classify, or KM_ERR_NOMEM or KM_ERR_CRYPTO. The caller frees
  * results with agent_bytes_free. Any thread.
  */
-#ifndef KM_AGENT_CORE_CIPHER_H
-#define KM_AGENT_CORE_CIPHER_H
+#pragma once
 
 #include "libclient/login.h"
 
@@ -43,5 +42,3 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
 enum km_err agent_decrypt_vault_format(const struct agent_cipher *cipher,
                                        ProtobufCBinaryData ciphertext, ProtobufCBinaryData *ret,
                                        struct km_error *error) KM_CHECKED;
-
-#endif

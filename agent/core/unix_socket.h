@@ -2,8 +2,7 @@
  *
  * The Unix sockets on which the agent listens.
  */
-#ifndef KM_AGENT_CORE_UNIX_SOCKET_H
-#define KM_AGENT_CORE_UNIX_SOCKET_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -14,5 +13,3 @@
  * the umask for a moment. Errors: KM_ERR_ARG, KM_ERR_EXISTS, KM_ERR_IO. */
 enum km_err unix_socket_listen(const char *path, mode_t mode, int *ret_fd,
                                struct km_error *error) KM_CHECKED;
-
-#endif

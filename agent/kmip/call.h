@@ -3,8 +3,7 @@
  * One operation of a KMIP message. Private to agent/kmip. Functions that return enum kmip_result
  * explain a failure in call->error. They run on the connection's thread.
  */
-#ifndef KM_AGENT_KMIP_CALL_H
-#define KM_AGENT_KMIP_CALL_H
+#pragma once
 
 #include "agent/kmip/message.h"
 #include "common/pkcs11/attr.h"
@@ -187,5 +186,3 @@ enum kmip_result kmip_store_export(struct kmip_call *call);
 /* Lets the cluster execute `body` with call->object. The caller wipes and frees `ret->data`. */
 enum kmip_result kmip_store_use(struct kmip_call *call, Kmw__CryptoRequest body,
                                 ProtobufCBinaryData *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * Serves KMIP over mutual TLS. docs/reference/limits.md lists the limits. Call these from one
  * thread.
  */
-#ifndef KM_AGENT_KMIP_LISTENER_H
-#define KM_AGENT_KMIP_LISTENER_H
+#pragma once
 
 #include "libclient/login.h"
 
@@ -29,5 +28,3 @@ void kmip_listener_set_available(struct kmip_listener *listener, bool is_availab
 
 /* Answers the messages in progress, closes all connections and frees `listener`. Accepts NULL. */
 void kmip_listener_close(struct kmip_listener *listener);
-
-#endif

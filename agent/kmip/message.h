@@ -2,8 +2,7 @@
  *
  * Answers the request messages of KMIP 1.0 to 1.4 (docs/reference/kmip.md). Any thread.
  */
-#ifndef KM_AGENT_KMIP_MESSAGE_H
-#define KM_AGENT_KMIP_MESSAGE_H
+#pragma once
 
 #include "agent/kmip/ttlv.h"
 #include "common/util/identity.h"
@@ -59,5 +58,3 @@ enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_M
  * caller wipes them. Blocks while the cluster works. KMIP 1.4 section 7. */
 void kmip_answer(const struct kmip_caller *caller, ProtobufCBinaryData request,
                  struct ttlv_writer *out);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The metrics of the KMIP gateway (docs/reference/monitoring.md). Any thread.
  */
-#ifndef KM_AGENT_KMIP_METRICS_H
-#define KM_AGENT_KMIP_METRICS_H
+#pragma once
 
 #include "agent/kmip/message.h"
 #include "common/net/http.h"
@@ -32,5 +31,3 @@ void kmip_metrics_count(struct kmip_metrics *metrics, const char *client, const 
 
 /* Frees the counters and the lock. */
 void kmip_metrics_fini(struct kmip_metrics *metrics);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * TLS between the KMIP gateway and its clients. Any thread.
  */
-#ifndef KM_AGENT_KMIP_TLS_H
-#define KM_AGENT_KMIP_TLS_H
+#pragma once
 
 #include "common/net/remote_address.h"
 #include "common/util/error.h"
@@ -18,5 +17,3 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
  * the socket down. Errors: KM_ERR_TLS; KM_ERR_CLOSED, without `error`, if the peer sent nothing. */
 enum km_err kmip_tls_accept(SSL *ssl, struct km_remote_source source,
                             struct km_error *error) KM_CHECKED;
-
-#endif

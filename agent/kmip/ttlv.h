@@ -3,8 +3,7 @@
  * KMIP's binary encoding (KMIP 1.4 9.1): each item is a tag, a type, a length and a value that is
  * padded to eight bytes. Nothing here allocates memory. Any thread.
  */
-#ifndef KM_AGENT_KMIP_TTLV_H
-#define KM_AGENT_KMIP_TTLV_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/wire/message.h"
@@ -89,5 +88,3 @@ struct ttlv ttlv_end(struct ttlv_writer *out, size_t start);
 
 /* Wipes and drops everything from `start` on, and clears `is_full`. */
 void ttlv_truncate(struct ttlv_writer *out, size_t start);
-
-#endif

@@ -3,8 +3,7 @@
  * The server's side of one gRPC connection, for unary calls without compression. The source is
  * "gRPC over HTTP2" (doc/PROTOCOL-HTTP2.md in gRPC). One thread at a time.
  */
-#ifndef KM_AGENT_KMS_GRPC_H
-#define KM_AGENT_KMS_GRPC_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -62,5 +61,3 @@ bool grpc_server_start(struct grpc_server *server);
 /* Waits for the call in progress, closes all connections and frees `server`. The socket's file
  * stays, so that no other user can take its name. Accepts NULL. */
 void grpc_server_close(struct grpc_server *server);
-
-#endif

@@ -3,8 +3,7 @@
  * The service v2.KeyManagementService, with which Kubernetes' API server protects the seeds of its
  * data keys (KEP-3299).
  */
-#ifndef KM_AGENT_KMS_KMS_H
-#define KM_AGENT_KMS_KMS_H
+#pragma once
 
 #include "agent/kms/grpc.h"
 #include "libclient/login.h"
@@ -16,5 +15,3 @@ struct kms {
 
 /* Returns the service, which borrows `kms`. */
 struct grpc_service kms_service(struct kms *kms);
-
-#endif

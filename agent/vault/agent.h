@@ -4,8 +4,7 @@
  * it, and answer.c passes it to a handler in sys.c, kv.c or transit.c. Each connection has a
  * thread, on which these functions block.
  */
-#ifndef KM_AGENT_VAULT_AGENT_H
-#define KM_AGENT_VAULT_AGENT_H
+#pragma once
 
 #include "agent/vault/request.h"
 #include "common/net/local_http.h"
@@ -98,5 +97,3 @@ struct agent_response agent_public_health(struct agent_server *server);
 extern const struct agent_route agent_sys_routes[];
 extern const struct agent_route agent_kv_routes[];
 extern const struct agent_route agent_transit_routes[];
-
-#endif

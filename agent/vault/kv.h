@@ -3,8 +3,7 @@
  * The parts of the agent's key-value API. The functions block; their errors are those of
  * libclient/secret.h. Any thread.
  */
-#ifndef KM_AGENT_VAULT_KV_H
-#define KM_AGENT_VAULT_KV_H
+#pragma once
 
 #include "agent/vault/agent.h"
 #include "libclient/secret.h"
@@ -57,5 +56,3 @@ agent_handler_fn agent_mariadb_read;
  * newline from it. Errors: KM_ERR_ARG, KM_ERR_NOMEM. */
 enum km_err agent_mariadb_check_key(const char *name, json_t *fields,
                                     struct km_error *error) KM_CHECKED;
-
-#endif

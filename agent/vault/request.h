@@ -3,8 +3,7 @@
  * Parses a request of Vault's HTTP API. docs/reference/vault.md lists the endpoints. No state; any
  * thread.
  */
-#ifndef KM_AGENT_VAULT_REQUEST_H
-#define KM_AGENT_VAULT_REQUEST_H
+#pragma once
 
 #include "common/program/values.h"
 #include "common/util/error.h"
@@ -113,5 +112,3 @@ bool agent_may_be_mariadb_read(const struct agent_input *input);
 
 /* The same after agent_request_parse. It is exact if that has found the route. */
 bool agent_is_mariadb_read(const struct agent_request *request);
-
-#endif

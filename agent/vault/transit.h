@@ -3,8 +3,7 @@
  * The parts of Vault's transit API (docs/reference/vault.md). The errors are those of
  * login_classify. Any thread.
  */
-#ifndef KM_AGENT_VAULT_TRANSIT_H
-#define KM_AGENT_VAULT_TRANSIT_H
+#pragma once
 
 #include "agent/vault/agent.h"
 #include "libclient/signer.h"
@@ -58,5 +57,3 @@ json_t *transit_encode(uint32_t version, ProtobufCBinaryData data, bool is_url);
 transit_item_fn transit_sign;
 transit_item_fn transit_hmac;
 transit_item_fn transit_verify;
-
-#endif

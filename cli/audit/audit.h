@@ -3,8 +3,7 @@
  * What the commands for the audit log share, apart from reading it from the cluster. Main thread
  * only.
  */
-#ifndef KM_CLI_AUDIT_AUDIT_H
-#define KM_CLI_AUDIT_AUDIT_H
+#pragma once
 
 #include "cli/audit/stream.h"
 #include "cli/client/cluster.h"
@@ -118,5 +117,3 @@ bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms);
 /* As audit_parse_time for --since and --until. A period that is empty is an error too. */
 bool audit_parse_period(const char *since, const char *until, uint64_t *ret_since_ms,
                         uint64_t *ret_until_ms);
-
-#endif

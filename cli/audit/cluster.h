@@ -3,8 +3,7 @@
  * The servers that the audit commands read from, and the logs that they have. Every server is asked
  * separately, and any of them may be down or hostile. Main thread only.
  */
-#ifndef KM_CLI_AUDIT_CLUSTER_H
-#define KM_CLI_AUDIT_CLUSTER_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -76,5 +75,3 @@ bool audit_log_is_current(const struct audit_cluster *cluster, uint64_t log);
 
 /* True if a member does not answer. */
 bool audit_cluster_lacks_member(const struct audit_cluster *cluster);
-
-#endif

@@ -4,8 +4,7 @@
  * cannot supply is read from a copy. Every line that is returned is printable ASCII and matches its
  * own hash. Main thread only.
  */
-#ifndef KM_CLI_AUDIT_STREAM_H
-#define KM_CLI_AUDIT_STREAM_H
+#pragma once
 
 #include "cli/audit/cluster.h"
 
@@ -62,5 +61,3 @@ const struct audit_record *audit_merge_next(struct audit_merge *merge);
 
 /* Frees the streams. */
 void audit_merge_fini(struct audit_merge *merge);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The option --wait. cluster_try_call uses it, so a command needs only the flag in commands.def.
  */
-#ifndef KM_CLI_CLIENT_APPROVAL_WAIT_H
-#define KM_CLI_CLIENT_APPROVAL_WAIT_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -24,5 +23,3 @@ unsigned approval_votes_missing(const Kmw__ApprovalInfo *approval);
  * `previous` is the approval that was last obtained for this request, or 0. */
 enum cli_exit approval_obtain(struct km_client *client, Kmw__Request *request, uint64_t id,
                               uint64_t previous, struct km_error *error);
-
-#endif

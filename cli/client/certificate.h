@@ -4,8 +4,7 @@
  * after the certificate that it has signed. The functions log their own errors, and return CLI_OK
  * or the exit status. Main thread only.
  */
-#ifndef KM_CLI_CLIENT_CERTIFICATE_H
-#define KM_CLI_CLIENT_CERTIFICATE_H
+#pragma once
 
 #include "cli/client/key.h"
 #include "common/util/expiry.h"
@@ -88,5 +87,3 @@ const char *certificate_name_text(const X509_NAME *name, char ret[CERTIFICATE_NA
 
 /* Returns the alternative names as sanitized text, which may be empty. The caller frees it. */
 char *certificate_alt_names_text(const X509 *certificate);
-
-#endif

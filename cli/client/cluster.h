@@ -6,8 +6,7 @@
  * for $KEYMOOT_CONF or the default path. Functions without it use the command's. Main thread only,
  * except for the cluster_try_ functions that take a client and fetch no status.
  */
-#ifndef KM_CLI_CLIENT_CLUSTER_H
-#define KM_CLI_CLIENT_CLUSTER_H
+#pragma once
 
 #include "cli/core/cli.h"
 #include "common/util/try.h"
@@ -192,5 +191,3 @@ bool cluster_is_member(const Kmw__ClusterStatusReply *status, const char *name);
 /* Asks the configured servers that `status` does not list. Returns true, and describes it in
  * `ret`, if one of them serves another history. */
 bool cluster_find_other_history(const Kmw__ClusterStatusReply *status, struct km_error *ret);
-
-#endif

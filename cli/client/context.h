@@ -2,8 +2,7 @@
  *
  * Contexts: a user's names for a client configuration, with a token and its PIN file. Main thread.
  */
-#ifndef KM_CLI_CLIENT_CONTEXT_H
-#define KM_CLI_CLIENT_CONTEXT_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -72,5 +71,3 @@ void context_default_token(const struct km_option *own);
 
 /* Exits with `code`, or with the one status that `exec` has for all its own failures. */
 _Noreturn void context_give_up(enum cli_exit code);
-
-#endif

@@ -3,8 +3,7 @@
  * Selecting and printing the keys of a token. Functions without a struct km_error log their errors.
  * Those that print or exit are for the main thread only.
  */
-#ifndef KM_CLI_CLIENT_KEY_H
-#define KM_CLI_CLIENT_KEY_H
+#pragma once
 
 #include "cli/client/login.h"
 #include "libclient/key_template.h"
@@ -117,5 +116,3 @@ enum cli_exit new_key_init(const struct new_key_options *options, CK_KEY_TYPE ty
 
 /* Prints the result. `verb` begins the sentence, such as "Created". */
 void new_key_print(const struct new_key *key, const char *verb, const char *algorithm);
-
-#endif

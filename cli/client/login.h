@@ -2,8 +2,7 @@
  *
  * The logins of commands. The functions log their errors. Main thread, except for login_change.
  */
-#ifndef KM_CLI_CLIENT_LOGIN_H
-#define KM_CLI_CLIENT_LOGIN_H
+#pragma once
 
 #include "cli/client/cluster.h"
 #include "libclient/login.h"
@@ -24,5 +23,3 @@ enum cli_exit login_change(struct login *login, ProtobufCMessage *body, Kmw__Rep
 
 /* Sets login_hooks.renew for the logins that are opened later. */
 void login_set_renewal(enum cli_exit (*renew)(void));
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Creates a token, for `token create` and `identity invite --create-token`. Main thread only.
  */
-#ifndef KM_CLI_CLIENT_NEW_TOKEN_H
-#define KM_CLI_CLIENT_NEW_TOKEN_H
+#pragma once
 
 #include "cli/client/cluster.h"
 #include "common/util/secret.h"
@@ -21,5 +20,3 @@ enum cli_exit new_token_create(struct new_token *token, FILE *messages);
 
 /* Frees the PINs. */
 void new_token_fini(struct new_token *token);
-
-#endif

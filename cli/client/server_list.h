@@ -3,8 +3,7 @@
  * Edits [servers] and [revoked] in a client's configuration. The other lines, the owner and the
  * mode of the file are kept. Main thread.
  */
-#ifndef KM_CLI_CLIENT_SERVER_LIST_H
-#define KM_CLI_CLIENT_SERVER_LIST_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -23,5 +22,3 @@ enum km_err server_list_replace(const char *path, Kmw__Server *const *servers, s
  * is if none answers, which is only a warning. Logs errors. Returns CLI_OK or the exit status. If
  * the file `is_new`, it prints nothing on success, and fails if no server answers. */
 enum cli_exit server_list_update(const char *config, bool is_new);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Signing for commands. The functions log the reason for a failure. Main thread.
  */
-#ifndef KM_CLI_CLIENT_SIGNER_H
-#define KM_CLI_CLIENT_SIGNER_H
+#pragma once
 
 #include "cli/client/key.h"
 #include "libclient/signer.h"
@@ -31,5 +30,3 @@ enum cli_exit signer_sign(const struct signer *signer, ProtobufCBinaryData input
 /* Let the cluster sign a new request or certificate. The key must have a public key. */
 enum cli_exit signer_sign_request(const struct signer *signer, X509_REQ *csr);
 enum cli_exit signer_sign_certificate(const struct signer *signer, X509 *cert);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Recovery custodians, who hold the shares of a backup's key.
  */
-#ifndef KM_CLI_CLUSTER_CUSTODIAN_H
-#define KM_CLI_CLUSTER_CUSTODIAN_H
+#pragma once
 
 #include "common/backup/shares.h"
 #include "common/client/client.h"
@@ -32,5 +31,3 @@ void custodians_fini(struct custodian list[KM_SHARES_MAX]);
  * read or reached besides the custodians' files counts as fine. */
 bool custodians_check(const char *config, const char *paths, unsigned quorum, bool asks_servers,
                       struct km_error *error);
-
-#endif

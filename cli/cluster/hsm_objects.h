@@ -4,8 +4,7 @@
  * authenticate to the running server with that server's own certificate. All functions log their
  * own errors.
  */
-#ifndef KM_CLI_CLUSTER_HSM_OBJECTS_H
-#define KM_CLI_CLUSTER_HSM_OBJECTS_H
+#pragma once
 
 #include "cli/client/key.h"
 
@@ -26,5 +25,3 @@ void hsm_objects_close(struct hsm_objects *objects);
 
 /* Logs a warning or error about `object`, preceded by its id and label. */
 void hsm_object_log(enum km_log_level level, const Kmw__HsmObject *object, const char *text);
-
-#endif

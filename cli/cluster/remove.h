@@ -2,13 +2,10 @@
  *
  * The removal of a server, for the commands that include one. Main thread.
  */
-#ifndef KM_CLI_CLUSTER_REMOVE_H
-#define KM_CLI_CLUSTER_REMOVE_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
 /* Prints what the removal of the selected server would do and, after a confirmation, removes it. */
 enum cli_exit cluster_confirm_and_remove(const struct cluster_selector *selector,
                                          unsigned timeout_s);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Conclusions from a cluster's status, shared by the commands that report on it. Any thread.
  */
-#ifndef KM_CLI_CLUSTER_STATUS_H
-#define KM_CLI_CLUSTER_STATUS_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -47,5 +46,3 @@ void cluster_print_settings(const Kmw__ClusterSettings *settings);
 
 /* True if no server before number `i` of `status` is in its zone. */
 bool cluster_is_first_in_zone(const Kmw__ClusterStatusReply *status, size_t i);
-
-#endif

@@ -3,8 +3,7 @@
  * What every keymoot command uses: exit statuses, option parsing, and table or JSON output. Results
  * go to standard output; an error is one line on standard error. Main thread only.
  */
-#ifndef KM_CLI_CORE_CLI_H
-#define KM_CLI_CORE_CLI_H
+#pragma once
 
 #include "common/util/confirm.h"
 #include "common/util/error.h"
@@ -211,5 +210,3 @@ bool cli_is_file_of_sudo_user(const char *path);
 
 /* True if root owns the file `path`, and `path` itself if it is a link, and only root may write. */
 bool cli_is_file_of_root(const char *path);
-
-#endif

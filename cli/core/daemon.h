@@ -3,8 +3,7 @@
  * Commands that need a server's storage or HSM are implemented in keymootd. keymoot executes it,
  * so its messages and exit status become those of the command.
  */
-#ifndef KM_CLI_CORE_DAEMON_H
-#define KM_CLI_CORE_DAEMON_H
+#pragma once
 
 #include "common/program/process.h"
 #include "common/wire/tls_key.h"
@@ -28,5 +27,3 @@ void cli_prepare_key_file(const char *key_path, const char *config);
 
 /* Decrypts a TLS key's file, with the server.conf that cli_prepare_key_file finds for it. */
 km_tls_key_filter cli_unseal_tls_key;
-
-#endif

@@ -3,8 +3,7 @@
  * Printing of texts with several lines, and of their differences. The texts may come from a hostile
  * source, so control characters are replaced. Main thread only.
  */
-#ifndef KM_CLI_CORE_DIFF_H
-#define KM_CLI_CORE_DIFF_H
+#pragma once
 
 #include "cli/core/cli.h"
 
@@ -22,5 +21,3 @@ void cli_print_document(const char *name, ProtobufCBinaryData text);
 /* Prints a unified diff to standard output, using diff(1). Prints nothing if the texts are equal.
  * Returns CLI_OK, or logs the cause and returns CLI_FAILED. */
 enum cli_exit cli_print_diff(struct cli_text old, struct cli_text new);
-
-#endif

@@ -4,8 +4,7 @@
  * file or pipe, or env:VARIABLE. A server's secrets have stricter rules (secret_source.h). Main
  * thread only, except that any thread may read a regular file.
  */
-#ifndef KM_CLI_CORE_PIN_H
-#define KM_CLI_CORE_PIN_H
+#pragma once
 
 #include "cli/core/cli.h"
 
@@ -59,5 +58,3 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
  * `messages`. The caller frees `ret`, also after a failure. Logs errors. */
 enum cli_exit pin_obtain(const char *name, const char *path, bool generates, FILE *messages,
                          struct km_secret *ret);
-
-#endif

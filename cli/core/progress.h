@@ -2,8 +2,7 @@
  *
  * A line on the terminal that shows how much of an input has been read. Main thread only.
  */
-#ifndef KM_CLI_CORE_PROGRESS_H
-#define KM_CLI_CORE_PROGRESS_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -28,5 +27,3 @@ void progress_add(struct progress *progress, size_t len);
 
 /* Erases the line. */
 void progress_end(struct progress *progress);
-
-#endif

@@ -3,8 +3,7 @@
  * keymoot doctor. It first gathers facts (probe.c and `keymootd --check`), and then runs the
  * checks in the table of doctor.c, of which only those that log in send requests. Main thread.
  */
-#ifndef KM_CLI_DOCTOR_DOCTOR_H
-#define KM_CLI_DOCTOR_DOCTOR_H
+#pragma once
 
 #include "cli/cluster/status.h"
 
@@ -180,5 +179,3 @@ void doctor_check_server_list(struct doctor *doctor);
 /* --- a KMIP gateway (kmip.c); likewise --- */
 
 void doctor_check_kmip(struct doctor *doctor);
-
-#endif

@@ -3,8 +3,7 @@
  * The parts of `keymoot drill`; see docs/reference/drills.md. Call all functions on the main
  * thread.
  */
-#ifndef KM_CLI_DRILL_DRILL_H
-#define KM_CLI_DRILL_DRILL_H
+#pragma once
 
 #include "cli/client/cluster.h"
 #include "cli/drill/report.h"
@@ -155,5 +154,3 @@ bool drill_run_fault(const struct drill_fault *fault, struct drill_result *ret);
 
 /* Rehearses the restore of the backup options->from (restore.c). */
 void drill_run_restore(const struct drill_options *options, struct drill_result *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * Helpers for a load generator that uses any PKCS#11 module: load the module, find a token, and
  * record the timing of each call. `keymoot drill` and tests/system/cluster use them.
  */
-#ifndef KM_CLI_DRILL_LOAD_H
-#define KM_CLI_DRILL_LOAD_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -44,5 +43,3 @@ struct load_log {
 
 /* Appends `call`, with the current time as its end. Exits the process if memory runs out. */
 void load_record(struct load_log *log, struct load_call call);
-
-#endif

@@ -3,8 +3,7 @@
  * The result of a drill, and the reports on it as text, JSON and HTML. Main thread. The functions
  * exit the process if memory runs out.
  */
-#ifndef KM_CLI_DRILL_REPORT_H
-#define KM_CLI_DRILL_REPORT_H
+#pragma once
 
 #include "cli/drill/workload.h"
 
@@ -154,5 +153,3 @@ bool drill_may_write_page(const char *path);
 
 /* Writes a self-contained HTML report. Logs an error and returns false on failure. */
 bool drill_write_page(const struct drill_report *report, const char *path);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The application load that runs during a drill. Call all functions on the main thread.
  */
-#ifndef KM_CLI_DRILL_WORKLOAD_H
-#define KM_CLI_DRILL_WORKLOAD_H
+#pragma once
 
 #include "cli/core/cli.h"
 #include "cli/drill/load.h"
@@ -42,5 +41,3 @@ const struct load_log *drill_load_log(const struct drill_load *load, unsigned i)
 
 /* Frees a stopped load and finalizes the module. NULL is fine. */
 void drill_load_free(struct drill_load *load);
-
-#endif

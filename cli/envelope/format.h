@@ -4,8 +4,7 @@
  * signed libsodium secretstream. See docs/formats/ciphertexts.md. Nothing here uses the cluster.
  * The reasons of errors do not name the file, so the caller adds its name. Call sodium_init first.
  */
-#ifndef KM_CLI_ENVELOPE_FORMAT_H
-#define KM_CLI_ENVELOPE_FORMAT_H
+#pragma once
 
 #include "libclient/wrapped_key.h"
 #include "cli/core/progress.h"
@@ -103,5 +102,3 @@ enum km_err envelope_encrypt(struct km_secret *state, const struct envelope_stre
 enum km_err envelope_decrypt(const struct envelope_header *header, const struct km_secret *data_key,
                              const struct envelope_stream *stream,
                              struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * The input and output of `keymoot encrypt`, `decrypt` and `rewrap`, and their progress line. An
  * output file appears only when it is complete. Main thread only.
  */
-#ifndef KM_CLI_ENVELOPE_IO_H
-#define KM_CLI_ENVELOPE_IO_H
+#pragma once
 
 #include "cli/core/cli.h"
 #include "cli/core/progress.h"
@@ -69,5 +68,3 @@ enum km_err envelope_io_commit(struct envelope_io *io, struct km_error *error) K
 
 /* Erases the progress line, closes the files and removes an output that was not committed. */
 void envelope_io_close(struct envelope_io *io);
-
-#endif

@@ -4,8 +4,7 @@
  * CLI_OK or the exit status. `error` is as for login_try_call, and does not name the file.
  * `aad` is the text of --associated-data, or NULL. Main thread only.
  */
-#ifndef KM_CLI_ENVELOPE_KEY_H
-#define KM_CLI_ENVELOPE_KEY_H
+#pragma once
 
 #include "cli/client/login.h"
 #include "cli/envelope/format.h"
@@ -53,5 +52,3 @@ enum cli_exit envelope_wrap(struct login *login, const struct envelope_key *key,
 enum cli_exit envelope_unwrap(struct login *login, const struct envelope_key *key, const char *aad,
                               const struct envelope_header *header, struct km_secret *ret,
                               struct km_error *error);
-
-#endif

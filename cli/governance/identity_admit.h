@@ -2,8 +2,7 @@
  *
  * The form of `keymoot identity invite` for KMIP clients. Main thread only.
  */
-#ifndef KM_CLI_GOVERNANCE_IDENTITY_ADMIT_H
-#define KM_CLI_GOVERNANCE_IDENTITY_ADMIT_H
+#pragma once
 
 #include "cli/core/cli.h"
 
@@ -17,5 +16,3 @@ struct admission {
 
 /* Has the cluster admit the certificate's key, and prints the result. Logs errors. */
 enum cli_exit identity_admit(const struct admission *admission);
-
-#endif

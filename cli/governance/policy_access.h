@@ -2,8 +2,7 @@
  *
  * What a policy lets one identity see and do. Main thread only.
  */
-#ifndef KM_CLI_GOVERNANCE_POLICY_ACCESS_H
-#define KM_CLI_GOVERNANCE_POLICY_ACCESS_H
+#pragma once
 
 #include "cli/client/cluster.h"
 #include "common/policy/policy.h"
@@ -28,5 +27,3 @@ void policy_print_access(const struct km_policy *policy, struct km_query query,
 /* Logs a warning if the policy in force hides the token `label` from `who` at all times and
  * addresses. Does nothing if the command's identity cannot read the policy or the token's owner. */
 void policy_warn_of_hidden_token(struct km_client *client, const char *who, const char *label);
-
-#endif

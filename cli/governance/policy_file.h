@@ -3,8 +3,7 @@
  * Reading a policy from a file or the cluster, and parsing it. Errors are printed as
  * NAME:LINE:COLUMN: cause, a form that editors and build pipelines recognize. Main thread only.
  */
-#ifndef KM_CLI_GOVERNANCE_POLICY_FILE_H
-#define KM_CLI_GOVERNANCE_POLICY_FILE_H
+#pragma once
 
 #include "cli/client/cluster.h"
 #include "common/policy/policy.h"
@@ -43,5 +42,3 @@ size_t policy_warn(const char *name, const struct km_policy *policy);
 
 /* Parses a text and makes the checks of km_policy_check. Errors, printed: CLI_CONF, CLI_FAILED. */
 enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len);
-
-#endif

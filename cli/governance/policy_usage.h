@@ -3,8 +3,7 @@
  * The cluster's identities and tokens, and their recorded use as queries to a policy. Main thread
  * only.
  */
-#ifndef KM_CLI_GOVERNANCE_POLICY_USAGE_H
-#define KM_CLI_GOVERNANCE_POLICY_USAGE_H
+#pragma once
 
 #include "cli/client/cluster.h"
 #include "common/policy/policy.h"
@@ -54,5 +53,3 @@ json_t *usage_sorted(const json_t *tree);
  * if anybody might. If `since_ms` is 0, it reads only for a few seconds. */
 bool policy_print_impact(const struct km_policy *in_force, const struct km_policy *proposed,
                          uint64_t since_ms);
-
-#endif

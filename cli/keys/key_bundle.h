@@ -3,8 +3,7 @@
  * Decodes a key file: one key and its certificates, as PEM, DER, PKCS#12, OpenSSH or JWK. The
  * functions log nothing. No state; any thread.
  */
-#ifndef KM_CLI_KEYS_KEY_BUNDLE_H
-#define KM_CLI_KEYS_KEY_BUNDLE_H
+#pragma once
 
 #include "common/util/secret.h"
 
@@ -51,5 +50,3 @@ bool key_bundle_decode_openssh(struct key_bundle *bundle, const uint8_t *data, s
 
 /* Decodes a JWK, or a set of one (RFC 7517, RFC 7518 6, RFC 8037 2). `json` may be NULL. */
 bool key_bundle_decode_jwk(struct key_bundle *bundle, json_t *json);
-
-#endif

@@ -3,8 +3,7 @@
  * What `keymoot key import`, `export` and `trust` share: the attributes of a key from a file, and
  * the ways to wrap a key. The functions log their own errors. Main thread only.
  */
-#ifndef KM_CLI_KEYS_KEY_TRANSFER_H
-#define KM_CLI_KEYS_KEY_TRANSFER_H
+#pragma once
 
 #include "cli/client/key.h"
 
@@ -39,5 +38,3 @@ struct key_wrapping {
  * Returns CLI_OK or the exit status. */
 enum cli_exit key_wrapping_find(struct login *login, CK_OBJECT_CLASS class,
                                 struct key_wrapping *wrapping);
-
-#endif

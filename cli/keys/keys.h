@@ -2,8 +2,7 @@
  *
  * What the commands for keys, certificates and secrets share. Main thread only.
  */
-#ifndef KM_CLI_KEYS_KEYS_H
-#define KM_CLI_KEYS_KEYS_H
+#pragma once
 
 #include "cli/client/key.h"
 #include "cli/client/login.h"
@@ -129,5 +128,3 @@ enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct
  * follows, which `len` does not count. The caller frees `ret`. Logs errors. */
 bool secret_copy_field(const char *name, const struct secret_value *value, const char *field,
                        struct km_secret *ret);
-
-#endif

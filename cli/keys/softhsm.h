@@ -3,8 +3,7 @@
  * Reads the directory of a SoftHSMv2 token, and never writes to it. The functions log nothing, and
  * their reasons call the token, file or object "it". Main thread.
  */
-#ifndef KM_CLI_KEYS_SOFTHSM_H
-#define KM_CLI_KEYS_SOFTHSM_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 #include "common/util/secret.h"
@@ -88,5 +87,3 @@ enum km_err softhsm_token_read(const struct softhsm_token *token, const char *na
 
 /* Wipes the key and frees the list of files. */
 void softhsm_token_close(struct softhsm_token *token);
-
-#endif

@@ -3,8 +3,7 @@
  * The certificates that `keymoot pki request` and `install` work on: those of one machine and,
  * through --run, those of all servers. The functions log their errors. Main thread only.
  */
-#ifndef KM_CLI_PKI_CREDENTIALS_H
-#define KM_CLI_PKI_CREDENTIALS_H
+#pragma once
 
 #include "cli/core/cli.h"
 #include "cli/pki/pki.h"
@@ -52,5 +51,3 @@ void credentials_fini(struct credentials *list);
  * a memory BIO, which holds its standard input or gets its standard output; the other is NULL. */
 enum cli_exit credentials_run(const struct credentials *list, size_t i, const char *arguments,
                               BIO *input, BIO *output);
-
-#endif

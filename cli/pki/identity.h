@@ -3,8 +3,7 @@
  * What `keymoot identity`, `enroll` and `renew` share. Functions that return enum cli_exit log the
  * reason for a failure. All exit the process if memory runs out. Main thread only.
  */
-#ifndef KM_CLI_PKI_IDENTITY_H
-#define KM_CLI_PKI_IDENTITY_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -54,5 +53,3 @@ const char *identity_fetch_state(const char *who);
 
 /* Prints the fingerprint of each key of `who` that is neither revoked nor expired. */
 enum cli_exit identity_print_active_keys(const char *who);
-
-#endif

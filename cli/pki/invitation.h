@@ -3,8 +3,7 @@
  * What the invitations of applications and of servers share. Functions that return enum cli_exit
  * log the reason for a failure. All exit the process if memory runs out. Main thread only.
  */
-#ifndef KM_CLI_PKI_INVITATION_H
-#define KM_CLI_PKI_INVITATION_H
+#pragma once
 
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
@@ -125,5 +124,3 @@ enum cli_exit invitation_seal(Kmw__InvitationFile *file, ProtobufCBinaryData non
  * caller frees both secrets, also after a failure. */
 enum cli_exit invitation_unseal(const Kmw__InvitationFile *file, ProtobufCBinaryData seal_key,
                                 struct km_secret *ret_master_key, struct km_secret *ret_tls_key);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The files of `keymoot pki`: a CA directory (ca.crt and ca.key) and certificate/key pairs.
  */
-#ifndef KM_CLI_PKI_PKI_H
-#define KM_CLI_PKI_PKI_H
+#pragma once
 
 #include "common/crypto/issuer.h"
 #include "common/util/openssl_cleanup.h"
@@ -112,5 +111,3 @@ const char *pki_format_time(const ASN1_TIME *time, char ret[PKI_TIME_SIZE]);
 
 /* Returns the number of whole days until `cert` expires; negative if it has expired. */
 int pki_days_left(const X509 *cert);
-
-#endif

@@ -3,8 +3,7 @@
  * Obtains and renews the certificate of a workload: a client whose configuration has the setting
  * `jwt` (docs/reference/workloads.md). The functions log their errors. Main thread only.
  */
-#ifndef KM_CLI_PKI_WORKLOAD_H
-#define KM_CLI_PKI_WORKLOAD_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -30,5 +29,3 @@ bool workload_is_configured(void);
  * least once a second. Returns false if the certificate now has another name, which this process's
  * clients refuse. */
 bool workload_maintain(bool is_urgent);
-
-#endif

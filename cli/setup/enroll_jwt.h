@@ -2,8 +2,7 @@
  *
  * The part of `keymoot enroll` that works with a JWT instead of an invitation. Main thread only.
  */
-#ifndef KM_CLI_SETUP_ENROLL_JWT_H
-#define KM_CLI_SETUP_ENROLL_JWT_H
+#pragma once
 
 #include "cli/core/cli.h"
 
@@ -19,5 +18,3 @@ struct jwt_options {
  * first two files are replaced only if `is_forced`. Logs errors. Returns the exit status. */
 enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir, const char *zone,
                               bool is_forced);
-
-#endif

@@ -4,8 +4,7 @@
  * last, so a machine that has it is set up, and its keys and data are kept. Functions that
  * return enum cli_exit log the reason for a failure. Main thread only.
  */
-#ifndef KM_CLI_SETUP_SETUP_H
-#define KM_CLI_SETUP_SETUP_H
+#pragma once
 
 #include "cli/client/cluster.h"
 
@@ -203,5 +202,3 @@ enum cli_exit setup_await_serving(const struct setup *setup, const char *config,
 
 /* Sleeps between two polls. Returns false instead if the time to wait has passed. */
 bool setup_pause(const struct setup *setup);
-
-#endif

@@ -3,8 +3,7 @@
  * What the commands that sign, verify and print public keys share. The process exits if memory runs
  * out. Main thread only.
  */
-#ifndef KM_CLI_SIGNING_SIGNING_H
-#define KM_CLI_SIGNING_SIGNING_H
+#pragma once
 
 #include "cli/client/signer.h"
 #include "cli/envelope/io.h"
@@ -64,5 +63,3 @@ enum cli_exit output_write(struct envelope_io *io, enum output_kind kind, const 
 
 /* Returns the base64 of `data` as one line. The caller frees it. */
 char *output_base64(ProtobufCBinaryData data);
-
-#endif

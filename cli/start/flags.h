@@ -2,8 +2,7 @@
  *
  * The words for flags in commands.def.
  */
-#ifndef KM_CLI_START_FLAGS_H
-#define KM_CLI_START_FLAGS_H
+#pragma once
 
 #include "cli/core/cli.h"
 
@@ -22,5 +21,3 @@ enum {
     LINES = CLI_PRINTS_LINES,
     PROGRAM = CLI_IS_PROGRAM,
 };
-
-#endif

@@ -3,8 +3,7 @@
  * How keymoot, keymoot-agent and keymoot-console start. The functions log their errors. Main
  * thread.
  */
-#ifndef KM_CLI_START_START_H
-#define KM_CLI_START_START_H
+#pragma once
 
 #include "cli/core/cli.h"
 
@@ -21,5 +20,3 @@ enum cli_exit cli_run_with_secure_heap(const struct cli_command *command, int n,
  * place of the row's function. */
 _Noreturn void cli_program_main(const char *group, enum cli_exit (*run)(void), int argc,
                                 char **argv);
-
-#endif

@@ -4,8 +4,7 @@
  * record's hash covers all earlier records, so an anchor vouches for the chain up to it. One thread
  * at a time.
  */
-#ifndef KM_COMMON_AUDIT_ANCHOR_H
-#define KM_COMMON_AUDIT_ANCHOR_H
+#pragma once
 
 #include "common/audit/line.h"
 
@@ -51,5 +50,3 @@ size_t km_audit_anchors_find(const struct km_audit_anchors *anchors, uint64_t se
 
 /* Frees the list and leaves `anchors` empty. */
 void km_audit_anchors_fini(struct km_audit_anchors *anchors);
-
-#endif

@@ -3,8 +3,7 @@
  * A checkpoint is one line of JSON, in which a server signs the heads of all audit logs as it knows
  * them. docs/formats/audit.md specifies the format. No state; any thread.
  */
-#ifndef KM_COMMON_AUDIT_CHECKPOINT_H
-#define KM_COMMON_AUDIT_CHECKPOINT_H
+#pragma once
 
 #include "common/audit/anchor.h"
 #include "common/wire/channel.h"
@@ -31,5 +30,3 @@ enum km_err km_checkpoint_load_ca(const char *path, X509_STORE **ret,
 enum km_err km_checkpoint_read(const char *line, size_t len, X509_STORE *trusted,
                                struct km_audit_anchors *anchors, struct km_identity *ret_signer,
                                struct km_error *error) KM_CHECKED;
-
-#endif

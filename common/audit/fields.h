@@ -3,8 +3,7 @@
  * Reads the members of an audit record, which is not trusted to have any of them or their usual
  * types. Every `object` may be NULL. No state; any thread.
  */
-#ifndef KM_COMMON_AUDIT_FIELDS_H
-#define KM_COMMON_AUDIT_FIELDS_H
+#pragma once
 
 #include <jansson.h>
 #include <stdbool.h>
@@ -32,5 +31,3 @@ bool km_audit_is_denial(const json_t *record);
 /* Returns the last record that existed before the valid record `line`. Numbers that an
  * "audit.damage" record skips do not count. */
 uint64_t km_audit_predecessor(const char *line, size_t len);
-
-#endif

@@ -6,8 +6,7 @@
  *
  * The hash is the SHA-256 of the line up to, and without, `,"hash":`. No state; any thread.
  */
-#ifndef KM_COMMON_AUDIT_LINE_H
-#define KM_COMMON_AUDIT_LINE_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -65,5 +64,3 @@ bool km_audit_line_has_op(const char *line, size_t len, const char *op);
 
 /* True if both have the same sequence number and hash. */
 bool km_audit_chain_equal(const struct km_audit_chain *a, const struct km_audit_chain *b);
-
-#endif

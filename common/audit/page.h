@@ -3,8 +3,7 @@
  * Reads a bounded part of an audit log, for a reply or a copy. No state; any thread that may block
  * on the disk.
  */
-#ifndef KM_COMMON_AUDIT_PAGE_H
-#define KM_COMMON_AUDIT_PAGE_H
+#pragma once
 
 #include "common/audit/line.h"
 #include "common/wire/wire.pb-c.h"
@@ -35,5 +34,3 @@ bool km_audit_has_key(const json_t *object, const Kmw__AuditFilter *filter);
 
 /* True if `record` deletes or reinitializes a token whose id is among the filter's keys. */
 bool km_audit_erases_key(const json_t *record, const Kmw__AuditFilter *filter);
-
-#endif

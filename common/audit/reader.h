@@ -19,8 +19,7 @@
  * The last records of a running server's log may not be durable yet, and are removed again if
  * their write fails. Do not copy or export records beyond km_audit_head.
  */
-#ifndef KM_COMMON_AUDIT_READER_H
-#define KM_COMMON_AUDIT_READER_H
+#pragma once
 
 #include "common/audit/line.h"
 #include "common/util/try.h"
@@ -54,5 +53,3 @@ KM_DEFINE_CLEANUP(km_audit_reader_closep, struct km_audit_reader, km_audit_reade
 /* Returns a sequence number from which to read to get all records since `utc_ms`: the start of a
  * segment, or 0. It reads only a few records, and assumes that the clock was not set back. */
 uint64_t km_audit_find_time(const char *dir, uint64_t utc_ms);
-
-#endif

@@ -4,8 +4,7 @@
  * is either FIRST.jsonl or, once compressed, FIRST.jsonl.zst. Private to server/audit. Any thread;
  * all functions block on the disk.
  */
-#ifndef KM_COMMON_AUDIT_SEGMENT_H
-#define KM_COMMON_AUDIT_SEGMENT_H
+#pragma once
 
 #include "common/audit/reader.h"
 
@@ -54,5 +53,3 @@ bool km_segment_first_link(const char *dir, uint64_t first, struct km_audit_link
  * time, and then removes the plain file. Errors: KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_IO,
  * KM_ERR_NOMEM. */
 enum km_err km_segment_compress(const char *dir, uint64_t first, struct km_error *error) KM_CHECKED;
-
-#endif

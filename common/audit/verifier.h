@@ -4,8 +4,7 @@
  * anchors. The lines are not trusted, and memory use does not depend on their number. One thread at
  * a time.
  */
-#ifndef KM_COMMON_AUDIT_VERIFIER_H
-#define KM_COMMON_AUDIT_VERIFIER_H
+#pragma once
 
 #include "common/audit/anchor.h"
 
@@ -63,5 +62,3 @@ void km_verifier_add(struct km_verifier *verifier, const char *line, size_t len)
 
 /* Reports what follows from the end of the input, and frees the verifier. */
 void km_verifier_finish(struct km_verifier *verifier);
-
-#endif

@@ -3,8 +3,7 @@
  * The backup file (see docs/formats/backup.md), for keymoot and keymootd. Functions log their own
  * errors unless they take a struct km_error.
  */
-#ifndef KM_COMMON_BACKUP_FILE_H
-#define KM_COMMON_BACKUP_FILE_H
+#pragma once
 
 #include "common/util/hex.h"
 #include "common/util/identity.h"
@@ -97,5 +96,3 @@ void km_backup_fini(struct km_backup *backup);
 enum km_err km_backup_check_chain(STACK_OF(X509) * chain, const char *ca, const char *cluster,
                                   enum km_role role, struct km_identity *ret,
                                   struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * A backup's key exists only as Shamir shares (libgfshare). One thread at a time. Errors are
  * logged.
  */
-#ifndef KM_COMMON_BACKUP_SHARES_H
-#define KM_COMMON_BACKUP_SHARES_H
+#pragma once
 
 #include "common/backup/file.h"
 #include "common/util/secret.h"
@@ -46,5 +45,3 @@ enum km_err km_share_parse(const char *text, const uint8_t backup_id[KM_BACKUP_I
 enum km_err km_share_seal(X509 *certificate, const uint8_t backup_id[KM_BACKUP_ID_LEN],
                           unsigned number, const uint8_t share[KM_SHARE_LEN],
                           ProtobufCBinaryData *ret) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * The state of a request in flight, private to the client. client.c chooses the servers and
  * attempt.c communicates with them.
  */
-#ifndef KM_COMMON_CLIENT_ATTEMPT_H
-#define KM_COMMON_CLIENT_ATTEMPT_H
+#pragma once
 
 #include "common/client/connector.h"
 #include "common/client/hedging.h"
@@ -78,5 +77,3 @@ enum km_attempt_result km_attempt_run(struct km_outgoing_request *call, struct k
 
 /* Sets the log index `*index` to `value`, unless it is higher already. Any thread. */
 void km_index_raise(_Atomic uint64_t *index, uint64_t value);
-
-#endif

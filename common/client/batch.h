@@ -10,8 +10,7 @@
  * Each process has a queue for each kind of request (pool_private.h), so that ECDSA does not
  * wait for RSA, for example. Any thread.
  */
-#ifndef KM_COMMON_CLIENT_BATCH_H
-#define KM_COMMON_CLIENT_BATCH_H
+#pragma once
 
 #include "common/client/client.h"
 #include "common/client/hedging.h"
@@ -68,5 +67,3 @@ enum km_err km_batch_pack(const struct km_batch_entry *leader, uint8_t **ret,
 /* Gives each entry its part of `reply`, wakes its thread, and wipes `reply`, which may be NULL.
  * An entry without a usable answer gets the role KM_BATCH_ALONE. */
 void km_batch_distribute(struct km_batch_entry *leader, Kmw__Reply *reply);
-
-#endif

@@ -9,8 +9,7 @@
  * A forked child closes the inherited connections, without writing to them, on its first call.
  * It keeps the configuration, the certificates and what is known about failed servers.
  */
-#ifndef KM_COMMON_CLIENT_CLIENT_H
-#define KM_COMMON_CLIENT_CLIENT_H
+#pragma once
 
 #include "common/wire/channel.h"
 #include "common/wire/wire.pb-c.h"
@@ -135,5 +134,3 @@ void km_client_check_servers(struct km_client *client, bool may_give_up);
 
 /* Returns a new reference to the client's certificates (km_tls_unref), or NULL if out of memory. */
 struct km_tls *km_client_tls(struct km_client *client);
-
-#endif

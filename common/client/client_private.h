@@ -2,8 +2,7 @@
  *
  * The client's state, shared by client.c, client_servers.c and background.c.
  */
-#ifndef KM_COMMON_CLIENT_CLIENT_PRIVATE_H
-#define KM_COMMON_CLIENT_CLIENT_PRIVATE_H
+#pragma once
 
 #include "common/client/attempt.h"
 #include "common/client/key_routes.h"
@@ -128,5 +127,3 @@ void km_client_keep_spare(struct km_client *client, const struct km_outgoing_req
 
 /* Abandons the dials that no call is waiting for, unless another thread is using them. */
 void km_client_end_background(struct km_client *client);
-
-#endif

@@ -3,8 +3,7 @@
  * Obtains the connections for one call, from the pool or by connecting to several servers and
  * addresses at once. Servers are identified as in pool.h. Runs on the calling thread.
  */
-#ifndef KM_COMMON_CLIENT_CONNECTOR_H
-#define KM_COMMON_CLIENT_CONNECTOR_H
+#pragma once
 
 #include "common/client/pool.h"
 
@@ -80,5 +79,3 @@ void km_connector_hand_over(struct km_connector *from, struct km_connector *to);
 /* Abandons the dials in progress, and returns unused connections to the pool. If `has_timed_out` is
  * set, those dials are recorded as failures. */
 void km_connector_fini(struct km_connector *connector, bool has_timed_out);
-
-#endif

@@ -5,8 +5,7 @@
  * that the load does not double when all servers are slow. Any thread; there are no locks, and a
  * lost update is harmless.
  */
-#ifndef KM_COMMON_CLIENT_HEDGING_H
-#define KM_COMMON_CLIENT_HEDGING_H
+#pragma once
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -50,5 +49,3 @@ unsigned km_hedging_delay_ms(const struct km_hedging *hedging, unsigned kind,
 
 /* Takes one hedged request from the budget. Returns false if the budget is exhausted. */
 bool km_hedging_try_spend(struct km_hedging *hedging);
-
-#endif

@@ -4,8 +4,7 @@
  * An entry expires after a few seconds, since the key may be copied there. Any thread; survives
  * fork.
  */
-#ifndef KM_COMMON_CLIENT_KEY_ROUTES_H
-#define KM_COMMON_CLIENT_KEY_ROUTES_H
+#pragma once
 
 #include "common/wire/wire.pb-c.h"
 
@@ -31,5 +30,3 @@ uint32_t km_key_routes_get(const struct km_key_routes *routes, const Kmw__Reques
 /* Replaces that set. Does nothing for a request that uses no token key. */
 void km_key_routes_put(struct km_key_routes *routes, const Kmw__Request *request,
                        uint32_t without_key);
-
-#endif

@@ -7,8 +7,7 @@
  * Thread-safe. In a forked child, the first call closes the inherited sockets without writing to
  * them (process_state.c). Addresses, tickets and server health are inherited.
  */
-#ifndef KM_COMMON_CLIENT_POOL_H
-#define KM_COMMON_CLIENT_POOL_H
+#pragma once
 
 #include "common/client/client.h"
 #include "common/client/resolver.h"
@@ -139,5 +138,3 @@ void km_pool_clear(struct km_pool *pool, int server);
 /* Closes the connections to `server`, or to KM_ALL_SERVERS, that have not just been used.
  * Call it when a connection was silent: a firewall that has forgotten one has forgotten others. */
 void km_pool_clear_unused(struct km_pool *pool, int server);
-
-#endif

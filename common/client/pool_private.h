@@ -2,8 +2,7 @@
  *
  * The state that pool.c, pool_addresses.c, pool_health.c and process_state.c share. Any thread.
  */
-#ifndef KM_COMMON_CLIENT_POOL_PRIVATE_H
-#define KM_COMMON_CLIENT_POOL_PRIVATE_H
+#pragma once
 
 #include "common/client/batch.h"
 #include "common/client/pool.h"
@@ -101,5 +100,3 @@ static inline void km_pool_begin_generation(struct km_process_state *process, un
 
 /* Records that a hedged request has overtaken `server`. Returns true if it is avoided now. */
 bool km_pool_note_late(struct km_pool *pool, unsigned server);
-
-#endif

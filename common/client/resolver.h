@@ -2,8 +2,7 @@
  *
  * Looks up host names with the system's resolver, but with a short timeout. Any thread.
  */
-#ifndef KM_COMMON_CLIENT_RESOLVER_H
-#define KM_COMMON_CLIENT_RESOLVER_H
+#pragma once
 
 #include <netinet/in.h>
 #include <stdbool.h>
@@ -30,5 +29,3 @@ bool km_resolve(const char *address, int timeout_s, struct km_address_list *ret)
 
 /* Returns the position of `address` in `list`, or -1. */
 int km_address_list_find(const struct km_address_list *list, const union km_address *address);
-
-#endif

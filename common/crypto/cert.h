@@ -4,8 +4,7 @@
  * certificate (PKCS#11 v3.2 4.6). The server uses it for token objects, and the module for session
  * objects. No state; any thread.
  */
-#ifndef KM_COMMON_CRYPTO_CERT_H
-#define KM_COMMON_CRYPTO_CERT_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -52,5 +51,3 @@ CK_RV km_cert_check(OSSL_LIB_CTX *libctx, const struct km_cert *cert, struct km_
 
 /* Returns the object id within such a CKA_ID, or NULL for any other. */
 const uint8_t *km_cert_issuer_key(ProtobufCBinaryData cka_id);
-
-#endif

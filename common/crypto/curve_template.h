@@ -2,8 +2,7 @@
  *
  * Translates descriptions of curves that SoftHSMv2 accepts and the servers do not. Any thread.
  */
-#ifndef KM_COMMON_CRYPTO_CURVE_TEMPLATE_H
-#define KM_COMMON_CRYPTO_CURVE_TEMPLATE_H
+#pragma once
 
 #include "common/wire/wire.pb-c.h"
 
@@ -11,5 +10,3 @@
  * or X448 key of type CKK_EC_EDWARDS becomes CKK_EC_MONTGOMERY. All values must have passed
  * km_attr_is_valid. */
 void km_template_translate_curve(Kmw__Template *template);
-
-#endif

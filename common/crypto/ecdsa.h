@@ -3,8 +3,7 @@
  * ECDSA signatures in PKCS#11 format: r followed by s, big-endian and of equal length (PKCS#11 v3.2
  * 6.3.1). Shared by the module and the server. Any thread.
  */
-#ifndef KM_COMMON_CRYPTO_ECDSA_H
-#define KM_COMMON_CRYPTO_ECDSA_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -24,5 +23,3 @@ CK_RV km_ecdsa_verify(EVP_PKEY_CTX *ctx, size_t order_len, const uint8_t *digest
 /* Converts `signature` to DER. Returns the length of `*ret`, which must be NULL before and which
  * the caller frees with OPENSSL_free. The result is not positive if memory runs out. */
 int km_ecdsa_encode_der(const uint8_t *signature, size_t len, unsigned char **ret);
-
-#endif

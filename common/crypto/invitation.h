@@ -2,8 +2,7 @@
  *
  * The text of an invitation file: one PEM block that holds a kmw.InvitationFile. Any thread.
  */
-#ifndef KM_COMMON_CRYPTO_INVITATION_H
-#define KM_COMMON_CRYPTO_INVITATION_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
@@ -27,5 +26,3 @@ void km_invitation_free(Kmw__InvitationFile *invitation);
 
 /* True if an invitation can carry this token label, which becomes part of a file's name. */
 bool km_invitation_is_label_valid(const char *label);
-
-#endif

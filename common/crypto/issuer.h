@@ -2,8 +2,7 @@
  *
  * Issues the X.509 certificates that servers, applications and operators use for TLS. Any thread.
  */
-#ifndef KM_COMMON_CRYPTO_ISSUER_H
-#define KM_COMMON_CRYPTO_ISSUER_H
+#pragma once
 
 #include "common/util/file.h"
 #include "common/util/identity.h"
@@ -73,5 +72,3 @@ enum km_err km_pem_write_key(const char *path, EVP_PKEY *key, enum km_file_polic
 
 /* Returns the reason for this thread's last OpenSSL error as static text, and clears the queue. */
 const char *km_openssl_reason(void);
-
-#endif

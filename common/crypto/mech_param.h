@@ -6,8 +6,7 @@
  * Results depend on the arguments alone; any thread. On failure `error`, which may be NULL, names
  * the mechanism and the field or limit.
  */
-#ifndef KM_COMMON_CRYPTO_MECH_PARAM_H
-#define KM_COMMON_CRYPTO_MECH_PARAM_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/util/error.h"
@@ -41,5 +40,3 @@ CK_RV km_mech_check_work(const struct km_mech *mech, const Kmw__Mechanism *param
 
 /* The function (CKF_SIGN, ...) that `operation` performs, or 0 for an unknown operation. */
 CK_FLAGS km_mech_use_function(Kmw__CryptoRequest__Operation operation);
-
-#endif

@@ -3,8 +3,7 @@
  * Builds and validates public keys from attributes. The module and the server pass every public key
  * from an application through here. Nothing here is secret. No state; any thread.
  */
-#ifndef KM_COMMON_CRYPTO_PUBKEY_H
-#define KM_COMMON_CRYPTO_PUBKEY_H
+#pragma once
 
 #include "common/pkcs11/param_set.h"
 
@@ -44,5 +43,3 @@ size_t km_point_der_header(uint8_t *ret, size_t len);
 /* Returns the length in bytes of the key's signatures or RSA blocks, or 0 if the attributes do not
  * determine it. */
 size_t km_pubkey_block_len(CK_KEY_TYPE key_type, const struct km_attr_source *from);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * RSA padding setup, shared by the module and the server. Any thread.
  */
-#ifndef KM_COMMON_CRYPTO_RSA_H
-#define KM_COMMON_CRYPTO_RSA_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 
@@ -29,5 +28,3 @@ bool km_rsa_verify(EVP_PKEY_CTX *ctx, enum km_mech_scheme scheme, const uint8_t 
 /* Copies an OAEP label into `ctx`; does nothing if the label is empty. Errors: CKR_HOST_MEMORY,
  * CKR_FUNCTION_FAILED. */
 CK_RV km_rsa_set_label(EVP_PKEY_CTX *ctx, const ProtobufCBinaryData *label);
-
-#endif

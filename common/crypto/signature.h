@@ -3,8 +3,7 @@
  * EdDSA, ML-DSA and SLH-DSA signatures, over the whole message (KM_MS_MESSAGE) or its hash
  * (KM_MS_PREHASH). The server signs; the module and the server verify. No state; any thread.
  */
-#ifndef KM_COMMON_CRYPTO_SIGNATURE_H
-#define KM_COMMON_CRYPTO_SIGNATURE_H
+#pragma once
 
 #include "common/pkcs11/param_set.h"
 #include "common/pkcs11/mech.h"
@@ -29,5 +28,3 @@ CK_RV km_signature_verify(OSSL_LIB_CTX *libctx, EVP_PKEY *pkey,
                           const struct km_param_set *param_set, const struct km_mech *mech,
                           const Kmw__Mechanism *param, const uint8_t *data, size_t len,
                           const uint8_t *signature, size_t signature_len);
-
-#endif

@@ -3,8 +3,7 @@
  * AES and ChaCha20 in every scheme of the mechanism table. The built-in back end uses them with
  * unsealed keys, and the module with session keys that the application may read anyway.
  */
-#ifndef KM_COMMON_CRYPTO_SYMMETRIC_H
-#define KM_COMMON_CRYPTO_SYMMETRIC_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/util/error.h"
@@ -82,5 +81,3 @@ bool km_symmetric_is_gcm_tag(uint64_t bits);
 /* Returns how many of `len` bytes AES-CTR processes before the low `bits` of `counter` wrap around,
  * and sets those bits to zero, which gives the counter for the remaining bytes. */
 size_t km_symmetric_ctr_until_wrap(uint8_t counter[KM_BLOCK], unsigned bits, size_t len);
-
-#endif

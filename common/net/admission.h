@@ -5,8 +5,7 @@
  * one port takes no places from another. Times are those of km_now_ms(). All functions except init
  * and fini may be called on any thread.
  */
-#ifndef KM_NET_ADMISSION_H
-#define KM_NET_ADMISSION_H
+#pragma once
 
 #include "common/net/remote_address.h"
 
@@ -101,5 +100,3 @@ void km_admission_close_all(struct km_admission *admission);
 
 /* Returns the number of unauthenticated connections, and the number of all in `*ret_open`. */
 unsigned km_admission_count(struct km_admission *admission, unsigned *ret_open);
-
-#endif

@@ -3,8 +3,7 @@
  * A small HTTP server for monitoring. On a loopback address it speaks plain HTTP. On any other
  * address it speaks TLS with its own certificate, and accepts but does not demand a client's.
  */
-#ifndef KM_NET_HTTP_H
-#define KM_NET_HTTP_H
+#pragma once
 
 #include "common/net/admission.h"
 #include "common/wire/channel.h"
@@ -68,5 +67,3 @@ void km_http_set_tls(struct km_http *http, struct km_tls *tls);
 
 /* Waits for a page that is being written, then stops and frees the server. `http` may be NULL. */
 void km_http_close(struct km_http *http);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Connects GnuTLS, which libmicrohttpd uses, to the server's struct km_tls. Private to http.c.
  */
-#ifndef KM_NET_HTTP_TLS_H
-#define KM_NET_HTTP_TLS_H
+#pragma once
 
 #include "common/crypto/issuer.h"
 #include "common/wire/channel.h"
@@ -27,5 +26,3 @@ void km_http_tls_check_messages(gnutls_session_t session);
 /* Decodes `n` certificates in DER, and passes them to km_tls_verify_client. Errors: as that. */
 enum km_err km_http_tls_verify(struct km_tls *tls, const gnutls_datum_t *certs, unsigned n,
                                struct km_identity *ret, struct km_error *error) KM_CHECKED;
-
-#endif

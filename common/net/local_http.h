@@ -3,8 +3,7 @@
  * The HTTP server of the agent and the console. It listens on loopback or on a Unix socket, has a
  * thread for each connection, and authenticates requests by a bearer token.
  */
-#ifndef KM_NET_LOCAL_HTTP_H
-#define KM_NET_LOCAL_HTTP_H
+#pragma once
 
 #include "common/net/admission.h"
 #include "common/util/error.h"
@@ -44,5 +43,3 @@ bool local_http_authenticate(struct local_http *http, struct MHD_Connection *con
 
 /* Returns the connection's socket (borrowed). */
 int local_http_socket(struct MHD_Connection *connection);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The remote address of a connection, for logging and for limits per source, and a listener's own.
  */
-#ifndef KM_NET_REMOTE_ADDRESS_H
-#define KM_NET_REMOTE_ADDRESS_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -30,5 +29,3 @@ void km_remote_address_format(const struct sockaddr *address, char ret[KM_REMOTE
 /* Looks up the socket address that a listener for `address` binds. Errors: KM_ERR_NET. */
 enum km_err km_listener_resolve(const char *address, struct sockaddr_storage *ret,
                                 struct km_error *error) KM_CHECKED;
-
-#endif

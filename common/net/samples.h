@@ -3,8 +3,7 @@
  * Collects the samples of one scrape as a kmw.MetricsReply, and writes such a reply in Prometheus's
  * text format. One thread at a time.
  */
-#ifndef KM_NET_SAMPLES_H
-#define KM_NET_SAMPLES_H
+#pragma once
 
 #include "common/util/arena.h"
 #include "common/wire/wire.pb-c.h"
@@ -45,5 +44,3 @@ void km_samples_counter(struct km_samples *samples, const char *name, const char
 
 /* Writes `reply` to `out` in Prometheus's text format, version 0.0.4. */
 void km_samples_print(const Kmw__MetricsReply *reply, FILE *out);
-
-#endif

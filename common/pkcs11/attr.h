@@ -7,8 +7,7 @@
  * Values are in wire form: a CK_ULONG is 8 bytes, little-endian; a CK_BBOOL is one byte, 0 or 1; a
  * nested template is a packed kmw.Template.
  */
-#ifndef KM_COMMON_PKCS11_ATTR_H
-#define KM_COMMON_PKCS11_ATTR_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -167,5 +166,3 @@ CK_RV km_template_from_ck(const CK_ATTRIBUTE *attrs, CK_ULONG n, Kmw__Template *
  * including size queries and nested templates. Errors: CKR_BUFFER_TOO_SMALL,
  * CKR_ATTRIBUTE_VALUE_INVALID. */
 CK_RV km_attr_to_ck(const Kmw__Attr *attr, CK_ATTRIBUTE *out);
-
-#endif

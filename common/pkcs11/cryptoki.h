@@ -6,8 +6,7 @@
  *
  * tests/unit/cryptoki-headers compares the values and sizes with those of p11-kit and NSS.
  */
-#ifndef KM_COMMON_PKCS11_CRYPTOKI_H
-#define KM_COMMON_PKCS11_CRYPTOKI_H
+#pragma once
 
 #include <stddef.h>
 
@@ -203,5 +202,3 @@ struct CK_FUNCTION_LIST_3_2 {
 #define KM_FUNC_3_2 KM_FUNC
 #include "common/pkcs11/cryptoki_funcs.def"
 };
-
-#endif

@@ -3,8 +3,7 @@
  * The constants of PKCS #11 v3.2 that keymoot and its tests use, except the mechanism types
  * (cryptoki_mech.h). All return values are listed, so that messages can name those of an HSM.
  */
-#ifndef KM_COMMON_PKCS11_CRYPTOKI_CONST_H
-#define KM_COMMON_PKCS11_CRYPTOKI_CONST_H
+#pragma once
 
 /* Flags of C_Initialize, interfaces, C_WaitForSlotEvent and slots */
 #define CKF_LIBRARY_CANT_CREATE_OS_THREADS 0x001UL
@@ -397,5 +396,3 @@
 #define CKR_TOKEN_NOT_INITIALIZED 0x208UL
 #define CKR_PARAMETER_SET_NOT_SUPPORTED 0x209UL
 #define CKR_VENDOR_DEFINED 0x80000000UL
-
-#endif

@@ -3,8 +3,7 @@
  * The mechanism types of PKCS #11 v3.2 that keymoot supports (mech.def), and a few that its tests
  * expect to be refused.
  */
-#ifndef KM_COMMON_PKCS11_CRYPTOKI_MECH_H
-#define KM_COMMON_PKCS11_CRYPTOKI_MECH_H
+#pragma once
 
 #define CKM_RSA_PKCS_KEY_PAIR_GEN 0x000UL
 #define CKM_RSA_PKCS 0x001UL
@@ -175,5 +174,3 @@
 #define CKM_HKDF_DATA 0x402BUL
 #define CKM_HKDF_KEY_GEN 0x402CUL
 #define CKM_VENDOR_DEFINED 0x80000000UL
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The parameters of the PKCS #11 mechanisms that keymoot supports. Included by cryptoki.h.
  */
-#ifndef KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
-#define KM_COMMON_PKCS11_CRYPTOKI_PARAMS_H
+#pragma once
 
 typedef struct CK_RSA_PKCS_PSS_PARAMS {
     CK_MECHANISM_TYPE hashAlg;
@@ -230,5 +229,3 @@ typedef struct CK_PKCS5_PBKD2_PARAMS2 {
     CK_UTF8CHAR_PTR pPassword;
     CK_ULONG ulPasswordLen;
 } CK_PKCS5_PBKD2_PARAMS2;
-
-#endif

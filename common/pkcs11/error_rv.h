@@ -2,8 +2,7 @@
  *
  * PKCS#11 return values: their names, and the mapping from internal errors. Any thread.
  */
-#ifndef KM_COMMON_PKCS11_ERROR_RV_H
-#define KM_COMMON_PKCS11_ERROR_RV_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -18,5 +17,3 @@ const char *km_rv_name(CK_RV rv, char buffer[KM_RV_NUMBER_SIZE]);
 
 /* The result is valid until the end of the enclosing block. */
 #define KM_RV_NAME(rv) km_rv_name(rv, (char[KM_RV_NUMBER_SIZE]){""})
-
-#endif

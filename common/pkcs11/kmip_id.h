@@ -4,8 +4,7 @@
  * hexadecimal, and keymoot chooses random bytes. A key from another server keeps its identifier
  * TEXT, and has the id "kmip:NAMESPACE/TEXT". No state; any thread.
  */
-#ifndef KM_COMMON_PKCS11_KMIP_ID_H
-#define KM_COMMON_PKCS11_KMIP_ID_H
+#pragma once
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
@@ -35,5 +34,3 @@ ProtobufCBinaryData km_kmip_id_kept_text(const char *name_space, ProtobufCBinary
 /* Makes the id whose identifier in `name_space` is the hexadecimal `uid`. False if there is none.
  * Only lowercase digits count, so that no key answers to a second spelling. */
 bool km_kmip_id_from_hex(const char *name_space, ProtobufCBinaryData uid, struct km_kmip_id *ret);
-
-#endif

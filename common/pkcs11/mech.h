@@ -4,8 +4,7 @@
  * C_GetMechanismList and C_GetMechanismInfo, and to decide what it computes itself. The server
  * checks every request against it.
  */
-#ifndef KM_COMMON_PKCS11_MECH_H
-#define KM_COMMON_PKCS11_MECH_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -177,5 +176,3 @@ const char *km_mech_md(CK_MECHANISM_TYPE digest, size_t *ret_len);
 
 /* Returns OpenSSL's name for the hash of a mask generation function (CKG_MGF1_*), or NULL. */
 const char *km_mech_mgf_md(CK_RSA_PKCS_MGF_TYPE mgf);
-
-#endif

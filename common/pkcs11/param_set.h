@@ -4,8 +4,7 @@
  * Both are called parameter sets here. An object selects one with CKA_EC_PARAMS or
  * CKA_PARAMETER_SET. Constant; any thread.
  */
-#ifndef KM_COMMON_PKCS11_PARAM_SET_H
-#define KM_COMMON_PKCS11_PARAM_SET_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -79,5 +78,3 @@ CK_RV km_param_set_check(CK_KEY_TYPE key_type, const uint8_t *value, size_t len,
 /* Sets `error` (may be NULL) to `rv` and a reason that lists the curves of `key_type`. Returns
  * `rv`. */
 CK_RV km_param_set_refuse_curve(struct km_error *error, CK_RV rv, CK_KEY_TYPE key_type);
-
-#endif

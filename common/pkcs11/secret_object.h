@@ -4,8 +4,7 @@
  * the secret's name. Only the requests for secrets set the attributes below: attr.def has no rows
  * for them, so no template of a new or changed object can contain them.
  */
-#ifndef KM_COMMON_PKCS11_SECRET_OBJECT_H
-#define KM_COMMON_PKCS11_SECRET_OBJECT_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 
@@ -29,5 +28,3 @@
 
 /* The result of a SecretPut whose expectation does not hold. */
 #define CKR_KEYMOOT_VERSION_MISMATCH (CKR_VENDOR_DEFINED | 0x4B4D0101UL)
-
-#endif

@@ -4,8 +4,7 @@
  * a ticket, and the server checks the certificate against the policy for each request. With no
  * ticket at all, a withdrawn waiver would hide private objects instead of causing an error.
  */
-#ifndef KM_COMMON_PKCS11_WAIVER_H
-#define KM_COMMON_PKCS11_WAIVER_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/wire/message.h"
@@ -18,5 +17,3 @@ static inline bool km_is_pin_waived(const Kmw__TokenInfo *token)
 {
     return token && (token->flags & CKF_PROTECTED_AUTHENTICATION_PATH);
 }
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Sets of the actions in actions.def, as KM_ACTION_BIT values. Any thread.
  */
-#ifndef KM_COMMON_POLICY_ACTION_H
-#define KM_COMMON_POLICY_ACTION_H
+#pragma once
 
 #include "common/policy/policy.h"
 
@@ -44,5 +43,3 @@ uint64_t km_who_actions(const struct km_patterns *who);
 /* If the action, taken by an identity with `role`, makes its object useless at once, returns why a
  * waiting period for destruction rules that out (static). Otherwise returns NULL. */
 const char *km_action_skips_wait(enum km_action action, bool is_implied, enum km_role role);
-
-#endif

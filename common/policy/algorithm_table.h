@@ -2,8 +2,7 @@
  *
  * The algorithms that a policy can name (algorithm.def). Any thread.
  */
-#ifndef KM_COMMON_POLICY_ALGORITHM_TABLE_H
-#define KM_COMMON_POLICY_ALGORITHM_TABLE_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/policy/policy.h"
@@ -31,5 +30,3 @@ const struct km_algorithm *km_algorithm_find(CK_KEY_TYPE key_type, size_t bits,
 
 /* True if `pattern` is "default", an algorithm's name, or matches a name that is not legacy. */
 bool km_algorithm_pattern_is_valid(const char *pattern);
-
-#endif

@@ -3,8 +3,7 @@
  * Evaluates a policy without a request, for its tests and for `keymoot policy check` and
  * `keymoot policy explain`. Any thread.
  */
-#ifndef KM_COMMON_POLICY_CHECK_H
-#define KM_COMMON_POLICY_CHECK_H
+#pragma once
 
 #include "common/policy/policy.h"
 
@@ -72,5 +71,3 @@ const struct km_approval_rule *km_policy_find_approval_without_spare(const struc
 
 /* Returns the number of entries in `tests`. */
 size_t km_policy_count_tests(const struct km_policy *policy);
-
-#endif

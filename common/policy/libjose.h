@@ -2,8 +2,7 @@
  *
  * The functions of libjose that keymoot uses. Any thread.
  */
-#ifndef KM_COMMON_POLICY_LIBJOSE_H
-#define KM_COMMON_POLICY_LIBJOSE_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -24,5 +23,3 @@ enum km_err km_libjose_load(struct km_error *error) KM_CHECKED;
 /* Returns the functions (static). Aborts if km_libjose_load fails, which the start of a server and
  * the parsing of `issuers` rule out. */
 const struct km_libjose *km_libjose_get(void);
-
-#endif

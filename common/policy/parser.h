@@ -13,8 +13,7 @@
  *
  * Every function that returns bool returns false after it has recorded an error in the parser.
  */
-#ifndef KM_COMMON_POLICY_PARSER_H
-#define KM_COMMON_POLICY_PARSER_H
+#pragma once
 
 #include "common/policy/policy_private.h"
 #include "common/policy/yaml_tree.h"
@@ -152,5 +151,3 @@ km_read_fn km_read_issuers; /* struct km_policy */
 /* --- parser_tests.c --- */
 
 km_read_fn km_read_tests; /* struct km_policy */
-
-#endif

@@ -4,8 +4,7 @@
  * line parse it with the same code. docs/reference/policy.md describes the language. A policy is
  * immutable, so any thread may read it. All times are UTC, in milliseconds since 1970.
  */
-#ifndef KM_COMMON_POLICY_POLICY_H
-#define KM_COMMON_POLICY_POLICY_H
+#pragma once
 
 #include "common/util/identity.h"
 
@@ -355,5 +354,3 @@ const char *km_rotation_mode_name(enum km_rotation_mode mode);
 
 /* Returns the name of an action in the policy, such as "sign" (static). */
 const char *km_action_name(enum km_action action);
-
-#endif

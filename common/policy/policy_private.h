@@ -2,8 +2,7 @@
  *
  * The parts of a policy that only the parser, the lookups and the checks use.
  */
-#ifndef KM_COMMON_POLICY_PRIVATE_H
-#define KM_COMMON_POLICY_PRIVATE_H
+#pragma once
 
 #include "common/policy/check.h"
 #include "common/util/arena.h"
@@ -79,5 +78,3 @@ size_t km_policy_report_shadowed(const struct km_policy *policy, km_finding_fn *
  * large for a full check. Returns the number of warnings. */
 size_t km_policy_report_overlaps(const struct km_policy *policy, km_finding_fn *report,
                                  void *context);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The single conditions of a selector, for explanations and checks. Any thread.
  */
-#ifndef KM_COMMON_POLICY_SELECTOR_H
-#define KM_COMMON_POLICY_SELECTOR_H
+#pragma once
 
 #include "common/policy/policy.h"
 
@@ -37,5 +36,3 @@ const struct km_network *km_selector_find_network(const struct km_selector *sele
 
 /* True if `address` is in `network`. */
 bool km_network_contains(const struct km_network *network, const uint8_t address[KM_ADDRESS_LEN]);
-
-#endif

@@ -3,8 +3,7 @@
  * The syntax of single values in a policy, which the command line shares. Each function returns
  * false, with its result undefined, unless all of `text` is valid. No state; any thread.
  */
-#ifndef KM_COMMON_POLICY_SYNTAX_H
-#define KM_COMMON_POLICY_SYNTAX_H
+#pragma once
 
 #include "common/policy/policy.h"
 
@@ -40,5 +39,3 @@ bool km_parse_who(const char *text, enum km_role *ret);
 
 /* The name of a single action, such as "sign". */
 bool km_parse_action(const char *text, enum km_action *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * Workloads: pods and CI jobs that prove their identity with a JWT from one of the policy's
  * `issuers` (docs/reference/policy.md). Nothing here has state or does I/O. Any thread.
  */
-#ifndef KM_COMMON_POLICY_WORKLOAD_H
-#define KM_COMMON_POLICY_WORKLOAD_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "common/util/identity.h"
@@ -93,5 +92,3 @@ km_workload_find_rule(const struct km_policy *policy,
 
 /* True if `who` is one of the policy's issuers, or the client of one of their rules. */
 bool km_policy_has_workloads(const struct km_policy *policy, const char *who);
-
-#endif

@@ -4,8 +4,7 @@
  * printable text. It has no anchors, aliases, tags or directives, so the text that an approver
  * reads is what the servers enforce. Scalars have no type. Any thread.
  */
-#ifndef KM_COMMON_POLICY_YAML_TREE_H
-#define KM_COMMON_POLICY_YAML_TREE_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "common/util/arena.h"
@@ -39,5 +38,3 @@ const struct km_node *km_node_get(const struct km_node *mapping, const char *key
 /* Sets the reason to "LINE:COLUMN: " and the formatted text, and returns KM_ERR_CONF. */
 enum km_err km_fail_at(struct km_error *error, struct km_position position, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
-
-#endif

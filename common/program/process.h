@@ -2,8 +2,7 @@
  *
  * Child processes. Any thread, but only the main thread may start keymootd.
  */
-#ifndef KM_PROGRAM_PROCESS_H
-#define KM_PROGRAM_PROCESS_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -38,5 +37,3 @@ int km_program_wait(pid_t pid);
 /* Runs a program without its standard output. Returns true if it succeeds, and logs an error if it
  * cannot be started. */
 bool km_program_run(const char *const *arguments);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Times, JSON values and memory in the command line, the agent and the console. Any thread.
  */
-#ifndef KM_PROGRAM_VALUES_H
-#define KM_PROGRAM_VALUES_H
+#pragma once
 
 #include <jansson.h>
 #include <stdint.h>
@@ -32,5 +31,3 @@ void *km_calloc(size_t n, size_t size);
 
 /* Exits unless `has_succeeded`. It is a macro so that the static analyzer can see that. */
 #define km_check_allocation(has_succeeded) ((has_succeeded) ? (void)0 : km_out_of_memory())
-
-#endif

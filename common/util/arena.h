@@ -3,8 +3,7 @@
  * An arena allocator for the memory of one request. All of it is wiped and freed at once,
  * because requests contain PINs and plaintext. One thread at a time.
  */
-#ifndef KM_COMMON_UTIL_ARENA_H
-#define KM_COMMON_UTIL_ARENA_H
+#pragma once
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
@@ -35,5 +34,3 @@ void *km_arena_alloc(struct km_arena *arena, size_t size);
 
 /* As km_arena_alloc, for `n` elements of `size` bytes. Returns NULL if the product overflows. */
 void *km_arena_array(struct km_arena *arena, size_t n, size_t size);
-
-#endif

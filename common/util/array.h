@@ -2,8 +2,7 @@
  *
  * The length and the order of an array.
  */
-#ifndef KM_COMMON_UTIL_ARRAY_H
-#define KM_COMMON_UTIL_ARRAY_H
+#pragma once
 
 #include <stdint.h>
 
@@ -18,5 +17,3 @@ static inline int km_compare_u64(const void *left, const void *right)
 
     return (a > b) - (a < b);
 }
-
-#endif

@@ -3,8 +3,7 @@
  * Opens configured files and resolves host names. A sandboxed process can do neither by itself, and
  * sets a broker that asks another process. Any thread.
  */
-#ifndef KM_COMMON_UTIL_BROKER_H
-#define KM_COMMON_UTIL_BROKER_H
+#pragma once
 
 #include <netdb.h>
 #include <sys/types.h>
@@ -27,5 +26,3 @@ int km_open(const char *path, int flags, mode_t mode);
 /* As getaddrinfo(3) for SOCK_STREAM and a numeric port. A broker gets `timeout_ms`; 0: no limit. */
 int km_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints,
                    unsigned timeout_ms, struct addrinfo **ret);
-
-#endif

@@ -6,8 +6,7 @@
  * with a buffer of that size. The reader never reads past its end and remembers the first error,
  * so callers check `is_bad` once at the end.
  */
-#ifndef KM_COMMON_UTIL_BYTES_H
-#define KM_COMMON_UTIL_BYTES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -77,5 +76,3 @@ static inline uint64_t km_get_bounded(struct km_reader *r, unsigned width, uint6
         r->is_bad = true;
     return r->is_bad ? 0 : value;
 }
-
-#endif

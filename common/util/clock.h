@@ -2,8 +2,7 @@
  *
  * Clocks in milliseconds, and absolute times for timed waits. Any thread.
  */
-#ifndef KM_COMMON_UTIL_CLOCK_H
-#define KM_COMMON_UTIL_CLOCK_H
+#pragma once
 
 #include <stdint.h>
 #include <time.h>
@@ -44,5 +43,3 @@ struct timespec km_clock_after(clockid_t clock, uint64_t ms);
 
 /* Converts a value of one of the clocks above to a timespec. */
 struct timespec km_clock_at(int64_t ms);
-
-#endif

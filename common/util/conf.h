@@ -3,8 +3,7 @@
  * Reads a file in OpenSSL's .conf format into a struct, using a table of the allowed keys. An
  * error names the file, line, section and key, and what was expected. Any thread.
  */
-#ifndef KM_COMMON_UTIL_CONF_H
-#define KM_COMMON_UTIL_CONF_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -60,5 +59,3 @@ void km_conf_fini(const struct km_conf_row *rows, void *target);
 
 /* Returns the VARIABLE of a `source` of the form env:VARIABLE, borrowed from it, or else NULL. */
 const char *km_conf_variable(const char *source);
-
-#endif

@@ -3,8 +3,7 @@
  * Confirmation of destructive commands. A command prints what it would destroy and then calls
  * km_confirm. Main thread only.
  */
-#ifndef KM_COMMON_UTIL_CONFIRM_H
-#define KM_COMMON_UTIL_CONFIRM_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -23,5 +22,3 @@ enum km_confirmation {
  * these keys?") if standard input is a terminal and declines otherwise. Unless the result is
  * KM_CONFIRMED, it has told the user on standard error that nothing was changed. */
 enum km_confirmation km_confirm(const struct km_confirm_options *options, const char *question);
-
-#endif

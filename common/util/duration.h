@@ -2,8 +2,7 @@
  *
  * Durations as text: a whole number followed by ms, s, m, h or d. Any thread.
  */
-#ifndef KM_COMMON_UTIL_DURATION_H
-#define KM_COMMON_UTIL_DURATION_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -15,5 +14,3 @@ bool km_duration_parse(const char *text, uint64_t *ret_ms);
 
 /* Writes `ms` to `ret` in the largest unit that divides it, and returns `ret`. */
 const char *km_duration_text(uint64_t ms, char ret[KM_DURATION_TEXT_MAX]);
-
-#endif

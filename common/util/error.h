@@ -3,8 +3,7 @@
  * Error codes and the reasons that accompany them. Each row of KM_ERRORS is a code and its text.
  * common/pkcs11/error_rv.h maps the codes to CK_RV.
  */
-#ifndef KM_COMMON_UTIL_ERROR_H
-#define KM_COMMON_UTIL_ERROR_H
+#pragma once
 
 #include <stdarg.h>
 #include <stdbool.h>
@@ -134,6 +133,4 @@ void km_openssl_clear_errors(void);
 #define km_fail(error, err, ...) (km_error_set(error, __VA_ARGS__), (enum km_err)(err))
 #define km_fail_from(error, err, cause) (km_fail_from(error, err, cause), (enum km_err)(err))
 #define km_fail_rv(error, rv, ...) (km_error_set(error, __VA_ARGS__), (unsigned long)(rv))
-#endif
-
 #endif

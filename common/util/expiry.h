@@ -3,8 +3,7 @@
  * When to warn that a certificate expires. Logs, `cluster status`, `doctor`, the console and the
  * alert rules all follow this definition. Any thread.
  */
-#ifndef KM_COMMON_UTIL_EXPIRY_H
-#define KM_COMMON_UTIL_EXPIRY_H
+#pragma once
 
 #include <stdbool.h>
 #include <sys/param.h>
@@ -28,5 +27,3 @@ static inline bool km_expiry_is_near(struct km_validity validity, long long now_
 
     return validity.end_s - now_s < MIN(notice_s, limit_s);
 }
-
-#endif

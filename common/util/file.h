@@ -3,8 +3,7 @@
  * Atomic and durable file operations. On failure, `error` names the path and the cause. Any
  * thread.
  */
-#ifndef KM_COMMON_UTIL_FILE_H
-#define KM_COMMON_UTIL_FILE_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -153,5 +152,3 @@ enum km_err km_directory_remove(const char *path, struct km_error *error) KM_CHE
  * user cannot reach a socket or file that is opened later. Call it first in main(). Returns false
  * if that fails. */
 bool km_file_reserve_standard_fds(void) KM_CHECKED;
-
-#endif

@@ -8,8 +8,7 @@
  * fork() never waits for the network. Only the module enters; in other programs, suspend and
  * resume do nothing. Any thread.
  */
-#ifndef KM_COMMON_UTIL_FORK_BARRIER_H
-#define KM_COMMON_UTIL_FORK_BARRIER_H
+#pragma once
 
 #include <pthread.h>
 #include <sys/types.h>
@@ -43,5 +42,3 @@ void km_fork_barrier_reset(void);
 
 /* Returns getpid(), with only one system call per process. */
 pid_t km_cached_pid(void);
-
-#endif

@@ -14,8 +14,7 @@
  * Tables are not thread-safe. Keys are compared as bytes, so zero the padding of a struct key. The
  * hash function is not keyed: if a peer can choose the keys, bound the number of entries.
  */
-#ifndef KM_COMMON_UTIL_HASH_TABLE_H
-#define KM_COMMON_UTIL_HASH_TABLE_H
+#pragma once
 
 #ifdef UTHASH_H
 #error "include common/util/hash_table.h instead of uthash.h"
@@ -26,5 +25,3 @@
 
 /* True if the preceding HASH_ADD of `entry` succeeded. The entry's UT_hash_handle is named hh. */
 #define KM_HASH_WAS_ADDED(entry) ((entry)->hh.tbl != NULL)
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Hexadecimal text. Any thread.
  */
-#ifndef KM_COMMON_UTIL_HEX_H
-#define KM_COMMON_UTIL_HEX_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -19,5 +18,3 @@ char *km_hex_encode(const void *data, size_t len, char *ret, size_t size);
 /* Reads exactly `len` bytes from the first 2 * `len` characters of `text`, in either case. Returns
  * false, with `ret` partly written, at the first character that is not a hexadecimal digit. */
 bool km_hex_decode(const char *text, uint8_t *ret, size_t len);
-
-#endif

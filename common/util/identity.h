@@ -3,8 +3,7 @@
  * The identity in a certificate: its only URI subject alternative name,
  * spiffe://<cluster>/<role>/<name>. The common name is never used. Any thread.
  */
-#ifndef KM_COMMON_UTIL_IDENTITY_H
-#define KM_COMMON_UTIL_IDENTITY_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/util/expiry.h"
@@ -127,5 +126,3 @@ struct km_validity km_validity_between(const ASN1_TIME *not_before, const ASN1_T
 
 /* Returns the period of validity of `cert`, as km_validity_between does. */
 struct km_validity km_validity_of(const X509 *cert);
-
-#endif

@@ -4,8 +4,7 @@
  * characters are replaced, so text from the network may be logged. Thread-safe, and safe in a
  * forked child.
  */
-#ifndef KM_COMMON_UTIL_LOG_H
-#define KM_COMMON_UTIL_LOG_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -39,5 +38,3 @@ void km_log(enum km_log_level level, const char *format, ...) __attribute__((for
 /* Logs an error and evaluates to `result`: return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s",
  * path). */
 #define KM_LOG_FAILURE(result, ...) (km_log(KM_LOG_ERROR, __VA_ARGS__), (result))
-
-#endif

@@ -3,8 +3,7 @@
  * A rate limit for log messages that remote parties can provoke, so that they cannot fill the
  * disk. Messages beyond the limit are only counted.
  */
-#ifndef KM_COMMON_UTIL_LOG_LIMITER_H
-#define KM_COMMON_UTIL_LOG_LIMITER_H
+#pragma once
 
 #include "common/util/log.h"
 
@@ -43,5 +42,3 @@ void km_log_limited(struct km_log_limiter *limiter, enum km_log_level level, con
 /* Logs the number of suppressed lines if their second has ended. Call it periodically. Any
  * thread. */
 void km_log_limiter_flush(struct km_log_limiter *limiter);
-
-#endif

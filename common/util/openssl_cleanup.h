@@ -2,8 +2,7 @@
  *
  * Functions for KM_CLEANUP that free OpenSSL's objects. Numbers are wiped, since some are secret.
  */
-#ifndef KM_UTIL_OPENSSL_CLEANUP_H
-#define KM_UTIL_OPENSSL_CLEANUP_H
+#pragma once
 
 #include <openssl/bn.h>
 #include <openssl/ec.h>
@@ -25,5 +24,3 @@ KM_DEFINE_CLEANUP(km_param_bld_freep, OSSL_PARAM_BLD, OSSL_PARAM_BLD_free)
 KM_DEFINE_CLEANUP(km_pkey_freep, EVP_PKEY, EVP_PKEY_free)
 KM_DEFINE_CLEANUP(km_pkey_ctx_freep, EVP_PKEY_CTX, EVP_PKEY_CTX_free)
 KM_DEFINE_CLEANUP(km_x509_freep, X509, X509_free)
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Table-driven parsing of long command-line options, for keymoot and keymootd.
  */
-#ifndef KM_COMMON_UTIL_OPTIONS_H
-#define KM_COMMON_UTIL_OPTIONS_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -64,5 +63,3 @@ bool km_is_typo_of(const char *typed, size_t len, const char *word);
 /* Returns how many bytes of `argument`, which starts with "-", a message may print: at most those
  * of "--name" or "-n". An attached value may be a secret. */
 int km_option_name_len(const char *argument);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Asks for a PIN or another secret on the terminal.
  */
-#ifndef KM_COMMON_UTIL_PROMPT_H
-#define KM_COMMON_UTIL_PROMPT_H
+#pragma once
 
 #include "common/util/secret.h"
 
@@ -11,5 +10,3 @@
  * The caller frees `ret`. Errors: KM_ERR_CONF, KM_ERR_NOMEM. */
 enum km_err km_prompt_secret(const char *name, struct km_secret *ret,
                              struct km_error *error) KM_CHECKED;
-
-#endif

@@ -2,13 +2,10 @@
  *
  * Numbers that tell requests apart. Any thread.
  */
-#ifndef KM_COMMON_UTIL_RANDOM_ID_H
-#define KM_COMMON_UTIL_RANDOM_ID_H
+#pragma once
 
 #include <stdint.h>
 
 /* Returns a number that is not 0 and is unlikely to repeat, also after a fork. It is predictable
  * if a sandbox denies getrandom(2), so it must not serve as a key, a nonce or a credential. */
 uint64_t km_random_id(void);
-
-#endif

@@ -4,8 +4,7 @@
  * prints its text and states its fields whether or not the option was given. Only the thread that
  * has called km_result_open records fields. The process exits if memory runs out.
  */
-#ifndef KM_COMMON_UTIL_RESULT_H
-#define KM_COMMON_UTIL_RESULT_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -60,5 +59,3 @@ void km_result_set_error(const char *message, const char *remedy,
  * result gets the object "error", with that code and the recorded error. Also without
  * km_result_open, it flushes standard output and returns false after a write error. */
 bool km_result_close(int exit_status, const char *error_code);
-
-#endif

@@ -3,8 +3,7 @@
  * The two parts of every sandbox: a seccomp filter and Landlock rules. Both are permanent, and must
  * be set up before the process has threads. The functions set errno on failure.
  */
-#ifndef KM_COMMON_UTIL_SANDBOX_H
-#define KM_COMMON_UTIL_SANDBOX_H
+#pragma once
 
 #include <linux/landlock.h>
 #include <stdbool.h>
@@ -28,5 +27,3 @@ extern const char *const km_sandbox_system_paths[];
 
 /* Returns a Landlock ruleset that denies all the rights in `*ret_rights`, or -1. Close it. */
 int km_sandbox_new_ruleset(uint64_t *ret_rights);
-
-#endif

@@ -3,8 +3,7 @@
  * Validation of text from servers, HSMs and files before it reaches a shell, a terminal or a log.
  * No state, locks or locale; any thread.
  */
-#ifndef KM_COMMON_UTIL_SANITIZE_H
-#define KM_COMMON_UTIL_SANITIZE_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -49,5 +48,3 @@ void km_sanitize_bytes(void *data, size_t len);
  *   other strings, bytes label    sanitized in place
  * Errors: KM_ERR_PROTO for an invalid name or address; the caller must then discard the message. */
 enum km_err km_sanitize_message(ProtobufCMessage *message) KM_CHECKED;
-
-#endif

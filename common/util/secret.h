@@ -3,8 +3,7 @@
  * Memory for plaintext secrets: locked, excluded from core dumps, surrounded by guard pages and
  * wiped when freed. Move a secret with km_secret_take instead of copying it.
  */
-#ifndef KM_COMMON_UTIL_SECRET_H
-#define KM_COMMON_UTIL_SECRET_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -46,5 +45,3 @@ void km_secret_free(struct km_secret *secret);
 /* Wipes `len` bytes of ordinary memory in a way that the compiler cannot remove. `data` may be
  * NULL. */
 void km_wipe(void *data, size_t len);
-
-#endif

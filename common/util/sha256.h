@@ -2,8 +2,7 @@
  *
  * SHA-256 for keymoot's own checksums, fingerprints and indexes. Any thread.
  */
-#ifndef KM_COMMON_UTIL_SHA256_H
-#define KM_COMMON_UTIL_SHA256_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -12,5 +11,3 @@
 
 /* Writes the hash of `len` bytes to `ret` (FIPS 180-4). Cannot fail. */
 void km_sha256(const void *data, size_t len, uint8_t ret[KM_SHA256_LEN]);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Messages for people. A terminal gets wrapped lines and color; a pipe or a file gets neither.
  */
-#ifndef KM_COMMON_UTIL_TERMINAL_H
-#define KM_COMMON_UTIL_TERMINAL_H
+#pragma once
 
 #include <stdbool.h>
 #include <stdio.h>
@@ -26,5 +25,3 @@ const char *km_terminal_color_of(const char *text);
 int km_print_hanging(FILE *out, int indent, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 #define km_print(out, ...) km_print_hanging(out, 0, __VA_ARGS__)
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Early returns, which keep the main path of a function in one column.
  */
-#ifndef KM_UTIL_TRY_H
-#define KM_UTIL_TRY_H
+#pragma once
 
 #include <errno.h>
 #include <protobuf-c/protobuf-c.h>
@@ -62,5 +61,3 @@ static inline void km_message_freep(void *variable)
 {
     protobuf_c_message_free_unpacked(*(void **)variable, NULL);
 }
-
-#endif

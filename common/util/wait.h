@@ -3,8 +3,7 @@
  * Tells a person what a command is waiting for. It does nothing unless km_terminal_open was called
  * and standard error is a terminal, and nothing on other threads than the main one.
  */
-#ifndef KM_COMMON_UTIL_WAIT_H
-#define KM_COMMON_UTIL_WAIT_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -21,5 +20,3 @@ bool km_wait_begin(const char *format, ...) __attribute__((format(printf, 1, 2))
 
 /* For KM_WAITING_FOR. Stops the timer. */
 void km_wait_end(const bool *is_timed);
-
-#endif

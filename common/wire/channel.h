@@ -15,8 +15,7 @@
  * authentication. The plaintext of DATA and MORE frames repeats the kind byte to authenticate
  * it.
  */
-#ifndef KM_COMMON_WIRE_CHANNEL_H
-#define KM_COMMON_WIRE_CHANNEL_H
+#pragma once
 
 #include "common/util/identity.h"
 
@@ -171,5 +170,3 @@ const struct km_error *km_channel_error(const struct km_channel *channel);
 /* On a client, returns the latest session ticket, or NULL. The caller frees it with
  * SSL_SESSION_free. */
 SSL_SESSION *km_channel_take_session(struct km_channel *channel);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Checks a peer's TLS handshake messages before a library works on them (docs/internals/input.md).
  */
-#ifndef KM_COMMON_WIRE_HANDSHAKE_H
-#define KM_COMMON_WIRE_HANDSHAKE_H
+#pragma once
 
 #include "common/wire/x509.h"
 
@@ -20,5 +19,3 @@ SSL_CTX *km_handshake_context_new(const SSL_METHOD *method);
 /* If this thread's last call of libssl failed for such a message, returns the reason, which is
  * valid until OpenSSL's errors are cleared. Otherwise returns NULL. */
 const char *km_handshake_refusal(void);
-
-#endif

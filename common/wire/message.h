@@ -3,8 +3,7 @@
  * Strict, bounded decoding of protobuf messages from an untrusted sender, and helpers for building
  * messages and their `bytes` fields. Any thread.
  */
-#ifndef KM_COMMON_WIRE_MESSAGE_H
-#define KM_COMMON_WIRE_MESSAGE_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
@@ -72,5 +71,3 @@ static inline bool km_bytes_equal(ProtobufCBinaryData a, ProtobufCBinaryData b)
 {
     return a.len == b.len && (a.len == 0 || memcmp(a.data, b.data, a.len) == 0);
 }
-
-#endif

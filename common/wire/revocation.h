@@ -7,8 +7,7 @@
  * Clients learn of revocations from notices that an operator has signed. They do not trust a
  * server's own claim, because a removed server could then revoke the remaining ones.
  */
-#ifndef KM_COMMON_WIRE_REVOCATION_H
-#define KM_COMMON_WIRE_REVOCATION_H
+#pragma once
 
 #include "common/wire/channel.h"
 
@@ -56,5 +55,3 @@ ProtobufCBinaryData km_endorsement_sign(const struct km_tls *tls,
  * whose certificate is valid and not revoked. `*ret_signer` is then that server. */
 bool km_endorsement_verify(const struct km_tls *tls, const struct km_endorsed *endorsed,
                            ProtobufCBinaryData packed, struct km_identity *ret_signer);
-
-#endif

@@ -8,8 +8,7 @@
  * a deadline (km_now_ms) at most. No SIGPIPE is raised, and the socket is closed on exec. One
  * thread at a time.
  */
-#ifndef KM_COMMON_WIRE_SP_H
-#define KM_COMMON_WIRE_SP_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -115,5 +114,3 @@ void km_sp_limit_ack_wait(const struct km_sp *sp, bool is_limited);
 
 /* Closes the socket, if km_sp_owns_fd, without writing to it, and frees the buffer. */
 void km_sp_close(struct km_sp *sp);
-
-#endif

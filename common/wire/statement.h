@@ -4,8 +4,7 @@
  * certificate can verify later. A signature covers a purpose string, a NUL and the data, so one
  * kind of statement cannot pass for another. No state; any thread.
  */
-#ifndef KM_COMMON_WIRE_STATEMENT_H
-#define KM_COMMON_WIRE_STATEMENT_H
+#pragma once
 
 #include "common/wire/channel.h"
 
@@ -40,5 +39,3 @@ enum km_err km_statement_verify(const struct km_statement *statement, X509_STORE
 /* Verifies a plain Ed25519 signature (RFC 8032). Errors: KM_ERR_DENIED, KM_ERR_CRYPTO. */
 enum km_err km_ed25519_verify(const uint8_t public_key[32], const uint8_t *data, size_t len,
                               const uint8_t signature[64]) KM_CHECKED;
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The limits and defaults of the cluster's timers, in milliseconds (docs/reference/regions.md).
  */
-#ifndef KM_COMMON_WIRE_TIMERS_H
-#define KM_COMMON_WIRE_TIMERS_H
+#pragma once
 
 #define KM_ELECTION_MIN_MS 100
 #define KM_ELECTION_MAX_MS 10000
@@ -28,5 +27,3 @@ static inline unsigned km_revocation_max_ms(unsigned election_ms, unsigned lease
 /* The time of erasure of an object that is not erased unless it is destroyed again. It is the end
  * of the year 9999, which also means "no date" in RFC 5280 4.1.2.5. */
 #define KM_ERASE_ON_HOLD_MS 253402300799000ULL
-
-#endif

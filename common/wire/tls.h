@@ -2,8 +2,7 @@
  *
  * The internal structures of the TLS channel, shared by the files of this directory.
  */
-#ifndef KM_COMMON_WIRE_TLS_H
-#define KM_COMMON_WIRE_TLS_H
+#pragma once
 
 #include "common/wire/channel.h"
 
@@ -65,5 +64,3 @@ struct km_channel {
  * certificate verification and again after the handshake, because a resumed session skips
  * verification. Errors: KM_ERR_IDENTITY, with channel->error set. */
 enum km_err km_channel_verify_peer(struct km_channel *channel, X509 *cert);
-
-#endif

@@ -3,8 +3,7 @@
  * The file with the private key of a TLS endpoint. On a server it can be encrypted under the HSM or
  * TPM, which this directory cannot reach, so the program supplies the decryption. Any thread.
  */
-#ifndef KM_COMMON_WIRE_TLS_KEY_H
-#define KM_COMMON_WIRE_TLS_KEY_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "common/util/secret.h"
@@ -27,5 +26,3 @@ enum km_err km_tls_key_decode(const char *path, const struct km_secret *content,
  * KM_ERR_NOMEM, KM_ERR_TLS, and those of the filter. */
 enum km_err km_tls_key_read(const char *path, enum km_role role, EVP_PKEY **ret,
                             struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Decodes certificates and keys from outside in bounded time (docs/internals/input.md). Each `der`
  * is borrowed, and must hold exactly one item. `error` may be NULL.
  */
-#ifndef KM_COMMON_WIRE_X509_H
-#define KM_COMMON_WIRE_X509_H
+#pragma once
 
 #include "common/wire/channel.h"
 #include "common/wire/message.h"
@@ -43,5 +42,3 @@ int km_x509_identify_curve(ProtobufCBinaryData der);
 /* Returns the key in `info`, which the caller frees, or NULL if it is malformed or costly to
  * decode. The caller must still bound the numbers of an RSA key before it computes with them. */
 EVP_PKEY *km_x509_decode_private_key(const PKCS8_PRIV_KEY_INFO *info);
-
-#endif

@@ -3,8 +3,7 @@
  * The prologues of the C_ functions. Each returns an error if its precondition does not hold,
  * and releases what it acquired when the function returns.
  */
-#ifndef KM_MODULE_API_GUARD_H
-#define KM_MODULE_API_GUARD_H
+#pragma once
 
 #include "module/core/check.h"
 #include "module/core/handle.h"
@@ -27,5 +26,3 @@
     KM_SESSION(session, handle);                           \
     struct km_operation *op = &session->operations[kind_]; \
     KM_REQUIRE(op->is_active, CKR_OPERATION_NOT_INITIALIZED)
-
-#endif

@@ -3,8 +3,7 @@
  * What the files of this directory provide for each other. The caller holds the lock of any session
  * or operation that it passes, and does not hold the module lock.
  */
-#ifndef KM_MODULE_API_SHARED_H
-#define KM_MODULE_API_SHARED_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -35,5 +34,3 @@ CK_USER_TYPE km_login_user(const struct km_token_entry *token);
 /* C_GetMechanismList of the 2.40 interface. It omits the mechanisms that are newer than version
  * 3.0, because PyKCS11 fails on values that it does not know. They can still be used. */
 CK_RV km_get_mechanism_list_2_40(CK_SLOT_ID slot, CK_MECHANISM_TYPE *list, CK_ULONG *count);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * PKCS#11 strings, which have a fixed length, are padded with blanks and have no terminator.
  */
-#ifndef KM_MODULE_API_TEXT_H
-#define KM_MODULE_API_TEXT_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -31,5 +30,3 @@ static inline void km_text_trim(char *ret, const CK_UTF8CHAR *field, size_t size
     memcpy(ret, field, size);
     ret[size] = '\0';
 }
-
-#endif

@@ -2,8 +2,7 @@
  *
  * A growable byte buffer that is wiped when it is freed. A zeroed struct is an empty buffer.
  */
-#ifndef KM_MODULE_CORE_BUFFER_H
-#define KM_MODULE_CORE_BUFFER_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -28,5 +27,3 @@ void km_buffer_drop_front(struct km_buffer *buffer, size_t len);
 
 /* Wipes and frees the content, leaving an empty buffer. */
 void km_buffer_free(struct km_buffer *buffer);
-
-#endif

@@ -3,8 +3,7 @@
  * Encryption and decryption in the application's process, with session keys that the application
  * may read.
  */
-#ifndef KM_MODULE_CORE_BULK_H
-#define KM_MODULE_CORE_BULK_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -25,5 +24,3 @@ void km_bulk_wipe_expired(void);
 /* Wipes all copies of keys in a forked child, whose memory is no longer locked. Runs before any
  * other thread of the child uses the module. */
 void km_bulk_after_fork(void);
-
-#endif

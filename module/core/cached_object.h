@@ -3,8 +3,7 @@
  * The module's copy of an object's attributes. A copy is reference counted and, apart from
  * `local`, immutable: a change to the object produces a new copy. Any thread; no lock is needed.
  */
-#ifndef KM_MODULE_CORE_CACHED_OBJECT_H
-#define KM_MODULE_CORE_CACHED_OBJECT_H
+#pragma once
 
 #include "common/util/secret.h"
 #include "common/util/try.h"
@@ -59,5 +58,3 @@ const ProtobufCBinaryData *km_attr_value_of(const Kmw__Object *object, CK_ATTRIB
 
 /* Returns the value of a CK_BBOOL attribute, or `absent` if the object does not have it. */
 bool km_cached_bool(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE type, bool absent);
-
-#endif

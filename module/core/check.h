@@ -2,8 +2,7 @@
  *
  * Early returns for functions that return a CK_RV.
  */
-#ifndef KM_MODULE_CORE_CHECK_H
-#define KM_MODULE_CORE_CHECK_H
+#pragma once
 
 #include "common/pkcs11/error_rv.h"
 #include "common/util/log.h"
@@ -23,5 +22,3 @@
 
 /* Checks a buffer from the application: the pointer may be NULL only if the length is 0. */
 #define KM_REQUIRE_BYTES(pointer, len) KM_REQUIRE((pointer) || (len) == 0, CKR_ARGUMENTS_BAD)
-
-#endif

@@ -3,8 +3,7 @@
  * Encryption and decryption of a message in one or several parts. Complete blocks are processed
  * at once and the remainder is buffered in the operation. The caller holds the session's lock.
  */
-#ifndef KM_MODULE_CORE_CIPHER_H
-#define KM_MODULE_CORE_CIPHER_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -26,5 +25,3 @@ CK_RV km_cipher_length_error(const struct km_operation *op);
 
 /* Adds `blocks` to the big-endian counter in the low `bits` bits of `block`, wrapping around. */
 void km_cipher_advance_counter(uint8_t block[16], unsigned bits, uint64_t blocks);
-
-#endif

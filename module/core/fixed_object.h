@@ -3,8 +3,7 @@
  * The read-only objects that describe every token: the profiles to which keymoot conforms
  * (PKCS#11 v3.2 4.13) and its mechanisms (4.12). They exist only in the module.
  */
-#ifndef KM_MODULE_CORE_FIXED_OBJECT_H
-#define KM_MODULE_CORE_FIXED_OBJECT_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -15,5 +14,3 @@ CK_RV km_fixed_objects_find(struct km_session *session);
 
 /* True if `cached` is a profile or mechanism object. */
 bool km_is_fixed_object(const struct km_cached_object *cached);
-
-#endif

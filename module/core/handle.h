@@ -4,8 +4,7 @@
  * life of a process, even across C_Finalize and fork(), so a stale handle is invalid and never
  * refers to something else. Unless stated otherwise, the caller holds the module lock.
  */
-#ifndef KM_MODULE_CORE_HANDLE_H
-#define KM_MODULE_CORE_HANDLE_H
+#pragma once
 
 #include "common/util/hash_table.h"
 #include "module/core/cached_object.h"
@@ -174,5 +173,3 @@ CK_RV km_session_check_writable(const struct km_session *session, bool is_on_tok
 /* Reinitializes the sessions' locks in a forked child, and drops the operations of sessions that
  * were in use during the fork. Runs before any other thread of the child uses the module. */
 void km_handles_after_fork(void);
-
-#endif

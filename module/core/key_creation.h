@@ -3,8 +3,7 @@
  * Helpers shared by derive.c, wrap.c and encapsulate.c in module/api. The caller holds the
  * session's lock.
  */
-#ifndef KM_MODULE_CORE_KEY_CREATION_H
-#define KM_MODULE_CORE_KEY_CREATION_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -34,5 +33,3 @@ CK_RV km_key_creation_check_destination(const struct km_session *session,
  * does not know an input key. Other errors: as km_remote_call. */
 CK_RV km_key_creation_call(struct km_session *session, Kmw__Request *request, bool is_on_token,
                            CK_RV invalid, size_t n, CK_OBJECT_HANDLE *const *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * Cryptography that needs no secret key and runs in the application's process: digests,
  * signature verification and public-key encryption. Any thread.
  */
-#ifndef KM_MODULE_CORE_LOCAL_H
-#define KM_MODULE_CORE_LOCAL_H
+#pragma once
 
 #include "common/crypto/symmetric.h"
 #include "module/core/operation.h"
@@ -63,5 +62,3 @@ CK_RV km_local_encrypt(const struct km_operation *op, const uint8_t *data, size_
 
 /* Generates random bytes for identifiers and IVs. Returns false if the generator fails. */
 bool km_local_random(uint8_t *ret, size_t len);
-
-#endif

@@ -4,8 +4,7 @@
  * mechanisms. It is held only briefly and never across a request to a server. A thread that needs
  * a session's lock takes that one first.
  */
-#ifndef KM_MODULE_CORE_LOCK_H
-#define KM_MODULE_CORE_LOCK_H
+#pragma once
 
 /* Acquires the module lock, which is not recursive. */
 void km_module_lock(void);
@@ -23,5 +22,3 @@ void km_module_unlockp(const int *guard);
 
 /* Reinitializes the lock in a forked child, before any other thread of the child uses it. */
 void km_module_lock_after_fork(void);
-
-#endif

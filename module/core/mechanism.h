@@ -2,8 +2,7 @@
  *
  * Validates the application's CK_MECHANISM and converts it to the wire form. Any thread.
  */
-#ifndef KM_MODULE_CORE_MECHANISM_H
-#define KM_MODULE_CORE_MECHANISM_H
+#pragma once
 
 #include "module/core/operation.h"
 
@@ -25,5 +24,3 @@ CK_RV km_param_bytes(ProtobufCBinaryData *to, const void *data, size_t len);
 
 /* Checks the lengths, in bytes, in a parameter of CCM. Errors: CKR_MECHANISM_PARAM_INVALID. */
 CK_RV km_param_check_ccm(CK_ULONG nonce_len, CK_ULONG mac_len, CK_ULONG data_len);
-
-#endif

@@ -3,8 +3,7 @@
  * The per-message parameter of C_EncryptMessage and C_DecryptMessage, in a form that is the same
  * for all mechanisms. The pointers refer to the application's memory.
  */
-#ifndef KM_MODULE_CORE_MESSAGE_PARAM_H
-#define KM_MODULE_CORE_MESSAGE_PARAM_H
+#pragma once
 
 #include "module/core/operation.h"
 
@@ -36,5 +35,3 @@ bool km_param_is_server_iv(CK_GENERATOR_FUNCTION generator, size_t len, size_t f
 CK_RV km_message_param_to_wire(struct km_operation *op, const struct km_message_param *param,
                                bool is_encrypting, const CK_BYTE *aad, CK_ULONG aad_len,
                                Kmw__Mechanism **ret);
-
-#endif

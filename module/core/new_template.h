@@ -2,8 +2,7 @@
  *
  * Reads the application's templates, above all those of new objects. No state; any thread.
  */
-#ifndef KM_MODULE_CORE_NEW_TEMPLATE_H
-#define KM_MODULE_CORE_NEW_TEMPLATE_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 
@@ -19,5 +18,3 @@ void km_template_remove_if(Kmw__Template *template, bool (*matches)(const Kmw__A
 
 /* Logs why the module itself refuses a template, if `error` has a reason. */
 void km_template_log(const struct km_error *error);
-
-#endif

@@ -4,8 +4,7 @@
  * its Update function. It belongs to a session and is protected by the session's lock. Every
  * error except CKR_BUFFER_TOO_SMALL ends it; a size query does not (PKCS#11 v2.40 5.2).
  */
-#ifndef KM_MODULE_CORE_OPERATION_H
-#define KM_MODULE_CORE_OPERATION_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
@@ -111,5 +110,3 @@ CK_RV km_message_add(struct km_operation *op, const uint8_t *data, size_t len);
  * CKR_FUNCTION_FAILED. */
 CK_RV km_message_finish(struct km_operation *op, uint8_t *hash, const uint8_t **ret,
                         size_t *ret_len);
-
-#endif

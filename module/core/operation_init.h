@@ -2,8 +2,7 @@
  *
  * The common part of C_SignInit, C_EncryptInit and the like. The caller holds the session's lock.
  */
-#ifndef KM_MODULE_CORE_OPERATION_INIT_H
-#define KM_MODULE_CORE_OPERATION_INIT_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -17,5 +16,3 @@ CK_RV km_operation_begin(struct km_session *session, enum km_operation_kind kind
  * part 1, section 7), which is at most KM_CACHE_VALID_MS old. Errors: those of a request,
  * CKR_KEY_FUNCTION_NOT_PERMITTED, and CKR_KEY_HANDLE_INVALID if the token key is gone. */
 CK_RV km_operation_check_state(struct km_session *session, const struct km_operation *op);
-
-#endif

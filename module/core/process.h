@@ -7,8 +7,7 @@
  * operations that other threads were executing are dropped, and the parent's registration for
  * changes is forgotten (remote.h). Any thread; the caller holds no lock.
  */
-#ifndef KM_MODULE_CORE_PROCESS_H
-#define KM_MODULE_CORE_PROCESS_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -38,5 +37,3 @@ uint64_t km_process_started(void);
 /* Waits until km_process_started no longer returns `start`, for at most `ms`. Does not delay a
  * fork. */
 void km_process_wait(uint64_t start, unsigned ms);
-
-#endif

@@ -3,8 +3,7 @@
  * Requests from the module to the servers. Any thread. The caller may hold a session's lock but
  * not the module lock.
  */
-#ifndef KM_MODULE_CORE_REMOTE_H
-#define KM_MODULE_CORE_REMOTE_H
+#pragma once
 
 #include "common/wire/message.h"
 #include "module/core/handle.h"
@@ -91,5 +90,3 @@ CK_RV km_remote_token_list(bool hsm_mechanisms, Kmw__Reply **ret);
 
 /* Makes a forked child register on its own before its first change. */
 void km_remote_after_fork(void);
-
-#endif

@@ -4,8 +4,7 @@
  * the module, which applies the rules of attr.def to them as the servers do for other objects.
  * These functions take no locks and send no requests. `is_so` means that the SO is logged in.
  */
-#ifndef KM_MODULE_CORE_SESSION_OBJECT_H
-#define KM_MODULE_CORE_SESSION_OBJECT_H
+#pragma once
 
 #include "module/core/handle.h"
 
@@ -48,5 +47,3 @@ CK_RV km_session_object_put_ulong(Kmw__Object *object, CK_ATTRIBUTE_TYPE type, C
 /* Adds an attribute to a malloc'ed list, or replaces its value. Errors: CKR_HOST_MEMORY. */
 CK_RV km_attr_put(Kmw__Attr ***attrs, size_t *n, CK_ATTRIBUTE_TYPE type, const void *data,
                   size_t len);
-
-#endif

@@ -4,8 +4,7 @@
  * support, with the functions and key sizes that they have in common. The two may be different
  * releases. Unless stated otherwise, the caller must not hold the module lock.
  */
-#ifndef KM_MODULE_CORE_SUPPORTED_MECHANISMS_H
-#define KM_MODULE_CORE_SUPPORTED_MECHANISMS_H
+#pragma once
 
 #include "module/core/token_table.h"
 
@@ -28,5 +27,3 @@ CK_RV km_supported_mechanism_info(const struct km_token_entry *token, const stru
  * their number. `omits_newest` leaves out those that are newer than PKCS#11 3.0. */
 size_t km_supported_mechanisms_list(const struct km_token_entry *token, bool omits_newest,
                                     CK_MECHANISM_TYPE *ret);
-
-#endif

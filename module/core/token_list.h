@@ -3,8 +3,7 @@
  * Fetches the list of tokens from the servers into the token table. Any thread; the caller must not
  * hold the module lock.
  */
-#ifndef KM_MODULE_CORE_TOKEN_LIST_H
-#define KM_MODULE_CORE_TOKEN_LIST_H
+#pragma once
 
 #include "module/core/token_table.h"
 
@@ -25,5 +24,3 @@ CK_RV km_tokens_get(CK_SLOT_ID slot, struct km_token_entry **ret);
 /* Reinitializes this file's lock in a forked child, before any other thread of the child uses it.
  */
 void km_tokens_after_fork(void);
-
-#endif

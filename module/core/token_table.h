@@ -3,8 +3,7 @@
  * The tokens that this process knows, with the login state of each. Unless stated otherwise, the
  * caller holds the module lock. token_list.h fills the table from the servers.
  */
-#ifndef KM_MODULE_CORE_TOKEN_TABLE_H
-#define KM_MODULE_CORE_TOKEN_TABLE_H
+#pragma once
 
 #include "common/client/client.h"
 #include "common/pkcs11/cryptoki.h"
@@ -94,5 +93,3 @@ CK_RV km_login_set(struct km_token_entry *token, CK_USER_TYPE user, const Kmw__L
 
 /* Wipes the ticket and marks the token as not logged in. */
 void km_login_drop(struct km_token_entry *token);
-
-#endif

@@ -7,8 +7,7 @@
  * All functions may run on any thread, unless they say otherwise. km_audit_close must not run
  * concurrently with another one.
  */
-#ifndef KM_AUDIT_AUDIT_H
-#define KM_AUDIT_AUDIT_H
+#pragma once
 
 #include "common/audit/line.h"
 #include "common/util/error.h"
@@ -195,5 +194,3 @@ struct km_audit_status {
 
 /* Reads the state of the log. Does not wait for the disk. */
 void km_audit_status(struct km_audit *audit, struct km_audit_status *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * The state that the files of server/audit share: audit.c writes the records, damage.c looks
  * for damage, space.c applies the limits, and copy.c keeps other servers' records.
  */
-#ifndef KM_AUDIT_AUDIT_PRIVATE_H
-#define KM_AUDIT_AUDIT_PRIVATE_H
+#pragma once
 
 #include "server/audit/copy.h"
 #include "server/audit/log.h"
@@ -207,5 +206,3 @@ void km_audit_uptime_advance(struct km_audit_uptime *uptime, uint64_t utc_ms);
  * server has run since. Returns 0 if no record is that old. */
 uint64_t km_audit_uptime_cutoff_ms(const struct km_audit_uptime *uptime, uint64_t utc_ms,
                                    uint64_t age_ms);
-
-#endif

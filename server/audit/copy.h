@@ -6,8 +6,7 @@
  *
  * All functions may run on any thread, and block on the disk.
  */
-#ifndef KM_AUDIT_COPY_H
-#define KM_AUDIT_COPY_H
+#pragma once
 
 #include "common/audit/line.h"
 #include "server/audit/audit.h"
@@ -33,5 +32,3 @@ size_t km_audit_copy_list(struct km_audit *audit, uint64_t ret[KM_AUDIT_COPIES_M
 /* Stores the directory with the records of `server` in `ret`, for km_audit_reader_open: this
  * server's own log, or a copy, which may not exist. */
 void km_audit_directory(const struct km_audit *audit, uint64_t server, char ret[KM_AUDIT_DIR_MAX]);
-
-#endif

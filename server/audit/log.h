@@ -4,8 +4,7 @@
  * server/audit. One thread at a time may append, while one other thread maintains the log. All
  * functions block on the disk.
  */
-#ifndef KM_AUDIT_LOG_H
-#define KM_AUDIT_LOG_H
+#pragma once
 
 #include "common/audit/segment.h"
 
@@ -81,5 +80,3 @@ enum km_err km_audit_log_compress(struct km_audit_log *log, struct km_error *err
 
 /* Deletes the `n` oldest segments. */
 void km_audit_log_drop(struct km_audit_log *log, size_t n);
-
-#endif

@@ -3,8 +3,7 @@
  * Limits the records of refusals and of other events that have a budget, and counts the rest.
  * Private to server/audit. The caller provides locking.
  */
-#ifndef KM_AUDIT_REFUSALS_H
-#define KM_AUDIT_REFUSALS_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "server/audit/audit.h"
@@ -69,5 +68,3 @@ bool km_audit_refusals_note(struct km_audit_refusals *refusals, const struct km_
  * Afterwards the caller resets `kinds` by setting `n` to 0. */
 bool km_audit_refusals_next(struct km_audit_kinds *kinds, size_t *i, struct km_audit_event *ret,
                             struct km_audit_object *ret_key, uint64_t *ret_count);
-
-#endif

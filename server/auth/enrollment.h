@@ -10,8 +10,7 @@
  * handshake verifies again. The JWT is encrypted, because a certificate is public. That key and the
  * issuing key of workloads change with each generation of the master key. Any thread.
  */
-#ifndef KM_AUTH_ENROLLMENT_H
-#define KM_AUTH_ENROLLMENT_H
+#pragma once
 
 #include "common/policy/workload.h"
 #include "common/util/identity.h"
@@ -46,5 +45,3 @@ enum km_err km_enrollment_verify(struct km_backend *backend, X509 *cert,
 /* Checks that `cert`, which is not a workload's, was issued under the current master key. Errors:
  * as km_enrollment_verify. */
 enum km_err km_enrollment_check_stamp(struct km_backend *backend, X509 *cert) KM_CHECKED;
-
-#endif

@@ -21,8 +21,7 @@
  *
  * All functions may run on any thread.
  */
-#ifndef KM_AUTH_LOGIN_H
-#define KM_AUTH_LOGIN_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/store/store.h"
@@ -121,5 +120,3 @@ enum km_err km_ticket_verify(struct km_backend *backend, const struct km_ticket 
  * PIN than `token` has, which means that this server's store is behind. */
 bool km_ticket_is_valid(const struct km_ticket *ticket, const struct km_token *token,
                         const char *identity, bool *ret_is_ahead, struct km_error *error);
-
-#endif

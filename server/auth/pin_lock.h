@@ -3,8 +3,7 @@
  * Serializes the PIN attempts of one identity at one token, and remembers a failed attempt until
  * the log has counted it. Any thread.
  */
-#ifndef KM_AUTH_PIN_LOCK_H
-#define KM_AUTH_PIN_LOCK_H
+#pragma once
 
 #include "server/auth/login.h"
 
@@ -34,5 +33,3 @@ enum km_err km_pin_lock(struct km_pin_locks *locks, const char *identity,
 /* Releases the lock, and keeps a copy of `failure` for the next holder if it is pending. */
 void km_pin_unlock(struct km_pin_locks *locks, const char *identity, const uint8_t token[KM_ID_LEN],
                    const struct km_pin_failure *failure);
-
-#endif

@@ -3,8 +3,7 @@
  * Remembers the tickets whose MAC and proof this server has verified, so that most requests need no
  * MAC from the back end. It does not replace km_ticket_is_valid. Any thread.
  */
-#ifndef KM_AUTH_TICKET_CACHE_H
-#define KM_AUTH_TICKET_CACHE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -26,5 +25,3 @@ void km_ticket_cache_add(struct km_ticket_cache *cache, uint64_t version, const 
 /* True if the cache holds this ticket with this `version`. Compares in constant time. */
 bool km_ticket_cache_has(struct km_ticket_cache *cache, uint64_t version, const uint8_t *ticket,
                          size_t len);
-
-#endif

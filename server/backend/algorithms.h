@@ -3,8 +3,7 @@
  * OpenSSL algorithms, fetched once. OpenSSL 3 looks up names under a lock, which costs almost as
  * much as a P-256 signature.
  */
-#ifndef KM_BACKEND_ALGORITHMS_H
-#define KM_BACKEND_ALGORITHMS_H
+#pragma once
 
 #include "common/crypto/symmetric.h"
 #include "common/pkcs11/mech.h"
@@ -39,5 +38,3 @@ int km_algorithms_hash_index(CK_MECHANISM_TYPE digest);
 
 /* Returns the index of the hash that OpenSSL calls `md` (may be NULL), or -1. */
 int km_algorithms_hash_index_by_name(const char *md);
-
-#endif

@@ -12,8 +12,7 @@
  *
  * All functions may be called concurrently from any thread. They block while an HSM works.
  */
-#ifndef KM_BACKEND_BACKEND_H
-#define KM_BACKEND_BACKEND_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
@@ -267,5 +266,3 @@ enum km_cost_class {
 /* Classifies `use` with the key that `metadata` describes. */
 enum km_cost_class km_mech_cost_class(const struct km_mech *mech, const Kml__Metadata *metadata,
                                       const Kmw__CryptoRequest *use);
-
-#endif

@@ -9,8 +9,7 @@
  * record contains its key, wrapped under a KEK. In native mode keys are token objects that the HSMs
  * clone among themselves, and a set is only the MAC key.
  */
-#ifndef KM_BACKEND_HSM_H
-#define KM_BACKEND_HSM_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/backend/hsm_conf.h"
@@ -116,5 +115,3 @@ enum km_backend_result km_hsm_adopt(struct km_backend *hsm, Kml__Metadata *metad
 /* Destroys a listed object. The caller must have established that it is an orphan. */
 enum km_backend_result km_hsm_remove(struct km_backend *hsm, Kmw__HsmObject *object,
                                      struct km_error *error);
-
-#endif

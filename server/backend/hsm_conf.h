@@ -2,8 +2,7 @@
  *
  * The configuration of an HSM back end, and the presets for HSM families. Any thread.
  */
-#ifndef KM_BACKEND_HSM_CONF_H
-#define KM_BACKEND_HSM_CONF_H
+#pragma once
 
 #include "common/util/error.h"
 #include "server/object/keyset_list.h"
@@ -87,5 +86,3 @@ extern const char km_hsm_preset_names[];
 /* Sets one quirk by name. Errors: KM_ERR_CONF, with what was expected as the reason. */
 enum km_err km_hsm_quirk_set(struct km_hsm_quirks *quirks, const char *name, const char *value,
                              struct km_error *error) KM_CHECKED;
-
-#endif

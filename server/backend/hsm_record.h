@@ -3,8 +3,7 @@
  * Inspects the records of HSM keys and the names of token objects, without calling an HSM.
  * Nothing is authenticated here. Any thread.
  */
-#ifndef KM_BACKEND_HSM_RECORD_H
-#define KM_BACKEND_HSM_RECORD_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/wire/wire.pb-c.h"
@@ -43,5 +42,3 @@ bool km_hsm_is_adopted(const Kml__Object *object);
 /* True if `mech` (may be NULL) uses an RSA key that was unwrapped in the HSM. Its primes could not
  * be checked, so an operation can take hundreds of times as long as usual. */
 bool km_hsm_may_be_slow(const Kml__Object *object, const struct km_mech *mech);
-
-#endif

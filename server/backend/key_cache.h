@@ -4,8 +4,7 @@
  * those that the key was loaded from, so a hit authenticates the record as well as unsealing it
  * would. Any thread.
  */
-#ifndef KM_BACKEND_KEY_CACHE_H
-#define KM_BACKEND_KEY_CACHE_H
+#pragma once
 
 #include "server/backend/loaded_key.h"
 #include "server/object/object.pb-c.h"
@@ -45,5 +44,3 @@ void km_key_cache_evict_all(struct km_key_cache *cache);
 
 /* Returns the number of cached keys. */
 size_t km_key_cache_count(struct km_key_cache *cache);
-
-#endif

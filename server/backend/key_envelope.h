@@ -7,8 +7,7 @@
  * one takes only the former, so public keys and envelopes must come from the log, where only
  * members write, and never from an operator. Any thread.
  */
-#ifndef KM_BACKEND_KEY_ENVELOPE_H
-#define KM_BACKEND_KEY_ENVELOPE_H
+#pragma once
 
 #include "server/backend/keyring.h"
 #include "server/backend/seal.h"
@@ -36,5 +35,3 @@ enum km_err km_key_envelope_seal(const struct km_secret *current, const struct k
 enum km_err km_key_envelope_open(const struct km_secret *current, EVP_PKEY *pair,
                                  const struct km_key_envelope *envelope,
                                  struct km_secret *ret) KM_CHECKED;
-
-#endif

@@ -4,8 +4,7 @@
  * retired, and the roots of the MAC keys of all generations. The replicated kml.MasterKeyState
  * holds the latter two, sealed under the first. Any thread.
  */
-#ifndef KM_BACKEND_KEYRING_H
-#define KM_BACKEND_KEYRING_H
+#pragma once
 
 #include "common/util/secret.h"
 #include "server/object/builtin_seal_format.h"
@@ -72,5 +71,3 @@ enum km_err km_keyring_unseal(struct km_keyring *keyring, const ProtobufCBinaryD
  */
 enum km_err km_keyring_mac(struct km_keyring *keyring, const char *purpose, uint32_t generation,
                            const uint8_t *data, size_t len, uint8_t ret[32]) KM_CHECKED;
-
-#endif

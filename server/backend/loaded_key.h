@@ -2,8 +2,7 @@
  *
  * A key that is ready for use: unsealed in this process, or loaded into an HSM.
  */
-#ifndef KM_BACKEND_LOADED_KEY_H
-#define KM_BACKEND_LOADED_KEY_H
+#pragma once
 
 #include "common/pkcs11/param_set.h"
 #include "common/util/secret.h"
@@ -54,5 +53,3 @@ EVP_PKEY_CTX *km_loaded_key_take_ctx(struct km_loaded_key *key, uint64_t kind);
 
 /* Stores `ctx` for reuse, or frees it if the key already has KM_IDLE_CONTEXTS_MAX. */
 void km_loaded_key_put_ctx(struct km_loaded_key *key, uint64_t kind, EVP_PKEY_CTX *ctx);
-
-#endif

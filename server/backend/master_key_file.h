@@ -5,8 +5,7 @@
  * A server never destroys a key that has been in master_key. It replaces that file only while a
  * copy of the key is beside it, with a dot and the key's check value appended to the name.
  */
-#ifndef KM_BACKEND_MASTER_KEY_FILE_H
-#define KM_BACKEND_MASTER_KEY_FILE_H
+#pragma once
 
 #include "common/util/file.h"
 #include "server/backend/backend.h"
@@ -49,5 +48,3 @@ bool km_master_key_has_copy(const char *source, const uint8_t check[KM_MASTER_CH
 enum km_err km_master_key_step(char *const sources[KM_KEY_FILES], enum km_key_step step,
                                ProtobufCBinaryData data, struct km_secret *ret,
                                struct km_error *error) KM_CHECKED;
-
-#endif

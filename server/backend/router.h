@@ -5,8 +5,7 @@
  * healthy HSM; the others return KM_BE_RETRY_OTHER. The service selects the class of a new key in
  * Metadata.backend.
  */
-#ifndef KM_BACKEND_ROUTER_H
-#define KM_BACKEND_ROUTER_H
+#pragma once
 
 #include "server/backend/backend.h"
 
@@ -37,5 +36,3 @@ static inline bool km_seal_is_hsm(const ProtobufCBinaryData *seal)
 {
     return seal->len > 0 && seal->data[0] != KM_SEAL_FORMAT;
 }
-
-#endif

@@ -12,8 +12,7 @@
  * bytes 0..48 followed by the packed metadata. The salt gives each seal its own key, so a key and
  * IV pair never repeats, however many seals there are. Any thread.
  */
-#ifndef KM_BACKEND_SEAL_H
-#define KM_BACKEND_SEAL_H
+#pragma once
 
 #include "common/util/secret.h"
 #include "server/backend/algorithms.h"
@@ -42,5 +41,3 @@ enum km_err km_unseal(const struct km_algorithms *crypto, const struct km_master
 enum km_err km_seal_derive(const struct km_algorithms *crypto, const struct km_secret *master_key,
                            const void *salt, size_t salt_len, const char *info, uint8_t *ret,
                            size_t len) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Reads the master key and HSM PINs from the sources that the configuration names. Files must not
  * be accessible to other users. Error messages never contain what was read. Any thread.
  */
-#ifndef KM_BACKEND_SECRET_SOURCE_H
-#define KM_BACKEND_SECRET_SOURCE_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/util/secret.h"
@@ -87,5 +86,3 @@ uint64_t km_source_stamp(const char *source);
 
 /* Flushes the file that `source` names, and its directory entry, to disk. Errors: KM_ERR_IO. */
 enum km_err km_source_sync(const char *source, struct km_error *error) KM_CHECKED;
-
-#endif

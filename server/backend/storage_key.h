@@ -12,8 +12,7 @@
  *
  * Any thread, unless a function says otherwise.
  */
-#ifndef KM_BACKEND_STORAGE_KEY_H
-#define KM_BACKEND_STORAGE_KEY_H
+#pragma once
 
 #include "common/util/secret.h"
 
@@ -117,5 +116,3 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content,
  * for a plain file. Errors: KM_ERR_NOMEM, KM_ERR_CRYPTO, and as km_storage_key_get. */
 enum km_err km_storage_seal(const struct km_storage_key *key, struct km_secret *content,
                             struct km_error *error) KM_CHECKED;
-
-#endif

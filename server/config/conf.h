@@ -2,8 +2,7 @@
  *
  * The settings in server.conf. conf/server.conf documents each of them.
  */
-#ifndef KM_CONFIG_CONF_H
-#define KM_CONFIG_CONF_H
+#pragma once
 
 #include "common/client/client.h"
 #include "server/config/conf_hsm.h"
@@ -57,5 +56,3 @@ enum km_err km_server_conf_read_hsm(const char *path, struct km_server_conf *ret
 
 /* Frees the content of `conf` and zeroes it. */
 void km_server_conf_fini(struct km_server_conf *conf);
-
-#endif

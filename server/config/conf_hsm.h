@@ -2,8 +2,7 @@
  *
  * The [hsm] section of server.conf: this server's HSM and how it is used.
  */
-#ifndef KM_CONFIG_CONF_HSM_H
-#define KM_CONFIG_CONF_HSM_H
+#pragma once
 
 #include "server/backend/hsm_conf.h"
 
@@ -34,5 +33,3 @@ enum km_err km_conf_hsm_check(struct km_conf_hsm *hsm, const char *cluster,
 void km_conf_hsm_fini(struct km_conf_hsm *hsm);
 /* Returns the limitations of this configuration as lines for the operator; static text. */
 const char *km_conf_hsm_limits(const struct km_conf_hsm *hsm);
-
-#endif

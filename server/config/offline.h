@@ -4,8 +4,7 @@
  * implements. keymoot reads the table for its help and its usage errors, and passes the arguments
  * on unchanged.
  */
-#ifndef KM_CONFIG_OFFLINE_H
-#define KM_CONFIG_OFFLINE_H
+#pragma once
 
 #include "common/util/confirm.h"
 #include "common/util/options.h"
@@ -62,5 +61,3 @@ struct km_offline_options {
  */
 void km_offline_options_init(struct km_offline_options *opt, enum km_offline_command command,
                              struct km_option ret_table[KM_OPTIONS_MAX]);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The user that a server runs as, for commands that root runs on the server's files.
  */
-#ifndef KM_CONFIG_SERVICE_USER_H
-#define KM_CONFIG_SERVICE_USER_H
+#pragma once
 
 #include "server/config/conf.h"
 
@@ -28,5 +27,3 @@ uid_t km_service_user_find(const struct km_server_conf *conf);
 /* Makes a process of root continue as `uid`, with no more access than that user has. Errors:
  * KM_ERR_DENIED. */
 enum km_err km_service_user_become(uid_t uid, struct km_error *error) KM_CHECKED;
-
-#endif

@@ -4,8 +4,7 @@
  * used here, it detects any three flipped bits and any burst error of up to 32 bits. It protects
  * against corruption, not against an attacker. Any thread.
  */
-#ifndef KM_DISK_CRC32C_H
-#define KM_DISK_CRC32C_H
+#pragma once
 
 #include <stddef.h>
 #include <stdint.h>
@@ -15,5 +14,3 @@ uint32_t km_crc32c(uint32_t crc, const void *data, size_t len);
 
 /* Extends `crc` with `number` as 8 little-endian bytes. */
 uint32_t km_crc32c_u64(uint32_t crc, uint64_t number);
-
-#endif

@@ -4,8 +4,7 @@
  * keeps other processes out. The identity file names the owning server and is written last
  * during provisioning, so if it exists, any other missing file has been lost.
  */
-#ifndef KM_DISK_DIRECTORY_H
-#define KM_DISK_DIRECTORY_H
+#pragma once
 
 #include "server/disk/watermark.h"
 
@@ -47,5 +46,3 @@ enum km_err km_disk_identity_write(int dir_fd, const struct km_disk_identity *id
  * id), KM_ERR_IO. */
 enum km_err km_disk_identity_init(const char *cluster, uint64_t server_id, const char *name,
                                   struct km_disk_identity *ret, struct km_error *error) KM_CHECKED;
-
-#endif

@@ -11,8 +11,7 @@
  * Thread: all operations and callbacks run on the event loop. A callback never runs inside the
  * call that requested it.
  */
-#ifndef KM_DISK_DISK_H
-#define KM_DISK_DISK_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -93,5 +92,3 @@ struct km_disk_ops {
 struct km_disk {
     const struct km_disk_ops *ops;
 };
-
-#endif

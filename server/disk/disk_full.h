@@ -4,8 +4,7 @@
  * the replica does not participate in the cluster meanwhile. The state is global to the process.
  * Any thread.
  */
-#ifndef KM_DISK_DISK_FULL_H
-#define KM_DISK_DISK_FULL_H
+#pragma once
 
 #include <stdbool.h>
 #include <sys/types.h>
@@ -22,5 +21,3 @@ ssize_t km_disk_full_pwrite(int fd, const void *data, size_t len, off_t at);
 
 /* Returns true while a write is waiting for space. */
 bool km_disk_is_full(void);
-
-#endif

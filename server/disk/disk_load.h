@@ -2,8 +2,7 @@
  *
  * Loads and verifies the Raft state in a data directory.
  */
-#ifndef KM_DISK_DISK_LOAD_H
-#define KM_DISK_DISK_LOAD_H
+#pragma once
 
 #include "server/disk/disk.h"
 #include "server/disk/sql.h"
@@ -28,5 +27,3 @@ enum km_err km_disk_snapshot_new(const struct km_sql_snapshot *row,
 
 /* Returns the size of chunk `n` of a snapshot of `len` bytes. */
 size_t km_disk_chunk_len(uint64_t len, uint64_t n);
-
-#endif

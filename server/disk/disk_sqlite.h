@@ -11,8 +11,7 @@
  * another server. It never starts with empty state instead, because a server that has lost votes
  * or acknowledged entries must not participate.
  */
-#ifndef KM_DISK_DISK_SQLITE_H
-#define KM_DISK_DISK_SQLITE_H
+#pragma once
 
 #include "server/disk/disk.h"
 
@@ -49,5 +48,3 @@ enum km_err km_disk_sqlite_open(const char *dir, const char *watermark_dir, cons
 enum km_err km_disk_inspect(const char *dir, const char *watermark_dir, const char *cluster,
                             uint64_t server_id, const char *name, struct km_disk_state *ret,
                             struct km_error *error) KM_CHECKED;
-
-#endif

@@ -6,8 +6,7 @@
  *
  * Thread: the storage thread. The writer is opened before that thread starts.
  */
-#ifndef KM_DISK_DISK_WRITER_H
-#define KM_DISK_DISK_WRITER_H
+#pragma once
 
 #include "server/disk/disk.h"
 #include "server/disk/sql.h"
@@ -120,5 +119,3 @@ void km_disk_writer_maintain(struct km_disk_writer *writer);
 
 /* Returns the free space minus the size of another snapshot, in KiB, capped at 65535. */
 unsigned short km_disk_writer_capacity(const struct km_disk_writer *writer);
-
-#endif

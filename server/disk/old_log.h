@@ -2,8 +2,7 @@
  *
  * Removal of the log that `keymoot recover` replaced. It would keep keys that are destroyed later.
  */
-#ifndef KM_DISK_OLD_LOG_H
-#define KM_DISK_OLD_LOG_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -24,5 +23,3 @@ bool km_old_log_is_superseded(const char *data_dir);
  * the current log. Logs its errors; the next call completes an interrupted removal. Blocks; any
  * thread. */
 void km_old_log_remove(const char *data_dir);
-
-#endif

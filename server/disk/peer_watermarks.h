@@ -5,8 +5,7 @@
  *
  * Thread: the storage thread.
  */
-#ifndef KM_DISK_PEER_WATERMARKS_H
-#define KM_DISK_PEER_WATERMARKS_H
+#pragma once
 
 #include "server/disk/disk.h"
 
@@ -22,5 +21,3 @@ enum km_err km_peer_watermarks_read(int dir_fd, struct km_peer_watermark *ret, s
 enum km_err km_peer_watermarks_write(int dir_fd, uint64_t sequence,
                                      const struct km_peer_watermark *peer_watermarks,
                                      size_t n) KM_CHECKED;
-
-#endif

@@ -8,8 +8,7 @@
  * KM_ERR_CORRUPT (damaged data), and leave the reason in `sql->error`. Only one thread may use a
  * connection at a time.
  */
-#ifndef KM_DISK_SQL_H
-#define KM_DISK_SQL_H
+#pragma once
 
 #include "common/util/error.h"
 #include "server/disk/watermark.h"
@@ -142,5 +141,3 @@ enum km_err km_sql_delete_unfinished(struct km_sql *sql, uint64_t snapshot) KM_C
  * `snapshot`. Sets `*ret_done` if none were left. Call it inside a transaction. */
 enum km_err km_sql_collect(struct km_sql *sql, uint64_t first, uint64_t snapshot,
                            bool *ret_done) KM_CHECKED;
-
-#endif

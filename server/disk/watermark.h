@@ -14,8 +14,7 @@
  * Only one thread may use a watermark at a time. Functions that write set errno when they fail;
  * the caller then terminates the process.
  */
-#ifndef KM_DISK_WATERMARK_H
-#define KM_DISK_WATERMARK_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -82,5 +81,3 @@ enum km_err km_watermark_check_vote(const struct km_watermark *watermark,
 
 /* Closes the files that are open. */
 void km_watermark_close(struct km_watermark *watermark);
-
-#endif

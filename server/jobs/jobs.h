@@ -2,8 +2,7 @@
  *
  * The server's background jobs. jobs.c has the table of them.
  */
-#ifndef KM_JOBS_JOBS_H
-#define KM_JOBS_JOBS_H
+#pragma once
 
 #include "server/audit/audit.h"
 #include "server/service/service.h"
@@ -37,5 +36,3 @@ void km_jobs_check_restart(struct km_jobs *jobs);
 /* Stops the jobs and frees them. Blocks, and needs the replica's event loop to keep running. Call
  * km_service_interrupt first, so that no job keeps waiting for an HSM. NULL is allowed. */
 void km_jobs_stop(struct km_jobs *jobs);
-
-#endif

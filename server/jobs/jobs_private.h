@@ -3,8 +3,7 @@
  * The background jobs and their state. Each km_job_ function is the `run` function of a struct
  * km_job, and takes the structure that is declared before it. That starts zeroed, except for `env`.
  */
-#ifndef KM_JOBS_JOBS_PRIVATE_H
-#define KM_JOBS_JOBS_PRIVATE_H
+#pragma once
 
 #include "server/jobs/jobs.h"
 #include "server/service/call/statistics.h"
@@ -195,5 +194,3 @@ struct km_voter_promotion {
 /* Maintains the configured number of voters, by replacing voters that are down with standbys. A
  * round changes at most one role. */
 unsigned km_job_promote_voters(void *promotion);
-
-#endif

@@ -3,8 +3,7 @@
  * Replaces stored records with ones that hold the same secret under a newer master key or HSM key
  * set. The records are the only state, so a job can be interrupted and repeated at any time.
  */
-#ifndef KM_JOBS_REWRAP_H
-#define KM_JOBS_REWRAP_H
+#pragma once
 
 #include "server/jobs/jobs.h"
 
@@ -35,5 +34,3 @@ struct km_rewrap_job {
  * that changed in the meantime, or that an error prevented from being replaced, stays pending.
  * Updates `position` as km_store_walk_from does. Blocks until every proposal is answered. */
 uint64_t km_rewrap_run(const struct km_rewrap_job *job, struct km_walk_position *position);
-
-#endif

@@ -3,8 +3,7 @@
  * Runs periodic background jobs. The jobs share threads, but one that blocks for minutes does
  * not hold up any other. Client requests do not run here; see service/executor.h.
  */
-#ifndef KM_JOBS_SCHEDULER_H
-#define KM_JOBS_SCHEDULER_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -34,5 +33,3 @@ void km_scheduler_wake(struct km_scheduler *scheduler, size_t index);
 
 /* Waits for the rounds in progress to end, and frees the scheduler. NULL is allowed. */
 void km_scheduler_stop(struct km_scheduler *scheduler);
-
-#endif

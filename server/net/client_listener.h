@@ -4,8 +4,7 @@
  * and passes complete, authenticated requests to a handler. The handler replies exactly once,
  * immediately or later, on any thread.
  */
-#ifndef KM_NET_CLIENT_LISTENER_H
-#define KM_NET_CLIENT_LISTENER_H
+#pragma once
 
 #include "common/wire/channel.h"
 
@@ -91,5 +90,3 @@ struct km_client_listener_counts {
 /* Reads the counters. Any thread. */
 void km_client_listener_counts(const struct km_client_listener *listener,
                                struct km_client_listener_counts *ret);
-
-#endif

@@ -4,8 +4,7 @@
  * dialer retries until the connection is established; a connection that is lost is not reopened.
  * All functions and events run on the event loop thread, and no event runs inside a call.
  */
-#ifndef KM_NET_DIALER_H
-#define KM_NET_DIALER_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -46,5 +45,3 @@ bool km_dialer_is_sending(const struct km_dialer *dialer);
 
 /* Starts closing; the only event that follows is on_close. Further calls have no effect. */
 void km_dialer_close(struct km_dialer *dialer);
-
-#endif

@@ -7,8 +7,7 @@
  * A renewed certificate is therefore accepted without a quorum, even by servers that were down at
  * the time; a certificate alone is not. Any thread.
  */
-#ifndef KM_NET_HELLO_H
-#define KM_NET_HELLO_H
+#pragma once
 
 #include "common/wire/channel.h"
 #include "server/raft/link.h"
@@ -59,5 +58,3 @@ enum km_hello_verdict km_hello_compare(const struct km_link_history *a,
 
 /* Returns static text with the cause and the remedy of a refusal. */
 const char *km_hello_reason(enum km_hello_verdict verdict);
-
-#endif

@@ -10,8 +10,7 @@
  * A pipe has one request in progress at a time, which ends with km_pipe_send or km_pipe_close. A
  * second request before then closes the pipe, unless the listener has `is_reply_optional`.
  */
-#ifndef KM_NET_LISTENER_H
-#define KM_NET_LISTENER_H
+#pragma once
 
 #include "common/net/remote_address.h"
 
@@ -108,5 +107,3 @@ void km_pipe_close(struct km_pipe *pipe);
 
 /* Releases a reference. `pipe` may be NULL. Any thread except nng's. */
 void km_pipe_unref(struct km_pipe *pipe);
-
-#endif

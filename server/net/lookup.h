@@ -3,8 +3,7 @@
  * The socket addresses of one HOST:PORT. A host name is looked up in the background, and the last
  * answer stays in use while the name service fails. No function blocks. One thread at a time.
  */
-#ifndef KM_NET_LOOKUP_H
-#define KM_NET_LOOKUP_H
+#pragma once
 
 #include <stdbool.h>
 #include <sys/socket.h>
@@ -25,5 +24,3 @@ bool km_lookup_is_pending(struct km_lookup *lookup, unsigned within_ms);
 
 /* Gets address number `index`, counting from 0. Returns false if there is no such address. */
 bool km_lookup_get(struct km_lookup *lookup, unsigned index, struct sockaddr_storage *ret);
-
-#endif

@@ -5,8 +5,7 @@
  * nng aborts if it is used after fork(). keymootd starts its HSM process with posix_spawn(), which
  * is safe.
  */
-#ifndef KM_NET_NNG_SUPPORT_H
-#define KM_NET_NNG_SUPPORT_H
+#pragma once
 
 #include <nng/nng.h>
 #include <stdbool.h>
@@ -35,5 +34,3 @@ unsigned km_nng_tune_listener(nng_stream_listener *listener);
 
 /* Sets the same timeouts on an accepted connection. Visits every open descriptor. Best effort. */
 void km_nng_tune_stream(nng_stream *stream);
-
-#endif

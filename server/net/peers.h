@@ -4,8 +4,7 @@
  * that it opens and receives on those that it accepts. A peer must have a server certificate
  * with a member's name, that member's key, and the same history as this server (hello.h).
  */
-#ifndef KM_NET_PEERS_H
-#define KM_NET_PEERS_H
+#pragma once
 
 #include "common/wire/channel.h"
 #include "server/raft/link.h"
@@ -25,5 +24,3 @@ void km_peers_set_tls(struct km_link *link, struct km_tls *server_tls, struct km
 
 /* Closes all connections and frees the link, then calls `cb`. Event loop thread. */
 void km_peers_close(struct km_link *link, void (*cb)(void *arg), void *arg);
-
-#endif

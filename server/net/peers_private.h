@@ -3,8 +3,7 @@
  * State shared by peers.c (the km_link interface), peer_out.c (outbound connections) and
  * peer_in.c (inbound connections). Only these files include it.
  */
-#ifndef KM_NET_PEERS_PRIVATE_H
-#define KM_NET_PEERS_PRIVATE_H
+#pragma once
 
 #include "server/net/peers.h"
 
@@ -135,5 +134,3 @@ bool km_inbound_get_keys(struct peers *peers, uint64_t id, struct km_link_keys *
 
 /* Closes the listener and its connections, and waits for its threads. */
 void km_inbound_close(struct peers *peers);
-
-#endif

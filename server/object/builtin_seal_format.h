@@ -3,8 +3,7 @@
  * The unencrypted header of the built-in back end's seals (server/backend/seal.h). The store reads
  * it without having any key.
  */
-#ifndef KM_OBJECT_BUILTIN_SEAL_FORMAT_H
-#define KM_OBJECT_BUILTIN_SEAL_FORMAT_H
+#pragma once
 
 #include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
@@ -39,5 +38,3 @@ static inline bool km_seal_is_outdated(const uint8_t *seal, size_t len, Protobuf
 
     return check && !km_master_check_is(current, check);
 }
-
-#endif

@@ -3,8 +3,7 @@
  * The layout of an HSM's seal: a format byte, an authentication tag, and a packed kmh.Seal. The
  * PKCS#11 back end writes it; the store reads it without having any key.
  */
-#ifndef KM_OBJECT_HSM_SEAL_FORMAT_H
-#define KM_OBJECT_HSM_SEAL_FORMAT_H
+#pragma once
 
 #include "server/object/hsm_seal.pb-c.h"
 
@@ -20,5 +19,3 @@ static inline Kmh__Seal *km_hsm_seal_decode(const uint8_t *data, size_t len,
         return NULL;
     return kmh__seal__unpack(allocator, len - 1 - KM_TAG_LEN, data + 1 + KM_TAG_LEN);
 }
-
-#endif

@@ -5,8 +5,7 @@
  * by a check value. A list describes the sets in the log, in an HSM, or in a transfer between HSMs.
  * Nothing here is secret or calls an HSM. Any thread.
  */
-#ifndef KM_OBJECT_KEYSET_LIST_H
-#define KM_OBJECT_KEYSET_LIST_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/wire/wire.pb-c.h"
@@ -110,5 +109,3 @@ Kmw__HsmKeySets *km_keyset_list_encode(const struct km_keyset_list *list,
 
 /* Reads an untrusted message. `ret` is empty if the message is NULL or malformed. */
 void km_keyset_list_decode(const Kmw__HsmKeySets *message, struct km_keyset_list *ret);
-
-#endif

@@ -4,8 +4,7 @@
  * kml__metadata__free_unpacked(metadata, NULL) frees all of it. Attributes stay sorted by type, so
  * equal metadata packs to equal bytes. No state; any thread.
  */
-#ifndef KM_OBJECT_METADATA_H
-#define KM_OBJECT_METADATA_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/error.h"
@@ -101,5 +100,3 @@ Kml__Attr *km_attr_new(CK_ATTRIBUTE_TYPE type, const void *value, size_t len);
 
 /* Wipes and frees `n` secret attributes and their array. NULL is allowed. */
 void km_secret_attrs_free(Kml__Attr **secrets, size_t n);
-
-#endif

@@ -3,8 +3,7 @@
  * A cache of unpacked metadata, so that a frequently used key is not unpacked for every request.
  * Any thread.
  */
-#ifndef KM_OBJECT_METADATA_CACHE_H
-#define KM_OBJECT_METADATA_CACHE_H
+#pragma once
 
 #include "server/object/object.pb-c.h"
 
@@ -30,5 +29,3 @@ void km_shared_metadata_unref(struct km_shared_metadata *shared);
 
 /* Returns the metadata, which is borrowed from `shared` and must not be modified. */
 Kml__Metadata *km_shared_metadata(const struct km_shared_metadata *shared);
-
-#endif

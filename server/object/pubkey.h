@@ -3,8 +3,7 @@
  * Converts public keys between object metadata and OpenSSL. Nothing here is secret. `error` may be
  * NULL. No state; any thread.
  */
-#ifndef KM_OBJECT_PUBKEY_H
-#define KM_OBJECT_PUBKEY_H
+#pragma once
 
 #include "common/crypto/pubkey.h"
 #include "common/pkcs11/param_set.h"
@@ -29,5 +28,3 @@ CK_RV km_pubkey_describe(const EVP_PKEY *pkey, Kml__Metadata *metadata, struct k
 
 /* Calls km_pubkey_load and km_pubkey_describe, for a public key that an application created. */
 CK_RV km_pubkey_complete(Kml__Metadata *metadata, struct km_error *error);
-
-#endif

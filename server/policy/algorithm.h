@@ -3,8 +3,7 @@
  * The algorithms that a policy can allow and retire: the key types and sizes in algorithm.def, and
  * SHA-1 signatures. No state; any thread.
  */
-#ifndef KM_POLICY_ALGORITHM_H
-#define KM_POLICY_ALGORITHM_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
@@ -26,5 +25,3 @@ uint64_t km_algorithm_retires_ms(const struct km_policy *policy, const struct km
  * keys of less than 2048 bits. */
 void km_algorithm_limit_mechanism(const struct km_policy *policy, const struct km_mech *mech,
                                   uint64_t now_ms, CK_MECHANISM_INFO *info);
-
-#endif

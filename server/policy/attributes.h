@@ -3,8 +3,7 @@
  * The rules that depend on nothing but an object's attributes, so that the back ends' processes can
  * apply them too. No state; any thread.
  */
-#ifndef KM_POLICY_ATTRIBUTES_H
-#define KM_POLICY_ATTRIBUTES_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 #include "server/policy/decision.h"
@@ -19,5 +18,3 @@ struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata,
  * or NULL if it can. `allowed` is a mask of km_attr_flag, of which `row` must have one. */
 const char *km_attributes_change_refusal(const struct km_attr_row *row,
                                          const ProtobufCBinaryData *value, unsigned allowed);
-
-#endif

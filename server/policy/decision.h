@@ -3,8 +3,7 @@
  * The authorization decision. km_policy_decide authorizes every request; a handler can only refuse
  * more. It is pure: it reads no clock and no store, and changes nothing. Any thread.
  */
-#ifndef KM_POLICY_DECISION_H
-#define KM_POLICY_DECISION_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
@@ -120,5 +119,3 @@ enum km_action km_operation_action(enum km_operation_type operation);
 
 /* Returns the CKF_ flag that a mechanism needs for the operation, or 0 if it takes no mechanism. */
 CK_FLAGS km_operation_function(enum km_operation_type operation);
-
-#endif

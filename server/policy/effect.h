@@ -4,8 +4,7 @@
  * before the request is authorized. Rules, key states, waiting periods, approvals, rate limits,
  * alerts and the audit record all read it. Any thread.
  */
-#ifndef KM_POLICY_EFFECT_H
-#define KM_POLICY_EFFECT_H
+#pragma once
 
 #include "server/policy/decision.h"
 
@@ -72,5 +71,3 @@ void km_effects_add_drafts(struct km_effects *effects);
 size_t km_effect_queries(const struct km_policy *policy, const struct km_policy_request *request,
                          const struct km_effect *effect, uint64_t now_ms,
                          struct km_query ret[KM_QUERIES_PER_EFFECT]);
-
-#endif

@@ -6,8 +6,7 @@
  * label now. The only exception is a key that was created with neither a class nor a label, and
  * gets its first label. No state; any thread.
  */
-#ifndef KM_POLICY_KEY_CLASS_H
-#define KM_POLICY_KEY_CLASS_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "server/object/metadata.h"
@@ -51,5 +50,3 @@ enum km_err km_class_inherit(const Kml__Metadata *source, Kml__Metadata *draft) 
 /* Gives both drafts of a pair the same class: that of the private key, or else that of the public
  * key. Errors: KM_ERR_NOMEM. */
 enum km_err km_class_pair(Kml__Metadata *public_key, Kml__Metadata *private_key) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * A key's lineage is its origin and the usages that it had when it was created. It is part of
  * the key's metadata and never changes, and copies inherit it. No state; any thread.
  */
-#ifndef KM_POLICY_LINEAGE_H
-#define KM_POLICY_LINEAGE_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/policy/policy.h"
@@ -86,5 +85,3 @@ bool km_lineage_is_generated(const Kml__Metadata *metadata);
 /* True if an application can derive or unwrap the key again with other attributes, so that the
  * key's own attributes and templates guarantee nothing. */
 bool km_lineage_is_repeatable(const Kml__Metadata *metadata);
-
-#endif

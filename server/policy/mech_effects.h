@@ -3,8 +3,7 @@
  * The further actions that a use of a key amounts to, because the caller can compute them with the
  * same mechanism and parameters. No state; any thread.
  */
-#ifndef KM_POLICY_MECH_EFFECTS_H
-#define KM_POLICY_MECH_EFFECTS_H
+#pragma once
 
 #include "server/policy/decision.h"
 
@@ -25,5 +24,3 @@ struct km_mech_effects {
  * for a request that uses no key, and for public keys. They never contain `verify`. */
 struct km_mech_effects km_mech_effects(const struct km_policy_request *request,
                                        const struct km_policy_object *key);
-
-#endif

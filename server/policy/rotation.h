@@ -3,8 +3,7 @@
  * Which rotation modes are safe for a key, and when a rotation is due. See
  * docs/reference/rotation.md. No state; any thread.
  */
-#ifndef KM_POLICY_ROTATION_H
-#define KM_POLICY_ROTATION_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "server/object/object.pb-c.h"
@@ -28,5 +27,3 @@ static inline uint64_t km_rotation_due_ms(const struct km_key_class *class, uint
         return now_ms;
     return created_ms + class->rotation.every_ms;
 }
-
-#endif

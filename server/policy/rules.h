@@ -2,8 +2,7 @@
  *
  * Helpers shared by the files that implement km_policy_decide. Private to server/policy.
  */
-#ifndef KM_POLICY_RULES_H
-#define KM_POLICY_RULES_H
+#pragma once
 
 #include "server/policy/effect.h"
 
@@ -56,5 +55,3 @@ struct km_decision km_transparent_decide_object(const struct km_policy_request *
 /* Applies the key separation rules of `mode` to a request that the PKCS#11 rules allow. */
 struct km_decision km_separation_decide(enum km_separation_mode mode,
                                         const struct km_policy_request *request);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The part of key separation that rules and approvals for `export` depend on. No state; any thread.
  */
-#ifndef KM_POLICY_SEPARATION_H
-#define KM_POLICY_SEPARATION_H
+#pragma once
 
 #include "server/policy/decision.h"
 
@@ -24,5 +23,3 @@ bool km_separation_binds(const Kml__Metadata *key);
 /* Applies the rules that those keys keep in every mode. Uses only the request's operation,
  * mechanism, parameter, drafts and the metadata of its keys. */
 struct km_decision km_separation_decide_bound(const struct km_policy_request *request);
-
-#endif

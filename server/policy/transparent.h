@@ -3,8 +3,7 @@
  * Keys with transparent rotation (docs/reference/rotation.md). Applications see only the object of
  * version 1, the handle, whose attributes govern all versions. No state; any thread.
  */
-#ifndef KM_POLICY_TRANSPARENT_H
-#define KM_POLICY_TRANSPARENT_H
+#pragma once
 
 #include "server/policy/decision.h"
 
@@ -24,5 +23,3 @@ bool km_transparent_is_handle(const struct km_policy_object *key);
 
 /* True if the operation has a tag that is too short to tell versions apart. */
 bool km_transparent_has_short_tag(const struct km_mech *mech, const Kmw__Mechanism *param);
-
-#endif

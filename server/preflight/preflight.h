@@ -4,8 +4,7 @@
  * a start gets its certificates and key process from it. No check changes a file, takes a lock or
  * loads an HSM's library. Main thread.
  */
-#ifndef KM_PREFLIGHT_PREFLIGHT_H
-#define KM_PREFLIGHT_PREFLIGHT_H
+#pragma once
 
 #include "common/util/secret.h"
 #include "server/config/conf.h"
@@ -108,5 +107,3 @@ bool km_ports_are_announced(const struct km_server_conf *conf);
 /* Checks that every address can be bound, unless the running server has announced its port. Accepts
  * no connection, and does not hinder a server that is starting. Errors: KM_ERR_NET. */
 enum km_err km_ports_check(struct km_preflight *preflight, struct km_error *error) KM_CHECKED;
-
-#endif

@@ -5,8 +5,7 @@
  *
  * All functions are stateless and may be called on any thread.
  */
-#ifndef KM_RAFT_CODEC_H
-#define KM_RAFT_CODEC_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -68,5 +67,3 @@ void km_codec_free(struct raft_message *message);
 /* Validates an encoded configuration. Call this before raft_configuration_decode, which checks
  * no bounds. Errors: KM_ERR_PROTO. */
 enum km_err km_codec_check_configuration(const uint8_t *data, size_t len) KM_CHECKED;
-
-#endif

@@ -6,8 +6,7 @@
  *
  * Thread: the event loop.
  */
-#ifndef KM_RAFT_IO_H
-#define KM_RAFT_IO_H
+#pragma once
 
 #include "server/disk/disk.h"
 #include "server/raft/replica.h"
@@ -93,5 +92,3 @@ void km_io_on_peer_restart(struct km_io *io, uint64_t id);
 /* Checks that the log and the snapshot in `state` are consistent, because libraft does not.
  * Errors: KM_ERR_CORRUPT. */
 enum km_err km_io_check_state(const struct km_disk_state *state, struct km_error *error) KM_CHECKED;
-
-#endif

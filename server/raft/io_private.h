@@ -12,8 +12,7 @@
  * Debian builds libraft without assertions, and it trusts its raft_io completely. Comments in this
  * directory name its bugs by their letters in docs/internals/workarounds.md.
  */
-#ifndef KM_RAFT_IO_PRIVATE_H
-#define KM_RAFT_IO_PRIVATE_H
+#pragma once
 
 #include "server/raft/codec.h"
 #include "server/raft/io.h"
@@ -127,5 +126,3 @@ void km_io_stagger_elections(struct km_io *io);
 /* Lets libraft answer the RequestVote `message`, which the caller keeps. This server votes whatever
  * its role (bug W), once its leader has been silent for an election timeout. */
 void km_io_deliver_vote_request(struct km_io *io, struct raft_message *message);
-
-#endif

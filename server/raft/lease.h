@@ -10,8 +10,7 @@
  * server's. km_lease_is_valid and km_lease_was_granted may be called on any thread; everything
  * else runs on the event loop.
  */
-#ifndef KM_RAFT_LEASE_H
-#define KM_RAFT_LEASE_H
+#pragma once
 
 #include "server/raft/member.h"
 
@@ -171,5 +170,3 @@ void km_lease_on_grant(struct km_lease *lease, uint64_t term, uint64_t commit, u
 
 /* Activates the pending grants whose commit index is at most `applied`. */
 void km_lease_on_applied(struct km_lease *lease, uint64_t applied);
-
-#endif

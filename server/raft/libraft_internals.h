@@ -10,8 +10,7 @@
  *
  * Thread: the event loop. Returned pointers are valid until the next call into libraft.
  */
-#ifndef KM_RAFT_LIBRAFT_INTERNALS_H
-#define KM_RAFT_LIBRAFT_INTERNALS_H
+#pragma once
 
 #include <raft.h>
 #include <stdbool.h>
@@ -101,5 +100,3 @@ raft_index km_raft_apply_index(const struct raft_apply *request);
 /* Runs the callbacks of all completed requests. libraft queues them, but only its own libuv back
  * end empties that queue. Do not call this from inside a libraft callback. */
 void km_raft_run_completions(struct raft *raft);
-
-#endif

@@ -7,8 +7,7 @@
  *
  * Thread: all operations and callbacks run on the event loop.
  */
-#ifndef KM_RAFT_LINK_H
-#define KM_RAFT_LINK_H
+#pragma once
 
 #include "common/util/error.h"
 #include "server/store/store_members.h"
@@ -93,5 +92,3 @@ struct km_link_ops {
 struct km_link {
     const struct km_link_ops *ops;
 };
-
-#endif

@@ -3,8 +3,7 @@
  * The description of a member. The command line reads it from server.conf, so this header must not
  * need libraft's.
  */
-#ifndef KM_RAFT_MEMBER_H
-#define KM_RAFT_MEMBER_H
+#pragma once
 
 #include "server/raft/link.h"
 
@@ -42,5 +41,3 @@ enum km_err km_member_pack(const struct km_member *member, char *ret) KM_CHECKED
 
 /* Parses an address string. The other fields of `*ret` are zeroed. Errors: KM_ERR_ARG. */
 enum km_err km_member_unpack(const char *packed, struct km_member *ret) KM_CHECKED;
-
-#endif

@@ -7,13 +7,10 @@
  * else KM_MUTANT() is the constant false, so installed programs contain no switch that could
  * enable a mutant. tests/sim/no-mutants-installed verifies this.
  */
-#ifndef KM_RAFT_MUTANT_H
-#define KM_RAFT_MUTANT_H
+#pragma once
 
 #include <stdbool.h>
 
 #ifndef KM_MUTANT
 #define KM_MUTANT(mutant) false
-#endif
-
 #endif

@@ -6,8 +6,7 @@
  *
  * These functions use only the caller's state and may be called on any thread.
  */
-#ifndef KM_RAFT_PEER_H
-#define KM_RAFT_PEER_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -150,5 +149,3 @@ uint8_t *km_peer_control_encode(const struct km_peer_control *control, size_t *r
  * KM_ERR_PROTO. */
 enum km_err km_peer_control_decode(const uint8_t *data, size_t len,
                                    struct km_peer_control *ret) KM_CHECKED;
-
-#endif

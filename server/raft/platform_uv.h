@@ -6,8 +6,7 @@
  * Thread: new, free, set_timer and set_wake run on the event loop; the other operations on any
  * thread.
  */
-#ifndef KM_RAFT_PLATFORM_UV_H
-#define KM_RAFT_PLATFORM_UV_H
+#pragma once
 
 #include "server/raft/replica.h"
 
@@ -20,5 +19,3 @@ enum km_err km_platform_uv_new(uv_loop_t *loop, struct km_platform **ret) KM_CHE
  * handles, so run the loop until uv_loop_close succeeds. No thread may call `wake` afterwards.
  * Accepts NULL. */
 void km_platform_uv_free(struct km_platform *platform);
-
-#endif

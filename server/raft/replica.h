@@ -6,8 +6,7 @@
  * Threads: functions marked [any] may be called on any thread. Functions marked [worker] block
  * and must not be called on the event loop. All others run on the event loop.
  */
-#ifndef KM_RAFT_REPLICA_H
-#define KM_RAFT_REPLICA_H
+#pragma once
 
 #include "server/disk/disk.h"
 #include "server/raft/link.h"
@@ -230,5 +229,3 @@ bool km_replica_is_member_certificate(struct km_replica *replica,
 /* [loop] True if the replica has stopped because `keymoot recover` on another member replaced its
  * history, or because the leader's log conflicts with a committed entry. */
 bool km_replica_is_superseded(const struct km_replica *replica);
-
-#endif

@@ -21,8 +21,7 @@
  * Thread: the event loop, except for the atomics, the fields under `lock`, and functions marked
  * [any].
  */
-#ifndef KM_RAFT_REPLICA_PRIVATE_H
-#define KM_RAFT_REPLICA_PRIVATE_H
+#pragma once
 
 #include "server/raft/io.h"
 #include "server/raft/lease.h"
@@ -623,5 +622,3 @@ void km_changes_on_request(struct km_replica *replica, uint64_t from,
                            const struct km_peer_control *control);
 void km_changes_on_reply(struct km_replica *replica, uint64_t from,
                          const struct km_peer_control *control);
-
-#endif

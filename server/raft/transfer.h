@@ -6,8 +6,7 @@
  *
  * Thread: the event loop.
  */
-#ifndef KM_RAFT_TRANSFER_H
-#define KM_RAFT_TRANSFER_H
+#pragma once
 
 #include "server/raft/io.h"
 #include "server/raft/peer.h"
@@ -67,5 +66,3 @@ bool km_snapshot_receiver_add(struct km_snapshot_receiver *receiver, uint64_t fr
 
 /* Frees the received data. */
 void km_snapshot_receiver_reset(struct km_snapshot_receiver *receiver);
-
-#endif

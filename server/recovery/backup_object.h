@@ -5,8 +5,7 @@
  * enough for that: public keys have none, and it covers neither the token's label nor the object's
  * state and version number. Any thread.
  */
-#ifndef KM_RECOVERY_BACKUP_OBJECT_H
-#define KM_RECOVERY_BACKUP_OBJECT_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/store/store.h"
@@ -44,5 +43,3 @@ typedef enum km_err km_backup_visit_fn(void *arg, const Kml__BackupObject *objec
  * KM_ERR_CORRUPT. */
 enum km_err km_backup_each_object(ProtobufCBinaryData snapshot, struct km_store *store,
                                   km_backup_visit_fn *visit, void *arg) KM_CHECKED;
-
-#endif

@@ -4,8 +4,7 @@
  * store that is passed here must not be used by another thread. All functions log their own
  * errors.
  */
-#ifndef KM_RECOVERY_CONTENTS_H
-#define KM_RECOVERY_CONTENTS_H
+#pragma once
 
 #include "common/backup/file.h"
 
@@ -65,5 +64,3 @@ enum km_err km_contents_read_master_key(const Kmw__BackupHeader *header, const c
 
 /* True if `key` is the master key that `header` names. */
 bool km_contents_needs_master_key(const Kmw__BackupHeader *header, const struct km_secret *key);
-
-#endif

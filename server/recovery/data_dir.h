@@ -3,8 +3,7 @@
  * Creates a server's Raft log atomically, for `cluster init`, `restore` and `recover`. Main
  * thread. After a failure, `dir->error` has the reason.
  */
-#ifndef KM_RECOVERY_DATA_DIR_H
-#define KM_RECOVERY_DATA_DIR_H
+#pragma once
 
 #include "common/util/file.h"
 #include "server/audit/audit.h"
@@ -95,5 +94,3 @@ enum km_err km_data_dir_init(const struct km_server_conf *conf, bool is_join, bo
  * km_data_dir_check_complete fails with KM_ERR_CONF and repeats `reason`. Errors: KM_ERR_IO. */
 enum km_err km_data_dir_mark_superseded(const struct km_server_conf *conf, const char *reason,
                                         struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Tests the keys of a backup with the back ends that a server would use. Main thread. All
  * functions log their own errors.
  */
-#ifndef KM_RECOVERY_KEY_CHECK_H
-#define KM_RECOVERY_KEY_CHECK_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/config/conf.h"
@@ -35,5 +34,3 @@ enum km_err km_key_check_records(struct km_store *store, struct km_secret *maste
 /* Prints a line for each key or secret that waits for its erasure or its promotion. The lost part
  * of the log may have canceled the former and completed the latter. */
 void km_key_check_print_unfinished(struct km_store *store);
-
-#endif

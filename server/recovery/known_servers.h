@@ -3,8 +3,7 @@
  * A command that begins a history first asks the servers that this machine knows of. If one of them
  * runs, there would be two clusters with one name, whose keys cannot be merged. Main thread.
  */
-#ifndef KM_RECOVERY_KNOWN_SERVERS_H
-#define KM_RECOVERY_KNOWN_SERVERS_H
+#pragma once
 
 #include "common/client/client.h"
 #include "server/config/conf.h"
@@ -51,5 +50,3 @@ enum km_err km_known_servers_check(const struct km_known_servers *known, const c
 enum km_err km_known_servers_check_new(const char *path, const char *cluster, const char *self,
                                        const struct km_member *members, size_t n_members,
                                        struct km_error *error) KM_CHECKED;
-
-#endif

@@ -4,8 +4,7 @@
  * executes keymootd. They run on the main thread without a server, use the standard streams, and
  * log their own errors. See docs/reference/backup.md.
  */
-#ifndef KM_RECOVERY_RECOVERY_H
-#define KM_RECOVERY_RECOVERY_H
+#pragma once
 
 #include "server/config/conf.h"
 #include "server/config/offline.h"
@@ -42,5 +41,3 @@ enum km_err km_rehearse_restore(const struct km_server_conf *conf,
  * KM_ERR_DENIED if the operator declines; and those of data_dir.h. */
 enum km_err km_recover(const struct km_server_conf *conf,
                        const struct km_offline_options *options) KM_CHECKED;
-
-#endif

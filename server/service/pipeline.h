@@ -3,8 +3,7 @@
  * The request pipeline. A call is decoded, run until it has a result, and finished, in that order.
  * pipeline.c describes the stages. One thread at a time works on a call.
  */
-#ifndef KM_SERVICE_PIPELINE_H
-#define KM_SERVICE_PIPELINE_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -17,5 +16,3 @@ enum km_flow km_pipeline_run(struct km_call *call);
 
 /* Rechecks and audits the result in call->out. Either step may replace it with an error. */
 void km_pipeline_finish(struct km_call *call);
-
-#endif

@@ -3,8 +3,7 @@
  * The service processes client requests. pipeline.c describes the stages that each request passes
  * through, and dispatch.def lists the operations.
  */
-#ifndef KM_SERVICE_SERVICE_H
-#define KM_SERVICE_SERVICE_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "server/net/client_listener.h"
@@ -38,5 +37,3 @@ Kmw__Reply *km_service_call_as_system(struct km_service *service, Kmw__Request *
 /* As km_service_call_as_system, for an authenticated `identity`. */
 Kmw__Reply *km_service_call_as(struct km_service *service, const struct km_identity *identity,
                                Kmw__Request *request);
-
-#endif

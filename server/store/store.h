@@ -8,8 +8,7 @@
  * on any thread. They take the read lock internally and return copies or counted references to
  * immutable records, so no lock is held during a cryptographic operation.
  */
-#ifndef KM_STORE_STORE_H
-#define KM_STORE_STORE_H
+#pragma once
 
 #include "common/util/error.h"
 #include "common/util/identity.h"
@@ -525,5 +524,3 @@ bool km_store_locate_key(struct km_store *store, struct km_state_name name,
 enum km_err km_store_result(struct km_store *store, uint64_t session, uint64_t number,
                             const char *identity, const uint8_t hash[32],
                             Kml__Result **ret) KM_CHECKED;
-
-#endif

@@ -4,8 +4,7 @@
  * one alert and one list of networks for each rule of the policy. `who` is a role and a name, such
  * as "client/app". Any thread.
  */
-#ifndef KM_STORE_STORE_ALERTS_H
-#define KM_STORE_STORE_ALERTS_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "server/store/store.h"
@@ -44,5 +43,3 @@ struct km_alert_totals km_store_alert_totals(struct km_store *store);
 enum km_network_state km_store_network_state(struct km_store *store, const char *who,
                                              const char *rule,
                                              const uint8_t network[KM_ADDRESS_LEN]);
-
-#endif

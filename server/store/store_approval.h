@@ -3,8 +3,7 @@
  * Approvals in the store. The store records requests, votes and uses. It does not know the policy,
  * so the service decides whose votes count. Any thread.
  */
-#ifndef KM_STORE_STORE_APPROVAL_H
-#define KM_STORE_STORE_APPROVAL_H
+#pragma once
 
 #include "server/store/store_table.h"
 
@@ -35,5 +34,3 @@ Kml__Approval *km_store_approval(struct km_store *store, uint64_t id);
  * `attempt`. One that `attempt` has already used is preferred. */
 Kml__Approval *km_store_find_approval(struct km_store *store, ProtobufCBinaryData digest,
                                       ProtobufCBinaryData attempt, uint64_t now_ms);
-
-#endif

@@ -4,8 +4,7 @@
  * their attributes and is not stored, so it does not matter which program has created them, or in
  * which order. Any thread.
  */
-#ifndef KM_STORE_STORE_CERTIFICATE_H
-#define KM_STORE_STORE_CERTIFICATE_H
+#pragma once
 
 #include "common/util/expiry.h"
 #include "server/store/store.h"
@@ -45,5 +44,3 @@ typedef bool km_certificate_filter_fn(const void *arg, const struct km_token *to
 struct km_certificate_expiry km_store_certificate_expiry(struct km_store *store, long long now_s,
                                                          km_certificate_filter_fn *filter,
                                                          const void *arg);
-
-#endif

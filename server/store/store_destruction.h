@@ -3,8 +3,7 @@
  * Objects that wait to be erased (docs/reference/keys.md). Such an object is unchanged, and has an
  * entry in the table DESTRUCTIONS. Removing that entry therefore restores it. Any thread.
  */
-#ifndef KM_STORE_STORE_DESTRUCTION_H
-#define KM_STORE_STORE_DESTRUCTION_H
+#pragma once
 
 #include "common/wire/timers.h"
 #include "server/store/store_table.h"
@@ -20,5 +19,3 @@ Kml__Destruction km_store_destruction(struct km_store *store, const uint8_t id[K
 /* Stores the ids of up to `max` (not 0) objects that are due at `now_ms`. Returns their number. */
 size_t km_store_due_destructions(struct km_store *store, uint64_t now_ms, uint8_t ret[][KM_ID_LEN],
                                  size_t max);
-
-#endif

@@ -4,8 +4,7 @@
  * been seen. docs/reference/identities.md describes the rules. These functions read; they take
  * microseconds. Any thread.
  */
-#ifndef KM_STORE_STORE_IDENTITY_H
-#define KM_STORE_STORE_IDENTITY_H
+#pragma once
 
 #include "common/util/expiry.h"
 #include "common/util/identity.h"
@@ -69,5 +68,3 @@ Kml__ServerInvitation *km_store_server_invitation(struct km_store *store,
 
 /* Returns the entry for `key` in `record` (borrowed), or NULL. `record` may be NULL. */
 Kml__IdentityKey *km_identity_key(const Kml__Identity *record, ProtobufCBinaryData key);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The history id, the servers' public keys and the settings, all in kml.ClusterState. Any thread.
  */
-#ifndef KM_STORE_STORE_MEMBERS_H
-#define KM_STORE_STORE_MEMBERS_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "common/wire/timers.h"
@@ -45,5 +44,3 @@ struct km_settings {
 /* Returns the current settings. They are all zero until a history's first leader has written
  * them. */
 struct km_settings km_store_settings(struct km_store *store);
-
-#endif

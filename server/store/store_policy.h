@@ -2,8 +2,7 @@
  *
  * The policy's versions in the store. The store keeps their text and does not parse it. Any thread.
  */
-#ifndef KM_STORE_STORE_POLICY_H
-#define KM_STORE_STORE_POLICY_H
+#pragma once
 
 #include "server/store/store_table.h"
 
@@ -26,5 +25,3 @@ Kml__Policy *km_store_report_only_policy(struct km_store *store);
 /* Stores `text` as the next version without a log entry, in a state that is being restored or
  * recovered. Copies its arguments. */
 void km_store_replace_policy(struct km_store *store, ProtobufCBinaryData text, const char *comment);
-
-#endif

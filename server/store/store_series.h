@@ -7,8 +7,7 @@
  * Another server may already have used a version that this store does not have yet. So a request
  * must catch up with the leader (km_call_sync) before it reports that no version fits a ciphertext.
  */
-#ifndef KM_STORE_STORE_SERIES_H
-#define KM_STORE_STORE_SERIES_H
+#pragma once
 
 #include "server/store/store_table.h"
 
@@ -68,5 +67,3 @@ struct km_state_name km_series_state_name(const uint8_t id[KM_ID_LEN]);
 /* The same for a secret. It goes by its name and its token's label, because the id of its series
  * changes with the token. */
 struct km_state_name km_secret_state_name(const char *token_label, ProtobufCBinaryData name);
-
-#endif

@@ -4,8 +4,7 @@
  * ordered by the length of their keys, and then by their bytes. The commands that write to a table
  * must limit its size. These functions read; state/state.h has those for commands. Any thread.
  */
-#ifndef KM_STORE_STORE_TABLE_H
-#define KM_STORE_STORE_TABLE_H
+#pragma once
 
 #include "server/store/store.h"
 
@@ -37,5 +36,3 @@ void km_store_table_each(struct km_store *store, enum km_table table, km_table_v
 /* A counter, local to this process, that grows whenever the table may have changed. Lock-free. A
  * caller that caches entries reads the counter first. */
 uint64_t km_store_table_version(const struct km_store *store, enum km_table table);
-
-#endif

@@ -3,13 +3,10 @@
  * The `keymoot hsm` commands that run on a server's machine. They are part of keymootd because
  * they need its configuration and the HSM's library. The server may be running at the same time.
  */
-#ifndef KM_TOOLS_CEREMONY_H
-#define KM_TOOLS_CEREMONY_H
+#pragma once
 
 #include "server/config/offline.h"
 
 /* Runs the command, interacting on stdin and stdout. An error is printed as one line on stderr.
  * Returns the exit code. */
 int km_ceremony_run(const struct km_offline_options *options);
-
-#endif

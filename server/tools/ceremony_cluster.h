@@ -2,8 +2,7 @@
  *
  * The information that a ceremony gets from the running cluster. One thread.
  */
-#ifndef KM_TOOLS_CEREMONY_CLUSTER_H
-#define KM_TOOLS_CEREMONY_CLUSTER_H
+#pragma once
 
 #include "common/util/confirm.h"
 #include "server/config/conf.h"
@@ -31,5 +30,3 @@ void km_cluster_keysets_print(const struct km_cluster_keysets *cluster,
 enum km_err km_ceremony_discard(const struct km_server_conf *conf,
                                 const struct km_confirm_options *options, bool *ret_is_declined,
                                 struct km_error *error) KM_CHECKED;
-
-#endif

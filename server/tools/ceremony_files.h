@@ -4,8 +4,7 @@
  * caller's rights, while the rest of the command runs as the server's user. Functions that return
  * false set `error`. One thread.
  */
-#ifndef KM_TOOLS_CEREMONY_FILES_H
-#define KM_TOOLS_CEREMONY_FILES_H
+#pragma once
 
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/config/conf.h"
@@ -38,5 +37,3 @@ bool km_ceremony_files_write(const struct km_ceremony_files *files, ProtobufCBin
 
 /* Frees the members of `files`. */
 void km_ceremony_files_close(struct km_ceremony_files *files);
-
-#endif

@@ -5,8 +5,7 @@
  * "dev", whose random PINs it prints. It accepts no configuration file, so it cannot touch the
  * data, members or HSMs of a real cluster.
  */
-#ifndef KM_TOOLS_DEV_H
-#define KM_TOOLS_DEV_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -30,5 +29,3 @@ enum km_err km_dev_create_certificates(const char *dir, struct km_error *error) 
  * km_client_conf_read and km_client_new. */
 enum km_err km_dev_create_token(const char *config, const char *so_pin, const char *pin,
                                 struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * `keymoot hsm check` (docs/reference/hsm.md): hsm_check.c runs the ceremonies and prints the
  * report, and hsm_check_keys.c tests keys through the back end that a server uses. Main thread.
  */
-#ifndef KM_TOOLS_HSM_CHECK_H
-#define KM_TOOLS_HSM_CHECK_H
+#pragma once
 
 #include "server/backend/hsm.h"
 #include "server/config/conf_hsm.h"
@@ -25,5 +24,3 @@ bool km_hsm_check_is_interrupted(void);
 /* Tests each kind of key and a rotation, on a token that has key set 1, and prints a row for each.
  * Leaves token objects behind. Returns false and sets `error` if a required step fails. */
 bool km_hsm_check_keys(const struct km_hsm_conf *conf, const char *so_pin, struct km_error *error);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * keymootd --storage-key VERB CONFIG, which other keymoot processes and the systemd units run.
  */
-#ifndef KM_SERVER_TOOLS_STORAGE_KEY_H
-#define KM_SERVER_TOOLS_STORAGE_KEY_H
+#pragma once
 
 #include "server/backend/storage_key.h"
 
@@ -18,5 +17,3 @@ int km_storage_main(const char *verb, const char *config);
  * "ok", or the first problem to standard error. Returns the exit status, which is EX_NOPERM if that
  * PIN must not be tried again. */
 int km_check_restart_main(const char *config);
-
-#endif

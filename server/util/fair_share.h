@@ -5,8 +5,7 @@
  * no more than is still free: one identity gets about half, a second one half of the rest, and so
  * on (Choudhury and Hahne, "Dynamic queue length thresholds", 1998). Any thread.
  */
-#ifndef KM_UTIL_FAIR_SHARE_H
-#define KM_UTIL_FAIR_SHARE_H
+#pragma once
 
 #include "common/util/identity.h"
 
@@ -49,5 +48,3 @@ bool km_fair_share_acquire_wait(struct km_fair_share *share, const struct km_ide
 /* Returns `amount` units that `identity` has acquired. */
 void km_fair_share_release(struct km_fair_share *share, const struct km_identity *identity,
                            size_t amount);
-
-#endif

@@ -4,8 +4,7 @@
  * number of names is limited, and so is the rate at which they change. Events for which there is no
  * room count under KM_OTHER_NAME. Any thread.
  */
-#ifndef KM_UTIL_NAMED_COUNTERS_H
-#define KM_UTIL_NAMED_COUNTERS_H
+#pragma once
 
 #include "common/util/arena.h"
 #include "common/util/identity.h"
@@ -39,5 +38,3 @@ void km_named_counters_add(struct km_named_counters *counters, const char *name,
  * `*ret_n`. Returns NULL when out of memory. */
 struct km_named_counts *km_named_counters_read(struct km_named_counters *counters,
                                                struct km_arena *arena, size_t *ret_n);
-
-#endif

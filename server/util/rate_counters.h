@@ -4,8 +4,7 @@
  * `count` events, and after that `count` more for each period. A counter is discarded only after it
  * has drained, so no identity can reset another's. Any thread.
  */
-#ifndef KM_UTIL_RATE_COUNTERS_H
-#define KM_UTIL_RATE_COUNTERS_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -43,5 +42,3 @@ uint64_t km_rate_level(struct km_rate_counters *counters, const struct km_rate *
 
 /* Takes back `n` events, or as many as are still counted. `n` is at most rate->count. */
 void km_rate_uncount(struct km_rate_counters *counters, const struct km_rate *rate, uint64_t n);
-
-#endif

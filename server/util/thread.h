@@ -2,8 +2,7 @@
  *
  * Starts server threads with all signals blocked, so that only the main thread receives signals.
  */
-#ifndef KM_UTIL_THREAD_H
-#define KM_UTIL_THREAD_H
+#pragma once
 
 #include <pthread.h>
 #include <signal.h>
@@ -30,5 +29,3 @@ unsigned km_core_count(void);
 
 /* Initializes a condition variable whose timed waits use CLOCK_MONOTONIC. */
 void km_cond_init_monotonic(pthread_cond_t *cond);
-
-#endif

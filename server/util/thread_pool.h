@@ -4,8 +4,7 @@
  * Tasks beyond an identity's share wait. Each identity's tasks start in the order of their
  * submission.
  */
-#ifndef KM_UTIL_THREAD_POOL_H
-#define KM_UTIL_THREAD_POOL_H
+#pragma once
 
 #include "common/util/identity.h"
 
@@ -33,5 +32,3 @@ enum km_err km_thread_pool_submit(struct km_thread_pool *pool, const struct km_i
 
 /* Refuses new tasks, waits until all queued ones have run, and frees the pool. NULL is allowed. */
 void km_thread_pool_free(struct km_thread_pool *pool);
-
-#endif

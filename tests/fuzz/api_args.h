@@ -3,8 +3,7 @@
  * Call arguments, generated from the fuzz input. About one choice in 32 is invalid, so most
  * calls get past argument validation. Buffers are valid until args_end().
  */
-#ifndef KM_TESTS_FUZZ_API_ARGS_H
-#define KM_TESTS_FUZZ_API_ARGS_H
+#pragma once
 
 #include "tests/fuzz/api_calls.h"
 
@@ -103,5 +102,3 @@ CK_RV call_message(unsigned which);
 CK_RV call_messages(unsigned which);
 /* Calls one of the 16 other functions of PKCS#11 3.0 and 3.2. */
 CK_RV call_v3(unsigned which, CK_OBJECT_HANDLE wrapping);
-
-#endif

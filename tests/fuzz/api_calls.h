@@ -4,8 +4,7 @@
  * module talks to an in-process server, whose replies are either unchanged (fuzz_module) or
  * tampered with (fuzz_hostile).
  */
-#ifndef KM_TESTS_FUZZ_API_CALLS_H
-#define KM_TESTS_FUZZ_API_CALLS_H
+#pragma once
 
 #include "tests/fuzz/fuzz.h"
 
@@ -22,5 +21,3 @@ void api_seeds(void (*add)(const void *data, size_t len));
 /* A hook that modifies a packed reply in place, or frees it and substitutes a malloc'ed one. */
 typedef void api_tamper_fn(uint8_t **packed, size_t *len);
 extern api_tamper_fn *api_tamper;
-
-#endif

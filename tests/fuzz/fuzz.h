@@ -2,8 +2,7 @@
  *
  * The interface between a fuzz harness and fuzz_main.c. See README.md.
  */
-#ifndef KM_TESTS_FUZZ_H
-#define KM_TESTS_FUZZ_H
+#pragma once
 
 #undef NDEBUG
 #include <assert.h>
@@ -45,5 +44,3 @@ const char *fuzz_directory(void);
 
 /* libFuzzer's own mutation of bytes, in place. Returns the new length, at most `len_max`. */
 size_t LLVMFuzzerMutate(uint8_t *data, size_t len, size_t len_max);
-
-#endif

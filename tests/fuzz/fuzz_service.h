@@ -3,8 +3,7 @@
  * Runs a script step by step. service_seeds.c uses this to build the initial state and to verify
  * the seeds.
  */
-#ifndef KM_TESTS_FUZZ_SERVICE_H
-#define KM_TESTS_FUZZ_SERVICE_H
+#pragma once
 
 #include "tests/fuzz/service_server.h"
 #include "common/wire/wire.pb-c.h"
@@ -30,5 +29,3 @@ bool reply_is_success(const Kmw__Reply *reply);
 void script_save(void);
 /* Stops the server and checks its log. */
 void script_end(void);
-
-#endif

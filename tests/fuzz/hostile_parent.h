@@ -5,8 +5,7 @@
  * $data.0 (the data of the last reply). Protobuf merges repeated occurrences of a message, so
  * `metadata: $meta.aes metadata { CKA_SIGN: 1 }` changes one attribute. Not thread-safe.
  */
-#ifndef KM_TESTS_FUZZ_HOSTILE_PARENT_H
-#define KM_TESTS_FUZZ_HOSTILE_PARENT_H
+#pragma once
 
 #include "server/backend/keyring.h"
 #include "server/backend/process/hsm.pb-c.h"
@@ -40,5 +39,3 @@ void parent_create_keys(void (*run)(const char *text));
 /* Rotates the master key of `keyring` to `next`, and defines $key.master (the old key),
  * $key.root (the root of the MAC keys) and $data.state (the kml.MasterKeyState). */
 void parent_rotate(struct km_keyring *keyring, const struct km_secret *next);
-
-#endif

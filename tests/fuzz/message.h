@@ -6,8 +6,7 @@
  *
  * All results live in a scratch area until scratch_reset(). Not thread-safe.
  */
-#ifndef KM_TESTS_FUZZ_MESSAGE_H
-#define KM_TESTS_FUZZ_MESSAGE_H
+#pragma once
 
 #include "tests/fuzz/fuzz.h"
 
@@ -65,5 +64,3 @@ const char *message_choice(const struct node *message);
 bool message_is_attribute(const struct node *message);
 /* Returns `value` in the wire form of attribute `type`: a CK_BBOOL or a CK_ULONG. */
 ProtobufCBinaryData attribute_encode(uint64_t type, uint64_t value);
-
-#endif

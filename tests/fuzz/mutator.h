@@ -2,8 +2,7 @@
  *
  * libFuzzer's hooks for structure-aware mutation, for harnesses whose input is a protobuf message.
  */
-#ifndef KM_TESTS_FUZZ_MUTATOR_H
-#define KM_TESTS_FUZZ_MUTATOR_H
+#pragma once
 
 #include "tests/fuzz/message.h"
 
@@ -17,5 +16,3 @@ size_t LLVMFuzzerCustomMutator(uint8_t *data, size_t len, size_t len_max, unsign
 /* Writes `data` with a part of `other` grafted on to `ret`. Returns its length, or 0 for none. */
 size_t LLVMFuzzerCustomCrossOver(const uint8_t *data, size_t len, const uint8_t *other,
                                  size_t other_len, uint8_t *ret, size_t len_max, unsigned seed);
-
-#endif

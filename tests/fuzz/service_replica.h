@@ -3,8 +3,7 @@
  * A real one-server replica whose disk, clock and event loop are simulated. The loop runs on the
  * thread that wakes it, so a proposal is committed before the proposer begins to wait.
  */
-#ifndef KM_TESTS_FUZZ_SERVICE_REPLICA_H
-#define KM_TESTS_FUZZ_SERVICE_REPLICA_H
+#pragma once
 
 #include "server/raft/replica.h"
 
@@ -29,5 +28,3 @@ void replica_advance(uint64_t ms);
 uint64_t replica_utc_ms(void);
 /* True if the calling thread is inside the event loop. */
 bool replica_is_running(void);
-
-#endif

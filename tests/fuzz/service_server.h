@@ -3,8 +3,7 @@
  * The server under test: the real service, replica, store and built-in back end, with simulated
  * clocks and random numbers. One exists at a time. All functions abort on failure.
  */
-#ifndef KM_TESTS_FUZZ_SERVICE_SERVER_H
-#define KM_TESTS_FUZZ_SERVICE_SERVER_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "tests/fuzz/fuzz.pb-c.h"
@@ -28,5 +27,3 @@ ProtobufCBinaryData server_call(const struct km_identity *identity, ProtobufCBin
 /* Counts one call that `fault` could affect, and returns true if that call must fail. Any thread.
  */
 bool server_has_fault(Kmf__Step__Fault fault);
-
-#endif

@@ -5,8 +5,7 @@
  * sealed session object) and data. "$id.0" is the newest id in any reply so far and "$id.1" the one
  * before it; other names, such as "$id.aes", belong to the initial state.
  */
-#ifndef KM_TESTS_FUZZ_VARIABLES_H
-#define KM_TESTS_FUZZ_VARIABLES_H
+#pragma once
 
 #include "tests/fuzz/message.h"
 
@@ -22,5 +21,3 @@ const ProtobufCBinaryData *variable_get(ProtobufCBinaryData name);
 /* Returns a name chosen by `random`, of the same kind as `like` if that is a variable. Returns ""
  * if there are no variables. */
 const char *variable_pick(ProtobufCBinaryData like, uint64_t random);
-
-#endif

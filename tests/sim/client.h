@@ -2,8 +2,7 @@
  *
  * Definitions shared by the simulated clients (client.c) and the simulated service (service.c).
  */
-#ifndef KM_SIM_CLIENT_H
-#define KM_SIM_CLIENT_H
+#pragma once
 
 #include "tests/sim/sim.h"
 
@@ -117,5 +116,3 @@ void service_handle(void *arg);
 
 /* Sends the reply to the client, and takes ownership of the attempt. */
 void send_reply(struct attempt *attempt, enum km_err err);
-
-#endif

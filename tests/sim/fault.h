@@ -2,8 +2,7 @@
  *
  * Fault injection helpers shared by the random faults (fault.c) and the scenarios (scenario.c).
  */
-#ifndef KM_SIM_FAULT_H
-#define KM_SIM_FAULT_H
+#pragma once
 
 #include "tests/sim/sim.h"
 
@@ -35,5 +34,3 @@ void change_timers(unsigned election_ms, unsigned lease_ms);
 
 /* Asks `at_node` to remove `node`. */
 void remove_member(const struct node *at_node, struct node *node);
-
-#endif

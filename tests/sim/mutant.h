@@ -3,8 +3,7 @@
  * The switches of the mutants (server/raft/mutant.h). The compiler's option -include puts this
  * header before each of the simulator's files.
  */
-#ifndef KM_TESTS_SIM_MUTANT_H
-#define KM_TESTS_SIM_MUTANT_H
+#pragma once
 
 #include <stdbool.h>
 
@@ -69,5 +68,3 @@ enum km_mutant {
 bool km_mutant_is_active(enum km_mutant mutant);
 
 #define KM_MUTANT(mutant) km_mutant_is_active(mutant)
-
-#endif

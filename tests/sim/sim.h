@@ -8,8 +8,7 @@
  * The simulator is single-threaded. Each run is a separate process, so the memory of a crashed
  * server is simply leaked.
  */
-#ifndef KM_TESTS_SIM_H
-#define KM_TESTS_SIM_H
+#pragma once
 
 #include "server/disk/disk_writer.h"
 #include "server/raft/replica_private.h"
@@ -389,5 +388,3 @@ void each_pending_request(const struct raft *raft,
                           void (*visit)(void *arg, raft_index index,
                                         const struct raft_apply *command),
                           void *arg);
-
-#endif

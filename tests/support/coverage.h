@@ -4,8 +4,7 @@
  * before exec(3); this definition makes _exit(2) write them too. No system header is included,
  * because the source file may still define _GNU_SOURCE.
  */
-#ifndef KM_TESTS_COVERAGE_H
-#define KM_TESTS_COVERAGE_H
+#pragma once
 
 void __gcov_dump(void);
 _Noreturn void _Exit(int status);
@@ -15,5 +14,3 @@ extern inline __attribute__((gnu_inline, always_inline, noreturn)) void _exit(in
     __gcov_dump();
     _Exit(status);
 }
-
-#endif

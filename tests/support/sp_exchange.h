@@ -2,8 +2,7 @@
  *
  * A whole exchange on an SP connection, for tests that speak the protocol themselves.
  */
-#ifndef KM_TESTS_SUPPORT_SP_EXCHANGE_H
-#define KM_TESTS_SUPPORT_SP_EXCHANGE_H
+#pragma once
 
 #include "common/wire/sp.h"
 
@@ -16,5 +15,3 @@ static inline enum km_err sp_exchange(struct km_sp *sp, const uint8_t *data, siz
 
     return err != KM_OK ? err : km_sp_receive(sp, reply_max, deadline, ret, ret_len);
 }
-
-#endif

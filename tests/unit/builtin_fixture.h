@@ -3,8 +3,7 @@
  * The fixture for tests of a back end: creates keys, uses them, and checks the results with
  * OpenSSL.
  */
-#ifndef KM_TESTS_UNIT_BUILTIN_FIXTURE_H
-#define KM_TESTS_UNIT_BUILTIN_FIXTURE_H
+#pragma once
 
 #include "tests/unit/tmpl.h"
 
@@ -81,5 +80,3 @@ size_t unhex(const char *hex, uint8_t *to);
 /* cmocka group fixtures that open `backend` with open_with(7) and close it. */
 int builtin_set_up(void **state);
 int builtin_tear_down(void **state);
-
-#endif

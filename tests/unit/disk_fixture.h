@@ -4,8 +4,7 @@
  * wait for. The contents of entries and snapshots derive from their index and term, so they can
  * be verified after reading.
  */
-#ifndef KM_TESTS_UNIT_DISK_FIXTURE_H
-#define KM_TESTS_UNIT_DISK_FIXTURE_H
+#pragma once
 
 #include "server/disk/disk_sqlite.h"
 
@@ -78,5 +77,3 @@ void fixture_digest(const struct km_disk_state *state, char ret[65]);
 
 /* Returns a random number. The seed is KM_TEST_SEED or the time; the first call prints it. */
 uint64_t fixture_random(void);
-
-#endif

@@ -4,8 +4,7 @@
  * AES key and a P-256 key pair answers the km_client_* calls. Tests can count the module's
  * requests and inject failures.
  */
-#ifndef KM_TESTS_FAKE_CLIENT_H
-#define KM_TESTS_FAKE_CLIENT_H
+#pragma once
 
 #include "tests/unit/unit.h"
 
@@ -53,5 +52,3 @@ CK_OBJECT_HANDLE fake_find(CK_SESSION_HANDLE session, CK_OBJECT_CLASS class);
  * cipher name. Returns the output length. */
 size_t fake_aes(const char *cipher, bool encrypt, bool pad, const uint8_t iv[16], const uint8_t *in,
                 size_t len, uint8_t *out);
-
-#endif

@@ -3,8 +3,7 @@
  * HSMs for tests. Each is a SoftHSMv2 token with its own configuration in a temporary directory.
  * The library runs in a child process of the test program, so main must begin with hsm_begin.
  */
-#ifndef KM_TESTS_UNIT_HSM_FIXTURE_H
-#define KM_TESTS_UNIT_HSM_FIXTURE_H
+#pragma once
 
 #include "server/backend/pkcs11/child/child.h"
 #include "server/backend/hsm.h"
@@ -42,5 +41,3 @@ void hsm_wait(struct km_backend *backend, enum km_hsm_state state);
 /* Signs a fixed digest and discards the signature. */
 enum km_backend_result hsm_sign(struct km_backend *backend, const Kml__Object *key,
                                 CK_MECHANISM_TYPE type, struct km_error *error);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Makes JWKs and JWTs with OpenSSL alone, including those that no JWT library would sign.
  */
-#ifndef KM_TESTS_UNIT_JWT_FIXTURE_H
-#define KM_TESTS_UNIT_JWT_FIXTURE_H
+#pragma once
 
 #include <openssl/ec.h>
 #include <openssl/evp.h>
@@ -22,5 +21,3 @@ struct jwt_text jwk_of(EVP_PKEY *key, const char *members);
 
 /* Signs `len` bytes of the form HEADER\nCLAIMS with an RSA, EC or HMAC key. */
 struct jwt_text jwt_sign(EVP_PKEY *key, const char *hash, const char *content, size_t len);
-
-#endif

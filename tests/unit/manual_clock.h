@@ -5,8 +5,7 @@
  *
  * Start and end with no client or server running, because the time jumps.
  */
-#ifndef KM_TESTS_MANUAL_CLOCK_H
-#define KM_TESTS_MANUAL_CLOCK_H
+#pragma once
 
 /* A cmocka test that runs with the clock stopped. If it hangs, SIGALRM ends the program. */
 #define MANUAL_CLOCK_TEST(test) \
@@ -20,5 +19,3 @@ int manual_clock_teardown(void **state);
 
 /* Moves the stopped clock forward by `ms` milliseconds. Any thread. */
 void manual_clock_advance(int ms);
-
-#endif

@@ -4,8 +4,7 @@
  * bytes, a CryptoRequest with the data that it received, and a ServerList with its own name and an
  * offer of endorsements. All functions assert on failure.
  */
-#ifndef KM_TESTS_UNIT_NET_FIXTURE_H
-#define KM_TESTS_UNIT_NET_FIXTURE_H
+#pragma once
 
 #include "common/client/client.h"
 #include "common/wire/sp.h"
@@ -125,5 +124,3 @@ bool net_raw_is_closed(struct net_raw *raw, int within_ms);
 
 /* Closes the connection and frees its channel. */
 void net_raw_close(struct net_raw *raw);
-
-#endif

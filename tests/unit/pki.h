@@ -2,8 +2,7 @@
  *
  * Temporary certificates for tests, in a directory that pki_fini removes. Failures abort.
  */
-#ifndef KM_TESTS_PKI_H
-#define KM_TESTS_PKI_H
+#pragma once
 
 #include "common/crypto/issuer.h"
 #include "common/wire/channel.h"
@@ -33,5 +32,3 @@ const char *pki_path(struct pki *pki, const char *file, const char *suffix, char
 /* Returns a TLS context with the certificate `file` that trusts `trust`'s CA. The caller releases
  * it with km_tls_unref. */
 struct km_tls *pki_tls(struct pki *pki, const char *file, struct pki *trust, bool is_server);
-
-#endif

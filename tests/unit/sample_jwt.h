@@ -2,8 +2,7 @@
  *
  * A JWT that is valid until 2100, and the section of a policy that makes its holder client/owner.
  */
-#ifndef KM_TESTS_UNIT_SAMPLE_JWT_H
-#define KM_TESTS_UNIT_SAMPLE_JWT_H
+#pragma once
 
 #define SAMPLE_JWT                                                                             \
     "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsiLCJ0eXAiOiJKV1QifQ.eyJpc3MiOiJodHRwczovL2NpIiwiYXVkIjoia" \
@@ -15,5 +14,3 @@
     "x: \"6G8gpi3YrjEx9FXO9Dh85fGX3DRILq92EOpd87qSAAw\", "                                         \
     "y: \"gDunuGX2PfqMj3GYkm4s9UQLW9bUfEvSMUMfiAaAAl4\"}], "                                       \
     "max_age: 47500d, workloads: [{claims: {sub: job}, client: owner, without_pin: [main]}]}}"
-
-#endif

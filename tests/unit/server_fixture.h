@@ -4,8 +4,7 @@
  * voter), store, built-in back end, audit log, service and background jobs. Requests go through
  * service_call.
  */
-#ifndef KM_TESTS_LOOP_SERVER_FIXTURE_H
-#define KM_TESTS_LOOP_SERVER_FIXTURE_H
+#pragma once
 
 #include "tests/unit/unit.h"
 
@@ -130,5 +129,3 @@ Kmw__Reply *make_pair(struct caller *caller, const char *label);
 
 /* Returns the number of objects that the caller can find. */
 size_t count_objects(struct caller *caller);
-
-#endif

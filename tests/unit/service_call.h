@@ -2,8 +2,7 @@
  *
  * Passes arbitrary bytes through the request pipeline, without a network.
  */
-#ifndef KM_TESTS_UNIT_SERVICE_CALL_H
-#define KM_TESTS_UNIT_SERVICE_CALL_H
+#pragma once
 
 #include "common/wire/message.h"
 #include "server/service/call/call.h"
@@ -38,5 +37,3 @@ static inline void service_call(struct km_service *service, const struct km_iden
 
     km_call_free(call);
 }
-
-#endif

@@ -3,8 +3,7 @@
  * The fixture for the store tests. Each helper packs a real command and applies it at the next
  * index. Tokens, objects and attempts are identified by small numbers; see id_of.
  */
-#ifndef KM_TESTS_STORE_FIXTURE_H
-#define KM_TESTS_STORE_FIXTURE_H
+#pragma once
 
 #include "tests/unit/unit.h"
 #include "common/pkcs11/cryptoki.h"
@@ -105,5 +104,3 @@ struct km_state_name state_name_of(struct fixture *f, uint64_t id);
 
 /* Returns the store's digest in a static buffer that is reused after four calls. */
 const uint8_t *digest_of(const struct fixture *f);
-
-#endif

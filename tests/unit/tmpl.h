@@ -2,8 +2,7 @@
  *
  * Test helpers that turn a list of attributes into a wire template or into object metadata.
  */
-#ifndef KM_TESTS_TMPL_H
-#define KM_TESTS_TMPL_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 #include "server/object/metadata.h"
@@ -86,5 +85,3 @@ static inline CK_RV generate(Kmw__Template *t, CK_MECHANISM_TYPE mech, CK_OBJECT
 {
     return new_metadata(t, KM_PHASE_GENERATE, mech, class, ret_metadata, NULL, NULL);
 }
-
-#endif

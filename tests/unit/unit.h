@@ -2,8 +2,7 @@
  *
  * Includes cmocka, preceded by the standard headers that it requires.
  */
-#ifndef KM_TESTS_UNIT_H
-#define KM_TESTS_UNIT_H
+#pragma once
 
 #include <setjmp.h>
 #include <stdarg.h>
@@ -12,5 +11,3 @@
 #include <stdint.h>
 
 #include <cmocka.h>
-
-#endif

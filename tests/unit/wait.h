@@ -2,8 +2,7 @@
  *
  * Waiting for events in cmocka tests.
  */
-#ifndef KM_TESTS_WAIT_H
-#define KM_TESTS_WAIT_H
+#pragma once
 
 #include <unistd.h>
 
@@ -20,5 +19,3 @@
             usleep(1000);                                         \
         }                                                         \
     } while (0)
-
-#endif

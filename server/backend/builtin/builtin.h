@@ -2,8 +2,7 @@
  *
  * The built-in back end: keys are sealed under the master key (seal.h) and used with OpenSSL.
  */
-#ifndef KM_BACKEND_BUILTIN_BUILTIN_H
-#define KM_BACKEND_BUILTIN_BUILTIN_H
+#pragma once
 
 #include "server/backend/backend.h"
 
@@ -21,5 +20,3 @@ enum km_err km_builtin_open_files(const char *cluster, char *const sources[KM_KE
  * must come from km_builtin_open. Any thread. */
 enum km_backend_result km_builtin_check_key(struct km_backend *backend, const Kml__Object *object,
                                             struct km_error *error);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Declarations that the built-in back end's files share.
  */
-#ifndef KM_BACKEND_BUILTIN_BUILTIN_PRIVATE_H
-#define KM_BACKEND_BUILTIN_BUILTIN_PRIVATE_H
+#pragma once
 
 #include "server/backend/builtin/builtin.h"
 #include "server/backend/builtin/crypto.h"
@@ -82,5 +81,3 @@ km_builtin_decapsulate(struct km_backend *backend, const Kml__Object *private_ke
                        const struct km_mech *mech, const Kmw__Mechanism *param,
                        const ProtobufCBinaryData *ciphertext, Kml__Metadata *metadata,
                        Kml__Object *ret, struct km_error *error);
-
-#endif

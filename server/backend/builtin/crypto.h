@@ -3,8 +3,7 @@
  * Software cryptography on loaded keys, and the creation and encoding of keys. The built-in back
  * end uses all of it; the HSM process uses the parts that an HSM does not provide. Any thread.
  */
-#ifndef KM_BACKEND_BUILTIN_CRYPTO_H
-#define KM_BACKEND_BUILTIN_CRYPTO_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/util/secret.h"
@@ -130,5 +129,3 @@ enum km_err km_key_load(const Kml__Metadata *metadata, const struct km_secret *e
  * KM_ERR_CORRUPT, KM_ERR_NOMEM. */
 enum km_err km_public_key_load(const Kml__Metadata *metadata,
                                struct km_loaded_key **ret) KM_CHECKED;
-
-#endif

@@ -4,8 +4,7 @@
  * values are always in struct km_secret, except for OpenSSL's intermediate values on its own heap.
  * No state; any thread.
  */
-#ifndef KM_BACKEND_BUILTIN_DERIVE_WRAP_H
-#define KM_BACKEND_BUILTIN_DERIVE_WRAP_H
+#pragma once
 
 #include "common/crypto/mech_param.h"
 #include "common/crypto/pubkey.h"
@@ -66,5 +65,3 @@ CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret);
 CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                               const struct km_secret *bytes, bool is_padded,
                               struct km_secret *ret_secret, struct km_error *error);
-
-#endif

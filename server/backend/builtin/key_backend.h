@@ -2,8 +2,7 @@
  *
  * The built-in back end as a server uses it: each operation is a request to the key process.
  */
-#ifndef KM_BACKEND_BUILTIN_KEY_BACKEND_H
-#define KM_BACKEND_BUILTIN_KEY_BACKEND_H
+#pragma once
 
 #include "server/backend/backend.h"
 
@@ -11,5 +10,3 @@
  * end; close it with ops->close. Errors: KM_ERR_NOMEM, KM_ERR_IO, and those of km_master_key_read
  * except KM_ERR_BUSY. */
 enum km_err km_key_backend_open(struct km_backend **ret, struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * The key process: the only process of a server that has the master key and the built-in back end's
  * keys. key_backend.h is its counterpart in the network process.
  */
-#ifndef KM_BACKEND_BUILTIN_KEY_CHILD_H
-#define KM_BACKEND_BUILTIN_KEY_CHILD_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/backend/process/channel.h"
@@ -30,5 +29,3 @@ void km_key_reply_fini(struct km_key_reply *reply);
 
 /* Executes the requests on `channel` with the back end `builtin`, until the channel is closed. */
 void km_key_child_serve(void *builtin, struct km_ipc_channel *channel);
-
-#endif

@@ -7,8 +7,7 @@
  * A child is started as `keymootd --hsm-child N` or `keymoot-keys --key-child N`, with N channels
  * from descriptor 3 on. The first is the control channel, whose first message is the configuration.
  */
-#ifndef KM_BACKEND_PROCESS_CHANNEL_H
-#define KM_BACKEND_PROCESS_CHANNEL_H
+#pragma once
 
 #include "common/util/error.h"
 
@@ -63,5 +62,3 @@ enum km_err km_ipc_connect(int over, struct km_ipc_channel *ret) KM_CHECKED;
 /* Calls `serve` on a new thread for each channel that is opened, and then closes the channel.
  * Returns when the peer has gone, without waiting for the threads. */
 void km_ipc_listen(int over, void (*serve)(void *arg, struct km_ipc_channel *channel), void *arg);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Starts and ends child processes, for a server or for a ceremony.
  */
-#ifndef KM_BACKEND_PROCESS_CHILD_SPAWN_H
-#define KM_BACKEND_PROCESS_CHILD_SPAWN_H
+#pragma once
 
 #include "server/backend/process/channel.h"
 #include "server/backend/process/hsm.pb-c.h"
@@ -61,5 +60,3 @@ void km_child_end(struct km_child *child, int control_fd);
 /* Returns a deep copy of `conf` for the first request to the child, or NULL if allocation fails.
  * Free it with kmh__conf__free_unpacked. */
 Kmh__Conf *km_child_conf(const struct km_hsm_conf *conf);
-
-#endif

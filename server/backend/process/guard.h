@@ -2,13 +2,10 @@
  *
  * The checks with which a child process protects its keys from the network process.
  */
-#ifndef KM_BACKEND_PROCESS_GUARD_H
-#define KM_BACKEND_PROCESS_GUARD_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/backend/process/hsm.pb-c.h"
 
 /* Returns KM_BE_OK if a child may execute `request`. Otherwise sets `error`. Any thread. */
 enum km_backend_result km_guard_check(const Kmh__Request *request, struct km_error *error);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Helpers for the unpacked requests and replies of both kinds of child process. Any thread.
  */
-#ifndef KM_BACKEND_PROCESS_MESSAGES_H
-#define KM_BACKEND_PROCESS_MESSAGES_H
+#pragma once
 
 #include "common/pkcs11/mech.h"
 #include "common/util/try.h"
@@ -28,5 +27,3 @@ void km_child_reply_take_object(Kml__Object *from, Kml__Object *ret);
 /* Replaces the content of `metadata` with the version in `object`, which the child has completed.
  * False if `object` is NULL or is another object, or if memory runs out. */
 bool km_child_reply_take_metadata(const Kml__Object *object, Kml__Metadata *metadata);
-
-#endif

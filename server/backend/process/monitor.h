@@ -6,8 +6,7 @@
  * key, encrypts and decrypts the TLS key's file, and writes the master key's files in a rotation.
  * It runs the check that the server would work after a restart.
  */
-#ifndef KM_BACKEND_PROCESS_MONITOR_H
-#define KM_BACKEND_PROCESS_MONITOR_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/backend/hsm_conf.h"
@@ -72,5 +71,3 @@ enum km_err km_monitor_test_key_file(const struct km_monitor_conf *conf, const c
 /* Inside the monitor, encrypts a plain TLS key if the master key is encrypted. It logs a failure
  * and keeps trying, so it can block for good; a concurrent call returns at once. */
 void km_monitor_protect_tls_key(const struct km_monitor_conf *conf);
-
-#endif

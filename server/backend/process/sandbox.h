@@ -4,8 +4,7 @@
  * server's user, so each sandbox denies that user's access to files and to other processes.
  * docs/security/servers.md lists the limits.
  */
-#ifndef KM_BACKEND_PROCESS_SANDBOX_H
-#define KM_BACKEND_PROCESS_SANDBOX_H
+#pragma once
 
 #include "common/util/sandbox.h"
 #include "server/backend/hsm.h"
@@ -38,5 +37,3 @@ bool km_sandbox_restrict_files(const struct km_hsm_conf *conf);
 
 /* True if `path` is `directory` or below it, after following symbolic links. Neither need exist. */
 bool km_sandbox_is_within(const char *path, const char *directory);
-
-#endif

@@ -3,8 +3,7 @@
  * The audit records of a call. Keys, mechanism and new objects are taken from the call itself;
  * an operation only adds its other arguments.
  */
-#ifndef KM_SERVICE_CALL_AUDIT_H
-#define KM_SERVICE_CALL_AUDIT_H
+#pragma once
 
 #include "server/audit/audit.h"
 #include "server/service/call/op_table.h"
@@ -42,5 +41,3 @@ enum km_err km_service_audit_proposal(struct km_service *service,
 /* Records the store's `result` for that change. Errors: as km_audit_write. */
 enum km_err km_service_audit_result(struct km_service *service, struct km_audit_event event,
                                     const Kml__Result *result) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * A call is the state of one request, from its receipt to its reply. Only one thread at a time
  * works on a call. Private to server/service.
  */
-#ifndef KM_SERVICE_CALL_CALL_H
-#define KM_SERVICE_CALL_CALL_H
+#pragma once
 
 #include "common/util/arena.h"
 #include "common/util/try.h"
@@ -296,5 +295,3 @@ bool km_call_may(const struct km_call *call, enum km_operation_type operation,
  * `*ret` with km_tls_unref. Errors: CKR_FUNCTION_FAILED. */
 enum km_flow km_call_load_tls(struct km_call *call, struct km_tls **ret);
 KM_DEFINE_CLEANUP(km_tls_unrefp, struct km_tls, km_tls_unref)
-
-#endif

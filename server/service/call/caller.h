@@ -4,8 +4,7 @@
  * CKR_FUNCTION_REJECTED, under the rule "revoked", "suspended" or "not-enrolled", and RETRY_OTHER
  * for lack of a lease. They run on the call's thread and do not block.
  */
-#ifndef KM_SERVICE_CALL_CALLER_H
-#define KM_SERVICE_CALL_CALLER_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "server/service/call/op_table.h"
@@ -44,5 +43,3 @@ bool km_service_is_revoked(void *service, const struct km_identity *identity);
 
 /* True if an alert blocks the call's identity. The alert's rule is then in `ret_rule`. */
 bool km_caller_is_blocked(const struct km_call *call, char ret_rule[KM_NAME_MAX + 1]);
-
-#endif

@@ -4,8 +4,7 @@
  * and memory that each identity occupies (docs/reference/limits.md). Background jobs do not run
  * here; see jobs/scheduler.h.
  */
-#ifndef KM_SERVICE_CALL_EXECUTOR_H
-#define KM_SERVICE_CALL_EXECUTOR_H
+#pragma once
 
 #include "server/util/thread_pool.h"
 
@@ -50,5 +49,3 @@ enum km_pool_kind km_executor_blocking_pool(const Kmw__Request *request);
  * names the limit), KM_ERR_CLOSED, KM_ERR_NOMEM. */
 enum km_err km_executor_submit(struct km_executor *executor, struct km_work *work,
                                struct km_error *error) KM_CHECKED;
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Memory and references that last until a call ends or starts again.
  */
-#ifndef KM_SERVICE_CALL_MEMORY_H
-#define KM_SERVICE_CALL_MEMORY_H
+#pragma once
 
 #include "server/object/metadata_cache.h"
 #include "server/service/call/op_table.h"
@@ -60,5 +59,3 @@ enum km_flow km_call_charge_decoding(struct km_call *call, size_t len);
 
 /* True if the call has decoded so much that it holds its identity's one place for such calls. */
 bool km_call_is_large(const struct km_call *call);
-
-#endif

@@ -3,8 +3,7 @@
  * The control flow between the steps that process a request, and the types behind dispatch.def, the
  * table of operations.
  */
-#ifndef KM_SERVICE_CALL_OP_TABLE_H
-#define KM_SERVICE_CALL_OP_TABLE_H
+#pragma once
 
 #include "common/wire/wire.pb-c.h"
 #include "server/policy/effect.h"
@@ -115,5 +114,3 @@ struct km_op_row {
     const struct km_op *functions;
     km_effects_fn *const *effects;
 };
-
-#endif

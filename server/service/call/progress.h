@@ -4,8 +4,7 @@
  * Progress requests. Their replies tell it that the server is alive, and their arrival tells the
  * server that the result is still wanted. Functions that take a call run on that call's thread.
  */
-#ifndef KM_SERVICE_CALL_PROGRESS_H
-#define KM_SERVICE_CALL_PROGRESS_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -36,5 +35,3 @@ void km_call_await_lease(struct km_call *call);
 
 /* Answers the Progress request `poll`, and notes that its call is still wanted. */
 enum km_flow km_progress_poll(struct km_call *poll);
-
-#endif

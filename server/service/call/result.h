@@ -4,8 +4,7 @@
  * KM_FLOW_REPLY. A reason is for the client's log; it is copied, and truncated to
  * KM_REPLY_REASON_MAX.
  */
-#ifndef KM_SERVICE_CALL_RESULT_H
-#define KM_SERVICE_CALL_RESULT_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/policy/decision.h"
@@ -101,6 +100,4 @@ enum km_flow km_call_backend(struct km_call *call, enum km_backend_result result
 #define km_call_err(...) (km_call_err(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_no_memory(...) (km_call_no_memory(__VA_ARGS__), KM_FLOW_REPLY)
 #define km_call_deny(...) (km_call_deny(__VA_ARGS__), KM_FLOW_REPLY)
-#endif
-
 #endif

@@ -2,8 +2,7 @@
  *
  * Counts the requests that this server has answered, for its metrics. Any thread.
  */
-#ifndef KM_SERVICE_CALL_STATISTICS_H
-#define KM_SERVICE_CALL_STATISTICS_H
+#pragma once
 
 #include "common/net/samples.h"
 #include "server/service/state/state.h"
@@ -33,5 +32,3 @@ void km_statistics_set_noncompliance(struct km_statistics *statistics,
 
 /* Adds all metrics of this server to `samples`. Any thread. */
 void km_service_collect_metrics(struct km_service *service, struct km_samples *samples);
-
-#endif

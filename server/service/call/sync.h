@@ -3,8 +3,7 @@
  * Checks that this server's store is recent enough for a call. A function that has to block on a
  * thread that must not returns KM_FLOW_NEEDS_BLOCKING.
  */
-#ifndef KM_SERVICE_CALL_SYNC_H
-#define KM_SERVICE_CALL_SYNC_H
+#pragma once
 
 #include "server/service/call/op_table.h"
 
@@ -35,5 +34,3 @@ enum km_flow km_call_require_quorum(struct km_call *call);
 /* Replies RETRY_OTHER because this server has no lease or no quorum. If the majority is lost, the
  * reason names the missing servers. */
 enum km_flow km_call_no_lease(struct km_call *call);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Applies the policy's `alerts` to calls; see docs/reference/alerts.md. No function blocks.
  */
-#ifndef KM_SERVICE_GOVERNANCE_ALERT_RULES_H
-#define KM_SERVICE_GOVERNANCE_ALERT_RULES_H
+#pragma once
 
 #include "common/util/identity.h"
 #include "server/service/call/op_table.h"
@@ -14,5 +13,3 @@ enum km_flow km_alerts_check_block(struct km_call *call);
 
 /* Queues the alerts that a finished call raises. */
 void km_alerts_observe(struct km_call *call);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The pipeline's stage for m-of-n approval (docs/reference/approvals.md).
  */
-#ifndef KM_SERVICE_GOVERNANCE_APPROVAL_H
-#define KM_SERVICE_GOVERNANCE_APPROVAL_H
+#pragma once
 
 #include "server/service/call/call.h"
 #include "server/service/call/op_table.h"
@@ -46,5 +45,3 @@ bool km_quorum_has_vote(const struct km_pinned_key *approver, const Kml__Approva
 /* Returns the number of votes for `approval` that `rule` accepts now. */
 unsigned km_quorum_count(const struct km_call *call, const struct km_approval_rule *rule,
                          const Kml__Approval *approval);
-
-#endif

@@ -3,8 +3,7 @@
  * The subject of an approval: what a request would do, and which of the policy's `approvals` that
  * matches. Runs on the call's thread.
  */
-#ifndef KM_SERVICE_GOVERNANCE_APPROVAL_SUBJECT_H
-#define KM_SERVICE_GOVERNANCE_APPROVAL_SUBJECT_H
+#pragma once
 
 #include "server/service/call/call.h"
 #include "server/store/store_approval.h"
@@ -110,5 +109,3 @@ void km_subject_end_list(struct km_subject *subject, const char *what);
 
 /* Returns what a key that is not active may do with `status`, to follow "may" (static). */
 const char *km_subject_remaining_uses(Kml__KeyStatus status);
-
-#endif

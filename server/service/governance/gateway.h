@@ -2,8 +2,7 @@
  *
  * The requests that a gateway makes for its KMIP clients. Runs on the call's thread.
  */
-#ifndef KM_SERVICE_GOVERNANCE_GATEWAY_H
-#define KM_SERVICE_GOVERNANCE_GATEWAY_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -17,5 +16,3 @@ enum km_flow km_gateway_assume_client(struct km_call *call);
 
 /* Checks that the call's policy allows the peer `relay` in `token`. Errors: its denial. */
 enum km_flow km_gateway_authorize(struct km_call *call, const struct km_token *token);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The policy's `rate_limits`. Each server counts the requests that it executes itself.
  */
-#ifndef KM_SERVICE_GOVERNANCE_RATE_LIMIT_H
-#define KM_SERVICE_GOVERNANCE_RATE_LIMIT_H
+#pragma once
 
 #include "server/service/call/op_table.h"
 
@@ -19,5 +18,3 @@ void km_rate_limit_refund(struct km_call *call);
 /* Refuses an audited call of an identity that has used up its share of the audit log. This is a
  * part of km_rate_limit_charge. Errors: CKR_FUNCTION_FAILED. */
 enum km_flow km_rate_limit_check_audit_share(struct km_call *call);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Presents a resolved call to the policy.
  */
-#ifndef KM_SERVICE_OBJECTS_AUTHORIZE_H
-#define KM_SERVICE_OBJECTS_AUTHORIZE_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -18,5 +17,3 @@ bool km_call_may_freely(const struct km_call *call, enum km_operation_type opera
 /* Decides again on the objects that a back end has made from the call's drafts, because only they
  * show the size and the fingerprint of a key. Errors: a denial; out of memory. */
 enum km_flow km_authorize_records(struct km_call *call, const Kml__Object *records);
-
-#endif

@@ -3,8 +3,7 @@
  * Writes to the replicated log. Each function takes the `body` of a kml.Command, such as a
  * kml.ObjectCreate, and borrows it. The functions may block.
  */
-#ifndef KM_SERVICE_OBJECTS_CHANGE_H
-#define KM_SERVICE_OBJECTS_CHANGE_H
+#pragma once
 
 #include "server/service/call/op_table.h"
 #include "server/service/state/state.h"
@@ -47,5 +46,3 @@ enum km_flow km_change_run(struct km_call *call, ProtobufCMessage *body);
 /* Waits until every server has applied the committed revocations or lost its lease. Errors:
  * UNDECIDED on a timeout, RETRY_OTHER. */
 enum km_flow km_change_await_revocations(struct km_call *call);
-
-#endif

@@ -4,8 +4,7 @@
  * `prepare` function appends them to call->prepared.drafts, so that the policy sees them before any
  * key is used. The call owns them. A NULL template is an empty one. Errors: those of template.h.
  */
-#ifndef KM_SERVICE_OBJECTS_DRAFT_H
-#define KM_SERVICE_OBJECTS_DRAFT_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/service/call/call.h"
@@ -68,5 +67,3 @@ enum km_flow km_drafts_publish(struct km_call *call, Kml__Object *records);
 
 /* Returns the back end ("builtin" or "hsm", static) for new keys of the token `label`. */
 const char *km_call_backend_for(const struct km_call *call, const char *label);
-
-#endif

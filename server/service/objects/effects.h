@@ -3,8 +3,7 @@
  * What operations use to declare their effects, and the check that holds them to that declaration.
  * Runs on the call's thread.
  */
-#ifndef KM_SERVICE_OBJECTS_EFFECTS_H
-#define KM_SERVICE_OBJECTS_EFFECTS_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -34,5 +33,3 @@ void km_effects_add_sample(struct km_call *call, struct km_effects *effects, enu
 /* Checks that `command` changes only objects that are among the call's effects. Errors: BUSY, so
  * that the request is decided again. */
 enum km_flow km_effects_check_command(struct km_call *call, const Kml__Command *command);
-
-#endif

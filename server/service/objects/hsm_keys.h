@@ -3,8 +3,7 @@
  * The effects on HSMs of creating and destroying objects. Objects of the built-in back end are
  * ignored. All functions may block.
  */
-#ifndef KM_SERVICE_OBJECTS_HSM_KEYS_H
-#define KM_SERVICE_OBJECTS_HSM_KEYS_H
+#pragma once
 
 #include "server/service/call/op_table.h"
 #include "server/store/store.h"
@@ -36,5 +35,3 @@ Kml__CreationMark km_hsm_current_mark(struct km_service *service);
 
 /* In native mode, gives the draft of a new key its kml.CreationMark. Errors: KM_ERR_NOMEM. */
 enum km_err km_hsm_mark_draft(struct km_service *service, Kml__Metadata *metadata) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Describes keys and secrets for `keymoot key`. A description contains no secret value, and lives
  * as long as the call. Errors: out of memory.
  */
-#ifndef KM_SERVICE_OBJECTS_KEY_INFO_H
-#define KM_SERVICE_OBJECTS_KEY_INFO_H
+#pragma once
 
 #include "server/service/objects/search.h"
 
@@ -29,5 +28,3 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
 
 /* Answers with a KeyListReply that describes the objects of `page`. */
 enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page);
-
-#endif

@@ -3,8 +3,7 @@
  * Admits key generations to this server's HSM. A slow generation may block the HSM, so slow ones
  * run one at a time, and only while other HSMs remain free. Any thread that may block.
  */
-#ifndef KM_SERVICE_OBJECTS_KEYGEN_QUEUE_H
-#define KM_SERVICE_OBJECTS_KEYGEN_QUEUE_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -20,5 +19,3 @@ void km_keygen_leave(struct km_call *call);
 
 /* Fills in `is_generating` and `generation_wait_ms`. Does not block. */
 void km_keygen_report(Kmw__HsmStatus *out);
-
-#endif

@@ -3,8 +3,7 @@
  * The identifiers and names of KMIP clients' keys, and the attributes that a client may change.
  * Runs on the call's thread.
  */
-#ifndef KM_SERVER_SERVICE_OBJECTS_KMIP_NAMES_H
-#define KM_SERVER_SERVICE_OBJECTS_KMIP_NAMES_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -18,5 +17,3 @@ enum km_flow km_kmip_check_changes(struct km_call *call);
 
 /* True if the caller is a KMIP client, and `key` has a name by which clients may search for it. */
 bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_object *key);
-
-#endif

@@ -4,8 +4,7 @@
  * reply is the same as if it did not exist, but the audit log and the alerts see a denial. Runs on
  * the call's thread.
  */
-#ifndef KM_SERVICE_OBJECTS_OMISSION_H
-#define KM_SERVICE_OBJECTS_OMISSION_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -35,5 +34,3 @@ bool km_omission_check(const struct km_call *call, struct km_omission *omission,
  * what was asked for. Errors: out of memory. */
 enum km_flow km_omission_report(struct km_call *call, const struct km_omission *omission,
                                 bool is_empty);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Checks that nothing that authorized a call has been revoked since. Runs on the call's thread.
  */
-#ifndef KM_SERVICE_OBJECTS_RECHECK_H
-#define KM_SERVICE_OBJECTS_RECHECK_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -13,5 +12,3 @@ enum km_flow km_recheck(struct km_call *call);
 
 /* As km_recheck, but relies on the lease even for a strict token. Does not block. */
 enum km_flow km_recheck_locally(struct km_call *call);
-
-#endif

@@ -3,8 +3,7 @@
  * Puts objects and servers into call->out. Everything passed in must live as long as the call.
  * Errors: out of memory, unless stated otherwise.
  */
-#ifndef KM_SERVICE_OBJECTS_REPLY_H
-#define KM_SERVICE_OBJECTS_REPLY_H
+#pragma once
 
 #include "server/raft/replica.h"
 #include "server/service/call/call.h"
@@ -39,5 +38,3 @@ struct km_members *km_call_members(struct km_call *call);
 
 /* Initializes `server` with the id, name, zone and address of `member`, which it borrows. */
 void km_server_init(Kmw__Server *server, struct km_member *member);
-
-#endif

@@ -4,8 +4,7 @@
  * the call. A lookup synchronizes with the leader before it reports that something is missing,
  * so it may return KM_FLOW_NEEDS_BLOCKING.
  */
-#ifndef KM_SERVICE_OBJECTS_RESOLVE_H
-#define KM_SERVICE_OBJECTS_RESOLVE_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -101,5 +100,3 @@ enum km_flow km_resolve_certified_key(struct km_call *call, ProtobufCBinaryData 
  * the only source of blobs that km_resolve_keys accepts. Errors: out of memory. */
 enum km_flow km_session_object_encode(struct km_call *call, const Kml__Object *object,
                                       ProtobufCBinaryData *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * Decides whether and how a key can get a new version, and drafts it (docs/reference/rotation.md).
  * Runs on the call's thread.
  */
-#ifndef KM_SERVICE_OBJECTS_ROTATION_PLAN_H
-#define KM_SERVICE_OBJECTS_ROTATION_PLAN_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -45,5 +44,3 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
 enum km_flow km_draft_version(struct km_call *call, const struct km_rotation *rotation,
                               const Kmw__ImportedVersion *imported,
                               struct km_resolved_object *ret_public);
-
-#endif

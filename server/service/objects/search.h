@@ -2,8 +2,7 @@
  *
  * Paginated search in the call's token, for C_FindObjects and `keymoot key list`.
  */
-#ifndef KM_SERVICE_OBJECTS_SEARCH_H
-#define KM_SERVICE_OBJECTS_SEARCH_H
+#pragma once
 
 #include "common/client/client.h"
 #include "server/service/call/call.h"
@@ -31,5 +30,3 @@ enum km_flow km_page_add(struct km_call *call, struct km_page *page, size_t max,
  * CKR_ARGUMENTS_BAD; BUSY if the deadline passes. PKCS#11 v3.2 5.7.7. */
 enum km_flow km_search(struct km_call *call, const Kmw__Template *template,
                        const ProtobufCBinaryData *after, size_t max, struct km_page *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * Finds a secret by its name. The id of its series is a hash of the token and the name, so a name
  * has one series, and no object that a client labels with that name can take its place.
  */
-#ifndef KM_SERVICE_OBJECTS_SECRET_LOOKUP_H
-#define KM_SERVICE_OBJECTS_SECRET_LOOKUP_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -43,5 +42,3 @@ enum km_flow km_named_secret_resolve_annotation(struct km_call *call, ProtobufCB
  * call owns. Errors: out of memory. */
 enum km_flow km_named_secret_get_custom_metadata(struct km_call *call, const Kml__Metadata *object,
                                                  ProtobufCBinaryData *ret);
-
-#endif

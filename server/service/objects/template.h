@@ -7,8 +7,7 @@
  * The caller frees the resulting metadata with kml__metadata__free_unpacked(metadata, NULL). A
  * function that fails fills `error`, including error->rv. No state; any thread.
  */
-#ifndef KM_SERVICE_OBJECTS_TEMPLATE_H
-#define KM_SERVICE_OBJECTS_TEMPLATE_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
@@ -62,5 +61,3 @@ CK_RV km_template_copy(const Kml__Metadata *old, const Kmw__Template *template, 
  * has the back end reseal the key. Errors: as km_template_new. */
 CK_RV km_template_set(const Kml__Metadata *old, const Kmw__Template *template, bool is_so,
                       Kml__Metadata **ret_metadata, struct km_error *error);
-
-#endif

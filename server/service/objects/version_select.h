@@ -9,8 +9,7 @@
  *
  *     KM_STEP(km_version_conclude(call, result, &error));
  */
-#ifndef KM_SERVICE_OBJECTS_VERSION_SELECT_H
-#define KM_SERVICE_OBJECTS_VERSION_SELECT_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/service/call/call.h"
@@ -29,5 +28,3 @@ bool km_version_try_next(struct km_call *call, enum km_backend_result result,
  * that may block. Errors: also BUSY, if this server lacked the current version. */
 enum km_flow km_version_conclude(struct km_call *call, enum km_backend_result result,
                                  const struct km_error *error);
-
-#endif

@@ -3,8 +3,7 @@
  * Declares the operations, one for each row of dispatch.def, and includes the headers that most of
  * them need. The operations are defined in ops/ and called only by pipeline.c.
  */
-#ifndef KM_SERVICE_OPS_OPERATIONS_H
-#define KM_SERVICE_OPS_OPERATIONS_H
+#pragma once
 
 #include "server/service/call/audit.h"
 #include "server/service/call/call.h"
@@ -24,5 +23,3 @@
     extern km_effects_fn *const functions##_effects;
 #include "server/service/call/dispatch.def"
 #undef KM_OP
-
-#endif

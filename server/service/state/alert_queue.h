@@ -4,8 +4,7 @@
  * report of a fixed size for each identity and rule, which further events only update. Any thread,
  * but only one thread may remove reports.
  */
-#ifndef KM_SERVICE_STATE_ALERT_QUEUE_H
-#define KM_SERVICE_STATE_ALERT_QUEUE_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "server/store/store.h"
@@ -69,5 +68,3 @@ void km_alert_queue_remove(struct km_alert_queue *queue, const struct km_alert_r
 
 /* Returns the number of events of `kind` that were ever added. */
 uint64_t km_alert_queue_total(struct km_alert_queue *queue, enum km_alert_kind kind);
-
-#endif

@@ -4,8 +4,7 @@
  * server.conf names. A server that lacks the cluster's key replicates and votes, but does not
  * serve. Any thread; functions that read files block.
  */
-#ifndef KM_SERVICE_STATE_MASTER_KEYS_H
-#define KM_SERVICE_STATE_MASTER_KEYS_H
+#pragma once
 
 #include "server/backend/backend.h"
 #include "server/store/store.h"
@@ -49,5 +48,3 @@ bool km_master_keys_is_only_in_memory(struct km_master_keys *keys);
 
 /* Describes the key files as they were last read. */
 void km_master_keys_files(struct km_master_keys *keys, struct km_key_file ret[KM_KEY_FILES]);
-
-#endif

@@ -4,8 +4,7 @@
  * whether they can use a new key. A key that only one HSM can use would be lost with it, so
  * other servers check a new key before its record is written (docs/reference/hsm.md).
  */
-#ifndef KM_SERVICE_STATE_PEER_HSM_CHECK_H
-#define KM_SERVICE_STATE_PEER_HSM_CHECK_H
+#pragma once
 
 #include "common/wire/wire.pb-c.h"
 #include "server/object/keyset_list.h"
@@ -98,5 +97,3 @@ struct km_peer_hsms *km_peer_check_keysets(struct km_peer_checker *checker);
 /* Returns the first HSM that is not known to have `set`, or NULL. */
 const struct km_peer_hsm *km_peer_lacking(const struct km_peer_hsms *peers,
                                           const struct km_keyset_info *set);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * The policy in force, in parsed form. It is parsed again when the store has another. Any thread.
  */
-#ifndef KM_SERVICE_STATE_POLICY_CACHE_H
-#define KM_SERVICE_STATE_POLICY_CACHE_H
+#pragma once
 
 #include "common/policy/policy.h"
 #include "common/util/try.h"
@@ -30,5 +29,3 @@ bool km_policy_cache_is_current(const struct km_service *service,
 /* Releases a reference. Accepts NULL. */
 void km_policies_unref(const struct km_policies *policies);
 KM_DEFINE_CLEANUP(km_policies_unrefp, const struct km_policies, km_policies_unref)
-
-#endif

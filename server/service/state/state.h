@@ -3,8 +3,7 @@
  * The configuration of the service, its health, and the parts of its state that others use. Any
  * thread.
  */
-#ifndef KM_SERVICE_STATE_STATE_H
-#define KM_SERVICE_STATE_STATE_H
+#pragma once
 
 #include "common/net/samples.h"
 #include "common/util/error.h"
@@ -89,5 +88,3 @@ bool km_service_is_healthy(struct km_service *service, struct km_error *error);
 /* As km_service_is_healthy, but ignores the lease, the audit log and the HSM: checks only the
  * master key, the clock and the built-in back end. */
 bool km_service_is_operational(struct km_service *service, struct km_error *error);
-
-#endif

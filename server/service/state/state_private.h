@@ -3,8 +3,7 @@
  * The state of the service, which requests and background jobs share. No file outside
  * server/service and server/jobs includes this header.
  */
-#ifndef KM_SERVICE_STATE_STATE_PRIVATE_H
-#define KM_SERVICE_STATE_STATE_PRIVATE_H
+#pragma once
 
 #include "common/util/sha256.h"
 #include "server/audit/audit.h"
@@ -92,5 +91,3 @@ struct km_service {
     void (*wake_keyset_job)(void *arg); /* does not block; NULL: there is no such job */
     void *wake_keyset_job_arg;
 };
-
-#endif

@@ -3,8 +3,7 @@
  * The uses of objects and certificates that this server has seen and that the store does not show
  * yet. Background jobs write them to the log, so that no request waits for it. Any thread.
  */
-#ifndef KM_SERVICE_STATE_USAGE_H
-#define KM_SERVICE_STATE_USAGE_H
+#pragma once
 
 #include "server/service/state/state.h"
 
@@ -28,5 +27,3 @@ void km_usage_note_certificate(struct km_service *service, const struct km_ident
  * block, and each may be called by only one thread. */
 void km_usage_commit_objects(struct km_service *service);
 void km_usage_commit_certificates(struct km_service *service);
-
-#endif

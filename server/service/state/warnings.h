@@ -3,8 +3,7 @@
  * What a person must see to while the cluster still works. `cluster status`, `doctor`, the console
  * and the alert rules show these findings and have no thresholds of their own. Any thread.
  */
-#ifndef KM_SERVICE_STATE_WARNINGS_H
-#define KM_SERVICE_STATE_WARNINGS_H
+#pragma once
 
 #include "common/wire/channel.h"
 #include "server/store/store_certificate.h"
@@ -52,5 +51,3 @@ void km_service_set_restart_problem(struct km_service *service, const char *reas
 
 /* Returns the recorded validity of the server's certificate, or zeros. */
 struct km_validity km_service_certificate(const struct km_service *service);
-
-#endif

@@ -3,8 +3,7 @@
  * The cluster-wide record: members, settings, the master key and key sets.
  * Private to server/store; see state/state.h for the locking rules.
  */
-#ifndef KM_STORE_CLUSTER_CLUSTER_H
-#define KM_STORE_CLUSTER_CLUSTER_H
+#pragma once
 
 #include "server/store/state/state.h"
 
@@ -52,5 +51,3 @@ bool km_expect_master_key(const struct km_state *state, const Kml__Object *objec
 
 /* See km_store_has_keyset_of. */
 bool km_state_has_keyset_of(const struct km_state *state, const ProtobufCBinaryData *seal);
-
-#endif

@@ -3,8 +3,7 @@
  * Identities, the policy and approvals.
  * Private to server/store; see state/state.h for the locking rules.
  */
-#ifndef KM_STORE_GOVERNANCE_GOVERNANCE_H
-#define KM_STORE_GOVERNANCE_GOVERNANCE_H
+#pragma once
 
 #include "server/store/state/state.h"
 #include "server/store/store_identity.h"
@@ -32,5 +31,3 @@ uint64_t km_state_policy_version(const struct km_state *state);
 /* Ends the used approvals that have `target`, so that their changes cannot be repeated. Approvals
  * for objects have the target "". */
 void km_approvals_end_used(struct km_state *state, const char *target);
-
-#endif

@@ -3,8 +3,7 @@
  * PINs, quotas, and the versions, states, backups and destruction of keys and secrets.
  * Private to server/store; see state/state.h for the locking rules.
  */
-#ifndef KM_STORE_KEYS_KEYS_H
-#define KM_STORE_KEYS_KEYS_H
+#pragma once
 
 #include "server/store/state/object.h"
 
@@ -138,5 +137,3 @@ bool km_quota_allows_objects(const struct km_state *state, struct km_record *con
 
 /* Dates the last backup at the store's time if a fast clock has dated it later, so that it ages. */
 void km_backup_limit_time(struct km_state *state);
-
-#endif

@@ -3,8 +3,7 @@
  * Commands and snapshots.
  * Private to server/store; see state/state.h for the locking rules.
  */
-#ifndef KM_STORE_MACHINE_MACHINE_H
-#define KM_STORE_MACHINE_MACHINE_H
+#pragma once
 
 #include "server/store/state/state.h"
 
@@ -25,5 +24,3 @@ void km_command_apply(struct km_state *state, uint64_t index, const Kml__Command
  * of km_store_snapshot_parts, whose objects it borrows. Errors: as km_store_restore. */
 enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,
                                struct km_state **ret) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Helpers for the protobuf wire format. The store uses them where packing or unpacking a whole
  * message would cost too much memory or time. Private to the store.
  */
-#ifndef KM_STORE_STORE_BYTES_H
-#define KM_STORE_STORE_BYTES_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -59,5 +58,3 @@ static inline size_t km_varint_write(uint8_t out[10], uint64_t value)
     out[n++] = (uint8_t)value;
     return n;
 }
-
-#endif

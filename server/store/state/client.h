@@ -3,8 +3,7 @@
  * Client sessions and their cached results.
  * Private to server/store; see state.h for the locking rules.
  */
-#ifndef KM_STORE_STATE_CLIENT_H
-#define KM_STORE_STATE_CLIENT_H
+#pragma once
 
 #include "server/store/state/state.h"
 
@@ -82,5 +81,3 @@ bool km_client_restore(struct km_state *state, const Kml__Client *client);
 
 /* Frees all sessions of a state that is being freed. */
 void km_client_free_all(struct km_state *state);
-
-#endif

@@ -3,8 +3,7 @@
  * Objects: their records, indexes and counts.
  * Private to server/store; see state.h for the locking rules.
  */
-#ifndef KM_STORE_STATE_OBJECT_H
-#define KM_STORE_STATE_OBJECT_H
+#pragma once
 
 #include "common/pkcs11/attr.h"
 #include "server/store/state/token.h"
@@ -197,5 +196,3 @@ void km_counts_free(struct km_state *state);
 
 /* Begins to count keys_since_backup again after a backup; see km_store_continue_recount. */
 void km_backup_begin_recount(struct km_state *state);
-
-#endif

@@ -7,8 +7,7 @@
  * The state machine aborts when it runs out of memory (km_xcalloc). A server that skipped a
  * change would diverge from the others permanently.
  */
-#ifndef KM_STORE_STATE_STATE_H
-#define KM_STORE_STATE_STATE_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
@@ -239,5 +238,3 @@ struct km_store {
     void (*on_removed)(void *arg); /* protected by `lock`, like its argument */
     void *on_removed_arg;
 };
-
-#endif

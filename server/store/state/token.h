@@ -3,8 +3,7 @@
  * Tokens and their state entries.
  * Private to server/store; see state.h for the locking rules.
  */
-#ifndef KM_STORE_STATE_TOKEN_H
-#define KM_STORE_STATE_TOKEN_H
+#pragma once
 
 #include "server/store/state/state.h"
 
@@ -105,5 +104,3 @@ void km_state_entries_inherit(struct km_state *state, struct km_token_state *tok
 /* Returns true, and fills `ret`, if a deleted token has left a state entry for `name`. */
 bool km_state_entries_locate_deleted(const struct km_state *state, struct km_state_name name,
                                      struct km_key_location *ret);
-
-#endif

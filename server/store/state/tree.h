@@ -5,8 +5,7 @@
  *
  * Trees have no lock of their own; the store's lock protects them.
  */
-#ifndef KM_STORE_STORE_TREE_H
-#define KM_STORE_STORE_TREE_H
+#pragma once
 
 #include <stdbool.h>
 #include <stddef.h>
@@ -49,5 +48,3 @@ void km_tree_each(struct km_tree_node *root, void (*each)(void *arg, struct km_t
 /* Empties the tree, calling `each` for every former member in order; `each` may free it. */
 void km_tree_drain(struct km_tree_node **root, void (*each)(void *arg, struct km_tree_node *node),
                    void *arg);
-
-#endif

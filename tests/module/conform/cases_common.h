@@ -4,8 +4,7 @@
  * an invalid session handle. These errors take precedence over errors in other arguments (v2.40
  * 5.1).
  */
-#ifndef KM_TESTS_CONFORM_CASES_COMMON_H
-#define KM_TESTS_CONFORM_CASES_COMMON_H
+#pragma once
 
 #include "tests/module/conform/conform.h"
 
@@ -52,5 +51,3 @@ static void open_and_close_session(void)
         open_and_close_session();                                                              \
         return (list)->function args;                                                          \
     }
-
-#endif

@@ -13,8 +13,7 @@
  * returns the result of the call under test. Cases run in a child process, so a crash or hang in
  * the module fails only one case.
  */
-#ifndef KM_TESTS_CONFORM_H
-#define KM_TESTS_CONFORM_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -137,5 +136,3 @@ bool returns_check(const struct test_case *const *cases, size_t n, bool is_verbo
 
 /* Returns a name such as "CKR_OK", or the value in hexadecimal in a static buffer. */
 const char *rv_name(CK_RV rv);
-
-#endif

@@ -3,8 +3,7 @@
  * Known-answer tests: the parser for published vector files, and helpers that run a vector
  * through a module.
  */
-#ifndef KM_TESTS_CONFORM_KAT_H
-#define KM_TESTS_CONFORM_KAT_H
+#pragma once
 
 #include "tests/module/conform/keys.h"
 
@@ -84,5 +83,3 @@ CK_RV kat_verify(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE ke
                  struct bytes message, struct bytes signature);
 CK_RV kat_sign(const struct vector *v, CK_MECHANISM *mech, CK_OBJECT_HANDLE key,
                struct bytes message, struct bytes *ret);
-
-#endif

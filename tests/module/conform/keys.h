@@ -2,8 +2,7 @@
  *
  * Keys and objects for the test cases. A failure in these functions fails the current case.
  */
-#ifndef KM_TESTS_CONFORM_KEYS_H
-#define KM_TESTS_CONFORM_KEYS_H
+#pragma once
 
 #include "tests/module/conform/conform.h"
 
@@ -40,5 +39,3 @@ struct key_pair find_or_make_pair(CK_SESSION_HANDLE s, const char *id,
 CK_OBJECT_HANDLE data_object(CK_SESSION_HANDLE s, bool is_on_token, bool is_private);
 /* Destroys the token objects that these functions created. */
 void keys_destroy(CK_SESSION_HANDLE s);
-
-#endif

@@ -6,8 +6,7 @@
  * A value is named after its origin, and two handles of one key share a value. The search can
  * therefore match keys to blobs without knowing the key bytes.
  */
-#ifndef KM_TESTS_LINEAGE_ATTACKER_H
-#define KM_TESTS_LINEAGE_ATTACKER_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -182,5 +181,3 @@ extern CK_OBJECT_CLASS secret_class;
 extern CK_KEY_TYPE generic;
 extern const uint8_t attacker_key[16]; /* known to the attacker */
 extern EVP_PKEY *attacker_pair;
-
-#endif

@@ -7,8 +7,7 @@
  * KEYMOOT_TOKEN, KEYMOOT_PIN and KEYMOOT_SO_PIN. tests/module/loop/run sets these variables, and
  * `contrib/quickstart env` prints them.
  */
-#ifndef KM_TESTS_LOOP_H
-#define KM_TESTS_LOOP_H
+#pragma once
 
 #include "tests/unit/unit.h"
 
@@ -77,5 +76,3 @@ void loop_signal_server(int signal_number);
 
 /* Returns the number of visible objects with this label, up to 64. */
 CK_ULONG loop_count(CK_SESSION_HANDLE s, const char *label);
-
-#endif

@@ -45,8 +45,7 @@
  * which runs a server's health checks), or the name of a function. Each counted call appends a byte
  * to the file "calls".
  */
-#ifndef KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H
-#define KM_TESTS_SUPPORT_FAKE_HSM_FAKE_HSM_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 
@@ -89,5 +88,3 @@ int fake_probe_files(const char *directory);
 int fake_probe_parent(void);
 /* Sends a reply, given in hexadecimal, on the only worker channel. */
 void fake_forge_reply(const char *hex);
-
-#endif

@@ -8,8 +8,7 @@
  * START and END are nanoseconds on a common clock. OUTCOME is ok, refused (the call had no
  * effect) or unknown.
  */
-#ifndef KM_TESTS_HISTORY_H
-#define KM_TESTS_HISTORY_H
+#pragma once
 
 /* The verbs and the meaning of their VALUE. */
 #define HISTORY_VERBS(X)                                             \
@@ -31,5 +30,3 @@ enum verb {
 enum outcome { OUTCOME_OK, OUTCOME_REFUSED, OUTCOME_UNKNOWN, N_OUTCOMES };
 
 #define PIN_TRIES 10 /* wrong attempts that lock a PIN */
-
-#endif

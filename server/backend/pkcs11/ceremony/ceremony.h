@@ -8,8 +8,7 @@
  * KM_ERR_CONF (library, token or PIN), KM_ERR_EXISTS, KM_ERR_NOT_FOUND, KM_ERR_DENIED, KM_ERR_FULL,
  * KM_ERR_UNSUPPORTED (by the HSM), KM_ERR_CORRUPT (a malformed file), KM_ERR_IO (the HSM failed).
  */
-#ifndef KM_BACKEND_PKCS11_CEREMONY_CEREMONY_H
-#define KM_BACKEND_PKCS11_CEREMONY_CEREMONY_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/identity.h"
@@ -114,5 +113,3 @@ enum km_err km_hsm_transfer_scratch(const struct km_hsm_conf *from, const struct
  * conf->cluster, and those of probes. Of other objects, it reads only the label. */
 enum km_err km_hsm_remove_scratch(const struct km_hsm_conf *conf, unsigned *ret_n,
                                   struct km_error *error) KM_CHECKED;
-
-#endif

@@ -2,8 +2,7 @@
  *
  * Helpers shared by the ceremonies. One thread.
  */
-#ifndef KM_BACKEND_PKCS11_CEREMONY_CEREMONY_PRIVATE_H
-#define KM_BACKEND_PKCS11_CEREMONY_CEREMONY_PRIVATE_H
+#pragma once
 
 #include "server/backend/pkcs11/ceremony/ceremony.h"
 #include "server/backend/pkcs11/token/keyset.h"
@@ -37,5 +36,3 @@ enum km_err km_ceremony_require_set(const struct km_hsm_conf *conf, const struct
 enum km_err km_ceremony_prove_sets(struct km_library *library,
                                    const struct km_keyset_list *expected,
                                    struct km_error *error) KM_CHECKED;
-
-#endif

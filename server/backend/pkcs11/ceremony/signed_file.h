@@ -2,8 +2,7 @@
  *
  * Ceremony files (requests and grants), signed with a server's TLS key, and their attestation.
  */
-#ifndef KM_BACKEND_PKCS11_CEREMONY_SIGNED_FILE_H
-#define KM_BACKEND_PKCS11_CEREMONY_SIGNED_FILE_H
+#pragma once
 
 #include "common/wire/channel.h"
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
@@ -38,5 +37,3 @@ void km_signed_fingerprint(const ProtobufCBinaryData *key, char ret[KM_HSM_FINGE
 enum km_err km_attestation_check(const struct km_hsm_attestation *attestation,
                                  const Kmh__TransportKey *key, char ret_issuer[KM_HSM_ISSUER_SIZE],
                                  struct km_error *error) KM_CHECKED;
-
-#endif

@@ -3,8 +3,7 @@
  * Transport keys: RSA key pairs that wrap the keys of a set for transfer to another HSM or, in a
  * rotation, back into the same one. One thread.
  */
-#ifndef KM_BACKEND_PKCS11_CEREMONY_TRANSPORT_KEY_H
-#define KM_BACKEND_PKCS11_CEREMONY_TRANSPORT_KEY_H
+#pragma once
 
 #include "server/backend/pkcs11/ceremony/ceremony_private.h"
 #include "server/backend/process/hsm.pb-c.h"
@@ -55,5 +54,3 @@ CK_RV km_transport_wrap(struct km_library *library, CK_OBJECT_HANDLE public,
 CK_RV km_transport_unwrap(struct km_library *library, CK_OBJECT_HANDLE private,
                           CK_MECHANISM_TYPE peer_hash, const ProtobufCBinaryData *wrapped,
                           bool can_leave, struct km_keyset_key *key);
-
-#endif

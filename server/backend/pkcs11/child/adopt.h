@@ -3,8 +3,7 @@
  * Listing, identifying and adopting token objects in the child process. Any thread. Errors are
  * the HSM's and CKR_HOST_MEMORY.
  */
-#ifndef KM_BACKEND_PKCS11_CHILD_ADOPT_H
-#define KM_BACKEND_PKCS11_CHILD_ADOPT_H
+#pragma once
 
 #include "server/backend/pkcs11/child/p11.h"
 
@@ -79,5 +78,3 @@ CK_RV km_key_matches(const struct km_hsm_object *key, const Kml__Metadata *metad
 /* Finds an adopted key by its packed kmh.Locator. `*ret` is KM_NO_OBJECT if it was not found. */
 CK_RV km_adopted_find(struct km_p11 *p11, CK_SESSION_HANDLE session, const Kml__Metadata *metadata,
                       const ProtobufCBinaryData *packed, CK_OBJECT_HANDLE *ret);
-
-#endif

@@ -4,8 +4,7 @@
  * read its memory. It is the same executable as its parent; process/channel.h describes how it
  * starts.
  */
-#ifndef KM_BACKEND_PKCS11_CHILD_CHILD_H
-#define KM_BACKEND_PKCS11_CHILD_CHILD_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/backend/process/channel.h"
@@ -17,5 +16,3 @@ int km_hsm_child(char **argv);
 /* Executes the PKCS#11 calls that arrive on `channel` with `library`, until the channel is closed.
  */
 void km_proxy_serve(struct km_ipc_channel *channel, CK_FUNCTION_LIST *library);
-
-#endif

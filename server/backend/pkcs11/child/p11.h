@@ -3,8 +3,7 @@
  * The internals of the HSM back end that run in the child process. Unless stated otherwise, any
  * thread may call these functions, and a CK_RV is the HSM's error or CKR_HOST_MEMORY.
  */
-#ifndef KM_BACKEND_PKCS11_CHILD_P11_H
-#define KM_BACKEND_PKCS11_CHILD_P11_H
+#pragma once
 
 #include "common/util/try.h"
 #include "server/backend/builtin/crypto.h"
@@ -368,5 +367,3 @@ CK_RV km_p11_ec_point(struct km_p11 *p11, CK_OBJECT_HANDLE key,
  * `public_key` verifies it. Errors: CKR_WRAPPED_KEY_INVALID, CKR_HOST_MEMORY, the HSM's. */
 CK_RV km_p11_check_rsa_pair(struct km_p11 *p11, CK_OBJECT_HANDLE key, EVP_PKEY *public_key,
                             struct km_error *error);
-
-#endif

@@ -3,8 +3,7 @@
  * PKCS#11 calls from a ceremony to a library in the sandboxed child process. The ceremony holds
  * the server's TLS key, so it must not load the library itself.
  */
-#ifndef KM_BACKEND_PKCS11_PARENT_PROXY_H
-#define KM_BACKEND_PKCS11_PARENT_PROXY_H
+#pragma once
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/backend/hsm_conf.h"
@@ -23,5 +22,3 @@ bool km_proxy_is_login_unanswered(void);
 
 /* Ends the child. */
 void km_proxy_close(void);
-
-#endif

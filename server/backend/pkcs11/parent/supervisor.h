@@ -10,8 +10,7 @@
  *                                   | PIN rejected, or a crash during a login that never worked
  *                                   +---> STOPPED
  */
-#ifndef KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
-#define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_H
+#pragma once
 
 #include "server/backend/process/messages.h"
 #include "server/backend/hsm.h"
@@ -41,5 +40,3 @@ void km_supervisor_status(struct km_supervisor *supervisor, struct km_hsm_status
  * if it is not supported. Does not block. */
 bool km_supervisor_mechanism_info(struct km_supervisor *supervisor, CK_MECHANISM_TYPE type,
                                   CK_MECHANISM_INFO *ret);
-
-#endif

@@ -3,8 +3,7 @@
  * The state that the supervisor thread (supervisor.c) shares with the threads that send requests
  * (supervisor_request.c).
  */
-#ifndef KM_BACKEND_PKCS11_PARENT_SUPERVISOR_PRIVATE_H
-#define KM_BACKEND_PKCS11_PARENT_SUPERVISOR_PRIVATE_H
+#pragma once
 
 #include "server/backend/pkcs11/parent/supervisor.h"
 #include "server/backend/process/child_spawn.h"
@@ -94,5 +93,3 @@ void km_supervisor_recover_abandoned(struct km_supervisor *supervisor);
 
 /* Sends deferred removals for up to about SLICE_MS. Supervising thread only. */
 void km_supervisor_send_deferred(struct km_supervisor *supervisor);
-
-#endif

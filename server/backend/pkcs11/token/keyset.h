@@ -7,8 +7,7 @@
  * A twin is a copy of a KEK whose unwrap template lets keys be wrapped again. It is created by a
  * rotation, and is needed to move records to the new set.
  */
-#ifndef KM_BACKEND_PKCS11_TOKEN_KEYSET_H
-#define KM_BACKEND_PKCS11_TOKEN_KEYSET_H
+#pragma once
 
 #include "server/backend/pkcs11/token/template.h"
 #include "server/object/hsm_seal_format.h"
@@ -91,5 +90,3 @@ CK_RV km_keyset_generate(struct km_library *library, const struct km_keysets *se
  */
 CK_RV km_keysets_destroy_retired(struct km_library *library, const struct km_keysets *sets,
                                  const struct km_keyset_list *listed);
-
-#endif

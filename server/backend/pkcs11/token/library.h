@@ -8,8 +8,7 @@
  * they are never closed. Operation sessions process clients' data and own nothing, so one can be
  * closed if a failure may have left its operation active.
  */
-#ifndef KM_BACKEND_PKCS11_TOKEN_LIBRARY_H
-#define KM_BACKEND_PKCS11_TOKEN_LIBRARY_H
+#pragma once
 
 #include "server/backend/hsm.h"
 
@@ -158,5 +157,3 @@ CK_RV km_object_find_all(struct km_library *library, CK_SESSION_HANDLE session,
 
 /* True if `handles` contains `handle`. */
 bool km_handles_contain(const struct km_handles *handles, CK_OBJECT_HANDLE handle);
-
-#endif

@@ -4,8 +4,7 @@
  * each thread records its last failed call (refusal.c), and the attribute is found by repeating
  * that call with throwaway keys (refusal_probe.c). Any thread.
  */
-#ifndef KM_BACKEND_PKCS11_TOKEN_REFUSAL_H
-#define KM_BACKEND_PKCS11_TOKEN_REFUSAL_H
+#pragma once
 
 #include "server/backend/pkcs11/token/library.h"
 
@@ -54,5 +53,3 @@ CK_ATTRIBUTE_TYPE km_refusal_probe(struct km_library *library, const struct km_f
 /* Returns the value of a CK_ULONG attribute of `call`, or `absent`. */
 CK_ULONG km_failed_call_ulong(const struct km_failed_call *call, CK_ATTRIBUTE_TYPE type,
                               CK_ULONG absent);
-
-#endif

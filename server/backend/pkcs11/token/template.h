@@ -4,8 +4,7 @@
  * the standard, and these functions adapt a copy to the HSM's quirks. All arguments are borrowed,
  * the caller destroys the new objects, and errors are the HSM's. Any thread.
  */
-#ifndef KM_BACKEND_PKCS11_TOKEN_TEMPLATE_H
-#define KM_BACKEND_PKCS11_TOKEN_TEMPLATE_H
+#pragma once
 
 #include "server/backend/pkcs11/token/library.h"
 
@@ -43,5 +42,3 @@ CK_RV km_library_unwrap(struct km_library *library, CK_SESSION_HANDLE session,
 /* Generates an RSA private key with the public exponent 65537, and destroys its public key. */
 CK_RV km_library_generate_rsa(struct km_library *library, CK_SESSION_HANDLE session, CK_ULONG bits,
                               struct km_attrs attrs, CK_OBJECT_HANDLE *ret);
-
-#endif

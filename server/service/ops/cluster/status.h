@@ -2,8 +2,7 @@
  *
  * The parts of the cluster's status that other operations use.
  */
-#ifndef KM_SERVICE_OPS_CLUSTER_STATUS_H
-#define KM_SERVICE_OPS_CLUSTER_STATUS_H
+#pragma once
 
 #include "common/wire/wire.pb-c.h"
 #include "server/service/call/op_table.h"
@@ -21,5 +20,3 @@ Kmw__ClusterSettings *km_call_settings(struct km_call *call);
 
 /* Returns the protocol's name for one of libraft's roles, such as "voter". */
 const char *km_member_role_text(int role);
-
-#endif

@@ -2,8 +2,7 @@
  *
  * What batches and key wrapping share with the other uses of keys. Runs on the call's thread.
  */
-#ifndef KM_SERVICE_OPS_PKCS11_CRYPTO_H
-#define KM_SERVICE_OPS_PKCS11_CRYPTO_H
+#pragma once
 
 #include "server/service/call/call.h"
 
@@ -21,5 +20,3 @@ enum km_flow km_iv_generate(struct km_call *call, Kmw__Mechanism *ret);
 /* Like km_reply_bytes, but puts the IV of `param` before `data` if it was generated. */
 enum km_flow km_iv_reply(struct km_call *call, const Kmw__Mechanism *param, uint8_t *data,
                          size_t len);
-
-#endif

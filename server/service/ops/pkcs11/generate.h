@@ -2,13 +2,10 @@
  *
  * Key generation, for the operations that draft keys in their own way. Blocks.
  */
-#ifndef KM_SERVICE_OPS_PKCS11_GENERATE_H
-#define KM_SERVICE_OPS_PKCS11_GENERATE_H
+#pragma once
 
 #include "server/service/call/call.h"
 
 /* Generates the call's drafts, a secret key or a key pair, with the call's mechanism, and publishes
  * them. Errors: those of the back end and of km_drafts_publish. */
 enum km_flow km_generate_drafts(struct km_call *call);
-
-#endif

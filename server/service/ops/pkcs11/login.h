@@ -2,8 +2,7 @@
  *
  * PIN checks and changes that other operations share with C_Login and C_SetPIN.
  */
-#ifndef KM_SERVICE_OPS_PKCS11_LOGIN_H
-#define KM_SERVICE_OPS_PKCS11_LOGIN_H
+#pragma once
 
 #include "common/wire/wire.pb-c.h"
 #include "server/service/call/op_table.h"
@@ -32,5 +31,3 @@ enum km_flow km_pin_equals(struct km_call *call, uint64_t user_type, const Proto
  * CKR_USER_PIN_NOT_INITIALIZED. */
 enum km_flow km_pin_verify(struct km_call *call, uint64_t user_type, const ProtobufCBinaryData *pin,
                            uint64_t generation);
-
-#endif
