@@ -9,6 +9,7 @@
 #include "server/service/objects/keygen_queue.h"
 
 #include "common/util/clock.h"
+#include "common/util/random_id.h"
 #include "server/backend/router.h"
 #include "server/object/pubkey.h"
 #include "server/service/call/progress.h"
@@ -137,7 +138,7 @@ static bool await_other_servers(struct km_call *call)
             return true;
 
         queue.is_announced = false;
-        usleep(1000 * (POLL_MS + arc4random_uniform(2 * POLL_MS)));
+        usleep(1000 * (POLL_MS + (unsigned)km_random_id() % (2 * POLL_MS)));
     } while (km_call_may_wait(call));
 
     return false;

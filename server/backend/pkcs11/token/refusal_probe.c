@@ -8,6 +8,7 @@
 
 #include "common/pkcs11/attr.h"
 #include "common/util/clock.h"
+#include "common/util/random_id.h"
 #include "common/util/try.h"
 
 #include <stdlib.h>
@@ -117,7 +118,7 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
     CK_OBJECT_HANDLE public_key = KM_NO_OBJECT;
     CK_OBJECT_HANDLE key = KM_NO_OBJECT;
     bool is_token = false;
-    uint8_t id[16];
+    uint64_t id = km_random_id();
 
     km_attrs_bool(&nested, CKA_SENSITIVE, true);
     for (size_t i = 0; i < call->n_attrs; i++) {
@@ -136,8 +137,7 @@ static CK_RV repeat(struct probe *probe, CK_ULONG value_len)
     /* Some attributes are refused only for token objects. Those need an id of their own, because
      * NSS replaces an object that has the same one. */
     if (is_token) {
-        arc4random_buf(id, sizeof(id));
-        km_attrs_bytes(&attrs, CKA_ID, id, sizeof(id));
+        km_attrs_bytes(&attrs, CKA_ID, &id, sizeof(id));
         km_attrs_bytes(&attrs, CKA_LABEL, KM_PROBE_LABEL, strlen(KM_PROBE_LABEL));
     }
     if (value_len > 0)

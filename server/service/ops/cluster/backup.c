@@ -14,6 +14,7 @@
 #include "common/crypto/issuer.h"
 #include "common/util/clock.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/random_id.h"
 #include "common/util/try.h"
 #include "common/wire/x509.h"
 #include "server/recovery/backup_object.h"
@@ -248,8 +249,7 @@ static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__Back
 
         /* Two encrypted copies of one state differ. Name this one at random, so that a client
          * cannot continue with the pieces of another. The summary has the log index. */
-        arc4random_buf(&copy->index, sizeof(copy->index));
-        copy->index = copy->index % COPY_NAME_MAX + 1;
+        copy->index = km_random_id() % COPY_NAME_MAX + 1;
     }
 
     if (err) {
