@@ -5,6 +5,7 @@
 #include "console/options.h"
 
 #include "cli/core/cli.h"
+#include "common/program/process.h"
 
 #define DEFAULT_ADDRESS "127.0.0.1:0"
 #define DEFAULT_TIMEOUT_S 5
@@ -20,8 +21,10 @@ void console_parse_options(struct console_options *ret)
          .help = "time to wait for a reply (default: 5)", .min = 1, .max = 30},
         {0},
     };
+    static char bundled[PATH_MAX];
+    const char *chart_path = km_program_find_file("chart.min.js", KM_CHART_JS, bundled);
 
-    *ret = (struct console_options){DEFAULT_ADDRESS, KM_CHART_JS, DEFAULT_TIMEOUT_S};
+    *ret = (struct console_options){DEFAULT_ADDRESS, chart_path, DEFAULT_TIMEOUT_S};
     cli_parse(options,
               "The page shows problems with their remedies, the servers, traffic, keys, secrets, "
               "certificates, identities, the policy, approvals, alerts and the audit log. It "

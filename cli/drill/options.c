@@ -7,6 +7,7 @@
 #include "cli/drill/drill.h"
 #include "cli/client/context.h"
 #include "cli/core/pin.h"
+#include "common/program/process.h"
 #include "common/util/log.h"
 
 #include <stdlib.h>
@@ -98,9 +99,11 @@ static void parse_run_options(struct drill_options *opt)
         SHARED_OPTIONS(opt),
         {0},
     };
-    const char *module = getenv("KEYMOOT_MODULE");
+    static char module[PATH_MAX];
 
-    opt->load.module = module ? module : KM_MODULE_FILE;
+    opt->load.module = getenv("KEYMOOT_MODULE");
+    if (!opt->load.module)
+        opt->load.module = km_program_find_file("keymoot-pkcs11.so", KM_MODULE_FILE, module);
     opt->load.threads = 8;
     opt->seconds = 5;
     opt->timeout_s = 60;

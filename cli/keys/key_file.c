@@ -5,6 +5,7 @@
 #include "cli/keys/keys.h"
 
 #include "cli/core/pin.h"
+#include "common/program/process.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -88,7 +89,9 @@ enum cli_exit key_file_decode(const char *path, const char *passphrase_file, boo
     KM_TRY(key_file_read(path, &content));
 
     /* This provider has DES, RC2 and the other ciphers of old files. It may not be installed. */
-    OSSL_PROVIDER *legacy = OSSL_PROVIDER_try_load(NULL, "legacy", 1 /* retain_fallbacks */);
+    char bundled[PATH_MAX];
+    const char *provider = km_program_find_file("legacy.so", "legacy", bundled);
+    OSSL_PROVIDER *legacy = OSSL_PROVIDER_try_load(NULL, provider, 1 /* retain_fallbacks */);
 
     ret->arg = &passphrase;
     enum km_err err = key_bundle_decode(ret, content.data, content.len);

@@ -187,10 +187,17 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
         return CLI_OK;
 
     if (!setup_uses_systemd(setup)) {
+        /* The server need not be in PATH, for example in an unpacked tarball. */
+        char resolved[PATH_MAX];
+        const char *daemon = km_find_daemon();
+
+        if (strchr(daemon, '/') && realpath(daemon, resolved))
+            daemon = resolved;
+
         printf("Start the server with:\n  ");
         if (setup->user)
             printf("runuser -u %s -- ", setup->user);
-        printf("keymootd --config %s\n", setup_path(setup, "server.conf").text);
+        printf("%s --config %s\n", daemon, setup_path(setup, "server.conf").text);
         fflush(stdout);
         return CLI_OK;
     }

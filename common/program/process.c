@@ -24,21 +24,26 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-const char *km_program_find(const char *name, char ret[PATH_MAX])
+/* Writes the path of `name` in `place`, which is relative to this program's directory. */
+static bool find_nearby(const char *place, const char *name, int mode, char ret[PATH_MAX])
 {
-    static const char *const places[] = {"", "../sbin/"};
     char self[PATH_MAX] = "";
 
-    if (readlink("/proc/self/exe", self, sizeof(self) - 1) < 0)
-        return name;
+    return readlink("/proc/self/exe", self, sizeof(self) - 1) >= 0 &&
+           snprintf(ret, PATH_MAX, "%s/%s%s", dirname(self), place, name) < PATH_MAX &&
+           access(ret, mode) == 0;
+}
 
-    const char *directory = dirname(self);
-    for (size_t i = 0; i < KM_COUNT(places); i++)
-        if (snprintf(ret, PATH_MAX, "%s/%s%s", directory, places[i], name) < PATH_MAX &&
-            access(ret, X_OK) == 0)
-            return ret;
-
+const char *km_program_find(const char *name, char ret[PATH_MAX])
+{
+    if (find_nearby("", name, X_OK, ret) || find_nearby("../sbin/", name, X_OK, ret))
+        return ret;
     return name;
+}
+
+const char *km_program_find_file(const char *name, const char *fallback, char ret[PATH_MAX])
+{
+    return find_nearby("../lib/keymoot/", name, R_OK, ret) ? ret : fallback;
 }
 
 const char *km_find_daemon(void)

@@ -16,6 +16,10 @@
  * returns `ret`. If there is none, returns `name`, for a search in PATH. */
 const char *km_program_find(const char *name, char ret[PATH_MAX]);
 
+/* Writes the path of the file `name` in lib/keymoot next to this program's directory, where the
+ * binary tarball has it, and returns `ret`. If there is none, returns `fallback`. */
+const char *km_program_find_file(const char *name, const char *fallback, char ret[PATH_MAX]);
+
 /* Returns $KEYMOOTD, or else what km_program_find finds for keymootd; static storage. */
 const char *km_find_daemon(void);
 
