@@ -2,7 +2,7 @@
 # One non-recursive Makefile; each directory lists what it builds in its own local.mk.
 ACLOCAL_AMFLAGS = -I m4
 AM_CPPFLAGS = -I$(top_builddir) -I$(top_srcdir)
-AM_CFLAGS = $(HARDEN) $(SANITIZE) $(CRYPTO_CFLAGS) $(PROTOBUFC_CFLAGS)
+AM_CFLAGS = $(HARDEN) $(SANITIZE) $(CRYPTO_CFLAGS) $(PROTOBUFC_CFLAGS) $(RAFT_CFLAGS)
 AM_LDFLAGS = $(HARDEN_LDFLAGS) $(SANITIZE)
 
 bin_PROGRAMS =

@@ -32,11 +32,14 @@ PKG_CHECK_MODULES([PROTOBUFC], [libprotobuf-c >= 1.4])
 AC_CHECK_HEADER([uthash.h], [], [AC_MSG_ERROR([uthash.h not found: install uthash-dev])])
 
 AM_COND_IF([SERVER], [
-  PKG_CHECK_MODULES([RAFT], [raft = 0.22.1], [],
-    [AC_MSG_ERROR([libraft 0.22.1 is required: $RAFT_PKG_ERRORS
+  PKG_CHECK_MODULES([RAFT], [raft >= 0.22.0 raft <= 0.22.1], [],
+    [AC_MSG_ERROR([libraft 0.22.0 or 0.22.1 is required: $RAFT_PKG_ERRORS
 keymoot uses private fields of libraft and works around its bugs, so an untested version could
-corrupt the replicated log. Install libraft-dev from Debian 13 or Debian 12 backports. To support
+corrupt the replicated log. Run contrib/install-deps, or see docs/guides/install.md. To support
 another version, see server/raft/libraft_internals.h. For clients, use --disable-server.])])
+  dnl Those fields move between releases that have the same soname, so prefer the static library.
+  PKG_CHECK_VAR([RAFT_LIBDIR], [raft], [libdir])
+  AS_IF([test -f "$RAFT_LIBDIR/libraft.a"], [RAFT_LIBS=$RAFT_LIBDIR/libraft.a])
   PKG_CHECK_MODULES([UV], [libuv >= 1.44])
   dnl nng ships no pkg-config file.
   AC_CHECK_HEADER([nng/nng.h], [], [AC_MSG_ERROR([nng/nng.h not found: install libnng-dev])])

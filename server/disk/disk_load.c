@@ -152,8 +152,7 @@ static enum km_err take_entry(void *arg, uint64_t index, uint64_t term, int type
                        "and the current term is %llu; " REBUILD,
                        (ull)index, (ull)term, (ull)entry_loader->term, (ull)state->term);
 
-    struct raft_entry entry = {
-        .term = term, .type = (enum raft_entry_type)type, .buf = {.len = len}};
+    struct raft_entry entry = {.term = term, .type = (unsigned short)type, .buf = {.len = len}};
     if (len > 0) {
         entry.buf.base = raft_malloc(len);
         if (!entry.buf.base)

@@ -260,7 +260,7 @@ static enum km_err get_entries(struct km_reader *r, struct raft_append_entries *
         if (type == RAFT_CHANGE &&
             (i > 0 || km_codec_check_configuration(entry->buf.base, entry->buf.len) != KM_OK))
             return KM_ERR_PROTO;
-        entry->type = (enum raft_entry_type)type;
+        entry->type = (unsigned short)type;
     }
 
     (void)km_get(r, total);
@@ -335,7 +335,7 @@ enum km_err km_codec_decode(const uint8_t *data, size_t len, struct raft_message
     if (r.is_bad || type < RAFT_APPEND_ENTRIES || type > RAFT_TIMEOUT_NOW)
         return KM_ERR_PROTO;
 
-    m.type = (enum raft_message_type)type;
+    m.type = (unsigned short)type;
     switch (m.type) {
     case RAFT_REQUEST_VOTE:
         m.request_vote.version = (unsigned char)km_get_uint(&r, 1);

@@ -42,16 +42,16 @@ void *km_io_check_alloc(void *memory)
     return memory;
 }
 
-static void *heap_malloc(void *data, size_t size)
-{
-    (void)data;
-    return km_io_check_alloc(malloc(size));
-}
-
 static void *heap_calloc(void *data, size_t count, size_t size)
 {
     (void)data;
     return km_io_check_alloc(calloc(count, size));
+}
+
+/* libraft 0.22.0 does not initialize the padding of a configuration entry (bug K). */
+static void *heap_malloc(void *data, size_t size)
+{
+    return heap_calloc(data, 1, size);
 }
 
 static void *heap_realloc(void *data, void *memory, size_t size)

@@ -9,7 +9,8 @@
 #include <stddef.h>
 #include <stdlib.h>
 
-_Static_assert(RAFT_VERSION_NUMBER == 2201, "these accessors were checked for libraft 0.22.1 only");
+_Static_assert(RAFT_VERSION_NUMBER == 2200 || RAFT_VERSION_NUMBER == 2201,
+               "these accessors were checked for libraft 0.22.0 and 0.22.1 only");
 
 /* The type of a raft_transfer request. libraft defines it in its private membership.h. */
 #define REQUEST_TRANSFER (RAFT_CHANGE + 1)

@@ -116,8 +116,8 @@ static void observe_raft(struct km_replica *replica)
     struct raft *raft = replica->raft;
     uint64_t leader = km_replica_leader(replica);
 
-    if (raft_state(raft) != replica->seen_state || raft_current_term(raft) != replica->seen_term ||
-        leader != replica->seen_leader) {
+    if ((int)raft_state(raft) != replica->seen_state ||
+        raft_current_term(raft) != replica->seen_term || leader != replica->seen_leader) {
         if (raft_state(raft) != RAFT_LEADER || raft_current_term(raft) != replica->seen_term)
             atomic_store(&replica->is_leader, false);
         km_replica_sync_lease(replica);

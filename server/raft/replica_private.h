@@ -245,7 +245,7 @@ struct km_replica {
     uint64_t sequence;
     uint64_t next_id; /* the last request id that was used */
 
-    enum raft_state seen_state; /* libraft's state at the last observe_raft */
+    int seen_state; /* libraft's state at the last observe_raft */
     raft_term seen_term;
     uint64_t seen_leader;
     raft_index seen_committed;

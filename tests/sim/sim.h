@@ -85,7 +85,7 @@ struct incarnation {
 
 struct disk_entry {
     raft_term term;
-    enum raft_entry_type type;
+    unsigned short type;
     size_t len;
     uint8_t *data;
 };

@@ -38,7 +38,7 @@ static void init_message(int kind, struct raft_message *m)
     struct raft_buffer conf = configuration_bytes();
 
     memset(m, 0, sizeof(*m));
-    m->type = kind == 6 ? RAFT_APPEND_ENTRIES : (enum raft_message_type)(kind + 1);
+    m->type = kind == 6 ? RAFT_APPEND_ENTRIES : (unsigned short)(kind + 1);
     entries[0] = (struct raft_entry){.term = 3, .type = RAFT_CHANGE, .buf = conf};
     entries[1] = (struct raft_entry){.term = 3, .type = RAFT_COMMAND, .buf = {one, sizeof(one)}};
     entries[2] = (struct raft_entry){.term = 4, .type = RAFT_BARRIER, .buf = {NULL, 0}};

@@ -96,7 +96,7 @@ static void receive(struct raft_message message)
 
 /* Delivers the first `n` entries of the log, at most two, together with their commit. As commands,
  * they are invalid. */
-static void receive_entries(unsigned n, enum raft_entry_type type, raft_term term)
+static void receive_entries(unsigned n, unsigned short type, raft_term term)
 {
     uint8_t content[8] = {0xff, 0xff, 0xff};
     const struct raft_entry entry = {.term = term, .type = type, .buf = {content, sizeof(content)}};
@@ -278,6 +278,24 @@ static void uninitialized_memory_is_neither_sent_nor_stored(void **state)
     assert_int_equal(content, 0);
 }
 
+/* bug K, in libraft 0.22.0 */
+static void the_padding_of_a_configuration_is_zero(void **state)
+{
+    (void)state;
+    struct raft_server server = {.id = 1, .address = "a", .role = RAFT_VOTER};
+    const struct raft_configuration configuration = {.servers = &server, .n = 1};
+    struct raft_buffer encoded;
+
+    /* Leave used memory of the same size for the next allocation. */
+    assert_int_equal(raft_configuration_encode(&configuration, &encoded), 0);
+    ((volatile uint8_t *)encoded.base)[encoded.len - 1] = 0xff;
+    raft_free(encoded.base);
+
+    assert_int_equal(raft_configuration_encode(&configuration, &encoded), 0);
+    assert_int_equal(((uint8_t *)encoded.base)[encoded.len - 1], 0);
+    raft_free(encoded.base);
+}
+
 #define FOLLOWER_TEST(name) cmocka_unit_test_setup_teardown(name, start_follower, stop_follower)
 
 int main(void)
@@ -291,6 +309,7 @@ int main(void)
         FOLLOWER_TEST(a_leader_is_disrupted_only_in_the_term_after_a_transfer),
         FOLLOWER_TEST(a_late_vote_does_not_reach_libraft),
         FOLLOWER_TEST(uninitialized_memory_is_neither_sent_nor_stored),
+        FOLLOWER_TEST(the_padding_of_a_configuration_is_zero),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

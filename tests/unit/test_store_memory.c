@@ -117,7 +117,7 @@ static void a_failed_allocation_in_libraft_stops_the_process(void **state)
     const struct km_disk_ops ops = {.capacity = disk_capacity};
     struct km_disk disk = {.ops = &ops};
     struct km_disk_state loaded = {.start_index = 1};
-    long *counters[] = {&malloc_left, &calloc_left, &realloc_left};
+    long *counters[] = {&calloc_left, &realloc_left};
     struct km_io *io = NULL;
 
     assert_int_equal(km_io_new(NULL, &disk, &loaded, NULL, NULL, &io), KM_OK);
