@@ -59,7 +59,9 @@ jobs:
       - if: startsWith(inputs.part, 'applications') || inputs.part == 'platforms'
         run: apt-get install -y -qq --no-install-recommends npm
 
-      - if: startsWith(inputs.part, 'applications') || inputs.part == 'platforms'
+      - if: >-
+          startsWith(inputs.part, 'applications') || inputs.part == 'platforms' ||
+          inputs.part == 'portable'
         uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

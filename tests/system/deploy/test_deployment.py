@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from fixture.environment import SOURCE
+from fixture.environment import BUILD, SOURCE
 from fixture.guide import FINGERPRINT, Result, host_steps
 
 STEPS = host_steps(
@@ -134,9 +134,9 @@ class Deployment(unittest.TestCase):
         self.fingerprints = {}
         self.key_set = ""
 
-    def boot_hosts(self):
+    def boot_hosts(self, builder="build-packages", *options):
         packages = self.enterContext(tempfile.TemporaryDirectory())
-        subprocess.run([SOURCE / "contrib/build-packages", packages], check=True)
+        subprocess.run([SOURCE / "contrib" / builder, *options, packages], check=True)
 
         command = [SOURCE / "tests/system/deploy/boot", packages]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -218,6 +218,36 @@ class Deployment(unittest.TestCase):
         self.check_the_units_with_a_tpm()
         self.check_the_drill_that_fills_a_disk()
 
+    @pytest.mark.minutes
+    @pytest.mark.namespaces
+    @pytest.mark.no_sanitizer
+    @pytest.mark.program("debootstrap", "systemd-nspawn", "ssh-keygen", "patchelf")
+    def test_the_tarball_takes_the_place_of_the_packages(self):
+        page = (SOURCE / "docs/guides/install.md").read_text()
+        install = " && ".join(re.search(r"    (tar -x.*)\n    sudo (.*)\n", page).groups())
+        steps = host_steps("guides/deploy.md", "guides/nginx.md")
+        pid = "systemctl show --value --property MainPID keymootd"
+
+        self.boot_hosts("build-tarball", "--from", BUILD)
+        for host in *SERVERS, "web":
+            self.check(host, install, "...Installed keymoot ...\n")
+        for step in steps:
+            output = re.sub(r"(Back end: +)hsm", r"\1builtin", step.output)
+            for host in step.hosts:
+                self.check(host, step.command, output)
+
+        # An upgrade restarts the server, and removes the files that only the old release had.
+        for host in SERVERS:
+            before = run(host, pid).output
+            self.check(host, "touch /usr/lib/old && echo lib/old >>/usr/share/keymoot/files", "")
+            self.check(host, f"{install} && test ! -e /usr/lib/old", "Installed keymoot ...\n")
+            self.assertNotIn(run(host, pid).output, [before, "0\n"])
+            self.wait_for_servers(3)
+            self.check(host, "systemctl is-system-running", "running\n")
+
+        self.check("web", steps[-1].command, steps[-1].output)
+        self.check("web", "systemctl start keymoot-renew", "")
+
     def prepare_the_spare(self):
         """Its guide refers to the servers' steps before the first one with server.conf."""
         for step in STEPS:
@@ -265,7 +295,7 @@ class Deployment(unittest.TestCase):
         self.check("a", ADD_RESOURCE_MANAGER, "...\n")
 
         self.check("a", f"{TPM} {PROTECT} --protection tpm", "... under the TPM.\n...\n")
-        self.check("a", rotation["command"], rotation["output"])
+        self.check("a", rotation.command, rotation.output)
         self.check("a", f"export {TPM}{USE_ENCRYPTED_OPERATOR_KEY}", "... v1 tpm\n")
 
         self.check("a", "systemctl is-active keymootd-tpm.timer", "active\n")
@@ -290,11 +320,11 @@ class Deployment(unittest.TestCase):
 
         self.check("c", "systemctl restart keymootd", "")
         status = find_step("keymoot hsm status")
-        self.check("a", status["command"], status["output"])
+        self.check("a", status.command, status.output)
 
     def check_the_drill_that_fills_a_disk(self):
         self.check("c", MOVE_DATA_TO_A_SMALL_DISK, "")
         self.wait_for_servers(3)
-        command = find_step("keymoot drill run partition-zone")["command"]
+        command = find_step("keymoot drill run partition-zone").command
         command = command.replace("partition-zone --zone", "fill-disk --server")
         self.check("a", command, "...\nfill-disk: passed\n...\n")

@@ -76,8 +76,11 @@ class Server(ClusterTest):
         script = re.search(r"`(chown 65532.*)`", page)[1]
         subprocess.check_call(["sh", "-ec", script.replace(VOLUME, str(self.volume))])
 
+    def image(self):
+        return images["keymoot-server"]
+
     def container(self, *command):
-        return Container(self, images["keymoot-server"], command, [(self.volume, VOLUME, "rw")])
+        return Container(self, self.image(), command, [(self.volume, VOLUME, "rw")])
 
     def shell(self, script):
         return self.container("sh", "-ec", script).output()
