@@ -23,6 +23,7 @@
 #include "server/store/store_identity.h"
 
 #include <malloc.h>
+#include <openssl/rand.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -238,7 +239,9 @@ static enum km_flow take_copy(struct km_call *call, struct copy *copy, Kmw__Back
     uint8_t key[KM_BACKUP_TAG_KEY_LEN];
     enum km_err err = KM_ERR_CLOSED;
 
-    arc4random_buf(copy->backup_id, sizeof(copy->backup_id));
+    if (RAND_bytes(copy->backup_id, sizeof(copy->backup_id)) != 1)
+        return km_call_err(call, KM_ERR_CRYPTO, "generating the backup's id");
+
     if (km_backup_tag_key(call->service->backend, call->sync.mac_generation, key) == KM_BE_OK)
         err = take_snapshot(call, key, copy, &out->summary);
     km_wipe(key, sizeof(key));
