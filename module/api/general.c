@@ -130,7 +130,7 @@ CK_RV C_Finalize(CK_VOID_PTR pReserved)
     return km_process_stop();
 }
 
-/* Converts a PACKAGE_VERSION such as "0.1.0" to {0, 1}. */
+/* Converts a PACKAGE_VERSION such as "0.1.0" or "0.1.0-rc1" to {0, 1}. */
 static CK_VERSION library_version(void)
 {
     char *end;
