@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Writes a release's bill of materials as CycloneDX 1.5. The input, from build-release, has the
-# control record of each package, and dpkg's records of the Debian packages in each image.
+# control record of each package, the binary tarball's list of libraries, and dpkg's records
+# of the Debian packages in each image.
 
 def fields: [split("\n")[] | capture("^(?<key>[A-Za-z-]+): (?<value>.*)")] | from_entries;
 
@@ -38,6 +39,20 @@ def package:
       ]
     };
 
+def tarball:
+  {
+    component: {
+      type: "application",
+      "bom-ref": "tarball",
+      name: .tarball,
+      version: $version,
+      hashes: hashes
+    },
+    libraries: [
+      .versions | split("\n")[] | capture("^[^# ]+ (?<name>[^=]+)=(?<version>.+)") | debian_source
+    ]
+  };
+
 def image:
   {
     component: {
@@ -51,13 +66,13 @@ def image:
     libraries: [.status | split("\n\n")[] | select(. != "") | fields | source_of_record]
   };
 
-map(if .image then image else package end)
+map(if .image then image elif .tarball then tarball else package end)
 | {
     bomFormat: "CycloneDX",
     specVersion: "1.5",
     version: 1,
     metadata: {
-      timestamp: (now | todate),
+      timestamp: ($time | todate),
       component: {
         type: "application",
         "bom-ref": "keymoot",
