@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # An application that loads /usr/lib/keymoot/keymoot-pkcs11.so; see docs/guides/pods.md.
 # The module connects to the servers itself, with the certificate that the sidecar renews.
+# Replace registry.example.com with the registry to which you pushed the images.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

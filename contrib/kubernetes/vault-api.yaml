@@ -2,6 +2,7 @@
 # An application that speaks Vault's API, with the agent as a sidecar; see
 # docs/guides/pods.md. The application gets the agent's bearer token, but neither the JWT
 # nor the certificate's key.
+# Replace registry.example.com with the registry to which you pushed the images.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
