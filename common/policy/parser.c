@@ -25,6 +25,7 @@ struct km_seen_id {
 
 /* The values of km_read_word that releases after the first have added, such as actions. */
 static const struct later_word {
+    const char *first; /* of the list that has gained `word`; other lists may have it already */
     const char *word;
     uint32_t level;
 } later_words[] = {
@@ -224,7 +225,7 @@ bool km_read_word(struct km_parser *parser, const struct km_node *node, const ch
     char expected[sizeof("one of ") + WORD_LIST_MAX];
 
     for (const struct later_word *later = later_words; later->word; later++)
-        if (strcmp(node->text, later->word) == 0)
+        if (strcmp(words[0], later->first) == 0 && strcmp(node->text, later->word) == 0)
             km_parser_need_level(parser, node, later->level);
 
     for (unsigned i = 0; words[i]; i++) {
