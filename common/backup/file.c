@@ -2,7 +2,7 @@
  *
  * Writes and reads the backup file, a block at a time. No state; any thread. The layout is:
  *
- *     magic | length, header | ciphertext | GCM tag | signature, length | parity
+ *     magic | body length | length, header | ciphertext | GCM tag | signature, length | parity
  *
  * The cipher is AES-256-GCM under a key that is used once, so the nonce is zero. Everything
  * before the ciphertext is associated data, so a genuine ciphertext cannot be signed again under
@@ -33,11 +33,13 @@
 
 #define MAGIC "KMBACKUP"
 #define MAGIC_LEN 8
+#define PREFIX_LEN (MAGIC_LEN + sizeof(uint64_t)) /* with the body's length */
 #define LENGTH_LEN 4
 #define TAG_LEN KM_BACKUP_GCM_TAG_LEN
-#define HEAD_MAX (MAGIC_LEN + LENGTH_LEN + 1024 * 1024)
+#define HEAD_MAX (PREFIX_LEN + LENGTH_LEN + 1024 * 1024)
 #define BLOCK_LEN 65536 /* also the limit for a signature */
 #define STRIPES 16
+#define STRIPE_LEN_MIN 8192 /* so that a sector of 4096 bytes is always corrected */
 #define SIGNED_PREFIX "keymoot backup "
 #define SIGNED_TEXT_SIZE (sizeof(SIGNED_PREFIX) + 2 * SHA256_DIGEST_LENGTH)
 
@@ -70,11 +72,12 @@ static bool take_field(ProtobufCBinaryData *rest, ProtobufCBinaryData *ret)
 
 /* --- the parity --- */
 
-/* The body, which is all before the parity, is cut into stripes of this length. The parity is their
- * XOR. It only proposes corrections; the signature decides. */
+/* The body, which is all before the parity, is followed by one stripe of parity. Bytes that are a
+ * multiple of this length apart form a column, whose XOR is zero. The parity only proposes
+ * corrections; the signature decides. */
 static size_t stripe_len(size_t body_len)
 {
-    return howmany(body_len, STRIPES);
+    return MAX(howmany(body_len, STRIPES), STRIPE_LEN_MIN);
 }
 
 /* XORs `len` bytes of a file, at most BLOCK_LEN, into `data`. */
@@ -90,22 +93,27 @@ static bool xor_file(int fd, size_t offset, uint8_t *data, size_t len)
     return true;
 }
 
-/* XORs the `len` bytes from `column` on of each stripe into `data`. */
-static bool xor_stripes(int fd, size_t body_len, size_t column, uint8_t *data, size_t len)
+/* XORs the columns of the `len` bytes at `offset` into `data`, reading the file up to `end`. */
+static bool xor_columns(int fd, size_t stripe, size_t end, size_t offset, uint8_t *data, size_t len)
 {
-    for (size_t at = column; at < body_len; at += stripe_len(body_len))
-        if (!xor_file(fd, at, data, MIN(len, body_len - at)))
-            return false;
+    for (size_t done = 0, n; done < len; done += n) {
+        const size_t column = (offset + done) % stripe;
+
+        n = MIN(MIN(len - done, stripe - column), BLOCK_LEN);
+        for (size_t at = column; at < end; at += stripe)
+            if (!xor_file(fd, at, data + done, MIN(n, end - at)))
+                return false;
+    }
+
     return true;
 }
 
-/* Likewise with the parity too, which flips exactly the bits that are wrong in one stripe. */
-static bool xor_errors(const struct km_backup *backup, size_t column, uint8_t *data, size_t len)
+/* Includes the parity, so it flips exactly the wrong bits if each column has one wrong byte. */
+static bool xor_errors(const struct km_backup *backup, size_t offset, uint8_t *data, size_t len)
 {
-    int fd = fileno(backup->file);
+    const size_t stripe = stripe_len(backup->body_len);
 
-    return xor_stripes(fd, backup->body_len, column, data, len) &&
-           xor_file(fd, backup->body_len + column, data, len);
+    return xor_columns(fileno(backup->file), stripe, backup->body_len + stripe, offset, data, len);
 }
 
 static bool has_valid_parity(const struct km_backup *backup)
@@ -127,20 +135,16 @@ static bool has_valid_parity(const struct km_backup *backup)
 
 static bool read_at(const struct km_backup *backup, size_t offset, uint8_t *ret, size_t len)
 {
-    const size_t stripe = backup->repair_offset;
-
     if (fseeko(backup->file, (off_t)offset, SEEK_SET) != 0 ||
         fread(ret, 1, len, backup->file) != len)
         return false;
-    if (stripe == SIZE_MAX)
+    if (backup->repair_offset == SIZE_MAX)
         return true;
 
-    const size_t end = MIN(offset + len, stripe + stripe_len(backup->body_len));
+    const size_t start = MAX(offset, backup->repair_offset);
+    const size_t end = MIN(offset + len, backup->repair_offset + stripe_len(backup->body_len));
 
-    for (size_t at = MAX(offset, stripe); at < end; at += BLOCK_LEN)
-        if (!xor_errors(backup, at - stripe, ret + (at - offset), MIN(end - at, BLOCK_LEN)))
-            return false;
-    return true;
+    return start >= end || xor_errors(backup, start, ret + (start - offset), end - start);
 }
 
 /* --- the cipher --- */
@@ -350,14 +354,14 @@ static bool put_field(struct writer *w, ProtobufCBinaryData field)
 static bool put_head(struct writer *w, const Kmw__BackupHeader *header)
 {
     size_t header_len = kmw__backup_header__get_packed_size(header);
-    size_t len = MAGIC_LEN + LENGTH_LEN + header_len;
-    KM_CLEANUP(km_freep) uint8_t *head = malloc(len);
+    size_t len = PREFIX_LEN + LENGTH_LEN + header_len;
+    KM_CLEANUP(km_freep) uint8_t *head = calloc(1, len);
 
     if (!head)
         return false;
 
     memcpy(head, MAGIC, MAGIC_LEN);
-    kmw__backup_header__pack(header, put_length(head + MAGIC_LEN, header_len));
+    kmw__backup_header__pack(header, put_length(head + PREFIX_LEN, header_len));
     return add_associated(w->cipher, km_bytes(head, len)) && put(w, head, len);
 }
 
@@ -375,15 +379,21 @@ static bool put_signature(struct writer *w, EVP_PKEY *signer)
     return put_unsigned(w, w->block, len + LENGTH_LEN);
 }
 
+/* Also fills in the body's length, which was unknown until now and is signed as zero. */
 static bool put_parity(struct writer *w)
 {
     const size_t body_len = w->len;
+    const size_t stripe = stripe_len(body_len);
+    const uint64_t stored = htole64(body_len);
 
-    for (size_t at = 0; !w->err && at < stripe_len(body_len); at += BLOCK_LEN) {
-        size_t len = MIN(stripe_len(body_len) - at, BLOCK_LEN);
+    if (pwrite(w->output->fd, &stored, sizeof(stored), MAGIC_LEN) != sizeof(stored))
+        w->err = KM_LOG_FAILURE(KM_ERR_IO, "cannot write %s: %s", w->output->path, strerror(errno));
+
+    for (size_t at = 0; !w->err && at < stripe; at += BLOCK_LEN) {
+        size_t len = MIN(stripe - at, BLOCK_LEN);
 
         memset(w->block, 0, len);
-        if (xor_stripes(w->output->fd, body_len, at, w->block, len))
+        if (xor_columns(w->output->fd, stripe, body_len, body_len + at, w->block, len))
             put_unsigned(w, w->block, len);
         else
             w->err = KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s back: %s", w->output->path,
@@ -430,11 +440,13 @@ static enum km_err decode(struct km_backup *backup)
 
     kmw__backup_header__free_unpacked(KM_TAKE(backup->header), NULL); /* of an earlier attempt */
     head->len = MIN(body_len, HEAD_MAX);
-    if (head->len < MAGIC_LEN || !read_at(backup, 0, head->data, head->len) ||
+    if (head->len < PREFIX_LEN || !read_at(backup, 0, head->data, head->len) ||
         memcmp(head->data, MAGIC, MAGIC_LEN) != 0)
         return KM_ERR_CORRUPT;
 
-    ProtobufCBinaryData rest = km_bytes(head->data + MAGIC_LEN, head->len - MAGIC_LEN);
+    memset(head->data + MAGIC_LEN, 0, PREFIX_LEN - MAGIC_LEN); /* as it was signed */
+
+    ProtobufCBinaryData rest = km_bytes(head->data + PREFIX_LEN, head->len - PREFIX_LEN);
     if (!take_field(&rest, &packed))
         return KM_ERR_CORRUPT;
 
@@ -461,7 +473,8 @@ static enum km_err decode(struct km_backup *backup)
     return has_valid_signature(backup, signature_len) ? KM_OK : KM_ERR_CORRUPT;
 }
 
-/* The parity does not tell which stripe is damaged, so this tries each. */
+/* The parity does not tell where the damage is, so this tries up to 33 stripes. They overlap by
+ * half, so that one of them contains any run of half a stripe. */
 static enum km_err decode_or_repair(struct km_backup *backup)
 {
     enum km_err err = decode(backup);
@@ -470,8 +483,8 @@ static enum km_err decode_or_repair(struct km_backup *backup)
     if (!err || !backup->is_damaged)
         return err;
 
-    for (size_t i = 0; i < STRIPES; i++) {
-        backup->repair_offset = i * stripe_len(backup->body_len);
+    for (size_t at = 0; at < backup->body_len; at += stripe_len(backup->body_len) / 2) {
+        backup->repair_offset = at;
         if (decode(backup) == KM_OK)
             return KM_OK;
     }
@@ -479,6 +492,30 @@ static enum km_err decode_or_repair(struct km_backup *backup)
     /* Report what is wrong with the file as it is. */
     backup->repair_offset = SIZE_MAX;
     return decode(backup);
+}
+
+/* Both the file's size and the stored length give the body's length, and either may be damaged. */
+static enum km_err find_body(struct km_backup *backup, size_t size)
+{
+    uint64_t stored;
+
+    if (!read_at(backup, MAGIC_LEN, (uint8_t *)&stored, sizeof(stored)))
+        return KM_ERR_CORRUPT;
+
+    stored = MIN(le64toh(stored), size);
+    backup->body_len = size - MIN(size, MAX(howmany(size, STRIPES + 1), STRIPE_LEN_MIN));
+
+    enum km_err err = decode_or_repair(backup);
+    if (size == stored + stripe_len(stored))
+        return err;
+
+    if (err) {
+        backup->body_len = stored;
+        err = decode_or_repair(backup);
+    }
+
+    backup->is_damaged = true;
+    return err;
 }
 
 enum km_err km_backup_read(const char *path, struct km_backup *ret)
@@ -494,16 +531,16 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
         return KM_LOG_FAILURE(KM_ERR_IO, "cannot read %s: not a regular file", path);
     }
 
-    backup.body_len = (size_t)st.st_size - howmany((size_t)st.st_size, STRIPES + 1);
     backup.head.data = malloc(HEAD_MAX);
 
-    enum km_err err = backup.head.data ? decode_or_repair(&backup) : KM_ERR_NOMEM;
+    enum km_err err = backup.head.data ? find_body(&backup, (size_t)st.st_size) : KM_ERR_NOMEM;
     if (!err) {
         if (backup.is_damaged)
-            km_log(KM_LOG_WARN,
-                   "%s is damaged, but its parity has corrected that; check its storage, and take "
-                   "a new backup",
-                   path);
+            km_log(
+                KM_LOG_WARN,
+                "%s is damaged, but its signed content was recovered; check its storage, and take "
+                "a new backup",
+                path);
         *ret = backup;
         return KM_OK;
     }

@@ -32,7 +32,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_store_series tests/unit/test_store_destruction tests/unit/test_store_work \
 	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
 	tests/unit/test_transfer tests/unit/test_watermark tests/unit/test_fork_barrier \
-	tests/unit/test_call
+	tests/unit/test_backup_file tests/unit/test_call
 check_PROGRAMS += $(unit_programs)
 TESTS += $(unit_programs)
 endif
@@ -306,6 +306,8 @@ tests_unit_test_template_SOURCES = tests/unit/test_template.c tests/unit/tmpl.h
 tests_unit_test_template_LDADD = $(unit_libs)
 
 tests_unit_test_transfer_LDADD = $(unit_libs)
+
+tests_unit_test_backup_file_LDADD = $(unit_libs)
 
 tests_unit_test_watermark_SOURCES = tests/unit/test_watermark.c $(disk_fixture)
 tests_unit_test_watermark_LDADD = $(unit_libs)

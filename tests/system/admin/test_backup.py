@@ -60,16 +60,17 @@ def flipped(data, *offsets):
 def sign_again(backup, certificate, key, **fields):
     """Returns a copy of the backup with another signer and header (docs/formats/backup.md)."""
     data = without_parity(backup.path.read_bytes())
-    (header_len,) = struct.unpack_from("<I", data, 8)
+    (header_len,) = struct.unpack_from("<I", data, 16)
     (signature_len,) = struct.unpack("<I", data[-4:])
-    ciphertext = data[12 + header_len : -4 - signature_len]
+    ciphertext = data[20 + header_len : -4 - signature_len]
 
-    header = wire.BackupHeader.FromString(data[12 : 12 + header_len])
+    header = wire.BackupHeader.FromString(data[20 : 20 + header_len])
     for name in fields:
         header.ClearField(name)
     header.MergeFrom(wire.BackupHeader(**fields))
     header.certificates[:] = [ssl.PEM_cert_to_DER_cert(certificate.read_text())]
-    body = data[:8] + struct.pack("<I", header.ByteSize()) + header.SerializeToString() + ciphertext
+    packed = header.SerializeToString()
+    body = data[:16] + struct.pack("<I", len(packed)) + packed + ciphertext
 
     text = "keymoot backup " + hashlib.sha256(body).hexdigest()
     signature = openssl("dgst", "-sha256", "-sign", key, stdin=text.encode())
@@ -226,11 +227,14 @@ class BuiltinKeys(RefusalCase):
         backup = take_backup(self.cluster)
         data = without_parity(backup.path.read_bytes())
 
-        for offset in (20, len(data) - 200, len(data) - 10, len(data) - 1):
+        for offset in (28, len(data) - 200, len(data) - 10, len(data) - 1):
             backup.path.write_bytes(with_parity(flipped(data, offset)))
             self.assert_refused_early(backup, "changed after it was signed")
 
-        backup.path.write_bytes(flipped(with_parity(data), 20, len(data) - 200))
+        # The second error is in the parity for the first, so that the two cancel out.
+        whole = with_parity(data)
+        stripe = len(whole) - len(data)
+        backup.path.write_bytes(flipped(whole, 28, len(data) + (28 - len(data)) % stripe))
         self.assert_refused_early(backup, "changed after it was signed")
 
     def test_damage_within_one_stripe_is_corrected_and_reported(self):
@@ -245,8 +249,8 @@ class BuiltinKeys(RefusalCase):
         self.assertEqual(data, with_parity(data[:end]))
         self.assertGreater(stripe, 65536)
 
-        bits = [[offset] for offset in (0, 11, 13, (STRIPES - 1) * stripe, end - 1, end)]
-        for offsets in *bits, range(stripe, 2 * stripe):
+        bits = [[offset] for offset in (0, 8, 19, 21, (STRIPES - 1) * stripe, end - 1, end)]
+        for offsets in *bits, range(stripe // 2, stripe // 2 + stripe):
             backup.path.write_bytes(flipped(data, *offsets))
             process = verify(self.cluster, backup)
             self.assert_fails(process, "is still usable")
@@ -269,7 +273,7 @@ class BuiltinKeys(RefusalCase):
         self.assert_succeeds(self.try_backup("--custodians", ",".join(map(str, custodians))))
 
         data = self.out.read_bytes()
-        header = wire.BackupHeader.FromString(data[12:][: struct.unpack_from("<I", data, 8)[0]])
+        header = wire.BackupHeader.FromString(data[20:][: struct.unpack_from("<I", data, 16)[0]])
         names = "dhSinglePass-stdDH-sha256kdf", "rsaesOaep"
         for share, name in zip(header.shares, names):
             shown = openssl("asn1parse", "-inform", "DER", stdin=share.sealed).decode()

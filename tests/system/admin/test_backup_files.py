@@ -40,7 +40,7 @@ def replace_in_payload(backup, old, new):
     """Changes a backup with a single share, which is its key. The signature becomes invalid."""
     key = bytes.fromhex(backup.shares.split("-")[3])
     data = without_parity(backup.path.read_bytes())
-    start = 12 + struct.unpack_from("<I", data, 8)[0]
+    start = 20 + struct.unpack_from("<I", data, 16)[0]
     end = len(data) - 4 - struct.unpack("<I", data[-4:])[0]
 
     payload, _ = aes_gcm(key, b"", data[start : end - TAG_LEN])
