@@ -619,6 +619,9 @@ class HostileOfficer(Steps, ApprovalTest):
         ):
             self.assert_refused(reply, "ARGUMENTS_BAD", "altered")
 
+        newer = send(private, description=private.description + b"\xc0\x0c\x01")  # field 200
+        self.assert_refused(newer, "FUNCTION_NOT_SUPPORTED", "upgrade the servers")
+
         self.assert_refused(send(private, other), "ARGUMENTS_BAD", "the label that it had")
         damaged = {"seal": private.record.seal[:-1]}
         self.assert_refused(send(private, record=damaged), "ACTION_PROHIBITED")

@@ -124,6 +124,11 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, str
         description =
             km_message_decode(&kml__backup_description__descriptor, &call->arena.allocator,
                               source->description.data, source->description.len);
+    if (source && !description &&
+        km_message_check(&kml__backup_description__descriptor, source->description.data,
+                         source->description.len, NULL) == KM_ERR_UNSUPPORTED)
+        return km_call_rv(call, CKR_FUNCTION_NOT_SUPPORTED,
+                          "a newer release described an object of the backup; upgrade the servers");
     if (!description || !source->record || !description->place ||
         description->place->series.len != KM_ID_LEN ||
         !km_metadata_is_well_formed(source->record->metadata, false /* is_session */))
