@@ -201,7 +201,7 @@ static enum km_err visit_object(ProtobufCBinaryData packed, struct km_store *sto
 {
     KM_CLEANUP(km_message_freep)
     Kml__BackupObject *found = kml__backup_object__unpack(NULL, packed.len, packed.data);
-    if (!found || found->id.len != KM_ID_LEN)
+    if (!found || found->id.len != KM_ID_LEN || found->tag.len != KM_BACKUP_TAG_LEN)
         return KM_ERR_CORRUPT;
 
     KM_CLEANUP(km_message_freep)
@@ -221,7 +221,7 @@ static enum km_err visit_object(ProtobufCBinaryData packed, struct km_store *sto
     object.description = found->description;
     object.tag = found->tag;
 
-    enum km_err err = visit(arg, &object, description);
+    enum km_err err = visit ? visit(arg, &object, description) : KM_OK;
     km_object_unref(stored);
     return err;
 }
@@ -230,9 +230,10 @@ enum km_err km_backup_each_object(ProtobufCBinaryData snapshot, struct km_store 
                                   km_backup_visit_fn *visit, void *arg)
 {
     ProtobufCBinaryData packed = {0};
+    size_t n = 0;
 
     record_backup(store);
-    while (km_snapshot_next_backup_object(snapshot, &packed))
+    for (; km_snapshot_next_backup_object(snapshot, &packed); n++)
         KM_TRY(visit_object(packed, store, visit, arg));
-    return KM_OK;
+    return n == km_store_object_count(store) ? KM_OK : KM_ERR_CORRUPT;
 }

@@ -38,8 +38,8 @@ enum km_err km_backup_add_objects(ProtobufCBinaryData *snapshot, struct km_store
 typedef enum km_err km_backup_visit_fn(void *arg, const Kml__BackupObject *object,
                                        const Kml__BackupDescription *description);
 
-/* Calls `visit` for each object (borrowed, with its record) of `store`, which is loaded from the
- * backup's `snapshot`. Records that backup in `store`. Errors: the first of `visit`,
- * KM_ERR_CORRUPT. */
+/* Calls `visit`, unless NULL, for each object (borrowed, with its record) of `store`, which is
+ * loaded from the backup's `snapshot`. Records that backup in `store`. Errors: the first of
+ * `visit`; KM_ERR_CORRUPT if a description or a tag is missing or malformed. */
 enum km_err km_backup_each_object(ProtobufCBinaryData snapshot, struct km_store *store,
                                   km_backup_visit_fn *visit, void *arg) KM_CHECKED;

@@ -13,6 +13,7 @@
 #include "common/wire/message.h"
 #include "server/backend/master_key_file.h"
 #include "server/disk/disk_load.h"
+#include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
@@ -563,6 +564,11 @@ enum km_err km_verify_backup(const struct km_server_conf *conf,
         return KM_LOG_FAILURE(
             KM_ERR_NOT_FOUND,
             "some HSM keys were not checked; give a server.conf whose [hsm] has them");
+    if (job.store && km_backup_each_object(job.payload.snapshot, job.store, NULL, NULL) != KM_OK)
+        return KM_LOG_FAILURE(KM_ERR_CORRUPT,
+                              "%s has missing or malformed descriptions, so it can restore a "
+                              "cluster but not single keys; take a new backup",
+                              options->from);
     if (job.backup.is_damaged)
         return KM_LOG_FAILURE(KM_ERR_CORRUPT,
                               "%s is still usable, but may not survive more damage; keep it until "

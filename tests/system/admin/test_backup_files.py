@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from .backup_case import BackupCase
-from fixture import wait_until
+from fixture import log, wait_until
 from fixture.backup import run_timer, take_backup, try_restore, verify, with_parity, without_parity
 from .test_backup import sign_again
 
@@ -36,7 +36,7 @@ def aes_gcm(key, associated, data):
     return out.raw, tag.raw
 
 
-def replace_in_payload(backup, old, new):
+def change_payload(backup, change):
     """Changes a backup with a single share, which is its key. The signature becomes invalid."""
     key = bytes.fromhex(backup.shares.split("-")[3])
     data = without_parity(backup.path.read_bytes())
@@ -44,8 +44,35 @@ def replace_in_payload(backup, old, new):
     end = len(data) - 4 - struct.unpack("<I", data[-4:])[0]
 
     payload, _ = aes_gcm(key, b"", data[start : end - TAG_LEN])
-    ciphertext, tag = aes_gcm(key, data[:start], payload.replace(old, new))
+    ciphertext, tag = aes_gcm(key, data[:start], change(payload))
     backup.path.write_bytes(with_parity(data[:start] + ciphertext + tag + data[end:]))
+
+
+def replace_in_payload(backup, old, new):
+    change_payload(backup, lambda payload: payload.replace(old, new))
+
+
+class Descriptions(BackupCase):
+    def test_verify_needs_a_readable_description_of_each_object(self):
+        self.start_with_keys()
+
+        def change_last(payload, fields):
+            objects = log.Snapshot.FromString(payload[16:]).backup_objects
+            last = log.Snapshot(backup_objects=objects[-1:])
+            rest = payload.removesuffix(last.SerializeToString())
+            if not fields:
+                return rest
+
+            for name, value in fields.items():
+                setattr(last.backup_objects[0], name, value)
+            return rest + last.SerializeToString()
+
+        for fields in ({}, {"description": b"\xff"}, {"tag": b""}):
+            with self.subTest(fields):
+                backup = take_backup(self.cluster)
+                change_payload(backup, lambda payload: change_last(payload, fields))
+                signed = sign_again(backup, self.pki / "ops.crt", self.pki / "ops.key")
+                self.assert_fails(verify(self.cluster, signed), "not single keys")
 
 
 class MasterKeyFile(BackupCase):
