@@ -213,14 +213,14 @@ static enum km_backend_result failing_mac(struct km_backend *backend, const char
 /* --- the server --- */
 
 /* Replaces the starter policy, so that each input can choose its own key separation mode. */
-WRAP(km_policy_parse);
-enum km_err __wrap_km_policy_parse(const char *text, size_t len, struct km_policy **ret,
-                                   struct km_error *error)
+WRAP(km_policy_load);
+enum km_err __wrap_km_policy_load(const char *text, size_t len, struct km_policy **ret,
+                                  struct km_error *error)
 {
     char policy[512];
 
     if (len != strlen(km_starter_policy) || memcmp(text, km_starter_policy, len) != 0)
-        return __real_km_policy_parse(text, len, ret, error);
+        return __real_km_policy_load(text, len, ret, error);
 
     snprintf(policy, sizeof(policy),
              "format: 1\n"
@@ -231,7 +231,7 @@ enum km_err __wrap_km_policy_parse(const char *text, size_t len, struct km_polic
              "     owner_only: true}\n"
              "  - {id: main, who: [client/grantee, kmip/*], allow: [all, relay], token: main}\n",
              server.separation);
-    return __real_km_policy_parse(policy, strlen(policy), ret, error);
+    return __real_km_policy_load(policy, strlen(policy), ret, error);
 }
 
 static void configure(const Kmf__Script *script)
