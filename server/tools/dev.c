@@ -16,6 +16,7 @@
 #include "server/server.h"
 
 #include <arpa/inet.h>
+#include <ctype.h>
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
@@ -199,16 +200,30 @@ static void find_module(char ret[PATH_MAX])
     strcpy(ret, "keymoot-pkcs11.so");
 }
 
+/* Prints a shell command that sets a variable, with a backslash before each special character. */
+static void print_export(const char *name, const char *value)
+{
+    printf("export %s=", name);
+    for (const char *c = value; *c; c++) {
+        if (isblank((unsigned char)*c) || strchr("!\"$&'();<>\\`|*?[]{}~", *c))
+            putchar('\\');
+        putchar(*c);
+    }
+    putchar('\n');
+}
+
 static void print_banner(struct dev *dev)
 {
+    char conf[PATH_MAX];
     char module[PATH_MAX];
 
+    snprintf(conf, sizeof(conf), "%s/client.conf", dev->dir);
     find_module(module);
     printf("# keymoot server for development only: all keys are deleted when it exits.\n"
-           "# token \"dev\", user PIN %s, SO PIN %s, at 127.0.0.1:%u\n"
-           "export KEYMOOT_CONF=%s/client.conf\n"
-           "export KEYMOOT_MODULE=%s\n",
-           dev->pin, dev->so_pin, dev->port, dev->dir, module);
+           "# token \"dev\", user PIN %s, SO PIN %s, at 127.0.0.1:%u\n",
+           dev->pin, dev->so_pin, dev->port);
+    print_export("KEYMOOT_CONF", conf);
+    print_export("KEYMOOT_MODULE", module);
     fflush(stdout);
 }
 
