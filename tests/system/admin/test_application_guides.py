@@ -2,13 +2,14 @@
 """Follows an application owner's first guides, with only what the invitation delivers."""
 
 import os
+import re
 import signal
 
 import pytest
 
 from fixture.backup import take_backup
 from fixture.child import MODULE
-from fixture.guide import GuideTest
+from fixture.guide import GuideTest, host_steps
 from fixture.kms import STARTER_POLICY, merge, snippet
 
 
@@ -37,11 +38,17 @@ class ApplicationGuides(GuideTest):
         self.cluster.apply_policy(merge(STARTER_POLICY, schedule))
         self.check_command("keymoot key show orders", "...class: orders ...Next rotation: 2...")
 
-        self.run_guide("docs/guides/leave.md", self.prepare_an_export)
+        self.check_the_guide_to_leaving()
 
-    def prepare_an_export(self, _event):
+    def check_the_guide_to_leaving(self):
         self.check_command("keymoot key create ledger --extractable", "Created key ...")
         self.check_command("openssl genrsa 2048 | openssl pkey -pubout -out new-system.pem", "...")
+
+        # Here both machines share a directory, and the token has another name.
+        for step in host_steps("guides/leave.md"):
+            self.assertEqual(step.hosts == ["a"], bool(re.search("--context|^scp", step.command)))
+            if not step.command.startswith("scp"):
+                self.check_command(step.command.replace(" web ", " shop "), step.output)
 
 
 @pytest.mark.no_sanitizer
