@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from fixture.environment import BUILD, SOURCE
-from fixture.guide import FINGERPRINT, Result, host_steps
+from fixture.guide import FINGERPRINT, Result, host_steps, tarball_commands
 
 STEPS = host_steps(
     "guides/install.md",
@@ -223,8 +223,7 @@ class Deployment(unittest.TestCase):
     @pytest.mark.no_sanitizer
     @pytest.mark.program("debootstrap", "systemd-nspawn", "ssh-keygen", "patchelf")
     def test_the_tarball_takes_the_place_of_the_packages(self):
-        page = (SOURCE / "docs/guides/install.md").read_text()
-        install = " && ".join(re.search(r"    (tar -x.*)\n    sudo (.*)\n", page).groups())
+        install = tarball_commands()
         steps = host_steps("guides/deploy.md", "guides/nginx.md")
         pid = "systemctl show --value --property MainPID keymootd"
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The tarball of contrib/build-tarball, in a root that has nothing else but glibc 2.34.
 
-test_deployment.py installs it on hosts with systemd.
+Its install.sh runs on a host with systemd. test_deployment.py deploys a cluster on such hosts.
 """
 
 import os
@@ -19,6 +19,7 @@ from fixture import BUILD, ClusterTest, conda, wait_until
 from fixture.cluster import Cluster
 from fixture.container import Container
 from fixture.environment import SOURCE
+from fixture.guide import tarball_commands
 
 pytestmark = [
     pytest.mark.minutes,
@@ -35,6 +36,65 @@ USER_ID = 65532
 OFFICER = "--config a/admin/officer.conf --timeout 60"
 CLIENT = "web/client.conf"
 LOGIN = f"--config {CLIENT} --pin-file web/web.pin"
+
+# Boots a host that has the tarball $2, and runs the script $3 there.
+ON_A_NEW_HOST = """
+. "$1/tests/system/deploy/hosts.sh"
+hosts_start "$(. /etc/os-release && echo "$VERSION_CODENAME")"
+host_boot a 1
+host_copy a /root "$2"
+host_run a bash -euxc "$3"
+"""
+
+# $top is an unpacked tarball in /tmp.
+HOST_FUNCTIONS = """
+top=/tmp/parent/top
+unpack() { rm -rf /tmp/parent; mkdir -p $top; tar -C $top --strip-components=1 -xf *.tar.gz; }
+fails_with() { if sh $top/install.sh 2>error; then false; else grep "$1" error; fi; }
+states() { systemctl is-enabled keymootd keymoot-renew.timer keymoot-backup.timer | xargs; }
+"""
+
+INSTALLATIONS = {
+    "refuses_a_tree_that_others_can_change": """
+        for change in "chown nobody $top/bin/keymoot" "chmod g+w $top/lib" "chmod 1777 $top" \\
+            "chown nobody /tmp/parent" "chmod o+w /tmp/parent"; do
+            unpack
+            $change
+            fails_with "can write ${change##* };"
+        done
+        test ! -e /usr/share/keymoot
+    """,
+    "enables_the_units_after_an_interruption_but_not_in_an_upgrade": """
+        unpack
+        touch /etc/keymoot
+        fails_with mkdir
+        rm /etc/keymoot
+        $top/install.sh
+        test "$(states)" = "enabled enabled enabled"
+
+        systemctl disable keymoot-backup.timer
+        $top/install.sh
+        test "$(states)" = "enabled enabled disabled"
+    """,
+    "follows_the_guide_with_noexec_on_tmp": f"""
+        mount -t tmpfs -o noexec tmpfs /tmp
+        ({tarball_commands()})
+        keymootd --version
+        test "$(stat -c %a /usr/share/keymoot/files)" = 644
+    """,
+    "leaves_the_files_of_packages_alone": """
+        unpack
+        $top/install.sh
+        mkdir -p package/DEBIAN package/usr/bin
+        echo packaged >package/usr/bin/keymoot
+        printf 'Package: keymoot-tools\\nVersion: 1\\nArchitecture: all\\n' >package/DEBIAN/control
+        dpkg-deb --build package
+        dpkg --install package.deb
+
+        fails_with "from Debian packages"
+        grep packaged /usr/bin/keymoot
+    """,
+}
 
 
 def output_of(*command, **options):
@@ -71,6 +131,28 @@ def test_every_library_has_its_license(tarball, tmp_path):
     assert set(os.listdir(top / "lib/keymoot")) - owned == {"keymoot-pkcs11.so"}
     assert "libraft-dev" in packages
     assert all((licenses / package).stat().st_size > 0 for package in packages)
+
+
+def run_on_a_new_host(tarball, script):
+    output_of("bash", "-ec", ON_A_NEW_HOST, "bash", SOURCE, tarball, HOST_FUNCTIONS + script)
+
+
+@pytest.mark.namespaces
+@pytest.mark.program("debootstrap", "systemd-nspawn")
+@pytest.mark.parametrize("claim", INSTALLATIONS)
+def test_the_installer(tarball, claim):
+    run_on_a_new_host(tarball, INSTALLATIONS[claim])
+
+
+def test_a_shell_can_read_the_paths_that_the_development_server_prints(tarball, tmp_path):
+    top = unpack(tarball, tmp_path / "it's a $directory")
+    command = [top / "sbin/keymootd", "--dev", "--dir", tmp_path / "dev (1)"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
+        banner = "".join(server.stdout.readline() for _ in range(4))
+        server.terminate()
+
+    paths = output_of("sh", "-c", banner + "printenv KEYMOOT_CONF KEYMOOT_MODULE").splitlines()
+    assert paths == [f"{tmp_path}/dev (1)/client.conf", f"{top}/lib/keymoot/keymoot-pkcs11.so"]
 
 
 @pytest.mark.conda
