@@ -27,7 +27,7 @@ the_server_stops_and_names_the_remedy() {
 
 the_check_names_the_cause() {
     ! "$bin/keymootd" --check --config "$c/a/server.conf" >"$output" 2>&1 || fail "the check passed"
-    tr -s ' \n' ' ' <"$output" | grep "entry $bad of the log: unknown field in an object"
+    tr -s ' \n' ' ' <"$output" | grep "entry $bad of the log: unknown kind of command, or unknown field"
 }
 
 recover_shows_the_entry_without_its_content() {
@@ -35,7 +35,7 @@ recover_shows_the_entry_without_its_content() {
     grep "Entry $bad of the log" "$output"
     grep 'kind: *object_create' "$output"
     grep 'origin: mallory' "$output"
-    grep 'cause: *unknown field in an object' "$output"
+    grep 'cause: *unknown kind of command, or unknown field' "$output"
     ! LC_ALL=C grep -q 'SECRET\|[^ -~]' "$output" ||
         fail "the seal or a control character was printed"
 }
