@@ -27,7 +27,8 @@ the_server_stops_and_names_the_remedy() {
 
 the_check_names_the_cause() {
     ! "$bin/keymootd" --check --config "$c/a/server.conf" >"$output" 2>&1 || fail "the check passed"
-    tr -s ' \n' ' ' <"$output" | grep "entry $bad of the log: unknown kind of command, or unknown field"
+    tr -s ' \n' ' ' <"$output" |
+        grep "entry $bad of the log: unknown kind of command, or unknown field"
 }
 
 recover_shows_the_entry_without_its_content() {
