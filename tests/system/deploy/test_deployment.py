@@ -294,7 +294,7 @@ class Deployment(unittest.TestCase):
         self.check("a", ADD_RESOURCE_MANAGER, "...\n")
 
         self.check("a", f"{TPM} {PROTECT} --protection tpm", "... under the TPM.\n...\n")
-        self.check("a", rotation.command, rotation.output)
+        self.check("a", f"{TPM} {rotation.command}", rotation.output)
         self.check("a", f"export {TPM}{USE_ENCRYPTED_OPERATOR_KEY}", "... v1 tpm\n")
 
         self.check("a", "systemctl is-active keymootd-tpm.timer", "active\n")
