@@ -81,7 +81,7 @@ stop INT
 status=0
 LD_PRELOAD=$build/tests/system/cluster/damage_commands.so MALLOC_PERTURB_=165 \
     ASAN_OPTIONS=${ASAN_OPTIONS:+$ASAN_OPTIONS:}verify_asan_link_order=0 \
-    "$build/keymootd" --dev --dir "$scratch/failing" >"$scratch/out" 2>&1 || status=$?
+    timeout 120 "$build/keymootd" --dev --dir "$scratch/failing" >"$scratch/out" 2>&1 || status=$?
 grep -q 'this server must stop' "$scratch/out" || die "no fatal error"
 [ "$status" -eq 1 ] || die "exit code $status after a fatal error"
 [ ! -e "$scratch/failing" ] || die "the directory was not removed after a fatal error"
