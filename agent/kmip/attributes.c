@@ -62,7 +62,7 @@ static const struct rule {
     {"Original Creation Date", TTLV_DATE, SINGLE, 2},
     {"Process Start Date", TTLV_DATE, UNENFORCED, 0},
     {"Protect Stop Date", TTLV_DATE, UNENFORCED, 0},
-    {"Random Number Generator", TTLV_STRUCTURE, AT_CREATION, 3},
+    {"Random Number Generator", TTLV_STRUCTURE, AT_CREATION, ON_REQUEST},
     {"Revocation Reason", TTLV_STRUCTURE, NEVER, ON_REQUEST},
     {"Sensitive", TTLV_BOOLEAN, PARAMETER, 4},
     {"State", TTLV_ENUMERATION, NEVER, 0},
@@ -93,11 +93,6 @@ static struct rule rule_of(struct ttlv attribute)
         if (is_named(attribute, rules[i].name))
             return rules[i];
     return (struct rule){.type = TTLV_ANY, .access = ANY_NUMBER};
-}
-
-static bool is_complete(struct ttlv attribute)
-{
-    return km_kmip_is_text(name_of(attribute), KM_KMIP_NAME_MAX) && value_of(attribute).tag;
 }
 
 static bool is_deletable(struct ttlv attribute)
@@ -134,30 +129,39 @@ struct ttlv kmip_attribute(struct ttlv list, const char *name)
     return value_of(find_instance(list, km_text_bytes(name), 0 /* index */));
 }
 
+/* Checks what holds for every attribute, in a request and in the stored list. */
+static enum km_err check_attribute(struct ttlv attribute, struct km_error *error)
+{
+    const struct ttlv value = value_of(attribute);
+    const struct rule rule = rule_of(attribute);
+
+    if (!km_kmip_is_text(name_of(attribute), KM_KMIP_NAME_MAX) || !value.tag)
+        return km_fail(error, KM_ERR_ARG,
+                       "an attribute needs a value, and a name of 1 to %d printable bytes",
+                       KM_KMIP_NAME_MAX);
+    if (rule.type != TTLV_ANY && value.type != rule.type)
+        return km_fail(error, KM_ERR_ARG, "'%s' has the wrong type", rule.name);
+    if (!is_deletable(attribute) && value.value.len > PERMANENT_VALUE_MAX)
+        return km_fail(error, KM_ERR_ARG, "'%s' has at most %d bytes", rule.name,
+                       PERMANENT_VALUE_MAX);
+    if (is_named(attribute, "Name") &&
+        !km_kmip_is_text(ttlv_find(value, TAG_NAME_VALUE).value, KM_KMIP_NAME_MAX))
+        return km_fail(error, KM_ERR_ARG, "a name must be 1 to %d bytes of printable UTF-8",
+                       KM_KMIP_NAME_MAX);
+    return KM_OK;
+}
+
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list)
 {
+    struct km_error error = {0};
     size_t n = 0;
 
     for (struct ttlv attribute = {0}; ttlv_next(list, TAG_ATTRIBUTE, &attribute);) {
-        const struct ttlv value = value_of(attribute);
-        const struct rule rule = rule_of(attribute);
-
         if (++n > ATTRIBUTES_PER_LIST_MAX)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "a request has at most %d attributes",
                              ATTRIBUTES_PER_LIST_MAX);
-        if (!is_complete(attribute))
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                             "an attribute needs a value, and a name of 1 to %d printable bytes",
-                             KM_KMIP_NAME_MAX);
-        if (rule.type != TTLV_ANY && value.type != rule.type)
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has the wrong type", rule.name);
-        if (!is_deletable(attribute) && value.value.len > PERMANENT_VALUE_MAX)
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "'%s' has at most %d bytes", rule.name,
-                             PERMANENT_VALUE_MAX);
-        if (is_named(attribute, "Name") &&
-            !km_kmip_is_text(ttlv_find(value, TAG_NAME_VALUE).value, KM_KMIP_NAME_MAX))
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                             "a name must be 1 to %d bytes of printable UTF-8", KM_KMIP_NAME_MAX);
+        if (check_attribute(attribute, &error))
+            return KMIP_FAIL(call, KMIP_INVALID_FIELD, "%s", error.reason);
     }
 
     return KMIP_OK;
@@ -181,18 +185,13 @@ static void put_attribute(struct ttlv_writer *out, ProtobufCBinaryData name, int
 static bool is_storable(struct ttlv list, struct ttlv attribute)
 {
     const struct rule rule = rule_of(attribute);
-    const struct ttlv value = value_of(attribute);
 
-    if (!is_complete(attribute))
-        return false;
-    if (rule.type != TTLV_ANY && value.type != rule.type)
+    if (check_attribute(attribute, NULL))
         return false;
     if (rule.access == PARAMETER || rule.access == UNENFORCED || is_named(attribute, "Name") ||
         is_named(attribute, "State") || is_named(attribute, "Digest"))
         return false;
-    if (rule.access != ANY_NUMBER && index_in(list, attribute) > 0)
-        return false;
-    return is_deletable(attribute) || value.value.len <= PERMANENT_VALUE_MAX;
+    return rule.access == ANY_NUMBER || index_in(list, attribute) == 0;
 }
 
 void kmip_read_stored(struct kmip_object *object, struct ttlv list)

@@ -109,9 +109,11 @@ class Messages(SharedGatewayTest):
             self.assert_invalid(message(QUERY, version=version), "use KMIP 1.0 to 1.4")
 
     def test_pykmip_decodes_the_attributes_of_a_revoked_key(self):
-        uid = self.client.create(None, ACTIVE)
+        generator = {"Random Number Generator": {"RNG_ALGORITHM": enums.RNGAlgorithm.DRBG}}
+        uid = self.client.create(None, ACTIVE | generator)
         self.client.revoke(uid, "KEY_COMPROMISE")
-        self.assertEqual(len(self.client.attributes(uid, "Extractable", "Revocation Reason")), 2)
+        by_name = ["Extractable", "Revocation Reason", *generator]
+        self.assertEqual(len(self.client.attributes(uid, *by_name)), 3)
 
         for minor in range(5):
             request = message(operation("GET_ATTRIBUTES", uid), version=(1, minor))
