@@ -707,7 +707,7 @@ static enum km_flow commit(struct km_call *call, Kml__Object *records)
     if (call->parsed.operation == KM_OPERATION_OBJECT_COPY && source->stored)
         body.source = source->policy_object.metadata->id;
 
-    if (km_kmip_check_id(call, call->prepared.drafts[0]) != KM_FLOW_CONTINUE) {
+    if (km_kmip_check_new_key(call, call->prepared.drafts[0]) != KM_FLOW_CONTINUE) {
         discard(call, records);
         return KM_FLOW_REPLY;
     }

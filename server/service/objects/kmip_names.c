@@ -52,16 +52,24 @@ static ProtobufCBinaryData id_of(const Kml__Metadata *key)
     return id ? *id : km_bytes(NULL, 0);
 }
 
-/* Refuses a name under which no gateway could serve the key, or rename it. The policy's decision
- * refuses labels outside the namespace. */
-static enum km_flow check_name(struct km_call *call, const ProtobufCBinaryData *label)
+/* Returns the part of `label` after the caller's namespace. Its data is NULL if there is no label,
+ * or if the label is outside the namespace. */
+static ProtobufCBinaryData name_in(const struct km_call *call, const ProtobufCBinaryData *label)
 {
     const size_t prefix_len = strlen(call->identity->key_namespace) + 1;
 
     if (!label || !km_is_in_namespace(*label, call->identity->key_namespace))
-        return KM_FLOW_CONTINUE;
-    if (km_kmip_is_text(km_bytes(label->data + prefix_len, label->len - prefix_len),
-                        KM_KMIP_NAME_MAX))
+        return (ProtobufCBinaryData){0};
+    return km_bytes(label->data + prefix_len, label->len - prefix_len);
+}
+
+/* Refuses a name under which no gateway could serve the key, or rename it. The policy's decision
+ * refuses labels outside the namespace. */
+static enum km_flow check_name(struct km_call *call, const ProtobufCBinaryData *label)
+{
+    const ProtobufCBinaryData name = name_in(call, label);
+
+    if (!name.data || km_kmip_is_text(name, KM_KMIP_NAME_MAX))
         return KM_FLOW_CONTINUE;
 
     return km_call_rv(call, CKR_ACTION_PROHIBITED,
@@ -69,7 +77,7 @@ static enum km_flow check_name(struct km_call *call, const ProtobufCBinaryData *
                       KM_KMIP_NAME_MAX);
 }
 
-enum km_flow km_kmip_check_id(struct km_call *call, const Kml__Metadata *draft)
+enum km_flow km_kmip_check_new_key(struct km_call *call, const Kml__Metadata *draft)
 {
     const char *name_space = call->identity->key_namespace;
     struct km_kmip_id other;
@@ -121,16 +129,14 @@ enum km_flow km_kmip_check_changes(struct km_call *call)
 
 bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_object *key)
 {
-    const ProtobufCBinaryData *label = km_metadata_value(key->metadata, CKA_LABEL);
+    const ProtobufCBinaryData name = name_in(call, km_metadata_value(key->metadata, CKA_LABEL));
     const ProtobufCBinaryData id = id_of(key->metadata);
     const char *name_space = call->identity->key_namespace;
     struct km_kmip_id digits;
 
-    if (!km_call_gateway(call) || !label || !km_is_in_namespace(*label, name_space))
+    if (!km_call_gateway(call) || !name.data)
         return false;
 
-    const size_t prefix_len = strlen(name_space) + 1;
-    const ProtobufCBinaryData name = km_bytes(label->data + prefix_len, label->len - prefix_len);
     const ProtobufCBinaryData kept = km_kmip_id_kept_text(name_space, id);
     const bool is_hex = km_kmip_id_from_hex(name_space, name, &digits);
 

@@ -9,7 +9,7 @@
 
 /* Checks the CKA_ID and name of a key that a KMIP client creates; passes for other callers. The
  * store checks that they are unused. Errors: CKR_ACTION_PROHIBITED. */
-enum km_flow km_kmip_check_id(struct km_call *call, const Kml__Metadata *draft);
+enum km_flow km_kmip_check_new_key(struct km_call *call, const Kml__Metadata *draft);
 
 /* Checks that a KMIP client's prepared changes touch only a key's name, its KMIP attributes and its
  * state; passes for other callers. Errors: CKR_ACTION_PROHIBITED. */
