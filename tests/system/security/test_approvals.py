@@ -722,14 +722,8 @@ class Coverage(ApprovalTest):
         assert_refused_everywhere()
 
         move = {"id": 5, "address": "127.0.0.1:3", "peer_address": "127.0.0.1:4"}
-
-        def names_the_server():
-            request = self.pending(cluster.operator().call(cluster_move=move))
-            return "move server e (5)" in self.show(request)["description"]
-
-        # The leader records a new member a moment after adding it. An approval from before that
-        # has another description, so it would not cover the repeated request.
-        wait_until(names_the_server, "the cluster has a record of server e")
+        request = self.pending(cluster.operator().call(cluster_move=move))
+        self.assertIn("move server e (5)", self.show(request)["description"])
         self.needs_approval(lambda: cluster.operator().call(cluster_move=move))
         cluster.restart()
         assert_refused_everywhere()

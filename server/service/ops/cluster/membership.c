@@ -174,10 +174,15 @@ static const char *name_server(struct km_subject *subject, uint64_t id, char ret
     const Kml__ClusterState *cluster =
         km_replica_cluster(call->service->replica, &call->arena.allocator);
     const Kml__ServerRecord *record = cluster ? km_server_record(cluster, id) : NULL;
+    const struct km_members *members = km_call_members(call);
+    const struct km_member *member = members ? km_members_find(members, id) : NULL;
 
-    subject->has_failed |= !cluster;
+    /* A new member gets its record a moment later, so use Raft's name for it until then. */
+    const char *name = member ? member->name : "?";
+
+    subject->has_failed |= !cluster || !members;
     snprintf(ret, SERVER_NAME_SIZE, "server %.*s (%" PRIu64 ")", KM_NAME_MAX,
-             record ? record->name : "?", id);
+             record ? record->name : name, id);
     return ret;
 }
 
