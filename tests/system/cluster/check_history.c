@@ -195,6 +195,26 @@ static struct event *events_of(const struct call *history, size_t n)
     return events;
 }
 
+/* True if the call that begins at `at` has an unknown outcome, and an equal call before it is still
+ * in the list. Such calls are interchangeable, so the search takes them in order. Otherwise it
+ * would try every subset of the hundreds of logins that fail during an outage. */
+static bool has_earlier_twin(const struct call *history, const struct event *events, uint32_t at)
+{
+    const struct call *c = &history[events[at].call];
+
+    if (c->outcome != OUTCOME_UNKNOWN)
+        return false;
+
+    for (uint32_t i = events[at].prev; i != 0; i = events[i].prev) {
+        const struct call *other = &history[events[i].call];
+
+        if (other->outcome == OUTCOME_UNKNOWN && other->verb == c->verb && other->value == c->value)
+            return true;
+    }
+
+    return false;
+}
+
 /* Returns NULL if the calls are linearizable. Otherwise returns the reason and sets `*ret_stuck`
  * to the call that could not be placed. */
 static const char *linearize(const struct call *history, size_t n, const struct call **ret_stuck)
@@ -222,7 +242,7 @@ static const char *linearize(const struct call *history, size_t n, const struct 
     for (uint32_t at = events[0].next; n_left > 0;) {
         if (at != NONE && events[at].is_begin) {
             const struct event *e = &events[at];
-            if (step(&history[e->call], state, &next) &&
+            if (!has_earlier_twin(history, events, at) && step(&history[e->call], state, &next) &&
                 try_new((set ^ mix(e->call)) + mix(~next))) {
                 done[n_done].event = at;
                 done[n_done++].state = state;

@@ -158,6 +158,17 @@ check linearizable "a counted PIN is retried after the lock" < <(
     echo "p wrong_pin 200 205 1 ok"
     echo "p locked 200 205 0 ok"
 )
+outage() { for _ in {1..400}; do echo "p wrong_pin 1 2 0 unknown"; done; }
+check linearizable "few of an outage's wrong PINs were counted" < <(
+    outage
+    guesses 8
+    echo "p wrong_pin 200 205 1 ok"
+    echo "p locked 200 205 0 ok"
+)
+check "p: $violation" "an outage does not excuse a PIN counter that went back" < <(
+    outage
+    guesses 10
+)
 check linearizable "objects are checked independently" <<'END'
 a write 10 20 1 ok
 b read 30 40 0 ok
