@@ -64,6 +64,7 @@ enum phase { PHASE_FREE, PHASE_CREATING, PHASE_EXISTS, PHASE_DESTROYING, PHASE_D
 
 /* Shared by the processes. */
 static struct shared {
+    uint64_t start_ns;
     atomic_bool stop;
     atomic_uint n_started; /* processes whose threads all run */
     atomic_uint_fast64_t calls;
@@ -161,9 +162,11 @@ static uint64_t key_of(unsigned key_slot, unsigned generation)
     return (uint64_t)generation * KEYS + key_slot + 1;
 }
 
+/* An outage leaves keys behind, so each run needs its own labels. Process ids repeat too soon for
+ * that, so a label has the time at which the run started. */
 static void key_label(uint64_t key, char ret[32])
 {
-    snprintf(ret, 32, "k%ld-%" PRIu64, (long)getppid(), key);
+    snprintf(ret, 32, "k%" PRIx64 "-%" PRIu64, shared->start_ns, key);
 }
 
 static void sign(struct worker *w, CK_OBJECT_HANDLE key)
@@ -707,6 +710,7 @@ int main(int argc, char **argv)
     if (shared == MAP_FAILED)
         return 1;
 
+    shared->start_ns = load_now_ns();
     start(set_up, 0);
     bool ok = wait_for(1);
     if (!ok)
