@@ -13,7 +13,7 @@ PAIRS = 8500  # more keys than `key list` sorts in memory
 class ManyKeys(ClusterTest):
     def measure(self, *arguments):
         """Returns an operator command's output and its peak memory in MiB."""
-        config = ["--config", self.cluster.directory / "operator.conf"]
+        config = ["--config", self.cluster.directory / "operator.conf", "--timeout", "300"]
         command = ["/usr/bin/time", "-f", "%M", BUILD / "keymoot", *arguments, *config]
         process = subprocess.run(command, capture_output=True, text=True)
         self.assertEqual(process.returncode, 0, process.stderr)
