@@ -41,7 +41,7 @@ static const struct rule {
 } rules[] = {
     {"Activation Date", TTLV_DATE, UNTIL_ACTIVE, 0},
     {"Alternative Name", TTLV_STRUCTURE, ANY_NUMBER, 2},
-    {"Always Sensitive", TTLV_BOOLEAN, NEVER, 4},
+    {"Always Sensitive", TTLV_BOOLEAN, NEVER, ON_REQUEST},
     {"Comment", TTLV_TEXT, SINGLE, 4},
     {"Compromise Date", TTLV_DATE, NEVER, 0},
     {"Compromise Occurrence Date", TTLV_DATE, NEVER, 0},
@@ -57,9 +57,9 @@ static const struct rule {
     {"Initial Date", TTLV_DATE, NEVER, 0},
     {"Last Change Date", TTLV_DATE, NEVER, 0},
     {"Name", TTLV_STRUCTURE, SINGLE, 0},
-    {"Never Extractable", TTLV_BOOLEAN, NEVER, 4},
+    {"Never Extractable", TTLV_BOOLEAN, NEVER, ON_REQUEST},
     {"Object Type", TTLV_ENUMERATION, PARAMETER, 0},
-    {"Original Creation Date", TTLV_DATE, SINGLE, 2},
+    {"Original Creation Date", TTLV_DATE, SINGLE, ON_REQUEST},
     {"Process Start Date", TTLV_DATE, UNENFORCED, 0},
     {"Protect Stop Date", TTLV_DATE, UNENFORCED, 0},
     {"Random Number Generator", TTLV_STRUCTURE, AT_CREATION, ON_REQUEST},
@@ -479,7 +479,9 @@ static enum kmip_result set_for_client(struct kmip_call *call, struct ttlv attri
     else if (rule.access != PARAMETER)
         set_instance(draft, name_of(attribute), index, value_of(attribute));
 
-    if (draft->out.is_full || draft->out.len > KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE)
+    /* Let dates use the reserve, so that a full list cannot prevent postponing a deactivation. */
+    const bool uses_reserve = draft->out.len > KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE;
+    if (draft->out.is_full || (uses_reserve && rule.type != TTLV_DATE))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD,
                          "with '%.*s', the object's attributes exceed %d bytes; shorten them",
                          NAME_OF(attribute), KMIP_ATTRIBUTES_MAX - KMIP_ATTRIBUTES_RESERVE);

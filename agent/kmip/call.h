@@ -13,7 +13,7 @@
 #define KMIP_UID_SIZE (KM_KMIP_UID_MAX + 1)
 #define KMIP_AES_BITS_MAX 256
 
-/* Bytes of a key's stored attributes. Clients cannot use the reserve, so Revoke always fits. */
+/* Bytes of a key's stored attributes. The reserve is for dates and for Revoke's reason. */
 #define KMIP_ATTRIBUTES_MAX 8192
 #define KMIP_ATTRIBUTES_RESERVE 2048
 #define KMIP_ROOM_FOR_GET 128 /* by which the first Get may enlarge them */

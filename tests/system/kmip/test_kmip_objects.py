@@ -220,6 +220,20 @@ class Objects(SharedGatewayTest, ApprovalTest):
             client.add(uid, "Object Group", "g" * 100)
             self.assertEqual(client.locate(None, mask | {"Object Group": "g" * 100}), [uid])
 
+    def test_a_date_can_be_postponed_although_the_attributes_are_full(self):
+        soon, later = date(int(time.time()) + 3600), date(2**32)
+        uid = self.client.create("full", ACTIVE | {"Deactivation Date": soon})
+        filled = attributes(ACTIVE | {"Deactivation Date": soon, "x-filler": "x" * 7800})
+
+        self.user.login()
+        stored = encode({"TEMPLATE_ATTRIBUTE": {"ATTRIBUTE": filled}})
+        self.assert_ok(self.user.set(made(self.user.find(LABEL=b"db/full")), KEYMOOT_KMIP=stored))
+
+        self.client.modify(uid, "Deactivation Date", later)
+        self.assertEqual(self.client.locate("full", {"Deactivation Date": later}), [uid])
+        with self.assertRaisesRegex(KmipError, "attributes exceed"):
+            self.client.add(uid, "x-more", "x")
+
     def test_setting_a_date_again_overrides_the_one_that_the_servers_have(self):
         later = int(time.time()) + 365 * 86400
         uid = self.client.create("dated", ACTIVE | {"Deactivation Date": date(later)})

@@ -7,7 +7,7 @@ import uuid
 from kmip.core.messages.messages import ResponseMessage
 from kmip.core.utils import BytearrayStream
 
-from fixture import ck
+from fixture import ck, made
 from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest, decrypt, encrypt
 from fixture.ttlv import Raw, attributes, creation, date, decode, encode, enums, message
 from fixture.ttlv import operation, protocol_version, registration, result
@@ -108,12 +108,24 @@ class Messages(SharedGatewayTest):
         for version in [(0, 9), (2, 0), (1, -1)]:
             self.assert_invalid(message(QUERY, version=version), "use KMIP 1.0 to 1.4")
 
-    def test_pykmip_decodes_the_attributes_of_a_revoked_key(self):
-        generator = {"Random Number Generator": {"RNG_ALGORITHM": enums.RNGAlgorithm.DRBG}}
-        uid = self.client.create(None, ACTIVE | generator)
+    def test_pykmip_decodes_a_key_with_every_attribute_that_cannot_be_deleted(self):
+        by_client = {
+            "Deactivation Date": date(2**32),
+            "Fresh": True,
+            "Original Creation Date": date(5),
+            "Random Number Generator": {"RNG_ALGORITHM": enums.RNGAlgorithm.DRBG},
+        }
+        by_thief = {"Always Sensitive": True, "Never Extractable": True}
+        uid = self.client.create("permanent", ACTIVE | by_client)
+
+        self.user.login()
+        key = made(self.user.find(LABEL=b"db/permanent"))
+        stored = {"ATTRIBUTE": attributes(ACTIVE | by_client | by_thief)}
+        self.assert_ok(self.user.set(key, KEYMOOT_KMIP=encode({"TEMPLATE_ATTRIBUTE": stored})))
+
         self.client.revoke(uid, "KEY_COMPROMISE")
-        by_name = ["Extractable", "Revocation Reason", *generator]
-        self.assertEqual(len(self.client.attributes(uid, *by_name)), 3)
+        by_name = ["Extractable", "Revocation Reason", *by_client]
+        self.assertCountEqual(self.client.attributes(uid, *by_name), by_name)
 
         for minor in range(5):
             request = message(operation("GET_ATTRIBUTES", uid), version=(1, minor))
