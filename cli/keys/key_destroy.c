@@ -189,8 +189,8 @@ static void print_copies(struct login *login, const struct options *opt,
 
     km_result_set("copies_left=%zu", n);
     if (n > 0) {
-        puts(
-            "\nThese copies of the key remain. Remove each with `keymoot key destroy --object`:\n");
+        puts("\nThese copies of the key remain. To remove one that no application needs, run\n"
+             "`keymoot key destroy --object ID`:\n");
         key_print(list.keys, n, false /* is_json */);
     }
 }
