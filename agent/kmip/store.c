@@ -164,7 +164,8 @@ static enum kmip_result commit(struct kmip_call *call, ProtobufCMessage *body,
     char label[LABEL_SIZE];
 
     if (!ttlv_end(&draft->out, 0 /* start */).tag)
-        return KMIP_FAIL(call, KMIP_INVALID_FIELD, "the object's attributes are too long");
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "the object's attributes are too long; use Delete Attribute first");
 
     add_label(call, draft->name, label, template);
     key_template_add(template, CKA_KEYMOOT_KMIP, draft->out.data, draft->out.len);

@@ -190,7 +190,7 @@ static void print_copies(struct login *login, const struct options *opt,
     km_result_set("copies_left=%zu", n);
     if (n > 0) {
         puts("\nThese copies of the key remain. To remove one that no application needs, run\n"
-             "`keymoot key destroy --object ID`:\n");
+             "`keymoot key destroy --object OBJECT`:\n");
         key_print(list.keys, n, false /* is_json */);
     }
 }
