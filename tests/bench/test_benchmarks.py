@@ -65,6 +65,7 @@ def test_agent(run_suite):
     assert_reports(output, "sign, P-256 16 # # #", "encrypt 16 # # #", "KV read 1 # # #")
 
 
+@pytest.mark.debian12
 @pytest.mark.program("pykmip-server")
 def test_kmip(run_suite):
     output = run_suite("tests/bench/kmip", env=SMALLEST)

@@ -21,26 +21,22 @@ USAGE = {"Cryptographic Usage Mask": 12}
 TAPE = {"APPLICATION_NAMESPACE": "LIBRARY-LTO", "APPLICATION_DATA": "1"}
 KEPT = ("State", "Object Type", "Object Group", "Application Specific Information", *USAGE)
 
-# Debian's server calls ssl.wrap_socket, which Python 3.12 has removed. Its two helper processes,
+# Debian 13's server swaps the paths of its certificate and key, so one file holds both. It also
+# exhausts its pool of database connections, so it gets none. The server's two helper processes,
 # which watch for new policies, would outlive the test.
 SERVER = """
-import multiprocessing.dummy, os, ssl, sys
+import functools, multiprocessing.dummy, os, sqlalchemy, sys
 from kmip.services.server import KmipServer, monitor
+from sqlalchemy.pool import NullPool
 
-def wrap_socket(socket, certfile, keyfile, ca_certs, **_):
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ca_certs)
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.load_cert_chain(certfile, keyfile)
-    return context.wrap_socket(socket, server_side=True, do_handshake_on_connect=False)
-
-ssl.wrap_socket = wrap_socket
+sqlalchemy.create_engine = functools.partial(sqlalchemy.create_engine, poolclass=NullPool)
 multiprocessing.Manager = multiprocessing.dummy.Manager
 monitor.PolicyDirectoryMonitor.start = lambda self: None
 
 os.chdir(sys.argv[1])
 server = KmipServer(
     hostname=sys.argv[2], port=int(sys.argv[3]), auth_suite="TLS1.2", config_path=None,
-    certificate_path=os.path.abspath("nas.crt"), key_path=os.path.abspath("nas.key"),
+    certificate_path=os.path.abspath("client.pem"), key_path=os.path.abspath("client.pem"),
     ca_path=os.path.abspath("ca.crt"), log_path=os.path.abspath("server.log"),
     policy_path=os.getcwd(), database_path=os.path.abspath("pykmip.db"),
     enable_tls_client_auth=False, tls_cipher_suites=[])
