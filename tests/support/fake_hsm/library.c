@@ -222,6 +222,8 @@ static CK_RV check_profile(enum key_kind kind, const CK_ATTRIBUTE *attrs, CK_ULO
 /* --- functions --- */
 
 /* NSS 3.87 takes its parameters only in a field of its own, before pReserved. */
+static unsigned n_initializations;
+
 static CK_RV initialize(CK_C_INITIALIZE_ARGS *args)
 {
     struct {
@@ -229,6 +231,7 @@ static CK_RV initialize(CK_C_INITIALIZE_ARGS *args)
         void *reserved;
     } nss = {{.flags = CKF_OS_LOCKING_OK, .pReserved = getenv("NSS_LIB_PARAMS")}, NULL};
 
+    n_initializations++;
     return real->C_Initialize(nss.args.pReserved ? &nss.args : args);
 }
 
@@ -267,6 +270,8 @@ static CK_RV login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_BYTE *pin, C
     has_failed = !has_failed && is_set("unreadable-login");
     if (has_failed)
         return CKR_GENERAL_ERROR;
+    if (n_initializations == 1 && is_set("missed-pin"))
+        return CKR_USER_PIN_NOT_INITIALIZED;
     if (is_set("abort-login"))
         abort();
     if (read_number("flags") & CKF_USER_PIN_LOCKED)

@@ -106,6 +106,14 @@ class Races(ClusterTest):
         with fake_hsm.setting(server, "unreadable-login"):
             keyset.hsm(cluster, server, "init")
 
+    def test_a_library_that_has_missed_the_pin_is_initialized_again(self):
+        cluster, server = self.start_with_fake_hsm()
+
+        with fake_hsm.setting(server, "missed-pin"):
+            keyset.hsm(cluster, server, "init")
+            cluster.restart()
+            keyset.wait_for_status(cluster, server, "up")
+
     def test_no_search_begins_while_the_token_is_unreadable(self):
         """SoftHSMv2 would find no new object afterwards."""
         cluster, server = self.start_with_fake_hsm()

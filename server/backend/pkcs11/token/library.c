@@ -126,6 +126,14 @@ static enum km_err find_slot(struct km_library *library, struct km_error *error)
                    labels.reason);
 }
 
+static void finalize_and_pause(struct km_library *library)
+{
+    library->f->C_Finalize(NULL);
+    library->is_initialized = false;
+    library->sessions.n_idle = 0;
+    nanosleep(&retry_pause, NULL);
+}
+
 /* Another process that logs in to SoftHSMv2 rewrites the token's file, and a library that is
  * initialized at that moment lacks the token until it is initialized again. */
 static enum km_err initialize(struct km_library *library, struct km_error *error)
@@ -143,9 +151,7 @@ static enum km_err initialize(struct km_library *library, struct km_error *error
         if (err != KM_ERR_NOT_FOUND || rv != CKR_OK || attempt == FIND_ATTEMPTS)
             return err;
 
-        library->f->C_Finalize(NULL);
-        library->is_initialized = false;
-        nanosleep(&retry_pause, NULL);
+        finalize_and_pause(library);
     }
 }
 
@@ -229,6 +235,27 @@ enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *e
     return KM_OK;
 }
 
+static CK_RV send_pin(struct km_library *library, CK_USER_TYPE user, const struct km_secret *pin)
+{
+    CK_SESSION_HANDLE session;
+    CK_RV rv = km_library_session_take(library, &session);
+
+    if (rv != CKR_OK)
+        return rv;
+    rv = library->f->C_Login(session, user, pin->data, pin->len);
+
+    /* SoftHSMv2 fails before it checks the PIN while another process logs in, so try again. */
+    for (int attempt = 1;
+         rv == CKR_GENERAL_ERROR && km_library_is_softhsm(library) && attempt < READ_ATTEMPTS;
+         attempt++) {
+        nanosleep(&retry_pause, NULL);
+        rv = library->f->C_Login(session, user, pin->data, pin->len);
+    }
+
+    km_library_session_release(library, session, CKR_OK);
+    return rv;
+}
+
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error)
 {
@@ -240,7 +267,6 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 
     const char *pin_name = user == CKU_SO ? "SO PIN" : "PIN";
     KM_CLEANUP(km_secret_free) struct km_secret pin = KM_SECRET_EMPTY;
-    CK_SESSION_HANDLE session;
 
     if ((library->token.flags & flags[user].locked) != 0)
         return km_fail(error, KM_ERR_DENIED, "the HSM's %s is locked", pin_name);
@@ -253,20 +279,18 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
     if (km_pin_read(source, &pin, error) != KM_OK)
         return KM_ERR_CONF;
 
-    CK_RV rv = km_library_session_take(library, &session);
-    if (rv == CKR_OK) {
-        rv = library->f->C_Login(session, user, pin.data, pin.len);
+    CK_RV rv = send_pin(library, user, &pin);
 
-        /* SoftHSMv2 fails before it checks the PIN while another process logs in, so try again. */
-        for (int attempt = 1;
-             rv == CKR_GENERAL_ERROR && km_library_is_softhsm(library) && attempt < READ_ATTEMPTS;
-             attempt++) {
-            nanosleep(&retry_pause, NULL);
-            rv = library->f->C_Login(session, user, pin.data, pin.len);
-        }
-        km_library_session_release(library, session, CKR_OK);
+    /* SoftHSMv2 reads the PIN only in C_Initialize, and finds none while another process logs in.
+     * So initialize it again, unless the caller may hold handles from an earlier login. */
+    if (rv == CKR_USER_PIN_NOT_INITIALIZED && km_library_is_softhsm(library) &&
+        !library->has_logged_in) {
+        finalize_and_pause(library);
+        KM_TRY(initialize(library, error));
+        rv = send_pin(library, user, &pin);
     }
 
+    library->has_logged_in |= rv == CKR_OK;
     if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
         return KM_OK;
     if (km_fault_of(rv) == KM_FAULT_PIN)

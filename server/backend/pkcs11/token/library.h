@@ -66,6 +66,7 @@ struct km_library {
     struct km_handles other_keys;   /* token keys that km_keysets_find saw outside the key sets */
     size_t n_scans;                 /* calls of km_keysets_find */
     bool is_initialized;
+    bool has_logged_in;
     pthread_rwlock_t search_lock; /* SoftHSMv2 only; see begin_search */
     atomic_bool is_unreadable;    /* SoftHSMv2 only: the last km_library_read_token failed */
     pthread_mutex_t lock;         /* protects both pools */
@@ -97,8 +98,9 @@ CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret);
 /* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
 enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error) KM_CHECKED;
 
-/* Logs in with the PIN from `source`, checked only once. Errors: KM_ERR_DENIED (the PIN is wrong
- * or locked, or one more failure would lock it), KM_ERR_CONF (it cannot be read), KM_ERR_IO. */
+/* Logs in with the PIN from `source`, checked only once. The first login may initialize the library
+ * again, so take no session or handle before it. Errors: KM_ERR_DENIED (the PIN is wrong or locked,
+ * or one more failure would lock it), KM_ERR_CONF (it cannot be read), those of km_library_open. */
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error) KM_CHECKED;
 
