@@ -27,6 +27,7 @@ static pthread_mutex_t device = PTHREAD_MUTEX_INITIALIZER;
 static pthread_mutex_t token_files = PTHREAD_MUTEX_INITIALIZER;
 static atomic_ulong last_unwrapped;
 static atomic_int n_failed_readers;
+static unsigned n_initializations;
 
 /* The first object that a server creates is the reference key of the check values. */
 static atomic_ulong reference_key;
@@ -222,8 +223,6 @@ static CK_RV check_profile(enum key_kind kind, const CK_ATTRIBUTE *attrs, CK_ULO
 /* --- functions --- */
 
 /* NSS 3.87 takes its parameters only in a field of its own, before pReserved. */
-static unsigned n_initializations;
-
 static CK_RV initialize(CK_C_INITIALIZE_ARGS *args)
 {
     struct {
@@ -270,7 +269,7 @@ static CK_RV login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_BYTE *pin, C
     has_failed = !has_failed && is_set("unreadable-login");
     if (has_failed)
         return CKR_GENERAL_ERROR;
-    if (n_initializations == 1 && is_set("missed-pin"))
+    if (user == CKU_USER && n_initializations < 3 && is_set("missed-pin"))
         return CKR_USER_PIN_NOT_INITIALIZED;
     if (is_set("abort-login"))
         abort();

@@ -283,16 +283,19 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 
     /* SoftHSMv2 reads the PIN only in C_Initialize, and finds none while another process logs in.
      * So initialize it again, unless the caller may hold handles from an earlier login. */
-    if (rv == CKR_USER_PIN_NOT_INITIALIZED && km_library_is_softhsm(library) &&
-        !library->has_logged_in) {
+    const bool may_initialize = km_library_is_softhsm(library) && !library->has_logged_in;
+    for (int attempt = 1;
+         rv == CKR_USER_PIN_NOT_INITIALIZED && may_initialize && attempt < READ_ATTEMPTS;
+         attempt++) {
         finalize_and_pause(library);
         KM_TRY(initialize(library, error));
         rv = send_pin(library, user, &pin);
     }
 
-    library->has_logged_in |= rv == CKR_OK;
-    if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN)
+    if (rv == CKR_OK || rv == CKR_USER_ALREADY_LOGGED_IN) {
+        library->has_logged_in = true;
         return KM_OK;
+    }
     if (km_fault_of(rv) == KM_FAULT_PIN)
         return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", pin_name,
                        source, KM_RV_NAME(rv));
