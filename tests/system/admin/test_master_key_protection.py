@@ -638,10 +638,11 @@ class WithTpm(BootstrapTest):
         run = self.cluster.directory / "run"
         (run / "keymoot").mkdir(parents=True, exist_ok=True)
 
+        # A failed check writes a binary number to its standard output, so discard that.
         script = f"""mount --bind {run} /run && cd /run/keymoot || exit
             {before}
             {assignments} {command} 2>/dev/null
-            {BUILD}/keymootd --check-restart {self.a.config}"""
+            {BUILD}/keymootd --check-restart {self.a.config} >/dev/null"""
         return execute(["unshare", "--mount", "sh", "-c", script])
 
     def check_that_the_timer_reports_a_failed_tpm(self):
