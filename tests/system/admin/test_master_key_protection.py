@@ -1,17 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """A master key that is encrypted under an HSM or a TPM, and one that the servers generate."""
 
-import contextlib
 import json
 import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import threading
-from unittest import mock
 
 import pytest
 
@@ -25,6 +22,7 @@ from fixture.hsm_objects import Hsm, try_adopt
 from fixture.interrupt import interruptions
 from fixture.master_key import key_file, next_key_file, protection_of
 from fixture.remedy import advised
+from fixture.tpm import TPM_PROGRAMS, software_tpm
 
 RSA_LABEL = b"keymoot quickstart storage"
 
@@ -32,36 +30,6 @@ RSA_LABEL = b"keymoot quickstart storage"
 def files_with(secret, directory):
     command = [sys.executable, SOURCE / "tests/support/find_secret.py", directory]
     return subprocess.check_output(command, input=secret).split()
-
-
-@contextlib.contextmanager
-def software_tpm(state):
-    """A context in which systemd-creds uses a new TPM, whose files are in the directory `state`."""
-    bus = f"unix:path={state}/bus"
-    variables = {"DBUS_SESSION_BUS_ADDRESS": bus, "SYSTEMD_TPM2_DEVICE": "tabrmd:bus_type=session"}
-    swtpm = ["swtpm", "socket", "--tpm2", "--tpmstate", f"dir={state}"]
-    swtpm += ["--server", f"type=unixio,path={state}/tpm", "--flags", "not-need-init,startup-clear"]
-    swtpm += ["--ctrl", f"type=unixio,path={state}/tpm.ctrl"]
-    probe = ["systemd-creds", "encrypt", "--with-key=tpm2", "--name=probe", "-", "-"]
-
-    def start(*command):
-        program = stack.enter_context(subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command]))
-        stack.callback(program.kill)
-
-    def listens(name):
-        with socket.socket(socket.AF_UNIX) as client:
-            return client.connect_ex(str(state / name)) == 0
-
-    state.mkdir()
-    with contextlib.ExitStack() as stack, mock.patch.dict(os.environ, variables):
-        start(*swtpm)
-        start("dbus-daemon", "--session", "--nofork", "--nopidfile", f"--address={bus}")
-        wait_until(lambda: all(map(listens, ["tpm", "tpm.ctrl", "bus"])), "both programs listen")
-
-        # systemd relies on a resource manager, normally the kernel's, to close its sessions.
-        start("tpm2-abrmd", "--session", "--allow-root", f"--tcti=swtpm:path={state}/tpm")
-        wait_until(lambda: execute(probe, "text").returncode == 0, "the TPM works")
-        yield
 
 
 class ProtectionCase(BackupCase):
@@ -620,7 +588,7 @@ class Generated(ProtectionCase):
 
 
 @pytest.mark.root
-@pytest.mark.program("swtpm", "tpm2-abrmd", "dbus-daemon", "systemd-creds")
+@pytest.mark.program(*TPM_PROGRAMS)
 class WithTpm(BootstrapTest):
     """Both servers run as root and share one TPM. tests/system/deploy covers keymootd.service."""
 

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from fixture import USER_PIN, ck, is_ok, keyset, log, made, master_key, mechanism, require_ok
-from fixture import SO_PIN, attribute, wait_until
+from fixture import SO_PIN, attribute, tpm, wait_until
 from fixture.agent import encode, write_private
 from fixture.audit import Auditor
 from fixture.backup import issue_rsa_custodian, take_backup
@@ -433,21 +433,35 @@ def take_snapshot(cluster):
     wait_until(lambda: server.log().count("wrote a snapshot") > count, "there is a snapshot")
 
 
+def write_key_files(cluster, out, protection):
+    (server,) = cluster.servers
+
+    cluster.run("master-key", "protect", "--protection", protection, config=server.config)
+    out.mkdir()
+    for name in sample.KEY_FILES:
+        shutil.copy(cluster.directory / "pki" / name, out)
+
+
+def write_key_files_with_tpm(cluster, out):
+    state = cluster.directory / "tpm"
+
+    with tpm.software_tpm(state):
+        write_key_files(cluster, out, "tpm")
+    shutil.copy(state / tpm.STATE_FILE, out)
+
+
 def write_server(cluster, out):
     (server,) = cluster.servers
-    pki = cluster.directory / "pki"
 
     shutil.copytree(server.directory / "data", out / "data", ignore=UNNEEDED)
-    shutil.copytree(pki, out / "pki", ignore=UNNEEDED)
+    shutil.copytree(cluster.directory / "pki", out / "pki", ignore=UNNEEDED)
 
-    cluster.run("master-key", "protect", config=server.config)
-    (out / "protected").mkdir()
-    for name in "master.key", "a.key":
-        shutil.copy(pki / name, out / "protected")
-
+    write_key_files(cluster, out / "protected", "hsm")
     shutil.copytree(sample.token_directory(server), out / "hsm", ignore=UNNEEDED)
     for name in "pin", "so-pin":
         shutil.copy(server.directory / "hsm" / name, out / f"hsm.{name}")
+
+    write_key_files_with_tpm(cluster, out / "tpm")
 
 
 def try_sample(out):

@@ -45,6 +45,7 @@ CONTEXT = "the sample's context"
 
 SHORT_TEXT = b"32 bytes, like a Kubernetes seed"
 CUSTODIANS = ("alice", "bob")  # with an EC and an RSA key
+KEY_FILES = ("master.key", "a.key")  # an HSM or a TPM can encrypt these
 
 TOKEN_FIELDS = "slot label serial objects user_pin so_pin instance consistency owner"
 KEY_FIELDS = "token label class algorithm version id state since backend object fingerprint"

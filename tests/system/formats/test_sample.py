@@ -7,10 +7,12 @@ import re
 import sqlite3
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
-from fixture import log, master_key
+from fixture import log, master_key, tpm
 from fixture.agent import encode
 from fixture.audit import Auditor, failures, parse
 from fixture.backup import Backup, restore, verify
@@ -57,7 +59,8 @@ def new_sample(tmp_path_factory):
     return directory
 
 
-NEW_SAMPLE_MARKS = [pytest.mark.minutes, pytest.mark.xdist_group("new_sample")]
+NEEDS_TPM = [pytest.mark.root, pytest.mark.program(*tpm.TPM_PROGRAMS)]
+NEW_SAMPLE_MARKS = [pytest.mark.minutes, pytest.mark.xdist_group("new_sample"), *NEEDS_TPM]
 
 
 @pytest.fixture(params=[*RELEASES, pytest.param("new", marks=NEW_SAMPLE_MARKS)])
@@ -178,14 +181,26 @@ def test_the_ceremony_files_give_a_new_hsm_the_keys(stored):
         succeeded(verify(cluster, custodians_backup(cluster, stored), server=spare))
 
 
-def test_the_protected_key_files_open(stored):
+def assert_key_files_open(stored, directory, protection):
     with sample_server(stored) as cluster:
-        for path in (stored / "protected").iterdir():
-            assert master_key.protection_of(path) == "hsm"
-            (cluster.directory / "pki" / path.name).write_bytes(path.read_bytes())
+        for name in sample.KEY_FILES:
+            assert master_key.protection_of(directory / name) == protection
+            (cluster.directory / "pki" / name).write_bytes((directory / name).read_bytes())
 
         cluster.start()
         assert cluster.run_as_owner("log", "secret", "get", "db/password") == "version 2 in the log"
+
+
+def test_the_key_files_under_the_hsm_open(stored):
+    assert_key_files_open(stored, stored / "protected", "hsm")
+
+
+@pytest.mark.root
+@pytest.mark.program(*tpm.TPM_PROGRAMS)
+def test_the_key_files_under_the_tpm_open(stored):
+    with tempfile.TemporaryDirectory() as directory:
+        with tpm.software_tpm(Path(directory) / "tpm", stored / "tpm" / tpm.STATE_FILE):
+            assert_key_files_open(stored, stored / "tpm", "tpm")
 
 
 def test_the_encrypted_file_decrypts_and_the_exported_key_imports(stored):
@@ -280,6 +295,8 @@ def test_the_audit_export_verifies(stored, tmp_path):
 
 @pytest.mark.minutes
 @pytest.mark.xdist_group("new_sample")
+@pytest.mark.root
+@pytest.mark.program(*tpm.TPM_PROGRAMS)
 def test_a_new_sample_has_every_table_and_command(new_sample):
     """Add a new table or command to the sample with a step in add_sample.py."""
     uri = (new_sample / "data/raft/raft.db").resolve().as_uri() + "?immutable=1"
