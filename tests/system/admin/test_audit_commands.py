@@ -473,10 +473,11 @@ class Exporting(AuditTest):
         self.auditor.export()
 
         # Interrupted in a line, after a line, and just before the cursor was saved.
-        for lost_bytes in (10, None, 0):
+        for n_batches, lost_bytes in enumerate((10, None, 0), start=2):
             old_cursor = cursor.read_bytes()
             for server in self.cluster.servers:
                 self.use_key(server)
+                self.auditor.wait_for_record(server, "use.encrypt", n_batches * USES)
             self.auditor.export()
 
             lost_bytes = len(self.exported_lines()[-1]) if lost_bytes is None else lost_bytes

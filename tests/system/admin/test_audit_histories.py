@@ -69,8 +69,14 @@ class NewHistory(BootstrapTest):
 
     def lengthen_logs(self, n):
         """Identical reads are recorded only once, so each one has another filter."""
+        ends = {server: self.heads(server).own.sequence + n for server in (self.a, self.b)}
         for _ in range(n):
             succeeded(self.audit("search", "--identity", f"client/x{time.monotonic_ns()}"))
+
+        wait_until(
+            lambda: all(self.heads(server).own.sequence >= end for server, end in ends.items()),
+            "the reads are recorded",
+        )
         self.extend_export()
 
     def heads(self, server):
@@ -285,9 +291,14 @@ class NewHistory(BootstrapTest):
         self.assertEqual({row[1] for row in self.failures(old_b[-1:] + a, since)}, {2})
 
     def test_an_export_can_begin_at_any_record(self):
-        self.extend_export()
+        def is_covered():
+            n_exported = len(self.records())
+            self.extend_export()
+            return len(self.records()) == n_exported
+
+        wait_until(is_covered, "a checkpoint covers the old records")
         self.restore(self.b, minutes=5)
-        self.extend_export()
+        wait_until(is_covered, "a checkpoint covers the new records")
         records = self.records()
 
         for n, record in enumerate(records):

@@ -376,11 +376,13 @@ class Objects(ApprovalTest):
         key = self.user.generate_aes()
         self.assert_ok(self.user.rotate(key, "STAGED"))
         self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, fingerprint=decoy))
+        fingerprint = self.fingerprint_of(key)
 
+        self.cluster.restart()  # writes the queued records
         search = ["audit", "search", "--operation", "key.suspend", "--json"]
         shown = self.succeeds("auditor/auditor", *search)
         self.assertNotIn(decoy.hex(), shown)
-        self.assertIn(self.fingerprint_of(key).hex(), shown)
+        self.assertIn(fingerprint.hex(), shown)
 
     def test_destroying_the_version_that_an_officer_saw_does_not_prevent_a_suspension(self):
         key = self.user.generate_aes()
@@ -452,6 +454,7 @@ class Objects(ApprovalTest):
         fingerprint = self.fingerprint_of(self.user.generate_aes(LABEL=b"tls"))
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", fingerprint=fingerprint))
 
+        self.cluster.restart()  # writes the queued records
         shown = self.succeeds("auditor/auditor", "audit", "search", "--key", "tls")
         self.assertRegex(shown, r'key.revoke ok .*key=tls .*actions="destroy revoke"')
 

@@ -73,7 +73,8 @@ class RequestId(ClusterTest):
 
         def servers_of_last_signature():
             records = self.auditor.search("--identity", "client/app")
-            last = [record for record in records if record["op"] == "use.sign"][-1]
-            return {r["server"] for r in self.auditor.search("--request", last["request"])}
+            requests = [record["request"] for record in records if record["op"] == "use.sign"]
+            last = self.auditor.search("--request", requests[-1]) if requests else []
+            return {record["server"] for record in last}
 
         wait_until(lambda: len(servers_of_last_signature()) > 1, "two servers have the id")

@@ -103,7 +103,7 @@ class Governance(WorkloadCase):
             try_exchange(self.cluster, self.jwt("unknown"))
         try_exchange(self.cluster, self.jwt(name="stolen", seconds=-5))
 
-        self.assertIn("matches none", self.search("--workload", "shop/app-1"))
+        wait_until(lambda: "matches none" in self.search("--workload", "shop/app-1"), "a record")
 
         # The first pod has used up the individual records, so the second is in a summary.
         summaries = self.cluster.final_audit_records("*")
@@ -127,6 +127,7 @@ class Certificates(WorkloadCase):
         states = [row["state"] for row in entries(self.cluster, "client/rival")]
         self.assertEqual(states, ["active", "workload"])
 
+        wait_until(lambda: self.search("--workload", "shop/rival-8"), "a later pod is recorded")
         lines = self.search("--workload", "shop/rival-7", "--json").splitlines()
         operations = [json.loads(line)["op"] for line in lines]
         self.assertEqual(operations, ["identity.exchange", "login.user", "use.encrypt"])
