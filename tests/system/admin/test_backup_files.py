@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -123,7 +124,7 @@ class ScheduledBackup(BackupCase):
         (name,) = set(os.listdir(self.backups)) - before
         return name
 
-    def test_only_older_backups_of_the_same_history_are_deleted(self):
+    def start_with_timer(self, **settings):
         self.start_with_keys()
         self.backups = self.cluster.directory / "backups"
         self.backups.mkdir()
@@ -131,8 +132,21 @@ class ScheduledBackup(BackupCase):
             "CONFIG": self.cluster.directory / "operator.conf",
             "CUSTODIANS": self.issue("custodian", "alice"),
             "MASTER_KEY": self.master_key,
-            "KEEP": 2,
-        }
+        } | settings
+
+    def test_a_backup_of_the_same_second_is_not_replaced(self):
+        self.start_with_timer()
+        history = self.status()["history"][:16]
+        seconds = [time.gmtime(time.time() + n) for n in range(3)]
+        names = [time.strftime(f"keymoot-%Y%m%dT%H%M%SZ-{history}.kmb", at) for at in seconds]
+        for name in names:
+            (self.backups / name).write_text("earlier")
+
+        self.assert_succeeds(self.try_take())
+        self.assertEqual({(self.backups / name).read_bytes() for name in names}, {b"earlier"})
+
+    def test_only_older_backups_of_the_same_history_are_deleted(self):
+        self.start_with_timer(KEEP=2)
         (self.backups / self.take()).unlink()
 
         history = self.status()["history"][:16]
