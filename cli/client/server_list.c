@@ -31,7 +31,8 @@
 
 struct document {
     struct km_file_edit edit;
-    char *text; /* ends with a newline */
+    struct km_client_conf conf; /* before any change */
+    char *text;                 /* ends with a newline */
     bool is_changed;
 };
 
@@ -43,6 +44,10 @@ static enum km_err open_document(const char *path, struct document *ret, struct 
 
     *ret = (struct document){0};
     KM_TRY(km_file_edit_begin(&ret->edit, path, FILE_MAX, &old, &len, error));
+
+    /* Another program may be writing the file in place. Check the very text that will be edited,
+     * or a fragment would replace the whole configuration. */
+    KM_TRY(km_client_conf_parse(path, (const char *)old, len, &ret->conf, error));
 
     bool has_newline = len > 0 && old[len - 1] == '\n';
     km_check_allocation(asprintf(&ret->text, "%s%s", old, has_newline ? "" : "\n") >= 0);
@@ -62,6 +67,7 @@ static enum km_err save_document(const struct document *document, struct km_erro
 static void close_document(struct document *document)
 {
     free(document->text);
+    km_client_conf_fini(&document->conf);
     km_file_edit_end(&document->edit);
 }
 
@@ -166,14 +172,12 @@ static void set_history(struct document *document, uint64_t history)
 enum km_err server_list_replace(const char *path, Kmw__Server *const *servers, size_t n,
                                 uint64_t history, struct km_error *error)
 {
-    KM_CLEANUP(km_client_conf_fini) struct km_client_conf old = {0};
     KM_CLEANUP(close_document) struct document document;
 
     KM_TRY(open_document(path, &document, error));
-    KM_TRY(km_client_conf_read(path, &old, error));
 
-    for (size_t i = 0; i < old.n_servers; i++)
-        set_server(&document, old.servers[i].name, NULL);
+    for (size_t i = 0; i < document.conf.n_servers; i++)
+        set_server(&document, document.conf.servers[i].name, NULL);
     for (size_t i = 0; i < n; i++) {
         struct km_client_server server = cluster_address_of(servers[i]);
 

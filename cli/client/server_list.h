@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Edits [servers] and [revoked] in a client's configuration. The other lines, the owner and the
- * mode of the file are kept. Main thread.
+ * mode of the file are kept. A file that is not a valid configuration is left alone. Main thread.
  */
 #pragma once
 

@@ -62,6 +62,10 @@ struct km_client_conf {
 enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error) KM_CHECKED;
 
+/* As km_client_conf_read, for text that was already read from `path`; see km_conf_parse. */
+enum km_err km_client_conf_parse(const char *path, const char *text, size_t len,
+                                 struct km_client_conf *ret, struct km_error *error) KM_CHECKED;
+
 /* Frees the strings in `conf` and zeroes it. */
 void km_client_conf_fini(struct km_client_conf *conf);
 

@@ -83,30 +83,45 @@ static const struct km_conf_row rows[] = {
     {0},
 };
 
+/* Checks what the table cannot express. Moves `conf` to `ret` on success. */
+static enum km_err check_and_take(const char *path, struct km_client_conf *conf,
+                                  struct km_client_conf *ret, struct km_error *error)
+{
+    if (conf->n_servers == 0)
+        return km_fail(
+            error, KM_ERR_CONF,
+            "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>", path);
+    if (conf->jwt && conf->jwt[0] != '/' && !km_conf_variable(conf->jwt))
+        return km_fail(error, KM_ERR_CONF, "%s: jwt: expected an absolute path or env:VARIABLE",
+                       path);
+    if (conf->history &&
+        (strspn(conf->history, "0123456789abcdefABCDEF") != 16 || conf->history[16] != '\0'))
+        return km_fail(error, KM_ERR_CONF,
+                       "%s: history: expected 16 hexadecimal digits; remove the line, and run "
+                       "`keymoot renew`",
+                       path);
+
+    *ret = *conf;
+    *conf = (struct km_client_conf){0};
+    return KM_OK;
+}
+
 enum km_err km_client_conf_read(const char *path, struct km_client_conf *ret,
                                 struct km_error *error)
 {
     KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
     KM_TRY(km_conf_read(path, rows, &conf, error));
+    return check_and_take(path, &conf, ret, error);
+}
 
-    if (conf.n_servers == 0)
-        return km_fail(
-            error, KM_ERR_CONF,
-            "%s: [servers] is empty: expected at least one <name> = <zone> <host>:<port>", path);
-    if (conf.jwt && conf.jwt[0] != '/' && !km_conf_variable(conf.jwt))
-        return km_fail(error, KM_ERR_CONF, "%s: jwt: expected an absolute path or env:VARIABLE",
-                       path);
-    if (conf.history &&
-        (strspn(conf.history, "0123456789abcdefABCDEF") != 16 || conf.history[16] != '\0'))
-        return km_fail(error, KM_ERR_CONF,
-                       "%s: history: expected 16 hexadecimal digits; remove the line, and run "
-                       "`keymoot renew`",
-                       path);
+enum km_err km_client_conf_parse(const char *path, const char *text, size_t len,
+                                 struct km_client_conf *ret, struct km_error *error)
+{
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
 
-    *ret = conf;
-    conf = (struct km_client_conf){0};
-    return KM_OK;
+    KM_TRY(km_conf_parse(path, text, len, rows, &conf, error));
+    return check_and_take(path, &conf, ret, error);
 }
 
 uint64_t km_client_conf_history(const struct km_client_conf *conf)

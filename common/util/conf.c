@@ -40,7 +40,8 @@ struct reader {
     const struct km_conf_row *rows;
     void *target;
     struct km_error *error;
-    char *text;
+    char *text; /* owned; read from `path` if NULL */
+    size_t len;
     struct entry *entries; /* in file order */
     size_t n_entries;
     const char *section; /* of the line that is being scanned */
@@ -117,9 +118,7 @@ static enum km_err read_text(struct reader *r)
         return err == KM_ERR_NOMEM ? err : KM_ERR_IO;
 
     r->text = (char *)data;
-    if (strlen(r->text) != len)
-        return km_fail(r->error, KM_ERR_CONF, "%s: not a text file (it contains a NUL byte)",
-                       r->path);
+    r->len = len;
     return KM_OK;
 }
 
@@ -530,27 +529,31 @@ static void clear(const struct km_conf_row *rows, void *target)
 
 static enum km_err read_entries(struct reader *r)
 {
-    KM_TRY(read_text(r));
+    if (!r->text)
+        KM_TRY(read_text(r));
+    if (strlen(r->text) != r->len)
+        return km_fail(r->error, KM_ERR_CONF, "%s: not a text file (it contains a NUL byte)",
+                       r->path);
+
     KM_TRY(scan_text(r));
     KM_TRY(set_given(r));
     return set_absent(r);
 }
 
-static enum km_err read_file(const char *path, const struct km_conf_row *rows, bool ignores_unknown,
-                             void *target, struct km_error *error)
+/* `r` gives the source and the options. */
+static enum km_err fill_target(struct reader r, const struct km_conf_row *rows, void *target,
+                               struct km_error *error)
 {
     struct km_error unused = {0};
-    struct reader r = {.path = path,
-                       .rows = rows,
-                       .target = target,
-                       .error = error ? error : &unused,
-                       .ignores_unknown = ignores_unknown};
 
+    r.rows = rows;
+    r.target = target;
+    r.error = error ? error : &unused;
     clear(rows, target);
 
     enum km_err err = read_entries(&r);
     if (err == KM_ERR_NOMEM)
-        km_error_set(error, "%s: %s", path, km_err_text(err));
+        km_error_set(error, "%s: %s", r.path, km_err_text(err));
     if (err != KM_OK)
         km_conf_fini(rows, target);
 
@@ -562,13 +565,23 @@ static enum km_err read_file(const char *path, const struct km_conf_row *rows, b
 enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target,
                          struct km_error *error)
 {
-    return read_file(path, rows, false /* ignores_unknown */, target, error);
+    return fill_target((struct reader){.path = path}, rows, target, error);
+}
+
+enum km_err km_conf_parse(const char *path, const char *text, size_t len,
+                          const struct km_conf_row *rows, void *target, struct km_error *error)
+{
+    struct reader r = {.path = path, .text = strdup(text), .len = len};
+
+    if (!r.text)
+        return km_fail(error, KM_ERR_NOMEM, "%s: %s", path, km_err_text(KM_ERR_NOMEM));
+    return fill_target(r, rows, target, error);
 }
 
 enum km_err km_conf_read_subset(const char *path, const struct km_conf_row *rows, void *target,
                                 struct km_error *error)
 {
-    return read_file(path, rows, true /* ignores_unknown */, target, error);
+    return fill_target((struct reader){.path = path, .ignores_unknown = true}, rows, target, error);
 }
 
 void km_conf_fini(const struct km_conf_row *rows, void *target)

@@ -3,10 +3,13 @@
 
 import configparser
 import re
+import socket
+from concurrent.futures import ThreadPoolExecutor
 
-from fixture import wait_until
+from fixture import ClusterTest, wait_until
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
+from fixture.environment import TIMEOUT_S
 
 
 def sections(path):
@@ -68,3 +71,38 @@ class ServerList(BootstrapTest):
 
         self.cluster.stop()
         self.assertEqual(self.renew(web), "")
+
+
+class OtherWriters(ClusterTest):
+    def renew_while_writing(self, cluster, config, text):
+        """Writes `text` in place while `renew` waits for a server that never answers."""
+        with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor() as pool:
+            silent.settimeout(TIMEOUT_S)
+            line = f"silent = z 127.0.0.1:{silent.getsockname()[1]}\n"
+            config.write_text(config.read_text() + line)
+
+            renewal = pool.submit(cluster.keymoot, "renew", "--if-enrolled", config=config)
+            with silent.accept()[0]:
+                config.write_text(text)
+            silent.close()
+            return renewal.result()
+
+    def test_a_file_that_another_program_is_writing_is_not_replaced(self):
+        cluster = self.start_cluster()
+        cluster.operator().list_tokens()  # waits until the server has a lease, and so a list
+        config = cluster.config("client/app")
+        valid = config.read_text()
+        outdated = re.sub(r"(?m)^a = \S+", "a = unknown", valid)
+
+        for part in ("", outdated.partition("[servers]")[0]):
+            with self.subTest(part=part):
+                config.write_text(outdated)
+                renewal = self.renew_while_writing(cluster, config, part)
+                self.assertEqual(config.read_text(), part)
+                self.assertEqual(renewal.returncode, 1)
+                self.assertRegex(renewal.stderr, f"cannot update the list of servers: {config}")
+
+        # A complete edit is kept, and updated.
+        config.write_text(outdated)
+        succeeded(self.renew_while_writing(cluster, config, "# a note\n" + outdated))
+        self.assertEqual(config.read_text(), "# a note\n" + valid)
