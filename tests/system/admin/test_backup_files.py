@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import struct
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -137,13 +136,21 @@ class ScheduledBackup(BackupCase):
     def test_a_backup_of_the_same_second_is_not_replaced(self):
         self.start_with_timer()
         history = self.status()["history"][:16]
-        seconds = [time.gmtime(time.time() + n) for n in range(3)]
-        names = [time.strftime(f"keymoot-%Y%m%dT%H%M%SZ-{history}.kmb", at) for at in seconds]
-        for name in names:
-            (self.backups / name).write_text("earlier")
+
+        # The first time that the script reads the clock, a backup of that second appears.
+        date = self.cluster.directory / "bin/date"
+        date.parent.mkdir()
+        date.write_text(
+            f'#!/bin/sh\nnow=$({shutil.which("date")} "$@")\necho "$now"\nrm "$0.new" || exit 0\n'
+            f'echo earlier > "$DIRECTORY/keymoot-$now-{history}.kmb"\n'
+        )
+        date.chmod(0o755)
+        date.with_suffix(".new").touch()
+        self.settings["PATH"] = f"{date.parent}:{os.environ['PATH']}"
 
         self.assert_succeeds(self.try_take())
-        self.assertEqual({(self.backups / name).read_bytes() for name in names}, {b"earlier"})
+        earlier, _ = sorted(self.backups.iterdir())
+        self.assertEqual(earlier.read_bytes(), b"earlier\n")
 
     def test_only_older_backups_of_the_same_history_are_deleted(self):
         self.start_with_timer(KEEP=2)

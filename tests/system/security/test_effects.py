@@ -9,6 +9,7 @@ import re
 from fixture import GCM, READABLE, attribute, ck, is_ok, made, mechanism, outcome, reference
 from fixture import template, wait_until, wire
 from fixture.approval import ApprovalTest, entry
+from fixture.audit import Auditor
 from fixture.backup import backup_object
 from fixture.client import SO_PIN, require_ok
 from fixture.environment import SOURCE
@@ -378,7 +379,7 @@ class Objects(ApprovalTest):
         self.assert_ok(self.officer.set_state("KEY_SUSPENDED", key, fingerprint=decoy))
         fingerprint = self.fingerprint_of(key)
 
-        self.cluster.restart()  # writes the queued records
+        Auditor(self.cluster).wait_for_record(self.cluster.servers[0], "key.suspend")
         search = ["audit", "search", "--operation", "key.suspend", "--json"]
         shown = self.succeeds("auditor/auditor", *search)
         self.assertNotIn(decoy.hex(), shown)
@@ -454,7 +455,7 @@ class Objects(ApprovalTest):
         fingerprint = self.fingerprint_of(self.user.generate_aes(LABEL=b"tls"))
         self.assert_ok(self.officer.set_state("KEY_COMPROMISED", fingerprint=fingerprint))
 
-        self.cluster.restart()  # writes the queued records
+        Auditor(self.cluster).wait_for_record(self.cluster.servers[0], "key.revoke")
         shown = self.succeeds("auditor/auditor", "audit", "search", "--key", "tls")
         self.assertRegex(shown, r'key.revoke ok .*key=tls .*actions="destroy revoke"')
 
