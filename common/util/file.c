@@ -445,16 +445,25 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
     return read_open_file(fd, path, len_max, ret, ret_len, error);
 }
 
+/* Returns a path of the file through its open directory, which no symbolic link can redirect. */
+static const char *held_path(const struct km_file_edit *edit, char ret[PATH_MAX])
+{
+    snprintf(ret, PATH_MAX, "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
+    return ret;
+}
+
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
                                uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct trail trail = {0};
+    char held[PATH_MAX];
     struct stat st;
 
     *edit = (struct km_file_edit){.path = path, .dir_fd = -1, .fd = -1};
     if (!resolve(edit, &trail))
         return fail("read", path, error);
 
+    edit->stamp = km_file_stamp(held_path(edit, held));
     edit->fd = openat(edit->dir_fd, edit->name, READ_FLAGS | O_NOFOLLOW);
     enum km_err err = edit->fd < 0 ? fail_to_open(path, error) : KM_OK;
 
@@ -474,12 +483,18 @@ static enum km_err write_edit(const struct km_file_edit *edit, mode_t mode, cons
     KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
     char path[PATH_MAX];
 
-    snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
-    KM_TRY(open_draft(&draft, path, edit->path, policy, error));
+    KM_TRY(open_draft(&draft, held_path(edit, path), edit->path, policy, error));
     if (edit->fd >= 0 && !copy_permissions(draft.fd, edit->fd))
         return fail("keep the owner and permissions of", edit->path, error);
+    if (!km_file_write_all(draft.fd, data, len) || fsync(draft.fd) != 0)
+        return fail("write", edit->path, error);
 
-    return write_and_commit(&draft, mode, data, len, error);
+    /* Other programs take no lock, so look for their changes last, after the slow sync. */
+    if (policy == KM_FILE_REPLACE && km_file_stamp(path) != edit->stamp)
+        return km_fail(error, KM_ERR_BUSY,
+                       "another program changed %s meanwhile, so it was left as it is; try again",
+                       edit->path);
+    return km_file_draft_commit(&draft, mode, error);
 }
 
 enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,

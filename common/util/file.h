@@ -63,6 +63,7 @@ struct km_file_edit {
     char name[NAME_MAX + 1];
     int dir_fd;
     int fd;
+    uint64_t stamp; /* its km_file_stamp before it was read */
 };
 
 /* Opens the file that `path` leads to and reads it, with the results and errors of km_file_read.
@@ -73,7 +74,7 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
                                uint8_t **ret, size_t *ret_len, struct km_error *error) KM_CHECKED;
 
 /* Replaces the file's content, as km_file_write does. Its owner, group, mode and ACL are kept, or
- * else the call fails. Errors: KM_ERR_IO. */
+ * else the call fails. Errors: KM_ERR_BUSY (it has changed since km_file_edit_begin), KM_ERR_IO. */
 enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
                                 struct km_error *error) KM_CHECKED;
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Tests the replacement of a file in a directory that another user controls.
+ * Tests the replacement of a file that another user or program may change meanwhile.
  */
 #include "common/util/file.h"
 
@@ -49,9 +49,7 @@ static void an_edit_ignores_links_that_appear_after_the_file_was_read(void **sta
     put("other/file", 0700, "victim");
     assert_int_equal(km_file_edit_begin(&edit, "app/file", 100, &data, &len, NULL), KM_OK);
 
-    /* Redirect both the file and its directory. */
-    assert_int_equal(unlink("app/file"), 0);
-    assert_int_equal(symlink("../other/file", "app/file"), 0);
+    /* Redirect the directory. */
     assert_int_equal(rename("app", "moved"), 0);
     assert_int_equal(symlink("other", "app"), 0);
 
@@ -64,10 +62,61 @@ static void an_edit_ignores_links_that_appear_after_the_file_was_read(void **sta
     assert_int_equal(unlink("app") | rmdir("moved") | rmdir("other") | rmdir(dir), 0);
 }
 
+static int write_in_place(void)
+{
+    FILE *file = fopen("file", "w");
+
+    return !file || fputs("theirs", file) < 0 || fclose(file) != 0;
+}
+
+static int replace_with_file(void)
+{
+    return km_file_write("file", 0640, "theirs", strlen("theirs"), KM_FILE_REPLACE, NULL) != KM_OK;
+}
+
+static int replace_with_link(void)
+{
+    return unlink("file") | symlink("target", "file");
+}
+
+static void an_edit_keeps_what_another_program_wrote_after_the_file_was_read(void **state)
+{
+    int (*const changes[])(void) = {write_in_place, replace_with_file, replace_with_link};
+    char dir[] = "/tmp/keymoot-test.XXXXXX";
+
+    (void)state;
+    assert_non_null(mkdtemp(dir));
+    assert_int_equal(chdir(dir), 0);
+    put("target", 0600, "theirs");
+
+    for (size_t i = 0; i < sizeof(changes) / sizeof(changes[0]); i++) {
+        struct km_file_edit edit;
+        uint8_t *data = NULL;
+        size_t len;
+
+        put("file", 0640, "old");
+        assert_int_equal(km_file_edit_begin(&edit, "file", 100, &data, &len, NULL), KM_OK);
+        free(data);
+
+        assert_int_equal(changes[i](), 0);
+        assert_int_equal(km_file_edit_commit(&edit, "new", 3, NULL), KM_ERR_BUSY);
+        km_file_edit_end(&edit);
+
+        assert_int_equal(km_file_read("file", 100, &data, &len, NULL), KM_OK);
+        assert_string_equal((char *)data, "theirs");
+        free(data);
+        assert_int_equal(unlink("file"), 0);
+    }
+
+    assert_file_and_remove("target", 0600, "theirs");
+    assert_int_equal(rmdir(dir), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_edit_ignores_links_that_appear_after_the_file_was_read),
+        cmocka_unit_test(an_edit_keeps_what_another_program_wrote_after_the_file_was_read),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
