@@ -26,6 +26,7 @@
 #define CANDIDATES_MAX (2 * KM_SERVERS_MAX)
 #define REVOKED_MAX 2048 /* keys in one run */
 #define NOTICES_MAX 1024 /* from one server */
+#define UPDATE_ATTEMPTS 3
 
 /* --- the file --- */
 
@@ -56,12 +57,21 @@ static enum km_err open_document(const char *path, struct document *ret, struct 
 
 static enum km_err save_document(const struct document *document, struct km_error *error)
 {
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+    const char *path = document->edit.path;
+    size_t len = strlen(document->text);
+
     if (!document->is_changed)
         return KM_OK;
-    if (strlen(document->text) >= FILE_MAX)
+    if (len >= FILE_MAX)
         return km_fail(error, KM_ERR_TOO_LARGE, "%s would become too large; check its [revoked]",
-                       document->edit.path);
-    return km_file_edit_commit(&document->edit, document->text, strlen(document->text), error);
+                       path);
+
+    /* The edits work on single lines, so they can break a setting that is continued. */
+    if (km_client_conf_parse(path, document->text, len, &conf, NULL) != KM_OK)
+        return km_fail(error, KM_ERR_CONF,
+                       "%s would become invalid; write each of its settings on one line", path);
+    return km_file_edit_commit(&document->edit, document->text, len, error);
 }
 
 static void close_document(struct document *document)
@@ -417,41 +427,47 @@ static void apply_survey(const struct survey *survey, struct document *document)
     }
 }
 
-enum cli_exit server_list_update(const char *config, bool is_new)
+static enum km_err survey_and_save(struct document *document, bool *ret_has_answer,
+                                   struct km_error *error)
 {
-    struct survey survey = {.path = cluster_find_config(config)};
-    struct km_error error = {0};
-    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
-    struct document document;
-    enum cli_exit code = CLI_OK;
+    struct survey survey = {.path = document->edit.path, .revoked = json_object()};
 
-    KM_TRY(cluster_read_conf(config, &conf));
-
-    survey.revoked = json_object();
     km_error_set(&survey.failure, "none answers; run `keymoot doctor`");
-    ask_all(&survey, &conf);
-    if (!is_answered(&survey)) {
+    ask_all(&survey, &document->conf);
+    *ret_has_answer = is_answered(&survey);
+    if (!*ret_has_answer)
         km_log(KM_LOG_WARN, "cannot update the list of servers in %s: %s", survey.path,
                survey.failure.reason);
-        if (is_new)
-            code = CLI_UNREACHABLE;
-    }
 
-    /* Read the file again, because asking can take long enough for someone to edit it. */
-    enum km_err err = open_document(survey.path, &document, &error);
-    if (!err) {
-        apply_survey(&survey, &document);
-        err = save_document(&document, &error);
-    }
-
-    if (err)
-        code = cli_fail_in(CLI_FAILED, &error, "cannot update the list of servers");
-    else if (document.is_changed && !is_new)
-        printf("Updated the list of servers in %s.\n", survey.path);
-
-    close_document(&document);
+    apply_survey(&survey, document);
     for (size_t i = 0; i < survey.n; i++)
         kmw__reply__free_unpacked(survey.candidates[i].reply, NULL);
     json_decref(survey.revoked);
-    return code;
+
+    return save_document(document, error);
+}
+
+enum cli_exit server_list_update(const char *config, bool is_new)
+{
+    const char *path = cluster_find_config(config);
+
+    /* Asking can take long enough for someone to edit the file. Then start again, because it may
+     * name other servers. */
+    for (int attempt = 1;; attempt++) {
+        KM_CLEANUP(close_document) struct document document;
+        struct km_error error = {0};
+        bool has_answer = false;
+
+        enum km_err err = open_document(path, &document, &error);
+        if (!err)
+            err = survey_and_save(&document, &has_answer, &error);
+        if (err == KM_ERR_BUSY && attempt < UPDATE_ATTEMPTS)
+            continue;
+        if (err)
+            return cli_fail_in(CLI_FAILED, &error, "cannot update the list of servers");
+
+        if (document.is_changed && !is_new)
+            printf("Updated the list of servers in %s.\n", path);
+        return is_new && !has_answer ? CLI_UNREACHABLE : CLI_OK;
+    }
 }

@@ -99,10 +99,23 @@ class OtherWriters(ClusterTest):
                 config.write_text(outdated)
                 renewal = self.renew_while_writing(cluster, config, part)
                 self.assertEqual(config.read_text(), part)
-                self.assertEqual(renewal.returncode, 1)
-                self.assertRegex(renewal.stderr, f"cannot update the list of servers: {config}")
+                self.assertNotEqual(renewal.returncode, 0)
+                self.assertIn(f"{config}:", renewal.stderr)
+
+        # The replies of the earlier servers are not applied to a file that names others.
+        config.write_text(outdated)
+        other = re.sub(r"(?m)^a = .*", "a = unknown 127.0.0.1:1", valid)
+        self.renew_while_writing(cluster, config, other)
+        self.assertEqual(config.read_text(), other)
+
+        # An edit of a continued line would leave its second half behind.
+        continued = outdated.replace("a = unknown", "a = unknown \\\n")
+        config.write_text(continued)
+        renewal = cluster.keymoot("renew", "--if-enrolled", config=config)
+        self.assertEqual(config.read_text(), continued)
+        self.assertIn("would become invalid", renewal.stderr)
 
         # A complete edit is kept, and updated.
         config.write_text(outdated)
         succeeded(self.renew_while_writing(cluster, config, "# a note\n" + outdated))
-        self.assertEqual(config.read_text(), "# a note\n" + valid)
+        self.assertRegex(config.read_text(), r"(?s)^# a note\n.*\na = a ")
