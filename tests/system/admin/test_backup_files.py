@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from .backup_case import BackupCase
-from fixture import log, wait_until
+from fixture import BUILD, log, wait_until
 from fixture.backup import run_timer, take_backup, try_restore, verify, with_parity, without_parity
 from .test_backup import sign_again
 
@@ -151,6 +151,23 @@ class ScheduledBackup(BackupCase):
         self.assert_succeeds(self.try_take())
         earlier, _ = sorted(self.backups.iterdir())
         self.assertEqual(earlier.read_bytes(), b"earlier\n")
+
+    def test_a_backup_that_another_machine_finishes_first_is_not_replaced(self):
+        self.start_with_timer()
+        history = self.status()["history"][:16]
+        program = self.cluster.directory / "overtaken"
+        program.write_text(
+            f'#!/bin/sh\n{BUILD}/keymoot "$@" || exit\n'
+            f'for new in "$DIRECTORY"/*.kmb; do echo theirs > "${{new%.kmb}}-{history}.kmb"; done\n'
+        )
+        program.chmod(0o755)
+        self.settings["KEYMOOT"] = program
+
+        process = self.try_take()
+        theirs, ours = sorted(self.backups.iterdir())
+        self.assertEqual(theirs.read_bytes(), b"theirs\n")
+        self.assertEqual(process.returncode, 1)
+        self.assertIn(ours.name, process.stderr)
 
     def test_only_older_backups_of_the_same_history_are_deleted(self):
         self.start_with_timer(KEEP=2)
