@@ -36,7 +36,7 @@
  *   unreadable SILENT   fail every other C_GetTokenInfo; abort in a search before it is repeated.
  *                       If SILENT is 1, it returns a blank serial number instead of an error
  *   unreadable-login    fail every other C_Login
- *   missed-pin          report no user PIN until the third C_Initialize
+ *   missed-pin          report no user PIN, and reject the SO PIN, until the third C_Initialize
  *
  *   forge HEX           send these bytes to the parent as the reply to an EC key generation
  *   probe-files DIR     abort at loading if the sandbox allows any access to DIR

@@ -269,8 +269,8 @@ static CK_RV login(CK_SESSION_HANDLE session, CK_USER_TYPE user, CK_BYTE *pin, C
     has_failed = !has_failed && is_set("unreadable-login");
     if (has_failed)
         return CKR_GENERAL_ERROR;
-    if (user == CKU_USER && n_initializations < 3 && is_set("missed-pin"))
-        return CKR_USER_PIN_NOT_INITIALIZED;
+    if (n_initializations < 3 && is_set("missed-pin"))
+        return user == CKU_SO ? CKR_PIN_INCORRECT : CKR_USER_PIN_NOT_INITIALIZED;
     if (is_set("abort-login"))
         abort();
     if (read_number("flags") & CKF_USER_PIN_LOCKED)

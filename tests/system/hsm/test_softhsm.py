@@ -114,6 +114,15 @@ class Races(ClusterTest):
             cluster.restart()
             keyset.wait_for_status(cluster, server, "up")
 
+    def test_a_library_that_has_missed_the_so_pin_is_initialized_again(self):
+        cluster = self.start_cluster(2, hsm=True)
+        sponsor, newcomer = cluster.servers
+        arguments = keyset.request(cluster, sponsor, newcomer)
+        fake_hsm.install(sponsor)
+
+        with fake_hsm.setting(sponsor, "missed-pin"):
+            keyset.hsm(cluster, sponsor, *arguments)
+
     def test_no_search_begins_while_the_token_is_unreadable(self):
         """SoftHSMv2 would find no new object afterwards."""
         cluster, server = self.start_with_fake_hsm()

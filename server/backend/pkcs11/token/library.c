@@ -256,6 +256,14 @@ static CK_RV send_pin(struct km_library *library, CK_USER_TYPE user, const struc
     return rv;
 }
 
+/* SoftHSMv2 reads the PINs only in C_Initialize, and finds none while another process logs in. It
+ * reports a missing SO PIN as a wrong one, and never locks a PIN, so another attempt is safe. */
+static bool may_have_missed_pin(const struct km_library *library, CK_USER_TYPE user, CK_RV rv)
+{
+    return km_library_is_softhsm(library) &&
+           rv == (user == CKU_SO ? CKR_PIN_INCORRECT : CKR_USER_PIN_NOT_INITIALIZED);
+}
+
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error)
 {
@@ -281,11 +289,9 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
 
     CK_RV rv = send_pin(library, user, &pin);
 
-    /* SoftHSMv2 reads the PIN only in C_Initialize, and finds none while another process logs in.
-     * So initialize it again, unless the caller may hold handles from an earlier login. */
-    const bool may_initialize = km_library_is_softhsm(library) && !library->has_logged_in;
-    for (int attempt = 1;
-         rv == CKR_USER_PIN_NOT_INITIALIZED && may_initialize && attempt < READ_ATTEMPTS;
+    /* Initialize the library again, unless the caller may hold handles from an earlier login. */
+    for (int attempt = 1; may_have_missed_pin(library, user, rv) && !library->has_logged_in &&
+                          attempt < READ_ATTEMPTS;
          attempt++) {
         finalize_and_pause(library);
         KM_TRY(initialize(library, error));
@@ -296,6 +302,9 @@ enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, cons
         library->has_logged_in = true;
         return KM_OK;
     }
+    if (rv == CKR_USER_PIN_NOT_INITIALIZED)
+        return km_fail(error, KM_ERR_DENIED,
+                       "the HSM's token has no user PIN; set it to the PIN from %s", source);
     if (km_fault_of(rv) == KM_FAULT_PIN)
         return km_fail(error, KM_ERR_DENIED, "the HSM rejected the %s from %s: %s", pin_name,
                        source, KM_RV_NAME(rv));

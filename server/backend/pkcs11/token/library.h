@@ -98,9 +98,10 @@ CK_RV km_library_read_token(struct km_library *library, CK_TOKEN_INFO *ret);
 /* Checks that the token's flags (PKCS#11 v3.2 3.2) allow its use. Errors: KM_ERR_IO. */
 enum km_err km_library_check_token(const CK_TOKEN_INFO *info, struct km_error *error) KM_CHECKED;
 
-/* Logs in with the PIN from `source`, checked only once. The first login may initialize the library
- * again, so take no session or handle before it. Errors: KM_ERR_DENIED (the PIN is wrong or locked,
- * or one more failure would lock it), KM_ERR_CONF (it cannot be read), those of km_library_open. */
+/* Logs in with the PIN from `source`. It is checked only once, except for SoftHSMv2's SO PIN. The
+ * first login may initialize the library again, so take no session or handle before it. Errors:
+ * KM_ERR_DENIED (the PIN is wrong or locked, or one more failure would lock it), KM_ERR_CONF (it
+ * cannot be read), those of km_library_open. */
 enum km_err km_library_login(struct km_library *library, CK_USER_TYPE user, const char *source,
                              struct km_error *error) KM_CHECKED;
 
