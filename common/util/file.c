@@ -325,8 +325,16 @@ static bool publish(struct km_file_draft *draft)
 
 enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struct km_error *error)
 {
-    if ((mode != PRIVATE_MODE && fchmod(draft->fd, mode) != 0) || fsync(draft->fd) != 0 ||
-        !publish(draft)) {
+    if ((mode != PRIVATE_MODE && fchmod(draft->fd, mode) != 0) || fsync(draft->fd) != 0)
+        return fail("write", draft->name, error);
+
+    /* Other programs take no lock, so look for their changes last, after the slow sync. */
+    if (draft->replaced_stamp != 0 && km_file_stamp(draft->path) != draft->replaced_stamp)
+        return km_fail(error, KM_ERR_BUSY,
+                       "another program changed %s meanwhile, so it was left as it is; try again",
+                       draft->name);
+
+    if (!publish(draft)) {
         if (errno != EEXIST)
             return fail("write", draft->name, error);
 
@@ -486,15 +494,9 @@ static enum km_err write_edit(const struct km_file_edit *edit, mode_t mode, cons
     KM_TRY(open_draft(&draft, held_path(edit, path), edit->path, policy, error));
     if (edit->fd >= 0 && !copy_permissions(draft.fd, edit->fd))
         return fail("keep the owner and permissions of", edit->path, error);
-    if (!km_file_write_all(draft.fd, data, len) || fsync(draft.fd) != 0)
-        return fail("write", edit->path, error);
 
-    /* Other programs take no lock, so look for their changes last, after the slow sync. */
-    if (policy == KM_FILE_REPLACE && km_file_stamp(path) != edit->stamp)
-        return km_fail(error, KM_ERR_BUSY,
-                       "another program changed %s meanwhile, so it was left as it is; try again",
-                       edit->path);
-    return km_file_draft_commit(&draft, mode, error);
+    draft.replaced_stamp = edit->stamp;
+    return write_and_commit(&draft, mode, data, len, error);
 }
 
 enum km_err km_file_edit_create(const struct km_file_edit *edit, mode_t mode, const void *data,

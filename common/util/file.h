@@ -38,6 +38,7 @@ struct km_file_draft {
     const char *path;
     const char *name; /* in messages */
     enum km_file_policy policy;
+    uint64_t replaced_stamp; /* unless 0, the km_file_stamp that `path` must still have */
     /* The draft's own name beside `path`. It is empty unless the file system lacks O_TMPFILE, or
      * the draft is about to replace `path`. A signal handler may unlink it. */
     char temporary[PATH_MAX];
