@@ -22,6 +22,7 @@ struct renewal {
     const char *config;
     bool is_forced;
     bool ignores_offline; /* a certificate from the offline CA is no error */
+    bool is_overtaken;    /* another program changed the certificate during the request */
     const char *path;
     struct km_identity identity;
 };
@@ -37,7 +38,7 @@ static void report(const struct renewal *renewal, long long end_s)
 }
 
 /* Has the cluster certify `key` again, and writes the certificate to `file`. */
-static enum cli_exit replace_certificate(const struct renewal *renewal, const struct pki_file *file,
+static enum cli_exit replace_certificate(struct renewal *renewal, const struct pki_file *file,
                                          EVP_PKEY *key)
 {
     Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
@@ -54,7 +55,12 @@ static enum cli_exit replace_certificate(const struct renewal *renewal, const st
     KM_TRY(identity_take_certificate(reply, renewal->identity.who, key, &cert));
 
     KM_CLEANUP(km_bio_freep) BIO *pem = identity_certificate_pem(cert);
-    if (pki_file_write(file, 0644, identity_bio_bytes(pem), &error) != KM_OK)
+    enum km_err err = pki_file_write(file, 0644, identity_bio_bytes(pem), &error);
+    if (err == KM_ERR_BUSY && !renewal->is_overtaken) {
+        renewal->is_overtaken = true;
+        return CLI_OK;
+    }
+    if (err)
         return cli_fail(CLI_FAILED, &error);
 
     report(renewal, km_validity_of(cert).end_s);
@@ -128,8 +134,14 @@ static enum cli_exit renew(struct renewal *renewal)
     if (conf.jwt)
         return renew_workload(renewal);
 
-    /* Update the servers even if the certificate could not be renewed. */
+    /* The timer and an agent may renew at once. The slower one then checks the new certificate. */
     enum cli_exit code = renew_if_due(renewal);
+    if (renewal->is_overtaken) {
+        renewal->is_forced = false;
+        code = renew_if_due(renewal);
+    }
+
+    /* Update the servers even if the certificate could not be renewed. */
     enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
     return code != CLI_OK ? code : list_code;
 }

@@ -41,6 +41,12 @@ class ServerList(BootstrapTest):
         config.chmod(0o640)
         self.assertEqual(self.renew(web), "")
 
+        # The timer and several agents may share the files.
+        with ThreadPoolExecutor(8) as pool:
+            command = ["renew", "--force", "--dir", web]
+            for renewal in [pool.submit(self.keymoot, *command) for _ in range(8)]:
+                succeeded(renewal.result())
+
         for server in (self.b, self.c):
             self.join(server, self.invite(server))
         self.wait_for(web, "client.conf", ["a", "b", "c"], [])
