@@ -155,7 +155,7 @@ static bool report(const char *name, enum km_err err, const char *text, struct k
 
 /* --- the steps --- */
 
-/* No other step runs unless both PINs are right, so a wrong one is sent only once. */
+/* No other step runs unless both PINs are right, so no step repeats a wrong one. */
 static bool log_in(struct check *check, struct km_error *error)
 {
     const struct km_hsm_conf *conf = &check->conf;

@@ -70,12 +70,18 @@ class Token(CheckTest):
     def test_a_wrong_pin_is_sent_once(self):
         self.prepare(fake_hsm.install)
 
-        for name, logins in ("so-pin", 2), ("pin", 1):
+        def count_logins(name):
             (self.first.directory / "hsm" / name).write_text("wrong-pin\n")
             with fake_hsm.setting(self.first, "error", "C_Login 0") as calls:
                 output = self.run_check(*keyset.so_pin(self.first), status=1)
                 self.assertIn("CKR_PIN_INCORRECT", output)
-                self.assertEqual(calls(), logins)
+                return calls()
+
+        # Only SoftHSMv2, which locks no PIN, gets the SO PIN again: it may have missed it.
+        with fake_hsm.setting(self.first, "other-model"):
+            self.assertEqual(count_logins("so-pin"), 2)  # the user's login comes first
+            self.assertEqual(count_logins("pin"), 1)
+        self.assertEqual(count_logins("pin"), 1)
 
     def test_a_wrong_token_name_lists_the_labels(self):
         self.prepare(lambda server: replace_settings(server, token="typo"))
