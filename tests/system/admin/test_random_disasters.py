@@ -201,6 +201,7 @@ class Site:
         self.backups = self.cluster.directory / "backups"
         self.backups.mkdir()
         self.reports = {}  # what `backup create` has printed, by the backup's index
+        self.counted_index = 0
         self.given_keys = [master_key.key_file(self.server).read_text()]
         self.spare = None
         self.custodian = self.cluster.directory / "pki/alice.crt"
@@ -387,7 +388,11 @@ class Site:
 
     def lose_the_server(self):
         self.note_what_is_backed_up()
-        report = self.reports[self.cluster.status().backup_index]
+
+        # A restored cluster does not count its own backup unless it has proof of the master key,
+        # and so may name an older one. An operator still takes the newest that has ever counted.
+        self.counted_index = max(self.counted_index, self.cluster.status().backup_index)
+        report = self.reports[self.counted_index]
         for daemon in self.daemons:
             daemon.stop()
 
