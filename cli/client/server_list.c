@@ -461,7 +461,7 @@ enum cli_exit server_list_update(const char *config, bool is_new)
         enum km_err err = open_document(path, &document, &error);
         if (!err)
             err = survey_and_save(&document, &has_answer, &error);
-        if (err == KM_ERR_BUSY && attempt < UPDATE_ATTEMPTS)
+        if (err == KM_ERR_EXISTS && attempt < UPDATE_ATTEMPTS)
             continue;
         if (err)
             return cli_fail_in(CLI_FAILED, &error, "cannot update the list of servers");

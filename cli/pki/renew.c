@@ -22,7 +22,7 @@ struct renewal {
     const char *config;
     bool is_forced;
     bool ignores_offline; /* a certificate from the offline CA is no error */
-    bool is_overtaken;    /* another program changed the certificate during the request */
+    X509 *overtaken;      /* the old certificate, if its file changed during the request */
     const char *path;
     struct km_identity identity;
 };
@@ -37,10 +37,11 @@ static void report(const struct renewal *renewal, long long end_s)
                      expiry, renewal->path);
 }
 
-/* Has the cluster certify `key` again, and writes the certificate to `file`. */
+/* Has the cluster certify the key of `old` again, and writes the certificate to `file`. */
 static enum cli_exit replace_certificate(struct renewal *renewal, const struct pki_file *file,
-                                         EVP_PKEY *key)
+                                         X509 *old)
 {
+    EVP_PKEY *key = X509_get0_pubkey(old);
     Kmw__IdentityRenew body = KMW__IDENTITY_RENEW__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_client) struct km_client *client = NULL;
@@ -56,8 +57,8 @@ static enum cli_exit replace_certificate(struct renewal *renewal, const struct p
 
     KM_CLEANUP(km_bio_freep) BIO *pem = identity_certificate_pem(cert);
     enum km_err err = pki_file_write(file, 0644, identity_bio_bytes(pem), &error);
-    if (err == KM_ERR_BUSY && !renewal->is_overtaken) {
-        renewal->is_overtaken = true;
+    if (err == KM_ERR_EXISTS && !renewal->overtaken && X509_up_ref(old)) {
+        renewal->overtaken = old;
         return CLI_OK;
     }
     if (err)
@@ -93,7 +94,13 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
         return KM_LOG_FAILURE(CLI_CONF, "%s also contains a private key; move it to its own file",
                               renewal->path);
 
-    if (!renewal->is_forced && now_s < (identity->not_before + identity->not_after) / 2) {
+    bool is_due = now_s >= (identity->not_before + identity->not_after) / 2;
+    if (!is_due && renewal->overtaken && X509_cmp(cert, renewal->overtaken) != 0) {
+        km_print(stdout, "Another program has just replaced %s.\n", renewal->path);
+        return CLI_OK;
+    }
+
+    if (!is_due && !renewal->is_forced) {
         /* A timer or the agent repeats this, so tell only a person. */
         if (!renewal->ignores_offline && isatty(STDOUT_FILENO))
             km_print(stdout, "%s is not due; --force renews it now.\n", identity->who);
@@ -105,7 +112,7 @@ static enum cli_exit renew_if_due(struct renewal *renewal)
                               "%s has expired; ask an officer for a new invitation, and use "
                               "`keymoot enroll --force`",
                               renewal->path);
-    return replace_certificate(renewal, &file, X509_get0_pubkey(cert));
+    return replace_certificate(renewal, &file, cert);
 }
 
 static enum cli_exit renew_workload(struct renewal *renewal)
@@ -136,10 +143,9 @@ static enum cli_exit renew(struct renewal *renewal)
 
     /* The timer and an agent may renew at once. The slower one then checks the new certificate. */
     enum cli_exit code = renew_if_due(renewal);
-    if (renewal->is_overtaken) {
-        renewal->is_forced = false;
+    if (renewal->overtaken)
         code = renew_if_due(renewal);
-    }
+    X509_free(KM_TAKE(renewal->overtaken));
 
     /* Update the servers even if the certificate could not be renewed. */
     enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);

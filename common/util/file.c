@@ -21,6 +21,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/random.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
@@ -31,6 +32,7 @@
 #define READ_FLAGS (O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK)
 #define PRIVATE_MODE 0600
 #define ACL_ATTRIBUTE "system.posix_acl_access"
+#define LOCK_WAIT_MS 5000
 #define LINKS_MAX 40 /* as in Linux */
 #define ACL_MAX 4096 /* bytes */
 
@@ -323,14 +325,34 @@ static bool publish(struct km_file_draft *draft)
     return errno == EINVAL && link(temporary, draft->path) == 0 && unlink(temporary) == 0;
 }
 
+static uint64_t stamp_of(const struct stat *st)
+{
+    uint64_t changed_ns = (uint64_t)st->st_ctim.tv_sec * 1000000000 + (uint64_t)st->st_ctim.tv_nsec;
+
+    return changed_ns + ((uint64_t)st->st_ino << 24) + (uint64_t)st->st_size;
+}
+
+/* Keeps other edits out until `edit` ends. Any reader can hold the lock, and some file systems
+ * have none, so go on without it rather than fail. */
+static void try_to_lock(const struct km_file_edit *edit)
+{
+    for (int waited_ms = 0; waited_ms < LOCK_WAIT_MS; waited_ms++) {
+        if (flock(edit->fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
+            return;
+        usleep(1000);
+    }
+}
+
 enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struct km_error *error)
 {
     if ((mode != PRIVATE_MODE && fchmod(draft->fd, mode) != 0) || fsync(draft->fd) != 0)
         return fail("write", draft->name, error);
 
     /* Other programs take no lock, so look for their changes last, after the slow sync. */
-    if (draft->replaced_stamp != 0 && km_file_stamp(draft->path) != draft->replaced_stamp)
-        return km_fail(error, KM_ERR_BUSY,
+    if (draft->edit)
+        try_to_lock(draft->edit);
+    if (draft->edit && km_file_stamp(draft->path) != draft->edit->stamp)
+        return km_fail(error, KM_ERR_EXISTS,
                        "another program changed %s meanwhile, so it was left as it is; try again",
                        draft->name);
 
@@ -453,35 +475,28 @@ enum km_err km_file_read(const char *path, size_t len_max, uint8_t **ret, size_t
     return read_open_file(fd, path, len_max, ret, ret_len, error);
 }
 
-/* Returns a path of the file through its open directory, which no symbolic link can redirect. */
-static const char *held_path(const struct km_file_edit *edit, char ret[PATH_MAX])
-{
-    snprintf(ret, PATH_MAX, "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
-    return ret;
-}
-
 enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size_t len_max,
                                uint8_t **ret, size_t *ret_len, struct km_error *error)
 {
     struct trail trail = {0};
-    char held[PATH_MAX];
     struct stat st;
 
     *edit = (struct km_file_edit){.path = path, .dir_fd = -1, .fd = -1};
     if (!resolve(edit, &trail))
         return fail("read", path, error);
 
-    edit->stamp = km_file_stamp(held_path(edit, held));
     edit->fd = openat(edit->dir_fd, edit->name, READ_FLAGS | O_NOFOLLOW);
     enum km_err err = edit->fd < 0 ? fail_to_open(path, error) : KM_OK;
 
-    if (geteuid() == 0 && trail.link_owner != 0 &&
-        (fstat(err ? edit->dir_fd : edit->fd, &st) != 0 || st.st_uid != trail.link_owner))
+    if (fstat(err ? edit->dir_fd : edit->fd, &st) != 0)
+        return fail("read", path, error);
+    if (geteuid() == 0 && trail.link_owner != 0 && st.st_uid != trail.link_owner)
         return km_fail(error, KM_ERR_DENIED,
                        "cannot use %s: a user's symbolic link leads to a file that is not that "
                        "user's; remove the link, or name its target",
                        path);
 
+    edit->stamp = stamp_of(&st);
     return err ? err : read_open_file(edit->fd, path, len_max, ret, ret_len, error);
 }
 
@@ -491,11 +506,13 @@ static enum km_err write_edit(const struct km_file_edit *edit, mode_t mode, cons
     KM_CLEANUP(km_file_draft_close) struct km_file_draft draft = {.fd = -1};
     char path[PATH_MAX];
 
-    KM_TRY(open_draft(&draft, held_path(edit, path), edit->path, policy, error));
+    snprintf(path, sizeof(path), "/proc/self/fd/%d/%s", edit->dir_fd, edit->name);
+    KM_TRY(open_draft(&draft, path, edit->path, policy, error));
     if (edit->fd >= 0 && !copy_permissions(draft.fd, edit->fd))
         return fail("keep the owner and permissions of", edit->path, error);
 
-    draft.replaced_stamp = edit->stamp;
+    if (policy == KM_FILE_REPLACE)
+        draft.edit = edit;
     return write_and_commit(&draft, mode, data, len, error);
 }
 
@@ -565,11 +582,7 @@ uint64_t km_file_stamp(const char *path)
 {
     struct stat st;
 
-    if (stat(path, &st) != 0)
-        return 0;
-
-    uint64_t changed_ns = (uint64_t)st.st_ctim.tv_sec * 1000000000 + (uint64_t)st.st_ctim.tv_nsec;
-    return changed_ns + ((uint64_t)st.st_ino << 24) + (uint64_t)st.st_size;
+    return stat(path, &st) == 0 ? stamp_of(&st) : 0;
 }
 
 bool km_file_is_recent(const char *path, unsigned seconds)

@@ -38,7 +38,7 @@ struct km_file_draft {
     const char *path;
     const char *name; /* in messages */
     enum km_file_policy policy;
-    uint64_t replaced_stamp; /* unless 0, the km_file_stamp that `path` must still have */
+    const struct km_file_edit *edit; /* that read the file to be replaced, or NULL */
     /* The draft's own name beside `path`. It is empty unless the file system lacks O_TMPFILE, or
      * the draft is about to replace `path`. A signal handler may unlink it. */
     char temporary[PATH_MAX];
@@ -75,7 +75,8 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
                                uint8_t **ret, size_t *ret_len, struct km_error *error) KM_CHECKED;
 
 /* Replaces the file's content, as km_file_write does. Its owner, group, mode and ACL are kept, or
- * else the call fails. Errors: KM_ERR_BUSY (it has changed since km_file_edit_begin), KM_ERR_IO. */
+ * else the call fails. It waits some seconds for another edit, and locks the old file until
+ * km_file_edit_end. Errors: KM_ERR_EXISTS (it has changed since km_file_edit_begin), KM_ERR_IO. */
 enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
                                 struct km_error *error) KM_CHECKED;
 

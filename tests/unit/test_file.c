@@ -12,7 +12,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
+
+#define N_WRITERS 4
+#define N_APPENDS 100
 
 static void put(const char *path, mode_t mode, const char *text)
 {
@@ -99,7 +103,7 @@ static void an_edit_keeps_what_another_program_wrote_after_the_file_was_read(voi
         free(data);
 
         assert_int_equal(changes[i](), 0);
-        assert_int_equal(km_file_edit_commit(&edit, "new", 3, NULL), KM_ERR_BUSY);
+        assert_int_equal(km_file_edit_commit(&edit, "new", 3, NULL), KM_ERR_EXISTS);
         km_file_edit_end(&edit);
 
         assert_int_equal(km_file_read("file", 100, &data, &len, NULL), KM_OK);
@@ -112,11 +116,64 @@ static void an_edit_keeps_what_another_program_wrote_after_the_file_was_read(voi
     assert_int_equal(rmdir(dir), 0);
 }
 
+/* Adds a byte to the file. */
+static enum km_err append(void)
+{
+    struct km_file_edit edit;
+    uint8_t *data = NULL;
+    size_t len;
+
+    enum km_err err = km_file_edit_begin(&edit, "file", 1000, &data, &len, NULL);
+    if (!err)
+        err = km_file_edit_commit(&edit, data, len + 1, NULL);
+
+    free(data);
+    km_file_edit_end(&edit);
+    return err;
+}
+
+static void run_writer(void)
+{
+    for (int done = 0; done < N_APPENDS;) {
+        enum km_err err = append();
+
+        if (!err)
+            done++;
+        else if (err != KM_ERR_EXISTS)
+            _exit(1);
+    }
+
+    _exit(0);
+}
+
+static void simultaneous_edits_lose_no_change_that_was_reported_as_written(void **state)
+{
+    char dir[] = "/tmp/keymoot-test.XXXXXX";
+    struct stat st;
+    int status;
+
+    (void)state;
+    assert_non_null(mkdtemp(dir));
+    assert_int_equal(chdir(dir), 0);
+    put("file", 0600, "");
+
+    for (int i = 0; i < N_WRITERS; i++)
+        if (fork() == 0)
+            run_writer();
+    while (wait(&status) > 0)
+        assert_int_equal(status, 0);
+
+    assert_int_equal(stat("file", &st), 0);
+    assert_int_equal(st.st_size, N_WRITERS * N_APPENDS);
+    assert_int_equal(unlink("file") | rmdir(dir), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(an_edit_ignores_links_that_appear_after_the_file_was_read),
         cmocka_unit_test(an_edit_keeps_what_another_program_wrote_after_the_file_was_read),
+        cmocka_unit_test(simultaneous_edits_lose_no_change_that_was_reported_as_written),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A master key that is encrypted under an HSM or a TPM, and one that the servers generate."""
 
+import fcntl
 import json
 import os
 import re
@@ -9,6 +10,7 @@ import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -102,6 +104,25 @@ class WithHsm(ProtectionCase):
 
         self.assert_succeeds(self.protect("--protection", "none"), "not encrypted")
         self.assertEqual(key_file(self.server).read_text(), self.first_key)
+
+    def test_a_copy_that_changes_meanwhile_is_not_left_plain_as_if_its_device_were_lost(self):
+        self.start()
+        check = master_key.check_value(self.first_key).hex()
+        copy = key_file(self.server).with_name(f"master.key.{check}")
+        master_key.write_key(copy, self.first_key)
+
+        # The lock holds the command between reading the copy and replacing it.
+        with copy.open() as reader, ThreadPoolExecutor() as pool:
+            fcntl.flock(reader, fcntl.LOCK_EX)
+            command = pool.submit(self.protect)
+            wait_until(lambda: copy.touch() or command.done(), "the command has ended")
+
+        self.assertNotEqual(command.result().returncode, 0)
+        self.assertIn(f"another program changed {copy}", command.result().stderr)
+        self.assertNotIn("device", command.result().stderr)
+
+        self.assert_succeeds(self.protect(), "encrypted under the HSM")
+        self.assertEqual(protection_of(copy), "hsm")
 
     def test_the_hsms_key_is_unextractable_and_not_offered_to_applications(self):
         self.start_protected()

@@ -2,14 +2,17 @@
 """`keymoot renew` keeps [servers] and [revoked] current."""
 
 import configparser
+import fcntl
 import re
 import socket
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-from fixture import ClusterTest, wait_until
+from fixture import BUILD, ClusterTest, wait_until
 from fixture.bootstrap import BootstrapTest
-from fixture.enrollment import succeeded
+from fixture.enrollment import enroll, succeeded
 from fixture.environment import TIMEOUT_S
+from fixture.process import open_files
 
 
 def sections(path):
@@ -125,3 +128,38 @@ class OtherWriters(ClusterTest):
         config.write_text(outdated)
         succeeded(self.renew_while_writing(cluster, config, "# a note\n" + outdated))
         self.assertRegex(config.read_text(), r"(?s)^# a note\n.*\na = a ")
+
+    def renew_during(self, server, directory, change):
+        """Calls `change` after `renew --force` has read the certificate. Returns the output."""
+        command = [BUILD / "keymoot", "renew", "--force", "--dir", directory]
+
+        def has_socket():
+            return any(name.startswith("socket:") for name in open_files(renewal.pid))
+
+        with server.paused():
+            renewal = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+            wait_until(has_socket, "the renewal is connecting")
+            change()
+
+        output, _ = renewal.communicate(timeout=TIMEOUT_S)
+        self.assertEqual(renewal.returncode, 0)
+        return output.decode()
+
+    def test_a_forced_renewal_gives_way_only_to_another_certificate(self):
+        cluster = self.start_cluster()
+        (server,) = cluster.servers
+        web = enroll(cluster, "client/web")
+        certificate = web / "client.crt"
+        first = certificate.read_text()
+
+        self.assertIn("Renewed client/web", self.renew_during(server, web, certificate.touch))
+        self.assertNotEqual(certificate.read_text(), first)
+
+        output = self.renew_during(server, web, lambda: certificate.write_text(first))
+        self.assertIn(f"Another program has just replaced {certificate}", output)
+        self.assertEqual(certificate.read_text(), first)
+
+        # Anyone who can read the file can lock it, and must not make the certificate expire.
+        with certificate.open() as reader:
+            fcntl.flock(reader, fcntl.LOCK_EX)
+            self.assertIn("Renewed", self.renew_during(server, web, lambda: None))
