@@ -9,6 +9,7 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 
+#include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -336,11 +337,11 @@ static uint64_t stamp_of(const struct stat *st)
  * have none, so go on without it rather than fail. */
 static void try_to_lock(const struct km_file_edit *edit)
 {
-    for (int waited_ms = 0; waited_ms < LOCK_WAIT_MS; waited_ms++) {
-        if (flock(edit->fd, LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK)
-            return;
+    int64_t until_ms = km_now_ms() + LOCK_WAIT_MS;
+
+    while (flock(edit->fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK &&
+           km_now_ms() < until_ms)
         usleep(1000);
-    }
 }
 
 enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struct km_error *error)

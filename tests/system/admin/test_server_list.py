@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from subprocess import PIPE
 
 from fixture import BUILD, ClusterTest, wait_until
 from fixture.bootstrap import BootstrapTest
@@ -137,12 +138,12 @@ class OtherWriters(ClusterTest):
             return any(name.startswith("socket:") for name in open_files(renewal.pid))
 
         with server.paused():
-            renewal = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+            renewal = subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=subprocess.STDOUT)
             wait_until(has_socket, "the renewal is connecting")
             change()
 
         output, _ = renewal.communicate(timeout=TIMEOUT_S)
-        self.assertEqual(renewal.returncode, 0)
+        self.assertEqual(renewal.returncode, 0, output)
         return output.decode()
 
     def test_a_forced_renewal_gives_way_only_to_another_certificate(self):
