@@ -451,7 +451,7 @@ enum cli_exit server_list_update(const char *config, bool is_new)
 {
     const char *path = cluster_find_config(config);
 
-    /* Asking can take long enough for someone to edit the file. Then start again, because it may
+    /* If someone edits the file while the servers are being asked, start again: the new file may
      * name other servers. */
     for (int attempt = 1;; attempt++) {
         KM_CLEANUP(close_document) struct document document;

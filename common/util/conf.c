@@ -540,7 +540,7 @@ static enum km_err read_entries(struct reader *r)
     return set_absent(r);
 }
 
-/* `r` gives the source and the options. */
+/* The caller sets `r.path`, and optionally `r.text` with `r.len`, or `r.ignores_unknown`. */
 static enum km_err fill_target(struct reader r, const struct km_conf_row *rows, void *target,
                                struct km_error *error)
 {

@@ -49,7 +49,7 @@ enum km_err km_conf_expected(struct km_error *error, const char *what);
 enum km_err km_conf_read(const char *path, const struct km_conf_row *rows, void *target,
                          struct km_error *error) KM_CHECKED;
 
-/* As km_conf_read, for the `len` bytes of `text` that were read from `path`, followed by a NUL. */
+/* As km_conf_read, but parses `text` instead of reading `path`. text[len] must be a NUL. */
 enum km_err km_conf_parse(const char *path, const char *text, size_t len,
                           const struct km_conf_row *rows, void *target,
                           struct km_error *error) KM_CHECKED;

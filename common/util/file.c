@@ -333,15 +333,18 @@ static uint64_t stamp_of(const struct stat *st)
     return changed_ns + ((uint64_t)st->st_ino << 24) + (uint64_t)st->st_size;
 }
 
-/* Keeps other edits out until `edit` ends. Any reader can hold the lock, and some file systems
- * have none, so go on without it rather than fail. */
-static void try_to_lock(const struct km_file_edit *edit)
+/* Locks the edited file against other edits, and returns true if `path` still names it unchanged.
+ * It continues without the lock after LOCK_WAIT_MS, because any reader of the file could hold the
+ * lock forever, and at once if the file system has no locks. */
+static bool lock_and_compare(const struct km_file_edit *edit, const char *path)
 {
     int64_t until_ms = km_now_ms() + LOCK_WAIT_MS;
 
     while (flock(edit->fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK &&
            km_now_ms() < until_ms)
         usleep(1000);
+
+    return km_file_stamp(path) == edit->stamp;
 }
 
 enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struct km_error *error)
@@ -349,10 +352,8 @@ enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struc
     if ((mode != PRIVATE_MODE && fchmod(draft->fd, mode) != 0) || fsync(draft->fd) != 0)
         return fail("write", draft->name, error);
 
-    /* Other programs take no lock, so look for their changes last, after the slow sync. */
-    if (draft->edit)
-        try_to_lock(draft->edit);
-    if (draft->edit && km_file_stamp(draft->path) != draft->edit->stamp)
+    /* A text editor ignores the lock, so compare as late as possible: after the slow fsync. */
+    if (draft->edit && !lock_and_compare(draft->edit, draft->path))
         return km_fail(error, KM_ERR_EXISTS,
                        "another program changed %s meanwhile, so it was left as it is; try again",
                        draft->name);
