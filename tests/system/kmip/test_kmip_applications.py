@@ -2,7 +2,6 @@
 """Unchanged KMIP clients, configured as in docs/reference/kmip.md, keep their keys through
 failures."""
 
-import contextlib
 import os
 import subprocess
 from pathlib import Path
@@ -22,6 +21,7 @@ from fixture.daemon import start_daemon
 from fixture.environment import TIMEOUT_S
 from fixture.kmip import Gateway
 from fixture.kms import snippet
+from fixture.process import open_files
 
 AES = enums.CryptographicAlgorithm.AES
 CBC = {
@@ -127,13 +127,6 @@ class CephObjectGateway(ApplicationTest):
         for path, content in self.contents.items():
             self.assertEqual(self.ceph.request("GET", path), (200, content))
 
-    def sockets_of_radosgw(self):
-        links = set()
-        for descriptor in Path(f"/proc/{self.ceph.radosgw.pid}/fd").iterdir():
-            with contextlib.suppress(FileNotFoundError):
-                links.add(os.readlink(descriptor))
-        return links
-
     def restart_gateway(self):
         """radosgw reuses a dead connection until that has been idle, so wait until it is closed.
 
@@ -144,7 +137,8 @@ class CephObjectGateway(ApplicationTest):
         pooled = {f"socket:[{word[4:]}]" for word in words if word.startswith("ino:")}
 
         super().restart_gateway()
-        wait_until(lambda: not pooled & self.sockets_of_radosgw(), "radosgw drops its connection")
+        pid = self.ceph.radosgw.pid
+        wait_until(lambda: not pooled & open_files(pid), "radosgw drops its connection")
 
     def test_encrypted_objects_survive_failures_and_a_restore(self):
         self.start_gateway("ceph")
