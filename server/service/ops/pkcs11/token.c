@@ -551,7 +551,7 @@ static enum km_flow parse_create(struct km_call *call)
 static enum km_flow execute_create(struct km_call *call)
 {
     const Kmw__TokenCreate *in = call->in->token_create;
-    uint8_t random[32];
+    uint8_t random[32] = {0};
     const ProtobufCBinaryData so_pin =
         in->so_pin.len > 0 ? in->so_pin : km_bytes(random, sizeof(random));
     struct km_identity owner;
