@@ -107,6 +107,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/diff.h \
 	cli/core/file_owner.c \
 	cli/core/options.c \
+	cli/core/out_file.c \
+	cli/core/out_file.h \
 	cli/core/output.c \
 	cli/core/pin.c \
 	cli/core/pin.h \

@@ -71,23 +71,16 @@ static enum cli_exit open_input(struct envelope_io *io)
 
 static enum cli_exit open_draft(struct envelope_io *io)
 {
-    enum km_file_policy policy = io->options->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE;
     const char *path = io->options->output;
     struct km_error error = {0};
     struct stat st;
-    bool exists = lstat(path, &st) == 0;
 
-    /* Even --force must not replace /dev/null or /dev/stdout. */
-    if (exists && !S_ISREG(st.st_mode))
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "%s is not a regular file; name one, or redirect standard output", path);
-    if (exists && policy == KM_FILE_CREATE)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s exists already; add --force to replace it", path);
+    KM_TRY(out_file_check(path, io->options->is_forced));
 
-    io->mode_limit = exists ? st.st_mode & 0666 : 0666;
+    io->mode_limit = lstat(path, &st) == 0 ? st.st_mode & 0666 : 0666;
     io->has_draft = true;
     remove_draft_on_signals(&io->draft);
-    if (km_file_draft_open(&io->draft, path, policy, &error) != KM_OK)
+    if (km_file_draft_open(&io->draft, path, out_file_policy(io->options->is_forced), &error))
         return cli_fail(CLI_FAILED, &error);
     return CLI_OK;
 }

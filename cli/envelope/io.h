@@ -6,6 +6,7 @@
 #pragma once
 
 #include "cli/core/cli.h"
+#include "cli/core/out_file.h"
 #include "cli/core/progress.h"
 #include "cli/envelope/format.h"
 
@@ -27,7 +28,7 @@ struct envelope_io_options {
 #define ENVELOPE_IO_OPTIONS(options) \
     {"out", KM_OPT_OUTPUT, &(options)->output, "FILE", \
      .help = "file to create (default: standard output)"}, \
-    {"force", KM_OPT_FLAG, &(options)->is_forced, NULL, .help = "replace that file if it exists"}, \
+    OUT_FILE_FORCE_OPTION(&(options)->is_forced), \
     {"quiet", KM_OPT_FLAG, &(options)->is_quiet, NULL, .help = "do not show progress"}
 /* clang-format on */
 

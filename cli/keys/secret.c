@@ -5,6 +5,7 @@
  */
 #include "cli/client/context.h"
 #include "cli/client/key.h"
+#include "cli/core/out_file.h"
 #include "cli/keys/keys.h"
 
 #include "common/util/file.h"
@@ -16,7 +17,6 @@
 #include <errno.h>
 #include <openssl/evp.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 /* --- failures and fields --- */
@@ -77,6 +77,7 @@ struct get_options {
     const char *name;
     const char *field;
     const char *out;
+    bool is_forced;
     unsigned version;
 };
 
@@ -122,18 +123,14 @@ static enum cli_exit write_standard_output(const char *data, size_t len)
     return CLI_OK;
 }
 
-static enum cli_exit write_value(const char *path, const char *data, size_t len)
+static enum cli_exit write_value(const struct get_options *options, const char *data, size_t len)
 {
     struct km_error error = {0};
-    struct stat st;
 
-    if (!path)
+    if (!options->out)
         return cli_options.is_json ? write_json(data, len) : write_standard_output(data, len);
 
-    if (lstat(path, &st) == 0 && !S_ISREG(st.st_mode))
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "cannot replace %s: not a regular file; choose another --out", path);
-    if (km_file_write(path, 0600, data, len, KM_FILE_REPLACE, &error) != KM_OK)
+    if (km_file_write(options->out, 0600, data, len, out_file_policy(options->is_forced), &error))
         return cli_fail(CLI_FAILED, &error);
 
     return CLI_OK;
@@ -153,9 +150,9 @@ static enum cli_exit get(struct login *login, const struct get_options *options)
 
     km_result_set("name=%s version=%u file=%s", options->name, value.version, options->out);
     if (!options->field)
-        code = write_value(options->out, (const char *)value.bytes.data, value.bytes.len);
+        code = write_value(options, (const char *)value.bytes.data, value.bytes.len);
     else if (secret_copy_field(options->name, &value, options->field, &field))
-        code = write_value(options->out, (const char *)field.data, field.len);
+        code = write_value(options, (const char *)field.data, field.len);
 
     km_secret_free(&value.bytes);
     return code;
@@ -170,7 +167,8 @@ enum cli_exit cli_secret_get(void)
         {"field", KM_OPT_TEXT, &wanted.field, "FIELD",
          .help = "read only this field of a secret that has fields"},
         {"out", KM_OPT_OUTPUT, &wanted.out, "FILE",
-         .help = "write this file, with mode 0600 and the same owner (default: standard output)"},
+         .help = "file to create, with mode 0600 (default: standard output)"},
+        OUT_FILE_FORCE_OPTION(&wanted.is_forced),
         {0},
     };
 
@@ -179,6 +177,7 @@ enum cli_exit cli_secret_get(void)
               "audited.",
               "db/password --token web --pin-file web.pin");
 
+    KM_TRY(out_file_check(wanted.out, wanted.is_forced));
     return get(login_connect(), &wanted);
 }
 

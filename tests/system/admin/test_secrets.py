@@ -177,7 +177,9 @@ class Commands(SecretCommandTest):
         self.assert_fails(self.secret("get", "a", "--field", "x"), 1, "has no fields")
 
         out.write_text("readable by all")
-        self.assertEqual(self.output(self.secret("get", "a", "--out", out)), b"")
+        self.assert_fails(self.secret("get", "a", "--out", out), 1, "add --force")
+        self.assertEqual(out.read_text(), "readable by all")
+        self.assertEqual(self.output(self.secret("get", "a", "--out", out, "--force")), b"")
         self.assertEqual((out.read_bytes(), out.stat().st_mode & 0o777), (value, 0o600))
 
         self.output(self.secret("put", "a", "--fields", stdin=b'{"x": "1\\n", "y": [2]}'))
@@ -198,12 +200,13 @@ class Commands(SecretCommandTest):
 
         def replace(name):
             path = self.directory / name
-            process = self.secret("get", "a", "--out", path)
+            process = self.secret("get", "a", "--out", path, "--force")
             self.output(process)
             self.assertEqual((path.read_bytes(), path.stat().st_mode & 0o777), (b"value", 0o600))
             return path.stat().st_uid, path.stat().st_gid, b"shared directory" in process.stderr
 
-        self.assert_fails(self.secret("get", "a", "--out", "etc/link"), 1, "not a regular file")
+        link = self.secret("get", "a", "--out", "etc/link", "--force")
+        self.assert_fails(link, 1, "not a regular file")
         for name in "etc/file", "home/file":
             self.assertEqual(replace(name), (65534, 7, False), name)
         for name in "tmp/file", "team/file", "tmp/planted/file", "tmp/link/file":
