@@ -493,6 +493,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/keys/token_change.c \
 	server/store/keys/version.c \
 	server/store/machine/command.c \
+	server/store/machine/invariants.c \
 	server/store/machine/machine.h \
 	server/store/machine/preview.c \
 	server/store/machine/restore.c \
@@ -525,6 +526,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_certificate.h \
 	server/store/store_destruction.h \
 	server/store/store_identity.h \
+	server/store/store_invariants.h \
 	server/store/store_members.h \
 	server/store/store_policy.h \
 	server/store/store_series.h \

@@ -1,14 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The store's commands and snapshots. An input is a kmf.Log (fuzz.proto). A malformed command must
- * leave the store unchanged, whatever was accepted must survive a snapshot, and an edited snapshot
- * must not change the state.
+ * The store's commands and snapshots. An input is a kmf.Log (fuzz.proto). No command may break an
+ * invariant, a malformed one must leave the store unchanged, whatever was accepted must survive a
+ * snapshot, and an edited snapshot must not change the state.
  */
 #include "tests/fuzz/mutator.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "server/store/store.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_invariants.h"
 #include "tests/fuzz/fuzz.pb-c.h"
 
 #include <stdio.h>
@@ -55,6 +56,14 @@ static void report_success(ProtobufCBinaryData packed)
     kml__command__free_unpacked(command, NULL);
 }
 
+static void check_invariants(struct km_store *store)
+{
+    const char *broken = km_store_broken_invariant(store);
+
+    if (broken)
+        fuzz_fail("the store violates an invariant: %s", broken);
+}
+
 /* True if the command was carried out. */
 static bool apply(struct km_store *store, ProtobufCBinaryData command)
 {
@@ -69,6 +78,7 @@ static bool apply(struct km_store *store, ProtobufCBinaryData command)
     /* KM_ERR_VERSION may come after the store's time has advanced; the server stops then. */
     if (err && err != KM_ERR_VERSION && !has_digest(store, before))
         fuzz_fail("a malformed command changed the store");
+    check_invariants(store);
 
     bool is_done = result && (result->rv == CKR_OK || result->rv == CKR_PIN_INCORRECT);
     if (is_done)
@@ -106,6 +116,7 @@ static void check_snapshot(struct km_store *store, const Kmf__Log *log)
     assert(km_store_snapshot(store, &data, &len) == KM_OK);
     if (km_store_restore(store, data, len) || !has_digest(store, digest))
         fuzz_fail("the store cannot restore its own snapshot");
+    check_invariants(store);
 
     enum km_err err = restore_edited(store, data, len, log);
     if (!has_digest(store, digest))

@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The invariants that are checked after every event: each term has one leader, stores are equal
- * at equal indexes, and no lease is valid while a later term has a leader. Also checks
- * convergence at the end of a run.
+ * The invariants that are checked after every event: each term has one leader, stores keep their
+ * own invariants and are equal at equal indexes, and no lease is valid while a later term has a
+ * leader. Also checks convergence at the end of a run.
  */
 #include "tests/sim/sim.h"
+
+#include "server/store/store_invariants.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,6 +18,15 @@ static const struct incarnation *leaders[TERMS_MAX]; /* incarnations are never f
 static uint8_t (*digests)[32];
 static uint8_t *has_digest;
 static size_t n_digests;
+
+static void check_store(const struct node *node, uint64_t index)
+{
+    const char *broken = km_store_broken_invariant(node->incarnation->store);
+
+    if (broken)
+        fail("server %llu: its store at index %llu violates an invariant: %s",
+             (unsigned long long)node->id, (unsigned long long)index, broken);
+}
 
 static void check_digest(struct node *node, uint64_t index)
 {
@@ -162,6 +173,7 @@ void check_node(struct node *node)
 
         if (sim.now + 3000 * MS < sim.end_us && raft_state(raft) == RAFT_LEADER)
             sim.obsolete_index = km_store_obsolete_index(incarnation->store);
+        check_store(node, index);
         check_digest(node, index);
         clients_check(node);
     }

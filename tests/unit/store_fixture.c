@@ -4,9 +4,21 @@
  */
 #include "tests/unit/store_fixture.h"
 
+#include "server/store/store_invariants.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+#define CHECKED_COMMANDS_MAX 500 /* in a longer test, checking each would take quadratic time */
+
+static void check_invariants(struct fixture *f)
+{
+    const char *broken = km_store_broken_invariant(f->store);
+
+    if (broken)
+        fail_msg("the store violates an invariant: %s", broken);
+}
 
 void fixture_init(struct fixture *f)
 {
@@ -33,6 +45,7 @@ int fixture_setup(void **state)
 
 int fixture_teardown(void **state)
 {
+    check_invariants(*state);
     fixture_fini(*state);
     free(*state);
     return 0;
@@ -84,6 +97,9 @@ static enum km_err apply_packed(struct fixture *f, Kml__Command *command, Kml__R
 
     assert_int_equal(err, predicted);
     free(packed);
+
+    if (f->index <= CHECKED_COMMANDS_MAX)
+        check_invariants(f);
     return err;
 }
 

@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Tokens. Every request looks one up, so the entries of the table TOKENS are also kept decoded.
- * Invariant: between commands, each km_token_state equals its entry. See state.h for the
- * locking rules.
+ * See state.h for the locking rules.
  */
 #include "server/store/state/token.h"
 
@@ -91,32 +90,62 @@ static Kml__Pin pin_message(const struct km_stored_verifier *verifier, uint64_t 
     return pin;
 }
 
+/* A token as its table has it. It borrows from the token. */
+struct encoded {
+    Kml__Token entry;
+    Kml__Pin so;
+    Kml__Pin user;
+};
+
+static void encode(const struct km_token_state *token, struct encoded *ret)
+{
+    const struct km_token *from = &token->token;
+    Kml__Token *entry = &ret->entry;
+
+    ret->so = pin_message(&from->so_verifier, from->so_generation);
+    ret->user = pin_message(&from->user_verifier, from->user_generation);
+    if (!from->has_user_pin)
+        ret->user.verifier.len = 0;
+
+    kml__token__init(entry);
+    entry->id = km_bytes(from->id, KM_ID_LEN);
+    entry->slot = from->slot;
+    entry->label = (char *)from->label;
+    entry->serial = (char *)from->serial;
+    entry->instance = from->instance;
+    entry->owner = (char *)from->owner;
+    entry->so = &ret->so;
+    entry->user = &ret->user;
+    entry->version = from->version;
+    entry->is_strict = from->is_strict;
+    entry->entry_set = token->entry_set;
+    entry->officer = (char *)from->officer;
+}
+
 void km_token_save(struct km_state *state, struct km_token_state *token)
 {
-    struct km_token *from = &token->token;
-    Kml__Token entry = KML__TOKEN__INIT;
-    Kml__Pin so = pin_message(&from->so_verifier, from->so_generation);
-    Kml__Pin user = pin_message(&from->user_verifier, from->user_generation);
+    struct encoded encoded;
 
-    if (!from->has_user_pin)
-        user.verifier.len = 0;
-
-    entry.id = km_bytes(from->id, KM_ID_LEN);
-    entry.slot = from->slot;
-    entry.label = from->label;
-    entry.serial = from->serial;
-    entry.instance = from->instance;
-    entry.owner = from->owner;
-    entry.so = &so;
-    entry.user = &user;
-    entry.version = from->version;
-    entry.is_strict = from->is_strict;
-    entry.entry_set = token->entry_set;
-    entry.officer = from->officer;
-
-    assert(km_token_find(state, from->id, KM_ID_LEN) == token);
-    km_table_put(state, KM_TABLE_TOKENS, from->id, KM_ID_LEN, &entry.base);
+    encode(token, &encoded);
+    assert(km_token_find(state, token->token.id, KM_ID_LEN) == token);
+    km_table_put(state, KM_TABLE_TOKENS, token->token.id, KM_ID_LEN, &encoded.entry.base);
     assert(state->tables[KM_TABLE_TOKENS].n == state->n_tokens);
+}
+
+bool km_token_is_saved(const struct km_state *state, const struct km_token_state *token)
+{
+    const Kml__Token *saved = km_table_get(state, KM_TABLE_TOKENS, token->token.id, KM_ID_LEN);
+    ProtobufCBinaryData packed[2] = {{0}};
+    struct encoded encoded;
+
+    encode(token, &encoded);
+    bool is_saved = saved && km_message_pack(&saved->base, &packed[0]) == KM_OK &&
+                    km_message_pack(&encoded.entry.base, &packed[1]) == KM_OK &&
+                    km_bytes_equal(packed[0], packed[1]);
+
+    free(packed[0].data);
+    free(packed[1].data);
+    return is_saved;
 }
 
 void km_token_note_change(struct km_state *state, struct km_token_state *token)

@@ -46,6 +46,9 @@ void km_token_drop(struct km_state *state, struct km_token_state *token);
 /* Writes the token to its table. Every change of a field of kml.Token must end with this call. */
 void km_token_save(struct km_state *state, struct km_token_state *token);
 
+/* True if km_token_save would change nothing. */
+bool km_token_is_saved(const struct km_state *state, const struct km_token_state *token);
+
 /* Increments the token's version, by which clients validate their caches, and saves the token. */
 void km_token_note_change(struct km_state *state, struct km_token_state *token);
 
