@@ -27,15 +27,15 @@
 #define KM_AUDIT_VALUE_MAX 128 /* longer labels and attribute values are truncated */
 
 enum km_audit_class {
-    KM_AUDIT_BATCHED, /* a power loss may lose the last 10 ms */
+    KM_AUDIT_BATCHED, /* a crash may lose the last 10 ms of records that nobody waits for */
     KM_AUDIT_EACH,    /* each record is durable before the reply is sent */
 };
 
 /* Whether km_audit_write waits until the record is on disk. */
 enum km_audit_wait {
     KM_AUDIT_WAIT_BY_CLASS, /* only with KM_AUDIT_EACH */
-    KM_AUDIT_WAIT_ALWAYS,   /* before a change is proposed */
-    KM_AUDIT_WAIT_NEVER,    /* a refusal on a thread that must not block */
+    KM_AUDIT_WAIT_ALWAYS,   /* before a change is proposed, or a secret is sent */
+    KM_AUDIT_WAIT_NEVER,    /* it joins the next batch */
 };
 
 /* What a record is about. As space runs out, the server refuses these in this order. */

@@ -14,7 +14,8 @@
  *   approve       if the policy demands an approval, one is used or requested
  *   execute       the operation's handler
  *   recheck       nothing was revoked in the meantime
- *   audit         the outcome that the client will get; it may also raise an alert
+ *   audit         the outcome that the client will get; it may also raise an alert. The reply to
+ *                 an export waits until this record is on disk
  *
  * No stage before authorize uses a key or changes anything. A stage that must block on a thread
  * that may not returns KM_FLOW_NEEDS_BLOCKING, and the request starts again on another thread.
@@ -354,6 +355,11 @@ static enum km_flow authorize(struct km_call *call)
     if (decision.rv != CKR_OK)
         return km_call_deny(call, &decision);
 
+    /* Only the effects tell whether the audit stage will block. */
+    if (call->context < KM_CONTEXT_BLOCKING &&
+        km_call_counts_as_export(call, true /* with_routine */))
+        return KM_FLOW_NEEDS_BLOCKING;
+
     call->access.allowing_rule = decision.rule;
     km_call_consult_report_only(call, call->access.request);
     return decision.needs_pin ? verify_context_pin(call) : KM_FLOW_CONTINUE;
@@ -532,7 +538,7 @@ void km_pipeline_finish(struct km_call *call)
     audit(call, is_withheld);
 
     /* If the record waited for the disk, check again. A second record then corrects the first. */
-    if (!is_withheld && km_audit_is_synchronous(service->audit) && needs_recheck(call) &&
+    if (!is_withheld && km_call_waits_for_audit(call) && needs_recheck(call) &&
         km_recheck_locally(call) != KM_FLOW_CONTINUE)
         audit(call, true /* is_withheld */);
 

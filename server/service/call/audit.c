@@ -397,11 +397,30 @@ static enum km_audit_budget budget_of(const struct km_call *call)
     return KM_AUDIT_BUDGET_REFUSALS;
 }
 
+bool km_call_counts_as_export(const struct km_call *call, bool with_routine)
+{
+    for (size_t i = 0; i < call->access.n_queries; i++) {
+        const struct km_query *query = &call->access.queries[i];
+
+        if (query->action == KM_ACTION_EXPORT && (with_routine || !query->is_routine))
+            return true;
+    }
+
+    return false;
+}
+
+bool km_call_waits_for_audit(const struct km_call *call)
+{
+    return km_audit_is_synchronous(call->service->audit) ||
+           (!call->access.rule && km_call_counts_as_export(call, true /* with_routine */));
+}
+
 /* Changes, exports and administration always have records of their own. */
 static bool may_summarize(const struct km_call *call)
 {
     return call->identity->role == KM_ROLE_CLIENT && !call->outcome.is_proposed &&
-           !call->prepared.reads_secret && !call->resolved.keys[KM_KEY_TARGET];
+           !call->prepared.reads_secret && !call->resolved.keys[KM_KEY_TARGET] &&
+           !km_call_counts_as_export(call, false /* with_routine */);
 }
 
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
@@ -440,8 +459,9 @@ enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory)
     event->reason = call->error.reason;
     event->budget = is_mandatory ? KM_AUDIT_BUDGET_NONE : budget_of(call);
     event->may_summarize = may_summarize(call);
-    event->wait =
-        call->context == KM_CONTEXT_BLOCKING ? KM_AUDIT_WAIT_BY_CLASS : KM_AUDIT_WAIT_NEVER;
+    event->wait = call->context == KM_CONTEXT_BLOCKING && km_call_waits_for_audit(call)
+                      ? KM_AUDIT_WAIT_ALWAYS
+                      : KM_AUDIT_WAIT_NEVER;
 
     return km_audit_write(call->service->audit, event);
 }

@@ -28,6 +28,14 @@ enum km_audit_priority km_call_audit_priority(const struct km_call *call);
  * result of km_call_try. */
 enum km_flow km_call_audit_proposal(struct km_call *call, const Kml__Command *command);
 
+/* True if one of the call's effects is the action `export`; false before they are listed. Routine
+ * ones, such as reading the shared secret of a key agreement, count only `with_routine`. */
+bool km_call_counts_as_export(const struct km_call *call, bool with_routine);
+
+/* True if the reply must wait until the call's record is on disk, which needs a thread that may
+ * block: for an export that is not denied, and for every call with `audit = each`. */
+bool km_call_waits_for_audit(const struct km_call *call);
+
 /* Records call->out, if the operation is audited or was denied. `is_mandatory`: exempt from the
  * identity's budgets. Errors: as km_audit_write. */
 enum km_err km_call_audit_outcome(struct km_call *call, bool is_mandatory) KM_CHECKED;

@@ -163,9 +163,11 @@ enum km_flow km_rate_limit_check_audit_share(struct km_call *call)
                                  DAY_MS};
     bool proposes_nothing = (call->parsed.use && call->parsed.use->context_pin.len == 0) ||
                             call->parsed.operation == KM_OPERATION_IDENTITY_EXCHANGE;
+    bool may_summarize =
+        proposes_nothing && !km_call_counts_as_export(call, false /* with_routine */);
 
     if (!call->parsed.is_audited || call->identity->role == KM_ROLE_SERVER ||
-        !km_audit_is_over_share(call->service->audit, call->identity->uri, proposes_nothing))
+        !km_audit_is_over_share(call->service->audit, call->identity->uri, may_summarize))
         return KM_FLOW_CONTINUE;
 
     /* An officer must still be able to vote, to revoke an identity and to raise the quota. An
