@@ -181,6 +181,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/key_import_token.c \
 	cli/keys/key_list.c \
 	cli/keys/key_proof.c \
+	cli/keys/key_purpose.c \
+	cli/keys/key_purpose.h \
 	cli/keys/key_restore.c \
 	cli/keys/key_rotate.c \
 	cli/keys/key_show.c \

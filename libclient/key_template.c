@@ -230,6 +230,46 @@ static enum km_err choose_id(const char *text, struct new_key *key, struct km_er
     return KM_OK;
 }
 
+/* Returns the template attribute without which an application could repeat a derivation or an
+ * unwrapping, and ask for a readable result. Returns 0 if the key needs none, or if none would help
+ * because a second purpose computes the same results. */
+static CK_ATTRIBUTE_TYPE imposed_type_of(const struct new_key *key)
+{
+    if (key->options->is_readable || __builtin_popcountll(key->purposes) != 1)
+        return 0;
+
+    CK_ATTRIBUTE_TYPE usage = purposes[__builtin_ctzll(key->purposes)].private_usage;
+
+    /* Protocols must read the result of a key agreement. */
+    if (usage == CKA_DERIVE && !km_key_type_is_asymmetric(key->type))
+        return CKA_DERIVE_TEMPLATE;
+
+    /* The servers protect what a generated wrapping key unwraps. */
+    return usage == CKA_UNWRAP && key->options->is_imported ? CKA_UNWRAP_TEMPLATE : 0;
+}
+
+static enum km_err restrict_results(struct new_key *key, struct km_error *error)
+{
+    struct key_template imposed;
+
+    key->imposed_type = imposed_type_of(key);
+    if (key->options->has_readable_results && key->imposed_type == 0)
+        return km_fail(error, KM_ERR_ARG,
+                       "--readable-results is only for a secret key with --usage derive, or an "
+                       "imported key with --usage wrap; leave it out");
+    if (key->options->has_readable_results || key->imposed_type == 0)
+        return KM_OK;
+
+    key_template_init(&imposed);
+    key_template_add_bool(&imposed, CKA_SENSITIVE, true);
+    if (key->imposed_type == CKA_DERIVE_TEMPLATE && !key->options->is_extractable)
+        key_template_add_bool(&imposed, CKA_EXTRACTABLE, false);
+
+    assert(kmw__template__get_packed_size(&imposed.message) <= sizeof(key->imposed));
+    key->imposed_len = kmw__template__pack(&imposed.message, key->imposed);
+    return KM_OK;
+}
+
 enum km_err new_key_try_init(const struct new_key_options *options, CK_KEY_TYPE type,
                              struct new_key *ret, struct km_error *error)
 {
@@ -248,6 +288,7 @@ enum km_err new_key_try_init(const struct new_key_options *options, CK_KEY_TYPE 
 
     KM_TRY(read_usages(ret->usage, ret, error));
     KM_TRY(read_mechanisms(options->mechanisms, ret, error));
+    KM_TRY(restrict_results(ret, error));
     return choose_id(options->id, ret, error);
 }
 
@@ -291,6 +332,8 @@ void new_key_template(const struct new_key *key, CK_OBJECT_CLASS class, struct k
         key_template_add_bool(ret, CKA_SENSITIVE, !options->is_readable);
         key_template_add_bool(ret, CKA_EXTRACTABLE,
                               options->is_readable || options->is_extractable);
+        if (key->imposed_type != 0)
+            key_template_add(ret, key->imposed_type, key->imposed, key->imposed_len);
     }
 }
 

@@ -49,7 +49,9 @@ struct new_key_options {
     const char *usage;
     const char *mechanisms;
     bool is_readable;
+    bool has_readable_results;
     bool is_extractable;
+    bool is_imported;
 };
 
 /* What the options mean for a key of one type. */
@@ -62,6 +64,9 @@ struct new_key {
     size_t id_len;
     uint8_t mechanisms[8 * KEY_MECHANISMS_MAX]; /* CKA_ALLOWED_MECHANISMS */
     size_t mechanisms_len;
+    CK_ATTRIBUTE_TYPE imposed_type; /* the template attribute that restricts its results, or 0 */
+    uint8_t imposed[32];            /* its value, a packed kmw.Template */
+    size_t imposed_len;
 };
 
 /* Checks `options`, which are borrowed, for a key of `type`. Errors: KM_ERR_ARG, KM_ERR_CRYPTO. */

@@ -29,6 +29,8 @@
      .help = "the only mechanisms that may use the key, such as aes-cbc,aes-cbc-pad; or any"}, \
     {"readable", KM_OPT_FLAG, &(options)->is_readable, NULL, \
      .help = "let applications read the value of this secret key"}, \
+    {"readable-results", KM_OPT_FLAG, &(options)->has_readable_results, NULL, \
+     .help = "let applications read the keys that this key derives or unwraps"}, \
     {"extractable", KM_OPT_FLAG, &(options)->is_extractable, NULL, \
      .help = "let the key be exported in wrapped form"}, \
     {"id", KM_OPT_TEXT, &(options)->id, "HEX", .help = "the key's CKA_ID (default: random)"}

@@ -10,6 +10,15 @@
 #include <jansson.h>
 #include <openssl/x509.h>
 
+/* The purposes that a file can state for its key. */
+enum key_stated_purpose {
+    KEY_FOR_SIGNING = 1 << 0,
+    KEY_FOR_ENCRYPTION = 1 << 1,
+    KEY_FOR_DECRYPTION = 1 << 2,
+    KEY_FOR_WRAPPING = 1 << 3,
+    KEY_FOR_DERIVATION = 1 << 4,
+};
+
 struct key_bundle {
     /* The caller sets these two and zeroes the rest. The function returns the passphrase
      * (borrowed), or NULL and the reason. */
@@ -19,6 +28,7 @@ struct key_bundle {
     EVP_PKEY *pkey; /* NULL for a secret key */
     struct km_secret secret;
     STACK_OF(X509) * certificates; /* NULL if there are none */
+    unsigned purposes;             /* of a JWK, as enum key_stated_purpose; 0: it states none */
     char skipped[256];             /* names the file's other parts */
     struct km_error error;         /* the cause and remedy of a failure; "it" is the file */
 };

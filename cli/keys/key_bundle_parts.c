@@ -9,6 +9,7 @@
 #include "common/util/array.h"
 #include "common/util/openssl_cleanup.h"
 
+#include <fnmatch.h>
 #include <openssl/core_names.h>
 #include <sodium.h>
 #include <string.h>
@@ -256,6 +257,49 @@ static bool add_jwk_certificates(struct key_bundle *bundle, struct jwk *jwk)
     return true;
 }
 
+/* The values of "key_ops", "alg" and "use" (RFC 7517 4.2 and 4.3, RFC 7518), as for fnmatch. */
+static const struct {
+    const char *pattern;
+    unsigned purpose;
+} jwk_purposes[] = {
+    {"sign", KEY_FOR_SIGNING},          {"verify", KEY_FOR_SIGNING},
+    {"encrypt", KEY_FOR_ENCRYPTION},    {"decrypt", KEY_FOR_DECRYPTION},
+    {"*wrapKey", KEY_FOR_WRAPPING},     {"derive*", KEY_FOR_DERIVATION},
+    {"[REPH]S[0-9]*", KEY_FOR_SIGNING}, {"RSA*", KEY_FOR_DECRYPTION},
+    {"ECDH-*", KEY_FOR_DERIVATION},     {"A???KW", KEY_FOR_WRAPPING},
+    {"A???GCM*", KEY_FOR_ENCRYPTION},   {"sig", KEY_FOR_SIGNING},
+    {"enc", KEY_FOR_ENCRYPTION},
+};
+
+static unsigned purpose_of(const json_t *word)
+{
+    for (size_t i = 0; json_is_string(word) && i < KM_COUNT(jwk_purposes); i++)
+        if (fnmatch(jwk_purposes[i].pattern, json_string_value(word), 0) == 0)
+            return jwk_purposes[i].purpose;
+    return 0;
+}
+
+/* The most specific member decides. */
+static unsigned take_jwk_purposes(struct jwk *jwk)
+{
+    const json_t *operations = json_object_get(jwk->members, "key_ops");
+    unsigned purposes = 0;
+
+    for (size_t i = 0; i < json_array_size(operations); i++)
+        purposes |= purpose_of(json_array_get(operations, i));
+    if (purposes == 0)
+        purposes = purpose_of(json_object_get(jwk->members, "alg"));
+    if (purposes == 0)
+        purposes = purpose_of(json_object_get(jwk->members, "use"));
+
+    if (purposes != 0) {
+        json_object_del(jwk->members, "key_ops");
+        json_object_del(jwk->members, "use");
+    }
+
+    return purposes;
+}
+
 bool key_bundle_decode_jwk(struct key_bundle *bundle, json_t *json)
 {
     const json_t *set = json_object_get(json, "keys");
@@ -285,6 +329,7 @@ bool key_bundle_decode_jwk(struct key_bundle *bundle, json_t *json)
                 add_jwk_certificates(bundle, &jwk);
     }
 
+    bundle->purposes = take_jwk_purposes(&jwk);
     json_object_del(jwk.members, "kty");
     json_object_del(jwk.members, "crv");
     for (void *at = json_object_iter(jwk.members); at; at = json_object_iter_next(jwk.members, at))

@@ -6,6 +6,7 @@
  */
 #include "cli/client/certificate.h"
 #include "cli/keys/keys.h"
+#include "cli/keys/key_purpose.h"
 #include "cli/keys/key_transfer.h"
 #include "libclient/key_request.h"
 
@@ -39,6 +40,7 @@ struct import {
     const struct key_algorithm *algorithm; /* NULL without --algorithm */
     const Kmw__KeyInfo *predecessor;       /* NULL without --new-version */
     struct key_bundle bundle;              /* `secret` also holds a wrapped key */
+    char stated_usage[KEY_USAGE_SIZE];     /* the default of --usage, if the input has one */
     struct new_key key;
 
     /* For a pair: */
@@ -462,6 +464,19 @@ static void warn_of_chain(const struct import *import)
                "not follow the key's versions; get a new one with `keymoot key csr`");
 }
 
+static enum cli_exit report_exposure(const struct import *import)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    KM_TRY(key_fetch_versions(import->login, import->stored->id, &reply));
+    if (reply->key_show->may_be_reproduced)
+        km_print(stdout,
+                 "With the input, an application may be able to unwrap this key again and read it. "
+                 "Delete the input and its copies, or destroy key '%s'.\n",
+                 import->wrapping.label);
+    return CLI_OK;
+}
+
 static enum cli_exit run(struct import *import)
 {
     bool is_changed = false;
@@ -470,6 +485,12 @@ static enum cli_exit run(struct import *import)
 
     CK_KEY_TYPE type =
         import->algorithm ? import->algorithm->key_type : import->public_part->key_type;
+
+    if (!import->options.usage && !import->predecessor) {
+        KM_TRY(key_stated_usage(&import->bundle, type, import->stated_usage));
+        if (import->stated_usage[0] != '\0')
+            import->options.usage = import->stated_usage;
+    }
 
     KM_TRY(new_key_init(&import->options, type, &import->key));
     if (import->wrapping.label)
@@ -494,15 +515,15 @@ static enum cli_exit run(struct import *import)
                  import->stored->key_class);
     if (n_certificates > 1)
         printf("Its chain has %d certificates.\n", n_certificates);
-    return CLI_OK;
+    return import->wrapping.label ? report_exposure(import) : CLI_OK;
 }
 
 /* Returns why the options do not go together (static), or NULL. */
 static const char *find_conflict(const struct import *import)
 {
     const struct new_key_options *key = &import->options;
-    bool has_attributes =
-        key->usage || key->mechanisms || key->id || key->is_readable || key->is_extractable;
+    bool has_attributes = key->usage || key->mechanisms || key->id || key->is_readable ||
+                          key->has_readable_results || key->is_extractable;
     bool is_wrapped = import->wrapping.label != NULL;
 
     if (import->is_token &&
@@ -537,7 +558,7 @@ static const char *find_conflict(const struct import *import)
 
 enum cli_exit cli_key_import(void)
 {
-    KM_CLEANUP(free_import) struct import import = {.file = "-"};
+    KM_CLEANUP(free_import) struct import import = {.file = "-", .options.is_imported = true};
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &import.file, "FILE",
          .help = "the key, or the directory of a SoftHSMv2 token (default: standard input)"},
@@ -570,7 +591,8 @@ enum cli_exit cli_key_import(void)
     cli_parse(options,
               "A private key may be in PEM, DER, PKCS#12, OpenSSH or JWK form. The token also gets "
               "its public key and certificates. A secret key is raw bytes or a JWK. The attributes "
-              "are those of `keymoot key create`. Delete the file and its copies once a backup has "
+              "are those of `keymoot key create`, but a purpose that the certificate or JWK states "
+              "is the default of --usage. Delete the file and its copies once a backup has "
               "the key.\n"
               "From a SoftHSMv2 token, it imports all keys, certificates and data objects with "
               "their attributes.\n"

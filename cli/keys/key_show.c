@@ -119,7 +119,9 @@ static void describe_key(struct properties *all, const Kmw__KeyShowReply *show)
     cli_table_cell(add(all, "Algorithm", "algorithm"), "%s", key->algorithm);
     cli_table_list(add(all, "Usage", "usage"), ", ", show->usages, show->n_usages);
     mechanisms_cell(add(all, "Mechanisms", "mechanisms"), &show->mechanisms);
-    cli_table_bool(add(all, "Readable", "readable"), show->is_readable);
+    cli_table_bool(add(all, "Readable", "readable"), show->is_readable || show->may_be_reproduced);
+    cli_table_cell(add(all, "Readable by", "readable_by"), "%s",
+                   show->may_be_reproduced ? "deriving or unwrapping it again, possibly" : "");
     cli_table_bool(add(all, "Extractable", "extractable"), key->is_extractable);
     cli_table_bool(add(all, "Trusted", "trusted"), key->is_trusted);
     cli_table_cell(add(all, "Back end", "backend"), "%s", key->backend);

@@ -72,6 +72,29 @@ bool km_separation_protects_results(const Kml__Metadata *key, CK_ATTRIBUTE_TYPE 
     return !imposed || imposes_protection(imposed);
 }
 
+bool km_separation_guards_results(enum km_separation_mode mode, const Kml__Metadata *source,
+                                  bool is_unwrap)
+{
+    const Kml__Lineage *lineage = source->lineage;
+    uint32_t purpose = is_unwrap ? KM_USAGE_WRAPPING : KM_USAGE_DERIVE;
+
+    /* Another use could compute the results in the clear, and so could the peer of an agreement. */
+    if (mode == KM_SEPARATION_OFF || !lineage || !lineage->was_sensitive ||
+        (lineage->usages & ~purpose) || (!is_unwrap && source->class_ != CKO_SECRET_KEY))
+        return false;
+
+    /* Such a source can be made again without its template, unless rule 7 applies. */
+    if (km_lineage_is_repeatable(source))
+        return mode == KM_SEPARATION_STRICT && lineage->has_guarded_source;
+    if (mode == KM_SEPARATION_STRICT || (is_unwrap && km_lineage_unwraps_sensitive(mode, source)))
+        return true;
+
+    KM_CLEANUP(km_message_freep)
+    Kmw__Template *imposed =
+        km_lineage_template(source, is_unwrap ? CKA_UNWRAP_TEMPLATE : CKA_DERIVE_TEMPLATE);
+    return imposed && imposes_protection(imposed);
+}
+
 static bool makes_keys(const Kml__Metadata *key)
 {
     return (km_lineage_usages(key) & (KM_USAGE_DERIVE | KM_USAGE_WRAPPING)) != 0;

@@ -16,6 +16,11 @@ bool km_separation_may_reveal(const struct km_policy_request *request, const Kml
  * of memory yields true. */
 bool km_separation_protects_results(const Kml__Metadata *key, CK_ATTRIBUTE_TYPE type);
 
+/* True if no request can compute in readable form what `source` derives, or what it unwraps if
+ * `is_unwrap`. Lack of memory yields false. */
+bool km_separation_guards_results(enum km_separation_mode mode, const Kml__Metadata *source,
+                                  bool is_unwrap);
+
 /* True for an unextractable key that was not created in the mode "off". Lowering the mode does not
  * expose such a key, because a back end's process cannot tell that from an attack. */
 bool km_separation_binds(const Kml__Metadata *key);

@@ -486,7 +486,10 @@ static enum km_flow impose(struct km_call *call, const struct km_resolved_object
             merged->attrs[merged->n_attrs++] = imposed->attrs[i];
         else if (!given || !km_bytes_equal(given->value, imposed->attrs[i]->value))
             return km_call_rv(call, CKR_TEMPLATE_INCONSISTENT,
-                              "the template contradicts the one that the key imposes");
+                              "the template contradicts the one that the key imposes, in %s; "
+                              "leave that attribute out, or use a key without %s, as from "
+                              "--readable-results",
+                              km_attr_name(imposed->attrs[i]->type), km_attr_name(type));
     }
 
     return KM_FLOW_CONTINUE;
@@ -509,8 +512,13 @@ static enum km_flow inherit(struct km_call *call, const Kmw__Template *template,
         km_policy_token_settings(call->policy, call->resolved.token.label).separation;
     const Kml__Metadata *source = km_call_key(call, KM_KEY_MAIN);
     const Kml__Metadata *other = km_call_key(call, KM_KEY_OTHER);
+    bool is_unwrap = call->parsed.operation == KM_OPERATION_UNWRAP;
 
-    if (call->parsed.operation != KM_OPERATION_UNWRAP)
+    if (metadata->lineage && km_store_feature_level(call->service->store) >= 2)
+        metadata->lineage->has_guarded_source =
+            km_separation_guards_results(mode, source, is_unwrap);
+
+    if (!is_unwrap)
         return check_memory(call,
                             km_lineage_inherit(mode, source, other, call->parsed.mech, metadata));
 

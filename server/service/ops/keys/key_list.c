@@ -6,6 +6,7 @@
 #include "common/util/array.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
+#include "server/policy/lineage.h"
 #include "server/service/objects/key_info.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
@@ -102,6 +103,8 @@ static enum km_flow put_usages(struct km_call *call, const Kml__Metadata *key,
     if (mechanisms)
         out->mechanisms = *mechanisms;
     out->is_readable = km_metadata_is_secret_or_private_key(key) && km_metadata_is_readable(key);
+    out->may_be_reproduced = km_lineage_is_protected(key) && km_lineage_is_repeatable(key) &&
+                             !key->lineage->has_guarded_source;
     return KM_FLOW_CONTINUE;
 }
 
