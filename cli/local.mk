@@ -78,6 +78,10 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/signer.h \
 	cli/cluster/add.c \
 	cli/cluster/backup.c \
+	cli/cluster/backup_key.c \
+	cli/cluster/backup_key.h \
+	cli/cluster/backup_report.c \
+	cli/cluster/backup_report.h \
 	cli/cluster/caller_status.c \
 	cli/cluster/custodian.c \
 	cli/cluster/custodian.h \
@@ -211,6 +215,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/invitation.c \
 	cli/pki/invitation.h \
 	cli/pki/issue.c \
+	cli/pki/local_server.c \
+	cli/pki/local_server.h \
 	cli/pki/master_key.c \
 	cli/pki/pki.c \
 	cli/pki/pki.h \

@@ -1,15 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * keymoot backup create and hsm confirm-spare, which tell the servers what is backed up.
+ * keymoot backup create: downloads the state, and writes the encrypted file.
  *
  * The order of a backup's steps makes an interruption harmless: printed shares are flushed before
  * the file exists, the file appears complete or not at all, and the cluster records the backup only
  * after the file was synced and read back. Main thread.
  */
 #include "cli/client/cluster.h"
+#include "cli/cluster/backup_key.h"
+#include "cli/cluster/backup_report.h"
 #include "cli/cluster/custodian.h"
 
-#include "cli/core/daemon.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -35,18 +36,15 @@ struct job {
     /* Options. */
     const char *out;
     const char *custodian_paths;
-    const char *master_key_path;
-    const char *server_config;
     unsigned n_shares;
     unsigned quorum;
+    struct backup_key master;
 
     struct km_client_conf conf;
     struct km_tls *signer;
     struct custodian custodians[KM_SHARES_MAX];
 
     struct km_backup_payload payload;
-    struct km_secret master_key;
-    struct km_secret master_key_file;
     struct km_secret key;
     struct km_secret key_shares;
     Kmw__Reply *status; /* or NULL */
@@ -82,8 +80,7 @@ static void job_fini(struct job *job)
     for (size_t i = 0; i < CHAIN_MAX; i++)
         OPENSSL_free(job->certificates[i].data);
 
-    km_secret_free(&job->master_key);
-    km_secret_free(&job->master_key_file);
+    backup_key_fini(&job->master);
     km_secret_free(&job->key);
     km_secret_free(&job->key_shares);
 
@@ -166,14 +163,14 @@ static enum km_err fetch_next(void *arg, ProtobufCBinaryData *piece)
 }
 
 /* Tells approvers who will be able to decrypt the file. */
-static void describe_protection(const struct job *job, struct protection *ret)
+static void describe_protection(const struct job *job, bool has_master_key, struct protection *ret)
 {
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
 
     snprintf(ret->text[ret->n++], sizeof(ret->text[0]), "any %u of %u %s; %s the master key",
              job->quorum, job->n_shares,
              job->custodian_paths ? "custodians restore it" : "printed shares restore it",
-             job->master_key_path ? "with" : "without");
+             has_master_key ? "with" : "without");
 
     for (unsigned i = 0; job->custodian_paths && i < job->n_shares; i++) {
         const struct km_identity *custodian = &job->custodians[i].identity;
@@ -192,7 +189,7 @@ static enum cli_exit fetch_first(struct job *job)
     struct protection protection = {0};
     ProtobufCBinaryData custodians[KM_SHARES_MAX] = {0};
 
-    describe_protection(job, &protection);
+    describe_protection(job, backup_key_prepare(&job->master, job->conf.cluster), &protection);
     position.protection = protection.lines;
     position.n_protection = protection.n;
     position.quorum = job->quorum;
@@ -246,33 +243,18 @@ static enum km_err describe_snapshot(struct job *job)
     header->version = KM_BACKUP_VERSION;
     header->cluster = job->conf.cluster;
     header->time_ms = km_utc_ms();
-    header->has_master_key = job->master_key_path != NULL;
     header->content_id = km_bytes(job->content_id, sizeof(job->content_id));
-    compute_content_id(job);
     return KM_OK;
 }
 
-/* The file may belong to another user, who can replace it at any time, so it is read only once. */
 static enum km_err add_master_key(struct job *job)
 {
-    struct km_secret *key = &job->master_key;
-    struct km_secret *file = &job->master_key_file;
-    char next[PATH_MAX];
+    const struct backup_key *master = &job->master;
 
-    cli_prepare_key_file(job->master_key_path, job->server_config);
-    snprintf(next, sizeof(next), "%s.next", job->master_key_path);
-
-    /* After the switch of a rotation, the current key is in the second file until it is renamed. */
-    enum km_err err = km_contents_read_master_key(&job->header, job->master_key_path, key, file);
-    if (err == KM_ERR_DENIED && km_file_exists(next)) {
-        km_log(KM_LOG_WARN, "trying %s instead", next);
-        err = km_contents_read_master_key(&job->header, next, key, file);
-    }
-    if (err)
-        return err;
-
-    job->payload.master_key = km_bytes(key->data, key->len);
-    job->payload.master_key_file = km_bytes(file->data, file->len);
+    KM_TRY(backup_key_read(&job->master, &job->header));
+    job->header.has_master_key = master->key.len > 0;
+    job->payload.master_key = km_bytes(master->key.data, master->key.len);
+    job->payload.master_key_file = km_bytes(master->file.data, master->file.len);
     return KM_OK;
 }
 
@@ -454,94 +436,13 @@ static enum km_err accept_existing_file(struct job *job, struct km_backup *ret)
     return KM_OK;
 }
 
-/* --- reporting the backup --- */
-
-static void print_coverage(const Kmw__BackupDoneReply *reply)
-{
-    const char *lacks = "master key";
-
-    if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__COMPLETE)
-        lacks = NULL;
-    else if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE)
-        lacks = "spare HSM";
-
-    if (lacks)
-        printf("backed up:   no (%s)\n", lacks);
-    else
-        puts("backed up:   yes");
-    km_result_set("is_backed_up=%d lacks=%s", !lacks, lacks);
-}
-
-static void print_verdict(const struct job *job, const Kmw__BackupHeader *header,
-                          const Kmw__BackupDoneReply *reply)
-{
-    struct km_proofs proofs = {.spare_evidence = "as an operator has confirmed",
-                               .spare_sets = reply->spare_key_sets,
-                               .n_spare_sets = reply->n_spare_key_sets};
-    struct km_error place = {0};
-    char time[KM_UTC_TEXT_MAX];
-
-    if (!header->has_master_key && reply->key_backup_index > 0) {
-        km_error_set(&place, "the backup of %s (index %" PRIu64 "), and its shares",
-                     km_utc_format_readable(reply->key_backup_time_ms, time),
-                     reply->key_backup_index);
-        proofs.master_key_place = place.reason;
-        printf("key backup:  index %" PRIu64 "\n", reply->key_backup_index);
-        km_result_set("key_backup_index=%" PRIu64, reply->key_backup_index);
-    }
-
-    print_coverage(reply);
-    fflush(stdout);
-    if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_MASTER_KEY)
-        km_log(KM_LOG_WARN,
-               "%s does not count as a backup, because only the servers have its master key; on a "
-               "server, take a backup with --master-key",
-               job->out);
-    if (reply->coverage == KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE)
-        km_log(KM_LOG_WARN,
-               "%s does not count as a backup yet, because no spare HSM is known to have its key "
-               "set; " KM_SPARE_REMEDY,
-               job->out);
-
-    if (!header->has_master_key && job->status &&
-        job->status->cluster_status->master_key_warning[0] != '\0')
-        km_log(KM_LOG_WARN, "a server reports: %s",
-               job->status->cluster_status->master_key_warning);
-
-    km_contents_print_needs(header, &proofs);
-}
-
-static enum cli_exit record_backup(const struct job *job, const Kmw__BackupHeader *header)
-{
-    uint32_t key_sets[KM_KEYSETS_MAX];
-    Kmw__BackupDone done = KMW__BACKUP_DONE__INIT;
-    Kmw__Request request = km_request_of(&done.base);
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-
-    done.index = header->index;
-    done.has_master_key = header->has_master_key;
-    done.key_sets = key_sets;
-    done.n_key_sets = km_contents_needed_sets(header, key_sets);
-
-    enum cli_exit code = cluster_call(cluster_connect(), &request, &reply);
-    if (code != CLI_OK) {
-        km_contents_print_needs(header, &(struct km_proofs){0});
-        return KM_LOG_FAILURE(
-            code, "%s is a complete backup, so keep it; but the cluster has not recorded it",
-            job->out);
-    }
-
-    print_verdict(job, header, reply->backup_done);
-    return CLI_OK;
-}
-
-/* --- the commands --- */
+/* --- the command --- */
 
 static enum km_err save_snapshot(struct job *job, struct km_backup *ret)
 {
     KM_TRY(describe_snapshot(job));
-    if (job->master_key_path)
-        KM_TRY(add_master_key(job));
+    KM_TRY(add_master_key(job));
+    compute_content_id(job);
 
     return km_file_exists(job->out) ? accept_existing_file(job, ret) : write_file(job, ret);
 }
@@ -572,7 +473,12 @@ static enum cli_exit try_backup(const struct job *options, bool *ret_may_retry)
     km_result_set("file=%s", job.out);
     km_contents_print_header(&backup);
     printf("objects:     %" PRIu64 "\n", backup.header->objects);
-    return record_backup(&job, backup.header);
+
+    const char *warning = job.status ? job.status->cluster_status->master_key_warning : "";
+    if (!backup.header->has_master_key && warning[0] != '\0')
+        km_log(KM_LOG_WARN, "a server reports: %s", warning);
+
+    return backup_report(job.out, backup.header, job.master.copy_path != NULL);
 }
 
 enum cli_exit cli_backup(void)
@@ -587,22 +493,30 @@ enum cli_exit cli_backup(void)
          .help = "encrypt one share for each of these custodian certificates; * is a wildcard"},
         {"shares", KM_OPT_NUMBER, &job.n_shares, "N",
          .help = "print N shares, instead of using --custodians", .min = 1, .max = KM_SHARES_MAX},
-        {"master-key", KM_OPT_TEXT, &job.master_key_path, "FILE",
-         .help = "include the servers' master key, which a restore needs"},
-        CLI_KEY_CONFIG_OPTION(&job.server_config),
+        {"master-key", KM_OPT_TEXT, &job.master.path, "FILE",
+         .help = "include the master key from this file (default: that of this machine's server)"},
+        {"master-key-copy", KM_OPT_TEXT, &job.master.copy_path, "FILE",
+         .help = "leave the master key out, and show the copy that you keep away from the servers"},
+        {"no-master-key", KM_OPT_FLAG, &job.master.is_omitted, NULL,
+         .help = "leave the master key out, and rely on an earlier backup or copy"},
+        {"server-config", KM_OPT_TEXT, &job.master.server_config, "FILE",
+         .help = "this machine's server.conf, if it is not in the usual place"},
         {0},
     };
 
     cli_parse(options,
               "The file contains all tokens, keys, PIN verifiers and replicated settings. It is "
               "encrypted under a random key that is split into shares (Shamir's secret sharing), "
-              "and signed with the operator certificate.\n"
+              "and signed with the operator certificate. A restore needs the master key, so on a "
+              "server the file includes that too. The last line says whether the backup counts.\n"
               "Test the file with `keymoot backup verify`. A custodian obtains a share with "
               "`keymoot backup share`.",
-              "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt --master-key "
-              "/etc/keymoot/server/master.key");
+              "--out monday.kmb --quorum 2 --custodians alice.crt,bob.crt,carol.crt");
     if ((job.custodian_paths && job.n_shares > 0) || (!job.custodian_paths && job.n_shares == 0))
         return KM_LOG_FAILURE(CLI_USAGE, "give either --custodians or --shares");
+    if ((job.master.path != NULL) + (job.master.copy_path != NULL) + job.master.is_omitted > 1)
+        return KM_LOG_FAILURE(
+            CLI_USAGE, "give only one of --master-key, --master-key-copy and --no-master-key");
 
     for (unsigned attempt = 1;; attempt++) {
         bool may_retry = false;
@@ -613,32 +527,4 @@ enum cli_exit cli_backup(void)
 
         km_log(KM_LOG_WARN, "the download was interrupted; starting the backup again");
     }
-}
-
-enum cli_exit cli_hsm_confirm_spare(void)
-{
-    Kmw__BackupDone body = KMW__BACKUP_DONE__INIT;
-    const char *fingerprint = NULL;
-    const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &fingerprint, "FINGERPRINT", .is_required = true,
-         .help = "the key set, as `keymoot backup verify` prints it"},
-        {0},
-    };
-
-    cli_parse(options,
-              "No backup contains a key set, so backups with HSM keys count only after this "
-              "command. First run `keymoot backup verify` with an HSM that would outlast all "
-              "servers. The servers cannot check your word: they then let data move to these keys, "
-              "and old key sets be retired. Repeat both steps after each `keymoot hsm rotate`.",
-              "5c0e7d1a9b3f42e6 --context prod-operator");
-    if (fingerprint[0] == '\0')
-        return KM_LOG_FAILURE(CLI_USAGE, "FINGERPRINT is empty; see `keymoot backup verify`");
-
-    body.spare_key_set = (char *)fingerprint;
-    const Kmw__Reply *reply = cluster_call_or_exit(&body.base);
-
-    printf("The cluster now relies on a spare HSM with key set %s.\n", fingerprint);
-    km_result_set("key_set=%s", fingerprint);
-    print_coverage(reply->backup_done);
-    return CLI_OK;
 }

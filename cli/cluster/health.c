@@ -129,7 +129,8 @@ static void check_zones(json_t *results, const struct cluster_report *report)
 
 bool cluster_is_backup_topic(const char *topic)
 {
-    return strcmp(topic, "backup") == 0 || strcmp(topic, "spare-hsm") == 0;
+    return strcmp(topic, "backup") == 0 || strcmp(topic, "spare-hsm") == 0 ||
+           strcmp(topic, "vendor-backup") == 0;
 }
 
 static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
@@ -171,7 +172,7 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
         &remedy,
         "run `systemctl start keymoot-backup` where the timer is set up "
         "(docs/guides/back-up.md), or on a server `keymoot backup create --out FILE --quorum 2 "
-        "--custodians CERTIFICATES --master-key KEY_FILE --config %s`",
+        "--custodians CERTIFICATES --config %s`",
         operator_config);
     km_sanitize_text(remedy.reason);
     add(results, "backup", "warning", message, remedy.reason);

@@ -111,6 +111,7 @@ static bool affects_reads(const Kml__Command *command)
     return command->body_case == KML__COMMAND__BODY_OBJECT_CREATE ||
            command->body_case == KML__COMMAND__BODY_PIN_ATTEMPT ||
            command->body_case == KML__COMMAND__BODY_KEY_SET_SPARE ||
+           command->body_case == KML__COMMAND__BODY_VENDOR_BACKUP ||
            command->body_case == KML__COMMAND__BODY_BACKUP_RECORD;
 }
 

@@ -157,14 +157,26 @@ void km_contents_print_header(const struct km_backup *backup)
             printf("custodian:   %s\n", header->shares[i]->custodian);
 }
 
-static void print_need(const char *item, const char *id, bool is_proven, const char *text)
+enum proof { UNPROVEN, PROVEN, UNPROVABLE };
+
+static void add_need(FILE *stream, const char *item, const char *id, enum proof proof,
+                     const char *text)
 {
-    km_print_hanging(stdout, NEED_COLUMN, "  %-*s%s\n", NEED_COLUMN - 2,
-                     is_proven ? "proven" : "UNPROVEN", text);
-    km_result_append("needs", "item=%s id=%s is_proven=%d text=%s", item, id, is_proven, text);
+    static const char *const words[] = {"UNPROVEN", "proven", "keep"};
+
+    if (stream)
+        km_print_hanging(stream, NEED_COLUMN, "  %-*s%s\n", NEED_COLUMN - 2, words[proof], text);
+    km_result_append("needs", "item=%s id=%s is_proven=%d text=%s", item, id, proof == PROVEN,
+                     text);
 }
 
-static void print_needed_sets(const Kmw__BackupHeader *header, const struct km_proofs *proofs)
+static enum proof proven_if(bool is_proven)
+{
+    return is_proven ? PROVEN : UNPROVEN;
+}
+
+static void add_needed_sets(const Kmw__BackupHeader *header, const struct km_proofs *proofs,
+                            FILE *stream)
 {
     char fingerprint[KM_KEYSET_FINGERPRINT_SIZE];
     struct km_error text = {0};
@@ -183,23 +195,25 @@ static void print_needed_sets(const Kmw__BackupHeader *header, const struct km_p
                      km_keyset_fingerprint(set, fingerprint));
         if (has_spare)
             km_error_set(&text, "%s, %s", text.reason, proofs->spare_evidence);
-        print_need("key_set", fingerprint, has_spare, text.reason);
+        add_need(stream, "key_set", fingerprint, proven_if(has_spare), text.reason);
     }
 }
 
-void km_contents_print_needs(const Kmw__BackupHeader *header, const struct km_proofs *proofs)
+void km_contents_list_needs(const Kmw__BackupHeader *header, const struct km_proofs *proofs,
+                            FILE *stream)
 {
     const char *place = header->has_master_key ? "this file" : proofs->master_key_place;
     char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
     struct km_error text = {0};
 
-    puts("\nA restore after the loss of all servers needs:");
-    print_need("files", "", false,
-               "copies elsewhere of this file and of admin/, with the CA's key");
+    if (stream)
+        fputs("\nA restore after the loss of all servers needs:\n", stream);
+    add_need(stream, "files", "", UNPROVABLE,
+             "copies elsewhere of this file and of admin/, with the CA's key");
 
     km_error_set(&text, "%u of the %zu shares%s", header->quorum, header->n_shares,
                  proofs->has_shares ? "" : ", which a full `keymoot backup verify` tests");
-    print_need("shares", "", proofs->has_shares, text.reason);
+    add_need(stream, "shares", "", proven_if(proofs->has_shares), text.reason);
 
     km_hex_encode(header->master_key_check.data, header->master_key_check.len, check,
                   sizeof(check));
@@ -207,15 +221,16 @@ void km_contents_print_needs(const Kmw__BackupHeader *header, const struct km_pr
         km_error_set(&text, "the master key, which is in %s", place);
     else
         km_error_set(&text, "a plain copy of the master key, which is NOT in this file");
-    print_need("master_key", check, place != NULL, text.reason);
+    add_need(stream, "master_key", check, proven_if(place != NULL), text.reason);
 
-    print_needed_sets(header, proofs);
+    add_needed_sets(header, proofs, stream);
     if (km_contents_needed_sets(header, (uint32_t[KM_KEYSETS_MAX]){0}) > 0)
-        print_need("hsm_pins", "", false, "the spare HSM's user and SO PINs, and its server.conf");
+        add_need(stream, "hsm_pins", "", UNPROVABLE,
+                 "the spare HSM's user and SO PINs, and its server.conf");
     if (header->hsm_only_keys > 0) {
         km_error_set(&text, "the vendor's backup of the keys that only HSMs hold: %" PRIu64,
                      header->hsm_only_keys);
-        print_need("hsm_only_keys", "", proofs->has_hsm_only_keys, text.reason);
+        add_need(stream, "hsm_only_keys", "", proven_if(proofs->has_hsm_only_keys), text.reason);
     }
 }
 

@@ -11,6 +11,8 @@
 #include "server/object/keyset_list.h"
 #include "server/store/store.h"
 
+#include <stdio.h>
+
 #define KM_CONTENTS_TEXT_MAX 160
 
 /* Decodes a snapshot and checks its digest. The caller frees the store. Errors: as
@@ -44,9 +46,10 @@ struct km_proofs {
     bool has_hsm_only_keys;     /* a spare HSM has all native and adopted keys */
 };
 
-/* Prints everything that restoring a backup needs to standard output, and says for each item
- * whether `proofs` covers it. Also sets the result's field `needs`. */
-void km_contents_print_needs(const Kmw__BackupHeader *header, const struct km_proofs *proofs);
+/* Lists everything that restoring a backup needs in the result's field `needs`, and says for each
+ * item whether `proofs` covers it. Also prints the list, unless `stream` is NULL. */
+void km_contents_list_needs(const Kmw__BackupHeader *header, const struct km_proofs *proofs,
+                            FILE *stream);
 
 /* Derives the key from the `content` of a file that holds a master key in hexadecimal or a
  * passphrase, and checks that it is the key that `header` names. `path` is only for messages. The

@@ -550,7 +550,7 @@ static void print_needs(const struct job *job)
                  "confirm-spare %s`, once.\n",
                  km_keyset_fingerprint(km_keyset_list_find(&list, sets[i]), fingerprint));
 
-    km_contents_print_needs(header, &proofs);
+    km_contents_list_needs(header, &proofs, stdout);
 }
 
 enum km_err km_verify_backup(const struct km_server_conf *conf,

@@ -252,8 +252,10 @@ struct km_backup_status {
     uint64_t keyed_index;    /* of the newest that lacks at most a spare HSM */
     uint64_t reported_index; /* of the newest, whatever it lacks */
     uint64_t switch_index;   /* backups before this need a former master key */
-    uint64_t key_index;      /* of the newest that includes the current master key */
+    uint64_t key_index;      /* of the newest that includes the current master key, or else: */
+    bool is_key_copy_shown;  /* a copy of that key was shown with it */
     uint64_t key_time_ms;
+    uint64_t hsm_only_index;    /* of the first key that awaits the vendor's backup, or 0 */
     uint32_t set_without_spare; /* the key set that keeps `index` below `keyed_index`, or 0 */
 };
 

@@ -258,6 +258,7 @@ static const char *const commands[] = {
     "backup_record { index: 69 key_sets: 2 has_master_key: 1 }", /* after the previous command */
     "key_set_spare { set { number: 2 check_values: 80 } }",
     "key_set_retire { current: 2 }",
+    "vendor_backup { index: 1 }",
     "key_set_reset { }",
     "pin_mask { change { token: 16 verifier: 32 expect_instance: 1 expect_generation: 1 } }",
 };

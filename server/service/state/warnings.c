@@ -17,6 +17,7 @@
 #include "server/store/store_identity.h"
 #include "server/store/store_table.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -48,9 +49,13 @@ static const struct km_warning topics[KM_WARNING_TOPICS] = {
                             "to keep one, run `key destroy --cancel` or `secret destroy --cancel`; "
                             "to erase it, repeat "
                             "its destruction, with --version unless all versions are on hold"},
-    [KM_WARNING_BACKUP] = {"backup", .remedy = "on a server, take a backup with --master-key, as "
-                                               "the timer does (docs/guides/back-up.md)"},
+    [KM_WARNING_BACKUP] = {"backup", .remedy =
+                                         "run `keymoot backup create` as root on a server, as "
+                                         "the timer does (docs/guides/back-up.md)"},
     [KM_WARNING_SPARE_HSM] = {"spare-hsm", .remedy = KM_SPARE_REMEDY},
+    [KM_WARNING_VENDOR_BACKUP] = {"vendor-backup",
+                                  .remedy = "take the HSM vendor's backup now, and then run "
+                                            "`keymoot hsm confirm-backup INDEX` with that index"},
     [KM_WARNING_POLICY] = {"policy",
                            .remedy = "an officer replaces any revoked approvers, corrects the file "
                                      "until `keymoot policy check` has no warning, and applies it"},
@@ -241,13 +246,19 @@ static void check_backups(struct km_store *store, struct km_warning *ret)
     else if (status.keyed_index > 0 && status.key_index == 0)
         km_error_set(&ret[KM_WARNING_BACKUP].message,
                      "no backup for the present custodians includes the master key, so a restore "
-                     "depends on your copy of it, or on former custodians");
+                     "may depend on former custodians");
 
     if (status.set_without_spare != 0)
         km_error_set(&ret[KM_WARNING_SPARE_HSM].message,
                      "the newest backup does not count yet, because no spare HSM is known "
                      "to have key set %u",
                      status.set_without_spare);
+
+    if (status.hsm_only_index != 0 && status.hsm_only_index <= status.index)
+        km_error_set(&ret[KM_WARNING_VENDOR_BACKUP].message,
+                     "the last backup (index %" PRIu64 ") does not count for the new keys that "
+                     "only HSMs hold",
+                     status.index);
 }
 
 struct erasures {

@@ -84,12 +84,3 @@ uint32_t km_store_auto_promote(struct km_store *store, uint32_t *ret_after_s)
     pthread_rwlock_unlock(&store->lock);
     return voters;
 }
-
-bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body,
-                            struct km_outcome *ret)
-{
-    if (body->level < state->feature_level)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the feature level cannot be lowered");
-    state->feature_level = body->level;
-    return true;
-}

@@ -3,13 +3,16 @@
  * The one definition of "backed up": an object is in ClusterState.last_backup. A reported backup
  * becomes that only when it can be restored after the loss of every server:
  *
- * - it or an earlier backup includes its master key, or an operator can have a plain copy;
+ * - it or an earlier backup includes its master key, or an operator has shown a copy of that;
  * - spare HSMs have the key sets that it needs. Until then, it waits in pending_backup.
+ *
+ * A native or adopted key must also be in the HSM vendor's backup; see km_backup_covers.
  *
  * The km_store_ functions take the store's lock; the others run on the event loop thread under it.
  */
 #include "server/store/cluster/cluster.h"
 #include "server/store/keys/keys.h"
+#include "server/store/state/object.h"
 
 #include <sys/param.h>
 
@@ -43,7 +46,12 @@ static uint32_t find_set_without_spare(const Kml__ClusterState *cluster,
     return 0;
 }
 
-/* Returns the newest backup that includes the current master key, or NULL. */
+static bool proves_master_key(const Kml__BackupRecord *backup)
+{
+    return backup->has_master_key || backup->is_key_copy_shown;
+}
+
+/* Returns the newest backup that proves the current master key, or NULL. */
 static const Kml__BackupRecord *current_key_backup(const Kml__ClusterState *cluster)
 {
     if (index_of(cluster->key_backup) < km_cluster_master_key(cluster)->switch_index)
@@ -51,19 +59,24 @@ static const Kml__BackupRecord *current_key_backup(const Kml__ClusterState *clus
     return cluster->key_backup;
 }
 
+/* False if a rotation has overtaken the report. The state describes only the current key. */
+static bool needs_current_key(const Kml__ClusterState *cluster, const Kml__BackupRecord *backup)
+{
+    return backup->index >= km_cluster_master_key(cluster)->switch_index;
+}
+
 static bool master_key_outlasts_servers(const Kml__ClusterState *cluster,
                                         const Kml__BackupRecord *backup)
 {
-    const Kml__MasterKeyState *keys = km_cluster_master_key(cluster);
+    return proves_master_key(backup) ||
+           (needs_current_key(cluster, backup) && current_key_backup(cluster));
+}
 
-    if (backup->has_master_key)
-        return true;
-
-    /* A rotation has overtaken the report, and the state describes only the current key. */
-    if (backup->index < keys->switch_index)
-        return false;
-
-    return current_key_backup(cluster) || (backup->is_key_file_plain && !keys->is_generated);
+/* The rule of feature level 1, which its log entries still need. */
+static bool is_key_copy_assumed(const Kml__ClusterState *cluster, const Kml__BackupRecord *backup)
+{
+    return needs_current_key(cluster, backup) && backup->is_key_file_plain &&
+           !km_cluster_master_key(cluster)->is_generated;
 }
 
 /* Stores `cluster`, and releases what has waited for its backups. */
@@ -85,9 +98,11 @@ static void add_backup(struct km_state *state, Kml__ClusterState cluster, Kml__B
 {
     /* Keep the newer record of each kind, because a request can be repeated or overtaken. */
     cluster.reported_backup_index = MAX(cluster.reported_backup_index, backup.index);
-    if (backup.has_master_key && backup.index > index_of(cluster.key_backup))
+    if (proves_master_key(&backup) && backup.index > index_of(cluster.key_backup))
         cluster.key_backup = &backup;
-    if (backup.index > keyed_index(&cluster) && master_key_outlasts_servers(&cluster, &backup))
+    if (backup.index > keyed_index(&cluster) &&
+        (master_key_outlasts_servers(&cluster, &backup) ||
+         (state->feature_level < 2 && is_key_copy_assumed(&cluster, &backup))))
         cluster.pending_backup = &backup;
 
     put_backups(state, cluster);
@@ -125,6 +140,47 @@ bool km_apply_key_set_spare(struct km_state *state, const Kml__KeySetSpare *body
     return km_refuse(ret, CKR_ARGUMENTS_BAD, "the cluster has no such key set");
 }
 
+bool km_apply_vendor_backup(struct km_state *state, const Kml__VendorBackup *body,
+                            struct km_outcome *ret)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    /* Otherwise a mistyped number would cover keys that do not exist yet. */
+    if (body->index == 0 || body->index > cluster.reported_backup_index)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD,
+                         "no backup has this index; give the one that `keymoot backup create` "
+                         "printed before the vendor's backup began");
+
+    cluster.vendor_backup_index = MAX(cluster.vendor_backup_index, body->index);
+    put_backups(state, cluster);
+    return true;
+}
+
+/* True if level 1 may have counted `backup` (may be NULL) only because the key file was plain. */
+static bool was_assumed(const Kml__ClusterState *cluster, const Kml__BackupRecord *backup)
+{
+    return backup && backup->is_key_file_plain && !master_key_outlasts_servers(cluster, backup);
+}
+
+void km_backup_drop_assumptions(struct km_state *state)
+{
+    Kml__ClusterState cluster = *state->cluster;
+
+    if (cluster.reported_backup_index == 0)
+        return;
+
+    if (was_assumed(&cluster, cluster.last_backup))
+        cluster.last_backup = NULL;
+    if (was_assumed(&cluster, cluster.pending_backup))
+        cluster.pending_backup = NULL;
+    if (index_of(cluster.key_backup) > keyed_index(&cluster))
+        cluster.pending_backup = cluster.key_backup;
+
+    /* The number can only grow here. It must be too high, not too low, until it is recounted. */
+    state->keys_since_backup = state->n_objects;
+    put_backups(state, cluster);
+}
+
 void km_backup_limit_time(struct km_state *state)
 {
     if (!state->cluster->last_backup || state->cluster->last_backup->time_ms <= state->time_ms)
@@ -155,6 +211,8 @@ void km_store_set_backup(struct km_store *store, const Kml__BackupRecord *backup
     /* The backup may have come to count after it was taken, and applications may then have used its
      * waiting versions. So release those in any case. */
     releasing.last_backup = &record;
+    if (store->state->feature_level >= 2)
+        releasing.vendor_backup_index = record.index;
     km_cluster_put(store->state, &releasing);
     km_series_note_backup(store->state);
     finish_activation(store->state);
@@ -180,7 +238,9 @@ struct km_backup_status km_store_backup_status(struct km_store *store)
         .reported_index = cluster->reported_backup_index,
         .switch_index = km_cluster_master_key(cluster)->switch_index,
         .key_index = index_of(key_backup),
+        .is_key_copy_shown = key_backup && !key_backup->has_master_key,
         .key_time_ms = key_backup ? key_backup->time_ms : 0,
+        .hsm_only_index = km_backup_first_hsm_only(store->state),
         .set_without_spare = find_set_without_spare(cluster, cluster->pending_backup),
     };
 

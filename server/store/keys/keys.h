@@ -66,6 +66,11 @@ void km_series_note_backup(struct km_state *state);
 /* Continues km_series_note_backup, if that has not reached the last series yet. */
 void km_series_continue_activation(struct km_state *state);
 
+/* --- backup.c --- */
+
+/* On reaching feature level 2: stops counting what level 1 only assumed to be backed up. */
+void km_backup_drop_assumptions(struct km_state *state);
+
 /* --- destruction.c --- */
 
 /* True if one of the `n` objects waits to be erased. */

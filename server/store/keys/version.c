@@ -555,9 +555,9 @@ void km_series_restore(struct km_state *state, const Kml__Restoration *restorati
 
 /* --- backups --- */
 
-static bool is_covered(const Kml__SeriesVersion *version, uint64_t index)
+static bool is_covered(const struct km_state *state, const Kml__SeriesVersion *version)
 {
-    return version->awaits_backup && version->created_index <= index;
+    return version->awaits_backup && km_backup_covers(state, version->created_index);
 }
 
 /* Records the id of the series at which the activation continues. */
@@ -569,13 +569,13 @@ static void put_cursor(struct km_state *state, ProtobufCBinaryData id)
     km_table_put(state, KM_TABLE_BACKUP_CURSOR, "", 0, &cursor.base);
 }
 
-/* Releases the versions of `old` that are in the backup with this log index. */
-static void activate_versions(struct km_state *state, const Kml__Series *old, uint64_t index)
+/* Releases the versions of `old` that are backed up. */
+static void activate_versions(struct km_state *state, const Kml__Series *old)
 {
     bool has_change = false;
 
     for (size_t i = 0; i < old->n_versions; i++)
-        has_change |= is_covered(old->versions[i], index);
+        has_change |= is_covered(state, old->versions[i]);
     if (!has_change)
         return;
 
@@ -584,7 +584,7 @@ static void activate_versions(struct km_state *state, const Kml__Series *old, ui
     for (size_t i = 0; i < series->n_versions; i++) {
         Kml__SeriesVersion *version = series->versions[i];
 
-        if (!is_covered(version, index))
+        if (!is_covered(state, version))
             continue;
 
         bool is_successor = !needs_promotion(series, version) && version->number > series->current;
@@ -606,9 +606,8 @@ static void activate_versions(struct km_state *state, const Kml__Series *old, ui
 void km_series_continue_activation(struct km_state *state)
 {
     const Kml__Series *start = km_table_get(state, KM_TABLE_BACKUP_CURSOR, "", 0);
-    const Kml__BackupRecord *backup = state->cluster->last_backup;
 
-    if (!start || !backup)
+    if (!start)
         return;
 
     struct km_table_cursor cursor = {.table = KM_TABLE_SERIES, .key = start->id};
@@ -617,7 +616,7 @@ void km_series_continue_activation(struct km_state *state)
 
     while ((series = km_table_next(state, &cursor)) && steps < KM_STEPS_PER_COMMAND) {
         steps += series->n_versions;
-        activate_versions(state, series, backup->index);
+        activate_versions(state, series);
     }
 
     if (series)
@@ -628,7 +627,6 @@ void km_series_continue_activation(struct km_state *state)
 
 void km_series_note_backup(struct km_state *state)
 {
-    /* Nothing would remove the cursor, and the leader proposes ticks as long as there is one. */
     if (!state->cluster->last_backup)
         return;
 

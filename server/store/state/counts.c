@@ -10,34 +10,61 @@
 #include "server/store/state/object.h"
 
 #include <assert.h>
+#include <endian.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define RECOUNT_STEPS 2048
 
-/* --- the keys that are newer than ClusterState.last_backup --- */
+/* --- the keys that are not backed up --- */
 
-static bool is_backed_up(const struct km_state *state, const struct km_object *object)
+static uint64_t last_backup_index(const struct km_state *state)
 {
-    const Kml__BackupRecord *backup = state->cluster->last_backup;
+    return state->cluster->last_backup ? state->cluster->last_backup->index : 0;
+}
 
-    return km_object_created_index(object) <= (backup ? backup->index : 0);
+/* Level 1 assumes that the vendor's backup has every key. */
+static uint64_t vendor_backup_index(const struct km_state *state)
+{
+    return state->feature_level < 2 ? UINT64_MAX : state->cluster->vendor_backup_index;
+}
+
+bool km_backup_covers(const struct km_state *state, uint64_t created_index)
+{
+    const uint64_t key = htobe64(created_index);
+
+    return created_index <= last_backup_index(state) &&
+           (created_index <= vendor_backup_index(state) ||
+            km_count(state, KM_COUNT_HSM_ONLY_CREATED, &key, sizeof(key)) == 0);
 }
 
 bool km_store_is_backed_up(struct km_store *store, const struct km_object *object)
 {
     pthread_rwlock_rdlock(&store->lock);
-    bool is_covered = is_backed_up(store->state, object);
+    bool is_covered = km_backup_covers(store->state, km_object_created_index(object));
     pthread_rwlock_unlock(&store->lock);
     return is_covered;
 }
 
+static bool is_hsm_only(const struct km_object *object)
+{
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
+    bool is_reference = seal && seal->form != KMH__SEAL__FORM__RFC5649;
+
+    kmh__seal__free_unpacked(seal, NULL);
+    return is_reference;
+}
+
+/* Looks at no other record, so that a record is counted and uncounted alike. */
 static bool needs_backup(const struct km_state *state, const struct km_record *record)
 {
     bool is_key = record->object.class == CKO_PRIVATE_KEY || record->object.class == CKO_SECRET_KEY;
     bool is_sealed_data = record->object.class == CKO_DATA && record->object.seal_len > 0;
 
-    return (is_key || is_sealed_data) && !is_backed_up(state, &record->object);
+    if (!is_key && !is_sealed_data)
+        return false;
+    return record->created_index > last_backup_index(state) ||
+           (record->created_index > vendor_backup_index(state) && is_hsm_only(&record->object));
 }
 
 /* Adds `delta` (1 or -1) to keys_since_backup if `record` has a secret that is not backed up. */
@@ -134,6 +161,22 @@ uint64_t km_count(const struct km_state *state, enum km_count kind, const void *
     return count ? (uint64_t)count->n : 0;
 }
 
+uint64_t km_backup_first_hsm_only(const struct km_state *state)
+{
+    uint64_t key = htobe64(vendor_backup_index(state));
+    const struct count probe = {.kind = KM_COUNT_HSM_ONLY_CREATED,
+                                .key = km_bytes(&key, sizeof(key))};
+    struct km_tree_node *node =
+        km_tree_above(state->counts, &probe.node, false /* is_inclusive */, cmp_count);
+    const struct count *next = KM_TREE_OF(node, struct count, node);
+
+    if (!next || next->kind != probe.kind)
+        return 0;
+
+    memcpy(&key, next->bytes, sizeof(key));
+    return be64toh(key);
+}
+
 static void add(struct km_state *state, enum km_count kind, const void *key, size_t key_len,
                 int64_t delta)
 {
@@ -177,8 +220,12 @@ void km_count_record(struct km_state *state, const struct km_record *record, int
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
     if (seal) {
         add(state, KM_COUNT_KEY_SET_SEALS, &(uint32_t){seal->set}, sizeof(uint32_t), delta);
-        if (seal->form != KMH__SEAL__FORM__RFC5649)
+        if (seal->form != KMH__SEAL__FORM__RFC5649) {
+            const uint64_t created = htobe64(record->created_index);
+
             add(state, KM_COUNT_HSM_ONLY_KEYS, "", 0, delta);
+            add(state, KM_COUNT_HSM_ONLY_CREATED, &created, sizeof(created), delta);
+        }
         kmh__seal__free_unpacked(seal, NULL);
     }
 }

@@ -177,6 +177,7 @@ enum km_count {
     KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
     KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
     KM_COUNT_HSM_ONLY_KEYS,    /* no key */
+    KM_COUNT_HSM_ONLY_CREATED, /* their created_index, as a big-endian uint64_t */
     KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
     KM_COUNT_STATE_ENTRIES,    /* km_state_entry_key.set */
 };
@@ -193,6 +194,14 @@ void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinary
 
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);
+
+/* True if the objects that the command at `created_index` created can be restored after the loss of
+ * every server. A public key thus counts only together with its private key. */
+bool km_backup_covers(const struct km_state *state, uint64_t created_index);
+
+/* Returns the created_index of the first native or adopted key that no confirmed backup of the HSM
+ * vendor has, or 0. */
+uint64_t km_backup_first_hsm_only(const struct km_state *state);
 
 /* Begins to count keys_since_backup again after a backup; see km_store_continue_recount. */
 void km_backup_begin_recount(struct km_state *state);

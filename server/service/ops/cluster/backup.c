@@ -398,7 +398,7 @@ static enum km_flow execute_backup(struct km_call *call)
 KM_DEFINE_OP(km_op_backup, effects_of_backup, .parse = parse_backup, .describe = describe_backup,
              .execute = execute_backup);
 
-/* --- recording a finished backup or a spare HSM --- */
+/* --- recording a finished backup, a spare HSM or the vendor's backup --- */
 
 static enum km_flow parse_backup_done(struct km_call *call)
 {
@@ -411,9 +411,13 @@ static enum km_flow parse_backup_done(struct km_call *call)
 
     if (in->spare_key_set[0] != '\0') {
         km_call_audit_text(call, "spare_key_set", in->spare_key_set);
+    } else if (in->vendor_backup_index != 0) {
+        km_call_audit_number(call, "vendor_backup_index", in->vendor_backup_index);
     } else {
         km_call_audit_number(call, "index", in->index);
         km_call_audit_number(call, "has_master_key", in->has_master_key);
+        if (in->is_key_copy_shown)
+            km_call_audit_number(call, "is_key_copy_shown", 1);
     }
 
     return KM_FLOW_CONTINUE;
@@ -423,17 +427,20 @@ static enum km_flow record_backup(struct km_call *call)
 {
     const Kmw__BackupDone *in = call->in->backup_done;
     Kml__BackupRecord body = KML__BACKUP_RECORD__INIT;
-    struct km_key_file files[KM_KEY_FILES];
-
-    km_master_keys_files(call->service->master_keys, files);
 
     body.index = in->index;
     body.key_sets = in->key_sets;
     body.n_key_sets = in->n_key_sets;
     body.has_master_key = in->has_master_key;
-    body.is_key_file_plain = files[KM_KEY_FILE_CURRENT].has_key &&
-                             !files[KM_KEY_FILE_CURRENT].is_encrypted &&
-                             !km_master_keys_is_only_in_memory(call->service->master_keys);
+    body.is_key_copy_shown = in->is_key_copy_shown;
+    return km_change_require(call, &body.base);
+}
+
+static enum km_flow record_vendor_backup(struct km_call *call)
+{
+    Kml__VendorBackup body = KML__VENDOR_BACKUP__INIT;
+
+    body.index = call->in->backup_done->vendor_backup_index;
     return km_change_require(call, &body.base);
 }
 
@@ -474,7 +481,10 @@ static enum km_flow reply_coverage(struct km_call *call, uint64_t index)
     if (index == 0)
         index = MAX(status.reported_index, 1);
 
-    if (index <= status.index)
+    out.index = index;
+    if (index <= status.index && status.hsm_only_index != 0 && status.hsm_only_index <= index)
+        out.coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_VENDOR_BACKUP;
+    else if (index <= status.index)
         out.coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__COMPLETE;
     else if (index <= status.keyed_index)
         out.coverage = KMW__BACKUP_DONE_REPLY__COVERAGE__LACKS_SPARE;
@@ -482,6 +492,7 @@ static enum km_flow reply_coverage(struct km_call *call, uint64_t index)
     if (index >= status.switch_index) {
         out.key_backup_index = status.key_index;
         out.key_backup_time_ms = status.key_time_ms;
+        out.is_key_copy_shown = status.is_key_copy_shown;
     }
 
     km_store_keysets(call->service->store, &listed);
@@ -498,6 +509,8 @@ static enum km_flow execute_backup_done(struct km_call *call)
 
     if (in->spare_key_set[0] != '\0')
         KM_STEP(record_spare(call));
+    else if (in->vendor_backup_index != 0)
+        KM_STEP(record_vendor_backup(call));
     else
         KM_STEP(record_backup(call));
     call->outcome.is_committed = true;
