@@ -60,6 +60,8 @@ AM_COND_IF([TOOLS], [
   PKG_CHECK_MODULES([JOSE], [jose >= 11])
   PKG_CHECK_MODULES([NGHTTP2], [libnghttp2 >= 1.43])
   PKG_CHECK_MODULES([YAML], [yaml-0.1 >= 0.2.5])
+  AC_CHECK_LIB([unistring], [u8_casefold], [AC_SUBST([UNISTRING_LIBS], [-lunistring])],
+    [AC_MSG_ERROR([libunistring not found])])
   PKG_CHECK_MODULES([ZSTD], [libzstd >= 1.5])])
 
 dnl Needed only by the unit tests.

@@ -32,7 +32,8 @@ if TOOLS
 noinst_LTLIBRARIES += common/libkmtools.la
 endif
 tools_libs = common/libkmtools.la common/libkmcommon.la $(SECCOMP_LIBS)
-common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS) -ldl
+common_libkmtools_la_LIBADD = $(JANSSON_LIBS) $(YAML_LIBS) $(ZSTD_LIBS) $(GFSHARE_LIBS) \
+	$(UNISTRING_LIBS) -ldl
 nodist_common_libkmtools_la_SOURCES = common/policy/starter.c
 common_libkmtools_la_SOURCES = \
 	common/audit/anchor.c \
@@ -95,9 +96,13 @@ common_libkmtools_la_SOURCES = \
 	common/policy/policy.c \
 	common/policy/policy.h \
 	common/policy/policy_private.h \
+	common/policy/protection.c \
+	common/policy/protection.h \
 	common/policy/rule_index.c \
 	common/policy/selector.c \
 	common/policy/selector.h \
+	common/policy/spelling.c \
+	common/policy/spelling.h \
 	common/policy/syntax.c \
 	common/policy/syntax.h \
 	common/policy/workload.c \
@@ -206,6 +211,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/expiry.h \
 	common/util/file.c \
 	common/util/file.h \
+	common/util/file_lock.c \
+	common/util/file_lock.h \
 	common/util/fork_barrier.c \
 	common/util/fork_barrier.h \
 	common/util/hash_table.h \

@@ -17,6 +17,7 @@
 #include <inttypes.h>
 #include <string.h>
 
+#define AGE_MONTHS_MAX 24 /* a larger number with the unit m, such as 30m, means minutes */
 #define DAY_MS (24 * 3600 * 1000)
 #define OBJECTS_MAX 4 /* that are printed */
 
@@ -151,6 +152,7 @@ void audit_print(const struct audit_record *record, bool is_json)
 
 bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
 {
+    struct km_error error = {0};
     uint64_t age_ms;
 
     if (!text || km_parse_time(text, ret_ms))
@@ -162,13 +164,18 @@ bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
         return true;
     }
 
+    if (km_duration_check_unit(text, AGE_MONTHS_MAX, &error) != KM_OK) {
+        cli_fail_in(CLI_USAGE, &error, "--%s", name);
+        return false;
+    }
+
     if (km_duration_parse(text, &age_ms)) {
         *ret_ms = age_ms < km_utc_ms() ? km_utc_ms() - age_ms : 1; /* 0 would mean no limit */
         return true;
     }
 
     return KM_LOG_FAILURE(
-        false, "--%s must be an age such as 30m or 7d, today, yesterday, " KM_TIME_SYNTAX, name);
+        false, "--%s must be an age such as 30min or 7d, today, yesterday, " KM_TIME_SYNTAX, name);
 }
 
 bool audit_parse_period(const char *since, const char *until, uint64_t *ret_since_ms,

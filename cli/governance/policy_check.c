@@ -5,8 +5,10 @@
 #include "cli/governance/policy_file.h"
 
 #include "common/policy/check.h"
+#include "common/policy/spelling.h"
 #include "common/util/clock.h"
 #include "common/util/file.h"
+#include "common/wire/message.h"
 
 /* A km_finding_fn. `name` points to the name of the text. */
 static void print_finding(void *name, const char *message)
@@ -76,6 +78,34 @@ enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t le
 
     KM_TRY(policy_parse(name, text, len, &policy));
     return check(name, policy);
+}
+
+enum cli_exit policy_check_tokens(const char *name, const struct km_policy *policy)
+{
+    Kmw__TokenList body = KMW__TOKEN_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    struct km_near_match match;
+    struct km_error error = {0};
+
+    /* The servers check it in any case. */
+    if (cluster_try_call(cluster_connect(), &request, &reply, NULL) != CLI_OK)
+        return CLI_OK;
+
+    size_t n = reply->token_list->n_tokens;
+    KM_CLEANUP(km_freep) const char **labels = km_calloc(n + 1, sizeof(*labels));
+
+    for (size_t i = 0; i < n; i++)
+        labels[i] = reply->token_list->tokens[i]->label;
+
+    enum km_err err = km_policy_match_tokens(policy, &(struct km_patterns){labels, n}, &match);
+    km_check_allocation(err != KM_ERR_NOMEM);
+    if (!err)
+        return CLI_OK;
+
+    km_near_match_fail(&match, "token", &error);
+    print_error(&name, error.reason);
+    return CLI_FAILED;
 }
 
 size_t policy_warn(const char *name, const struct km_policy *policy)

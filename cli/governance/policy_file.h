@@ -40,5 +40,9 @@ void policy_print_custodians(const struct km_policy *policy);
 /* Prints the policy's warnings, and returns their number. */
 size_t policy_warn(const char *name, const struct km_policy *policy);
 
+/* Refuses a policy that nearly matches one of the cluster's tokens, as the servers will, so that a
+ * dry run shows it too. Errors, printed: CLI_FAILED. */
+enum cli_exit policy_check_tokens(const char *name, const struct km_policy *policy);
+
 /* Parses a text and makes the checks of km_policy_check. Errors, printed: CLI_CONF, CLI_FAILED. */
 enum cli_exit policy_check_text(const char *name, const uint8_t *text, size_t len);

@@ -5,10 +5,12 @@
  */
 #include "common/policy/parser.h"
 
+#include "common/policy/spelling.h"
 #include "common/policy/syntax.h"
 #include "common/util/duration.h"
 #include "common/util/sanitize.h"
 
+#include <limits.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -306,6 +308,12 @@ bool km_read_pattern(struct km_parser *parser, const struct km_node *node, void 
             "one pattern, in which only * is special; write a list as [a, b], "
             "and quote a label that contains a space or one of , ? [ { |");
 
+    if (!node->is_quoted && !parser->is_stored && km_has_typographic_character(node->text))
+        return km_parser_expected(parser, node,
+                                  "a pattern without invisible characters or typographic quotes, "
+                                  "dashes or spaces; type it again, or put it in plain quotes if "
+                                  "the label has them");
+
     return km_read_text(parser, node, ret);
 }
 
@@ -334,11 +342,27 @@ bool km_read_count(struct km_parser *parser, const struct km_node *node, void *r
     return true;
 }
 
+void km_parser_note_unit(struct km_parser *parser, const struct km_node *node)
+{
+    if (strstr(node->text, "min"))
+        km_parser_need_level(parser, node, 2);
+}
+
 bool km_read_duration(struct km_parser *parser, const struct km_node *node, void *ret)
 {
+    km_parser_note_unit(parser, node);
     if (node->text[0] == '0' || !km_duration_parse(node->text, ret))
         return km_parser_expected(parser, node, "a duration such as 30s, 15m, 12h or 400d");
     return true;
+}
+
+bool km_read_long_duration(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_error cause = {0};
+
+    if (!parser->is_stored && km_duration_check_unit(node->text, UINT_MAX, &cause) != KM_OK)
+        return km_parser_fail_from(parser, node, &cause);
+    return km_read_duration(parser, node, ret);
 }
 
 bool km_read_size(struct km_parser *parser, const struct km_node *node, void *ret)

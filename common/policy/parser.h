@@ -99,6 +99,9 @@ bool km_parser_count_patterns(struct km_parser *parser, const struct km_node *no
 /* Records that `node` may be used only from feature level `level` on. */
 void km_parser_need_level(struct km_parser *parser, const struct km_node *node, uint32_t level);
 
+/* Records the feature level that the unit of the duration or rate in `node` needs. */
+void km_parser_note_unit(struct km_parser *parser, const struct km_node *node);
+
 /* Reads a mapping into the struct `ret`, in the order of `fields`. Refuses other keys. */
 bool km_read_fields(struct km_parser *parser, const struct km_node *node,
                     const struct km_field *fields, void *ret);
@@ -130,6 +133,9 @@ km_read_fn km_read_count;    /* uint32_t, at least 1 */
 km_read_fn km_read_duration; /* uint64_t milliseconds, at least 1 */
 km_read_fn km_read_size;     /* uint64_t bytes, at least 1 */
 km_read_fn km_read_until;    /* uint64_t: the first millisecond that is not included */
+
+/* As km_read_duration, for a time that people count in days or months. It refuses the unit m. */
+km_read_fn km_read_long_duration;
 
 /* --- parser_selector.c --- */
 

@@ -78,6 +78,7 @@ static bool read_local_use(struct km_parser *parser, const struct km_node *node,
     if (strcmp(node->text, "off") == 0)
         return true;
 
+    km_parser_note_unit(parser, node);
     if (node->text[0] == '0' || !km_duration_parse(node->text, lifetime_ms) ||
         *lifetime_ms > DAY_MS)
         return km_parser_expected(parser, node, "off, or a duration such as 1s or 5m, at most 1d");
@@ -186,7 +187,7 @@ static bool read_rotation(struct km_parser *parser, const struct km_node *node, 
 {
     static const struct km_field fields[] = {
         KM_REQUIRED("mode", read_rotation_mode, struct km_rotation_settings, mode),
-        KM_OPTIONAL("every", km_read_duration, struct km_rotation_settings, every_ms),
+        KM_OPTIONAL("every", km_read_long_duration, struct km_rotation_settings, every_ms),
         KM_OPTIONAL("backup_first", km_read_bool, struct km_rotation_settings, needs_backup),
         {0},
     };
@@ -197,7 +198,7 @@ static bool read_rotation(struct km_parser *parser, const struct km_node *node, 
 static bool read_destruction(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        {.key = "wait", .read = km_read_duration, .is_required = true},
+        {.key = "wait", .read = km_read_long_duration, .is_required = true},
         {0},
     };
 
@@ -285,6 +286,7 @@ static bool read_rules(struct km_parser *parser, const struct km_node *node, voi
 static bool read_rate(struct km_parser *parser, const struct km_node *node, uint64_t *ret_count,
                       uint64_t *ret_period_ms)
 {
+    km_parser_note_unit(parser, node);
     if (!km_parse_rate(node->text, ret_count, ret_period_ms) || *ret_period_ms > DAY_MS)
         return km_parser_expected(parser, node,
                                   "a rate such as 100/s, 20/m or 5/10m, over at most one day");
@@ -539,7 +541,7 @@ static bool read_when_full(struct km_parser *parser, const struct km_node *node,
 /* Demands a week, so that a change of the policy cannot erase recent evidence. */
 static bool read_retention(struct km_parser *parser, const struct km_node *node, void *ret)
 {
-    return km_read_duration(parser, node, ret) &&
+    return km_read_long_duration(parser, node, ret) &&
            (*(uint64_t *)ret >= 7 * DAY_MS || km_parser_expected(parser, node, "at least 7d"));
 }
 
@@ -558,7 +560,7 @@ static bool read_protect(struct km_parser *parser, const struct km_node *node, v
         return true;
     }
 
-    if (!km_read_duration(parser, node, ret))
+    if (!km_read_long_duration(parser, node, ret))
         return false;
     if (*protect_ms < DAY_MS || *protect_ms > 3650 * DAY_MS)
         return km_parser_expected(parser, node, "1d to 3650d, or none");

@@ -16,7 +16,7 @@
 static const struct {
     const char *name;
     uint64_t ms;
-} units[] = {{"d", 86400000}, {"h", 3600000}, {"m", 60000}, {"s", 1000}, {"ms", 1}};
+} units[] = {{"d", 86400000}, {"h", 3600000}, {"m", 60000}, {"min", 60000}, {"s", 1000}, {"ms", 1}};
 
 bool km_duration_parse(const char *text, uint64_t *ret_ms)
 {
@@ -33,6 +33,20 @@ bool km_duration_parse(const char *text, uint64_t *ret_ms)
     }
 
     return false;
+}
+
+enum km_err km_duration_check_unit(const char *text, unsigned months_max, struct km_error *error)
+{
+    size_t digits = strspn(text, "0123456789");
+    uint64_t n = strtoull(text, NULL, 10);
+
+    if (digits > DIGITS_MAX || n == 0 || n > months_max || strcmp(text + digits, "m") != 0)
+        return KM_OK;
+
+    return km_fail(error, KM_ERR_ARG,
+                   "%s could be read as minutes or months; write %" PRIu64
+                   "min for minutes, or %" PRIu64 "d for months",
+                   text, n, n * 365 / 12);
 }
 
 const char *km_duration_text(uint64_t ms, char ret[KM_DURATION_TEXT_MAX])

@@ -135,6 +135,7 @@ static enum km_err set_duration(const struct km_option *option, const char *valu
     char max[KM_DURATION_TEXT_MAX];
     uint64_t ms;
 
+    KM_TRY(km_duration_check_unit(value, option->max / KM_LONGEST_MONTH_MS, error));
     if (!km_duration_parse(value, &ms) || ms < option->min || ms > option->max)
         return km_fail(
             error, KM_ERR_ARG,

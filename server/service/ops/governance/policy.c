@@ -3,21 +3,29 @@
  * Reading and changing the policy. The server checks a new policy itself, because the command line
  * is not trusted. Runs on threads that may block.
  */
+#include "common/policy/spelling.h"
 #include "common/util/array.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/util/sha256.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "server/object/metadata.h"
 #include "server/service/call/caller.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_policy.h"
 
 #include <inttypes.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* Whole weeks, so that the hour of the week stays the same: about 10,000 years. */
 #define BEYOND_END_DATES_MS (UINT64_C(520000) * KM_HOURS_PER_WEEK * 3600 * 1000)
+
+#define COMPARED_LABEL_MAX                                                \
+    256 /* bytes of an object's label; bounds the search for near matches \
+         */
 
 /* --- reading --- */
 
@@ -179,6 +187,82 @@ static enum km_err check_pinned_key(const struct km_call *call, const struct km_
         call->identity->who);
 }
 
+/* The labels of a token's objects. */
+struct labels {
+    struct km_patterns list;
+    size_t capacity;
+};
+
+static void labels_fini(struct labels *labels)
+{
+    for (size_t i = 0; i < labels->list.n; i++)
+        free((char *)labels->list.items[i]);
+    free(labels->list.items);
+}
+
+/* A km_visit_fn. Returns false if memory runs out. */
+static bool add_label(void *arg, const struct km_object *object)
+{
+    struct labels *labels = arg;
+    const Kml__Object record = km_object_record(object);
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(&record);
+
+    if (!metadata)
+        return false;
+
+    const ProtobufCBinaryData *label = km_metadata_value(metadata, CKA_LABEL);
+    if (!label || label->len == 0 || labels->list.n == labels->capacity)
+        return true;
+
+    char *copy = strndup((const char *)label->data, MIN(label->len, COMPARED_LABEL_MAX));
+    if (copy)
+        labels->list.items[labels->list.n++] = copy;
+    return copy != NULL;
+}
+
+static enum km_err check_object_labels(const struct km_call *call, const struct km_policy *policy,
+                                       const struct km_token *token, struct km_error *error)
+{
+    KM_CLEANUP(labels_fini) struct labels labels = {.capacity = token->objects};
+    struct km_near_match match;
+
+    labels.list.items = calloc(labels.capacity + 1, sizeof(*labels.list.items));
+    if (!labels.list.items ||
+        !km_store_walk_token(call->service->store, token->id, add_label, &labels))
+        return KM_ERR_NOMEM;
+
+    enum km_err err =
+        km_policy_match_objects(policy, call->policy, token->label, &labels.list, &match);
+    return err == KM_ERR_CONF ? km_near_match_fail(&match, "object", error) : err;
+}
+
+/* Refuses a pattern that nearly matches the label of a token or an object. */
+static enum km_err check_spelling(const struct km_call *call, const struct km_policy *policy,
+                                  struct km_error *error)
+{
+    KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
+    struct km_near_match match;
+    size_t n = 0;
+
+    KM_TRY(km_store_tokens(call->service->store, &tokens, &n));
+
+    KM_CLEANUP(km_freep) const char **labels = calloc(n + 1, sizeof(*labels));
+    if (!labels)
+        return KM_ERR_NOMEM;
+
+    for (size_t i = 0; i < n; i++)
+        labels[i] = tokens[i].label;
+
+    enum km_err err = km_policy_match_tokens(policy, &(struct km_patterns){labels, n}, &match);
+    if (err)
+        return err == KM_ERR_CONF ? km_near_match_fail(&match, "token", error) : err;
+
+    if (km_policy_has_new_labels(policy, call->policy))
+        for (size_t i = 0; i < n; i++)
+            KM_TRY(check_object_labels(call, policy, &tokens[i], error));
+    return KM_OK;
+}
+
 static enum km_err check_document(const struct km_call *call, const struct km_policy *policy,
                                   struct km_error *error)
 {
@@ -197,6 +281,7 @@ static enum km_err check_document(const struct km_call *call, const struct km_po
             "only revoked officers could change it again; compare its rules and approvers "
             "with `keymoot identity list`");
     KM_TRY(check_pinned_key(call, policy, error));
+    KM_TRY(check_spelling(call, policy, error));
 
     return check_caller(call, policy, error);
 }

@@ -7,6 +7,7 @@
  * PIN.
  */
 
+#include "common/policy/spelling.h"
 #include "common/util/hex.h"
 #include "common/util/sanitize.h"
 #include "common/wire/message.h"
@@ -301,6 +302,31 @@ static void describe_erasure(struct km_subject *subject)
 
 /* --- initializing a token --- */
 
+/* Refuses a new label that would escape the entries of the policy that were meant for it. */
+static enum km_flow check_spelling(struct km_call *call)
+{
+    const char *label = call->parsed.label;
+    struct km_near_match match;
+
+    if (km_store_feature_level(call->service->store) < 2 ||
+        (call->resolved.has_token && km_token_label_equal(call->resolved.token.label, label)))
+        return KM_FLOW_CONTINUE;
+
+    enum km_err err =
+        km_policy_match_tokens(call->policy, &(struct km_patterns){&label, 1}, &match);
+    KM_CHECK_MEMORY(call, err != KM_ERR_NOMEM);
+    if (!err)
+        return KM_FLOW_CONTINUE;
+
+    struct km_error error = {0};
+
+    km_error_set(&error,
+                 "the label \"%s\" nearly matches \"%s\" in line %u of the policy, which would not "
+                 "apply to it; use that spelling, or a label that differs more",
+                 match.label, match.pattern, match.position.line);
+    return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
+}
+
 /* `pin_id` names the token's instance and the SO PIN's generation after the change. */
 static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
                                 const struct km_pin_binding *pin_id,
@@ -308,6 +334,8 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
 {
     Kml__Pin so = KML__PIN__INIT;
     uint8_t verifier[KM_PIN_VERIFIER_LEN];
+
+    KM_STEP(check_spelling(call));
 
     enum km_err err = km_pin_verifier(call->service->backend, call->sync.mac_generation, pin_id,
                                       so_pin->data, so_pin->len, verifier);
