@@ -11,6 +11,7 @@
 #include "cli/client/context.h"
 #include "cli/core/pin.h"
 #include "cli/pki/workload.h"
+#include "common/util/array.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -30,7 +31,6 @@
 
 #define VARIABLE_CHARACTERS "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_"
 #define TEMPLATE_MAX (1024 * 1024)
-#define TEMPLATE_KEYWORD "secret"
 #define BLANKS " \t"
 #define NO_ID ((id_t) - 1)
 
@@ -292,24 +292,56 @@ static bool write_secret(struct job *job, const char *reference, int fd)
     return value && write_bytes(fd, value->data, value->len);
 }
 
-/* Returns the next "{{ secret " in `text` and sets `*ret_reference` to what follows, or returns
- * NULL. Other braces may belong to the program's own syntax. */
-static char *find_placeholder(char *text, char **ret_reference)
+/* Advances `*at` past `word` and the blanks after it, if both are there. */
+static bool take_word(char **at, const char *word)
+{
+    size_t len = strlen(word);
+
+    if (strncmp(*at, word, len) != 0 || strspn(*at + len, BLANKS) == 0)
+        return false;
+
+    *at += len + strspn(*at + len, BLANKS);
+    return true;
+}
+
+/* Returns the next "{{ secret " or "{{ multiline secret " in `text` and sets `*ret_reference` to
+ * what follows, or returns NULL. Other braces may belong to the program's own syntax. */
+static char *find_placeholder(char *text, char **ret_reference, bool *ret_is_multiline)
 {
     for (char *at = strstr(text, "{{"); at; at = strstr(at + 1, "{{")) {
-        char *word = at + 2 + strspn(at + 2, BLANKS);
-
-        if (strncmp(word, TEMPLATE_KEYWORD, strlen(TEMPLATE_KEYWORD)) != 0)
-            continue;
-
-        word += strlen(TEMPLATE_KEYWORD);
-        if (strspn(word, BLANKS) > 0) {
-            *ret_reference = word + strspn(word, BLANKS);
+        *ret_reference = at + 2 + strspn(at + 2, BLANKS);
+        *ret_is_multiline = take_word(ret_reference, "multiline");
+        if (take_word(ret_reference, "secret"))
             return at;
-        }
     }
 
     return NULL;
+}
+
+/* YAML and Python also end a line at the rarer breaks, and a zero byte ends a C string. */
+static bool ends_line(const struct km_secret *value)
+{
+    static const char *const breaks[] = {"\n", "\r", "\v", "\f", "\xc2\x85", "\u2028", "\u2029"};
+
+    for (size_t i = 0; i < KM_COUNT(breaks); i++)
+        if (memmem(value->data, value->len, breaks[i], strlen(breaks[i])))
+            return true;
+    return memchr(value->data, '\0', value->len) != NULL;
+}
+
+/* Whoever can write a secret must not be able to add settings to the program's file. */
+static bool write_in_line(struct job *job, const struct binding *binding, const char *reference,
+                          int fd)
+{
+    const struct km_secret *value = look_up(job, reference);
+
+    if (value && ends_line(value))
+        return KM_LOG_FAILURE(
+            false,
+            "secret '%s' has a line break or zero byte, which would split its line "
+            "in %s; store it without one, or write {{ multiline secret %s }}",
+            reference, binding->argument, reference);
+    return value && write_bytes(fd, value->data, value->len);
 }
 
 /* Modifies the template. Values are not searched for placeholders, so whoever writes one secret
@@ -318,9 +350,10 @@ static bool write_template(struct job *job, struct binding *binding, int fd)
 {
     char *rest = binding->template;
     char *reference = NULL;
+    bool is_multiline = false;
     bool has_all = true;
 
-    for (const char *start; (start = find_placeholder(rest, &reference));) {
+    for (const char *start; (start = find_placeholder(rest, &reference, &is_multiline));) {
         char *end = memmem(reference, strcspn(reference, "\n"), "}}", 2);
 
         if (!end)
@@ -337,7 +370,8 @@ static bool write_template(struct job *job, struct binding *binding, int fd)
             end--;
         }
         *end = '\0';
-        has_all &= write_secret(job, reference, fd);
+        has_all &= is_multiline ? write_secret(job, reference, fd)
+                                : write_in_line(job, binding, reference, fd);
     }
 
     return has_all && write_bytes(fd, rest, strlen(rest));
@@ -498,7 +532,8 @@ enum cli_exit cli_exec(void)
 
     cli_invocation.usage_status = EXIT_NOT_STARTED;
     cli_parse(options,
-              "NAME#FIELD selects a field. --secret, --template and --env may be repeated. The "
+              "NAME#FIELD selects a field. --secret, --template and --env may be repeated. A value "
+              "with line breaks needs {{ multiline secret NAME }} in a template. The "
               "files are read-only and exist only in memory. If a secret cannot be read, the "
               "program is not started. A workload's certificate is renewed as long as the program "
               "runs, also without any secret.\n"

@@ -464,6 +464,22 @@ class Exec(SecretCommandTest):
             template.write_text(text)
             self.assert_fails(self.execute("--template", "T=template", "echo"), 125, reason)
 
+    def test_a_secret_adds_lines_to_a_template_only_where_it_asks_for_them(self):
+        self.start()
+        template = self.directory / "template"
+
+        for line_break in "\n", "\r", "\0", "\u2028":
+            value = f"x{line_break}verify = no".encode()
+            self.assert_ok(self.user.put_secret("a", value))
+
+            template.write_text("password = {{ secret a }}")
+            process = self.execute("--template", "T=template", "cat", "{T}")
+            self.assert_fails(process, 125, "{{ multiline secret a }}")
+
+            template.write_text("{{ multiline secret a }}")
+            process = self.execute("--template", "T=template", "cat", "{T}")
+            self.assertEqual(self.output(process), value)
+
     def test_named_files_last_as_long_as_the_program(self):
         self.start()
         self.assert_ok(self.user.put_secret("a", b"value"))
