@@ -42,7 +42,7 @@ static void offer_name(const char *name)
 
 static void offer_contexts(void)
 {
-    context_each(offer_name);
+    context_each(offer_name, NULL);
 }
 
 static void offer_tokens(void)

@@ -52,7 +52,10 @@ static const char *find_directory(void)
 
     bool is_home_foreign = !chosen && home && !cli_is_own_file(home);
     const char *checked = is_home_foreign ? home : dir;
-    if (!km_file_exists(checked) || cli_is_own_file(checked))
+
+    /* If the user's own directory cannot be examined, reading a context fails and says why. */
+    bool is_hidden = !is_home_foreign && !chosen && km_file_stamp(dir) == 0;
+    if (!km_file_exists(checked) || is_hidden || cli_is_own_file(checked))
         return dir;
 
     if (!has_warned && km_file_exists(dir))
@@ -226,25 +229,43 @@ enum km_err context_use(const char *name, struct km_error *error)
     return write_file("current", "", name, error);
 }
 
-const char *context_current(void)
+enum km_err context_read_current(const char **ret, struct km_error *error)
 {
     static char name[KM_NAME_MAX + 1];
     char path[PATH_MAX];
-    uint8_t *text = NULL;
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
-    if (find_path("current", "", path, NULL) || km_file_read(path, sizeof(name), &text, &len, NULL))
-        return "";
+    *ret = "";
+    if (find_path("current", "", path, NULL) != KM_OK || !km_file_exists(path))
+        return KM_OK;
+    if (km_file_read(path, sizeof(name), &text, &len, error) != KM_OK)
+        return km_fail(error, KM_ERR_CONF,
+                       "the current context is unknown: %s; make the file readable, or add "
+                       "--context or --config",
+                       error->reason);
 
     snprintf(name, sizeof(name), "%.*s", (int)strcspn((char *)text, "\n"), (char *)text);
-    free(text);
-    return name;
+    *ret = name;
+    return KM_OK;
 }
 
-void context_each(void (*visit)(const char *name))
+const char *context_current(void)
+{
+    struct km_error ignored = {0};
+    const char *name;
+
+    return context_read_current(&name, &ignored) == KM_OK ? name : "";
+}
+
+enum km_err context_each(void (*visit)(const char *name), struct km_error *error)
 {
     struct dirent **entries = NULL;
-    int n = scandir(find_directory(), &entries, NULL, alphasort);
+    const char *dir = find_directory();
+
+    int n = scandir(dir, &entries, NULL, alphasort);
+    if (n < 0 && errno != ENOENT && errno != ENOTDIR)
+        return km_fail(error, KM_ERR_IO, "cannot list %s: %s", dir, strerror(errno));
 
     for (int i = 0; i < n; i++) {
         char *suffix = strrchr(entries[i]->d_name, '.');
@@ -257,6 +278,7 @@ void context_each(void (*visit)(const char *name))
     }
 
     free(entries);
+    return KM_OK;
 }
 
 /* True if `path` leads to an existing file other than `config`. */
@@ -268,10 +290,14 @@ static bool is_other_file(const char *path, const char *config)
 bool context_is_default(const char *config)
 {
     KM_CLEANUP(context_fini) struct context current = {0};
+    struct km_error ignored = {0};
+    const char *name;
 
     if (is_other_file(cluster_find_config(NULL), config))
         return false;
-    if (context_read(context_current(), &current, NULL) != KM_OK)
+    if (context_read_current(&name, &ignored) != KM_OK)
+        return false;
+    if (context_read(name, &current, NULL) != KM_OK)
         return true;
     return !is_other_file(current.config, config);
 }

@@ -38,11 +38,15 @@ enum km_err context_remove(const char *name, struct km_error *error) KM_CHECKED;
 /* Makes `name` the current context. */
 enum km_err context_use(const char *name, struct km_error *error) KM_CHECKED;
 
-/* Returns the name of the current context (static storage), or "". */
+/* Sets `*ret` to the name of the current context (static storage), or to "" if there is none.
+ * `error` is required. Errors: KM_ERR_CONF. */
+enum km_err context_read_current(const char **ret, struct km_error *error) KM_CHECKED;
+
+/* As context_read_current, but returns "" after an error too. Never choose a cluster by it. */
 const char *context_current(void);
 
-/* Calls `visit` with the name of each context, in alphabetical order. */
-void context_each(void (*visit)(const char *name));
+/* Calls `visit` with the name of each context, in alphabetical order. Errors: KM_ERR_IO. */
+enum km_err context_each(void (*visit)(const char *name), struct km_error *error);
 
 /* Adds the context CLUSTER-NAME for a configuration that was just written, and reports that on
  * standard error. It becomes current unless that would redirect the caller's commands. */

@@ -31,6 +31,7 @@ static const char *get_variable(const char *name)
 void context_apply(bool uses_current)
 {
     struct km_error error = {0};
+    const char *current = "";
 
     if (cli_options.context && cli_options.config)
         context_give_up(KM_LOG_FAILURE(CLI_USAGE, "give either --context or --config"));
@@ -41,8 +42,12 @@ void context_apply(bool uses_current)
         cli_options.token = get_variable("KEYMOOT_TOKEN");
 
     bool is_chosen = cli_options.context || cli_options.config || get_variable("KEYMOOT_CONF");
-    if (!is_chosen && uses_current && context_current()[0] != '\0')
-        cli_options.context = context_current();
+
+    /* Without the current context, the command might reach another cluster. */
+    if (!is_chosen && uses_current && context_read_current(&current, &error) != KM_OK)
+        context_give_up(cli_fail(CLI_CONF, &error));
+    if (current[0] != '\0')
+        cli_options.context = current;
     if (!cli_options.context)
         return;
 
@@ -101,15 +106,16 @@ static void note_other_cluster(const char *name)
 {
     KM_CLEANUP(context_fini) struct context other = {0};
 
-    if (context_read(name, &other, NULL) == KM_OK)
-        knows_other_cluster |= context_is_other_cluster(&other, cli_options.config);
+    knows_other_cluster |= context_read(name, &other, NULL) != KM_OK ||
+                           context_is_other_cluster(&other, cli_options.config);
 }
 
 /* Names the current context before a confirmation, and whenever another cluster could be meant. */
 static void announce_context(void)
 {
     knows_other_cluster = context_is_other_cluster(&context, cluster_find_config(NULL));
-    context_each(note_other_cluster);
+    if (context_each(note_other_cluster, NULL) != KM_OK)
+        knows_other_cluster = true;
 
     if (knows_other_cluster || (cli_invocation.command->flags & CLI_TAKES_CONFIRM))
         fprintf(stderr, "Using context %s.\n", cli_options.context);

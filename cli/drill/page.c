@@ -20,7 +20,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define DOCTYPE "<!doctype html>"
+/* Tells a report from other web pages. */
+#define PAGE_START                                          \
+    "<!doctype html><html lang='en'><meta charset='utf-8'>" \
+    "<meta name='viewport' content='width=device-width'><title>keymoot drill "
 
 /* The layout of a chart, in pixels. Rows of labels lie between its top and the bars. */
 enum { LEFT = 70, WIDTH = 860, RIGHT = 20, HEIGHT = 140, BOTTOM = 44, ROW = 18 };
@@ -366,7 +369,7 @@ static void put_author(FILE *out)
 
 bool drill_may_write_page(const char *path)
 {
-    char start[sizeof(DOCTYPE)] = "";
+    char start[sizeof(PAGE_START)] = "";
     char copy[PATH_MAX];
     struct stat st;
 
@@ -378,7 +381,7 @@ bool drill_may_write_page(const char *path)
         return true;
 
     KM_CLEANUP(km_fclosep) FILE *in = fopen(path, "r");
-    if (!in || !fgets(start, sizeof(start), in) || strcmp(start, DOCTYPE) != 0)
+    if (!in || !fgets(start, sizeof(start), in) || strcmp(start, PAGE_START) != 0)
         return KM_LOG_FAILURE(
             false, "%s exists and is not an earlier report; give --html another name", path);
     return true;
@@ -395,11 +398,9 @@ bool drill_write_page(const struct drill_report *report, const char *path)
         return KM_LOG_FAILURE(false, "cannot write %s: %s", path, strerror(errno));
 
     fprintf(out,
-            DOCTYPE "<html lang='en'><meta charset='utf-8'>"
-                    "<meta name='viewport' content='width=device-width'>"
-                    "<title>keymoot drill %s</title><style>%s</style>\n"
-                    "<body class='report'><header><div class='masthead'>"
-                    "<span class='product'>keymoot</span>",
+            PAGE_START "%s</title><style>%s</style>\n"
+                       "<body class='report'><header><div class='masthead'>"
+                       "<span class='product'>keymoot</span>",
             name, style);
     put(out, "<span id='cluster-name'>", first->cluster);
     fputs("</span><span id='identity'>", out);

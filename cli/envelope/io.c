@@ -148,7 +148,7 @@ static void interrupt_wait(int signal_number)
 }
 
 /* Sets a lock of `type` on the header. A pipe has no locks and needs none. If a file system has
- * none, a reader may fail during a rewrap, but each writer still writes a whole, valid header.
+ * none, its files can be read, but their headers cannot be replaced.
  * Anyone who can read the file can hold a lock, so the wait is limited. */
 static enum km_err lock_header(int fd, short type, struct km_error *error)
 {
@@ -158,11 +158,13 @@ static enum km_err lock_header(int fd, short type, struct km_error *error)
     sigaction(SIGALRM, &(struct sigaction){.sa_handler = interrupt_wait}, NULL);
     alarm(LOCK_WAIT_S);
 
-    bool has_timed_out = fcntl(fd, F_SETLKW, &range) != 0 && errno == EINTR;
+    int cause = fcntl(fd, F_SETLKW, &range) == 0 ? 0 : errno;
 
     alarm(0);
-    if (has_timed_out)
+    if (cause == EINTR)
         return km_fail(error, KM_ERR_TIMEOUT, "another process keeps it locked; see lslocks(8)");
+    if (cause != 0 && type == F_WRLCK)
+        return km_fail(error, KM_ERR_IO, "cannot lock it: %s", strerror(cause));
     return KM_OK;
 }
 

@@ -17,7 +17,6 @@
 #include "common/util/try.h"
 #include "server/config/conf.h"
 
-#include <glob.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
@@ -84,24 +83,23 @@ static enum km_err add_client(struct credentials *list, const char *path, struct
     return err;
 }
 
-static void add_custodians(struct credentials *list)
+static enum cli_exit add_custodians(struct credentials *list)
 {
     struct km_error error = {0};
-    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
-    snprintf(pattern, sizeof(pattern), "%s/custodians/*.crt", km_glob_escape(list->dir).text);
-    km_check_allocation(glob(pattern, 0, NULL, &paths) != GLOB_NOSPACE);
+    if (!pki_list_files(list->dir, "custodians/*.crt", &paths))
+        return CLI_CONF;
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
         if (add(list, paths.gl_pathv[i], "" /* key */, list->conf.ca, &error) != KM_OK)
             km_log(KM_LOG_WARN, "%s", error.reason);
+    return CLI_OK;
 }
 
 enum cli_exit credentials_read(struct credentials *list)
 {
     struct km_error error = {0};
-    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
     if (!list->dir)
@@ -111,8 +109,8 @@ enum cli_exit credentials_read(struct credentials *list)
     if (strpbrk(list->server_dir, "'\"\\$`"))
         return KM_LOG_FAILURE(CLI_USAGE, "invalid --server-dir: avoid $ \\ and quotes");
 
-    snprintf(pattern, sizeof(pattern), "%s/{admin/,}*.conf", km_glob_escape(list->dir).text);
-    km_check_allocation(glob(pattern, GLOB_BRACE, NULL, &paths) != GLOB_NOSPACE);
+    if (!pki_list_files(list->dir, "{admin/,}*.conf", &paths))
+        return CLI_CONF;
 
     for (size_t i = 0; i < paths.gl_pathc; i++) {
         const char *path = paths.gl_pathv[i];
@@ -127,7 +125,7 @@ enum cli_exit credentials_read(struct credentials *list)
     }
 
     if (list->conf.cluster)
-        add_custodians(list);
+        KM_TRY(add_custodians(list));
     else if (list->run)
         return KM_LOG_FAILURE(CLI_CONF,
                               "%s has no configuration that lists the servers for --run; name an "

@@ -16,7 +16,7 @@
 #include "common/util/try.h"
 
 #include <assert.h>
-#include <glob.h>
+#include <errno.h>
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <string.h>
@@ -34,31 +34,37 @@ struct job {
 
 /* --- the answers --- */
 
-/* Takes `file`, which may be NULL. */
-static void add_answers(struct job *job, BIO *file)
+/* Takes `file`, which is NULL if `path` could not be opened. */
+static enum cli_exit add_answers(struct job *job, BIO *file, const char *path)
 {
+    if (!file)
+        return KM_LOG_FAILURE(CLI_FAILED, "cannot read %s: %s", path, strerror(errno));
+
     KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = pki_parse_certs(file);
 
     km_check_allocation(
         X509_add_certs(job->answers, certs, X509_ADD_FLAG_UP_REF | X509_ADD_FLAG_NO_DUP) == 1);
     BIO_free(file);
+    return CLI_OK;
 }
 
-static void read_answers(struct job *job)
+static enum cli_exit read_answers(struct job *job)
 {
-    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
 
     assert(job->source); /* the operand is required */
-    snprintf(pattern, sizeof(pattern), "%s/*", km_glob_escape(job->source).text);
     km_check_allocation((job->answers = sk_X509_new_null()) != NULL);
     if (strcmp(job->source, "-") == 0)
-        add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE));
-    else if (glob(pattern, 0, NULL, &paths) != 0) /* not a directory with files */
-        add_answers(job, BIO_new_file(job->source, "re"));
+        return add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE), "standard input");
+
+    if (!pki_list_files(job->source, "*", &paths))
+        return CLI_FAILED;
+    if (paths.gl_pathc == 0) /* not a directory with files */
+        return add_answers(job, BIO_new_file(job->source, "re"), job->source);
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
-        add_answers(job, BIO_new_file(paths.gl_pathv[i], "re"));
+        KM_TRY(add_answers(job, BIO_new_file(paths.gl_pathv[i], "re"), paths.gl_pathv[i]));
+    return CLI_OK;
 }
 
 /* True if the answers also have a newer certificate for the identity and key `id`. */
@@ -344,8 +350,9 @@ enum cli_exit cli_pki_install(void)
               "dora.crt --dir ~/keymoot --ca ca.crt --server a=192.0.2.1:7000");
 
     km_result_merge(json_pack("{s:[], s:[]}", "installed", "configurations"));
-    read_answers(&job);
-    enum cli_exit code = credentials_read(&job.list);
+    enum cli_exit code = read_answers(&job);
+    if (code == CLI_OK)
+        code = credentials_read(&job.list);
     if (code == CLI_OK)
         code = install_all(&job);
 

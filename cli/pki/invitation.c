@@ -9,6 +9,7 @@
 
 #include "cli/pki/invitation.h"
 
+#include "cli/core/out_file.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -50,7 +51,7 @@ static enum cli_exit choose_paths(struct invitation_draft *draft, const char *na
     if (!is_to_stdout(draft) && !draft->is_forced && km_file_exists(draft->out))
         return KM_LOG_FAILURE(CLI_CONFLICT,
                               "%s exists already; use --out, or --force to replace it", draft->out);
-    return CLI_OK;
+    return is_to_stdout(draft) ? CLI_OK : out_file_check(draft->out, draft->is_forced);
 }
 
 /* Copies only the certificates, because the CA file might also hold a private key. */

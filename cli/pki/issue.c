@@ -9,6 +9,8 @@
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 
+#include "cli/core/out_file.h"
+#include "common/util/file_lock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
@@ -43,8 +45,12 @@ static enum km_err check_replaceable(const struct km_identity *id, const char *p
     KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
     struct km_identity old;
 
-    if (pki_read_certs(path, &certs, NULL) != KM_OK)
+    if (!km_file_exists(path))
         return KM_OK;
+    if (pki_read_certs(path, &certs, error) != KM_OK)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "%s, so its key may still be needed; move both away, or choose another name",
+                       error->reason);
 
     X509 *cert = sk_X509_value(certs, 0);
     bool is_ca = X509_check_ca(cert) == 1;
@@ -157,6 +163,15 @@ static enum km_err get_key(const struct issue_options *opt, const struct km_iden
     return km_issuer_generate_key(ret, error);
 }
 
+static enum km_err write_certificate(const char *path, X509 *cert, bool is_forced,
+                                     struct km_error *error)
+{
+    KM_CLEANUP(km_file_unlock) struct km_file_lock lock = {0};
+
+    KM_TRY(km_file_lock(&lock, path, path, KM_FILE_LOCK_WAIT_S, error));
+    return km_pem_write_cert(path, cert, out_file_policy(is_forced), error);
+}
+
 static enum km_err issue(const struct issue_options *opt, struct km_error *error)
 {
     KM_CLEANUP(km_issuer_fini) struct km_issuer ca = {0};
@@ -178,8 +193,7 @@ static enum km_err issue(const struct issue_options *opt, struct km_error *error
     KM_TRY(get_key(opt, &id, &paths, &key, error));
     KM_TRY(km_issuer_certify(&ca, &id, key, days, &cert, error));
     if (opt->csr)
-        KM_TRY(km_pem_write_cert(paths.cert, cert,
-                                 opt->is_forced ? KM_FILE_REPLACE : KM_FILE_CREATE, error));
+        KM_TRY(write_certificate(paths.cert, cert, opt->is_forced, error));
     else
         KM_TRY(pki_pair_write(&paths, cert, key, opt->is_forced, error));
 

@@ -7,6 +7,8 @@
 
 #include "cli/core/cli.h"
 #include "cli/pki/identity.h"
+#include "common/util/file_lock.h"
+#include "common/util/log.h"
 #include "common/util/try.h"
 
 #include <errno.h>
@@ -85,6 +87,30 @@ enum km_err pki_write_text(const char *path, BIO *text, struct km_error *error)
 
     BIO_free(text);
     return err;
+}
+
+/* glob(3) gives its callback no argument. */
+static bool has_unreadable_directory;
+
+static int note_unreadable(const char *path, int cause)
+{
+    if (cause != ENOENT && cause != ENOTDIR) {
+        km_log(KM_LOG_ERROR, "cannot list %s: %s; run this command as its owner", path,
+               strerror(cause));
+        has_unreadable_directory = true;
+    }
+
+    return 0;
+}
+
+bool pki_list_files(const char *dir, const char *pattern, glob_t *ret)
+{
+    char full[3 * PATH_MAX];
+
+    has_unreadable_directory = false;
+    snprintf(full, sizeof(full), "%s/%s", km_glob_escape(dir).text, pattern);
+    km_check_allocation(glob(full, GLOB_BRACE, note_unreadable, ret) != GLOB_NOSPACE);
+    return !has_unreadable_directory;
 }
 
 /* The caller closes `*ret`, also after a failure. */
@@ -283,7 +309,10 @@ enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *
                            struct km_error *error)
 {
     char pending[PKI_PATH_MAX + 16];
+    KM_CLEANUP(km_file_unlock) struct km_file_lock lock = {0};
 
+    /* A renewal must not put back a certificate for the old key. */
+    KM_TRY(km_file_lock(&lock, paths->cert, paths->cert, KM_FILE_LOCK_WAIT_S, error));
     snprintf(pending, sizeof(pending), PENDING_PATH, paths->cert);
 
     bool has_key = km_file_exists(paths->key);

@@ -8,6 +8,7 @@
 #include "common/util/openssl_cleanup.h"
 #include "common/util/secret.h"
 
+#include <glob.h>
 #include <stdbool.h>
 
 #define PKI_CA_DAYS 3653 /* ten years, with their leap days */
@@ -89,6 +90,10 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
  * Logs a warning if it names another identity than `uri`. Errors: KM_ERR_IO, KM_ERR_CRYPTO. */
 enum km_err pki_csr_read_key(const char *path, const char *uri, EVP_PKEY **ret,
                              struct km_error *error) KM_CHECKED;
+
+/* Finds the files in `dir` that match `pattern`, which may have braces. Returns false, and still
+ * finds the others, if it has logged that a directory is unreadable. Free `ret` with globfree. */
+bool pki_list_files(const char *dir, const char *pattern, glob_t *ret) KM_CHECKED;
 
 /* Checks that pki_pair_write may replace the files that exist. Errors: KM_ERR_EXISTS. */
 enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced,

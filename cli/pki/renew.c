@@ -13,7 +13,6 @@
 #include "common/util/log.h"
 #include "common/util/try.h"
 
-#include <glob.h>
 #include <string.h>
 #include <time.h>
 #include <unistd.h>
@@ -155,12 +154,10 @@ static enum cli_exit renew(struct renewal *renewal)
 /* Continues after a failure, so that one configuration does not hold up the others. */
 static enum cli_exit renew_directory(const struct renewal *options, const char *dir)
 {
-    enum cli_exit result = CLI_OK;
-    char pattern[3 * PATH_MAX];
     KM_CLEANUP(globfree) glob_t paths = {0};
+    enum cli_exit result = pki_list_files(dir, "{client,admin/*}.conf", &paths) ? CLI_OK : CLI_CONF;
 
-    snprintf(pattern, sizeof(pattern), "%s/{client,admin/*}.conf", km_glob_escape(dir).text);
-    if (glob(pattern, GLOB_BRACE, NULL, &paths) != 0)
+    if (result == CLI_OK && paths.gl_pathc == 0)
         return KM_LOG_FAILURE(CLI_CONF, "%s has no client.conf and no admin/*.conf; check --dir",
                               dir);
 

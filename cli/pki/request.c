@@ -97,9 +97,11 @@ static enum km_err create_key(const struct km_identity *id, const struct pki_pat
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
     struct km_identity old;
 
-    bool is_taken =
-        pki_read_certs(paths->cert, &chain, error) == KM_OK &&
-        (km_identity_of(sk_X509_value(chain, 0), &old) != KM_OK || strcmp(old.uri, id->uri) != 0);
+    if (km_file_exists(paths->cert))
+        KM_TRY(pki_read_certs(paths->cert, &chain, error));
+
+    bool is_taken = chain && (km_identity_of(sk_X509_value(chain, 0), &old) != KM_OK ||
+                              strcmp(old.uri, id->uri) != 0);
     if (is_taken || strcmp(id->name, "ca") == 0)
         return km_fail(error, KM_ERR_EXISTS,
                        "%s is the name of another certificate; choose another name or --dir",

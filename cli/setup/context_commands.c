@@ -52,13 +52,20 @@ static enum cli_exit print_list(bool is_about_current)
 {
     static const char *const variables[] = {"KEYMOOT_CONF", "KEYMOOT_TOKEN", "KEYMOOT_PIN_FILE",
                                             "KEYMOOT_PIN"};
+    struct km_error error = {0};
     struct km_error set = {0};
+    const char *current;
 
     table = cli_table_new("contexts", columns, cli_options.is_json);
     cli_table_set_optional(table, "CONFIG");
-    context_each(add_row);
-    cli_table_print(table);
+
+    bool is_read =
+        context_each(add_row, &error) == KM_OK && context_read_current(&current, &error) == KM_OK;
+    if (is_read)
+        cli_table_print(table);
     cli_table_free(table);
+    if (!is_read)
+        return cli_fail(CLI_CONF, &error);
 
     for (size_t i = 0; i < KM_COUNT(variables); i++)
         if (pin_get_variable(variables[i]))

@@ -44,6 +44,7 @@ struct enrollment {
 
     uid_t uid; /* of `user` */
     gid_t gid;
+    struct km_file_lock lock;
     Kmw__InvitationFile *invitation;
     struct km_identity identity; /* of the invitation */
     char paths[N_FILES][PATH_MAX];
@@ -60,6 +61,7 @@ struct enrollment {
 
 static void enrollment_fini(struct enrollment *job)
 {
+    km_file_unlock(&job->lock);
     X509_free(job->cert);
     EVP_PKEY_free(job->key);
     km_invitation_free(job->invitation);
@@ -68,8 +70,8 @@ static void enrollment_fini(struct enrollment *job)
 /* --- access to the directory, in which the application's user may have placed links --- */
 
 /* An existing file keeps its owner and mode, so that the application can still read it. */
-static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
-                           struct km_error *error)
+static enum km_err try_to_install(const char *path, mode_t mode, ProtobufCBinaryData content,
+                                  struct km_error *error)
 {
     KM_CLEANUP(pki_file_close) struct pki_file file = {0};
 
@@ -77,6 +79,15 @@ static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData co
     if (err && err != KM_ERR_NOT_FOUND)
         return err;
     return pki_file_write(&file, mode, content, error);
+}
+
+/* A renewal of the old certificate may replace a file at the same time, but only once. */
+static enum km_err install(const char *path, mode_t mode, ProtobufCBinaryData content,
+                           struct km_error *error)
+{
+    enum km_err err = try_to_install(path, mode, content, error);
+
+    return err == KM_ERR_EXISTS ? try_to_install(path, mode, content, error) : err;
 }
 
 static bool has_content(const char *path)
@@ -87,17 +98,20 @@ static bool has_content(const char *path)
 }
 
 /* Checked first, so that the invitation is not used up. */
-static enum cli_exit check_links(const struct enrollment *job)
+static enum cli_exit check_files(const struct enrollment *job)
 {
     for (size_t i = 0; i < N_FILES; i++) {
         KM_CLEANUP(pki_file_close) struct pki_file file = {0};
         struct km_error error = {0};
 
-        if (pki_file_open(&file, job->paths[i], &error) == KM_ERR_DENIED)
+        /* Without --force, an unreadable file is refused like any other that exists. */
+        enum km_err err = pki_file_open(&file, job->paths[i], &error);
+        if (err == KM_ERR_DENIED || (job->is_forced && err && err != KM_ERR_NOT_FOUND))
             return cli_fail(CLI_FAILED, &error);
     }
 
-    return CLI_OK;
+    bool may_replace = job->is_forced || km_file_exists(job->pending);
+    return may_replace ? enroll_check_old_conf(job->paths[CONFIG]) : CLI_OK;
 }
 
 /* --- the key --- */
@@ -119,7 +133,10 @@ static enum cli_exit prepare_directory(struct enrollment *job)
     if (km_file_sync_parent(job->dir, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
-    return check_links(job);
+    if (enroll_lock_directory(&job->lock, job->dir, &error) != KM_OK)
+        return cli_fail(CLI_FAILED, &error);
+
+    return check_files(job);
 }
 
 /* Not even --force replaces a PIN file, which may be the only copy of another cluster's PIN. */

@@ -18,13 +18,12 @@
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 
-#include <errno.h>
-#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
+
+#define TURN_WAIT_S 600 /* each enrollment before this one may wait for the cluster */
 
 struct job {
     char jwt[PATH_MAX]; /* as in client.conf */
@@ -37,10 +36,12 @@ struct job {
     char config[PATH_MAX];
     char pending[PATH_MAX];
     struct km_identity identity;
+    struct km_file_lock lock;
 };
 
 static void job_fini(struct job *job)
 {
+    km_file_unlock(&job->lock);
     free(job->ca.data);
 }
 
@@ -164,17 +165,29 @@ static enum cli_exit configure(struct job *job, const char *ca, const char *zone
     return CLI_OK;
 }
 
-/* Jobs may share the directory, so they take turns. The lock lasts until the process exits. */
-static enum km_err lock_directory(const struct job *job, const char *dir, struct km_error *error)
+enum km_err enroll_lock_directory(struct km_file_lock *lock, const char *dir,
+                                  struct km_error *error)
 {
     KM_WAITING_FOR("another command that uses %s", dir);
+    char path[PATH_MAX];
 
-    KM_TRY(workload_check_owner(job->ca_path, error));
+    snprintf(path, sizeof(path), "%s/enroll", dir);
+    return km_file_lock(lock, path, dir, TURN_WAIT_S, error);
+}
 
-    int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0 || flock(fd, LOCK_EX) != 0)
-        return km_fail(error, KM_ERR_IO, "cannot lock %s: %s", dir, strerror(errno));
-    return KM_OK;
+enum cli_exit enroll_check_old_conf(const char *path)
+{
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+    struct km_error error = {0};
+
+    if (!km_file_exists(path) || setup_file_equals(path, km_text_bytes("")) ||
+        km_client_conf_read(path, &conf, &error) == KM_OK)
+        return CLI_OK;
+
+    return KM_LOG_FAILURE(CLI_CONF,
+                          "%.*s, so its settings and revoked servers would be lost; correct the "
+                          "file, or move it away",
+                          km_error_cause_len(&error), error.reason);
 }
 
 static void report(const struct job *job)
@@ -208,8 +221,10 @@ enum cli_exit enroll_with_jwt(const struct jwt_options *options, const char *dir
         return cli_fail(CLI_USAGE, &error);
 
     KM_TRY(setup_create_directory(dir));
-    if (lock_directory(&job, dir, &error) != KM_OK)
+    if (workload_check_owner(job.ca_path, &error) || enroll_lock_directory(&job.lock, dir, &error))
         return KM_LOG_FAILURE(CLI_FAILED, "%s; choose another --dir", error.reason);
+    if (is_forced)
+        KM_TRY(enroll_check_old_conf(job.config));
 
     bool has_other_ca = km_file_exists(job.ca_path) && !setup_file_equals(job.ca_path, job.ca);
     enum cli_exit code;

@@ -9,7 +9,7 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 
-#include "common/util/clock.h"
+#include "common/util/file_lock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -22,7 +22,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/file.h>
 #include <sys/random.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
@@ -33,7 +32,6 @@
 #define READ_FLAGS (O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK)
 #define PRIVATE_MODE 0600
 #define ACL_ATTRIBUTE "system.posix_acl_access"
-#define LOCK_WAIT_MS 5000
 #define LINKS_MAX 40 /* as in Linux */
 #define ACL_MAX 4096 /* bytes */
 
@@ -333,30 +331,29 @@ static uint64_t stamp_of(const struct stat *st)
     return changed_ns + ((uint64_t)st->st_ino << 24) + (uint64_t)st->st_size;
 }
 
-/* Locks the edited file against other edits, and returns true if `path` still names it unchanged.
- * It continues without the lock after LOCK_WAIT_MS, because any reader of the file could hold the
- * lock forever, and at once if the file system has no locks. */
-static bool lock_and_compare(const struct km_file_edit *edit, const char *path)
+/* Locks the edited file against other edits, and checks that it is unchanged. */
+static enum km_err lock_and_compare(const struct km_file_draft *draft, struct km_file_lock *lock,
+                                    struct km_error *error)
 {
-    int64_t until_ms = km_now_ms() + LOCK_WAIT_MS;
+    enum km_err err = km_file_lock(lock, draft->path, draft->name, KM_FILE_LOCK_WAIT_S, error);
 
-    while (flock(edit->fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK &&
-           km_now_ms() < until_ms)
-        usleep(1000);
-
-    return km_file_stamp(path) == edit->stamp;
+    if (km_file_stamp(draft->path) != draft->edit->stamp)
+        return km_fail(error, KM_ERR_EXISTS,
+                       "another program changed %s meanwhile, so it was left as it is; try again",
+                       draft->name);
+    return err;
 }
 
 enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struct km_error *error)
 {
+    KM_CLEANUP(km_file_unlock) struct km_file_lock lock = {0};
+
     if ((mode != PRIVATE_MODE && fchmod(draft->fd, mode) != 0) || fsync(draft->fd) != 0)
         return fail("write", draft->name, error);
 
     /* A text editor ignores the lock, so compare as late as possible: after the slow fsync. */
-    if (draft->edit && !lock_and_compare(draft->edit, draft->path))
-        return km_fail(error, KM_ERR_EXISTS,
-                       "another program changed %s meanwhile, so it was left as it is; try again",
-                       draft->name);
+    if (draft->edit)
+        KM_TRY(lock_and_compare(draft, &lock, error));
 
     if (!publish(draft)) {
         if (errno != EEXIST)
@@ -367,6 +364,7 @@ enum km_err km_file_draft_commit(struct km_file_draft *draft, mode_t mode, struc
     }
 
     draft->temporary[0] = '\0';
+    km_file_unlock(&lock);
 
     /* Drop the cached pages, so that a caller that reads the file back reads the medium. */
     posix_fadvise(draft->fd, 0, 0, POSIX_FADV_DONTNEED);

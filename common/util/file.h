@@ -75,9 +75,8 @@ enum km_err km_file_edit_begin(struct km_file_edit *edit, const char *path, size
                                uint8_t **ret, size_t *ret_len, struct km_error *error) KM_CHECKED;
 
 /* Replaces the file's content, as km_file_write does. Its owner, group, mode and ACL are kept, or
- * else the call fails. It locks the old file until km_file_edit_end. If it gets no lock within some
- * seconds, it goes on, and may then overwrite a change that is made at the same instant.
- * Errors: KM_ERR_EXISTS (it has changed since km_file_edit_begin), KM_ERR_IO. */
+ * else the call fails. It holds the lock of file_lock.h while it compares and replaces the file.
+ * Errors: KM_ERR_EXISTS (it has changed since km_file_edit_begin), KM_ERR_TIMEOUT, KM_ERR_IO. */
 enum km_err km_file_edit_commit(const struct km_file_edit *edit, const void *data, size_t len,
                                 struct km_error *error) KM_CHECKED;
 

@@ -8,6 +8,7 @@
 #include "server/disk/disk_writer.h"
 
 #include "common/util/clock.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "server/disk/crc32c.h"
@@ -18,6 +19,7 @@
 
 #include <assert.h>
 #include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -65,11 +67,24 @@ static enum km_err open_watermark(struct km_disk_writer *writer, const char *wat
     bool is_writer = access == ACCESS_WRITE;
 
     KM_TRY(km_watermark_open(writer->dir_fd, watermark_dir, is_writer, &writer->watermark, error));
-    if (is_writer && watermark_dir && writer->watermark.copy_fd < 0)
-        km_log(KM_LOG_WARN,
-               "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
-               "directory was restored from an older copy",
-               watermark_dir, strerror(errno));
+    if (!is_writer || !watermark_dir || writer->watermark.copy_fd >= 0)
+        return KM_OK;
+
+    const char *cause = strerror(errno);
+    char copy[PATH_MAX];
+
+    snprintf(copy, sizeof(copy), "%s/" KM_WATERMARK_FILE, watermark_dir);
+    if (km_file_exists(copy))
+        return km_fail(
+            error, KM_ERR_IO,
+            "cannot open %s, which would reveal a rollback to older data: %s; give it and "
+            "its directory to the server's user",
+            copy, cause);
+
+    km_log(KM_LOG_WARN,
+           "watermark_dir: %s: %s; without it, only the other servers can detect that the data "
+           "directory was restored from an older copy",
+           watermark_dir, cause);
     return KM_OK;
 }
 

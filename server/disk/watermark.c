@@ -138,7 +138,12 @@ static void open_copy(const char *copy_dir, int flags, struct km_watermark *wate
         return;
 
     watermark->copy_fd = openat(dir_fd, KM_WATERMARK_FILE, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
-    if (watermark->copy_fd < 0 || !read_slots(watermark->copy_fd, &slots) || slots.n_readable == 0)
+    if (watermark->copy_fd >= 0 && !read_slots(watermark->copy_fd, &slots)) {
+        close(watermark->copy_fd);
+        watermark->copy_fd = -1;
+    }
+
+    if (watermark->copy_fd < 0 || slots.n_readable == 0)
         return;
     if (slots.sequence <= watermark->sequence ||
         memcmp(slots.state.instance, watermark->state.instance, KM_DISK_INSTANCE_LEN) != 0)

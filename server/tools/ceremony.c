@@ -472,11 +472,13 @@ static int run_command(struct work *w, int (*run)(struct work *w))
 
     if (!km_ceremony_files_open(&w->files, w->options, &w->conf, &error))
         code = failed("%s", error.reason);
-    else if (run != status && flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
+    else if (run == status || flock(fd, LOCK_EX | LOCK_NB) == 0)
+        code = run(w);
+    else if (errno == EWOULDBLOCK)
         code = failed("another keymoot hsm command is using %s; wait for it to finish",
                       w->options->config);
     else
-        code = run(w);
+        code = failed("cannot lock %s: %s", w->options->config, strerror(errno));
 
     if (code == EXIT_SUCCESS && (run == init || run == join))
         code = test_master_key(w);

@@ -112,8 +112,9 @@ class WithHsm(ProtectionCase):
         master_key.write_key(copy, self.first_key)
 
         # The lock holds the command between reading the copy and replacing it.
-        with copy.open() as reader, ThreadPoolExecutor() as pool:
-            fcntl.flock(reader, fcntl.LOCK_EX)
+        lock = copy.with_name(f".{copy.name}.keymoot-lock")
+        with lock.open("w") as holder, ThreadPoolExecutor() as pool:
+            fcntl.flock(holder, fcntl.LOCK_EX)
             command = pool.submit(self.protect)
             wait_until(lambda: copy.touch() or command.done(), "the command has ended")
 
