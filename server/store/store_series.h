@@ -1,8 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The versions of keys and secrets. Each version is an ordinary token object, or two for a key
- * pair. A series (kml.Series) lists the versions of one key. An object that was never rotated has
- * no series in the store; it counts as version 1 of a series with its own id. Any thread.
+ * pair. A series (kml.Series) lists the versions of one key. Any thread.
+ *
+ * Every object is in a series from its creation. Until the first rotation, that series is *implied*
+ * and not stored: it has the object's id, the mode NONE, and the object as version 1.
  *
  * Another server may already have used a version that this store does not have yet. So a request
  * must catch up with the leader (km_call_sync) before it reports that no version fits a ciphertext.
@@ -42,6 +44,11 @@ struct km_version km_store_version_of(struct km_store *store, const uint8_t id[K
 /* Returns a copy of the series that has the id `id` or contains the object `id`, or NULL. The
  * caller frees it with kml__series__free_unpacked(series, NULL). */
 Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN]);
+
+/* As km_store_series, but also returns an implied series. `*ret` is NULL only if there is no such
+ * object or series. Errors: KM_ERR_NOMEM. */
+enum km_err km_store_versions(struct km_store *store, const uint8_t id[KM_ID_LEN],
+                              Kml__Series **ret) KM_CHECKED;
 
 /* Finds version `number` of the key that `id` names as for km_store_series, and returns a reference
  * to its object. Of a pair, that is the public key if `id` is a public key, and otherwise the

@@ -729,7 +729,7 @@ static void seed_administration(void)
     send_request(officer, CHANGE | LAST, "key_state { ids: $id.aes state: KEY_ACTIVE }");
 
     send_request(officer, CHANGE,
-                 "key_state { ids: $id.aes ids: $id.ec state: KEY_DEACTIVATED may_process: 1 }");
+                 "key_state { ids: $id.aes state: KEY_DEACTIVATED may_process: 1 }");
     use(PLAIN, "DECRYPT", "id: $id.aes", "CKM_AES_ECB", "16");
     send_request(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 

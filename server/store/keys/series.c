@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The tables of series, and the removal of objects from them. Invariant: an object has a link
- * exactly if a version lists it, and every series lists at least one object. See state/state.h for
- * the locking rules.
+ * The tables of series, and the removal of objects from them. See state/state.h for the
+ * locking rules.
  */
 #include "server/store/store_series.h"
 
 #include "common/util/sha256.h"
+#include "common/util/try.h"
+#include "common/wire/message.h"
 #include "server/store/keys/keys.h"
 
 #include <endian.h>
@@ -119,6 +120,63 @@ Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN]
         return NULL;
 
     return km_store_table_get(store, KM_TABLE_SERIES, version.series, KM_ID_LEN);
+}
+
+/* Returns the series that the first rotation of `record` would store, without the new version. */
+static Kml__Series *implied_series(const struct km_state *state, const struct km_record *record)
+{
+    const struct km_object *object = &record->object;
+    const struct km_token_state *token = km_token_find(state, object->token, KM_ID_LEN);
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    Kml__SeriesVersion first = KML__SERIES_VERSION__INIT;
+    Kml__Series series = KML__SERIES__INIT;
+    struct km_identity creator;
+
+    if (!metadata)
+        return NULL;
+
+    series.id = km_bytes(object->id, KM_ID_LEN);
+    series.token = km_bytes(object->token, KM_ID_LEN);
+    series.current = series.newest = 1;
+    series.versions = (Kml__SeriesVersion *[]){&first};
+    series.n_versions = 1;
+    series.first_name = km_state_name_bytes(&object->state_name);
+    series.is_suspended =
+        km_state_entry_get(state, token, km_series_state_name(object->id)).state ==
+        KML__KEY_STATUS__STATE__SUSPENDED;
+
+    first.number = 1;
+    first.ids = &series.id;
+    first.n_ids = 1;
+    first.created_ms = metadata->created_ms;
+    first.created_index = record->created_index;
+    if (km_identity_parse(metadata->owner, &creator) == KM_OK)
+        first.creator = creator.who;
+
+    return km_message_dup(&series.base);
+}
+
+enum km_err km_store_versions(struct km_store *store, const uint8_t id[KM_ID_LEN],
+                              Kml__Series **ret)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    const struct km_record *record = km_record_find(store->state, id, KM_ID_LEN);
+    const Kml__Series *stored = linked_series(store->state, id);
+
+    if (!stored)
+        stored = km_series_find(store->state, id, KM_ID_LEN);
+    if (stored && !has_objects(store, stored->id, stored))
+        stored = NULL;
+
+    *ret = NULL;
+    if (stored)
+        *ret = km_message_dup(&stored->base);
+    else if (record)
+        *ret = implied_series(store->state, record);
+
+    pthread_rwlock_unlock(&store->lock);
+    return (stored || record) && !*ret ? KM_ERR_NOMEM : KM_OK;
 }
 
 static struct km_record *find_version_record(const struct km_state *state,

@@ -437,9 +437,9 @@ class States(RestoreTest):
             self.assert_ok(self.officer.set_state(state, first))
 
         self.restore(newer, "--all")
-        self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "suspended")
-        self.assert_ok(self.officer.set_state("KEY_ACTIVE", second, version=2))
-        self.assert_ok(self.user.sign(second))
+        self.assert_refused(self.user.sign(second), "KEY_FUNCTION_NOT_PERMITTED", "compromised")
+        resumption = self.officer.set_state("KEY_ACTIVE", second, version=2)
+        self.assert_refused(resumption, "ACTION_PROHIBITED", "revoked")
 
     def test_a_public_key_does_not_stop_its_private_key(self):
         self.start()

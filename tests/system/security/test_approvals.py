@@ -249,17 +249,15 @@ class Use(ApprovalTest):
         self.assert_ok(self.user.set(key, ID=b"now in production"))
         self.pending(self.user.destroy(key))
 
-    def test_approvers_see_every_key_of_a_state_change(self):
+    def test_approvers_see_the_original_among_the_copies_of_a_key(self):
         self.start(entry("revoke"))
-        keys = [self.user.generate_aes(LABEL=b"key-%d" % i) for i in range(64)]
-        for _ in range(20):
-            self.assert_ok(self.user.copy(keys[0]))
+        key = self.user.generate_aes(LABEL=b"original")
+        copies = [made(self.user.copy(key, LABEL=b"harmless")) for _ in range(20)]
 
         officer = self.cluster.officer(self.user.token)
-        approval = self.pending(officer.set_state("KEY_COMPROMISED", *keys))
+        approval = self.pending(officer.set_state("KEY_COMPROMISED", *copies))
         shown = self.succeeds("officer/ben", "approval", "show", approval)
-        for i in range(64):
-            self.assertIn(f"'key-{i}'", shown)
+        self.assertIn("'original'", shown)
         self.assertIn("and 4 more copies", shown)
 
     def test_a_client_cannot_void_a_revocation_or_a_deletion(self):
@@ -268,12 +266,12 @@ class Use(ApprovalTest):
         officer = self.cluster.officer(user.token)
         key, second, other = (user.generate_aes() for _ in range(3))
 
-        self.approve(self.pending(officer.set_state("KEY_COMPROMISED", key, second)))
+        self.approve(self.pending(officer.set_state("KEY_COMPROMISED", key)))
         self.assert_ok(user.set(key, LABEL=b"renamed"))
         copy = made(user.copy(key, LABEL=b"copy"))
-        self.pending(officer.set_state("KEY_COMPROMISED", key, other))
-        self.pending(officer.set_state("KEY_DEACTIVATED", key, second))
-        self.assert_ok(officer.set_state("KEY_COMPROMISED", second, copy))
+        self.pending(officer.set_state("KEY_COMPROMISED", other))
+        self.pending(officer.set_state("KEY_DEACTIVATED", key))
+        self.assert_ok(officer.set_state("KEY_COMPROMISED", copy))
 
         delete = {"token": user.token.id, "instance": 1}
         self.approve(self.pending(officer.call(token_delete=delete)))

@@ -33,7 +33,7 @@ class Records(ClusterTest):
         derived = made(user.derive(base, concatenate))
         copy = made(user.copy(kek))
         unwrapped = made(user.unwrap(kek, user.wrap(kek, base).use.data, TOKEN=True))
-        self.assert_ok(self.operator.set_state("KEY_SUSPENDED", second, private))
+        self.assert_ok(self.operator.set_state("KEY_SUSPENDED", private))
 
         expected = {
             "key.generate-pair": {("new", public.id), ("new", private.id)},
@@ -41,7 +41,7 @@ class Records(ClusterTest):
             "object.copy": {("key", kek.id), ("new", copy.id)},
             "key.wrap": {("key", kek.id), ("target", base.id)},
             "key.unwrap": {("key", kek.id), ("new", unwrapped.id)},
-            "key.suspend": {("key", second.id), ("key", private.id)},
+            "key.suspend": {("key", private.id)},
         }
         for operation, objects in expected.items():
             with self.subTest(operation):

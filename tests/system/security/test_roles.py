@@ -127,7 +127,7 @@ class Roles(ClusterTest):
                 allow_processing(operator, "KEY_SUSPENDED", fingerprint=info.fingerprint),
                 "FUNCTION_REJECTED",
             ),
-            (allow_processing(operator, "KEY_SUSPENDED", active, key), "ACTION_PROHIBITED"),
+            (allow_processing(operator, "KEY_SUSPENDED", active, key), "ARGUMENTS_BAD"),
             (allow_processing(officer, "KEY_DEACTIVATED", key), "ACTION_PROHIBITED"),
         ):
             self.assert_refused(reply, expected)

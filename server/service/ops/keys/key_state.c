@@ -9,7 +9,8 @@
  * The state is not part of the sealed metadata, so a key can be disabled while its HSM is
  * unavailable. Runs on a thread that may block.
  *
- * Each version of a key has a state of its own, and the store changes them all in one log entry.
+ * A request changes a whole key, or one value: a version, or a fingerprint without objects. For a
+ * whole key, one log entry changes the versions that exist when it is applied.
  *
  * Only a change that is permanent or lifts a restriction needs votes. The digest of its approval
  * covers no versions or labels of objects, because a client could change those to keep an officer
@@ -32,7 +33,7 @@
 #define ACTIVE KML__KEY_STATUS__STATE__ACTIVE
 #define SUSPENDED KML__KEY_STATUS__STATE__SUSPENDED
 
-/* A key that the request names, with all its copies. */
+/* A state that the request names. It applies to all copies of a key. */
 struct planned_key {
     struct km_state_name name;
     Kml__KeyStatus status;          /* is read once, so that effects, approval and command agree */
@@ -41,11 +42,10 @@ struct planned_key {
 
 /* What `prepare` has selected besides call->resolved.listed. It is call->prepared.extra. */
 struct state_plan {
-    struct km_fingerprint fingerprint;  /* selects the keys; empty if call->resolved.listed does */
     const Kml__Series *series;          /* the change applies to all these versions, or NULL */
     struct km_resolved_object *holders; /* for each fingerprint, see km_resolve_fingerprint */
     size_t n_holders;
-    struct planned_key keys[KM_OBJECTS_PER_COMMAND]; /* with distinct names */
+    struct planned_key keys[KM_OBJECTS_PER_VERSION]; /* with distinct names */
     size_t n_keys;
     bool resumes_key; /* a resumption has found a restriction to lift */
 };
@@ -61,15 +61,52 @@ static Kml__KeyStatus wanted_status(const struct km_call *call)
     return status;
 }
 
+/* True if all that the request changes has one value, which identifies it better than an id does:
+ * a client can replace an object by its copy. */
+static bool names_one_value(const struct state_plan *plan)
+{
+    return !plan->series || plan->series->newest == 1;
+}
+
 /* --- finding the versions --- */
 
-/* Sets `*ret` to the series of the object `id` in the call's token, or to NULL. */
+/* Of several objects that a request names, the one whose key it means. */
+struct choice {
+    bool is_made;
+    uint8_t id[KM_ID_LEN];
+    unsigned rank;
+    uint64_t created_index;
+};
+
+/* A copy and a public key have implied series of their own, so prefer one that was rotated, and
+ * then a secret. A client can also rotate a copy; the original is the oldest. Takes the reference.
+ */
+static void consider(const struct km_call *call, const struct km_object *key, struct choice *choice)
+{
+    KM_CLEANUP(km_object_unrefp) const struct km_object *owned = key;
+
+    if (!owned || memcmp(key->token, call->resolved.token.id, KM_ID_LEN) != 0)
+        return;
+
+    const struct km_version version = km_store_version_of(call->service->store, key->id);
+    unsigned rank = version.mode != KML__SERIES__MODE__NONE ? 2 : key->class != CKO_PUBLIC_KEY;
+    uint64_t created_index = km_object_created_index(key);
+
+    if (choice->is_made &&
+        (rank < choice->rank || (rank == choice->rank && created_index >= choice->created_index)))
+        return;
+
+    *choice = (struct choice){.is_made = true, .rank = rank, .created_index = created_index};
+    memcpy(choice->id, key->id, KM_ID_LEN);
+}
+
+/* Sets `*ret` to the series that has or contains `id` in the call's token, or to NULL. */
 static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
                                 const Kml__Series **ret)
 {
     const Kml__Series *series;
 
-    KM_STEP(km_call_series(call, id, &series));
+    KM_STEP(km_call_versions(call, id, &series));
 
     bool is_found =
         series && km_bytes_equal(series->token, km_bytes(call->resolved.token.id, KM_ID_LEN));
@@ -77,55 +114,40 @@ static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN
     return KM_FLOW_CONTINUE;
 }
 
-/* Returns the log index at which the object `id` was created, or UINT64_MAX if it has no series. */
-static uint64_t version_index(struct km_store *store, const uint8_t id[KM_ID_LEN])
-{
-    uint32_t number = km_store_version_of(store, id).number;
-    KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, id);
-    const Kml__SeriesVersion *version = series ? km_series_version(series, number) : NULL;
-
-    return version ? version->created_index : UINT64_MAX;
-}
-
-/* A client can copy a key and rotate the copy. The original is the oldest object. */
-static enum km_flow find_by_fingerprint(struct km_call *call, const Kml__Series **ret)
-{
-    struct km_store *store = call->service->store;
-    struct km_fingerprint fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
-    struct km_copy_cursor cursor = {0};
-    const struct km_object *key;
-    uint64_t oldest_index = UINT64_MAX;
-    uint8_t oldest[KM_ID_LEN];
-
-    while ((key = km_store_next_copy(store, call->resolved.token.id, fingerprint, &cursor))) {
-        uint64_t index = version_index(store, key->id);
-
-        if (index < oldest_index) {
-            oldest_index = index;
-            memcpy(oldest, key->id, KM_ID_LEN);
-        }
-
-        km_object_unref(key);
-    }
-
-    return oldest_index < UINT64_MAX ? read_series(call, oldest, ret) : KM_FLOW_CONTINUE;
-}
-
 /* Sets `*ret` to the versions of the key that the request names, which the call owns, or to NULL if
- * it was never rotated. Errors: out of memory. */
+ * the token has no such key. Errors: out of memory. */
 static enum km_flow find_series(struct km_call *call, const Kml__Series **ret)
 {
     const Kmw__KeySetState *in = call->in->key_state;
+    const struct km_fingerprint fingerprint = km_fingerprint_from(in->fingerprint);
+    struct km_store *store = call->service->store;
+    struct km_copy_cursor cursor = {0};
+    struct choice choice = {0};
+    const struct km_object *key;
 
-    *ret = NULL;
-    if (in->n_ids == 0)
-        return find_by_fingerprint(call, ret);
-
-    for (size_t i = 0; i < in->n_ids && i < KM_OBJECTS_PER_COMMAND && !*ret; i++)
+    for (size_t i = 0; i < in->n_ids && i < KM_OBJECTS_PER_COMMAND; i++)
         if (in->ids[i].len == KM_ID_LEN)
-            KM_STEP(read_series(call, in->ids[i].data, ret));
+            consider(call, km_store_object(store, in->ids[i].data), &choice);
 
-    return KM_FLOW_CONTINUE;
+    /* The id of a series outlasts its first version. */
+    *ret = NULL;
+    if (!choice.is_made && in->n_ids > 0 && in->ids[0].len == KM_ID_LEN)
+        KM_STEP(read_series(call, in->ids[0].data, ret));
+    if (*ret)
+        return KM_FLOW_CONTINUE;
+
+    while (in->n_ids == 0 &&
+           (key = km_store_next_copy(store, call->resolved.token.id, fingerprint, &cursor)))
+        consider(call, key, &choice);
+
+    return choice.is_made ? read_series(call, choice.id, ret) : KM_FLOW_CONTINUE;
+}
+
+/* True if `object` is a version of `series`, or has the value of the first. */
+static bool belongs_to(const struct km_resolved_object *object, const Kml__Series *series)
+{
+    return km_bytes_equal(km_bytes(object->policy_object.version.series, KM_ID_LEN), series->id) ||
+           km_bytes_equal(km_state_name_bytes(&object->stored->state_name), series->first_name);
 }
 
 /* Makes the objects of `version` the ones that the call names. */
@@ -147,8 +169,8 @@ static enum km_flow list_version(struct km_call *call, const Kml__SeriesVersion 
     return KM_FLOW_CONTINUE;
 }
 
-/* For a key that has versions, sets call->resolved.listed to the version that the request selects.
- * If it selects all, that is the newest, and plan->series is set too. Errors:
+/* If the token has the key, sets call->resolved.listed to the version that the request selects. If
+ * it selects all, that is the newest, and plan->series is set too. Errors:
  * CKR_OBJECT_HANDLE_INVALID (no such version), CKR_ARGUMENTS_BAD. */
 static enum km_flow select_versions(struct km_call *call)
 {
@@ -160,6 +182,8 @@ static enum km_flow select_versions(struct km_call *call)
     KM_STEP(find_series(call, &series));
     if (number > 0)
         km_call_audit_number(call, "key_version", number);
+    if (!series && call->parsed.n_listed > 0)
+        return km_call_busy(call, "the key was destroyed during the request");
     if (!series && number <= 1)
         return KM_FLOW_CONTINUE;
 
@@ -171,10 +195,9 @@ static enum km_flow select_versions(struct km_call *call)
                           "destroyed version with the --fingerprint from the audit log");
 
     for (size_t i = 0; i < call->parsed.n_listed; i++)
-        if (memcmp(call->resolved.listed[i].policy_object.version.series, series->id.data,
-                   KM_ID_LEN) != 0)
+        if (!belongs_to(&call->resolved.listed[i], series))
             return km_call_rv(call, CKR_ARGUMENTS_BAD,
-                              "a key that has versions must be the only key of the request");
+                              "the request names several keys; send one request for each");
 
     if (number == 0) {
         km_call_audit_number(call, "versions", km_series_count(series));
@@ -267,7 +290,7 @@ static enum km_flow parse_state(struct km_call *call)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a key's fingerprint has 16 bytes");
 
     if (in->n_ids == 0 || in->n_ids > KM_OBJECTS_PER_COMMAND)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 keys");
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a state change names 1 to 64 objects");
 
     call->parsed.listed_ids = in->ids;
     call->parsed.n_listed = in->n_ids;
@@ -332,8 +355,8 @@ static enum km_flow prepare_state(struct km_call *call)
     KM_CHECK_MEMORY(call, plan->holders);
 
     if (call->parsed.n_listed == 0) {
-        plan->fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
-        KM_STEP(add_key(call, km_state_name_of(plan->fingerprint, NULL), NULL));
+        struct km_fingerprint fingerprint = km_fingerprint_from(call->in->key_state->fingerprint);
+        KM_STEP(add_key(call, km_state_name_of(fingerprint, NULL), NULL));
     }
 
     for (size_t i = 0; i < call->parsed.n_listed; i++) {
@@ -352,10 +375,15 @@ static enum km_flow prepare_state(struct km_call *call)
         KM_STEP(km_call_audit_hex(call, "fingerprint", km_bytes(actual.data, actual.len)));
     }
 
+    const Kml__KeyStatus wanted = wanted_status(call);
+
+    /* Repeating the revocation of a value can only stop its processing. That needs no votes, so it
+     * must not reach a version that is added meanwhile. */
+    if (names_one_value(plan) && wanted.state > SUSPENDED && !wanted.may_process &&
+        plan->keys[0].status.state == wanted.state)
+        plan->series = NULL;
     if (plan->series)
         return prepare_versions(call);
-
-    const Kml__KeyStatus wanted = wanted_status(call);
 
     if (only_allows_processing(plan, wanted))
         call->parsed.operation = KM_OPERATION_KEY_RESUME;
@@ -439,9 +467,7 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
 
     (void)result;
     KM_STEP(find_series(call, &series));
-    if (!series && in->fingerprint.len == 0)
-        KM_STEP(add_keys_to_page(call, in->ids, in->n_ids, &page));
-    else if (!series)
+    if (!series)
         KM_STEP(add_copies_to_page(call, km_fingerprint_from(in->fingerprint), &page));
 
     for (size_t i = series ? series->n_versions : 0; i-- > 0;) {
@@ -454,42 +480,57 @@ static enum km_flow reply_state(struct km_call *call, const Kml__Result *result)
     return km_reply_keys(call, &page);
 }
 
-/* Disables a key without versions, and then checks that it still has none. A command with that
- * condition would let a client delay a suspension by causing conflicts. */
-static enum km_flow disable_unrotated(struct km_call *call, Kml__KeyState body)
-{
-    const Kml__Series *series;
-
-    body.skips_lease_wait = true;
-
-    KM_STEP(km_change_check_number(call));
-    KM_STEP(km_change_require(call, &body.base));
-
-    /* The key's first rotation may have overtaken this request. Its versions were not authorized,
-     * so start again. */
-    KM_STEP(find_series(call, &series));
-    if (series)
-        return km_call_conflict(call, "the key was rotated during the request");
-    return KM_FLOW_CONTINUE;
-}
-
-/* True if the request names a key with versions, and all of them are revoked and unusable. */
-static bool has_only_revoked_versions(const struct km_call *call)
+/* True if the request names a whole key, and all its versions are revoked beyond `state`. */
+static bool is_wholly_revoked(const struct km_call *call, Kml__KeyStatus__State state)
 {
     const struct state_plan *plan = call->prepared.extra;
     Kml__KeyStatus now;
 
     for (size_t i = 0; plan->series && i < plan->series->n_versions; i++)
         if (read_version_status(call, plan->series->versions[i], &now) &&
-            (now.state <= KML__KEY_STATUS__STATE__SUSPENDED || now.may_process))
+            (now.state <= SUSPENDED || now.state <= state))
             return false;
     return plan->series != NULL;
+}
+
+/* True if a version of plan->series could still process data after a suspension or revocation. */
+static bool keeps_processing(const struct km_call *call)
+{
+    const struct state_plan *plan = call->prepared.extra;
+    const Kml__KeyStatus wanted = wanted_status(call);
+    Kml__KeyStatus now;
+
+    for (size_t i = 0; i < plan->series->n_versions; i++)
+        if (read_version_status(call, plan->series->versions[i], &now) &&
+            km_status_of_version(now, wanted, false /* is_resumption */).may_process)
+            return true;
+    return false;
+}
+
+/* The store refuses a forbidden change of one value, but leaves each version of a whole key in a
+ * state that it may have. So refuse here what no version can follow. */
+static enum km_flow check_state(struct km_call *call)
+{
+    const struct state_plan *plan = call->prepared.extra;
+    const Kml__KeyStatus wanted = wanted_status(call);
+
+    if (!plan->series || call->parsed.operation == KM_OPERATION_KEY_RESUME)
+        return KM_FLOW_CONTINUE;
+
+    if (is_wholly_revoked(call, wanted.state) && is_unchanged(call))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key is revoked and cannot return to a less restrictive state");
+    if (wanted.may_process && !keeps_processing(call))
+        return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                          "the key may not process data now; leave out --process, or first repeat "
+                          "its current state with --process");
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_state(struct km_call *call)
 {
     const struct state_plan *plan = call->prepared.extra;
-    ProtobufCBinaryData names[KM_OBJECTS_PER_COMMAND];
+    ProtobufCBinaryData names[KM_OBJECTS_PER_VERSION];
     Kml__KeyState body = KML__KEY_STATE__INIT;
     Kml__KeyStatus status = wanted_status(call);
 
@@ -510,7 +551,7 @@ static enum km_flow execute_state(struct km_call *call)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "the key has the state of another key with the same value; see "
                               "`keymoot key list`, and resume that key");
-        if (has_only_revoked_versions(call))
+        if (is_wholly_revoked(call, status.state))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "all versions of the key are revoked, which is permanent; rotate it, "
                               "or create a new key");
@@ -528,14 +569,13 @@ static enum km_flow execute_state(struct km_call *call)
     body.names = names;
     body.n_names = plan->n_keys;
 
-    if (plan->series) {
+    if (plan->series)
         body.series = plan->series->id;
-    } else if (call->in->key_state->version == 0 && !body.is_resumption) {
-        status.is_whole_key = true;
-        KM_STEP(disable_unrotated(call, body));
-    }
 
-    /* Only now may a retry find the change complete. */
+    /* A backup may have later versions of this value, also in a series with another id. */
+    status.is_whole_key =
+        call->in->key_state->version == 0 && !body.is_resumption && names_one_value(plan);
+
     return km_change_commit(call, &body.base);
 }
 
@@ -600,7 +640,7 @@ static void effects_of_state(struct km_call *call, struct km_effects *effects)
                                                    .is_routine = true});
 
     /* A suspension is for emergencies, so no copy that a client makes may prevent or delay it. */
-    if (plan->series || action == KM_ACTION_SUSPEND)
+    if (action == KM_ACTION_SUSPEND)
         return;
 
     /* A resumption lifts even a suspension that overtakes it, so it counts for all its keys. */
@@ -626,7 +666,7 @@ struct bound_key {
 };
 
 /* Each object takes two lines. The other four are for the text around the list. */
-static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_COMMAND + KM_SUBJECT_LISTED_MAX),
+static_assert(KM_SUBJECT_LINES_MAX >= 4 + 2 * (KM_OBJECTS_PER_VERSION + KM_SUBJECT_LISTED_MAX),
               "approvers see every key");
 
 static void list_key(struct km_subject *subject, const struct planned_key *key)
@@ -664,7 +704,7 @@ static void omit_key_names(struct km_subject *subject)
 
 static void bind_keys(struct km_subject *subject, const struct state_plan *plan)
 {
-    struct bound_key bound[KM_OBJECTS_PER_COMMAND] = {0};
+    struct bound_key bound[KM_OBJECTS_PER_VERSION] = {0};
 
     for (size_t i = 0; i < plan->n_keys; i++) {
         const struct planned_key *key = &plan->keys[i];
@@ -762,8 +802,11 @@ static void describe_state(struct km_subject *subject)
 {
     const struct state_plan *plan = subject->call->prepared.extra;
     const struct km_call *call = subject->call;
-    const struct km_fingerprint fingerprint = plan->fingerprint;
+    struct km_fingerprint fingerprint = {0};
     char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    if (names_one_value(plan) && call->in->key_state->fingerprint.len > 0)
+        fingerprint = km_state_name_fingerprint(plan->keys[0].name);
 
     subject->is_commenting = true;
     km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
@@ -778,7 +821,7 @@ static void describe_state(struct km_subject *subject)
     else
         km_subject_allow_repetition(subject);
 
-    if (plan->series) {
+    if (!names_one_value(plan)) {
         describe_all_versions(subject);
         return;
     }
@@ -793,4 +836,5 @@ static void describe_state(struct km_subject *subject)
 }
 
 KM_DEFINE_OP(km_op_key_state, effects_of_state, .parse = parse_state, .prepare = prepare_state,
-             .describe = describe_state, .execute = execute_state, .reply = reply_state);
+             .check = check_state, .describe = describe_state, .execute = execute_state,
+             .reply = reply_state);
