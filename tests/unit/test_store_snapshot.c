@@ -275,7 +275,7 @@ static void an_empty_store_survives_a_snapshot(void **state)
     snapshot_and_restore(b, true);
     assert_equal_stores(&a->f, &b->f);
     assert_int_equal(km_store_free_slot(b->f.store), 1);
-    assert_int_equal(km_store_feature_level(b->f.store), KM_FEATURE_LEVEL);
+    assert_int_equal(km_store_feature_level(b->f.store), KM_FEATURE_LEVEL_MIN);
     log_free(a);
     log_free(b);
 }

@@ -11,6 +11,7 @@ from .backup_case import KEYMOOT, BackupCase, execute
 from fixture import ck, keyset, master_key, wait_until, wire
 from fixture.backup import Backup, printed_shares, recover, restore, take_backup, try_restore
 from fixture.backup import STRIPES, issue_rsa_custodian, verify, with_parity, without_parity
+from fixture.backup import work_on_a_server
 from fixture.hsm_objects import Hsm, adopt
 
 CA_CONFIG = """
