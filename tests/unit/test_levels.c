@@ -188,6 +188,9 @@ static void checks_of_new_policies_spare_a_stored_one(void **state)
     static const char *const texts[] = {
         "format: 1\nrules: []\nalgorithms: {allow: [default, of-a-later-release]}\n",
         "format: 1\nrules: []\ntests: [{who: client/a, action: later, expect: deny}]\n",
+        "format: 1\nrules: []\nclasses: {a: {rotation: {mode: staged, every: 6m}}}\n",
+        "format: 1\nrules: []\nclasses: {a: {destruction: {wait: 1m}}}\n",
+        "format: 1\nrules: [{id: a, who: anyone, forbid: export, token: \u201cweb\u201d}]\n",
     };
 
     (void)state;
