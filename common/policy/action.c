@@ -47,6 +47,7 @@ enum {
 #undef KM_ROLE_ROW
         SELF = SERVER,
     SYSTEM = 0,
+    REVIEWER = 0,
     ADMINS = OPERATOR | OFFICER | AUDITOR,
 };
 

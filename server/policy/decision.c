@@ -27,6 +27,7 @@
 #define AUDITOR (1u << KM_ROLE_AUDITOR)
 #define ADMINS (OPERATOR | OFFICER | AUDITOR)
 #define SERVER (1u << KM_ROLE_SERVER)
+#define REVIEWER (1u << 29)
 #define SYSTEM (1u << 30)
 #define SELF (1u << 31)
 
@@ -113,6 +114,8 @@ static struct km_decision check_role(const struct km_policy_request *request)
     if (operations[request->operation].roles & (1u << request->identity->role))
         return KM_ALLOW;
     if ((operations[request->operation].roles & SELF) && request->is_self)
+        return KM_ALLOW;
+    if ((operations[request->operation].roles & REVIEWER) && request->is_reviewer)
         return KM_ALLOW;
     if ((operations[request->operation].roles & SYSTEM) && km_identity_is_system(request->identity))
         return KM_ALLOW;

@@ -50,6 +50,7 @@ struct km_policy_object {
 struct km_policy_request {
     const struct km_identity *identity;
     bool is_self; /* the identity is the deciding server's own */
+    bool is_reviewer; /* it is that, and the cluster awaits its review */
     enum km_operation_type operation;
     bool is_preliminary; /* only identity and operation are known; a full decision must follow */
 
