@@ -17,6 +17,11 @@ const struct km_object *km_store_certificate_key(struct km_store *store,
                                                  const uint8_t token[KM_ID_LEN],
                                                  ProtobufCBinaryData metadata);
 
+/* The reverse: returns a reference to a certificate of `key` itself, or NULL if it has none or is
+ * not a private key. */
+const struct km_object *km_store_key_certificate(struct km_store *store,
+                                                 const struct km_object *key);
+
 /* Receives a certificate and its key, both borrowed. */
 typedef void km_certificate_fn(void *arg, const struct km_object *certificate,
                                const struct km_object *key);

@@ -95,6 +95,53 @@ const struct km_object *km_store_certificate_key(struct km_store *store,
     return NULL;
 }
 
+/* Looks among the certificates that have the same attribute `name` as `key`. */
+static const struct km_object *find_certificate(struct km_store *store, const struct km_object *key,
+                                                CK_ATTRIBUTE_TYPE name)
+{
+    Kml__Attr attrs[] = {KML__ATTR__INIT, KML__ATTR__INIT};
+    Kml__Attr *template[] = {&attrs[0], &attrs[1]};
+    const struct km_object *candidates[COPIES_EXAMINED_MAX];
+    const struct km_object *found = NULL;
+    uint8_t class[8];
+    bool has_more;
+
+    km_attr_put_u64(class, CKO_CERTIFICATE);
+    attrs[0].type = CKA_CLASS;
+    attrs[0].value = km_bytes(class, sizeof(class));
+    attrs[1].type = name;
+    attrs[1].value = attribute_of(km_object_record(key).metadata, name);
+
+    size_t n = km_store_find(store, key->token, template, 2, true /* with_private */,
+                             NULL /* after */, candidates, COPIES_EXAMINED_MAX, &has_more);
+
+    for (size_t i = 0; i < n; i++) {
+        const ProtobufCBinaryData metadata = km_object_record(candidates[i]).metadata;
+        const struct km_object *owner = NULL;
+
+        if (!found && !km_cert_issuer_key(attribute_of(metadata, CKA_ID)))
+            owner = find_copy(store, key->token, metadata);
+        if (owner && memcmp(owner->id, key->id, KM_ID_LEN) == 0)
+            found = candidates[i];
+        else
+            km_object_unref(candidates[i]);
+        km_object_unref(owner);
+    }
+
+    return found;
+}
+
+const struct km_object *km_store_key_certificate(struct km_store *store,
+                                                 const struct km_object *key)
+{
+    if (key->class != CKO_PRIVATE_KEY)
+        return NULL;
+
+    const struct km_object *certificate = find_certificate(store, key, CKA_ID);
+
+    return certificate ? certificate : find_certificate(store, key, CKA_LABEL);
+}
+
 size_t km_store_each_certificate(struct km_store *store, const uint8_t token[KM_ID_LEN],
                                  km_certificate_fn *visit, void *arg)
 {

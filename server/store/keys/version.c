@@ -119,6 +119,15 @@ static bool is_wholly_scheduled(const struct km_state *state, const Kml__Series 
     return true;
 }
 
+/* An officer may revoke a suspended key and give it a new version in one command. From level 2 on,
+ * that version can stay prepared, and any rotation can set replaces_current. */
+static bool overrides_suspension(const struct km_state *state, const Kml__NewVersion *version)
+{
+    if (state->feature_level < 2)
+        return version->replaces_current;
+    return state->command->object_create->revocation != NULL;
+}
+
 bool km_series_check_version(const struct km_state *state, const Kml__NewVersion *version,
                              struct km_record *const *records, size_t n, struct km_outcome *ret)
 {
@@ -146,7 +155,7 @@ bool km_series_check_version(const struct km_state *state, const Kml__NewVersion
     bool is_suspended =
         (series && series->is_suspended) || (current && is_version_suspended(state, current));
 
-    if (is_suspended && !version->replaces_current)
+    if (is_suspended && !overrides_suspension(state, version))
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
                          "the key is suspended; an officer must resume or revoke it first");
     if (version->first && current &&
