@@ -296,6 +296,8 @@ server_only_sources = \
 	server/service/objects/kmip_names.h \
 	server/service/objects/omission.c \
 	server/service/objects/omission.h \
+	server/service/objects/promotion.c \
+	server/service/objects/promotion.h \
 	server/service/objects/recheck.c \
 	server/service/objects/recheck.h \
 	server/service/objects/reply.c \
@@ -365,6 +367,8 @@ server_only_sources = \
 	server/service/state/state_private.h \
 	server/service/state/usage.c \
 	server/service/state/usage.h \
+	server/service/state/use_times.c \
+	server/service/state/use_times.h \
 	server/service/state/warnings.c \
 	server/service/state/warnings.h
 endif

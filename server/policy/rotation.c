@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Decides whether versioned rotation is safe for a key. In versioned mode a search by label finds
- * the new version at once. An application that does not record versions then uses the wrong key for
- * old data, which must fail instead of returning wrong results. No state; any thread.
+ * What a change of the current version means for a key's data. A search by label then finds the new
+ * version. An application that does not record versions uses that for old data too, which must fail
+ * instead of returning wrong results. No state; any thread.
  */
 #include "server/policy/rotation.h"
 
@@ -10,7 +10,11 @@
 #include "server/policy/lineage.h"
 
 #define CIPHER_FLAGS (CKF_ENCRYPT | CKF_DECRYPT | CKF_WRAP | CKF_UNWRAP)
+#define SIGNING_USAGES (KM_USAGE_SIGN | KM_USAGE_VERIFY)
+#define DECRYPTING_USAGES (KM_USAGE_DECRYPT | KM_USAGE_UNWRAP)
 
+/* RSA with PKCS #1 v1.5 padding is not among these, because implicit rejection returns random bytes
+ * for a wrong key. */
 static bool detects_wrong_key(const struct km_mech *mech)
 {
     switch (mech->scheme) {
@@ -20,6 +24,8 @@ static bool detects_wrong_key(const struct km_mech *mech)
     case KM_MS_KW:
     case KM_MS_KWP:
     case KM_MS_KW_PKCS7:
+    case KM_MS_OAEP:
+    case KM_MS_RSA_AES_WRAP:
         return true;
     default:
         return false;
@@ -38,6 +44,31 @@ static bool allows_unauthenticated_cipher(const Kml__Metadata *key)
             return true;
 
     return false;
+}
+
+bool km_rotation_protects_data(const Kml__Metadata *key, bool has_certificate)
+{
+    uint32_t usages = km_lineage_usages(key);
+
+    if (!(usages & SIGNING_USAGES))
+        return true;
+    if (key->class_ == CKO_SECRET_KEY)
+        return usages & ~SIGNING_USAGES;
+    return key->key_type == CKK_RSA && (usages & DECRYPTING_USAGES) && !has_certificate;
+}
+
+const char *km_rotation_wrong_result(const Kml__Metadata *key)
+{
+    uint32_t usages = km_lineage_usages(key);
+
+    if ((usages & DECRYPTING_USAGES) && allows_unauthenticated_cipher(key))
+        return "old data in a mode such as CBC or RSA PKCS #1 would decrypt to garbage";
+    if (usages & (KM_USAGE_DERIVE | KM_USAGE_DECAPSULATE))
+        return "the same input would derive another key, without an error";
+    if (key->class_ == CKO_SECRET_KEY && km_metadata_is_readable(key))
+        return "applications that read the key would use another value for their old data";
+
+    return NULL;
 }
 
 const char *km_versioned_refusal(const Kml__Metadata *key)

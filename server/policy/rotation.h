@@ -8,6 +8,15 @@
 #include "common/policy/policy.h"
 #include "server/object/object.pb-c.h"
 
+/* True if data can depend on the secret or private key `key`, and false for a signing key. Tools
+ * let a pair derive or decrypt by default, so a pair that signs counts as a signing key, except for
+ * an RSA key that can decrypt and has no certificate. */
+bool km_rotation_protects_data(const Kml__Metadata *key, bool has_certificate);
+
+/* Returns how the wrong version of `key` would give a wrong result without an error (static), or
+ * NULL if all of its uses on existing data detect that. */
+const char *km_rotation_wrong_result(const Kml__Metadata *key);
+
 /* Returns the reason why `key` cannot be rotated in versioned mode (static), or NULL if it can. */
 const char *km_versioned_refusal(const Kml__Metadata *key);
 

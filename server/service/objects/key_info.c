@@ -17,10 +17,13 @@
 #include "server/policy/rotation.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
+#include "server/service/objects/promotion.h"
 #include "server/service/objects/reply.h"
 #include "server/service/objects/resolve.h"
 #include "server/service/objects/rotation_plan.h"
 #include "server/service/state/state_private.h"
+#include "server/service/state/usage.h"
+#include "server/store/store_certificate.h"
 
 #include <string.h>
 #include <sys/param.h>
@@ -121,6 +124,25 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     return KM_FLOW_CONTINUE;
 }
 
+enum km_flow km_explain_promotion(struct km_call *call, const struct km_resolved_object *key,
+                                  const char **ret)
+{
+    struct km_rotation rotation;
+
+    if (key->policy_object.version.mode != KML__SERIES__MODE__STAGED ||
+        !km_metadata_is_secret_or_private_key(key->policy_object.metadata))
+        return KM_FLOW_CONTINUE;
+
+    KM_STEP(km_rotation_read(call, key, &rotation));
+
+    const char *harm = rotation.pending.stored
+                           ? km_promotion_harm(call, &rotation.current, &rotation.pending)
+                           : NULL;
+    if (harm)
+        *ret = harm;
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow put_compliance(struct km_call *call, const struct km_object *object,
                                    const Kml__Metadata *metadata, Kmw__KeyInfo *info)
 {
@@ -217,6 +239,7 @@ static enum km_flow put_version(struct km_call *call, const struct km_version *v
     info->key_version = version->number;
     info->is_current = km_version_is_current(version);
     info->is_prepared = version->is_prepared;
+    info->awaits_backup = version->awaits_backup;
     return copy_bytes(call, version->series, KM_ID_LEN, &info->series);
 }
 
@@ -233,6 +256,23 @@ static enum km_flow put_certificate(struct km_call *call, const struct km_object
         KM_STEP(put_version(call, &key.policy_object.version, info));
 
     return copy_attr(call, metadata, CKA_VALUE, KM_ATTR_VALUE_MAX, &info->certificate);
+}
+
+/* Java and NSS leave a private key without a label, and name it by that of its certificate. */
+static enum km_flow put_alias(struct km_call *call, const struct km_object *key, Kmw__KeyInfo *info)
+{
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *certificate = km_store_key_certificate(call->service->store, key);
+    if (!certificate)
+        return KM_FLOW_CONTINUE;
+
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(certificate);
+    KM_CHECK_MEMORY(call, metadata);
+
+    const struct km_policy_object facts = km_policy_object_of(call, certificate, metadata);
+    if (!km_call_may(call, KM_OPERATION_OBJECT_SEE, &facts))
+        return KM_FLOW_CONTINUE;
+    return copy_attr(call, metadata, CKA_LABEL, LABEL_MAX, &info->alias);
 }
 
 static enum km_flow put_history(struct km_call *call, const struct km_object *object,
@@ -259,7 +299,11 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     info->is_backed_up = km_store_is_backed_up(call->service->store, object);
 
     info->created_ms = metadata->created_ms;
-    info->last_use_ms = km_store_last_use_ms(call->service->store, object->id);
+
+    const struct km_use_time use = km_usage_last_use(call->service, object->id);
+
+    info->last_use_ms = use.last_ms;
+    info->uses_known_since_ms = use.known_since_ms;
 
     info->creator = km_call_who_of(call, metadata->owner);
     return info->creator ? KM_FLOW_CONTINUE : km_call_no_memory(call);
@@ -315,6 +359,8 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
     KM_STEP(put_history(call, object, &key, info));
     KM_STEP(put_backend(call, object, metadata, info));
     put_exposure(metadata, info);
+    if (info->label.len == 0)
+        KM_STEP(put_alias(call, object, info));
     if (object->class == CKO_CERTIFICATE)
         KM_STEP(put_certificate(call, object, metadata, info));
     else

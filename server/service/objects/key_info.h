@@ -26,5 +26,10 @@ uint64_t km_schedule_base_ms(struct km_store *store, const struct km_object *obj
 enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *object,
                                  struct km_error *ret);
 
+/* Sets `*ret` to the harm (static) that promoting the prepared version of `key` would do to
+ * applications that search by label. Leaves it unchanged if there is none. */
+enum km_flow km_explain_promotion(struct km_call *call, const struct km_resolved_object *key,
+                                  const char **ret);
+
 /* Answers with a KeyListReply that describes the objects of `page`. */
 enum km_flow km_reply_keys(struct km_call *call, const struct km_page *page);

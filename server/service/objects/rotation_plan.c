@@ -71,6 +71,11 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
 
 /* --- checking --- */
 
+bool km_rotation_class_needs_backup(const struct km_rotation *rotation)
+{
+    return rotation->class && rotation->class->rotation.needs_backup;
+}
+
 /* Returns why `mode` is unsafe for the key (static), or NULL. */
 static const char *refusal_of(const struct km_call *call, const struct km_rotation *rotation,
                               enum km_rotation_mode mode)

@@ -30,6 +30,9 @@ struct km_rotation {
 enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_object *key,
                               struct km_rotation *ret);
 
+/* True if the key's class sets `backup_first`. */
+bool km_rotation_class_needs_backup(const struct km_rotation *rotation);
+
 /* Sets rotation->mode; `wanted` is the request's, or KM_ROTATION_NONE. Returns false, with the
  * reason and the remedy in `error`, if the key cannot get a new version. It considers neither the
  * key's state nor the policy's rules and algorithms. */

@@ -2,7 +2,8 @@
  *
  * Queues used objects and newly seen certificates, without duplicates, and writes them to the log.
  * Any thread may append. Only a queue's committing thread removes items, so it can read them
- * without the lock. However often a key is used, it is written about once per hour.
+ * without the lock. However often a key is used, it is written about once per hour. The exact
+ * times stay in memory, and a client that needs them asks every server.
  */
 #include "server/service/state/usage.h"
 
@@ -14,6 +15,7 @@
 
 #include <assert.h>
 #include <pthread.h>
+#include <stdatomic.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
@@ -41,6 +43,11 @@ struct queue {
 struct km_usage {
     struct queue objects;      /* of ids */
     struct queue certificates; /* of struct km_identity, by serial number */
+
+    struct km_use_times *times;
+    _Atomic int64_t known_since_ms; /* km_now_ms at the start, or when a server was last removed */
+    uint64_t cluster_version;       /* these two are only for the committing thread */
+    size_t n_removed_servers;
 };
 
 /* --- the queue --- */
@@ -110,10 +117,17 @@ static void queue_fini(struct queue *queue)
 
 struct km_usage *km_usage_new(void)
 {
-    struct km_usage *usage = malloc(sizeof(*usage));
+    struct km_usage *usage = calloc(1, sizeof(*usage));
     if (!usage)
         return NULL;
 
+    usage->times = km_use_times_new();
+    if (!usage->times) {
+        free(usage);
+        return NULL;
+    }
+
+    usage->known_since_ms = km_now_ms();
     queue_init(&usage->objects, KM_ID_LEN, 0 /* key_offset */, OBJECTS_MAX);
     queue_init(&usage->certificates, sizeof(struct km_identity),
                offsetof(struct km_identity, serial), CERTIFICATES_MAX);
@@ -127,6 +141,7 @@ void km_usage_free(struct km_usage *usage)
 
     queue_fini(&usage->objects);
     queue_fini(&usage->certificates);
+    km_use_times_free(usage->times);
     free(usage);
 }
 
@@ -155,6 +170,7 @@ void km_usage_note_object(struct km_service *service, const char *who, const uin
 {
     struct queue *queue = &service->usage->objects;
 
+    km_use_times_note(service->usage->times, id, km_replica_time_ms(service->replica));
     if (km_store_last_use_ms(service->store, id) + PRECISION_MS > km_store_time_ms(service->store))
         return;
 
@@ -164,6 +180,39 @@ void km_usage_note_object(struct km_service *service, const char *who, const uin
     pthread_mutex_unlock(&queue->lock);
 }
 
+struct km_use_time km_usage_last_use(struct km_service *service, const uint8_t id[KM_ID_LEN])
+{
+    struct km_use_time time = km_use_times_get(service->usage->times, id);
+    uint64_t recorded_ms = km_store_last_use_ms(service->store, id);
+    uint64_t known_for_ms = (uint64_t)(km_now_ms() - service->usage->known_since_ms);
+    uint64_t now_ms = km_replica_time_ms(service->replica);
+
+    time.last_ms = MAX(time.last_ms, recorded_ms);
+    time.known_since_ms = MAX(time.known_since_ms, now_ms - MIN(known_for_ms, now_ms));
+    return time;
+}
+
+/* A removed server takes its exact times with it, and clients no longer know to ask it. */
+static void note_removed_servers(struct km_service *service)
+{
+    struct km_usage *usage = service->usage;
+    uint64_t version = km_store_cluster_version(service->store);
+
+    if (version == usage->cluster_version)
+        return;
+
+    KM_CLEANUP(km_message_freep) Kml__ClusterState *cluster = km_store_cluster(service->store);
+    size_t n_removed = 0;
+
+    for (size_t i = 0; i < cluster->n_servers; i++)
+        n_removed += cluster->servers[i]->is_removed;
+
+    if (n_removed != usage->n_removed_servers)
+        usage->known_since_ms = km_now_ms();
+    usage->n_removed_servers = n_removed;
+    usage->cluster_version = version;
+}
+
 void km_usage_commit_objects(struct km_service *service)
 {
     struct queue *queue = &service->usage->objects;
@@ -171,6 +220,8 @@ void km_usage_commit_objects(struct km_service *service)
     ProtobufCBinaryData ids[KM_USES_PER_COMMAND];
     Kml__ObjectsUsed body = KML__OBJECTS_USED__INIT;
     Kml__Command command = km_command_of(&body.base);
+
+    note_removed_servers(service);
 
     body.n_ids = queue_peek(queue, items, KM_USES_PER_COMMAND);
     for (size_t i = 0; i < body.n_ids; i++)

@@ -6,6 +6,7 @@
 #pragma once
 
 #include "server/service/state/state.h"
+#include "server/service/state/use_times.h"
 
 struct km_usage;
 
@@ -15,9 +16,13 @@ struct km_usage *km_usage_new(void);
 /* Frees the queues. NULL is allowed. */
 void km_usage_free(struct km_usage *usage);
 
-/* Queues a use of the token object `id`, unless one was recorded within the last hour. If the queue
- * is full, or half full and `who` has added its share, the use is not recorded. */
+/* Notes the time of a use of the token object `id`, and queues it for the log unless one was
+ * recorded within the last hour. If the queue is full, or half full and `who` has added its share,
+ * the use is not queued. */
 void km_usage_note_object(struct km_service *service, const char *who, const uint8_t id[KM_ID_LEN]);
+
+/* Returns the last use of `id` that the log has or this server has seen. */
+struct km_use_time km_usage_last_use(struct km_service *service, const uint8_t id[KM_ID_LEN]);
 
 /* Queues a copy of `identity` if its certificate is new. If the queue is full, a later request
  * does. Servers are left out; the membership lists them. */

@@ -185,6 +185,11 @@ static enum km_flow execute_show(struct km_call *call)
         KM_STEP(km_explain_rotation(call, key->stored, problem));
     out->rotation_problem = problem->reason;
 
+    const char *harm = NULL;
+
+    KM_STEP(km_explain_promotion(call, key, &harm));
+    out->promotion_problem = or_empty(harm);
+
     out->destruction_wait_ms =
         km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata);
     if (class)

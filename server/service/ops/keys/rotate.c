@@ -6,6 +6,7 @@
  */
 #include "common/wire/message.h"
 #include "server/policy/lineage.h"
+#include "server/service/objects/promotion.h"
 #include "server/service/objects/rotation_plan.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/generate.h"
@@ -19,6 +20,8 @@ struct plan {
     struct km_rotation rotation;
     const struct km_resolved_object *existing; /* answers the request instead of a new version */
     struct km_resolved_object public_key;      /* of rotation.model */
+    bool awaits_backup;                        /* the new version cannot be used before that */
+    bool replaces_current;                     /* it needs no promotion, even if it is staged */
 
     struct km_resolved_object revoked; /* `stored` is NULL if no version is revoked */
     Kml__KeyStatus status;             /* its new state */
@@ -175,6 +178,52 @@ static enum km_flow find_compromised(struct km_call *call, struct plan *plan, ui
     return KM_FLOW_CONTINUE;
 }
 
+static bool revokes_current(const struct plan *plan)
+{
+    return plan->revoked.stored && is_current(&plan->revoked);
+}
+
+/* Decides when the new version becomes current. A revocation is never refused for the sake of its
+ * successor, which stays prepared if its promotion would harm existing data. */
+static void plan_promotion(const struct km_call *call, struct plan *plan)
+{
+    const Kmw__KeyRotate *in = call->in->key_rotate;
+    const struct km_rotation *rotation = &plan->rotation;
+    const struct km_resolved_object *current = &rotation->current;
+
+    if (revokes_current(plan))
+        plan->replaces_current =
+            in->is_selected_by_id || !km_promotion_harm_to_data(call, current, NULL);
+    else if (in->promotes)
+        plan->replaces_current = in->is_selected_by_id || !km_promotion_harm(call, current, NULL);
+
+    /* A prepared pair must be able to sign its certificate request. Its promotion waits instead. */
+    bool must_sign = !plan->replaces_current &&
+                     current->policy_object.metadata->class_ == CKO_PRIVATE_KEY &&
+                     km_metadata_bool(current->policy_object.metadata, CKA_SIGN, false);
+
+    plan->awaits_backup =
+        km_rotation_class_needs_backup(rotation) ||
+        (!revokes_current(plan) && !must_sign && km_promotion_needs_backup(call, current, NULL));
+}
+
+/* True if a request gets the pending version instead of another one. That holds where it waits for
+ * a person, or for the class's sake. A version that waits by default does not change what a
+ * rotation does: each one adds a version. */
+static bool reuses_pending(const struct plan *plan)
+{
+    const struct km_rotation *rotation = &plan->rotation;
+    const struct km_version *pending = &rotation->pending.policy_object.version;
+
+    if (!rotation->pending.stored || (pending->awaits_backup && !plan->awaits_backup))
+        return false;
+    if (plan->revoked.stored)
+        return true;
+    if (pending->mode == KML__SERIES__MODE__STAGED)
+        return !plan->replaces_current;
+    return !pending->awaits_backup || km_rotation_class_needs_backup(rotation);
+}
+
 /* Returns the version that an earlier run of the same command has made, or NULL. */
 static const struct km_resolved_object *find_existing(const struct plan *plan)
 {
@@ -183,7 +232,7 @@ static const struct km_resolved_object *find_existing(const struct plan *plan)
 
     if (revoked->stored && revoked->policy_object.state != KML__KEY_STATUS__STATE__COMPROMISED)
         return NULL;
-    if (rotation->pending.stored)
+    if (reuses_pending(plan))
         return &rotation->pending;
 
     bool is_replaced = revoked->stored && rotation->current.policy_object.version.number >
@@ -208,9 +257,8 @@ static bool is_more_exposed(const Kml__Metadata *version, const Kml__Metadata *m
 static void check_state(const struct km_call *call, struct plan *plan)
 {
     Kml__KeyStatus__State state = plan->rotation.current.policy_object.state;
-    bool revokes_current = plan->revoked.stored && is_current(&plan->revoked);
 
-    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !revokes_current)
+    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !revokes_current(plan))
         km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
                                      "it with `keymoot key rotate --compromised`");
     else if (state != KML__KEY_STATUS__STATE__ACTIVE && !km_call_is_officer(call))
@@ -237,6 +285,8 @@ static enum km_flow prepare_rotate(struct km_call *call)
                      in->expect_newest);
         return KM_FLOW_CONTINUE;
     }
+
+    plan_promotion(call, plan);
 
     /* A version that a client may know cannot stand for a new one. */
     plan->existing = find_existing(plan);
@@ -312,15 +362,21 @@ static void build_creation(struct km_call *call, struct plan *plan)
     kml__new_version__init(version);
     version->series = series_of(&rotation->current);
     version->mode = (Kml__Series__Mode)rotation->mode;
-    version->awaits_backup = rotation->class && rotation->class->rotation.needs_backup;
+    version->awaits_backup = plan->awaits_backup;
     version->creator = (char *)call->identity->who;
-    version->replaces_current = plan->revoked.stored && is_current(&plan->revoked);
+    version->replaces_current = plan->replaces_current;
 
-    /* Concurrent requests must not leave several versions waiting, or import one twice. */
+    /* Concurrent requests must not leave several versions waiting that one would serve, or import
+     * one twice. At feature level 1, replaces_current also overrides a suspension, so the current
+     * version must be the one that was checked. */
+    bool is_reusable =
+        rotation->mode == KM_ROTATION_STAGED
+            ? !plan->replaces_current || km_store_feature_level(call->service->store) < 2
+            : km_rotation_class_needs_backup(rotation);
+
     version->expect_newest = rotation->newest;
-    version->has_expectation = call->in->key_rotate->expect_newest > 0 || version->awaits_backup ||
-                               rotation->mode == KM_ROTATION_STAGED || plan->revoked.stored ||
-                               call->in->key_rotate->imported;
+    version->has_expectation = call->in->key_rotate->expect_newest > 0 || is_reusable ||
+                               plan->revoked.stored || call->in->key_rotate->imported;
 
     /* Without `first`, the store would begin a new series if this one is destroyed meanwhile. */
     build_first_version(plan);
@@ -428,19 +484,59 @@ static enum km_flow parse_promote(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+/* `current->stored` is NULL if that version was destroyed. The store checks the states. */
+static void check_promotion(const struct km_call *call, const struct km_resolved_object *current,
+                            struct plan *plan)
+{
+    const struct km_resolved_object *next = &plan->rotation.pending;
+    const struct km_version *version = &next->policy_object.version;
+    const char *harm = NULL;
+
+    if (version->mode == KML__SERIES__MODE__STAGED && !call->in->key_promote->is_selected_by_id)
+        harm = km_promotion_harm(call, current, next);
+
+    if (harm && km_promotion_harm_to_data(call, current, next))
+        km_error_set(&plan->refusal,
+                     "cannot promote version %u: %s; create a new key, or if all applications "
+                     "select versions by CKA_ID, use `keymoot key promote --selected-by-id`",
+                     version->number, harm);
+    else if (harm)
+        km_error_set(&plan->refusal,
+                     "cannot promote version %u: %s; first give it one with `keymoot key csr "
+                     "--version %u` and `keymoot certificate import`",
+                     version->number, harm, version->number);
+    else if (km_promotion_needs_backup(call, current, next))
+        km_error_set(
+            &plan->refusal,
+            "version %u is not backed up, so a restore would lose its data; " KM_BACKUP_REMEDY,
+            version->number);
+}
+
 static enum km_flow prepare_promote(struct km_call *call)
 {
     struct plan *plan = NULL;
 
     KM_STEP(new_plan(call, &plan));
-    return select_version(call, &plan->rotation.pending);
+    KM_STEP(select_version(call, &plan->rotation.pending));
+
+    const struct km_resolved_object *next = &plan->rotation.pending;
+    struct km_resolved_object current;
+
+    KM_STEP(km_resolve_version(call, series_of(next).data, next->policy_object.version.current,
+                               &current));
+    if (!is_current(next))
+        check_promotion(call, &current, plan);
+    return KM_FLOW_CONTINUE;
 }
 
 static enum km_flow execute_promote(struct km_call *call)
 {
     const struct km_resolved_object *key = call->resolved.keys[KM_KEY_MAIN];
+    const struct plan *plan = call->prepared.extra;
     Kml__VersionPromote body = KML__VERSION_PROMOTE__INIT;
 
+    if (is_refused(plan))
+        return km_call_error(call, CKR_ACTION_PROHIBITED, &plan->refusal);
     if (key->policy_object.version.mode == KML__SERIES__MODE__NONE)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the key has only one version; run `keymoot key rotate` first");

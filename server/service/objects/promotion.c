@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The conditions for changing a key's current version. They hold for a rotation, whether a user or
+ * the schedule asks for it, and for a promotion. Runs on the call's thread.
+ */
+#include "server/service/objects/promotion.h"
+
+#include "server/policy/rotation.h"
+#include "server/service/state/state_private.h"
+#include "server/store/store_certificate.h"
+
+#define GUARDED_LEVEL 2 /* the feature level from which the conditions apply */
+
+static bool is_guarded(const struct km_call *call)
+{
+    return km_store_feature_level(call->service->store) >= GUARDED_LEVEL;
+}
+
+/* `version` may be NULL. */
+static bool has_certificate(const struct km_call *call, const struct km_resolved_object *version)
+{
+    KM_CLEANUP(km_object_unrefp) const struct km_object *certificate = NULL;
+
+    if (version && version->stored)
+        certificate = km_store_key_certificate(call->service->store, version->stored);
+    return certificate != NULL;
+}
+
+static bool is_backed_up(const struct km_call *call, const struct km_resolved_object *version)
+{
+    if (!version || !version->stored)
+        return false;
+
+    return version->policy_object.metadata->is_restored ||
+           km_store_is_backed_up(call->service->store, version->stored);
+}
+
+static const Kml__Metadata *metadata_of(const struct km_resolved_object *current,
+                                        const struct km_resolved_object *next)
+{
+    return next ? next->policy_object.metadata : current->policy_object.metadata;
+}
+
+static bool protects_data(const struct km_call *call, const struct km_resolved_object *current,
+                          const struct km_resolved_object *next)
+{
+    return km_rotation_protects_data(metadata_of(current, next),
+                                     has_certificate(call, current) || has_certificate(call, next));
+}
+
+bool km_promotion_needs_backup(const struct km_call *call, const struct km_resolved_object *current,
+                               const struct km_resolved_object *next)
+{
+    /* A revoked version takes no new data, so waiting would only stop the applications. */
+    if (!is_guarded(call) || current->policy_object.state > KML__KEY_STATUS__STATE__SUSPENDED)
+        return false;
+
+    return is_backed_up(call, current) && !is_backed_up(call, next) &&
+           protects_data(call, current, next);
+}
+
+const char *km_promotion_harm_to_data(const struct km_call *call,
+                                      const struct km_resolved_object *current,
+                                      const struct km_resolved_object *next)
+{
+    if (!is_guarded(call) || !protects_data(call, current, next))
+        return NULL;
+    return km_rotation_wrong_result(metadata_of(current, next));
+}
+
+const char *km_promotion_harm(const struct km_call *call, const struct km_resolved_object *current,
+                              const struct km_resolved_object *next)
+{
+    const char *harm = km_promotion_harm_to_data(call, current, next);
+
+    if (!harm && is_guarded(call) && has_certificate(call, current) && !has_certificate(call, next))
+        return "Java, NSS and other applications would no longer find the key's certificate";
+    return harm;
+}

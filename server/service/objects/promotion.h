@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Decides whether another version may take the place of a key's current one without harm to its
+ * data or its name (docs/reference/rotation.md). Below feature level 2, it always may. Runs on the
+ * call's thread.
+ *
+ * The versions are secret or private keys. `next` is NULL for one that is yet to be created.
+ * Otherwise, `current->stored` may be NULL, for one that was destroyed.
+ */
+#pragma once
+
+#include "server/service/call/call.h"
+
+/* True if `next` must be backed up before it replaces `current`, because a restore would otherwise
+ * lose data that `current` keeps safe. */
+bool km_promotion_needs_backup(const struct km_call *call, const struct km_resolved_object *current,
+                               const struct km_resolved_object *next);
+
+/* Returns how applications that search by label would be harmed if `next` replaced `current`
+ * (static), or NULL. */
+const char *km_promotion_harm(const struct km_call *call, const struct km_resolved_object *current,
+                              const struct km_resolved_object *next);
+
+/* Likewise, but only considers the data that `current` has protected. */
+const char *km_promotion_harm_to_data(const struct km_call *call,
+                                      const struct km_resolved_object *current,
+                                      const struct km_resolved_object *next);
