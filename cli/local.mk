@@ -68,6 +68,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/defaults.c \
 	cli/client/key.c \
 	cli/client/key.h \
+	cli/client/last_use.c \
+	cli/client/last_use.h \
 	cli/client/login.c \
 	cli/client/login.h \
 	cli/client/new_token.c \

@@ -109,10 +109,18 @@ void key_list_free(struct key_list *list)
     *list = (struct key_list){0};
 }
 
-/* Sends the requests with `call` and `client` to `token` or, if `call` is NULL, through `login`. */
-static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_client *client,
-                                 ProtobufCBinaryData token, const struct key_selector *selector,
-                                 struct key_list *ret, struct km_error *error)
+static enum cli_exit fetch_page(const struct key_source *source, Kmw__Request *request,
+                                Kmw__Reply **ret, struct km_error *error)
+{
+    if (!source->login)
+        return source->call(source->client, request, ret, error);
+    if (source->client)
+        return login_try_read_at(source->login, source->client, request, ret, error);
+    return login_try_call(source->login, request, false /* is_change */, ret, error);
+}
+
+enum cli_exit key_try_find_at(const struct key_source *source, const struct key_selector *selector,
+                              struct key_list *ret, struct km_error *error)
 {
     Kmw__KeyList list = KMW__KEY_LIST__INIT;
     Kmw__Request request = km_request_of(&list.base);
@@ -125,17 +133,12 @@ static enum cli_exit fetch_pages(struct login *login, call_fn call, struct km_cl
     list.template_ = &template.message;
     list.by_key = selector->is_by_key;
     list.series = selector->series;
-    request.token = token;
+    request.token = source->token;
     request.needs_private_keys = selector->needs_private_keys;
 
     do {
         Kmw__Reply *reply = NULL;
-        enum cli_exit code;
-
-        if (call)
-            code = call(client, &request, &reply, error);
-        else
-            code = login_try_call(login, &request, false /* is_change */, &reply, error);
+        enum cli_exit code = fetch_page(source, &request, &reply, error);
 
         if (code == CLI_OK && !add_page(ret, reply)) {
             cluster_free_reply(&reply);
@@ -158,13 +161,20 @@ enum cli_exit key_try_find_in(call_fn call, struct km_client *client, ProtobufCB
                               const struct key_selector *selector, struct key_list *ret,
                               struct km_error *error)
 {
-    return fetch_pages(NULL, call, client, token, selector, ret, error);
+    const struct key_source source = {.call = call, .client = client, .token = token};
+
+    return key_try_find_at(&source, selector, ret, error);
 }
 
 enum cli_exit key_try_find(struct login *login, const struct key_selector *selector,
                            struct key_list *ret, struct km_error *error)
 {
-    return fetch_pages(login, NULL, NULL, (ProtobufCBinaryData){0}, selector, ret, error);
+    return key_try_find_at(&(struct key_source){.login = login}, selector, ret, error);
+}
+
+ProtobufCBinaryData key_name_of(const Kmw__KeyInfo *key)
+{
+    return key->label.len > 0 ? key->label : key->alias;
 }
 
 int key_compare_bytes(ProtobufCBinaryData a, ProtobufCBinaryData b)
@@ -179,7 +189,7 @@ int key_compare(const void *first, const void *second)
 {
     const Kmw__KeyInfo *a = *(Kmw__KeyInfo *const *)first;
     const Kmw__KeyInfo *b = *(Kmw__KeyInfo *const *)second;
-    int order = key_compare_bytes(a->label, b->label);
+    int order = key_compare_bytes(key_name_of(a), key_name_of(b));
 
     if (order == 0)
         order = (a->key_version > b->key_version) - (a->key_version < b->key_version);

@@ -10,15 +10,16 @@
 
 /* The options that select keys. Each is NULL if it was not given. */
 struct key_selector {
-    const char *label;       /* CKA_LABEL */
+    const char *label;       /* CKA_LABEL; for key_name.h, any name */
     const char *id;          /* CKA_ID in hexadecimal */
     const char *object;      /* CKA_UNIQUE_ID */
-    const char *fingerprint; /* in hexadecimal; only for state changes */
+    const char *fingerprint; /* in hexadecimal; searches ignore it */
     bool is_by_key;          /* as in kmw.KeyList; otherwise all versions */
     bool wants_certificates; /* instead of keys */
     bool wants_secrets;      /* instead of keys */
     bool needs_private_keys; /* as in kmw.Request */
-    bool prefers_waiting;    /* key_require_one prefers a key that waits to be erased */
+    bool prefers_waiting;    /* key_resolve prefers a key that waits to be erased */
+    bool skips_fingerprints; /* in key_match, because finding one lists the whole token */
 
     ProtobufCBinaryData series; /* as in kmw.KeyList */
 };
@@ -43,6 +44,22 @@ enum cli_exit key_try_find(struct login *login, const struct key_selector *selec
 enum cli_exit key_try_find_in(call_fn call, struct km_client *client, ProtobufCBinaryData token,
                               const struct key_selector *selector, struct key_list *ret,
                               struct km_error *error);
+
+/* Where keys are listed: through `login` or, if that is NULL, with `call` in the token with the id
+ * `token`. `client` sends the requests, and may be NULL for that of the login. */
+struct key_source {
+    struct login *login;
+    call_fn call;
+    struct km_client *client;
+    ProtobufCBinaryData token;
+};
+
+/* As key_try_find, from any source. */
+enum cli_exit key_try_find_at(const struct key_source *source, const struct key_selector *selector,
+                              struct key_list *ret, struct km_error *error);
+
+/* Returns the key's label or, if it has none, that of its certificate (borrowed). */
+ProtobufCBinaryData key_name_of(const Kmw__KeyInfo *key);
 
 /* Sorts the list by label, version and class. */
 void key_list_sort(struct key_list *list);

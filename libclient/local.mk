@@ -7,6 +7,8 @@ libclient_libkmclient_a_SOURCES = \
 	libclient/call.h \
 	libclient/key_list.c \
 	libclient/key_list.h \
+	libclient/key_name.c \
+	libclient/key_name.h \
 	libclient/key_request.c \
 	libclient/key_request.h \
 	libclient/key_template.c \

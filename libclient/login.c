@@ -351,6 +351,22 @@ enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is
     return code;
 }
 
+enum cli_exit login_try_read_at(struct login *login, struct km_client *client,
+                                Kmw__Request *request, Kmw__Reply **ret, struct km_error *error)
+{
+    struct access access = {0};
+    enum cli_exit code = renew_access(login, &access, error);
+
+    request->token = km_bytes(access.token, sizeof(access.token));
+    request->ticket = km_bytes(access.ticket, access.ticket_len);
+    if (code == CLI_OK)
+        code = login->hooks.send(client, request, ret, error);
+
+    request->token = request->ticket = (ProtobufCBinaryData){0};
+    km_wipe(&access, sizeof(access));
+    return code;
+}
+
 bool login_is_unavailable(const struct km_error *error)
 {
     return error->rv == CKR_DEVICE_ERROR || error->rv == CKR_USER_NOT_LOGGED_IN;
@@ -393,19 +409,17 @@ enum km_err login_classify(const struct km_error *error)
     }
 }
 
-enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
-                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+/* Adds `class` to `template`. Errors call the object `label`. */
+static enum cli_exit find_one(struct login *login, uint64_t class, struct key_template *template,
+                              const char *label, Kmw__Reply **ret_reply, Kmw__Object **ret,
+                              struct km_error *error)
 {
-    struct key_template template;
     Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
     Kmw__Request request = km_request_of(&body.base);
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
-    key_template_init(&template);
-    key_template_add_ulong(&template, CKA_CLASS, class);
-    key_template_add(&template, CKA_LABEL, label, strlen(label));
-
-    body.template_ = &template.message;
+    key_template_add_ulong(template, CKA_CLASS, class);
+    body.template_ = &template->message;
     body.max = 2; /* enough to see that the label is ambiguous */
 
     KM_TRY(login_try_call(login, &request, false /* is_change */, &reply, error));
@@ -429,4 +443,25 @@ enum cli_exit login_try_find(struct login *login, uint64_t class, const char *la
                    "several objects in token '%s' have the label '%s'; rename all but one",
                    login->label, label);
     return n == 0 ? CLI_NOT_FOUND : CLI_REFUSED;
+}
+
+enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
+                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+{
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add(&template, CKA_LABEL, label, strlen(label));
+    return find_one(login, class, &template, label, ret_reply, ret, error);
+}
+
+enum cli_exit login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
+                                 Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+{
+    struct key_template template;
+
+    key_template_init(&template);
+    key_template_add(&template, CKA_LABEL, key->label.data, key->label.len);
+    key_template_add(&template, CKA_ID, key->cka_id.data, key->cka_id.len);
+    return find_one(login, key->class_, &template, name, ret_reply, ret, error);
 }

@@ -67,6 +67,11 @@ void login_trust_all_keys(struct login *login);
 enum cli_exit login_try_call(struct login *login, Kmw__Request *request, bool is_change,
                              Kmw__Reply **ret, struct km_error *error);
 
+/* Sends a request that changes nothing with `client` instead of the login's own, as to one server.
+ * Errors: those of hooks.send. */
+enum cli_exit login_try_read_at(struct login *login, struct km_client *client,
+                                Kmw__Request *request, Kmw__Reply **ret, struct km_error *error);
+
 /* True if a request failed with `error` because the token cannot be reached, so that any other
  * request would fail too. */
 bool login_is_unavailable(const struct km_error *error);
@@ -88,3 +93,7 @@ enum km_err login_classify(const struct km_error *error);
  * several. */
 enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
                              Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);
+
+/* Likewise for the object with the class, label and CKA_ID of `key`, which errors call `name`. */
+enum cli_exit login_try_find_key(struct login *login, const Kmw__KeyInfo *key, const char *name,
+                                 Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error);

@@ -12,6 +12,7 @@
 #include "common/util/hex.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "libclient/key_name.h"
 #include "libclient/key_request.h"
 
 #include <byteswap.h>
@@ -90,7 +91,8 @@ static enum km_err encrypt_seed(const struct kms *kms, ProtobufCBinaryData seed,
 
     if (seed.len > PLAINTEXT_MAX)
         return km_fail(error, KM_ERR_TOO_LARGE, "the plaintext exceeds %d bytes", PLAINTEXT_MAX);
-    if (login_try_find(kms->login, CKO_SECRET_KEY, kms->key, &reply, &key, error) != CLI_OK)
+    if (key_resolve_object(kms->login, (struct key_selector){.label = kms->key},
+                           &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &key, error) != CLI_OK)
         return login_classify(error);
     if (key_request_show(kms->login, key_reference(key->id, 0 /* version */), &shown, error) !=
         CLI_OK)

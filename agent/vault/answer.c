@@ -71,6 +71,11 @@ static json_t *envelope_of(const struct agent_route *route, json_t *data)
     json_auto_t *body = json_pack("{s:s, s:s, s:b, s:i, s:O, s:n, s:n, s:n}", "request_id", "",
                                   "lease_id", "", "renewable", false, "lease_duration", 0, "data",
                                   data, "wrap_info", "warnings", "auth");
+    json_t *warnings = json_object_get(data, AGENT_WARNINGS);
+
+    if (warnings && (json_object_set(body, "warnings", warnings) != 0 ||
+                     json_object_del(data, AGENT_WARNINGS) != 0))
+        return NULL;
 
     /* Below sys/, Vault has some members at the top, some in `data`, and some in both places. The
      * reply with a token has all of them at the top, and its null replaces `data`. */

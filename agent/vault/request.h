@@ -54,6 +54,9 @@ struct agent_mount {
     struct agent *agent; /* of the token */
 };
 
+/* A member of a handler's result that moves to the response envelope. It is an array of texts. */
+#define AGENT_WARNINGS ".warnings"
+
 /* Executes a request. `*ret` becomes the member `data` of Vault's response envelope, also after an
  * error. After success, json_null() stands for status 204, and NULL for a lack of memory. The
  * errors are those of login_classify, from which answer.c chooses the status. */

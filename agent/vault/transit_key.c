@@ -8,6 +8,7 @@
 #include "common/util/array.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
+#include "libclient/key_name.h"
 #include "libclient/key_request.h"
 #include "libclient/key_template.h"
 
@@ -44,21 +45,18 @@ static struct key_type type_of(const Kmw__KeyInfo *version)
 
 /* --- finding --- */
 
-static enum km_err find(struct transit_key *key, uint64_t class, struct km_error *error)
-{
-    if (login_try_find(key->agent->login, class, key->label, &key->found, &key->object, error) !=
-        CLI_OK)
-        return login_classify(error);
-    return KM_OK;
-}
-
 enum km_err transit_key_open(struct transit_key *key, uint64_t likely_class, struct km_error *error)
 {
-    enum km_err err = find(key, likely_class, error);
-    if (err != KM_ERR_NOT_FOUND)
-        return err;
+    const uint64_t classes[] = {likely_class,
+                                likely_class == CKO_SECRET_KEY ? CKO_PRIVATE_KEY : CKO_SECRET_KEY};
 
-    return find(key, likely_class == CKO_SECRET_KEY ? CKO_PRIVATE_KEY : CKO_SECRET_KEY, error);
+    /* Clients name thousands of new keys by hashes, and look for each before they create it. */
+    const struct key_selector selector = {.label = key->label, .skips_fingerprints = true};
+
+    if (key_resolve_object(key->agent->login, selector, classes, KM_COUNT(classes), &key->found,
+                           &key->object, error) != CLI_OK)
+        return login_classify(error);
+    return KM_OK;
 }
 
 void transit_key_close(struct transit_key *key)
@@ -179,7 +177,7 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
             continue;
 
         /* No path can name a label that is empty or not UTF-8, so such keys are left out. */
-        json_auto_t *name = json_stringn((const char *)key->label.data, key->label.len);
+        json_auto_t *name = json_stringn((const char *)key_name_of(key).data, key_name_of(key).len);
         if (json_string_length(name) > 0 && key->class_ != CKO_PUBLIC_KEY)
             km_check_allocation(json_array_append(names, name) == 0);
     }
@@ -468,31 +466,25 @@ enum km_err transit_key_configure(struct agent *agent, const struct agent_reques
     return describe(&key, ret, error);
 }
 
-/* Sends a change, and loads the key again. */
-static enum km_err change(struct transit_key *key, ProtobufCMessage *body, struct km_error *error)
-{
-    KM_TRY(send_change(key, body, error));
-    return load(key, error);
-}
-
-/* Vault's clients expect a new version to be in use at once, and cannot ask for a promotion. */
-static enum km_err promote_newest(struct transit_key *key, struct km_error *error)
+/* `latest_version` is always the version that encrypts and signs, because clients rewrap their data
+ * until it has that one. A version that is not in use yet therefore appears only in a warning. */
+static void warn_of_waiting_version(const struct transit_key *key, json_t *description)
 {
     const Kmw__KeyShowReply *show = key->shown->key_show;
     const Kmw__KeyInfo *newest = show->versions[show->n_versions - 1];
-    Kmw__Key reference = key_reference(newest->series, newest->key_version);
-    Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
+    json_t *warning;
 
     if (!newest->is_prepared)
-        return KM_OK;
+        return;
 
-    body.key = &reference;
+    if (show->promotion_problem[0] != '\0')
+        warning = json_sprintf("version %u is not in use until `keymoot key promote`: %s",
+                               newest->key_version, show->promotion_problem);
+    else
+        warning = json_sprintf("version %u is not in use until `keymoot %s`", newest->key_version,
+                               newest->awaits_backup ? "backup create" : "key promote");
 
-    enum km_err err = change(key, &body.base, error);
-    if (err == KM_ERR_DENIED)
-        return km_fail(error, err, "version %u was created, but is not in use yet: %s",
-                       reference.version, error->reason);
-    return err;
+    (void)json_object_set_new(description, AGENT_WARNINGS, json_pack("[o]", warning));
 }
 
 enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *request,
@@ -506,12 +498,16 @@ enum km_err transit_key_rotate(struct agent *agent, const struct agent_request *
     const Kmw__KeyInfo *current = key.shown->key_show->key;
     Kmw__Key reference = key_reference(current->series, current->key_version);
 
+    /* Vault's clients cannot ask for a promotion. */
     body.key = &reference;
+    body.promotes = true;
 
-    KM_TRY(change(&key, &body.base, error));
-    KM_TRY(promote_newest(&key, error));
+    KM_TRY(send_change(&key, &body.base, error));
+    KM_TRY(load(&key, error));
+    KM_TRY(describe(&key, ret, error));
 
-    return describe(&key, ret, error);
+    warn_of_waiting_version(&key, *ret);
+    return KM_OK;
 }
 
 enum km_err transit_key_delete(struct agent *agent, const struct agent_request *request,

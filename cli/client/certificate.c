@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads, orders and stores certificates. A key's certificate has the key's label and CKA_ID, which
+ * Reads, orders and stores certificates. A key's certificate has the key's CKA_ID and name, which
  * applications expect to find once. Its issuers therefore get other names. Main thread.
  */
 #include "cli/client/certificate.h"
@@ -306,33 +306,88 @@ bool certificate_is_issuer_in(const STACK_OF(X509) * list, const X509 *certifica
     return false;
 }
 
-/* Returns the candidate that continues `chain` and expires last, or NULL. */
-static X509 *next_issuer(const STACK_OF(X509) * chain, const STACK_OF(X509) * candidates)
+static bool is_self_signed(X509 *certificate)
 {
-    X509 *last = sk_X509_value(chain, sk_X509_num(chain) - 1);
+    return certificate_has_signed(certificate, certificate);
+}
+
+static bool has_expired(const X509 *certificate)
+{
+    return km_validity_of(certificate).end_s < (long long)(km_utc_ms() / 1000);
+}
+
+/* True if `list` has a certificate for the CA of `certificate`, and with `by_same_issuer` one that
+ * also has its issuer. */
+static bool has_ca(const STACK_OF(X509) * list, const X509 *certificate, bool by_same_issuer)
+{
+    for (int i = 0; i < sk_X509_num(list); i++) {
+        const X509 *other = sk_X509_value(list, i);
+
+        if (has_same_key(other, certificate) && X509_subject_name_cmp(other, certificate) == 0 &&
+            (!by_same_issuer || X509_issuer_name_cmp(other, certificate) == 0))
+            return true;
+    }
+
+    return false;
+}
+
+/* True if `certificate` gives clients a path to a root that those in `list` do not. */
+static bool adds_path(const STACK_OF(X509) * list, X509 *certificate)
+{
+    return !has_expired(certificate) && !is_self_signed(certificate) &&
+           !has_ca(list, certificate, true /* by_same_issuer */);
+}
+
+/* A cross-signed root comes before the self-signed one. Clients that trust the root need neither,
+ * and the others need the cross-signed one. */
+static bool is_better_issuer(X509 *a, X509 *b)
+{
+    if (has_expired(a) != has_expired(b))
+        return has_expired(b);
+    if (is_self_signed(a) != is_self_signed(b))
+        return is_self_signed(b);
+    return outlasts(a, b);
+}
+
+/* Returns the best candidate that has signed `certificate` and that `chain` lacks, or NULL. */
+static X509 *next_issuer(const STACK_OF(X509) * chain, X509 *certificate,
+                         const STACK_OF(X509) * candidates)
+{
     X509 *best = NULL;
 
-    if (!last || certificate_has_signed(last, last))
+    if (is_self_signed(certificate))
         return NULL;
 
     for (int i = 0; i < sk_X509_num(candidates); i++) {
         X509 *candidate = sk_X509_value(candidates, i);
 
-        if (position_in(chain, candidate) >= 0 || !certificate_has_signed(candidate, last))
+        if (position_in(chain, candidate) >= 0 || !certificate_has_signed(candidate, certificate))
             continue;
-        if (!best || outlasts(candidate, best))
+        if (has_ca(chain, candidate, false /* by_same_issuer */) && !adds_path(chain, candidate))
+            continue;
+
+        /* Java follows a chain for ever if two roots have signed each other. */
+        if (!is_self_signed(candidate) && certificate_has_signed(certificate, candidate))
+            continue;
+        if (!best || is_better_issuer(candidate, best))
             best = candidate;
     }
 
     return best;
 }
 
+/* Adds every path, each to its end before the next one begins. */
 static void extend_chain(STACK_OF(X509) * chain, const STACK_OF(X509) * candidates)
 {
-    X509 *issuer;
+    for (int i = sk_X509_num(chain) - 1; i >= 0; i--) {
+        X509 *issuer = next_issuer(chain, sk_X509_value(chain, i), candidates);
 
-    while ((issuer = next_issuer(chain, candidates)))
-        add_once(chain, issuer);
+        if (issuer) {
+            add_once(chain, issuer);
+            i = sk_X509_num(chain);
+        }
+    }
+
     ERR_clear_error();
 }
 
@@ -356,7 +411,7 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
 
     extend_chain(chain, certificates);
     while ((certificate = sk_X509_shift(certificates))) {
-        if (position_in(chain, certificate) < 0)
+        if (!has_ca(chain, certificate, false /* by_same_issuer */))
             km_log(KM_LOG_WARN,
                    "leaving out '%s' of %s, which is not in the key's chain; check whether an "
                    "intermediate certificate is missing",
@@ -519,7 +574,24 @@ enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo
     for (int i = 0; i < sk_X509_num(others); i++)
         add_once(stored.certificates, sk_X509_value(others, i));
 
-    extend_chain(chain, stored.certificates);
+    /* Issuers that were given take precedence, but do not displace paths to other roots. */
+    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *candidates = new_list();
+    bool has_issuers = sk_X509_num(chain) > 1;
+
+    while (sk_X509_num(chain) > 1) {
+        X509 *given = sk_X509_pop(chain);
+
+        km_check_allocation(sk_X509_unshift(candidates, given) > 0);
+    }
+
+    for (int i = sk_X509_num(stored.certificates); has_issuers && i-- > 0;)
+        if (!adds_path(candidates, sk_X509_value(stored.certificates, i)))
+            X509_free(sk_X509_delete(stored.certificates, i));
+
+    for (int i = 0; i < sk_X509_num(stored.certificates); i++)
+        add_once(candidates, sk_X509_value(stored.certificates, i));
+
+    extend_chain(chain, candidates);
     return CLI_OK;
 }
 
@@ -563,14 +635,40 @@ static enum cli_exit create_object(struct login *login, struct key_template *tem
     return code;
 }
 
+/* Returns the certificate among `all` whose label a new one of the key inherits, or NULL: that of
+ * the current version, or else of the newest. Of several, the first is taken. */
+static const Kmw__KeyInfo *find_predecessor(const struct stored *all)
+{
+    const Kmw__KeyInfo *best = NULL;
+
+    for (int i = 0; i < sk_X509_num(all->certificates); i++) {
+        const Kmw__KeyInfo *object = all->objects.keys[i];
+
+        if (object->label.len == 0 || object->erase_ms != 0 || (best && best->is_current))
+            continue;
+        if (!best || object->is_current || object->key_version > best->key_version)
+            best = object;
+    }
+
+    return best;
+}
+
+/* Java and NSS find a key by the label of its certificate, so a new version's certificate inherits
+ * that. In a renewal, the servers keep it. */
 static enum cli_exit store_own(struct login *login, const Kmw__KeyInfo *version,
                                const X509 *certificate, const Kmw__KeyInfo *old)
 {
+    KM_CLEANUP(free_stored) struct stored all = {0};
     struct key_template template;
+
+    KM_TRY(find_stored(login, version, ALL_VERSIONS, &all));
+
+    const Kmw__KeyInfo *predecessor = find_predecessor(&all);
+    const ProtobufCBinaryData label = predecessor ? predecessor->label : version->label;
 
     key_template_init(&template);
     key_template_add(&template, CKA_ID, version->cka_id.data, version->cka_id.len);
-    key_template_add(&template, CKA_LABEL, version->label.data, version->label.len);
+    key_template_add(&template, CKA_LABEL, label.data, label.len);
     return create_object(login, &template, certificate, old);
 }
 

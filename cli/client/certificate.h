@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The certificates of keys in a token. A chain is a key's certificate followed by its issuers, each
- * after the certificate that it has signed. The functions log their own errors, and return CLI_OK
- * or the exit status. Main thread only.
+ * after a certificate that it has signed. With cross-signed CAs it has several paths. The functions
+ * log their own errors, and return CLI_OK or the exit status. Main thread only.
  */
 #pragma once
 
@@ -51,7 +51,7 @@ enum cli_exit certificate_chain_fetch(struct login *login, const Kmw__KeyInfo *v
                                       enum certificate_purpose purpose, STACK_OF(X509) * *ret);
 
 /* Extends `chain` with the issuers that are stored for any version of the key of `version`, or are
- * among `others`, which may be NULL. */
+ * among `others`, which may be NULL. If it has issuers, it only gains paths to other roots. */
 enum cli_exit certificate_chain_complete(struct login *login, const Kmw__KeyInfo *version,
                                          const STACK_OF(X509) * others, STACK_OF(X509) * chain);
 

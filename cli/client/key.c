@@ -42,6 +42,7 @@ static const struct cli_column columns[] = {
     {NULL, "origin"},
     {NULL, "extractable"},
     {NULL, "trusted"},
+    {NULL, "alias"},
     {0},
 };
 
@@ -82,70 +83,26 @@ enum cli_exit key_find_with_login(struct login *login, const struct key_selector
     return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
-/* Anyone can give a public key any label, so one counts only if nothing else matches. */
-static void drop_public_keys(struct key_list *list)
+enum cli_exit key_match_at(const struct key_source *source, struct key_selector *selector,
+                           struct key_list *ret)
 {
-    size_t n = 0;
+    struct km_error error = {0};
+    enum cli_exit code = key_match(source, selector, ret, &error);
 
-    for (size_t i = 0; i < list->n; i++)
-        if (list->keys[i]->class_ != CKO_PUBLIC_KEY)
-            list->keys[n++] = list->keys[i];
-
-    if (n > 0)
-        list->n = n;
+    return code == CLI_OK ? CLI_OK : cli_fail(code, &error);
 }
 
-/* A label can be used again while its earlier key waits to be erased. */
-static void drop_by_waiting(struct key_list *list, bool prefers_waiting)
-{
-    size_t n = 0;
-
-    for (size_t i = 0; i < list->n; i++)
-        if ((list->keys[i]->erase_ms != 0) == prefers_waiting)
-            list->keys[n++] = list->keys[i];
-
-    if (n > 0)
-        list->n = n;
-}
-
-/* Several versions match if the current one was destroyed. The newest then stands for them. */
-static void drop_older_versions(struct key_list *list)
-{
-    Kmw__KeyInfo *newest = list->keys[0];
-
-    for (size_t i = 1; i < list->n; i++) {
-        if (!km_bytes_equal(list->keys[i]->series, newest->series))
-            return;
-        if (list->keys[i]->key_version > newest->key_version)
-            newest = list->keys[i];
-    }
-
-    list->keys[0] = newest;
-    list->n = 1;
-}
-
-const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_selector *selector)
+const Kmw__KeyInfo *key_require_one(struct login *login, struct key_selector *selector)
 {
     static struct key_list list;
-    struct key_selector by_key = *selector;
+    struct km_error error = {0};
 
     assert(list.n == 0);
     assert(selector->id || selector->label || selector->object);
-    by_key.is_by_key = !selector->object;
 
-    cli_exit_on_failure(key_find_with_login(login, &by_key, &list));
-    if (list.n == 0)
-        cli_exit(KM_LOG_FAILURE(CLI_NOT_FOUND,
-                                "the token has no such key, or the policy hides it from this "
-                                "identity%s; see `keymoot key list`",
-                                selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : ""));
-
-    drop_public_keys(&list);
-    drop_by_waiting(&list, selector->prefers_waiting);
-    drop_older_versions(&list);
-    if (list.n > 1)
-        cli_exit(KM_LOG_FAILURE(CLI_REFUSED, "this names more than one key; select one with "
-                                             "--object, as `keymoot key list --json` shows it"));
+    enum cli_exit code = key_resolve(login, selector, &list, &error);
+    if (code != CLI_OK)
+        cli_exit(cli_fail(code, &error));
     return list.keys[0];
 }
 
@@ -184,14 +141,14 @@ const Kmw__KeyInfo *key_require_selected(struct login *login, const struct key_s
     for_use.needs_private_keys = true;
 
     const Kmw__KeyInfo *named = key_require_one(login, &for_use);
-    if (named->class_ == CKO_PUBLIC_KEY && !selector->object)
+    if (named->class_ == CKO_PUBLIC_KEY && !for_use.object && !for_use.fingerprint)
         cli_exit(KM_LOG_FAILURE(
             CLI_REFUSED, "only a public key has this name, which any client can give it, or "
                          "the private key lacks CKA_PRIVATE; create a pair with CKA_PRIVATE, "
                          "or if you trust the public key, select it with --object, as "
                          "`keymoot key list --json` shows it"));
 
-    if (*number == 0 && (selector->id || selector->object))
+    if (*number == 0 && key_selects_version(&for_use))
         *number = named->key_version;
 
     *ret_versions = key_require_versions(login, named);
@@ -304,8 +261,10 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
     if (token)
         cli_table_cell(table, "%s", token);
 
+    const ProtobufCBinaryData name = is_json ? key->label : key_name_of(key);
+
     key_hex_cell(table, &key->cka_id);
-    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_label(table, name.data, name.len);
     cli_table_cell(table, "%s%s", object_class_name(key->class_),
                    key->is_trusted && !is_json && !cli_options.is_json ? ", trusted" : "");
     cli_table_cell(table, "%s", key->algorithm);
@@ -329,6 +288,7 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
     cli_table_cell(table, "%s", key->origin);
     cli_table_bool(table, key->is_extractable);
     cli_table_bool(table, key->is_trusted);
+    cli_table_label(table, key->alias.data, key->alias.len);
 }
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)

@@ -6,13 +6,16 @@
 #pragma once
 
 #include "cli/client/login.h"
+#include "libclient/key_name.h"
 #include "libclient/key_template.h"
+
+#define KEY_NAME_HELP "the key's label, or its alias, id or fingerprint"
 
 /* clang-format off */
 #define KEY_NAME_OPTIONS(selector) \
     KEY_FILTER_OPTIONS(selector, "@(id|object|fingerprint|secret|all)")
 #define KEY_FILTER_OPTIONS(selector, alternatives_to_label) \
-    {NULL, KM_OPT_TEXT, &(selector)->label, "LABEL", .alias = "label", .help = "the key's label", \
+    {NULL, KM_OPT_TEXT, &(selector)->label, "LABEL", .alias = "label", .help = KEY_NAME_HELP, \
      .alternatives = alternatives_to_label}, \
     {"id", KM_OPT_TEXT, &(selector)->id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(selector)->object, "HEX", \
@@ -44,10 +47,13 @@ enum cli_exit key_find_in(struct km_client *client, ProtobufCBinaryData token,
 enum cli_exit key_find_with_login(struct login *login, const struct key_selector *selector,
                                   struct key_list *ret);
 
-/* Returns the key that `selector` names, or exits unless there is exactly one. For a pair, that is
- * the private key. A label selects the current version. A command may call this once; the result
- * lives as long as the process. */
-const Kmw__KeyInfo *key_require_one(struct login *login, const struct key_selector *selector);
+/* As key_match, but logs the reason. */
+enum cli_exit key_match_at(const struct key_source *source, struct key_selector *selector,
+                           struct key_list *ret);
+
+/* Returns the key that key_resolve finds, or exits. A command may call this once; the result lives
+ * as long as the process. */
+const Kmw__KeyInfo *key_require_one(struct login *login, struct key_selector *selector);
 
 /* Describes the key that the object `id` belongs to. The reply's `key_show` has `key` and at least
  * one version. The caller frees it with kmw__reply__free_unpacked. */

@@ -7,6 +7,7 @@
 #include "cli/envelope/key.h"
 
 #include "cli/client/login.h"
+#include "libclient/key_name.h"
 #include "libclient/key_request.h"
 #include "common/pkcs11/attr.h"
 #include "common/util/log.h"
@@ -99,7 +100,8 @@ enum cli_exit envelope_find_key(struct login *login, const char *label, struct e
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     Kmw__Object *object = NULL;
 
-    enum cli_exit code = login_try_find(login, CKO_SECRET_KEY, label, &reply, &object, error);
+    enum cli_exit code = key_resolve_object(login, (struct key_selector){.label = label},
+                                            &(uint64_t){CKO_SECRET_KEY}, 1, &reply, &object, error);
     if (error->rv == CKR_OBJECT_HANDLE_INVALID)
         km_error_set(error,
                      "token '%s' has no AES key '%s', or the policy hides it, or it lacks "

@@ -67,7 +67,7 @@ static void look_up_owner(struct km_query *query)
 /* Asks the cluster for the class of --key. */
 static enum cli_exit look_up_key(struct arguments *arguments)
 {
-    const struct key_selector selector = {.label = arguments->key};
+    struct key_selector selector = {.label = arguments->key};
     struct km_query *query = &arguments->query;
 
     if (query->class)

@@ -17,6 +17,7 @@ struct job {
     const char *file;
     struct key_selector selector;
     bool promotes;
+    bool replaces_issuers;
     const char *out;
 
     struct login *login;
@@ -37,7 +38,7 @@ static void job_fini(struct job *job)
  * issuer counts only if the user has named the key. */
 static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *key)
 {
-    bool is_named = job->selector.label || job->selector.id || job->selector.object;
+    bool is_named = job->selector.label || key_selects_version(&job->selector);
     const X509 *certificate = certificate_find(job->chain, key);
 
     if (certificate && !is_named && certificate_is_issuer_in(job->chain, certificate))
@@ -48,7 +49,7 @@ static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *ke
 /* Sets job->version, and orders the chain. */
 static enum cli_exit find_version(struct job *job)
 {
-    KM_TRY(key_find_with_login(job->login, &job->selector, &job->keys));
+    KM_TRY(key_match_at(&(struct key_source){.login = job->login}, &job->selector, &job->keys));
 
     for (size_t i = 0; i < job->keys.n; i++) {
         const Kmw__KeyInfo *key = job->keys.keys[i];
@@ -105,13 +106,14 @@ static enum cli_exit check_version(const struct job *job)
                                          remedy);
 }
 
-/* Adds the known issuers, because many CAs answer a renewal without them. */
+/* Adds the known issuers, because many CAs answer a renewal without them, or without the
+ * cross-signed ones. */
 static enum cli_exit add_issuers(struct job *job)
 {
     X509 *own = sk_X509_value(job->chain, 0);
     char issuer[CERTIFICATE_NAME_SIZE];
 
-    if (sk_X509_num(job->chain) > 1 || certificate_has_signed(own, own))
+    if (job->replaces_issuers || certificate_has_signed(own, own))
         return CLI_OK;
 
     KM_TRY(certificate_chain_complete(job->login, job->version, job->replaced, job->chain));
@@ -152,9 +154,21 @@ static enum cli_exit check_dates(const struct job *job, const X509 *certificate)
     return CLI_OK;
 }
 
+/* A new version of Java's key has no name until it has a certificate, but its other versions do. */
+static ProtobufCBinaryData name_of(const struct job *job)
+{
+    ProtobufCBinaryData name = key_name_of(job->version);
+
+    for (size_t i = 0; i < job->keys.n && name.len == 0; i++)
+        if (km_bytes_equal(job->keys.keys[i]->series, job->version->series))
+            name = key_name_of(job->keys.keys[i]);
+    return name;
+}
+
 static enum cli_exit store(struct job *job)
 {
     const Kmw__KeyInfo *version = job->version;
+    const ProtobufCBinaryData name = name_of(job);
     char label[CERTIFICATE_NAME_SIZE];
     char expiry[KM_TIME_SIZE];
     bool is_changed = false;
@@ -163,8 +177,8 @@ static enum cli_exit store(struct job *job)
 
     unsigned n_issuers = (unsigned)sk_X509_num(job->chain) - 1;
 
-    snprintf(label, sizeof(label), "%.*s", (int)version->label.len,
-             version->label.len > 0 ? (const char *)version->label.data : "");
+    snprintf(label, sizeof(label), "%.*s", (int)name.len,
+             name.len > 0 ? (const char *)name.data : "");
     km_format_time(certificate_chain_end_ms(job->chain), expiry);
 
     km_result_set("label=%s version=%u issuers=%u expires=%s changed=%d is_current=%d", label,
@@ -237,6 +251,8 @@ enum cli_exit cli_certificate_import(void)
          .help = "select the key by CKA_UNIQUE_ID"},
         {"promote", KM_OPT_FLAG, &job.promotes, NULL,
          .help = "also make the certificate's prepared version the current one"},
+        {"replace-issuers", KM_OPT_FLAG, &job.replaces_issuers, NULL,
+         .help = "keep none of the earlier issuers, not even cross-signed ones"},
         {"out", KM_OPT_OUTPUT, &job.out, "FILE",
          .help = "then write the ordered chain to this file, such as a web server's"},
         {0},
@@ -245,7 +261,8 @@ enum cli_exit cli_certificate_import(void)
     cli_parse(options,
               "The file may be PEM, DER or PKCS #7. Its public key selects the key and the "
               "version, and it replaces the certificate that the version has. If the file has no "
-              "issuers, those that the key or --out has already are used.\n"
+              "issuers, those that the key or --out has already are used. Cross-signed issuers "
+              "stay until they expire.\n"
               "The command requires a client certificate and the user PIN.",
               "new.crt --token web --promote --out /etc/nginx/www.crt");
     job.login = login_connect();

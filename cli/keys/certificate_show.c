@@ -27,7 +27,7 @@ static const struct cli_column list_columns[] = {
     {NULL, "id"},           {NULL, "object"},     {NULL, "series"},       {0},
 };
 
-static const Kmw__KeyInfo *require_version(struct login *login, const struct key_selector *selector,
+static const Kmw__KeyInfo *require_version(struct login *login, struct key_selector *selector,
                                            unsigned number)
 {
     const Kmw__KeyInfo *key = key_require_one(login, selector);

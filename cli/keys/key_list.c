@@ -7,6 +7,7 @@
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
+#include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <string.h>
@@ -77,7 +78,7 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
 {
     cli_table_cell(table, "%s", token);
     key_hex_cell(table, &key->cka_id);
-    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_label(table, key_name_of(key).data, key_name_of(key).len);
     cli_table_cell(table, "%s", key->algorithm);
     cli_table_number(table, key->key_version);
     cli_table_cell(table, "%s", key->key_class);
@@ -90,7 +91,7 @@ static void add_violations(struct cli_table *table, const char *token, const Kmw
 static void add_rotation(struct cli_table *table, const char *token, const Kmw__KeyInfo *key)
 {
     cli_table_cell(table, "%s", token);
-    cli_table_label(table, key->label.data, key->label.len);
+    cli_table_label(table, key_name_of(key).data, key_name_of(key).len);
     cli_table_cell(table, "%s", key->algorithm);
     cli_table_number(table, key->key_version);
     cli_table_cell(table, "%s", key->key_class);
@@ -185,12 +186,6 @@ static void take_page(void *arg, Kmw__KeyInfo *const *keys, size_t n)
     }
 }
 
-static struct key_list begin_token(struct listing *listing, const char *token)
-{
-    listing->token = token;
-    return (struct key_list){.consume = take_page, .arg = listing};
-}
-
 /* Adds the token's rows, unless fetching them has failed with `code`. Frees `list`. */
 static void end_token(struct listing *listing, struct key_list *list, enum cli_exit code)
 {
@@ -208,37 +203,45 @@ static void end_token(struct listing *listing, struct key_list *list, enum cli_e
     key_list_free(list);
 }
 
-static enum cli_exit list_with_login(struct listing *listing, const char *token)
+static enum cli_exit list_keys(struct listing *listing, const struct key_source *source,
+                               const char *token)
 {
-    KM_CLEANUP(login_closep) struct login *login = NULL;
-    struct key_list list = begin_token(listing, token);
+    struct key_list list = {.consume = take_page, .arg = listing};
+    KM_CLEANUP(key_list_free) struct key_list named = {0};
+    struct key_selector selector = listing->selector;
+    struct key_selector secrets = listing->secrets;
 
-    enum cli_exit code = login_open(token, cli_options.pin_file, &login);
-    if (code == CLI_OK)
-        code = key_find_with_login(login, &listing->selector, &list);
+    listing->token = token;
+
+    /* Resolving a name needs all its matches at once. A whole token is taken page by page. */
+    enum cli_exit code = key_match_at(source, &selector, selector.label ? &named : &list);
+    take_page(listing, named.keys, named.n);
     if (code == CLI_OK && listing->is_noncompliant)
-        code = key_find_with_login(login, &listing->secrets, &list);
+        code = key_match_at(source, &secrets, &list);
 
     end_token(listing, &list, code);
     return code;
 }
 
+static enum cli_exit list_with_login(struct listing *listing, const char *token)
+{
+    KM_CLEANUP(login_closep) struct login *login = NULL;
+
+    KM_TRY(login_open(token, cli_options.pin_file, &login));
+    return list_keys(listing, &(struct key_source){.login = login}, token);
+}
+
 static enum cli_exit list_token(struct listing *listing, struct km_client *client,
                                 const Kmw__TokenInfo *token)
 {
-    struct key_list list = begin_token(listing, token->label);
+    const struct key_source source = {
+        .call = cluster_try_call, .client = client, .token = token->id};
 
     if (token->objects == 0)
         return CLI_OK;
     if (cluster_has_role(client, KM_ROLE_CLIENT))
         return list_with_login(listing, token->label);
-
-    enum cli_exit code = key_find_in(client, token->id, &listing->selector, &list);
-    if (code == CLI_OK && listing->is_noncompliant)
-        code = key_find_in(client, token->id, &listing->secrets, &list);
-
-    end_token(listing, &list, code);
-    return code;
+    return list_keys(listing, &source, token->label);
 }
 
 /* A token that refuses the request does not keep the others from being listed. */

@@ -7,6 +7,7 @@
 #include "cli/keys/keys.h"
 
 #include "cli/client/certificate.h"
+#include "cli/client/last_use.h"
 #include "libclient/key_request.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/policy/policy.h"
@@ -19,13 +20,21 @@
 
 #define ROLE_TEXT "A client needs the token's user PIN. An officer needs none."
 
+/* clang-format off */
+#define BY_ID_OPTION(target) \
+    {"selected-by-id", KM_OPT_FLAG, target, NULL, \
+     .help = "state that all applications select this key's versions by CKA_ID"}
+/* clang-format on */
+
 struct command {
     struct key_selector selector;
     unsigned version; /* 0: none is selected */
+    bool is_selected_by_id;
 
     /* For `rotate`: */
     Kmw__RotationMode mode;
     bool is_compromised;
+    bool promotes;
 
     struct login *login;
     const Kmw__KeyShowReply *before; /* the key's versions */
@@ -36,13 +45,13 @@ struct command {
 
 static enum cli_exit run(struct command *command, enum cli_exit (*step)(struct command *command))
 {
-    const struct key_selector *selector = &command->selector;
+    struct key_selector *selector = &command->selector;
 
     command->login = login_connect();
     const Kmw__KeyInfo *key = key_require_one(command->login, selector);
     command->before = key_require_versions(command->login, key);
 
-    if (command->version == 0 && (selector->id || selector->object))
+    if (command->version == 0 && key_selects_version(selector))
         command->version = key->key_version;
     if (command->version > 0)
         key_require_version(command->before, command->version);
@@ -91,10 +100,19 @@ static json_t *version_json(const struct command *command, const Kmw__KeyInfo *v
 {
     char id[KM_HEX_SIZE(KEY_ID_MAX)];
 
-    return json_pack("{s:I, s:s, s:s, s:s, s:b, s:b}", "version", (json_int_t)version->key_version,
-                     "id", id_text(version, id), "mode", mode_name(command->after), "state",
-                     key_state_name(version->state), "is_current", version->is_current,
-                     "may_process", version->may_process);
+    return json_pack("{s:I, s:s, s:s, s:s, s:b, s:b, s:b}", "version",
+                     (json_int_t)version->key_version, "id", id_text(version, id), "mode",
+                     mode_name(command->after), "state", key_state_name(version->state),
+                     "is_current", version->is_current, "may_process", version->may_process,
+                     "awaits_backup", version->awaits_backup);
+}
+
+static void print_last_use(const struct command *command)
+{
+    const struct last_use use =
+        last_use_fetch_versions(command->login, command->before, command->version);
+
+    last_use_print(stderr, &use);
 }
 
 static void warn_of_derivation(const struct command *command)
@@ -145,6 +163,7 @@ static void confirm_replacement(const struct command *command)
              "Version %u and its copies would be revoked as compromised, and the key would get a "
              "new version. This cannot be undone.\n",
              command->version);
+    print_last_use(command);
     warn_of_derivation(command);
 
     const Kmw__KeyInfo *current = command->before->key;
@@ -156,13 +175,22 @@ static void confirm_replacement(const struct command *command)
     cluster_confirm_or_exit("Revoke and replace this version?");
 }
 
+/* True if the new version stays prepared until somebody promotes it. */
+static bool needs_promotion(const struct command *command)
+{
+    const Kmw__KeyShowReply *show = command->after->key_show;
+    bool replaces_current = command->promotes ||
+                            (command->is_compromised && command->version == show->key->key_version);
+
+    if (show->mode != KMW__ROTATION_MODE__ROTATION_STAGED)
+        return false;
+    return !replaces_current || (show->promotion_problem[0] != '\0' && !command->is_selected_by_id);
+}
+
 static void print_new_version(const struct command *command, const Kmw__KeyInfo *version)
 {
     const Kmw__KeyShowReply *show = command->after->key_show;
     bool is_new = !key_find_version(command->before, version->key_version);
-    bool replaces_current =
-        is_new && command->is_compromised && command->version == show->key->key_version;
-    bool needs_promotion = show->mode == KMW__ROTATION_MODE__ROTATION_STAGED && !replaces_current;
     bool is_found_by_id = show->mode != KMW__ROTATION_MODE__ROTATION_TRANSPARENT;
     char id[KM_HEX_SIZE(KEY_ID_MAX)];
 
@@ -175,20 +203,23 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         return;
     }
 
-    /* If the current version has this state too, the cause is the key's CKA_START_DATE. */
-    bool awaits_backup = version->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION &&
-                         show->key->state != KMW__KEY_STATE__KEY_PRE_ACTIVATION;
+    /* A simultaneous rotation has overtaken this one. */
+    if (!version->is_prepared) {
+        printf("Version %u has replaced it since.\n", show->key->key_version);
+        return;
+    }
 
-    if (awaits_backup)
-        km_print(
-            stdout,
-            "Its class demands a backup first. It becomes %s when an operator has run `keymoot "
-            "backup create`.\n",
-            needs_promotion ? "usable" : "the current version");
-    if (needs_promotion)
+    if (version->awaits_backup)
+        km_print(stdout,
+                 "No backup has it yet, so a restore would lose its data. It becomes %s when an "
+                 "operator has run `keymoot backup create`.\n",
+                 needs_promotion(command) ? "usable" : "the current version");
+    if (needs_promotion(command))
         puts("Applications find it only by its CKA_ID until you run `keymoot key promote`.");
-    else if (!awaits_backup)
+    else if (!version->awaits_backup)
         puts("Run `keymoot key promote` to make it the current version.");
+    if (needs_promotion(command) && show->promotion_problem[0] != '\0')
+        km_print(stdout, "For now, that would be refused: %s.\n", show->promotion_problem);
 
     printf("Version %u is still the current version.\n", show->key->key_version);
     if (is_found_by_id && show->key->cka_id.len == 0)
@@ -267,8 +298,17 @@ static enum cli_exit rotate(struct command *command)
 
     body.key = &key;
     body.mode = command->mode;
+    body.promotes = command->promotes;
+    body.is_selected_by_id = command->is_selected_by_id;
 
-    print_rotation(command, change(command, &body.base));
+    const Kmw__KeyInfo *version = change(command, &body.base);
+
+    print_rotation(command, version);
+    if (command->promotes && version->is_prepared && needs_promotion(command))
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "version %u was not promoted; see Staged rotation in "
+                              "docs/reference/rotation.md",
+                              version->key_version);
     return CLI_OK;
 }
 
@@ -295,6 +335,9 @@ enum cli_exit cli_key_rotate(void)
          .help = "transparent, versioned or staged, for a key that has no mode yet"},
         {"compromised", KM_OPT_FLAG, &command.is_compromised, NULL,
          .help = "revoke a version in the same step (officers only)"},
+        {"promote", KM_OPT_FLAG, &command.promotes, NULL,
+         .help = "make a staged version current in the same step"},
+        BY_ID_OPTION(&command.is_selected_by_id),
         {0},
     };
 
@@ -303,7 +346,8 @@ enum cli_exit cli_key_rotate(void)
         "The new version is generated like the current one, and no version is destroyed. The mode "
         "is that of the key's earlier versions or of its class. Otherwise it is transparent if "
         "that is safe, and else staged. A staged version becomes current with `keymoot key "
-        "promote`.\n" ROLE_TEXT,
+        "promote`. If the key protects data and is backed up, the new version is used only after "
+        "the next backup.\n" ROLE_TEXT,
         "tls --token web");
 
     if (mode && !read_mode(mode, &command.mode))
@@ -311,6 +355,8 @@ enum cli_exit cli_key_rotate(void)
                               mode);
     if (!command.is_compromised && (command.version > 0 || cli_options.confirm.dry_run))
         return KM_LOG_FAILURE(CLI_USAGE, "--version and --dry-run need --compromised");
+    if (command.is_selected_by_id && !command.promotes && !command.is_compromised)
+        return KM_LOG_FAILURE(CLI_USAGE, "--selected-by-id needs --promote or --compromised");
 
     return run(&command, rotate);
 }
@@ -339,6 +385,7 @@ static enum cli_exit promote(struct command *command)
     Kmw__Key key = key_reference(command->before->key->series, command->version);
 
     body.key = &key;
+    body.is_selected_by_id = command->is_selected_by_id;
 
     const Kmw__KeyInfo *version = change(command, &body.base);
 
@@ -364,13 +411,15 @@ enum cli_exit cli_key_promote(void)
     const struct km_option options[] = {
         KEY_NAME_OPTIONS(&command.selector),
         KEY_VERSION_OPTION(&command.version, "the version (default: the prepared one)"),
+        BY_ID_OPTION(&command.is_selected_by_id),
         {0},
     };
 
     cli_parse(
         options,
         "Applications that search by label then find this version. To go back, promote a previous "
-        "version that is still active.\n" ROLE_TEXT,
+        "version that is still active. The servers refuse a promotion after which such "
+        "applications would decrypt old data to garbage, or would find no certificate.\n" ROLE_TEXT,
         "tls --token web");
     return run(&command, promote);
 }
@@ -379,17 +428,14 @@ enum cli_exit cli_key_promote(void)
 
 static void confirm_retirement(const struct command *command)
 {
-    const Kmw__KeyInfo *version = key_find_version(command->before, command->version);
-    char time[KM_TIME_SIZE];
-
     if (cli_options.confirm.yes && !cli_options.confirm.dry_run)
         return;
 
     km_print(stderr,
              "Version %u and its copies would no longer sign, encrypt or wrap. This cannot be "
-             "undone. Its last recorded use: %s.\n",
-             command->version,
-             version->last_use_ms > 0 ? km_format_time(version->last_use_ms, time) : "none");
+             "undone.\n",
+             command->version);
+    print_last_use(command);
     warn_of_derivation(command);
     km_result_set("version=%u", command->version);
     cluster_confirm_or_exit("Retire this version?");

@@ -115,6 +115,7 @@ static void describe_key(struct properties *all, const Kmw__KeyShowReply *show)
 
     cli_table_cell(add(all, "Token", "token"), "%s", cli_options.token);
     cli_table_label(add(all, "Label", "label"), key->label.data, key->label.len);
+    cli_table_label(add(all, "Alias", "alias"), key->alias.data, key->alias.len);
     cli_table_cell(add(all, "Object class", "class"), "%s", object_class_name(key->class_));
     cli_table_cell(add(all, "Algorithm", "algorithm"), "%s", key->algorithm);
     cli_table_list(add(all, "Usage", "usage"), ", ", show->usages, show->n_usages);

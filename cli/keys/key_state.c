@@ -5,6 +5,7 @@
  */
 #include "cli/keys/keys.h"
 
+#include "cli/client/last_use.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -162,6 +163,12 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
     return named;
 }
 
+static struct key_source source_of(const Kmw__TokenInfo *token)
+{
+    return (struct key_source){
+        .call = cluster_try_call, .client = cluster_connect(), .token = token->id};
+}
+
 /* Shows every object that a revocation would affect, copies included, and asks. That takes a
  * listing of the whole token, which must not delay a revocation with --yes; its result names the
  * same objects. */
@@ -188,6 +195,13 @@ static void confirm_revocation(const Kmw__TokenInfo *token, const struct options
     key_print(list.keys, n, false /* is_json */);
     if (cli_options.is_json)
         key_print(list.keys, n, true /* is_json */);
+    if (n > 0) {
+        const struct key_source source = source_of(token);
+        const struct last_use use = last_use_fetch(&source, list.keys, n);
+
+        last_use_print(stderr, &use);
+    }
+
     key_list_free(&list);
     if (n == 0 && body->n_ids == 0)
         km_log(KM_LOG_WARN, "no object on the token has this fingerprint now; check it against "
@@ -226,13 +240,14 @@ static enum cli_exit change(const Kmw__TokenInfo *token, const struct options *o
 static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt,
                                           Kmw__KeySetState body)
 {
-    const struct key_selector *selector = &opt->selector;
+    struct key_selector selector = opt->selector;
     ProtobufCBinaryData ids[KEYS_MAX];
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     const Kmw__TokenInfo *token = cluster_require_token(client, cli_options.token);
+    const struct key_source source = source_of(token);
 
-    KM_TRY(key_find_in(client, token->id, selector, &list));
-    KM_TRY(check_selection(selector, &list));
+    KM_TRY(key_match_at(&source, &selector, &list));
+    KM_TRY(check_selection(&selector, &list));
 
     const Kmw__KeyInfo *key = newest_version(&list);
 

@@ -113,7 +113,8 @@ static enum cli_exit write_pem(const char *path, const char *uri)
 static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo *key,
                                const char *pin_path)
 {
-    bool has_id = opt->version != 0 || opt->selector.id || opt->selector.object;
+    /* Without a label, only the id sets the key apart from the others. */
+    bool has_id = opt->version != 0 || key_selects_version(&opt->selector) || key->label.len == 0;
 
     if (has_id && key->cka_id.len == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,

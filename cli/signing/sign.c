@@ -42,7 +42,7 @@ struct command {
 #define COMMON_OPTIONS(command, version_help) \
     {NULL, KM_OPT_TEXT, &(command)->files.input, "FILE", \
      .help = "the input (default: standard input)"}, \
-    {"key", KM_OPT_TEXT, &(command)->selector.label, "LABEL", .help = "the key's label", \
+    {"key", KM_OPT_TEXT, &(command)->selector.label, "LABEL", .help = KEY_NAME_HELP, \
      .alias = "label", .alternatives = "@(id|object)"}, \
     {"id", KM_OPT_TEXT, &(command)->selector.id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(command)->selector.object, "HEX", \
