@@ -75,8 +75,7 @@ class Definition(BackedUpCase):
 
     def test_a_generated_master_key_must_be_in_a_backup(self):
         self.start()
-        self.assert_succeeds(self.nightly(), "backed up:   yes")
-        self.assertIn("depends on your copy", self.cluster.run("cluster", "status"))
+        self.assert_fails(self.nightly(), "no backup includes the master key")
         self.assert_succeeds(self.nightly(self.master_key), "backed up:   yes")
         good = self.files()
         self.cluster.run("master-key", "rotate", "--generate")
@@ -91,12 +90,12 @@ class Definition(BackedUpCase):
         reply = master_key.step(self.cluster, self.server, "RETIRE", check)
         self.assert_refused(reply, "ACTION_PROHIBITED", "--master-key")
         own_file = ["--master-key", f"{self.pki}/./master.key"]
-        process = verify(self.cluster, take_backup(self.cluster), *own_file)
+        process = verify(self.cluster, take_backup(self.cluster, "--no-master-key"), *own_file)
         self.assert_succeeds(process, "UNPROVEN  a plain copy of the master key")
         self.assertEqual(self.needs(), {"files": False, "shares": False, "master_key": False})
 
         # A restore with the server's own key file proves nothing.
-        restore(self.cluster, take_backup(self.cluster))
+        restore(self.cluster, take_backup(self.cluster, "--no-master-key"))
         self.user = self.cluster.connect(token=self.user.token).login()
         self.assertEqual(self.status()["keys_since_backup"], 2)
         self.assert_fails(self.cluster.keymoot("master-key", "retire", "--yes"), "--master-key")
@@ -107,7 +106,7 @@ class Definition(BackedUpCase):
 
         # Later backups can rely on that one, so they must not displace a backup with the key.
         self.user.generate_aes()
-        self.assert_succeeds(self.nightly(), "which is in the backup of")
+        self.assert_succeeds(self.nightly(), "key backup: ")
         self.assert_backed_up(True, "backup")
         self.assertLess(good, self.files())
 
@@ -136,7 +135,7 @@ class Definition(BackedUpCase):
         self.assert_backed_up(False, "spare-hsm")
 
         # The server's own HSM proves nothing.
-        backup = take_backup(self.cluster, has_spare=False)
+        backup = take_backup(self.cluster, "--no-master-key", has_spare=False)
         output = self.assert_succeeds(verify(self.cluster, backup), "UNPROVEN  a spare HSM")
         self.assertIn("UNPROVEN  a plain copy of the master key", output)
         self.assertNotIn("confirm-spare", output)
@@ -156,6 +155,17 @@ class Definition(BackedUpCase):
         keyset.retire(self.cluster)
         self.assert_succeeds(self.nightly(key_file), "backed up:   yes")
         self.assertEqual(len(self.files()), 1)
+
+    def test_a_native_version_waits_for_the_vendors_backup(self):
+        self.start(hsm=True, hsm_settings="mode = native\nmin_hsms = 1")
+        take_backup(self.cluster)
+        self.add_waiting_version()
+
+        process = self.nightly(self.master_key)
+        self.assert_succeeds(process, "backed up:   no (vendor's backup)")
+        self.assert_backed_up(False, "vendor-backup")
+        self.cluster.run(*advised(process.stderr, "hsm confirm-backup"))
+        self.assert_backed_up(True, "vendor-backup")
 
     def confirm_spare(self, key_file):
         backup = take_backup(self.cluster, "--master-key", key_file, has_spare=False)
@@ -196,7 +206,7 @@ class Nightly(BackedUpCase):
 
     def the_key_file_is_lost(self):
         before = self.files()
-        self.assert_succeeds(self.nightly(self.pki / "lost.key"), "which is in the backup of")
+        self.assert_succeeds(self.nightly(self.pki / "lost.key"), "key backup: ")
         self.assertLess(before, self.files())
 
     def a_rotation_is_unfinished(self):

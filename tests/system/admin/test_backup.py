@@ -120,7 +120,7 @@ class BuiltinKeys(RefusalCase):
 
     def test_restore_needs_the_backups_master_key(self):
         with_key = take_backup(self.cluster, "--master-key", self.master_key)
-        without_key = take_backup(self.cluster)
+        without_key = take_backup(self.cluster, "--no-master-key")
 
         self.new_master_key().replace(self.master_key)
         self.assert_refused_early(without_key, "is not the master key")
@@ -135,7 +135,7 @@ class BuiltinKeys(RefusalCase):
     def test_backups_from_before_and_after_a_master_key_rotation_restore(self):
         before = take_backup(self.cluster, "--master-key", self.master_key)
         master_key.rotate(self.cluster)
-        after = take_backup(self.cluster)
+        after = take_backup(self.cluster, "--no-master-key")
 
         self.assert_succeeds(verify(self.cluster, before))
         self.assert_fails(try_restore(self.cluster, before), "is not the master key")
@@ -347,6 +347,7 @@ class BuiltinKeys(RefusalCase):
 
     def test_an_outdated_file_does_not_pass_for_a_new_backup(self):
         custodians = f"{self.issue('custodian', 'alice')},{self.issue('custodian', 'bob')}"
+        work_on_a_server(self.cluster)
         self.assert_succeeds(self.try_backup("--custodians", custodians))
         self.assert_succeeds(self.try_backup("--custodians", custodians), "written already")
 

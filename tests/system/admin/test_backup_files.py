@@ -69,7 +69,7 @@ class Descriptions(BackupCase):
 
         for fields in ({}, {"description": b"\xff"}, {"tag": b""}):
             with self.subTest(fields):
-                backup = take_backup(self.cluster)
+                backup = take_backup(self.cluster, "--no-master-key")
                 change_payload(backup, lambda payload: change_last(payload, fields))
                 signed = sign_again(backup, self.pki / "ops.crt", self.pki / "ops.key")
                 self.assert_fails(verify(self.cluster, signed), "not single keys")

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Random sequences of rotations, rewraps and backups, in which the only server is destroyed.
 
-The cluster is then restored from only what `backup create` listed as needed. Data must survive if
+The cluster is then restored from only what `backup create` has named. Data must survive if
 keymoot called its key backed up, and a rewrap must never make data lose that property.
 
 A failure prints its seed and steps. To run one seed, optionally with another number of steps:
@@ -348,11 +348,23 @@ class Site:
             shares = ["--shares", "1"] if way == "printed" else ["--custodians", self.custodian]
             path = self.backups / f"{uuid.uuid4().hex}.kmb"
             arguments = ["--out", path, "--quorum", "1", *shares]
-            arguments += ["--master-key", key_file] * with_master_key
+            arguments += ["--master-key", key_file] if with_master_key else self.show_a_copy()
             output = self.cluster.run("backup", "create", *arguments)
 
         self.reports[int(re.search(r"taken: .*index (\d+)", output)[1])] = output
         return output
+
+    def given_key(self, check):
+        """Returns the master key with this check value if an operator was given it, or None."""
+        return next((k for k in self.given_keys if master_key.check_value(k).hex() == check), None)
+
+    def show_a_copy(self):
+        """Returns the options for that, at random and if an operator has the current key."""
+        key = self.given_key(master_key.status(self.cluster)["master_key"])
+        if self.random.random() < 0.5 or not key:
+            return []
+        master_key.write_key(self.cluster.directory / "copy.key", key)
+        return ["--master-key-copy", self.cluster.directory / "copy.key"]
 
     def run_timer(self, key_file):
         """It keeps only one backup, so it deletes all that it dares to."""
@@ -412,7 +424,6 @@ class Site:
             self.steps.pop()
 
     def restore(self, report):
-        needs = report.partition("A restore after the loss of all servers needs:")[2]
         key_file = master_key.key_file(self.server)
         options = ["--server-config", self.server.config, "--master-key", key_file]
         options += ["--protection", "none"]
@@ -422,16 +433,15 @@ class Site:
             process = subprocess.run(command, input=file.shares, capture_output=True, text=True)
             assert process.returncode == 0, report + process.stderr
 
-        assert "a spare HSM with key set" in needs
+        assert "HSM key set:" in report
         shutil.copytree(self.spare.directory / "hsm/tokens", self.server.directory / "hsm/tokens")
 
-        if earlier := re.search(r"master key, which is in the backup of .*index (\d+)", needs):
+        if earlier := re.search(r"key backup: .*index (\d+)", report):
             run(self.open_backup(self.reports[int(earlier[1])]), "--master-key-only")
-        elif "a plain copy of the master key" in needs:
-            check = re.search(r"master key: +(\w+)", report)[1]
-            keys = [key for key in self.given_keys if master_key.check_value(key).hex() == check]
-            assert keys, f"no operator was given the master key of this backup:\n{report}"
-            master_key.write_key(key_file, keys[0])
+        elif "key copy:" in report:
+            key = self.given_key(re.search(r"master key: +(\w+)", report)[1])
+            assert key, f"no operator was given the master key of this backup:\n{report}"
+            master_key.write_key(key_file, key)
 
         file = self.open_backup(report)
         run(file)

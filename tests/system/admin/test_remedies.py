@@ -164,7 +164,7 @@ class RemedyTest(BootstrapTest):
 
     def back_up(self, name):
         """Follows doctor, without any vote. Returns the shares of two custodians."""
-        files = {"FILE": name, "CERTIFICATES": CERTIFICATES, "KEY_FILE": self.key_file}
+        files = {"FILE": name, "CERTIFICATES": CERTIFICATES}
         message = self.doctor("backup", "--out")
         succeeded(self.keymoot(*advised(message, "backup create", **files), *PATIENT))
 
@@ -194,10 +194,6 @@ class ThreeServers(RemedyTest):
         message = self.follow(self.doctor("server", "protect"), "master-key protect")
         master_key.wait_until_files_are_read(self.cluster)
         message = self.follow(message, "master-key rotate")
-
-        for setting in "", self.key_file:
-            (self.a.directory / "backup.conf").write_text(f"CUSTODIANS=/\nMASTER_KEY={setting}\n")
-            self.assertEqual("set MASTER_KEY" in self.doctor("backup", "--out"), not setting)
 
         shares = self.back_up("first")
         self.output(self.c, "backup", "verify", "first", stdin=shares)

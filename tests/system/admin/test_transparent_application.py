@@ -6,7 +6,7 @@ import re
 
 from fixture import TEST_POLICY, USER_PIN
 from fixture.application import Application
-from fixture.backup import Backup, confirm_spares, printed_shares, restore
+from fixture.backup import Backup, confirm_spares, printed_shares, restore, work_on_a_server
 from fixture.environment import SOURCE
 from fixture.guide import GuideTest
 
@@ -37,6 +37,7 @@ class TransparentRotation(GuideTest):
 
     def rotate(self, script, number):
         path = self.cluster.directory / f"{number}.kmb"
+        work_on_a_server(self.cluster)
         output = self.run_script(script, BACKUP=str(path))
         confirm_spares(self.cluster, output)
         return Backup(path, printed_shares(output))

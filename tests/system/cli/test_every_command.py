@@ -306,6 +306,8 @@ class Walk:
         self.step(f"master-key rotate {OPERATOR}", "master_key changed=true")
         self.step(f"master-key status {OPERATOR}", "servers old_keys=1")
         take_backup(self.cluster)
+        index = self.cluster.status().backup_index
+        self.step(f"hsm confirm-backup {index} {OPERATOR}", "index is_backed_up")
         self.step(f"master-key retire --yes {OPERATOR}", "retired_keys=1")
 
     def governance(self):

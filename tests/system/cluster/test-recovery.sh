@@ -43,7 +43,7 @@ a_backup_opens_for_a_quorum_of_custodians_only() {
     "$keymoot" backup create --config "$c/operator.conf" --out "$scratch/backup" --quorum 2 \
         --master-key "$c/pki/master.key" \
         --custodians "$c/pki/alice.crt,$c/pki/bob.crt,$c/pki/carol.crt" |
-        grep '2 of the 3 shares'
+        grep 'backed up: *yes'
     unhex <"$c/pki/master.key" | assert_not_stored "the master key" "$scratch/backup"
     ! share app 2>"$scratch/output" || fail "a client certificate opened a share"
     grep -q 'has no share for' "$scratch/output"

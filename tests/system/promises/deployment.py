@@ -134,6 +134,7 @@ class Deployment(ProductionCase):
     def take_backup(self):
         path = self.cluster.directory / f"{uuid.uuid4().hex}.kmb"
         command = ["backup", "create", "--out", path, "--quorum", "1", "--shares", "1"]
+        command += ["--server-config", self.cluster.servers[0].config]
         return Backup(path, printed_shares(self.with_votes(*command, identity="operator/ops")))
 
     def restore_keys(self, backup, token):

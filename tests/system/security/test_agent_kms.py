@@ -144,6 +144,17 @@ class Keys(KmsTest):
         self.assertEqual({self.decrypt(stored) for stored in kept}, {SEED})
         self.assertEqual(len({stored.key_id for stored in [lost, *kept]}), len(kept) + 1)
 
+    def test_a_native_version_is_not_used_before_the_vendors_backup(self):
+        self.set_up(hsm=True, hsm_settings="mode = native\nmin_hsms = 1")
+        self.cluster.apply_policy(with_kms().replace(", backup_first: true", ""))
+        self.start_agent()
+        take_backup(self.cluster)
+        self.key("rotate etcd")
+        take_backup(self.cluster, has_spare=False)
+        self.assertIn(":v1:", self.key_id())
+        take_backup(self.cluster)
+        self.assertIn(":v2:", self.key_id())
+
     def test_without_backup_first_it_waits_for_a_backup_but_never_goes_back(self):
         self.set_up()
         self.cluster.apply_policy(with_kms().replace(", backup_first: true", ""))

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from fixture import SO_PIN, USER_PIN, made, mechanism
 from fixture.agent import Agent, encode
 from fixture.approval import entry, id_in
-from fixture.backup import Backup, confirm_spares, take_backup, verify
+from fixture.backup import Backup, take_backup, verify
 from fixture.production_case import ProductionCase
 from fixture.vault import PAGE
 
@@ -420,9 +420,11 @@ class Transit(ProductionCase):
         self.assertIn("not backed up", self.post("rewrap/aes", 403, **self.encrypted)[0])
         backup = Backup(self.cluster.directory / "out.kmb", shares="")
         options = ["--out", backup.path, "--quorum", "1", "--shares", "1"]
+        options += ["--server-config", self.cluster.servers[0].config]
         self.command_needs_approval("operator/ops", "backup", "create", *options)
         self.post("rewrap/aes", 403, **self.encrypted)
-        confirm_spares(self.cluster, verify(self.cluster, backup, "--header-only").stdout)
+        header = verify(self.cluster, backup, "--header-only").stdout
+        self.cluster.run("hsm", "confirm-spare", re.search(r"key set: \d+ \((\w+)", header)[1])
         self.assertEqual(decrypt(self.post("rewrap/aes", **self.encrypted)), TEXT)
 
         data_key = self.post("datakey/plaintext/aes")
