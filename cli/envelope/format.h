@@ -47,7 +47,8 @@ struct envelope_key {
     char label[ENVELOPE_LABEL_LEN + 1]; /* only for messages; may be truncated or out of date */
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint32_t version;
-    bool is_current; /* false for a key from a header, or if the current version was destroyed */
+    bool is_current;    /* false for a key from a header, or if the current version was destroyed */
+    uint32_t successor; /* a newer version that waits for a backup, or 0 */
 };
 
 /* The secret state of one file's encryption. */

@@ -82,6 +82,8 @@ enum cli_exit envelope_find_current(struct login *login, const struct envelope_k
     }
 
     const Kmw__KeyInfo *current = reply->key_show->key;
+    const Kmw__KeyInfo *newest = reply->key_show->versions[reply->key_show->n_versions - 1];
+    bool is_waiting = newest->awaits_backup && newest->state == KMW__KEY_STATE__KEY_PRE_ACTIVATION;
 
     snprintf(found.cluster, sizeof(found.cluster), "%s", login_get_cluster(login));
     snprintf(found.token, sizeof(found.token), "%s", login_get_token(login));
@@ -89,6 +91,7 @@ enum cli_exit envelope_find_current(struct login *login, const struct envelope_k
              current->label.len > 0 ? (const char *)current->label.data : "");
     found.version = current->key_version;
     found.is_current = current->is_current;
+    found.successor = is_waiting ? newest->key_version : 0;
     *ret = found;
 
     return CLI_OK;

@@ -91,6 +91,13 @@ static enum cli_exit plan(const struct rewrap *rewrap, int fd, struct move *move
 {
     KM_TRY(choose_keys(rewrap, fd, move, error));
 
+    /* A success would suggest that the file no longer needs the version that is being replaced. */
+    if (move->new_key.successor > 0 && !rewrap->to.key_label && !rewrap->is_forced)
+        return CALL_FAILURE(CLI_REFUSED, error,
+                            "version %u of key '%s' is not backed up yet; repeat this after "
+                            "`keymoot backup create`",
+                            move->new_key.successor, move->new_key.label);
+
     return envelope_unwrap(move->old_login, &move->old_key, rewrap->aad, &move->old_header,
                            &move->data_key, error);
 }

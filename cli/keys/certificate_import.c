@@ -196,13 +196,6 @@ static enum cli_exit promote(const struct job *job)
     Kmw__Key key = key_reference(job->version->series, job->version->key_version);
     Kmw__KeyPromote body = KMW__KEY_PROMOTE__INIT;
 
-    if (previous->cka_id.len == 0)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "version %u has no CKA_ID, so running applications would get the new "
-                              "key for their old certificate; stop or switch them as in "
-                              "docs/reference/rotation.md, and run `keymoot key promote`",
-                              previous->key_version);
-
     body.key = &key;
     KM_TRY(login_change(job->login, &body.base, NULL));
 

@@ -222,12 +222,6 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         km_print(stdout, "For now, that would be refused: %s.\n", show->promotion_problem);
 
     printf("Version %u is still the current version.\n", show->key->key_version);
-    if (is_found_by_id && show->key->cka_id.len == 0)
-        km_log(KM_LOG_WARN,
-               "version %u has no CKA_ID, so applications cannot find it again after a promotion, "
-               "not even in a new worker process; first switch them to the new version's id, or "
-               "stop them and give this version an id (see docs/reference/rotation.md)",
-               show->key->key_version);
 }
 
 static void print_revoked_version(const Kmw__KeyInfo *version)

@@ -10,6 +10,7 @@
 
 #include "agent/core/cipher.h"
 #include "agent/kms/kms.h"
+#include "libclient/key_name.h"
 #include "libclient/key_request.h"
 #include "common/util/bytes.h"
 #include "common/util/log.h"
@@ -28,13 +29,14 @@ static unsigned n_decryptions;
 
 /* --- the cluster --- */
 
-enum cli_exit login_try_find(struct login *login, uint64_t class, const char *label,
-                             Kmw__Reply **ret_reply, Kmw__Object **ret, struct km_error *error)
+enum cli_exit key_resolve_object(struct login *login, struct key_selector selector,
+                                 const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
+                                 Kmw__Object **ret, struct km_error *error)
 {
     static uint8_t series[16];
     static Kmw__Object key = {.series = {sizeof(series), series}};
 
-    (void)login, (void)class, (void)label, (void)error;
+    (void)login, (void)selector, (void)classes, (void)n, (void)error;
     *ret_reply = kmw__reply__unpack(NULL, 0, series);
     *ret = &key;
     return CLI_OK;

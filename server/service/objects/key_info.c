@@ -134,12 +134,8 @@ enum km_flow km_explain_promotion(struct km_call *call, const struct km_resolved
         return KM_FLOW_CONTINUE;
 
     KM_STEP(km_rotation_read(call, key, &rotation));
-
-    const char *harm = rotation.pending.stored
-                           ? km_promotion_harm(call, &rotation.current, &rotation.pending)
-                           : NULL;
-    if (harm)
-        *ret = harm;
+    if (rotation.pending.stored)
+        *ret = km_promotion_harm(call, &rotation.current, &rotation.pending).effect;
     return KM_FLOW_CONTINUE;
 }
 

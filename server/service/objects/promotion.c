@@ -5,6 +5,7 @@
  */
 #include "server/service/objects/promotion.h"
 
+#include "server/object/metadata.h"
 #include "server/policy/rotation.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_certificate.h"
@@ -68,12 +69,39 @@ const char *km_promotion_harm_to_data(const struct km_call *call,
     return km_rotation_wrong_result(metadata_of(current, next));
 }
 
-const char *km_promotion_harm(const struct km_call *call, const struct km_resolved_object *current,
-                              const struct km_resolved_object *next)
+/* OpenSSL's provider and engine find a key again in each new worker process: by its id, or else by
+ * its label. */
+static bool is_found_only_by_label(const struct km_resolved_object *version)
 {
-    const char *harm = km_promotion_harm_to_data(call, current, next);
+    if (!version->stored || version->stored->class != CKO_PRIVATE_KEY ||
+        version->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+        return false;
 
-    if (!harm && is_guarded(call) && has_certificate(call, current) && !has_certificate(call, next))
-        return "Java, NSS and other applications would no longer find the key's certificate";
-    return harm;
+    const ProtobufCBinaryData *id = km_metadata_value(version->policy_object.metadata, CKA_ID);
+
+    return !id || id->len == 0;
+}
+
+struct km_harm km_promotion_harm(const struct km_call *call,
+                                 const struct km_resolved_object *current,
+                                 const struct km_resolved_object *next)
+{
+    const char *effect = km_promotion_harm_to_data(call, current, next);
+
+    if (effect)
+        return (struct km_harm){effect, "create a new key instead"};
+    if (!is_guarded(call))
+        return (struct km_harm){0};
+
+    if (has_certificate(call, current) && !has_certificate(call, next))
+        return (struct km_harm){"Java, NSS and others would no longer find the key's certificate",
+                                "first import one for this version"};
+
+    /* No server with a certificate changes to a version that does not exist yet. */
+    if (next && is_found_only_by_label(current))
+        return (struct km_harm){"the current version has no CKA_ID, so running servers would get "
+                                "the new key for their old certificate",
+                                "stop them and give it an id"};
+
+    return (struct km_harm){0};
 }

@@ -16,12 +16,18 @@
 bool km_promotion_needs_backup(const struct km_call *call, const struct km_resolved_object *current,
                                const struct km_resolved_object *next);
 
-/* Returns how applications that search by label would be harmed if `next` replaced `current`
- * (static), or NULL. */
-const char *km_promotion_harm(const struct km_call *call, const struct km_resolved_object *current,
-                              const struct km_resolved_object *next);
+/* What a promotion would do to applications that search by label. The texts are static. */
+struct km_harm {
+    const char *effect; /* NULL: none */
+    const char *remedy;
+};
 
-/* Likewise, but only considers the data that `current` has protected. */
+/* Returns the harm of replacing `current` with `next`. */
+struct km_harm km_promotion_harm(const struct km_call *call,
+                                 const struct km_resolved_object *current,
+                                 const struct km_resolved_object *next);
+
+/* Likewise, but only considers the data that `current` has protected. Returns the effect. */
 const char *km_promotion_harm_to_data(const struct km_call *call,
                                       const struct km_resolved_object *current,
                                       const struct km_resolved_object *next);

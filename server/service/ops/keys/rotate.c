@@ -195,7 +195,8 @@ static void plan_promotion(const struct km_call *call, struct plan *plan)
         plan->replaces_current =
             in->is_selected_by_id || !km_promotion_harm_to_data(call, current, NULL);
     else if (in->promotes)
-        plan->replaces_current = in->is_selected_by_id || !km_promotion_harm(call, current, NULL);
+        plan->replaces_current =
+            in->is_selected_by_id || !km_promotion_harm(call, current, NULL).effect;
 
     /* A prepared pair must be able to sign its certificate request. Its promotion waits instead. */
     bool must_sign = !plan->replaces_current &&
@@ -490,21 +491,16 @@ static void check_promotion(const struct km_call *call, const struct km_resolved
 {
     const struct km_resolved_object *next = &plan->rotation.pending;
     const struct km_version *version = &next->policy_object.version;
-    const char *harm = NULL;
+    struct km_harm harm = {0};
 
     if (version->mode == KML__SERIES__MODE__STAGED && !call->in->key_promote->is_selected_by_id)
         harm = km_promotion_harm(call, current, next);
 
-    if (harm && km_promotion_harm_to_data(call, current, next))
+    if (harm.effect)
         km_error_set(&plan->refusal,
-                     "cannot promote version %u: %s; create a new key, or if all applications "
-                     "select versions by CKA_ID, use `keymoot key promote --selected-by-id`",
-                     version->number, harm);
-    else if (harm)
-        km_error_set(&plan->refusal,
-                     "cannot promote version %u: %s; first give it one with `keymoot key csr "
-                     "--version %u` and `keymoot certificate import`",
-                     version->number, harm, version->number);
+                     "cannot promote version %u: %s; %s, or if applications select it by CKA_ID, "
+                     "use `keymoot key promote --selected-by-id`",
+                     version->number, harm.effect, harm.remedy);
     else if (km_promotion_needs_backup(call, current, next))
         km_error_set(
             &plan->refusal,

@@ -1,0 +1,240 @@
+# SPDX-License-Identifier: Apache-2.0
+"""With the starter policy and no options, a rotation harms no data and hides no use."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+
+from fixture import GCM, ck, made, mechanism, wait_until
+from fixture.agent import Agent, encode
+from fixture.backup import take_backup
+from .test_rotation import OFFICER, RETIRE, CommandCase, write_pin_file
+
+CBC = mechanism("AES_CBC", iv=bytes(16))
+
+
+class Case(CommandCase):
+    def start(self, size=1):
+        self.start_with_token(None, size)
+
+    def create(self, label, *options):
+        self.app("key", "create", label, *options)
+
+    def try_app(self, *arguments, stdin=""):
+        options = ["--token", "shared", "--pin-file", write_pin_file(self.cluster)]
+        config = self.cluster.config("client/app")
+        return self.cluster.keymoot(*arguments, *options, config=config, stdin=stdin)
+
+    def app(self, *arguments, **options):
+        process = self.try_app(*arguments, **options)
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return process.stdout
+
+    def encrypting_version(self, label):
+        return self.assert_ok(self.user.encrypt(self.find(label), GCM)).use.key_version
+
+    def agent(self, n=0):
+        agent = Agent(self, self.cluster, token="shared")
+        agent.address = (agent.address[0], agent.address[1] - n)
+        return agent.start()
+
+
+class Backups(Case):
+    def test_new_data_stays_with_the_backed_up_version_until_the_next_backup(self):
+        self.start()
+        self.create("orders")
+        self.assertIn("It is the current version", self.key("rotate", "orders"))
+        take_backup(self.cluster)
+
+        self.assertIn("`keymoot backup create`", self.key("rotate", "orders"))
+        self.assertEqual(self.encrypting_version(b"orders"), 2)
+
+        path = self.cluster.directory / "order.enc"
+        self.app("encrypt", "--key", "orders", "--out", path, stdin="order")
+        self.assert_command_fails(self.try_app("rewrap", path), "version 3 of key 'orders' is not")
+        self.assert_command_fails(self.attempt("promote", "orders"), "not backed up")
+
+        take_backup(self.cluster)
+        self.assertEqual(self.encrypting_version(b"orders"), 3)
+        self.assertIn("moved to version 3", self.app("rewrap", path))
+
+    def test_a_compromised_version_is_replaced_at_once(self):
+        self.start()
+        for label in "replaced", "revoked":
+            self.create(label)
+        take_backup(self.cluster)
+        for label in "replaced", "revoked":
+            self.assertFalse(self.key_json("rotate", label)["is_current"])
+
+        self.key("rotate", "replaced", "--compromised", "--yes", identity=OFFICER)
+        self.key("revoke", "revoked", "--version", "1", "--yes", identity=OFFICER)
+        self.key("rotate", "revoked", identity=OFFICER)
+        for label in b"replaced", b"revoked":
+            self.assertEqual(self.encrypting_version(label), 3)
+
+    def test_only_pairs_that_protect_data_wait(self):
+        self.start()
+        self.create("signer", "--algorithm", "ec-p256")
+        self.create("tls", "--algorithm", "rsa-2048", "--usage", "sign,decrypt")
+        self.key("csr", "tls", "--self-signed")
+        self.create("kek", "--algorithm", "rsa-2048", "--usage", "wrap")
+        self.create("both", "--algorithm", "rsa-2048", "--usage", "sign,decrypt")
+        take_backup(self.cluster)
+
+        self.key("csr", "tls", "--self-signed", "--new-version")
+        for label in "signer", "kek", "both":
+            self.key("rotate", label)
+        for label in "signer", "tls":
+            self.key("promote", label)
+        self.assert_command_fails(self.attempt("promote", "kek"), "not backed up")
+        by_id = ["promote", "both", "--selected-by-id"]
+        self.assert_command_fails(self.attempt(*by_id), "not backed up")
+
+        take_backup(self.cluster)
+        self.key("promote", "kek")
+        self.key(*by_id)
+
+    def test_the_schedule_waits_too(self):
+        self.start()
+        self.apply("classes: {orders: {label: orders, rotation: {mode: transparent, every: 365d}}}")
+        self.create("orders")
+        take_backup(self.cluster)
+
+        self.apply("classes: {orders: {label: orders, rotation: {mode: transparent, every: 1s}}}")
+        wait_until(lambda: 2 in self.versions(b"orders"), "the key is rotated")
+        self.assertEqual(self.encrypting_version(b"orders"), 1)
+
+    def test_vault_clients_rotate_and_see_the_version_that_encrypts(self):
+        self.start()
+        agent = self.agent()
+        agent.data("POST", "shared/keys/orders", {})
+        take_backup(self.cluster)
+
+        def versions():
+            text = agent.data("POST", "shared/encrypt/orders", {"plaintext": encode(b"x")})
+            return text["key_version"], agent.data("GET", "shared/keys/orders")["latest_version"]
+
+        for number in 2, 3:
+            response = agent.request("POST", "shared/keys/orders/rotate")
+            self.assertEqual(response.status, 200)
+            self.assertEqual(versions(), (1, 1))
+            warning = f"version {number} is not in use until `keymoot backup create`"
+            self.assertEqual(response.body["warnings"], [warning])
+
+        take_backup(self.cluster)
+        self.assertEqual(versions(), (3, 3))
+
+
+class WrongResults(Case):
+    def test_a_promotion_that_would_give_wrong_results_needs_a_statement(self):
+        self.start()
+        keys = {
+            "cbc": ["--mechanisms", "aes-cbc"],
+            "base": ["--algorithm", "generic-secret", "--usage", "derive"],
+            "ecdh": ["--algorithm", "ec-p256", "--usage", "derive"],
+            "rsa": ["--algorithm", "rsa-2048", "--usage", "decrypt"],
+            "readable": ["--readable"],
+        }
+        for label, options in keys.items():
+            with self.subTest(label):
+                self.create(label, *options)
+                self.key("rotate", label)
+                self.assert_command_fails(self.attempt("promote", label), "--selected-by-id")
+                self.assert_command_fails(self.attempt("rotate", label, "--promote"), "promoted")
+                self.assertEqual(self.current(label.encode()), 1)
+
+                self.key("promote", label, "--selected-by-id")
+                self.assertEqual(self.current(label.encode()), 2)
+
+        oaep = ["--usage", "decrypt", "--mechanisms", "rsa-pkcs-oaep"]
+        self.create("oaep", "--algorithm", "rsa-2048", *oaep)
+        self.assertTrue(self.key_json("rotate", "oaep", "--promote")["is_current"])
+
+    def test_no_other_way_gives_the_label_to_a_version_that_garbles(self):
+        self.start()
+        key = self.user.generate_aes(LABEL=b"data", ID=b"\1", PRIVATE=True, SENSITIVE=True)
+        ciphertext = self.assert_ok(self.user.encrypt(key, CBC, b"sixteen byte txt")).use.data
+
+        def assert_decrypts():
+            reply = self.user.use("DECRYPT", self.find(b"data"), CBC, ciphertext)
+            self.assertEqual(self.assert_ok(reply).use.data, b"sixteen byte txt")
+
+        response = self.agent().request("POST", "shared/keys/data/rotate")
+        self.assertEqual(response.status, 200)
+        assert_decrypts()
+        self.assertIn("garbage", response.body["warnings"][0])
+
+        self.key("suspend", "data", "--process", identity=OFFICER)
+        output = self.key("rotate", "data", "--compromised", "--yes", identity=OFFICER)
+        self.assertIn("cannot protect new data until the new version is current", output)
+        assert_decrypts()
+        self.assert_refused(self.user.encrypt(key, CBC), "KEY_FUNCTION_NOT_PERMITTED")
+
+    def test_a_pair_without_an_id_is_not_promoted_under_running_servers(self):
+        self.start()
+        _, key = self.user.generate_ec({"LABEL": b"www"}, LABEL=b"www")
+        self.key("rotate", "www")
+        self.assert_command_fails(self.attempt("promote", "www"), "has no CKA_ID")
+
+        self.assert_ok(self.user.set(key, ID=b"\1"))
+        self.key("promote", "www")
+
+
+class Simultaneous(Case):
+    def test_each_rotation_adds_a_version(self):
+        self.start(3)
+        agents = [self.agent(n) for n in range(3)]
+        agents[0].data("POST", "shared/keys/pair", {"type": "ecdsa-p256"})
+
+        def rotate(agent):
+            return [agent.status("POST", "shared/keys/pair/rotate") for _ in range(8)]
+
+        with ThreadPoolExecutor(3) as pool:
+            self.assertEqual(list(pool.map(rotate, agents)), [[200] * 8] * 3)
+            self.assertEqual(self.current(b"pair"), 25)
+
+            list(pool.map(lambda _: self.key("rotate", "pair", "--promote"), range(6)))
+            self.assertEqual(self.current(b"pair"), 31)
+
+
+class LastUse(Case):
+    QUESTIONS = (
+        (["revoke", "www", *RETIRE, "1"], "client/app"),
+        (["revoke", "www"], OFFICER),
+        (["rotate", "www", "--compromised", "--version", "1"], OFFICER),
+    )
+
+    def ask(self, arguments, identity, *options):
+        process = self.attempt(*arguments, "--dry-run", *options, identity=identity)
+        self.assertEqual(process.returncode, 0, process.stderr)
+        return process.stdout + process.stderr
+
+    def test_questions_show_the_last_use_on_any_server_or_say_what_is_missing(self):
+        self.start(3)
+        self.create("www", "--algorithm", "ec-p256")
+        key = made(self.user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY))
+        self.key("rotate", "www")
+        self.key("promote", "www")
+        self.assertIn("Last use on any server: never", self.ask(*self.QUESTIONS[0]))
+
+        # Only the first use reaches the log, and the second is on another server.
+        self.assert_ok(self.user.sign(key))
+        second = self.cluster.officer(self.user.token, self.cluster.servers[1])
+
+        def recorded_s():
+            reply = second.call(key_show={"key": {"id": key.id}})
+            return self.assert_ok(reply).key_show.versions[0].last_use_ms // 1000
+
+        wait_until(lambda: 0 < recorded_s() < time.time() - 3, "the recorded use is old")
+        last = self.cluster.servers[2]
+        self.assert_ok(self.cluster.connect(token=self.user.token, server=last).login().sign(key))
+
+        for question in self.QUESTIONS:
+            shown = self.ask(*question).split("Last use on any server: ")[1].split(".")[0]
+            self.assertGreater(datetime.fromisoformat(shown).timestamp(), recorded_s() + 1)
+
+        last.stop()
+        self.assertIn(f"not exact: server {last.name} does not", self.ask(*self.QUESTIONS[0]))
+
+        self.restart(last)
+        self.assertRegex(self.ask(*self.QUESTIONS[0]), "not exact: .* only once an hour")
