@@ -90,10 +90,8 @@ struct km_harm km_promotion_harm(const struct km_call *call,
 
     if (effect)
         return (struct km_harm){effect, "create a new key instead"};
-    if (!is_guarded(call))
-        return (struct km_harm){0};
 
-    if (has_certificate(call, current) && !has_certificate(call, next))
+    if (is_guarded(call) && has_certificate(call, current) && !has_certificate(call, next))
         return (struct km_harm){"Java, NSS and others would no longer find the key's certificate",
                                 "first import one for this version"};
 

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Decides whether another version may take the place of a key's current one without harm to its
- * data or its name (docs/reference/rotation.md). Below feature level 2, it always may. Runs on the
+ * data or its name (docs/reference/rotation.md). Below feature level 2, only a missing CKA_ID
+ * counts. Runs on the
  * call's thread.
  *
  * The versions are secret or private keys. `next` is NULL for one that is yet to be created.

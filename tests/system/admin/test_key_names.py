@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
-from fixture import BUILD, USER_PIN, ClusterTest, attribute, ck, made
+from fixture import USER_PIN, ClusterTest, attribute, ck, made
 from fixture.agent import Agent, encode
 from fixture.backup import take_backup
-from fixture.environment import TIMEOUT_S
+from fixture.environment import MODULE, TIMEOUT_S
 from .test_certificates import Steps, der, object_of
 from .test_keys import openssl
 
@@ -53,7 +53,7 @@ class Names(Case):
 
     @pytest.mark.program("keytool")
     def test_java_finds_its_alias_after_a_rotation(self):
-        settings = self.file("java.cfg", f"name = keymoot\nlibrary = {BUILD}/keymoot-pkcs11.so\n")
+        settings = self.file("java.cfg", f"name = keymoot\nlibrary = {MODULE}\n")
         environment = os.environ | {"KEYMOOT_CONF": str(self.cluster.config(self.owner))}
 
         def keytool(line):
@@ -84,7 +84,7 @@ class Names(Case):
                 self.assertIn(key.id.hex(), str(self.cli(f"key list {name} --json")))
                 self.cli(f"sign --key {name} --jwt", stdin="{}")
                 self.cli(f"key suspend {name}", who="officer/officer")
-                self.cli(f"sign --key {name} --jwt", stdin="{}", status=4)
+                self.cli(f"sign --key {name} --jwt", stdin="{}", status=11)
                 self.cli(f"key resume {name}", who="officer/officer")
 
         agent = Agent(self, self.cluster, token="web").start()
