@@ -74,6 +74,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/login.h \
 	cli/client/new_token.c \
 	cli/client/new_token.h \
+	cli/client/own_server.c \
+	cli/client/own_server.h \
 	cli/client/server_list.c \
 	cli/client/server_list.h \
 	cli/client/signer.c \
@@ -227,6 +229,11 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/show.c \
 	cli/pki/workload.c \
 	cli/pki/workload.h \
+	cli/review/changes.c \
+	cli/review/command.c \
+	cli/review/export.c \
+	cli/review/repeat.c \
+	cli/review/review.h \
 	cli/setup/cluster_create.c \
 	cli/setup/cluster_invite.c \
 	cli/setup/cluster_join.c \

@@ -321,6 +321,7 @@ server_only_sources = \
 	server/service/ops/cluster/keyset.c \
 	server/service/ops/cluster/master_key.c \
 	server/service/ops/cluster/membership.c \
+	server/service/ops/cluster/review.c \
 	server/service/ops/cluster/settings.c \
 	server/service/ops/cluster/status.c \
 	server/service/ops/cluster/status.h \
@@ -470,6 +471,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/recovery/contents.h \
 	server/recovery/known_servers.c \
 	server/recovery/known_servers.h \
+	server/recovery/signer.c \
+	server/recovery/signer.h \
 	server/store/cluster/audit.c \
 	server/store/cluster/cluster.c \
 	server/store/cluster/cluster.h \
@@ -501,6 +504,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/machine/machine.h \
 	server/store/machine/preview.c \
 	server/store/machine/restore.c \
+	server/store/machine/review.c \
 	server/store/machine/snapshot.c \
 	server/store/machine/store.c \
 	server/store/state/bytes.h \
@@ -533,6 +537,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_invariants.h \
 	server/store/store_members.h \
 	server/store/store_policy.h \
+	server/store/store_review.h \
 	server/store/store_series.h \
 	server/store/store_table.h \
 	server/store/tables.def \

@@ -105,6 +105,12 @@ void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
  * KM_AUDIT_FILTER_VALUES_MAX, unless it is there. Returns false if the list is full. */
 bool audit_values_add(char **values, size_t *n, const char *value);
 
+/* --- verify.c --- */
+
+/* Verifies an export as `keymoot audit verify --export` does, and prints the result. `ca`
+ * is the file of the signers' CA. */
+enum cli_exit audit_verify_export(const char *export, const char *checkpoints, const char *ca);
+
 /* --- text.c: records and times as people read and write them --- */
 
 /* Prints a record as one line: as it is, or as sanitized text. */

@@ -347,9 +347,28 @@ static enum cli_exit verify(struct verification *run, struct audit_cluster *clus
     return run->has_failed ? CLI_FAILED : CLI_OK;
 }
 
-enum cli_exit cli_audit_verify(void)
+static enum cli_exit run_verification(struct verification *run)
 {
     struct audit_cluster cluster = {0};
+
+    run->table = cli_table_new("findings", columns, cli_options.is_json);
+    enum cli_exit code = verify(run, &cluster);
+
+    cli_table_free(run->table);
+    km_audit_anchors_fini(&run->anchors);
+    X509_STORE_free(run->trusted);
+    return audit_cluster_close(&cluster, code);
+}
+
+enum cli_exit audit_verify_export(const char *export, const char *checkpoints, const char *ca)
+{
+    struct verification run = {.export = export, .checkpoints = checkpoints, .ca = ca};
+
+    return run_verification(&run);
+}
+
+enum cli_exit cli_audit_verify(void)
+{
     struct verification run = {0};
     const char *since = NULL;
     const char *until = NULL;
@@ -388,11 +407,5 @@ enum cli_exit cli_audit_verify(void)
         !audit_parse_time("until", until, &run.until_ms))
         return CLI_USAGE;
 
-    run.table = cli_table_new("findings", columns, cli_options.is_json);
-    enum cli_exit code = verify(&run, &cluster);
-
-    cli_table_free(run.table);
-    km_audit_anchors_fini(&run.anchors);
-    X509_STORE_free(run.trusted);
-    return audit_cluster_close(&cluster, code);
+    return run_verification(&run);
 }

@@ -117,6 +117,12 @@ struct km_client *cluster_connect(void)
     return command_client;
 }
 
+void cluster_use_client(struct km_client *client)
+{
+    assert(!command_client);
+    command_client = client;
+}
+
 void cluster_connect_for_reconfigure(unsigned timeout_s)
 {
     assert(!command_client);

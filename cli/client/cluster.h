@@ -49,6 +49,9 @@ KM_DEFINE_CLEANUP(cluster_free_client, struct km_client, km_client_free)
  * with CLI_CONF if that fails. */
 struct km_client *cluster_connect(void);
 
+/* Makes `client` the command's client, and takes it. */
+void cluster_use_client(struct km_client *client);
+
 /* Opens the command's client for a membership change that may take `timeout_s` in total. */
 void cluster_connect_for_reconfigure(unsigned timeout_s);
 

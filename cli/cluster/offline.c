@@ -76,10 +76,12 @@ enum cli_exit cli_restore(void)
         KM_OFFLINE_RESTORE,
         "If only a master key's file is lost, or the HSM or TPM that encrypts it, run this on that "
         "server with --master-key-only, which keeps all data.\n"
-        "Otherwise stop all servers. Run this on one of them with --alone, start keymootd, and add "
+        "Otherwise stop all servers. Run this on one of them with --alone, start keymootd, run "
+        "`keymoot cluster review`, and add "
         "the others with `keymoot cluster invite` and `join`. Without --alone, [members] must list "
         "the backup's members, and each of them must be restored.\n"
-        "The command reads the shares from standard input, one per line, and tests every key "
+        "Without --fingerprint, the command shows the backup's signer and date, and asks for "
+        "confirmation. It reads the shares from standard input, one per line, and tests every key "
         "before it writes anything. It never replaces a server's data. Repeat it if it is "
         "interrupted.",
         "monday.kmb --alone --server-config /etc/keymoot/server.conf "
@@ -102,7 +104,8 @@ enum cli_exit cli_recover(void)
         KM_OFFLINE_RECOVER,
         "Use this when a majority of the voters is permanently lost. The command shows what this "
         "server has and what would be lost, asks for confirmation, and makes the server a cluster "
-        "of one. Repeat it if it is interrupted.\n"
+        "of one. That serves no client until you have run `keymoot cluster review`. Repeat it if "
+        "it is interrupted.\n"
         "A log entry that cannot be applied is skipped only after the answer \"skip INDEX\" on "
         "standard input.",
         "--server-config /etc/keymoot/server.conf");

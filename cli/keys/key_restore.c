@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot key restore: decrypts a backup with the custodians' shares, and sends the selected
- * objects to the cluster in sealed form. The cluster verifies them, so the backup's signer does not
- * matter. Main thread.
+ * objects to the cluster in sealed form. The cluster verifies them, so an unknown signer is only
+ * reported. Main thread.
  */
 #include "cli/client/key.h"
 #include "cli/core/daemon.h"
@@ -18,6 +18,7 @@
 #include "server/object/metadata.h"
 #include "server/recovery/backup_object.h"
 #include "server/recovery/contents.h"
+#include "server/recovery/signer.h"
 #include "server/store/store_certificate.h"
 #include "server/store/store_series.h"
 
@@ -49,6 +50,7 @@ struct job {
     struct key_selector selector;
     const char *secret;
     const char *from;
+    const char *fingerprint;
     const char *new_label;
     const char *reseal;
     const char *master_key;
@@ -305,6 +307,20 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
     return KM_OK;
 }
 
+/* Without a fingerprint, the signer and the date are part of what the officer confirms. */
+static enum km_err check_signer(const struct job *job, const struct km_backup *backup)
+{
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+
+    if (job->fingerprint)
+        return km_signer_check(backup, job->fingerprint, NULL /* ca */);
+    if (cluster_read_conf(cli_options.config, &conf) != CLI_OK)
+        return KM_ERR_CONF;
+
+    km_signer_print(backup, conf.ca);
+    return KM_OK;
+}
+
 static enum km_err read_backup(struct job *job)
 {
     KM_CLEANUP(km_backup_fini) struct km_backup backup = {0};
@@ -312,6 +328,7 @@ static enum km_err read_backup(struct job *job)
     struct km_backup_payload payload;
 
     KM_TRY(km_backup_read(job->from, &backup));
+    KM_TRY(check_signer(job, &backup));
     if (job->reseal)
         KM_TRY(read_master_keys(job, backup.header));
     KM_TRY(km_shares_ask(backup.header, km_backup_key_len(&backup), &key));
@@ -620,6 +637,8 @@ enum cli_exit cli_key_restore(void)
     struct job job = {.new_label = ""};
     const struct km_option options[] = {
         {"from", KM_OPT_TEXT, &job.from, "FILE", .help = "backup file", .is_required = true},
+        {"fingerprint", KM_OPT_TEXT, &job.fingerprint, "HEX",
+         .help = "the backup's fingerprint (default: show its signer and date)"},
         KEY_NAME_OPTIONS(&job.selector),
         {"secret", KM_OPT_TEXT, &job.secret, "NAME", .help = "select a secret"},
         {"all", KM_OPT_FLAG, &job.takes_all, NULL, .help = "select every object of the token"},

@@ -118,7 +118,7 @@ void km_offline_options_init(struct km_offline_options *opt, enum km_offline_com
          {"so-pin-file", KM_OPT_TEXT, &opt->so_pin, "FILE",
           .help = "file with the HSM's SO PIN, or credential:NAME (default: a prompt if needed)"}},
 
-        {FOR(RECOVER) | FOR(HSM_DISCARD),
+        {FOR(RESTORE) | FOR(RECOVER) | FOR(HSM_DISCARD),
          {"yes", KM_OPT_FLAG, &opt->confirm.yes, NULL, .help = "do not ask for confirmation"}},
         {FOR(RECOVER) | FOR(HSM_DISCARD),
          {"dry-run", KM_OPT_FLAG, &opt->confirm.dry_run, NULL,

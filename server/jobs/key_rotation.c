@@ -22,6 +22,7 @@
 #include "server/policy/rotation.h"
 #include "server/service/call/statistics.h"
 #include "server/service/objects/key_info.h"
+#include "server/store/store_review.h"
 #include "server/store/store_series.h"
 
 #include <string.h>
@@ -312,6 +313,10 @@ unsigned km_job_rotate_keys(void *arg)
     }
 
     if (!km_replica_has_lease(env->replica) || !km_service_is_operational(env->service, NULL))
+        return IDLE_MS;
+
+    /* A restored state may lack the suspension of a key, or a change of its schedule. */
+    if (km_store_review_stage(env->store) != KM_REVIEW_NONE)
         return IDLE_MS;
 
     const struct km_policies *policies = km_service_policies(env->service);

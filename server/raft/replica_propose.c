@@ -92,6 +92,7 @@ static bool does_revoke(const Kml__Command *command)
     case KML__COMMAND__BODY_MASTER_KEY_UPDATE:
     case KML__COMMAND__BODY_OBJECT_DESTROY:
     case KML__COMMAND__BODY_PIN_CHANGE:
+    case KML__COMMAND__BODY_REVIEW_FINISH:
     case KML__COMMAND__BODY_SERVER_INVITE:
     case KML__COMMAND__BODY_SERVER_NOTICE:
     case KML__COMMAND__BODY_TOKEN_DELETE:

@@ -21,6 +21,7 @@
 #include "server/disk/old_log.h"
 #include "server/raft/io.h"
 #include "server/store/store_policy.h"
+#include "server/store/store_review.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 
@@ -231,6 +232,7 @@ static void print_ready(const struct recovery *recovery, const char *outcome)
 
     km_print(stdout,
              "%s: %s as server %u (%s) in a cluster of 1; start keymootd\n"
+             "It serves no client until you have run `keymoot cluster review`.\n"
              "The previous state is in %s.\n",
              conf->data_dir, outcome, conf->id, conf->name, recovery->dir.old_log);
     km_result_set("old_log=%s", recovery->dir.old_log);
@@ -272,6 +274,7 @@ static enum km_err replace_log(struct recovery *recovery, struct km_new_log log)
         snprintf(summary + strlen(summary), sizeof(summary) - strlen(summary), "; policy reset");
     }
 
+    km_store_begin_review(recovery->store);
     km_store_end_history(recovery->store, true /* is_recovery */);
     log.store = recovery->store;
     log.summary = summary;

@@ -18,6 +18,8 @@
 #include "server/recovery/data_dir.h"
 #include "server/recovery/key_check.h"
 #include "server/recovery/known_servers.h"
+#include "server/recovery/signer.h"
+#include "server/store/store_review.h"
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -86,32 +88,23 @@ static void job_fini(struct job *job)
 
 /* --- without the shares --- */
 
-static enum km_err authenticate(const struct job *job)
+/* Returns the file of the CA that vouches for the signer, or NULL. */
+static const char *ca_of(const struct job *job)
 {
-    const struct km_offline_options *options = job->options;
-    struct km_identity signer;
+    if (job->options->ca)
+        return job->options->ca;
+    return job->conf ? job->conf->ca : NULL;
+}
 
-    if (options->fingerprint) {
-        if (strcasecmp(options->fingerprint, job->backup.fingerprint) == 0)
-            return KM_OK;
-        return KM_LOG_FAILURE(KM_ERR_IDENTITY, "%s is not the backup with the given fingerprint",
-                              options->from);
-    }
+/* Comes before the custodians are asked for their shares. */
+static enum km_err confirm_signer(const struct job *job)
+{
+    if (job->options->fingerprint)
+        return KM_OK;
 
-    if (!options->ca && !job->conf)
-        return KM_LOG_FAILURE(
-            KM_ERR_ARG, "cannot check the signer; give --server-config, --ca or --fingerprint");
-
-    enum km_err err =
-        km_backup_check_signer(&job->backup, options->ca ? options->ca : job->conf->ca, &signer);
-    if (err)
-        return KM_LOG_FAILURE(
-            err, "the file may be forged; if the CA was replaced since, give its old certificate "
-                 "with --ca, or the fingerprint that `keymoot backup create` printed with "
-                 "--fingerprint");
-
-    printf("signed by:   %s\n", signer.uri);
-    km_result_set("signer=%s", signer.who);
+    km_signer_print(&job->backup, ca_of(job));
+    if (km_confirm(&job->options->confirm, "Restore from it?") != KM_CONFIRMED)
+        return KM_ERR_DENIED;
     return KM_OK;
 }
 
@@ -128,7 +121,7 @@ static enum km_err read_header(struct job *job)
             "the name, so it must stay the same",
             job->options->from, cluster, job->conf->cluster);
 
-    return authenticate(job);
+    return km_signer_check(&job->backup, job->options->fingerprint, ca_of(job));
 }
 
 /* Only a file: source can be encrypted. */
@@ -449,6 +442,7 @@ static void begin_history(struct job *job)
     record.n_key_sets = km_contents_needed_sets(header, key_sets);
 
     km_store_set_backup(job->store, &record);
+    km_store_begin_review(job->store);
     km_store_end_history(job->store, false /* is_recovery */);
 }
 
@@ -740,12 +734,9 @@ static void print_result(struct job *job, bool is_repeat)
             stdout,
             "Do not restore or start the other servers; add them with `keymoot cluster invite` "
             "and `join`.\n");
-    puts("Every later change is undone: new keys and secrets, rotations, destructions, key\n"
-         "states, PINs and the policy. Repeat those that still apply.");
     km_print(stdout,
-             "Identities that were revoked or suspended after %s are valid again. Keep "
-             "applications out, find these identities in the old audit log, and revoke them again; "
-             "docs/guides/restore.md has the commands.\n",
+             "Every change after %s is undone, including revocations. The cluster serves no client "
+             "until you have run `keymoot cluster review`.\n",
              km_utc_format_readable(job->backup.header->time_ms, time));
 }
 
@@ -771,6 +762,7 @@ static enum km_err restore_authentic(struct job *job)
     bool needs_key = job->options->master_key && !job->has_key_file;
 
     if (!is_done || needs_key) {
+        KM_TRY(confirm_signer(job));
         KM_TRY(check_contents(job));
         KM_TRY(write_master_key(job));
     }
@@ -916,6 +908,7 @@ static enum km_err restore_key_file(struct job *job)
     KM_TRY(compare_key_with_data(job));
     if (!job->has_key_file) {
         KM_TRY(check_key_is_writable(path));
+        KM_TRY(confirm_signer(job));
         KM_TRY(decrypt(job));
         KM_TRY(set_aside(path));
     }

@@ -217,6 +217,7 @@ static const char *const commands[] = {
     "key_state { token: 16 names: 'Oid of version 3.' series: " V1 "status { state: SUSPENDED } }",
     "audit_head { server: 1 sequence: 7 hash: 32 }",
     "auto_promote { voters: 3 after_s: 600 }",
+    "review_finish { }",
     "origin { session: 1 number: 1 hash: 32 identity: " ALICE "} tick { }",
     "origin { session: 1 number: 2 acked: 1 hash: 32 identity: " ALICE "} tick { }",
     "approval_request { approval { id: 1 digest: 32 requester: 'client/a' } within_ms: 600000 }",

@@ -702,6 +702,9 @@ static void seed_administration(void)
     send_request(admin, MAY_FAIL | LAST,
                  "master_key_change { step: SWITCH check: '0123456789abcdef' }");
 
+    send_request(peer, 0, "review_get { }");
+    send_request(peer, LAST, "review_finish { }");
+
     /* There is no HSM, and the new server never answers. */
     send_request(admin, MAY_FAIL, "hsm_survey { }");
     send_request(admin, MAY_FAIL, "hsm_reset { }");

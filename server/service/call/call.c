@@ -12,6 +12,7 @@
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_review.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -228,6 +229,8 @@ void km_call_complete_request(const struct km_call *call, struct km_policy_reque
     request->identity = call->identity;
     request->is_self =
         self && call->identity->role == KM_ROLE_SERVER && strcmp(call->identity->name, self) == 0;
+    request->is_reviewer =
+        request->is_self && km_store_review_stage(call->service->store) != KM_REVIEW_NONE;
     if (!request->token && call->resolved.has_token)
         request->token = &call->resolved.token;
     if (call->resolved.has_ticket)

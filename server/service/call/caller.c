@@ -17,6 +17,7 @@
 #include "server/service/state/alert_queue.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_alerts.h"
+#include "server/store/store_review.h"
 
 #include <assert.h>
 #include <string.h>
@@ -163,10 +164,29 @@ enum km_flow km_caller_check_standing(struct km_call *call)
     }
 }
 
+/* A restored state may lack the revocation of anybody but the servers that were restored. The
+ * error is that of an outage, so that applications keep their handles and try again later. */
+static enum km_flow check_review(struct km_call *call)
+{
+    const enum km_review_stage stage = km_store_review_stage(call->service->store);
+    const enum km_role role = call->identity->role;
+    bool is_administrative = role != KM_ROLE_CLIENT || (call->row->flags & KM_ROW_JOINING);
+
+    if (stage == KM_REVIEW_NONE || (stage == KM_REVIEW_ADMINISTRATORS && is_administrative))
+        return KM_FLOW_CONTINUE;
+    if (role == KM_ROLE_SERVER)
+        return KM_FLOW_CONTINUE;
+    return km_call_rv(call, CKR_DEVICE_ERROR, KM_REVIEW_PENDING);
+}
+
 enum km_flow km_caller_check(struct km_call *call)
 {
-    if (!(call->row->flags & KM_ROW_NO_LEASE) && !km_replica_has_lease(call->service->replica))
+    if (call->row->flags & KM_ROW_NO_LEASE)
+        return km_caller_check_standing(call);
+    if (!km_replica_has_lease(call->service->replica))
         return km_call_no_lease(call);
+
+    KM_STEP(check_review(call));
     return km_caller_check_standing(call);
 }
 

@@ -15,7 +15,8 @@
 enum km_flow km_caller_check_standing(struct km_call *call);
 
 /* As km_caller_check_standing, but first requires a lease, unless the operation has
- * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned. */
+ * KM_ROW_NO_LEASE. With a lease, the store has every revocation that has returned, unless a
+ * restore has lost it: until the review, such operations fail with CKR_DEVICE_ERROR. */
 enum km_flow km_caller_check(struct km_call *call);
 
 /* True if the caller is one of the policy's `approvers`, and has the key that is pinned there. */

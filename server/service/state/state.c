@@ -11,6 +11,7 @@
 #include "server/backend/router.h"
 #include "server/service/state/state_private.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_review.h"
 
 const struct km_member *km_members_find(const struct km_members *members, uint64_t id)
 {
@@ -113,6 +114,15 @@ static bool is_hsm_up(struct km_backend *hsm, struct km_error *error)
     return false;
 }
 
+static bool is_open(struct km_store *store, struct km_error *error)
+{
+    if (km_store_review_stage(store) == KM_REVIEW_NONE)
+        return true;
+
+    km_error_set(error, KM_REVIEW_PENDING);
+    return false;
+}
+
 bool km_service_is_healthy(struct km_service *service, struct km_error *error)
 {
     struct km_backend *hsm = km_router_hsm(service->backend);
@@ -125,5 +135,5 @@ bool km_service_is_healthy(struct km_service *service, struct km_error *error)
 
     return km_service_is_operational(service, error) &&
            km_audit_admits(service->audit, KM_AUDIT_APPLICATION, error) &&
-           (!hsm || is_hsm_up(hsm, error));
+           is_open(service->store, error) && (!hsm || is_hsm_up(hsm, error));
 }

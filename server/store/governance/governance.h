@@ -21,6 +21,9 @@ enum km_standing km_identity_standing(const struct km_state *state,
 /* Refuses the current command, and returns false, if its actor has been revoked. */
 bool km_identity_check_actor(const struct km_state *state, struct km_outcome *ret);
 
+/* Removes the invitations of clients that have not been used. */
+void km_identity_withdraw_invitations(struct km_state *state);
+
 /* --- policy.c --- */
 
 /* km_store_policy_version for a caller that holds the lock. */

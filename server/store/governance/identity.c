@@ -368,16 +368,33 @@ static bool make_room(struct km_state *state, const char *who, struct km_outcome
 
 /* --- the commands --- */
 
-static bool resume(struct km_state *state, struct draft *draft)
+/* Stores the draft, or removes its record if nothing is left of it. */
+static bool commit_or_remove(struct km_state *state, const struct draft *draft)
 {
-    Kml__Identity *record = &draft->record;
+    const Kml__Identity *record = &draft->record;
 
-    record->suspension = NULL;
-    if (record->revocation || record->jwt_revocation || record->invitation || record->n_keys > 0)
+    if (record->revocation || record->suspension || record->jwt_revocation || record->invitation ||
+        record->n_keys > 0)
         return draft_commit(state, draft);
 
     km_table_remove(state, KM_TABLE_IDENTITIES, record->who, strlen(record->who));
     return true;
+}
+
+void km_identity_withdraw_invitations(struct km_state *state)
+{
+    struct km_table_cursor cursor = {.table = KM_TABLE_IDENTITIES};
+    const Kml__Identity *record;
+    struct draft draft;
+
+    while ((record = km_table_next(state, &cursor))) {
+        if (!record->invitation || record->invitation->used_by.len > 0)
+            continue;
+
+        draft_begin(state, record->who, &draft);
+        draft.record.invitation = NULL;
+        commit_or_remove(state, &draft);
+    }
 }
 
 bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke *body,
@@ -415,8 +432,11 @@ bool km_apply_identity_revoke(struct km_state *state, const Kml__IdentityRevoke 
 
     if (ret->trial)
         return true;
-    if (body->kind == KML__IDENTITY_REVOKE__KIND__RESUME)
-        return resume(state, &draft);
+    if (body->kind == KML__IDENTITY_REVOKE__KIND__RESUME) {
+        draft.record.suspension = NULL;
+        return commit_or_remove(state, &draft);
+    }
+
     if (body->kind == KML__IDENTITY_REVOKE__KIND__SUSPEND) {
         /* Keep the first suspension, because a new one would void the votes to end it. */
         if (!draft.record.suspension)

@@ -107,7 +107,7 @@ class NewHistory(BootstrapTest):
 
     def begin_history(self, joiner):
         self.start(self.a)
-        self.cluster.operator().list_tokens()
+        self.cluster.review()
         self.add(joiner)
 
     def restore(self, joiner, minutes, lag_s=0, returns_audit=None):
@@ -128,7 +128,7 @@ class NewHistory(BootstrapTest):
         Clock(self.a).set_offset(minutes * 60)
         Clock(joiner).set_offset(minutes * 60 - lag_s)
 
-        self.run_on(self.a, "restore", "--alone", f"{minutes}.kmb", stdin=shares)
+        self.run_on(self.a, "restore", "--alone", "--yes", f"{minutes}.kmb", stdin=shares)
         if returns_audit == "after":
             (lost / "audit").rename(data / "audit")
 
@@ -261,7 +261,7 @@ class NewHistory(BootstrapTest):
         for path, (settings, _) in files.items():
             path.write_text(settings + heading + members)
 
-        command = ["restore", "all.kmb"]
+        command = ["restore", "all.kmb", "--yes"]
         self.assertIn("copies/2.old-1", self.run_on(self.a, *command, stdin=shares).stderr)
 
         # This is the state after an interruption before the last step.
@@ -270,6 +270,7 @@ class NewHistory(BootstrapTest):
             self.run_on(server, *command, stdin=shares)
             self.start(server)
 
+        self.cluster.review()
         for server in (self.a, self.b):
             self.cluster.operator(server=server).list_tokens()
         self.wait_for_copy()

@@ -375,10 +375,10 @@ class Attacks(BootstrapTest):
         output = succeeded(self.administer("operator", "backup", "create", *options)).stdout
 
         backup.wipe(self.a)
-        restore = ["restore", "cluster.kmb", "--config", self.a.config]
+        restore = ["restore", "cluster.kmb", "--yes", "--config", self.a.config]
         succeeded(self.keymoot(*restore, stdin=backup.printed_shares(output)))
         self.a.start()
-        self.cluster.operator().list_tokens()
+        self.cluster.review()
         self.assert_worthless(invitation, "was withdrawn")
 
     def test_an_approval_for_membership_covers_the_invited_key(self):
@@ -448,6 +448,7 @@ class AsRoot(BootstrapTest):
     def assert_starts(self, server):
         self.assert_owned(*(server.directory / name for name in ("server", "data", "data-mark")))
         self.start(server)
+        self.cluster.review(server)
         self.cluster.operator(server=server).list_tokens()
         self.assertNotIn("watermark_dir", server.log())
         server.stop()
@@ -484,7 +485,7 @@ class AsRoot(BootstrapTest):
         succeeded(self.keymoot("recover", "--yes", "--config", self.a.config))
         self.assert_starts(self.a)
 
-        for command in (["restore", path], ["cluster", "init"]):
+        for command in (["restore", path, "--yes"], ["cluster", "init"]):
             for name in ("data", "data-mark"):
                 shutil.rmtree(self.a.directory / name)
             succeeded(self.keymoot(*command, "--config", self.a.config, stdin=shares))
@@ -599,9 +600,9 @@ class AsRoot(BootstrapTest):
             shutil.rmtree(self.a.directory / name)
         own = self.a.directory / "server/master.key"
         own.unlink()
-        refused = self.keymoot("restore", *source, "--master-key", self.admin / "new.key")
+        refused = self.keymoot("restore", *source, "--yes", "--master-key", self.admin / "new.key")
         self.assert_fails(refused, "the server's user cannot create")
-        succeeded(self.keymoot("restore", *source, "--master-key", own, stdin=shares))
+        succeeded(self.keymoot("restore", *source, "--yes", "--master-key", own, stdin=shares))
         self.assert_starts(self.a)
 
     def test_enroll_and_renew_follow_no_link_of_the_application_to_files_of_others(self):

@@ -7,6 +7,7 @@ import shutil
 from fixture.backup import printed_shares
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
+from fixture.environment import wait_until
 
 
 class DisasterRecovery(BootstrapTest):
@@ -44,13 +45,14 @@ class DisasterRecovery(BootstrapTest):
 
     def try_restore(self, server, *options):
         key = ["--master-key", server.directory / "server/master.key"]
-        arguments = ["cluster.kmb", "--config", server.config, *key, *options]
+        arguments = ["cluster.kmb", "--yes", "--config", server.config, *key, *options]
         return self.keymoot("restore", *arguments, stdin=self.shares)
 
     def assert_rebuilds_from(self, first):
         """Restores `first`, joins the others, and reads the secret while `first` is down."""
         self.assertIn("in a cluster of 1", succeeded(self.try_restore(first, "--alone")).stdout)
         first.start()
+        self.cluster.review(first, "--administrators-only")
 
         key = ["--master-key", first.directory / "server/master.key"]
         for server in self.cluster.servers:
@@ -60,6 +62,13 @@ class DisasterRecovery(BootstrapTest):
         roles = {name: role for name, (_, role) in self.members().items()}
         self.assertEqual(roles, dict.fromkeys("abc", "voter"))
         first.stop()
+
+        # The servers that have joined wait for the review too, and any of them can finish it.
+        for server in self.cluster.servers:
+            if server is not first:
+                client = self.cluster.connect("client/other", server=server)
+                wait_until(lambda: "cluster review" in client.call(token_list={}).reason, "it waits")
+        self.cluster.review(self.c)
         self.assertIn("survives", self.secret("get"))
 
     def test_on_the_same_machines(self):

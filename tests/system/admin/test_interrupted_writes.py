@@ -66,7 +66,7 @@ class NewLog(BackupCase):
     def check_restore(self, runs):
         master_key = ["--master-key", self.master_key]
         backup = take_backup(self.cluster, *master_key)
-        command = [KEYMOOT, "restore", backup.path, *master_key, *self.config]
+        command = [KEYMOOT, "restore", backup.path, "--yes", *master_key, *self.config]
 
         for run in runs:
             with self.subTest(str(run)):

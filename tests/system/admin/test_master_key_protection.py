@@ -337,7 +337,7 @@ class WithHsm(ProtectionCase):
 
 class Remedies(ProtectionCase):
     def restore_key(self, saved, server=None, shares=None):
-        arguments = ["restore", saved.path, "--master-key-only"]
+        arguments = ["restore", saved.path, "--master-key-only", "--yes"]
         stdin = saved.shares if shares is None else shares
         return self.cluster.keymoot(*arguments, config=(server or self.server).config, stdin=stdin)
 
@@ -681,16 +681,17 @@ class WithTpm(BootstrapTest):
             self.assert_fails(protect, "is encrypted under the TPM")
             self.assert_fails(protect, "Lost hardware")
 
-            restore = ["restore", "all.kmb", "--master-key-only", "--config", self.a.config]
+            restore = ["restore", "all.kmb", "--master-key-only", "--yes", "--config", self.a.config]
             restored = succeeded(self.keymoot(*restore, stdin=shares))
             self.assertIn("encrypted under the TPM", restored.stdout)
 
             path.unlink()
             backup.wipe(self.a)
-            restore = ["restore", "--alone", "all.kmb", "--master-key", path]
+            restore = ["restore", "--alone", "all.kmb", "--yes", "--master-key", path]
             restored = self.keymoot(*restore, "--config", self.a.config, stdin=shares)
             self.assertIn("encrypted under the TPM", succeeded(restored).stdout)
             self.start(self.a)
+            self.cluster.review()
             self.assert_ok(self.cluster.connect(token=user.token).login().encrypt(key))
 
     def test_a_new_machine_replaces_an_operators_key_from_lost_hardware(self):

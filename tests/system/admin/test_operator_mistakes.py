@@ -100,7 +100,7 @@ class OperatorMistakes(ClusterTest):
         path.unlink()
 
         for target in cluster.directory / "mistyped.key", path:
-            arguments = ["restore", backup.path, "--master-key", target]
+            arguments = ["restore", backup.path, "--yes", "--master-key", target]
             cluster.run(*arguments, config=server.config, stdin=backup.shares)
         self.assertEqual(path.read_bytes(), original)
 

@@ -261,7 +261,7 @@ class Sequence:
             backup.wipe(server)
             master_key.key_file(server).write_bytes(saved.key_files[server])
 
-        arguments = ["restore", saved.file.path]
+        arguments = ["restore", saved.file.path, "--yes"]
         for server in self.cluster.servers:
             self.interrupt(server, *arguments, stdin=saved.file.shares)
             self.cluster.run(*arguments, config=server.config, stdin=saved.file.shares)

@@ -53,7 +53,7 @@ class LostFounder(BootstrapTest):
         self.assertEqual(self.assert_ok(user.encrypt(key)).use.data, ciphertext)
 
     def restore(self, *options):
-        arguments = ["restore", "old", "--config", self.a.config, *options]
+        arguments = ["restore", "old", "--yes", "--config", self.a.config, *options]
         return self.keymoot(*arguments, stdin=self.shares)
 
     def check_refusals(self):
@@ -70,7 +70,7 @@ class LostFounder(BootstrapTest):
     def check_that_a_forced_restore_is_reported(self):
         succeeded(self.restore("--alone", "--ignore-running"))
         self.a.start()
-        self.cluster.operator().list_tokens()
+        self.cluster.review()
 
         def status_warns():
             return "two clusters" in self.administer("operator", "cluster", "status").stdout

@@ -55,6 +55,7 @@ skipping_keeps_earlier_and_later_entries() {
     grep 'It is kept' "$output"
     cluster_start "$c" a
     cluster_wait "$c" 60
+    "$bin/keymoot" cluster review --yes --config "$c/a/server.conf" >/dev/null
 
     p11_user --sign --mechanism ECDSA-SHA256 --id 01 --input-file "$output" \
         --output-file "$scratch/sig"

@@ -282,6 +282,12 @@ class Site:
     def take_backup(self):
         self.a.follow("guides/back-up.md", "systemctl start keymoot-backup")
 
+    def fingerprint_of(self, path):
+        """A real site has it from the journal of server a."""
+        command = ("guides/back-up.md", "keymoot backup verify {} --server-config {}", path, SERVER)
+        output = self.a.follow(*command, options="--header-only").stdout
+        return re.search(r"fingerprint: (\w+)", output)[1]
+
     def last_backup(self):
         """Returns its path on server a, and the shares of two custodians."""
         path = self.a.shell(f"ls {BACKUPS}/*.kmb | tail -n 1").strip()
@@ -326,6 +332,7 @@ class Site:
     def restore(self):
         """Restores the last backup on the same machines."""
         path, shares = self.last_backup()
+        fingerprint = self.fingerprint_of(path)
         history = self.status()["history"]
 
         # A backup has no audit records. On a real site, this has run within the last minute.
@@ -335,10 +342,12 @@ class Site:
 
         aside = '"$(mktemp -d /var/lib/keymoot.old.XXXX)"'
         self.a.follow(RESTORE, f"mv /var/lib/keymoot/* {aside}")
-        command = "keymoot restore {} --alone --server-config {} --master-key {}"
+        command = "keymoot restore {} --alone --server-config {} --master-key {} --fingerprint {}"
         master_key = "/etc/keymoot/server/master.key"
-        self.a.follow(RESTORE, command, path, SERVER, master_key, stdin=shares)
+        self.a.follow(RESTORE, command, path, SERVER, master_key, fingerprint, stdin=shares)
         self.a.follow(RESTORE, "systemctl start keymootd")
+        self.auditor.shell("scp audit.jsonl a:")
+        self.a.follow(RESTORE, "keymoot cluster review --audit audit.jsonl --yes")
 
         for server in self.servers[1:]:
             files = f"/var/lib/keymoot/* /etc/keymoot/server {SERVER}"

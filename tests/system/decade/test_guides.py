@@ -83,6 +83,8 @@ class Guides(unittest.TestCase):
 
     def hand_out_the_backup(self):
         self.site.a.shell(f"cp {BACKUPS}/*.kmb monday.kmb")
+        for server in self.site.servers:
+            server.variables["fingerprint"] = self.site.fingerprint_of("monday.kmb")
         for name in ("alice", "bob"):
             files = f"a:monday.kmb a:{ADMIN}/ca.crt mon:custodians/{name}.key"
             self.site.machines.boot(name).shell(f"scp -p {files} .")
@@ -136,6 +138,8 @@ class Guides(unittest.TestCase):
         self.follow("guides/restore-a-key.md")
         self.check_that_the_key_signs()
 
+        export = "keymoot audit export --out audit.jsonl --cursor cursor"
+        site.a.follow("guides/keep-audit-evidence.md", export, options="--context prod-auditor")
         self.follow("guides/restore.md")
         self.check_that_the_key_signs()
 

@@ -171,7 +171,7 @@ class Revocation(RevocationTest):
         saved = backup.take_backup(cluster)
         succeeded(revoke(cluster, "client/rival"))
 
-        self.assertIn("revoke them again", succeeded(backup.try_restore(cluster, saved)).stdout)
+        self.assertIn("including revocations", succeeded(backup.try_restore(cluster, saved)).stdout)
         cluster.start()
 
         self.assert_shut_out(cluster.connect("client/app"))

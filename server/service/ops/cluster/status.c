@@ -14,6 +14,7 @@
 #include "server/service/ops/operations.h"
 #include "server/service/state/warnings.h"
 #include "server/store/store_alerts.h"
+#include "server/store/store_review.h"
 #include "server/util/rate_counters.h"
 
 #include <raft.h>
@@ -253,6 +254,8 @@ static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
     if (call->identity->role == KM_ROLE_SERVER) {
         out->problem = problem->reason;
         out->hsm = km_hsm_report(call);
+    } else if (km_store_review_stage(call->service->store) != KM_REVIEW_NONE) {
+        out->problem = (char *)KM_REVIEW_PENDING;
     }
 
     return true;

@@ -203,6 +203,12 @@ static bool is_caller_suspended(const struct km_call *call)
     return km_store_standing(call->service->store, &caller) == KM_STANDING_SUSPENDED;
 }
 
+/* A review repeats the revocations of keys and issuers that the restored state does not know. */
+static bool is_review(const struct km_call *call)
+{
+    return call->access.request->is_reviewer;
+}
+
 static enum km_flow check_revoke(struct km_call *call)
 {
     const Kmw__IdentityRevoke *in = call->in->identity_revoke;
@@ -213,7 +219,7 @@ static enum km_flow check_revoke(struct km_call *call)
     if (in->kind == RESUME && is_wholly_revoked(call->prepared.extra))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "this identity is revoked; `keymoot identity list` shows why");
-    if (in->kind == RESUME)
+    if (in->kind == RESUME || is_review(call))
         return KM_FLOW_CONTINUE;
 
     /* A typing error must not look like success. Other names may have an unseen certificate. */
@@ -292,8 +298,8 @@ static enum km_flow execute_revoke(struct km_call *call)
     body.who = in->who;
     body.key = in->key;
     body.reason = in->reason;
-    body.is_pinned = pinned && in->key.len == KM_TLS_KEY_LEN &&
-                     memcmp(pinned, in->key.data, KM_TLS_KEY_LEN) == 0;
+    body.is_pinned = is_review(call) || (pinned && in->key.len == KM_TLS_KEY_LEN &&
+                                         memcmp(pinned, in->key.data, KM_TLS_KEY_LEN) == 0);
     KM_STEP(check_lockout(call, &body));
 
     return km_change_commit(call, &body.base);

@@ -1,0 +1,267 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * keymoot cluster review: lists what a restore or recovery may have undone, repeats the
+ * revocations, and opens the cluster. Opening comes last, and every step before it can be repeated,
+ * so an interruption leaves the cluster closed. Main thread.
+ */
+#include "cli/review/review.h"
+
+#include "cli/audit/audit.h"
+#include "cli/client/own_server.h"
+#include "cli/core/daemon.h"
+#include "cli/pki/identity.h"
+#include "common/policy/syntax.h"
+#include "common/util/clock.h"
+#include "common/util/log.h"
+#include "common/wire/message.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define ROWS_PER_ADVICE_MAX 20 /* in the text; --json has all */
+
+struct job {
+    const char *config;
+    struct km_option_list paths;
+    const char *checkpoints;
+    struct km_option_list revoked;
+    bool is_for_administrators;
+
+    struct own_server server;
+    struct review_export export;
+};
+
+static const struct cli_column columns[] = {
+    {"TIME", "time"}, {"CHANGE", "change"}, {"OF", "target"}, {NULL, "advice"}, {0},
+};
+
+/* --- what to check --- */
+
+static void add_row(struct cli_table *table, const struct review_change *change, const char *prefix)
+{
+    struct km_error target = {0};
+
+    review_describe_target(change, &target);
+    cli_table_time(table, change->time_ms);
+    cli_table_cell(table, "%s", km_json_text(change->record, "op"));
+    cli_table_cell(table, "%s%s", prefix, target.reason);
+    cli_table_cell(table, "%s", change->advice ? change->advice : "");
+}
+
+static void print_revocations(const struct review_changes *changes)
+{
+    struct cli_table *table = cli_table_new("revocations", columns, cli_options.is_json);
+    size_t n = 0;
+
+    for (size_t i = 0; i < changes->n; i++) {
+        if (changes->list[i].method != REVIEW_BY_HAND) {
+            add_row(table, &changes->list[i],
+                    changes->list[i].method == REVIEW_OTHER_KEYS ? "any earlier key of " : "");
+            n++;
+        }
+    }
+
+    puts(n > 0 ? "\nThese revocations will be repeated:" : "\nThe export has no later revocation.");
+    if (n > 0 || cli_options.is_json)
+        cli_table_print(table);
+    cli_table_free(table);
+}
+
+/* Prints each advice once, after the changes that it is for. */
+static void print_other_changes(const struct review_changes *changes)
+{
+    struct cli_table *table = cli_table_new("not_repeated", columns, cli_options.is_json);
+    json_auto_t *counts = json_object();
+    const char *advice;
+    json_t *count;
+
+    for (size_t i = 0; i < changes->n; i++) {
+        advice = changes->list[i].advice;
+        if (!advice)
+            continue;
+
+        json_int_t n = json_integer_value(json_object_get(counts, advice)) + 1;
+        km_check_allocation(json_object_set_new(counts, advice, json_integer(n)) == 0);
+        if (n <= ROWS_PER_ADVICE_MAX || cli_options.is_json)
+            add_row(table, &changes->list[i], "");
+    }
+
+    if (json_object_size(counts) > 0)
+        puts("\nThese changes CANNOT be repeated by this command:");
+    if (json_object_size(counts) > 0 || cli_options.is_json)
+        cli_table_print(table);
+    cli_table_free(table);
+
+    json_object_foreach(counts, advice, count)
+        km_print(stdout, "- %s%s\n", advice,
+                 json_integer_value(count) > ROWS_PER_ADVICE_MAX ? " --json lists more." : "");
+}
+
+static void print_coverage(const struct job *job)
+{
+    const struct review_export *export = &job->export;
+    uint64_t end_ms = export->newest_ms;
+    char time[KM_UTC_TEXT_MAX];
+
+    if (export->until_ms != 0 && export->until_ms < end_ms)
+        end_ms = export->until_ms;
+
+    putchar('\n');
+    if (json_array_size(export->gaps) > 0)
+        puts("The export does NOT COVER the period since the restored state. It lacks:");
+    for (size_t i = 0; i < json_array_size(export->gaps); i++)
+        km_print(stdout, "- %s\n", json_string_value(json_array_get(export->gaps, i)));
+
+    if (end_ms > export->review->since_ms)
+        km_print(stdout, "The export shows nothing that happened after %s.\n",
+                 km_utc_format_readable(end_ms, time));
+    km_result_set("export_ends=%s", end_ms != 0 ? km_utc_format(end_ms, time) : NULL);
+    cli_json_print(json_pack("{s:O}", "gaps", export->gaps));
+}
+
+static void print_checklist(void)
+{
+    puts("\nWithout an audit export (--audit), ask the officers and the applications' owners\n"
+         "what has happened since:\n"
+         "- Was one of these identities revoked or suspended? Add --revoke ROLE/NAME.\n"
+         "- Was a key revoked, suspended, rotated or destroyed?\n"
+         "- Was a PIN, a secret or the policy changed?\n"
+         "- Was a server removed, or the master key rotated?");
+}
+
+static enum cli_exit print_review(const struct job *job)
+{
+    char time[KM_UTC_TEXT_MAX];
+    size_t n_identities = 0;
+
+    km_print(stdout, "Cluster %s has its state of %s. Later changes are lost.\n\n",
+             job->server.cluster, km_utc_format_readable(job->export.review->since_ms, time));
+    km_result_set("since=%s", km_utc_format(job->export.review->since_ms, time));
+    KM_TRY(identity_print(NULL /* only */, cli_options.is_json, &n_identities));
+    if (n_identities == 0)
+        puts("It has seen no identity.");
+
+    if (job->paths.n > 0) {
+        print_revocations(&job->export.changes);
+        print_other_changes(&job->export.changes);
+        print_coverage(job);
+    } else {
+        print_checklist();
+    }
+
+    for (size_t i = 0; i < job->revoked.n; i++)
+        km_print(stdout, "%s will be revoked permanently.\n", job->revoked.items[i]);
+    if (!job->is_for_administrators && !job->export.review->admits_administrators)
+        km_print(stdout, "\nTo let officers repeat other changes before clients are served, add "
+                         "--administrators-only.\n");
+    return CLI_OK;
+}
+
+/* --- the command --- */
+
+static enum cli_exit finish(const struct job *job)
+{
+    Kmw__ReviewFinish body = KMW__REVIEW_FINISH__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    for (size_t i = 0; i < job->revoked.n; i++)
+        KM_TRY(review_revoke(job->revoked.items[i]));
+    KM_TRY(review_repeat(&job->export.changes));
+
+    body.is_for_administrators = job->is_for_administrators;
+    return cluster_call(cluster_connect(), &request, &reply);
+}
+
+static enum cli_exit review(struct job *job)
+{
+    Kmw__ReviewGet body = KMW__REVIEW_GET__INIT;
+
+    KM_TRY(own_server_open(job->config, &job->server));
+    cluster_use_client(job->server.client);
+    job->export.cluster = job->server.cluster;
+    job->export.review = cluster_call_or_exit(&body.base)->review;
+
+    km_result_set("cluster=%s open=%d changed=%d", job->server.cluster,
+                  !job->export.review->is_pending, false);
+    if (!job->export.review->is_pending) {
+        km_print(stdout, "Cluster %s is open and awaits no review. Nothing was changed.\n",
+                 job->server.cluster);
+        return CLI_OK;
+    }
+
+    if (job->checkpoints)
+        KM_TRY(audit_verify_export(job->paths.items[0], job->checkpoints, job->server.ca));
+    if (job->paths.n > 0)
+        KM_TRY(review_export_read(&job->export, job->paths.items, job->paths.n));
+    KM_TRY(print_review(job));
+
+    enum cli_exit code = cli_confirm(job->is_for_administrators ? "Admit the administrators?"
+                                                                : "Open the cluster to clients?");
+    if (code != CLI_PROCEED)
+        return code;
+
+    code = finish(job);
+    if (code != CLI_OK)
+        return KM_LOG_FAILURE(code, "the review is not finished; repeat this command");
+
+    km_result_set("open=%d changed=%d", !job->is_for_administrators, true);
+    if (job->is_for_administrators)
+        km_print(stdout, "Administrators are admitted. When they are done, run `keymoot cluster "
+                         "review` to admit the clients.\n");
+    else
+        km_print(stdout, "Cluster %s is open. Take a new backup.\n", job->server.cluster);
+    return CLI_OK;
+}
+
+static enum cli_exit check_options(struct job *job, const char *until)
+{
+    struct km_identity identity;
+
+    if (job->checkpoints && (job->paths.n != 1 || strcmp(job->paths.items[0], "-") == 0))
+        return KM_LOG_FAILURE(CLI_USAGE, "--checkpoints needs one --audit, a file or directory");
+    if (until && job->paths.n == 0)
+        return KM_LOG_FAILURE(CLI_USAGE, "--until needs --audit");
+
+    for (size_t i = 0; i < job->revoked.n; i++)
+        if (!km_is_issuer(job->revoked.items[i]))
+            KM_TRY(identity_parse(job->revoked.items[i], &identity));
+    return audit_parse_time("until", until, &job->export.until_ms) ? CLI_OK : CLI_USAGE;
+}
+
+enum cli_exit cli_cluster_review(void)
+{
+    struct job job = {.config = KM_SERVICE_CONFIG};
+    const char *until = NULL;
+    const struct km_option options[] = {
+        {"audit", KM_OPT_LIST, &job.paths, "PATH",
+         .help = "the old cluster's audit export: a file, a directory of .jsonl files, or -"},
+        {"checkpoints", KM_OPT_TEXT, &job.checkpoints, "PATH",
+         .help = "also verify the export against these signed checkpoints"},
+        {"until", KM_OPT_TEXT, &until, "TIME",
+         .help = "ignore the records from this time on, such as an intruder's"},
+        {"revoke", KM_OPT_LIST, &job.revoked, "ROLE/NAME", .help = "also revoke this identity"},
+        {"administrators-only", KM_OPT_FLAG, &job.is_for_administrators, NULL,
+         .help = "admit only administrators, so that they can repeat other changes first"},
+        CLI_DEFAULT_SERVER_CONFIG_OPTION(&job.config),
+        {0},
+    };
+
+    cli_parse(
+        options,
+        "After `keymoot restore` or `recover`, the cluster may lack revocations, so it serves "
+        "neither clients nor administrators. This command lists what to check, repeats the "
+        "revocations and suspensions that the audit export has, and opens the cluster.\n"
+        "Run it as root on a running server. It uses that server's certificate, and needs no "
+        "officer and no approval. Repeat it if it is interrupted.",
+        "--audit audit.jsonl");
+
+    enum cli_exit code = check_options(&job, until);
+    if (code == CLI_OK)
+        code = review(&job);
+
+    review_export_fini(&job.export);
+    free(job.paths.items);
+    free(job.revoked.items);
+    return code;
+}

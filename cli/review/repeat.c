@@ -1,0 +1,226 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Repeats revocations with the requests that officers send, so the new audit log records them in
+ * the same way. None of them lifts a restriction. Main thread.
+ */
+#include "cli/review/review.h"
+
+#include "common/audit/fields.h"
+#include "common/pkcs11/attr.h"
+#include "common/util/hex.h"
+#include "common/util/log.h"
+#include "common/util/sanitize.h"
+#include "common/wire/message.h"
+
+#include <string.h>
+
+#define ID_LEN 16 /* of tokens, of objects, and of the fingerprints of keys in tokens */
+
+/* One client session numbers all changes. */
+static Kmw__Change session;
+
+static enum cli_exit send_change(Kmw__Request *request, struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    if (session.session == 0)
+        KM_TRY(cluster_try_register(cluster_connect(), &session, error));
+
+    request->change = &session;
+    enum cli_exit code = cluster_try_call(cluster_connect(), request, &reply, error);
+
+    session.acked = session.number++;
+    return code;
+}
+
+/* Decodes the member `name` of `object` to the `len` bytes of `buffer`. The result is empty if the
+ * member is missing or has another length. */
+static ProtobufCBinaryData read_hex(const json_t *object, const char *name, uint8_t *buffer,
+                                    size_t len)
+{
+    const char *text = km_json_text(object, name);
+    bool is_valid = strlen(text) == 2 * len && km_hex_decode(text, buffer, len);
+
+    return km_bytes(buffer, is_valid ? len : 0);
+}
+
+/* --- identities --- */
+
+static enum cli_exit send_revocation(Kmw__IdentityRevoke__Kind kind, const char *who,
+                                     ProtobufCBinaryData key, const char *reason,
+                                     struct km_error *error)
+{
+    Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+
+    body.kind = kind;
+    body.who = (char *)who;
+    body.key = key;
+    body.reason = (char *)reason;
+    body.allows_lockout = true; /* the restored policy may rely on an officer who was revoked */
+    return send_change(&request, error);
+}
+
+enum cli_exit review_revoke(const char *who)
+{
+    struct km_error error = {0};
+    enum cli_exit code = send_revocation(KMW__IDENTITY_REVOKE__KIND__REVOKE, who, km_bytes(NULL, 0),
+                                         "revoked in the review after a restore", &error);
+
+    return code == CLI_OK ? CLI_OK : cli_fail_in(code, &error, "cannot revoke %s", who);
+}
+
+static enum cli_exit repeat_identity(const struct review_change *change, struct km_error *error)
+{
+    char who[KM_AUDIT_FIELD_MAX];
+    char reason[KM_AUDIT_FIELD_MAX];
+    uint8_t key[KM_TLS_KEY_LEN];
+
+    return send_revocation(
+        change->kind, review_identity(change, who),
+        read_hex(review_args(change), "fingerprint", key, sizeof(key)),
+        km_audit_field_text(review_args(change), "reason", reason, sizeof(reason)), error);
+}
+
+static enum cli_exit revoke_other_keys(const struct review_change *change, struct km_error *error)
+{
+    Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    char who[KM_AUDIT_FIELD_MAX];
+    uint8_t key[KM_TLS_KEY_LEN];
+    const ProtobufCBinaryData kept = read_hex(review_args(change), "fingerprint", key, sizeof(key));
+
+    body.only = (char *)review_identity(change, who);
+    KM_TRY(cluster_try_call(cluster_connect(), &request, &reply, error));
+
+    /* If the cluster has the new key, it has this change too, and any other key is a later one. */
+    for (size_t i = 0; i < reply->identity_list->n_entries; i++)
+        if (km_bytes_equal(reply->identity_list->entries[i]->key, kept))
+            return CLI_OK;
+
+    for (size_t i = 0; i < reply->identity_list->n_entries; i++) {
+        const Kmw__IdentityInfo *entry = reply->identity_list->entries[i];
+
+        if (entry->key.len > 0)
+            KM_TRY(send_revocation(KMW__IDENTITY_REVOKE__KIND__REVOKE, who, entry->key,
+                                   "replaced by another key", error));
+    }
+
+    return CLI_OK;
+}
+
+/* --- keys --- */
+
+/* Returns CLI_NOT_FOUND if the token, the key or the version is newer than the restored state. */
+static enum cli_exit set_state(const struct review_change *change, Kmw__KeySetState body,
+                               struct km_error *error)
+{
+    const json_t *may_process = json_object_get(review_args(change), "may_process");
+    Kmw__Request request = km_request_of(&body.base);
+    uint8_t token[ID_LEN];
+
+    /* The operations that do not record it keep old data readable. */
+    body.may_process = !may_process || json_integer_value(may_process) != 0;
+    body.state = change->state;
+    request.token = read_hex(change->record, "token", token, sizeof(token));
+
+    enum cli_exit code = send_change(&request, error);
+
+    /* The key may not process data now, and keeps that restriction. */
+    if (code != CLI_OK && error->rv == CKR_ACTION_PROHIBITED && body.may_process) {
+        body.may_process = false;
+        code = send_change(&request, error);
+    }
+
+    if (code == CLI_OK)
+        return CLI_OK;
+    if (error->rv == CKR_TOKEN_NOT_PRESENT || error->rv == CKR_OBJECT_HANDLE_INVALID)
+        return CLI_NOT_FOUND;
+
+    /* The key is more restricted already, so that the request amounts to a resumption. */
+    bool is_resumption = strcmp(error->request.rule, "role") == 0;
+    return error->rv == CKR_ACTION_PROHIBITED || is_resumption ? CLI_OK : code;
+}
+
+/* An officer's change also covers copies of the key, and its later import or restore. */
+static enum cli_exit set_state_by_fingerprint(const struct review_change *change,
+                                              struct km_error *error)
+{
+    const json_t *object = json_array_get(json_object_get(change->record, "objects"), 0);
+    Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
+    uint8_t fingerprint[ID_LEN];
+
+    body.fingerprint = read_hex(review_args(change), "fingerprint", fingerprint, ID_LEN);
+    if (body.fingerprint.len == 0)
+        body.fingerprint = read_hex(object, "fingerprint", fingerprint, ID_LEN);
+    if (body.fingerprint.len == 0 || !json_object_get(review_args(change), "may_process"))
+        return CLI_NOT_FOUND;
+    return set_state(change, body, error);
+}
+
+static enum cli_exit repeat_key_state(const struct review_change *change, struct km_error *error)
+{
+    const json_t *objects = json_object_get(change->record, "objects");
+    bool is_found = false;
+
+    /* Any version that the restored state has leads to the others. */
+    for (size_t i = 0; i < json_array_size(objects); i++) {
+        const json_t *object = json_array_get(objects, i);
+        const char *role = km_json_text(object, "role");
+        Kmw__KeySetState body = KMW__KEY_SET_STATE__INIT;
+        uint8_t buffer[ID_LEN];
+        ProtobufCBinaryData id = read_hex(object, "id", buffer, sizeof(buffer));
+
+        if (strcmp(role, "copy") == 0 || (is_found && strcmp(role, "key") != 0))
+            continue;
+
+        body.ids = &id;
+        body.n_ids = 1;
+        body.version = review_version(change);
+
+        enum cli_exit code = set_state(change, body, error);
+        if (code != CLI_OK && code != CLI_NOT_FOUND)
+            return code;
+        is_found |= code == CLI_OK;
+    }
+
+    enum cli_exit code = is_found ? CLI_OK : set_state_by_fingerprint(change, error);
+    return code == CLI_NOT_FOUND ? CLI_OK : code;
+}
+
+/* --- all changes --- */
+
+static enum cli_exit repeat(const struct review_change *change, struct km_error *error)
+{
+    switch (change->method) {
+    case REVIEW_IDENTITY:
+        return repeat_identity(change, error);
+    case REVIEW_OTHER_KEYS:
+        return revoke_other_keys(change, error);
+    case REVIEW_KEY_STATE:
+        return repeat_key_state(change, error);
+    default:
+        return CLI_OK;
+    }
+}
+
+enum cli_exit review_repeat(const struct review_changes *changes)
+{
+    for (size_t i = 0; i < changes->n; i++) {
+        const struct review_change *change = &changes->list[i];
+        struct km_error error = {0};
+        struct km_error target = {0};
+
+        enum cli_exit code = repeat(change, &error);
+        if (code == CLI_OK)
+            continue;
+
+        review_describe_target(change, &target);
+        km_sanitize_text(target.reason);
+        return cli_fail_in(code, &error, "cannot repeat %s of %s",
+                           km_json_text(change->record, "op"), target.reason);
+    }
+
+    return CLI_OK;
+}
