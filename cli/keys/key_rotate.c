@@ -222,6 +222,10 @@ static void print_new_version(const struct command *command, const Kmw__KeyInfo 
         km_print(stdout, "For now, that would be refused: %s.\n", show->promotion_problem);
 
     printf("Version %u is still the current version.\n", show->key->key_version);
+    if (is_found_by_id && show->key->class_ == CKO_SECRET_KEY && show->key->cka_id.len == 0)
+        km_log(KM_LOG_WARN,
+               "version %u has no CKA_ID, by which applications could find it later; give it one",
+               show->key->key_version);
 }
 
 static void print_revoked_version(const Kmw__KeyInfo *version)

@@ -98,7 +98,7 @@ struct km_harm km_promotion_harm(const struct km_call *call,
     /* No server with a certificate changes to a version that does not exist yet. */
     if (next && is_found_only_by_label(current))
         return (struct km_harm){"the current version has no CKA_ID, so running servers would get "
-                                "the new key for their old certificate",
+                                "the wrong key",
                                 "stop them and give it an id"};
 
     return (struct km_harm){0};

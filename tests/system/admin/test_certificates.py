@@ -346,7 +346,7 @@ class Certificates(Steps, ClusterTest):
         self.assert_finds(second)
 
         self.cli("key rotate www")
-        warning = self.cli("key promote www")
+        warning = self.cli("key promote www --selected-by-id")
         self.assert_finds()
 
         # certify() and store() run the commands that the warning advises.

@@ -174,7 +174,7 @@ class Uris(KeyTest):
         self.start()
         self.user.generate_ec({"LABEL": b"k"}, LABEL=b"k")
         self.ok("rotate", "--label", "k", "--mode", "staged")
-        self.ok("promote", "--label", "k")
+        self.ok("promote", "--label", "k", "--selected-by-id")
 
         remedy = "that version; select the current version with its label alone\n"
         self.assert_fails(EXIT_REFUSED, remedy, "uri", "--label", "k", "--version", "1")

@@ -9,7 +9,8 @@ import pytest
 from fixture import USER_PIN, ClusterTest, attribute, ck, made
 from fixture.agent import Agent, encode
 from fixture.backup import take_backup
-from fixture.environment import MODULE, TIMEOUT_S
+from fixture.child import MODULE
+from fixture.environment import TIMEOUT_S
 from .test_certificates import Steps, der, object_of
 from .test_keys import openssl
 

@@ -181,9 +181,9 @@ class Modes(CommandCase):
 
     def test_promoting_a_previous_version_goes_back(self):
         self.start()
-        key = self.user.generate_aes(LABEL=b"k")
+        key = self.user.generate_aes(LABEL=b"k", **GCM_ONLY)
         self.assert_command_fails(self.attempt("promote", "k"), "only one version")
-        self.key("rotate", "k")
+        self.key("rotate", "k", "--mode", "staged")
         self.key("promote", "k")
         self.assertIn("already", self.key("promote", "k"))
 
@@ -300,7 +300,7 @@ class Backups(CommandCase):
     def test_a_backup_promotes_neither_a_staged_nor_a_retired_version(self):
         demand = "backup_first: true"
         self.start(classes(tls=f"mode: staged, {demand}", gcm=f"mode: versioned, {demand}"))
-        _, private = self.user.generate_ec(LABEL=b"tls")
+        _, private = self.user.generate_ec(LABEL=b"tls", ID=b"\1")
         prepared = new_version(self.user.rotate(private))
         abandoned = self.user.generate_aes(LABEL=b"gcm", **GCM_ONLY)
         self.assert_ok(self.user.rotate(abandoned))

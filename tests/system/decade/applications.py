@@ -148,7 +148,7 @@ class Nginx(Application):
         self.web.shell("OPENSSL_CONF=/usr/share/keymoot/openssl.cnf nginx -s reload")
         wait_until(lambda: not old_workers & self.workers(), "the old workers have exited")
 
-        self.job.follow(recipe, "keymoot key promote {} --token {}", *key)
+        self.job.follow(recipe, "keymoot key promote {} --token {} --selected-by-id", *key)
         retire = "keymoot key revoke {} --token {} --version {} --deactivated --process --yes"
         self.job.follow(guide, retire, *key, old)
 

@@ -197,12 +197,11 @@ nginx_rotates_a_key_without_an_id() {
     site_start guide no-id rsa:2048
     site_prepare
 
-    # Setting the id under a running nginx breaks its workers, so the warning must not advise that.
-    site_keymoot key rotate no-id >"$scratch/prepared" 2>&1
-    grep -q 'version 1 has no CKA_ID.*stop them' "$scratch/prepared" ||
-        fail_with_log "$scratch/prepared" "there was no warning"
-    not site_keymoot certificate import "$scratch/etc/new.crt" --promote ||
+    # Setting the id under a running nginx breaks its workers, so the refusal must not advise that.
+    not site_keymoot certificate import "$scratch/etc/new.crt" --promote >"$scratch/refused" 2>&1 ||
         fail "the version was promoted"
+    grep -q 'has no CKA_ID.*stop them' "$scratch/refused" ||
+        fail_with_log "$scratch/refused" "the refusal lacks its reason"
 
     site_rotate_by_id
 }

@@ -71,7 +71,7 @@ class TransitDifferences(Differential):
         self.vault.data("POST", "db/keys/staged/rotate")
         officer = self.cluster.config("officer/officer")
         self.cluster.run("key", "rotate", "staged", "--token", "db", config=officer)
-        self.post("keys/staged/rotate", {"transit-rotate": "data.latest_version data.keys.3.*"})
+        self.post("keys/staged/rotate", {"transit-rotate": "data.keys.2.*"})
 
     def case_odd_keys(self):
         self.compare("GET", "db/keys/absent")

@@ -205,7 +205,7 @@ class Transit(ProductionCase):
         self.key_command("rotate", "ec")  # only prepares version 3
         self.assertEqual(list(self.agent.data("GET", "db/keys/ec")["keys"]), ["2"])
         self.assertEqual(self.post("sign/ec", input=TEXT)["key_version"], 2)
-        self.assertEqual(self.post("keys/ec/rotate")["latest_version"], 3)
+        self.assertEqual(self.post("keys/ec/rotate")["latest_version"], 4)
 
         for key in "ec", "mac":
             self.key_command("destroy", key, "--version", "1", "--yes")
@@ -372,7 +372,8 @@ class Transit(ProductionCase):
         self.cluster.apply_policy(POLICY % "rotate, encrypt" + classes)
 
         for _ in range(2):
-            self.assertRegex(self.post("keys/aes/rotate", 403)[0], "version 2 was created.*backup")
+            warnings = self.agent.request("POST", "db/keys/aes/rotate").body["warnings"]
+            self.assertRegex(warnings[0], "version 2 is not in use.*backup")
         self.assertEqual(self.post("encrypt/aes", plaintext=TEXT)["key_version"], 1)
 
         take_backup(self.cluster)
