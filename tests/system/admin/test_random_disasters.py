@@ -429,7 +429,7 @@ class Site:
         options += ["--protection", "none"]
 
         def run(file, *more):
-            command = [BUILD / "keymoot", "restore", file.path, *options, *more]
+            command = [BUILD / "keymoot", "restore", file.path, "--yes", *options, *more]
             process = subprocess.run(command, input=file.shares, capture_output=True, text=True)
             assert process.returncode == 0, report + process.stderr
 

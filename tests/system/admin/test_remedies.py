@@ -268,6 +268,7 @@ class ThreeServers(RemedyTest):
         self.a.stop()
         self.follow(message, "recover", "--yes", who=self.a)
         self.a.start()
+        self.cluster.review()
 
 
 class OneServer(RemedyTest):
@@ -320,8 +321,10 @@ class OneServer(RemedyTest):
         self.a.stop()
         shutil.rmtree(self.a.directory / "data")
         message = self.failed_start(self.a)
-        self.follow(message, "restore", "last", who=self.a, stdin=shares)
+        self.follow(message, "restore", "last", "--yes", who=self.a, stdin=shares)
         self.a.start()
+        message = self.refusal(APP, "key", "list", *LOGIN)
+        self.follow(message, "cluster review", "--yes", who=self.a)
 
         message = self.doctor("warnings", "with --version")
         self.follow(message, "key destroy", *TOKEN, "--label", "tls", who=OFFICER)

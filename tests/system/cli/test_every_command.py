@@ -373,8 +373,11 @@ class Walk:
         self.step(f"recover --yes {SERVER}", "old_log")
         for name in "ab":
             shutil.rmtree(f"{name}/data")
-        line = f"restore --alone 2.kmb {SERVER}"
+        line = f"restore --alone 2.kmb --yes {SERVER}"
         self.step(line, "working members=1", stdin=self.share)
+        self.cluster.servers[0].start()
+        self.step(f"cluster review --dry-run {SERVER}", "identities since open=false dry_run=true")
+        self.step(f"cluster review --yes {SERVER}", "open=true changed=true")
         self.step("cluster init --join --config b/server.conf", "id=2 changed=true")
 
 

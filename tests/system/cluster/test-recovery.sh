@@ -31,7 +31,7 @@ share() {
 }
 
 restore() {
-    "$keymoot" restore "$scratch/backup" --config "$c/$1/server.conf" \
+    "$keymoot" restore "$scratch/backup" --yes --config "$c/$1/server.conf" \
         --master-key "$c/pki/master.key"
 }
 
@@ -70,6 +70,7 @@ a_cluster_is_restored_from_its_backup() {
         share carol bob | restore "$name" 2>/dev/null | grep 'tokens: 1,'
     done
     start_all_servers
+    "$keymoot" cluster review --yes --config "$c/a/server.conf" >/dev/null
     signs
     wait_until audit_has "$c/a/data" '.op == "cluster.restore"'
     p11_user --keypairgen --key-type EC:prime256v1 --label new-key --id 02 >/dev/null 2>&1 ||
@@ -88,6 +89,7 @@ one_survivor_is_recovered() {
     echo quickstart | "$keymoot" recover --config "$c/c/server.conf" | grep 'tokens: 1,'
     cluster_start "$c" c
     cluster_wait "$c"
+    "$keymoot" cluster review --yes --config "$c/c/server.conf" >/dev/null
     signs
     p11_user --list-objects --type privkey 2>/dev/null | contains new-key ||
         fail "the newer key is lost"
