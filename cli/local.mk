@@ -164,6 +164,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/governance/policy_access.c \
 	cli/governance/policy_access.h \
 	cli/governance/policy_apply.c \
+	cli/governance/policy_base.c \
+	cli/governance/policy_base.h \
 	cli/governance/policy_check.c \
 	cli/governance/policy_draft.c \
 	cli/governance/policy_explain.c \

@@ -191,10 +191,13 @@ cluster_pid() {
 cluster_is_up() { cluster_pid "$1" "$2" >/dev/null; }
 cluster_names() { printf '%s\n' "${cluster_all_names[@]:0:$(<"$1/size")}"; }
 
-# cluster_apply_policy DIR FILE: applies a policy as the officer.
+# cluster_apply_policy DIR FILE: applies a policy as the officer, whichever protections it removes.
 cluster_apply_policy() {
-    "$bin/keymoot" policy apply --config "$1/officer.conf" --timeout 120 --yes --no-impact \
-        "$2" >/dev/null
+    local officer=(--config "$1/officer.conf" --timeout 120) version
+
+    version=$("$bin/keymoot" policy show "${officer[@]}" --json | jq .version_in_force) &&
+        "$bin/keymoot" policy apply "${officer[@]}" --replaces "$version" --yes --no-impact "$2" \
+            >/dev/null
 }
 
 cluster_status() { "$bin/keymoot" cluster status --config "$1/operator.conf" --json 2>/dev/null; }

@@ -5,9 +5,10 @@
  */
 #include "cli/audit/audit.h"
 #include "cli/core/diff.h"
-#include "cli/governance/policy_file.h"
+#include "cli/governance/policy_base.h"
 #include "cli/governance/policy_usage.h"
 
+#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sha256.h"
 #include "common/wire/message.h"
@@ -17,11 +18,13 @@
 /* The state of one command. */
 struct change {
     const char *comment;
+    unsigned replaces; /* POLICY_IN_FORCE: not given */
     bool is_report_only;
     bool is_rollback;
     bool skips_impact;
     const char *since;
     uint64_t since_ms;
+    unsigned base; /* the version that the author of the file has seen */
 
     const Kmw__PolicyReply *in_force;
 };
@@ -36,17 +39,30 @@ struct change {
      .help = "do not show who would lose access"}
 /* clang-format on */
 
-/* No failure here may stop a change, which could be the remedy for it. */
-static void print_impact(const struct change *change, const struct km_policy *proposed)
+/* Shows what the change takes away, and refuses a stale file. */
+static enum cli_exit compare(const struct change *change, const char *name,
+                             const struct km_policy *proposed)
 {
-    ProtobufCBinaryData old = change->in_force->text;
     KM_CLEANUP(policy_freep) struct km_policy *in_force = NULL;
 
-    if (policy_load("the policy in force", old, &in_force) == CLI_OK &&
-        policy_print_impact(in_force, proposed, change->since_ms) && !change->is_rollback)
+    /* A change may be the remedy for a policy that cannot be loaded. */
+    if (policy_load("the policy in force", change->in_force->text, &in_force) != CLI_OK)
+        return CLI_OK;
+
+    const struct km_policy_change policies = {in_force, proposed, .now_ms = km_utc_ms()};
+
+    if (!change->is_rollback)
+        KM_TRY(policy_check_base(name, policies, change->base, change->in_force->version));
+
+    /* No failure from here on may stop a change, which could be the remedy for it. */
+    bool is_weaker = policy_print_weakening(policies);
+    if (!change->skips_impact &&
+        policy_print_impact(in_force, proposed, change->since_ms, is_weaker) &&
+        !change->is_rollback)
         km_print(stderr,
                  "An officer can try the policy without denying anything: `keymoot policy apply "
                  "--report-only FILE`.\n");
+    return CLI_OK;
 }
 
 static void send_change(const struct change *change, ProtobufCBinaryData text)
@@ -75,7 +91,9 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
 {
     KM_CLEANUP(policy_freep) struct km_policy *policy = NULL;
     uint64_t version = change->in_force->version;
-    bool is_in_force = text.data.len > 0 && km_bytes_equal(change->in_force->text, text.data);
+    KM_CLEANUP(km_freep) char *shown = policy_text_with_base(change->in_force);
+    bool is_in_force = km_bytes_equal(km_text_bytes(shown), text.data) ||
+                       (text.data.len > 0 && km_bytes_equal(change->in_force->text, text.data));
     char old_name[48];
 
     km_result_set("version=%" PRIu64 " changed=%d report_only=%d", version, !is_in_force,
@@ -91,6 +109,12 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
         return CLI_OK;
     }
 
+    if (change->replaces != POLICY_IN_FORCE && change->replaces != version)
+        return KM_LOG_FAILURE(CLI_CONFLICT,
+                              "version %" PRIu64 " of the policy is in force, not version %u; see "
+                              "what has changed with --dry-run instead of --replaces",
+                              version, change->replaces);
+
     snprintf(old_name, sizeof(old_name), "version %" PRIu64 " (in force)", version);
     KM_TRY(cli_print_diff((struct cli_text){old_name, change->in_force->text}, text));
 
@@ -98,8 +122,9 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
     fflush(stdout);
     KM_TRY(policy_parse(text.name, text.data.data, text.data.len, &policy));
     policy_warn(text.name, policy);
-    if (!change->is_report_only && !change->skips_impact)
-        print_impact(change, policy);
+    KM_TRY(policy_check_tokens(text.name, policy));
+    if (!change->is_report_only)
+        KM_TRY(compare(change, text.name, policy));
 
     cli_options.confirm.yes |= change->is_report_only; /* such a policy denies nothing */
     cluster_confirm_or_exit("Apply this policy?");
@@ -118,12 +143,15 @@ static enum cli_exit apply_text(const struct change *change, struct cli_text tex
 
 enum cli_exit cli_policy_apply(void)
 {
-    struct change change = {0};
+    struct change change = {.replaces = POLICY_IN_FORCE};
     const char *path = NULL;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &path, "FILE", .help = "policy file", .is_required = true},
         {"report-only", KM_OPT_FLAG, &change.is_report_only, NULL,
          .help = "keep the policy in force, and audit what this one would deny"},
+        {"replaces", KM_OPT_NUMBER, &change.replaces, "VERSION",
+         .help = "the version in force, if the file is meant to undo its changes",
+         .max = POLICY_VERSION_MAX},
         COMMENT_OPTION(&change),
         IMPACT_OPTIONS(&change),
         {0},
@@ -133,7 +161,9 @@ enum cli_exit cli_policy_apply(void)
               "The command requires an officer certificate. It shows the differences and who would "
               "lose access, asks for confirmation, and returns when no server uses the old policy "
               "any more. If the change needs approval, repeat the command once it has been "
-              "approved.",
+              "approved.\n"
+              "A file that removes or weakens a protection, such as a forbid rule, must come from "
+              "a `keymoot policy show` that had this protection. Otherwise it needs --replaces.",
               "policy.yaml --comment 'add the payments team'");
     if (!audit_parse_time("since", change.since, &change.since_ms))
         return CLI_USAGE;
@@ -144,6 +174,10 @@ enum cli_exit cli_policy_apply(void)
     KM_TRY(policy_file_read(path, &data, &len));
     KM_TRY(policy_check_text(path, data, len));
     change.in_force = policy_fetch(POLICY_IN_FORCE);
+    change.base = policy_find_base((const char *)data, change.in_force);
+    if (change.replaces != POLICY_IN_FORCE)
+        change.base = change.replaces;
+
     return apply_text(&change, (struct cli_text){path, km_bytes(data, len)});
 }
 
@@ -166,7 +200,7 @@ static enum cli_exit end_report_only(const struct change *change)
 
 enum cli_exit cli_policy_rollback(void)
 {
-    struct change change = {.is_rollback = true};
+    struct change change = {.replaces = POLICY_IN_FORCE, .is_rollback = true};
     unsigned version = POLICY_IN_FORCE;
     const struct km_option options[] = {
         {NULL, KM_OPT_NUMBER, &version, "VERSION", .help = "version to return to",

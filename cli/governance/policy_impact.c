@@ -206,7 +206,7 @@ static void print_losses(const json_t *unsorted)
 }
 
 bool policy_print_impact(const struct km_policy *in_force, const struct km_policy *proposed,
-                         uint64_t since_ms)
+                         uint64_t since_ms, bool is_weaker)
 {
     struct impact impact = {in_force, proposed, json_object()};
     struct usage usage = {
@@ -244,7 +244,7 @@ bool policy_print_impact(const struct km_policy *in_force, const struct km_polic
 
     if (usage.gap)
         km_print(stderr, "Warning: not all losses may be known: %s.\n", usage.gap);
-    else if (!has_losses)
+    else if (!has_losses && !is_weaker)
         km_print(stderr, "The new rules take away nothing that was used since %s.\n", first);
 
     json_decref(impact.losses);

@@ -3,10 +3,11 @@
  * keymoot policy show and history. Main thread.
  */
 #include "cli/core/diff.h"
-#include "cli/governance/policy_file.h"
+#include "cli/governance/policy_base.h"
 
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/wire/message.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -33,14 +34,22 @@ enum cli_exit cli_policy_show(void)
         {0},
     };
 
-    cli_parse(options, "The output is the file that was applied, with its comments.",
-              ">policy.yaml");
+    cli_parse(
+        options,
+        "The output is the file that was applied, with its comments. For the policy in force, a "
+        "comment names its version, by which `keymoot policy apply` recognizes a stale file.",
+        ">policy.yaml");
     if (is_report_only && version != POLICY_IN_FORCE)
         return KM_LOG_FAILURE(CLI_USAGE, "give either --version or --report-only");
 
     const Kmw__PolicyReply *policy = policy_fetch(is_report_only ? POLICY_REPORT_ONLY : version);
     km_result_set("version_in_force=%" PRIu64, policy->version);
-    cli_print_document("policy", policy->text);
+
+    KM_CLEANUP(km_freep) char *text = NULL;
+    if (version == POLICY_IN_FORCE && !is_report_only && !cli_options.is_json)
+        text = policy_text_with_base(policy);
+
+    cli_print_document("policy", text ? km_text_bytes(text) : policy->text);
     return CLI_OK;
 }
 

@@ -50,6 +50,7 @@ void usage_add_actions(json_t *parent, const char *name, uint64_t actions);
 json_t *usage_sorted(const json_t *tree);
 
 /* Prints to standard error who would lose what if `proposed` replaced `in_force`, and returns true
- * if anybody might. If `since_ms` is 0, it reads only for a few seconds. */
+ * if anybody might. If `since_ms` is 0, it reads only for a few seconds. If `proposed`
+ * `is_weaker`, it does not say that nothing is taken away. */
 bool policy_print_impact(const struct km_policy *in_force, const struct km_policy *proposed,
-                         uint64_t since_ms);
+                         uint64_t since_ms, bool is_weaker);

@@ -33,6 +33,11 @@ class Policy(ClusterTest):
         self.assertEqual(process.returncode, 0, process.stderr)
         return process.stdout
 
+    def in_force(self):
+        text, _, comment = self.succeed("show").rpartition("# Keep this line: ")
+        self.assertRegex(comment, r"\Abased on version \d+, sha256:\w+\n\Z")
+        return text
+
     def assert_may_not_encrypt(self, user):
         self.assert_refused(
             user.encrypt(self.key), "KEY_FUNCTION_NOT_PERMITTED", rule="no-encryption"
@@ -47,7 +52,7 @@ class Policy(ClusterTest):
 
     def test_versions_can_be_shown_compared_and_restored(self):
         self.start()
-        starter = self.succeed("show")
+        starter = self.in_force()
         self.succeed("apply", "--yes", "--comment", "first", text=EVERYTHING)
         self.assertIn("already in force", self.succeed("apply", "--yes", text=EVERYTHING))
         self.succeed("apply", "--dry-run", text=EVERYTHING, identity="auditor/auditor")
@@ -62,7 +67,7 @@ class Policy(ClusterTest):
         self.succeed("rollback", "--yes", "1")
         self.assert_ok(self.user.encrypt(self.key))
 
-        self.assertEqual(self.succeed("show"), EVERYTHING)
+        self.assertEqual(self.in_force(), EVERYTHING)
         self.assertEqual(self.succeed("show", "--version", "0"), starter)
         self.assertEqual(
             [(row["version"], row["author"], row["comment"]) for row in self.history()[1:]],
@@ -165,7 +170,7 @@ class Policy(ClusterTest):
         self.assert_may_not_encrypt(user)
 
         self.cluster.restart()
-        self.assertEqual(self.succeed("show"), NO_ENCRYPTION)
+        self.assertEqual(self.in_force(), NO_ENCRYPTION)
 
     def test_the_history_is_bounded(self):
         self.start()
@@ -180,7 +185,7 @@ class Policy(ClusterTest):
 
     def test_a_recovery_keeps_the_policy_unless_it_is_told_to_reset_it(self):
         self.start()
-        starter = self.succeed("show")
+        starter = self.in_force()
         self.succeed("apply", "--yes", text=NO_ENCRYPTION)
         old_log = self.cluster.servers[0].directory / "data/raft.before-recover"
 
@@ -189,6 +194,6 @@ class Policy(ClusterTest):
             self.cluster.stop()
             self.cluster.run("recover", "--yes", *options, config=self.cluster.servers[0].config)
             self.cluster.start()
-            self.assertEqual(self.succeed("show"), expected)
+            self.assertEqual(self.in_force(), expected)
 
         self.assertEqual(self.history()[-1]["comment"], "reset by keymoot recover")

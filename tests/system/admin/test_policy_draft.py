@@ -224,7 +224,7 @@ class Losses(Commands, ClusterTest):
             self.assertEqual(draft.returncode, 3, draft.stderr)
             self.assertIn(f"INCOMPLETE: {cause}", draft.stdout)
 
-            process = self.command("apply", "--yes", text=text)
+            process = self.command("apply", "--yes", *self.cluster.replacing_policy(), text=text)
             self.assertEqual(process.returncode, 0, process.stderr)
             self.assertIn("not all losses may be known", process.stderr)
             return process.stderr

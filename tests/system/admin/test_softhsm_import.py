@@ -410,7 +410,7 @@ class Policies(Importing, ProductionCase):
 
         path = self.cluster.directory / "sample.yaml"
         path.write_text(path.read_text().replace("generated: true, ", "", 1))
-        apply = ("officer/ana", "policy", "apply", "--yes", path)
+        apply = ("officer/ana", "policy", "apply", "--yes", path, *self.cluster.replacing_policy())
         self.command_needs_approval(*apply)
 
         rows = self.rows(old)

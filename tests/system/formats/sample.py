@@ -234,7 +234,7 @@ def describe(cluster, parts):
     contents = {
         "tokens": _list(cluster, "token list", "tokens", TOKEN_FIELDS),
         "pin failures": _list(cluster, "token list", "pin_failures", "token identity pin failed"),
-        "policy": cluster.run_as("officer/officer", "policy", "show").splitlines(),
+        "policy": cluster.officer_json("policy", "show")["policy"].splitlines(),
         "policies": _list(cluster, "policy history", "policies", POLICY_FIELDS),
         "approvals": _list(cluster, "approval list --all", "approvals", APPROVAL_FIELDS),
         "alerts": _list(cluster, "alerts list", "alerts", ALERT_FIELDS),

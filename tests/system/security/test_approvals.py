@@ -37,7 +37,8 @@ class Votes(ApprovalTest):
         self.succeeds("officer/ana", "approval", "approve", approval, "--yes")
         self.assertNotEqual(id_in(self.keymoot("officer/ben", *apply).stderr), approval)
         self.succeeds("officer/ana", *apply)
-        self.assertEqual(self.succeeds("officer/ana", "policy", "show"), path.read_text())
+        shown = self.succeeds("officer/ana", "policy", "show")
+        self.assertEqual(shown.partition("# Keep this line")[0], path.read_text())
 
         self.assertEqual(self.states(), ["void", "used", "void"])
         self.assert_refused(self.vote("officer/ana", earlier), "ACTION_PROHIBITED", "void")
