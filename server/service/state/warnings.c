@@ -232,6 +232,49 @@ static void check_key_certificates(struct km_service *service, long long now_s,
 
 /* --- backups, erasures and the policy --- */
 
+struct revocations {
+    uint64_t since_ms;
+    bool is_found;
+};
+
+static bool is_later(const Kml__IdentityRevocation *revocation, uint64_t since_ms)
+{
+    return revocation && revocation->time_ms > since_ms;
+}
+
+static bool find_revoked_identity(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct revocations *search = arg;
+    const Kml__Identity *record = value;
+
+    (void)key;
+    search->is_found |= is_later(record->revocation, search->since_ms);
+    for (size_t i = 0; i < record->n_keys; i++)
+        search->is_found |= is_later(record->keys[i]->revocation, search->since_ms);
+    return !search->is_found;
+}
+
+static bool find_compromised_key(void *arg, ProtobufCBinaryData key, const void *value)
+{
+    struct revocations *search = arg;
+    const Kml__KeyStatus *status = value;
+
+    (void)key;
+    search->is_found |=
+        status->state == KML__KEY_STATUS__STATE__COMPROMISED && status->since_ms > search->since_ms;
+    return !search->is_found;
+}
+
+/* Retiring a version is routine, so of the keys only the compromised ones count. */
+static bool has_revocation_since(struct km_store *store, uint64_t since_ms)
+{
+    struct revocations search = {.since_ms = since_ms};
+
+    km_store_table_each(store, KM_TABLE_IDENTITIES, find_revoked_identity, &search);
+    km_store_table_each(store, KM_TABLE_STATE_ENTRIES, find_compromised_key, &search);
+    return search.is_found;
+}
+
 static void check_backups(struct km_store *store, struct km_warning *ret)
 {
     const struct km_backup_status status = km_store_backup_status(store);
@@ -247,6 +290,9 @@ static void check_backups(struct km_store *store, struct km_warning *ret)
         km_error_set(&ret[KM_WARNING_BACKUP].message,
                      "no backup for the present custodians includes the master key, so a restore "
                      "may depend on former custodians");
+    else if (status.index > 0 && has_revocation_since(store, status.time_ms))
+        km_error_set(&ret[KM_WARNING_BACKUP].message,
+                     "the last backup lacks the revocation of an identity or a key");
 
     if (status.set_without_spare != 0)
         km_error_set(&ret[KM_WARNING_SPARE_HSM].message,
