@@ -67,7 +67,7 @@ class DisasterRecovery(BootstrapTest):
         for server in self.cluster.servers:
             if server is not first:
                 client = self.cluster.connect("client/other", server=server)
-                wait_until(lambda: "cluster review" in client.call(token_list={}).reason, "it waits")
+                wait_until(lambda: "cluster review" in client.call(token_list={}).reason, "waiting")
         self.cluster.review(self.c)
         self.assertIn("survives", self.secret("get"))
 

@@ -681,8 +681,8 @@ class WithTpm(BootstrapTest):
             self.assert_fails(protect, "is encrypted under the TPM")
             self.assert_fails(protect, "Lost hardware")
 
-            restore = ["restore", "all.kmb", "--master-key-only", "--yes", "--config", self.a.config]
-            restored = succeeded(self.keymoot(*restore, stdin=shares))
+            restore = ["restore", "all.kmb", "--master-key-only", "--yes"]
+            restored = succeeded(self.keymoot(*restore, "--config", self.a.config, stdin=shares))
             self.assertIn("encrypted under the TPM", restored.stdout)
 
             path.unlink()

@@ -2,19 +2,25 @@
 """A restored or recovered cluster serves nobody until `keymoot cluster review` has opened it."""
 
 import json
+import re
 import subprocess
 from unittest import mock
 
-from fixture import BUILD, USER_PIN, ClusterTest, backup, ck, made, production_case, wait_until
+from fixture import BUILD, TEST_POLICY, USER_PIN, ClusterTest, backup, ck, made, production_case
+from fixture import wait_until
 from fixture.agent import Agent, encode, write_private
+from fixture.application import Application
 from fixture.approval import entry
 from fixture.audit import Auditor, encode as encode_record, parse
 from fixture.enrollment import connect_enrolled, enroll, entries, fingerprint, invite
 from fixture.enrollment import revoke, succeeded, try_enroll
+from fixture.environment import SOURCE
+from fixture.issuer import Issuer, pod, workload
 from fixture.kmip import Gateway
 from fixture.kmip_case import decrypt, encrypt
 from fixture.terminal import Terminal
 from fixture.ttlv import KmipClient
+from fixture.workload import exchange, try_exchange
 
 WAITS = "run `keymoot cluster review`"
 
@@ -181,16 +187,23 @@ class Closed(ReviewCase):
             except (AssertionError, OSError, EOFError):
                 return None
 
+        module = Application(self.cluster)
+        self.addCleanup(module.close)
+        module.run("initialize", "login", "generate-pair", "sign")
         self.assertEqual(transit().status, 200)
         self.take_backup()
         self.restore()
         self.assert_waits("client/app")
 
-        wait_until(lambda: WAITS in str(transit().body), "the agent names the cause")
-        self.assertEqual(transit().status, 503)
+        wait_until(lambda: not transit().status and WAITS in agent.log(), "the agent logs why")
         self.assertIsNone(kmip())
+        self.assertEqual(module.result("sign"), ck.CKR_DEVICE_ERROR)
+        self.assertIn(WAITS, module.log())
 
         self.review()
+        wait_until(lambda: module.succeeds("list"), "the module reaches the cluster")
+        self.assertEqual(module.result("sign"), ck.CKR_USER_NOT_LOGGED_IN)
+        module.run("login", "sign")
         wait_until(lambda: transit().status == 200, "the agent works again")
         wait_until(lambda: kmip() == bytes(32), "the gateway works again")
 
@@ -273,6 +286,41 @@ class Repeating(ReviewCase):
         connect_enrolled(self.cluster, kept).list_tokens()
         for who in "client/web-4", "client/app":
             self.cluster.connect(who).list_tokens()
+
+    def test_workloads_wait_and_their_revoked_jwts_stay_revoked(self):
+        self.start()
+        issuer = Issuer()
+        self.cluster.apply_policy(TEST_POLICY + issuer.section(workload("web"), workload("db")))
+        stolen, other = (issuer.token(**pod(name, f"{name}-1")) for name in ("web", "db"))
+        self.take_backup()
+        succeeded(revoke(self.cluster, "client/web", "--jwts"))
+        export = self.export()
+        self.restore()
+
+        self.assert_waits("client/app")
+        self.assert_refused(try_exchange(self.cluster, other), "DEVICE_ERROR", WAITS)
+        self.review("--audit", export)
+        self.assert_refused(try_exchange(self.cluster, stolen), "FUNCTION_REJECTED", "revoked")
+        exchange(self.cluster, other).list_tokens()
+
+    def test_the_log_of_an_old_server_serves_as_an_export(self):
+        self.start()
+        self.take_backup()
+        succeeded(revoke(self.cluster, "client/web-2"))
+        self.cluster.stop()
+        page = (SOURCE / "docs/reference/review.md").read_text()
+        command = re.search(r"(?m)^    (ls .*) >", page)
+        directory = self.cluster.servers[0].directory / "data/audit"
+        path = self.cluster.directory / "a.jsonl"
+        path.write_bytes(subprocess.check_output(command[1], shell=True, cwd=directory))
+
+        # A compressed segment has most of its lines without their hashes.
+        first, *rest = path.read_text().splitlines(keepends=True)
+        path.write_text(first + re.sub(r',"(prev|hash)":"\w{64}"', "", "".join(rest)))
+        self.restore()
+
+        self.assertEqual(self.review("--audit", path)["gaps"], [])
+        self.assert_shut_out(self.cluster.connect("client/web-2"))
 
     def test_the_states_of_keys_are_repeated_and_other_changes_are_named(self):
         self.start()
@@ -366,6 +414,17 @@ class Repeating(ReviewCase):
         self.review("--audit", self.auditor.export_file, "--until", "2020-01-01")
         self.cluster.connect("client/web-2").list_tokens()
 
+    def test_the_status_asks_for_a_backup_after_a_revocation(self):
+        self.start()
+        self.user.generate_aes(LABEL=b"leaked")
+
+        for command in ["identity", "revoke", "client/web-2"], ["key", "revoke", "leaked"]:
+            backup.take_backup(self.cluster)
+            self.assertNotIn("lacks the revocation", self.cluster.run("cluster", "status"))
+            self.officer(*command, "--yes", *["--token", "shared"] * ("key" in command))
+            self.assertIn("lacks the revocation", self.cluster.run("cluster", "status"))
+            self.assertRegex(self.cluster.keymoot("doctor").stdout, "warning +backup .* lacks the")
+
     def test_a_second_restore_finds_what_the_first_review_revoked(self):
         self.start()
         self.take_backup()
@@ -421,8 +480,8 @@ class UnderTheProductionPolicy(ReviewSteps, production_case.ProductionCase):
             (self.cluster.directory / f"pki/{name}.key").unlink()
 
         backup.wipe(self.cluster.servers[0])
-        config = self.cluster.servers[0].config
-        self.cluster.run("restore", self.saved.path, "--yes", config=config, stdin=self.saved.shares)
+        options = {"config": self.cluster.servers[0].config, "stdin": self.saved.shares}
+        self.cluster.run("restore", self.saved.path, "--yes", **options)
         self.cluster.servers[0].start()
         self.assert_waits("client/deploy")
 
@@ -474,8 +533,8 @@ class Confirmation(ReviewCase):
     def test_key_restore_shows_the_signer_or_checks_the_fingerprint(self):
         def attempt(*options):
             arguments = ["key", "restore", "--all", "--from", self.saved.path, "--token", "shared"]
-            config = self.cluster.config("officer/officer")
-            return self.cluster.keymoot(*arguments, *options, config=config, stdin=self.saved.shares)
+            officer = {"config": self.cluster.config("officer/officer"), "stdin": self.saved.shares}
+            return self.cluster.keymoot(*arguments, *options, **officer)
 
         self.assertRegex(succeeded(attempt()).stdout, self.signed)
         self.assert_fails(attempt("--fingerprint", "00" * 32), "not the backup with the given")
