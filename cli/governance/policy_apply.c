@@ -14,6 +14,7 @@
 #include "common/wire/message.h"
 
 #include <inttypes.h>
+#include <string.h>
 
 /* The state of one command. */
 struct change {
@@ -39,6 +40,15 @@ struct change {
      .help = "do not show who would lose access"}
 /* clang-format on */
 
+/* The servers refuse such a policy, and name the better cause. */
+static bool is_for_other_cluster(const struct km_policy *policy)
+{
+    KM_CLEANUP(km_client_conf_fini) struct km_client_conf conf = {0};
+
+    return policy->cluster && cluster_read_conf(cli_options.config, &conf) == CLI_OK &&
+           strcmp(policy->cluster, conf.cluster) != 0;
+}
+
 /* Shows what the change takes away, and refuses a stale file. */
 static enum cli_exit compare(const struct change *change, const char *name,
                              const struct km_policy *proposed)
@@ -51,7 +61,7 @@ static enum cli_exit compare(const struct change *change, const char *name,
 
     const struct km_policy_change policies = {in_force, proposed, .now_ms = km_utc_ms()};
 
-    if (!change->is_rollback)
+    if (!change->is_rollback && !is_for_other_cluster(proposed))
         KM_TRY(policy_check_base(name, policies, change->base, change->in_force->version));
 
     /* No failure from here on may stop a change, which could be the remedy for it. */
