@@ -211,6 +211,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/token.c \
 	cli/keys/token_list.c \
 	cli/kmip/issue.c \
+	cli/pki/admin_key.c \
+	cli/pki/admin_key.h \
 	cli/pki/credentials.c \
 	cli/pki/credentials.h \
 	cli/pki/csr.c \
@@ -224,6 +226,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/pki/local_server.c \
 	cli/pki/local_server.h \
 	cli/pki/master_key.c \
+	cli/pki/pair.c \
 	cli/pki/pki.c \
 	cli/pki/pki.h \
 	cli/pki/renew.c \

@@ -6,7 +6,8 @@
 
 #include "cli/commands.h"
 
-#include "cli/core/daemon.h"
+#include "cli/pki/admin_key.h"
+#include "common/program/process.h"
 #include "cli/core/pin.h"
 #include "common/util/log.h"
 
@@ -61,8 +62,10 @@ static enum cli_exit run(int n, char **words)
         return CLI_OK;
     }
 
-    if (n > 1 && strcmp(words[0], "--complete") == 0)
+    if (n > 1 && strcmp(words[0], "--complete") == 0) {
+        admin_key_forbid_prompts();
         return cli_complete(n - 1, words + 1);
+    }
     if (is_help(words[0]))
         return print_help(n > 1 && is_help(words[1]) ? 0 : n - 1, words + 1);
 
@@ -83,6 +86,6 @@ static enum cli_exit run(int n, char **words)
 int main(int argc, char **argv)
 {
     cli_exit_on_failure(cli_start());
-    km_tls_key_set_filter(cli_unseal_tls_key);
+    km_tls_key_set_filter(admin_key_filter);
     cli_exit(run(argc - 1, argv + 1));
 }

@@ -17,7 +17,7 @@ import pytest
 import parts
 import summary
 from fixture import needs, suites
-from fixture.environment import BUILD, SOURCE
+from fixture.environment import BUILD, PASSPHRASE, SOURCE
 from progress import Progress
 
 MINUTES_TIMEOUT_S = 3 * 3600
@@ -76,6 +76,8 @@ def pytest_configure(config):
         for name, options in SANITIZER_OPTIONS.items():
             os.environ[name] = f"{options} {os.environ.get(name, '')}"
         os.environ["KEYMOOT_CONTEXT_DIR"] = ""  # no contexts, unless a test sets a directory
+        os.environ["TEST_PASSPHRASE"] = PASSPHRASE
+        os.environ["KEYMOOT_PASSPHRASE_FILE"] = "env:TEST_PASSPHRASE"
         os.environ["KEYMOOT_BUILD"] = str(BUILD)
         os.environ["PATH"] += ":/usr/sbin"
 

@@ -176,11 +176,6 @@ typedef enum cluster_progress (*cluster_progress_fn)(const Kmw__ClusterStatusRep
 enum cli_exit cluster_reconfigure(Kmw__Request *request, unsigned timeout_s,
                                   cluster_progress_fn progress_of, const void *arg);
 
-/* A format, which takes the path of an encrypted master key file. */
-#define CLUSTER_BACKUP_ADVICE                                                       \
-    "A copy of the master key's file is useless without this machine's hardware.\n" \
-    "Include the key in every backup:\n  keymoot backup create --master-key %s ...\n"
-
 /* Returns `config`, or if that is NULL the path in $KEYMOOT_CONF or the default (borrowed). */
 const char *cluster_find_config(const char *config);
 

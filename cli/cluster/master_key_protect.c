@@ -5,6 +5,7 @@
  */
 #include "cli/client/cluster.h"
 #include "cli/core/daemon.h"
+#include "cli/pki/admin_key.h"
 
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -12,49 +13,23 @@
 #include "server/backend/secret_source.h"
 #include "server/config/conf.h"
 
-#include <libgen.h>
 #include <string.h>
 
-/* `advice` says what to do if the hardware cannot decrypt the key in `path`. */
-static enum cli_exit protect_tls_key(const struct km_server_conf *conf, const char *path,
-                                     const char *advice)
+static enum cli_exit protect_other_keys(const struct km_server_conf *conf)
 {
     struct km_error error = {0};
 
     enum km_err err =
-        km_tls_key_protect((char *[]){conf->master_key, conf->next_master_key}, path, &error);
+        km_tls_key_protect((char *[]){conf->master_key, conf->next_master_key}, conf->key, &error);
     if (err)
         return KM_LOG_FAILURE(CLI_FAILED, "%s; %s, and repeat this command", error.reason,
-                              err == KM_ERR_BUSY ? advice : "fix the cause");
+                              err == KM_ERR_BUSY ? KM_LOST_TLS_KEY_ADVICE : "fix the cause");
 
-    km_print(stdout, "The TLS key %s is %s.\n", path,
-             km_protection_text(km_tls_key_protection(path, NULL)));
-    return CLI_OK;
-}
+    km_print(stdout, "The TLS key %s is %s.\n", conf->key,
+             km_protection_text(km_tls_key_protection(conf->key, NULL)));
 
-/* The operator's key is useless on other machines once it is encrypted. It therefore stays plain
- * while the CA's key is here, which means that admin/ has not been copied elsewhere yet. */
-static enum cli_exit protect_operator_key(const struct km_server_conf *conf)
-{
-    char copy[PATH_MAX];
-    char key[PATH_MAX + 32];
-    char ca_key[PATH_MAX + 32];
-
-    snprintf(copy, sizeof(copy), "%s", conf->path);
-    const char *directory = dirname(copy);
-    snprintf(key, sizeof(key), "%s/admin/operator.key", directory);
-    snprintf(ca_key, sizeof(ca_key), "%s/admin/pki/ca.key", directory);
-
-    if (!km_file_exists(key))
-        return CLI_OK;
-    if (!km_file_exists(ca_key) || km_tls_key_protection(key, NULL) != KM_PROTECTION_NONE)
-        return protect_tls_key(conf, key, "if that device is lost, put your offline copy back");
-
-    if (km_source_protection(conf->master_key) != KM_PROTECTION_NONE)
-        km_print(stdout,
-                 "The keys in %s/admin still give a thief of this disk the cluster. Move them as "
-                 "`keymoot doctor` says, and repeat this command.\n",
-                 directory);
+    if (admin_keys_protect(conf, &error) != KM_OK)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s; then repeat this command", error.reason);
     return CLI_OK;
 }
 
@@ -85,12 +60,12 @@ static enum cli_exit protect(const struct km_server_conf *conf, const char *name
     km_result_set("file=%s encrypted=%d was_plain=%d", path, protection != KM_PROTECTION_NONE,
                   was_plain);
 
-    enum cli_exit code = protect_tls_key(conf, conf->key, KM_LOST_TLS_KEY_ADVICE);
-    if (code == CLI_OK)
-        code = protect_operator_key(conf);
+    enum cli_exit code = protect_other_keys(conf);
 
     if (protection != KM_PROTECTION_NONE)
-        printf(CLUSTER_BACKUP_ADVICE, path);
+        km_print(stdout,
+                 "A copy of that file is useless without this machine's hardware, so take a "
+                 "backup here (docs/guides/back-up.md).\n");
     if (was_plain)
         puts("The plain keys may remain in free blocks and copies of this disk. Once all\n"
              "servers are converted, run `keymoot master-key rotate --generate`.\n"
@@ -109,7 +84,9 @@ enum cli_exit cli_master_key_protect(void)
 
     cli_parse(options,
               "Run it as root on each server, which can keep running. The server's TLS key and "
-              "admin/operator.key get the same protection. If a file is encrypted already, the "
+              "operators' keys in admin/ get the same protection. Plain keys of the CA, officers "
+              "and operators there get a passphrase, from the terminal or from "
+              "KEYMOOT_PASSPHRASE_FILE. If a file is encrypted already, the "
               "command tests that the hardware still decrypts it; with --protection, it also "
               "encrypts it anew. Repeat the command if it is interrupted.",
               "--server-config /etc/keymoot/server.conf");

@@ -233,7 +233,8 @@ static bool find_views(struct doctor *doctor)
     bool skips_operator = !server->tls && doctor_is_encrypted(server->conf.key);
 
     for (size_t i = skips_operator ? 1 : 0; i < KM_COUNT(admins); i++)
-        if (access(doctor_path(doctor, admins[i], path), R_OK) == 0)
+        if (doctor->views[DOCTOR_ADMIN].path[0] == '\0' && /* another may need a passphrase */
+            access(doctor_path(doctor, admins[i], path), R_OK) == 0)
             add_client(doctor, path, DOCTOR_ADMIN);
 
     DOCTOR_EACH_VIEW (view, doctor)

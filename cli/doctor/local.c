@@ -530,8 +530,8 @@ static void check_operator_key(struct doctor *doctor, const char *who, const cha
 
     doctor_add(doctor, DOCTOR_WARNING, "a thief of this disk could act as %s with %s", who, path);
     doctor_remedy(doctor,
-                  "for admin/operator.key, take the CA's key off this machine and run `keymoot "
-                  "master-key protect --server-config %s`; move any other key elsewhere",
+                  "for a key in admin/, run `keymoot master-key protect --server-config %s`; move "
+                  "any other key elsewhere",
                   server->path);
 }
 
@@ -597,7 +597,6 @@ struct backup_settings {
     char custodians[PATH_MAX]; /* separated by commas */
     unsigned long quorum;
     size_t n_custodians;
-    bool has_master_key;
 };
 
 static size_t count_matches(const char *pattern)
@@ -618,8 +617,6 @@ static void note_backup_item(struct backup_settings *settings, const char *name,
         settings->n_custodians += MAX(n_files, 1);
     } else if (strcmp(name, "CONFIG") == 0 && access(item, R_OK) == 0) {
         settings->config = item;
-    } else if (strcmp(name, "MASTER_KEY") == 0) {
-        settings->has_master_key = true;
     } else if (strcmp(name, "QUORUM") == 0) {
         settings->quorum = strtoul(item, NULL, 10);
     }
@@ -652,7 +649,6 @@ static void check_backup_setting(struct doctor *doctor, const char *conf, char *
 
 void doctor_check_backup_timer(struct doctor *doctor)
 {
-    const Kmw__ClusterStatusReply *status = doctor->report.status;
     struct backup_settings settings = {0};
     struct km_error error = {0};
     char conf[PATH_MAX];
@@ -682,12 +678,6 @@ void doctor_check_backup_timer(struct doctor *doctor)
                       "list more CUSTODIANS than QUORUM in %s; if the policy pins custodians, add "
                       "the new ones there first",
                       conf);
-    }
-
-    if (!settings.has_master_key && status && status->is_master_key_encrypted) {
-        doctor_add(doctor, DOCTOR_WARNING,
-                   "the timer's backups lack the master key, so they need a server's HSM or TPM");
-        doctor_remedy(doctor, "set MASTER_KEY in %s; the timer must run on a server", conf);
     }
 }
 

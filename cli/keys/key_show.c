@@ -126,6 +126,7 @@ static void describe_key(struct properties *all, const Kmw__KeyShowReply *show)
     cli_table_bool(add(all, "Extractable", "extractable"), key->is_extractable);
     cli_table_bool(add(all, "Trusted", "trusted"), key->is_trusted);
     cli_table_cell(add(all, "Back end", "backend"), "%s", key->backend);
+    cli_table_bool(add(all, "Backed up", "backed_up"), key->is_backed_up);
 
     cli_table_cell(add(all, "Policy class", "policy_class"), "%s", key->key_class);
     cli_table_cell(add(all, "Owner", "owner"), "%s", show->owner);

@@ -1,15 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads PEM files and CA directories, builds chains, and writes certificate/key pairs. A key that
- * may be in use is never overwritten without --force. Main thread.
+ * Reads PEM files and CA directories, and builds chains. Main thread.
  */
 #include "cli/pki/pki.h"
 
 #include "cli/core/cli.h"
 #include "cli/pki/identity.h"
-#include "common/util/file_lock.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
+#include "common/wire/tls_key.h"
 
 #include <errno.h>
 #include <openssl/err.h>
@@ -22,11 +21,6 @@
 #include <unistd.h>
 
 #define FILE_MAX (4 * 1024 * 1024)
-
-/* The name of a certificate while its key is being written. It is written first, and renamed last.
- * A key that has only a pending certificate was therefore left by an interrupted run, was never in
- * use, and can be replaced. */
-#define PENDING_PATH "%s.incomplete"
 
 enum km_err pki_paths_init(struct pki_paths *ret, const char *dir, const char *name,
                            struct km_error *error)
@@ -149,12 +143,20 @@ enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *erro
     KM_CLEANUP(km_fclosep) FILE *file = NULL;
 
     KM_TRY(open_pem(path, true /* is_private */, &file, error));
+    return km_tls_key_read(path, KM_ROLE_CLIENT, ret, error);
+}
 
-    *ret = PEM_read_PrivateKey(file, NULL, NULL, (char *)"");
-    if (!*ret)
-        return km_fail(error, KM_ERR_CRYPTO, "%s contains no unencrypted PEM private key: %s", path,
-                       km_openssl_reason());
-    return KM_OK;
+bool pki_key_needs_passphrase(const char *path)
+{
+    uint8_t *text = NULL;
+    size_t len = 0;
+    bool is_needed = km_file_read(path, FILE_MAX, &text, &len, NULL) == KM_OK &&
+                     strstr((char *)text, PKI_BEGIN(PEM_STRING_PKCS8)) &&
+                     !strstr((char *)text, PKI_BEGIN(PKI_SEALED_BLOCK));
+
+    km_wipe(text, len);
+    free(text);
+    return is_needed;
 }
 
 X509 *pki_parse_cert(const void *text, size_t len)
@@ -274,63 +276,5 @@ enum km_err pki_ca_read(const char *dir, struct km_issuer *ret, struct km_error 
         return km_fail(error, KM_ERR_CRYPTO, "%s is not a CA certificate", paths.cert);
 
     pki_ca_cluster(ret->cert, ret->cluster);
-    return KM_OK;
-}
-
-static enum km_file_policy replace_if(bool exists)
-{
-    return exists ? KM_FILE_REPLACE : KM_FILE_CREATE;
-}
-
-enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced, struct km_error *error)
-{
-    char pending[PKI_PATH_MAX + 16];
-
-    snprintf(pending, sizeof(pending), PENDING_PATH, paths->cert);
-
-    bool has_key = km_file_exists(paths->key);
-    bool has_cert = km_file_exists(paths->cert);
-    bool has_pending = km_file_exists(pending);
-
-    if (has_cert && !is_forced)
-        return km_fail(error, KM_ERR_EXISTS,
-                       "%s exists already and was left as it is; use it, or choose another name",
-                       has_key ? paths->key : paths->cert);
-    if (has_key && !has_cert && !has_pending)
-        return km_fail(error, KM_ERR_EXISTS,
-                       "%s exists already without a certificate, so it may be a master key; "
-                       "choose another name",
-                       paths->key);
-
-    return KM_OK;
-}
-
-enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
-                           struct km_error *error)
-{
-    char pending[PKI_PATH_MAX + 16];
-    KM_CLEANUP(km_file_unlock) struct km_file_lock lock = {0};
-
-    /* A renewal must not put back a certificate for the old key. */
-    KM_TRY(km_file_lock(&lock, paths->cert, paths->cert, KM_FILE_LOCK_WAIT_S, error));
-    snprintf(pending, sizeof(pending), PENDING_PATH, paths->cert);
-
-    bool has_key = km_file_exists(paths->key);
-    bool has_pending = km_file_exists(pending);
-
-    KM_TRY(pki_pair_check(paths, is_forced, error));
-
-    KM_CLEANUP(km_bio_freep) BIO *pem = identity_certificate_pem(cert);
-    ProtobufCBinaryData text = identity_bio_bytes(pem);
-
-    KM_TRY(km_file_write_pending(pending, paths->cert, 0644, text.data, text.len,
-                                 replace_if(has_pending), error));
-
-    /* Without --force, the owner of a leftover key must not get the new one. */
-    if (has_key && !is_forced)
-        unlink(paths->key);
-    KM_TRY(km_pem_write_key(paths->key, key, replace_if(has_key && is_forced), error));
-    if (km_file_rename(pending, paths->cert, error) != KM_OK)
-        return km_fail(error, KM_ERR_IO, "%s; run the command again", error->reason);
     return KM_OK;
 }

@@ -15,6 +15,8 @@
 #define PKI_CLIENT_DAYS 365
 #define PKI_PATH_MAX 4096
 #define PKI_TIME_SIZE 32
+#define PKI_SEALED_BLOCK "KEYMOOT SEALED KEY" /* see admin_key.c */
+#define PKI_BEGIN(name) "-----BEGIN " name "-----"
 
 KM_DEFINE_CLEANUP(pki_request_freep, X509_REQ, X509_REQ_free)
 
@@ -57,8 +59,11 @@ enum km_err pki_write_text(const char *path, BIO *text, struct km_error *error) 
 void pki_ca_cluster(const X509 *cert, char ret[KM_NAME_MAX + 1]);
 
 /* Reads a PEM private key that only its owner may access. Free it with EVP_PKEY_free. Errors:
- * KM_ERR_IO, KM_ERR_CRYPTO. */
+ * those of km_tls_key_read. */
 enum km_err pki_read_key(const char *path, EVP_PKEY **ret, struct km_error *error) KM_CHECKED;
+
+/* True if the file `path` is readable, and holds a key that only a passphrase decrypts. */
+bool pki_key_needs_passphrase(const char *path);
 
 /* Returns the first certificate in `len` bytes of PEM text, or NULL. Free it with X509_free. */
 X509 *pki_parse_cert(const void *text, size_t len);
@@ -100,7 +105,7 @@ enum km_err pki_pair_check(const struct pki_paths *paths, bool is_forced,
                            struct km_error *error) KM_CHECKED;
 
 /* Writes a certificate and its key. An existing pair is replaced only if `is_forced`. The call can
- * be repeated after an interruption. Errors: KM_ERR_EXISTS, KM_ERR_IO, KM_ERR_CRYPTO. */
+ * be repeated after an interruption. Errors: KM_ERR_EXISTS, and those of admin_key_encode. */
 enum km_err pki_pair_write(const struct pki_paths *paths, X509 *cert, EVP_PKEY *key, bool is_forced,
                            struct km_error *error) KM_CHECKED;
 

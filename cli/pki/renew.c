@@ -146,6 +146,10 @@ static enum cli_exit renew(struct renewal *renewal)
         code = renew_if_due(renewal);
     X509_free(KM_TAKE(renewal->overtaken));
 
+    /* A timer has no passphrase. Such an administrator learns the servers from the listed ones. */
+    if (renewal->ignores_offline && pki_key_needs_passphrase(conf.key))
+        return code;
+
     /* Update the servers even if the certificate could not be renewed. */
     enum cli_exit list_code = server_list_update(renewal->config, false /* is_new */);
     return code != CLI_OK ? code : list_code;

@@ -5,6 +5,7 @@
  * server can ask only for its own certificate, exactly as the CA has issued it before. Main thread.
  */
 #include "cli/core/diff.h"
+#include "cli/pki/admin_key.h"
 #include "cli/pki/credentials.h"
 #include "cli/pki/identity.h"
 
@@ -109,8 +110,11 @@ static enum km_err create_key(const struct km_identity *id, const struct pki_pat
     if (km_file_exists(paths->key))
         return KM_OK;
 
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+
     KM_TRY(km_issuer_generate_key(&key, error));
-    return km_pem_write_key(paths->key, key, KM_FILE_CREATE, error);
+    KM_TRY(admin_key_encode(paths->key, key, admin_key_kind_of_role(id->role), &text, error));
+    return km_file_write(paths->key, 0600, text.data, text.len, KM_FILE_CREATE, error);
 }
 
 static void print_new_request(const struct km_identity *id, X509_REQ *request, const char *path,

@@ -3,6 +3,7 @@
  * keymoot cluster create: founds a cluster of one server, with its CA, its master key and the
  * administrators' files. Each step keeps what an interrupted run has written. Main thread.
  */
+#include "cli/pki/admin_key.h"
 #include "cli/pki/invitation.h"
 #include "cli/setup/setup.h"
 
@@ -12,6 +13,7 @@
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 #include "server/backend/secret_source.h"
+#include "server/config/conf.h"
 #include "server/recovery/known_servers.h"
 
 #include <string.h>
@@ -159,9 +161,24 @@ static enum cli_exit create_files(struct setup *setup)
                                    setup->self->name, &self, 1, &error) != KM_OK)
         return cli_fail(CLI_CONFLICT, &error);
 
+    if (setup->protection != KM_PROTECTION_NONE && admin_key_require_passphrase(&error) != KM_OK)
+        return cli_fail(CLI_USAGE, &error);
+
     KM_TRY(mark_unfinished(setup));
     KM_TRY(create_credentials(setup));
     return setup_finish(setup, NULL /* members */, 0);
+}
+
+/* The hardware could not encrypt the operator's key before the server had its master key. */
+static enum cli_exit protect_administrators(const struct setup *setup)
+{
+    struct setup_path path = setup_path(setup, "server.conf");
+    KM_CLEANUP(km_server_conf_fini) struct km_server_conf conf = {0};
+    struct km_error error = {0};
+
+    if (km_server_conf_read(path.text, &conf, &error) || admin_keys_protect(&conf, &error))
+        return cli_fail(CLI_FAILED, &error);
+    return CLI_OK;
 }
 
 static void add_contexts(const struct setup *setup)
@@ -178,14 +195,8 @@ static void add_contexts(const struct setup *setup)
 
 static void print_advice(const struct setup *setup)
 {
-    struct setup_path key = setup_path(setup, "server/master.key");
-    struct km_storage_key storage;
-
-    if (km_master_key_file_storage(key.text, &storage, NULL) == KM_OK &&
-        storage.protection != KM_PROTECTION_NONE)
-        printf("\n" CLUSTER_BACKUP_ADVICE, key.text);
-    else
-        km_print(stdout, "\nBack up the master key %s. Without it, the keys are lost.\n", key.text);
+    km_print(stdout, "\nSet up backups (docs/guides/back-up.md). They include the master key, "
+                     "without which the keys are lost.\n");
 
     if (!setup_has_file(setup, "admin"))
         return;
@@ -198,10 +209,14 @@ static void print_advice(const struct setup *setup)
         km_print(stdout, "Add two servers with `keymoot cluster invite --config %s`.\n",
                  config.text);
 
-    km_print(stdout,
-             "Then run `keymoot doctor`, which says how to take the CA's key in %s off this "
-             "machine. Until then, a thief of this disk can take over the cluster.\n",
-             setup_path(setup, "admin").text);
+    if (pki_key_needs_passphrase(setup_path(setup, "admin/pki/ca.key").text))
+        km_print(stdout, "Keep a copy of %s elsewhere. A restore needs it, and its passphrase.\n",
+                 setup_path(setup, "admin").text);
+    else
+        km_print(stdout,
+                 "Then run `keymoot doctor`, which says how to take the CA's key in %s off this "
+                 "machine. Until then, a thief of this disk can take over the cluster.\n",
+                 setup_path(setup, "admin").text);
     if (setup->options.hsm_library)
         km_print(stdout,
                  "Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",
@@ -222,6 +237,7 @@ static enum cli_exit create(struct setup *setup)
 
     if (!setup->has_conf)
         KM_TRY(create_files(setup));
+    KM_TRY(protect_administrators(setup));
     KM_TRY(setup_start(setup, &is_started));
     if (is_started && km_file_exists(config.text))
         KM_TRY(setup_await_serving(setup, config.text, &n_members));
@@ -251,7 +267,11 @@ enum cli_exit cli_cluster_create(void)
     cli_parse(options,
               "Run it as root on the first server. It creates the CA, the master key, server.conf, "
               "the data directory, and configurations for an operator, an officer and an auditor "
-              "in DIR/admin. It then starts keymootd.service, or prints how to start the server. "
+              "in DIR/admin. If an HSM or TPM encrypts the master key, it asks for a passphrase "
+              "for the keys of the CA, the officer and the operator; a script names a file or "
+              "env:VARIABLE in "
+              "KEYMOOT_PASSPHRASE_FILE. It then starts keymootd.service, or prints how to start "
+              "the server. "
               "Repeat the command if it is interrupted; it never replaces a CA, a master key or a "
               "server's data.",
               "prod --server a --zone a --host 192.0.2.1");

@@ -152,6 +152,7 @@ class Machine:
 
     def _execute(self, command, stdin, check):
         variables = [f"{name}={value}" for name, value in self.variables.items()]
+        variables += ["KEYMOOT_PASSPHRASE_FILE=env:TYPED", "TYPED=what the administrators type"]
         shell = ["env", *variables, "bash", "-eo", "pipefail", "-c", command]
         process = self._machines.execute([*self._enter, *shell], stdin)
 

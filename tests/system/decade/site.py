@@ -429,5 +429,6 @@ class Site:
 
         if name == "a":
             inviter.shell(f"scp -rp {ADMIN} a:/etc/keymoot && rm -r {ADMIN}")
+            new.follow(REPLACE, "keymoot master-key protect")
             self.configure_backups()
         self.wait_until_serving()

@@ -83,7 +83,8 @@ class Server(ClusterTest):
         return Container(self, self.image(), command, [(self.volume, VOLUME, "rw")])
 
     def shell(self, script):
-        return self.container("sh", "-ec", script).output()
+        passphrase = "export KEYMOOT_PASSPHRASE_FILE=env:TYPED TYPED='a long passphrase'; "
+        return self.container("sh", "-ec", passphrase + script).output()
 
     def create(self, options=""):
         page = (SOURCE / "docs/reference/install.md").read_text().replace("\\\n", "")

@@ -7,11 +7,11 @@ import shutil
 import socket
 
 from fixture import wait_until
-from fixture.bootstrap import BootstrapTest, contents
+from fixture.bootstrap import UNATTENDED, BootstrapTest, contents
 from fixture.enrollment import succeeded
 from fixture.members import PEER_PORT_OFFSET, Peer, member_key
 
-PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY")
+PRIVATE_KEY = re.compile(rb"-----BEGIN (?!ENCRYPTED)[A-Z ]*PRIVATE KEY")
 
 
 def plain_keys(directory):
@@ -24,27 +24,15 @@ class StolenDisk(BootstrapTest):
         self.assertEqual(plain_keys(server.directory / "server"), [])
         server.start()
 
-    def take_the_ca_offline(self):
-        """Follows docs/guides/deploy.md, which leaves the operator's files for the backups."""
-        protect = ["master-key", "protect", "--server-config", self.a.config]
-        doctor = ["doctor", "--dir", self.a.directory]
-        self.assertIn("repeat this command", succeeded(self.keymoot(*protect)).stdout)
-        self.assertIn("operator.key", plain_keys(self.admin))
-
-        (self.cluster.directory / "pki").unlink()
-        (self.admin / "pki").rename(self.cluster.directory / "pki")
-        for path in self.admin.glob("officer.*"):
-            path.unlink()
-
-        self.assertIn("could act as operator/admin", self.keymoot(*doctor).stdout)
-        succeeded(self.keymoot(*protect))
-        self.assertNotIn("could act as", self.keymoot(*doctor).stdout)
-
     def test_nothing_on_the_disk_proposes_a_change_or_poses_as_the_server(self):
         a, b, pki = self.a, self.b, self.cluster.directory / "pki"
         self.create(*self.new_hsm(a))
         self.join(b, self.invite(b), *self.new_hsm(b))
-        self.take_the_ca_offline()
+        self.assertEqual(plain_keys(a.directory), ["auditor.key"])
+
+        # The fixture puts its clients' keys beside the CA's.
+        pki.unlink()
+        shutil.copytree(self.admin / "pki", pki)
 
         secret = os.urandom(16).hex().encode()
         user = self.cluster.new_token()
@@ -61,7 +49,8 @@ class StolenDisk(BootstrapTest):
         self.assertEqual(plain_keys(a.directory), ["auditor.key"])
         self.assertFalse(any(secret in data for data in contents(a.directory).values()))
         for command in commands:
-            self.assert_fails(self.keymoot(*command), "is encrypted under the HSM")
+            process = self.keymoot(*command, launcher=UNATTENDED)
+            self.assert_fails(process, "is encrypted under the HSM")
 
         # The member key opens the peer port only together with a server's TLS key.
         for suffix in "crt", "key":

@@ -1,0 +1,417 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * Encrypts and decrypts the keys of CAs, officers and operators. A passphrase gives standard
+ * encrypted PKCS#8, which works on any machine and with `openssl pkey`. Timers need an operator's
+ * key unattended, so its file in the server's admin/ has a second PEM block: the same key,
+ * encrypted under the server's hardware (storage_key.h).
+ */
+#include "config.h"
+
+#include "cli/pki/admin_key.h"
+
+#include "cli/core/daemon.h"
+#include "cli/core/pin.h"
+#include "cli/pki/identity.h"
+#include "cli/pki/local_server.h"
+#include "cli/pki/pki.h"
+#include "common/util/file.h"
+#include "common/util/terminal.h"
+#include "common/util/try.h"
+#include "server/backend/secret_source.h"
+
+#include <libgen.h>
+#include <openssl/err.h>
+#include <openssl/pem.h>
+#include <openssl/pkcs12.h>
+#include <openssl/x509v3.h>
+#include <pthread.h>
+#include <string.h>
+
+#define VARIABLE "KEYMOOT_PASSPHRASE_FILE"
+#define KEY_FILE_MAX (64 * 1024)
+
+/* A thief can guess offline. OpenSSL's default of 2,048 iterations would hardly slow that. */
+#define PASSPHRASE_MIN 12
+#define PBKDF2_ITERATIONS 600000
+#define SALT_LEN 16
+
+/* A command asks only once, and a pipe can be read only once. */
+static struct km_secret entered;
+static struct km_secret chosen; /* for new keys */
+static bool is_required;
+static bool may_prompt = true;
+
+/* --- passphrases --- */
+
+void admin_key_forbid_prompts(void)
+{
+    may_prompt = false;
+}
+
+static enum km_err prompt(const char *name, struct km_secret *ret, struct km_error *error)
+{
+    if (may_prompt && pin_read(name, NULL /* the terminal */, ret, NULL) == KM_OK)
+        return KM_OK;
+    return km_fail(error, KM_ERR_CONF,
+                   "cannot get the %s; type it at a terminal, or name a file or env:VARIABLE "
+                   "in " VARIABLE,
+                   name);
+}
+
+/* Fills `entered` with the passphrase of the key in `path`. */
+static enum km_err enter_passphrase(const char *path, struct km_error *error)
+{
+    const char *source = pin_get_variable(VARIABLE);
+    char name[PATH_MAX + 32];
+
+    if (source)
+        return entered.len > 0 ? KM_OK : pin_read("passphrase", source, &entered, error);
+
+    km_secret_free(&entered);
+    snprintf(name, sizeof(name), "passphrase of %s", path);
+    return prompt(name, &entered, error);
+}
+
+static enum km_err read_new_passphrase(const char *what, struct km_secret *ret,
+                                       struct km_error *error)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret again = KM_SECRET_EMPTY;
+    char name[PATH_MAX + 32];
+
+    if (pin_get_variable(VARIABLE)) {
+        KM_TRY(enter_passphrase(what, error));
+        km_check_allocation(km_secret_new_from(ret, entered.data, entered.len) == KM_OK);
+        return KM_OK;
+    }
+
+    snprintf(name, sizeof(name), "new passphrase for %s", what);
+    KM_TRY(prompt(name, ret, error));
+    KM_TRY(prompt("same passphrase again", &again, error));
+    if (!km_secret_equal(ret, &again))
+        return km_fail(error, KM_ERR_CONF, "the two passphrases differ; repeat this command");
+    return KM_OK;
+}
+
+/* Fills `chosen`. `what` names the keys that get it. */
+static enum km_err choose_passphrase(const char *what, struct km_error *error)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret passphrase = KM_SECRET_EMPTY;
+
+    if (chosen.len > 0)
+        return KM_OK;
+
+    KM_TRY(read_new_passphrase(what, &passphrase, error));
+    if (passphrase.len < PASSPHRASE_MIN)
+        return km_fail(error, KM_ERR_CONF,
+                       "the passphrase for %s is too short; choose at least %d characters", what,
+                       PASSPHRASE_MIN);
+
+    chosen = km_secret_take(&passphrase);
+    return KM_OK;
+}
+
+enum km_err admin_key_require_passphrase(struct km_error *error)
+{
+    is_required = true;
+    return choose_passphrase("the CA's and the administrators' keys", error);
+}
+
+/* --- reading --- */
+
+/* Returns the position of the line `begin` in `content`, or NULL. */
+static const uint8_t *find_block(const struct km_secret *content, const char *begin)
+{
+    return content->len > 0 ? memmem(content->data, content->len, begin, strlen(begin)) : NULL;
+}
+
+/* The caller frees `ret`. */
+static enum km_err read_file(const char *path, struct km_secret *ret, struct km_error *error)
+{
+    uint8_t *text = NULL;
+    size_t len = 0;
+
+    KM_TRY(km_file_read(path, KEY_FILE_MAX, &text, &len, error));
+    km_check_allocation(len == 0 || km_secret_new_from(ret, text, len) == KM_OK);
+    km_wipe(text, len);
+    free(text);
+    return KM_OK;
+}
+
+static void replace_with_text(struct km_secret *secret, BIO *text)
+{
+    ProtobufCBinaryData bytes = identity_bio_bytes(text);
+
+    km_secret_free(secret);
+    km_check_allocation(km_secret_new_from(secret, bytes.data, bytes.len) == KM_OK);
+}
+
+static int copy_passphrase(char *ret, int size, int is_writing, void *arg)
+{
+    const struct km_secret *passphrase = arg;
+
+    (void)is_writing;
+    if (passphrase->len > (size_t)size)
+        return -1;
+
+    memcpy(ret, passphrase->data, passphrase->len);
+    return (int)passphrase->len;
+}
+
+/* Replaces `content` with its plaintext if `passphrase`, which may be empty, is the right one. */
+static bool try_passphrase(struct km_secret *passphrase, struct km_secret *content)
+{
+    if (passphrase->len == 0)
+        return false;
+
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_mem_buf(content->data, (int)content->len);
+    KM_CLEANUP(km_pkey_freep)
+    EVP_PKEY *key = pem ? PEM_read_bio_PrivateKey(pem, NULL, copy_passphrase, passphrase) : NULL;
+
+    ERR_clear_error();
+    if (!key)
+        return false;
+
+    KM_CLEANUP(km_bio_freep) BIO *plain = identity_key_pem(key);
+    replace_with_text(content, plain);
+    return true;
+}
+
+/* Likewise if it has a block that this machine's hardware decrypts. Otherwise sets `cause`, unless
+ * there is no such block. */
+static bool try_hardware(const char *path, struct km_secret *content, struct km_error *cause)
+{
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new_mem_buf(content->data, (int)content->len);
+    KM_CLEANUP(km_secret_free) struct km_secret sealed = KM_SECRET_EMPTY;
+    uint8_t *block = NULL;
+    long len = 0;
+
+    if (pem && PEM_bytes_read_bio(&block, &len, NULL, PKI_SEALED_BLOCK, pem, NULL, (char[]){""}) &&
+        len > 0)
+        km_check_allocation(km_secret_new_from(&sealed, block, (size_t)len) == KM_OK);
+    OPENSSL_free(block);
+    ERR_clear_error();
+
+    if (sealed.len == 0 || cli_unseal_tls_key(path, &sealed, cause) != KM_OK)
+        return false;
+
+    km_secret_free(content);
+    *content = km_secret_take(&sealed);
+    return true;
+}
+
+static enum km_err decrypt(const char *path, struct km_secret *content, struct km_error *error)
+{
+    struct km_error hardware = {0};
+
+    if (try_passphrase(&entered, content) || try_passphrase(&chosen, content) ||
+        try_hardware(path, content, &hardware))
+        return KM_OK;
+
+    enum km_err err = enter_passphrase(path, error);
+    if (err && hardware.reason[0] != '\0')
+        return km_fail(error, err,
+                       "%s, or give the key's passphrase; on a new server, run `keymoot master-key "
+                       "protect`",
+                       hardware.reason);
+    if (!err && !try_passphrase(&entered, content))
+        return km_fail(error, KM_ERR_DENIED, "cannot decrypt %s; check its passphrase", path);
+    return err;
+}
+
+enum km_err admin_key_filter(const char *path, struct km_secret *content, struct km_error *error)
+{
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+    if (!find_block(content, PKI_BEGIN(PEM_STRING_PKCS8)))
+        return cli_unseal_tls_key(path, content, error);
+
+    /* Some commands connect to each server from a thread of its own. */
+    pthread_mutex_lock(&lock);
+    enum km_err err = decrypt(path, content, error);
+    pthread_mutex_unlock(&lock);
+    return err;
+}
+
+/* --- writing --- */
+
+enum admin_key_kind admin_key_kind_of_role(enum km_role role)
+{
+    if (role == KM_ROLE_OPERATOR)
+        return ADMIN_KEY_OPERATOR;
+    return role == KM_ROLE_OFFICER ? ADMIN_KEY_CA_OR_OFFICER : ADMIN_KEY_NONE;
+}
+
+enum admin_key_kind admin_key_kind_of(X509 *cert)
+{
+    struct km_identity identity;
+
+    if (X509_check_ca(cert) == 1)
+        return ADMIN_KEY_CA_OR_OFFICER;
+    if (km_identity_of(cert, &identity) != KM_OK)
+        return ADMIN_KEY_NONE;
+    return admin_key_kind_of_role(identity.role);
+}
+
+static enum km_err encrypt(const char *path, EVP_PKEY *key, struct km_secret *ret,
+                           struct km_error *error)
+{
+    KM_TRY(choose_passphrase(path, error));
+
+    KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
+    PKCS8_PRIV_KEY_INFO *plain = EVP_PKEY2PKCS8(key);
+    X509_SIG *encrypted =
+        plain ? PKCS8_encrypt(-1 /* PBES2 */, EVP_aes_256_cbc(), (const char *)chosen.data,
+                              (int)chosen.len, NULL, SALT_LEN, PBKDF2_ITERATIONS, plain)
+              : NULL;
+    bool is_written = pem && encrypted && PEM_write_bio_PKCS8(pem, encrypted) == 1;
+
+    X509_SIG_free(encrypted);
+    PKCS8_PRIV_KEY_INFO_free(plain);
+    if (!is_written)
+        return km_fail(error, KM_ERR_CRYPTO, "cannot encrypt %s: %s", path, km_openssl_reason());
+
+    replace_with_text(ret, pem);
+    return KM_OK;
+}
+
+/* Gives `content`, which has `key` under a passphrase, a block for the hardware of the server
+ * `conf`, in place of any that it has. */
+static enum km_err add_sealed_block(const struct km_server_conf *conf, EVP_PKEY *key,
+                                    struct km_secret *content, struct km_error *error)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret sealed = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_bio_freep) BIO *plain = identity_key_pem(key);
+    KM_CLEANUP(km_bio_freep) BIO *text = BIO_new(BIO_s_mem());
+    const uint8_t *old = find_block(content, PKI_BEGIN(PKI_SEALED_BLOCK));
+    int kept_len = (int)(old ? (size_t)(old - content->data) : content->len);
+    struct km_storage_key storage;
+    char path[PATH_MAX];
+
+    if (!km_source_path(conf->master_key, path))
+        return km_fail(error, KM_ERR_CONF, "the master key in %s is not a file", conf->path);
+
+    replace_with_text(&sealed, plain);
+    cli_prepare_key_file(NULL, conf->path);
+    KM_TRY(km_master_key_file_storage(path, &storage, error));
+    KM_TRY(km_storage_seal(&storage, &sealed, error));
+
+    km_check_allocation(text && BIO_write(text, content->data, kept_len) == kept_len &&
+                        PEM_write_bio(text, PKI_SEALED_BLOCK, "", sealed.data, (long)sealed.len) >
+                            0);
+    replace_with_text(content, text);
+    return KM_OK;
+}
+
+struct path {
+    char text[PATH_MAX + 32];
+};
+
+/* Returns the path of `name` in the directory of the file `other`, without links if it exists. */
+static struct path path_beside(const char *other, const char *name)
+{
+    char copy[PATH_MAX];
+    char resolved[PATH_MAX];
+    struct path path;
+
+    snprintf(copy, sizeof(copy), "%s", other);
+    const char *directory = dirname(copy);
+    snprintf(path.text, sizeof(path.text), "%s/%s",
+             realpath(directory, resolved) ? resolved : directory, name);
+    return path;
+}
+
+/* True if the key in `path` needs a block for the hardware of the server `conf`. */
+static bool is_for_timers(const struct km_server_conf *conf, const char *path,
+                          enum admin_key_kind kind)
+{
+    const struct path example = path_beside(conf->path, "admin/operator.key");
+
+    return kind == ADMIN_KEY_OPERATOR &&
+           strcmp(path_beside(path, ".").text, path_beside(example.text, ".").text) == 0;
+}
+
+enum km_err admin_key_encode(const char *path, EVP_PKEY *key, enum admin_key_kind kind,
+                             struct km_secret *ret, struct km_error *error)
+{
+    KM_CLEANUP(local_server_fini) struct local_server server = {0};
+    KM_CLEANUP(km_bio_freep) BIO *plain = identity_key_pem(key);
+
+    replace_with_text(ret, plain);
+    if (kind == ADMIN_KEY_NONE)
+        return KM_OK;
+    if (is_required)
+        return encrypt(path, key, ret, error);
+
+    /* The file may not exist yet, so look from its directory. */
+    if (!local_server_find(path_beside(path, "-").text, NULL /* cluster */, &server) ||
+        km_source_protection(server.conf.master_key) == KM_PROTECTION_NONE)
+        return KM_OK;
+
+    bool needs_block = is_for_timers(&server.conf, path, kind);
+    if (needs_block || local_server_shares_disk(&server, path_beside(path, ".").text))
+        KM_TRY(encrypt(path, key, ret, error));
+    return needs_block ? add_sealed_block(&server.conf, key, ret, error) : KM_OK;
+}
+
+/* --- the keys that are on a server already --- */
+
+/* `content` is that of the file `path`, and is changed. */
+static enum km_err protect_key(const struct km_server_conf *conf, const char *path,
+                               bool needs_block, struct km_secret *content, struct km_error *error)
+{
+    enum km_protection protection = km_source_protection(conf->master_key);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = NULL;
+
+    KM_TRY(km_tls_key_read(path, KM_ROLE_OPERATOR, &key, error));
+    if (protection == KM_PROTECTION_NONE) /* the timers have no other way to use it */
+        KM_TRY(admin_key_encode(path, key, ADMIN_KEY_NONE, content, error));
+    else if (!find_block(content, PKI_BEGIN(PEM_STRING_PKCS8)))
+        KM_TRY(encrypt(path, key, content, error));
+    if (protection != KM_PROTECTION_NONE && needs_block)
+        KM_TRY(add_sealed_block(conf, key, content, error));
+
+    KM_TRY(km_file_write(path, 0600, content->data, content->len, KM_FILE_REPLACE, error));
+    km_print(stdout, "The key %s is %s.\n", path,
+             needs_block ? km_protection_text(protection) : "encrypted under the passphrase");
+    return KM_OK;
+}
+
+/* Protects the key beside the certificate `cert_path`, if there is one. */
+static enum km_err protect_pair(const struct km_server_conf *conf, const char *cert_path,
+                                struct km_error *error)
+{
+    KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
+    KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
+    char path[PATH_MAX];
+
+    snprintf(path, sizeof(path), "%.*s.key", (int)(strlen(cert_path) - strlen(".crt")), cert_path);
+    if (!km_file_exists(path))
+        return KM_OK;
+
+    KM_TRY(pki_read_certs(cert_path, &certs, error));
+    KM_TRY(read_file(path, &content, error));
+
+    enum admin_key_kind kind = admin_key_kind_of(sk_X509_value(certs, 0));
+    bool needs_block = is_for_timers(conf, path, kind);
+    bool has_hardware = km_source_protection(conf->master_key) != KM_PROTECTION_NONE;
+    bool uses_hardware = find_block(&content, PKI_BEGIN(PKI_SEALED_BLOCK)) ||
+                         km_tls_key_protection(path, NULL) != KM_PROTECTION_NONE;
+    bool is_exposed = kind != ADMIN_KEY_NONE && !find_block(&content, PKI_BEGIN(PEM_STRING_PKCS8));
+
+    if (has_hardware ? needs_block || is_exposed : needs_block && uses_hardware)
+        return protect_key(conf, path, needs_block, &content, error);
+    return KM_OK;
+}
+
+enum km_err admin_keys_protect(const struct km_server_conf *conf, struct km_error *error)
+{
+    const struct path admin = path_beside(conf->path, "admin");
+    KM_CLEANUP(globfree) glob_t certs = {0};
+
+    if (!pki_list_files(admin.text, "{,pki/}*.crt", &certs))
+        return km_fail(error, KM_ERR_IO, "cannot look for plain keys in %s", admin.text);
+
+    for (size_t i = 0; i < certs.gl_pathc; i++)
+        KM_TRY(protect_pair(conf, certs.gl_pathv[i], error));
+    return KM_OK;
+}

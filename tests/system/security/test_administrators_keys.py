@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where hardware protects the master key, no plain key on that disk controls the cluster."""
+
+import shutil
+import subprocess
+
+from fixture import wait_until
+from fixture.bootstrap import UNATTENDED, BootstrapTest, contents
+from fixture.enrollment import succeeded
+from fixture.environment import PASSPHRASE
+from fixture.terminal import Terminal
+
+
+def with_passphrase(text):
+    return ["env", f"TEST_PASSPHRASE={text}"]
+
+
+class AdministratorsKeys(BootstrapTest):
+    def plain_keys(self):
+        files = contents(self.a.directory).items()
+        return sorted(path.name for path, data in files if b"-BEGIN PRIVATE KEY" in data)
+
+    def as_role(self, role, *arguments, admin=None, **options):
+        config = (admin or self.admin) / f"{role}.conf"
+        return self.keymoot(*arguments, "--config", config, **options)
+
+    def test_a_copy_of_a_new_servers_disk_is_useless_without_the_passphrase(self):
+        arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
+        self.assert_fails(self.keymoot(*arguments, launcher=UNATTENDED), "KEYMOOT_PASSPHRASE_FILE")
+        self.assert_fails(self.keymoot(*arguments, launcher=with_passphrase("short")), "too short")
+        self.assertFalse(self.admin.exists())
+
+        self.create(*self.hsm_options(self.a))
+        self.assertEqual(self.plain_keys(), ["auditor.key"])
+        self.assertFalse(any(PASSPHRASE.encode() in d for d in contents(self.a.directory).values()))
+
+        copy = shutil.copytree(self.admin, self.cluster.directory / "copy")
+        invite = ["identity", "invite", "client/web", "--out", "-"]
+        issue = ["pki", "issue", "officer/other", "--ca-dir", copy / "pki"]
+        for launcher in UNATTENDED, with_passphrase("another passphrase"):
+            process = self.as_role("officer", *invite, admin=copy, launcher=launcher)
+            self.assert_fails(process, "passphrase")
+            self.assert_fails(self.keymoot(*issue, launcher=launcher), "passphrase")
+        process = self.as_role("operator", "token", "list", admin=copy, launcher=UNATTENDED)
+        self.assert_fails(process, "encrypted under the HSM")
+
+        # With the passphrase, the copy works on any machine, and with OpenSSL.
+        succeeded(self.as_role("officer", *invite, admin=copy))
+        succeeded(self.as_role("operator", "token", "list", admin=copy))
+        succeeded(self.keymoot(*issue))
+        command = ["openssl", "pkey", "-noout", "-passin", "env:TEST_PASSPHRASE"]
+        subprocess.run([*command, "-in", copy / "pki/ca.key"], check=True)
+
+        # The timers and `doctor` ask for nothing.
+        backup = ["backup", "create", "--out", "first.kmb", "--quorum", "1", "--shares", "1"]
+        process = self.as_role("operator", *backup, launcher=UNATTENDED)
+        self.assertIn("backed up:   yes", succeeded(process).stdout)
+        renew = ["renew", "--dir", self.a.directory, "--if-enrolled"]
+        self.assertEqual(succeeded(self.keymoot(*renew, launcher=UNATTENDED)).stderr, "")
+        terminal = Terminal("doctor", "--dir", self.a.directory, KEYMOOT_PASSPHRASE_FILE="")
+        terminal.finish()
+        self.assertRegex(terminal.output, rb"ok +ca-key(?s:.*)ok +secrets")
+
+    def test_the_passphrase_can_be_typed(self):
+        arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
+        terminal = Terminal(*arguments, KEYMOOT_PASSPHRASE_FILE="")
+        terminal.answer(b"administrators' keys: ", PASSPHRASE.encode())
+        terminal.answer(b"again: ", PASSPHRASE.encode())
+        self.assertEqual(terminal.finish(), 0, terminal.output)
+        self.assertNotIn(PASSPHRASE.encode(), terminal.output)
+
+        self.a.start()
+        self.cluster.operator().list_tokens()
+        config = ["--config", self.admin / "officer.conf"]
+        terminal = Terminal("cluster", "status", *config, KEYMOOT_PASSPHRASE_FILE="")
+        terminal.answer(b"officer.key: ", PASSPHRASE.encode())
+        self.assertEqual(terminal.finish(), 0, terminal.output)
+
+    def test_a_converted_server_and_later_commands_leave_no_plain_key(self):
+        self.create(*self.new_hsm(self.a), "--protection", "none")
+        ca = ["--ca-dir", self.admin / "pki"]
+        succeeded(self.keymoot("pki", "issue", "officer/early", *ca, launcher=UNATTENDED))
+        self.assertLessEqual({"ca.key", "early.key", "officer.key"}, set(self.plain_keys()))
+
+        protect = ["master-key", "protect", "--server-config", self.a.config]
+        self.assert_fails(self.keymoot(*protect, launcher=UNATTENDED), "repeat this command")
+        succeeded(self.keymoot(*protect))
+        self.assertEqual(self.plain_keys(), ["auditor.key"])
+        wait_until(lambda: self.cluster.status().is_master_key_encrypted, "the server notices")
+
+        here = self.a.directory
+        for command in (
+            ["pki", "issue", "officer/admin", *ca, "--out", self.admin / "officer", "--force"],
+            ["pki", "issue", "operator/admin", *ca, "--out", self.admin / "operator", "--force"],
+            ["pki", "issue", "operator/second", *ca],
+            ["pki", "request", "officer/dora", "--cluster", "prod", "--dir", here / "dora"],
+            ["pki", "init", "prod", "--ca-dir", here / "next-ca"],
+            ["pki", "request", "operator/timer", "--cluster", "prod", "--dir", self.admin],
+            ["kmip", "issue", "gateway", "--host", "gateway.example", "--ca-dir", here / "kmip-ca"],
+        ):
+            succeeded(self.keymoot(*command))
+            self.assertEqual(self.plain_keys(), ["auditor.key"], command)
+
+        self.assertIn("KEYMOOT SEALED KEY", (self.admin / "timer.key").read_text())
+        succeeded(self.as_role("officer", "token", "list"))
+        succeeded(self.as_role("operator", "token", "list", launcher=UNATTENDED))
