@@ -6,7 +6,7 @@ import re
 import subprocess
 from unittest import mock
 
-from fixture import BUILD, TEST_POLICY, USER_PIN, ClusterTest, backup, ck, made, production_case
+from fixture import BUILD, TEST_POLICY, USER_PIN, ClusterTest, backup, ck, production_case
 from fixture import wait_until
 from fixture.agent import Agent, encode, write_private
 from fixture.application import Application
@@ -189,7 +189,7 @@ class Closed(ReviewCase):
 
         module = Application(self.cluster)
         self.addCleanup(module.close)
-        module.run("initialize", "login", "generate-pair", "sign")
+        module.run("login", "generate-pair", "sign")
         self.assertEqual(transit().status, 200)
         self.take_backup()
         self.restore()
@@ -376,8 +376,8 @@ class Repeating(ReviewCase):
             },
             set(changes(result["not_repeated"])),
         )
-        user = self.cluster.connect(token=self.user.token).login()
-        self.assert_ok(user.encrypt(made(user.find(CLASS=ck.CKO_SECRET_KEY, LABEL=b"resumed"))))
+        out = self.cluster.directory / "encrypted"
+        succeeded(self.application("encrypt", "--key", "resumed", "--out", out))
 
     def test_an_export_is_verified_and_its_gaps_are_reported(self):
         self.start()
