@@ -339,6 +339,7 @@ server_only_sources = \
 	server/service/ops/keys/key_state.c \
 	server/service/ops/keys/rotate.c \
 	server/service/ops/keys/secret.c \
+	server/service/ops/keys/trash.c \
 	server/service/ops/operations.h \
 	server/service/ops/pkcs11/crypto.c \
 	server/service/ops/pkcs11/crypto.h \
@@ -498,6 +499,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/keys/quota.c \
 	server/store/keys/series.c \
 	server/store/keys/token_change.c \
+	server/store/keys/trash.c \
+	server/store/keys/trash.h \
 	server/store/keys/version.c \
 	server/store/machine/command.c \
 	server/store/machine/invariants.c \
@@ -540,6 +543,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/store_review.h \
 	server/store/store_series.h \
 	server/store/store_table.h \
+	server/store/store_trash.h \
 	server/store/tables.def \
 	server/util/fair_share.c \
 	server/util/fair_share.h \

@@ -31,6 +31,7 @@ static const struct km_policy defaults = {
                .objects_per_identity = 250000,
                .mib_per_identity = 192,
                .mib_total = 900},
+    .undo_ms = 7 * DAY_MS,
     .audit = {.retention_ms = 400 * DAY_MS,
               .quota_bytes = UINT64_C(10) << 30,
               .protect_ms = 7 * DAY_MS},
@@ -195,14 +196,35 @@ static bool read_rotation(struct km_parser *parser, const struct km_node *node, 
     return km_read_fields(parser, node, fields, ret);
 }
 
+static bool read_wait(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    if (strcmp(node->text, "0") != 0)
+        return km_read_long_duration(parser, node, ret);
+
+    km_parser_need_level(parser, node, 2);
+    *(uint64_t *)ret = 0;
+    return true;
+}
+
 static bool read_destruction(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        {.key = "wait", .read = km_read_long_duration, .is_required = true},
+        {.key = "wait", .read = read_wait, .is_required = true},
         {0},
     };
 
     return km_read_fields(parser, node, fields, ret);
+}
+
+static bool read_class_destruction(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_key_class *class = ret;
+
+    if (!read_destruction(parser, node, &class->destruction_wait_ms))
+        return false;
+
+    class->has_no_wait = class->destruction_wait_ms == 0;
+    return true;
 }
 
 static bool read_requirements(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -228,7 +250,7 @@ static bool read_class(struct km_parser *parser, const struct km_node *node, voi
         KM_OPTIONAL("algorithms", read_algorithm_list, struct km_key_class, algorithms),
         KM_OPTIONAL("require", read_requirements, struct km_key_class, require),
         KM_OPTIONAL("rotation", read_rotation, struct km_key_class, rotation),
-        KM_OPTIONAL("destruction", read_destruction, struct km_key_class, destruction_wait_ms),
+        {.key = "destruction", .read = read_class_destruction},
         {0},
     };
     struct km_key_class *class = ret;
@@ -595,6 +617,7 @@ static const struct km_field sections[] = {
     {.key = "rules", .read = read_rules, .is_required = true},
     {KM_ARRAY("rate_limits", KM_NODE_LIST, read_rate_limit, struct km_policy, rate_limits)},
     KM_OPTIONAL("quotas", read_quotas, struct km_policy, quotas),
+    KM_OPTIONAL("destruction", read_destruction, struct km_policy, undo_ms, .level = 2),
     {.key = "approvers", .read = read_approvers},
     {KM_ARRAY("approvals", KM_NODE_LIST, read_approval, struct km_policy, approvals)},
     KM_OPTIONAL("custodians", read_custodians, struct km_policy, custodians),

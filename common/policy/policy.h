@@ -110,7 +110,8 @@ struct km_key_class {
     struct km_patterns algorithms; /* further limits the policy's algorithms; empty: does not */
     struct km_key_requirements require;
     struct km_rotation_settings rotation;
-    uint64_t destruction_wait_ms; /* 0: objects are erased at once */
+    uint64_t destruction_wait_ms; /* 0: the policy's `undo_ms` applies instead */
+    bool has_no_wait;             /* `wait: 0`; objects are erased at once */
     struct km_position position;
 };
 
@@ -229,6 +230,7 @@ struct km_policy {
     struct km_rate_limit *rate_limits;
     size_t n_rate_limits;
     struct km_quotas quotas;
+    uint64_t undo_ms; /* `destruction.wait`: how long destroyed objects stay in the trash */
     struct km_pinned_key *approvers;
     size_t n_approvers;
     struct km_approval_rule *approvals;

@@ -242,6 +242,28 @@ static bool has_quorum(const struct km_policy *policy, const void *entry)
     return policy->custodians.n == 0 || policy->custodians.quorum >= custodians->quorum;
 }
 
+/* `entry` is the policy in force. A new class with `wait: 0` can take objects from any other. */
+static bool has_undo_period(const struct km_policy *policy, const void *entry)
+{
+    const struct km_policy *old = entry;
+
+    for (size_t i = 0; i < policy->n_classes && old->undo_ms > 0; i++) {
+        const struct km_key_class *class = &policy->classes[i];
+        bool had_none = false;
+
+        for (const struct km_key_class *was = old->classes; was < old->classes + old->n_classes;
+             was++)
+            had_none |= was->has_no_wait && strcmp(was->name, class->name) == 0 &&
+                        covers(&was->tokens, &class->tokens) &&
+                        covers(&was->labels, &class->labels);
+
+        if (class->has_no_wait && !had_none)
+            return false;
+    }
+
+    return policy->undo_ms >= old->undo_ms;
+}
+
 /* --- keys and workloads --- */
 
 static bool is_pinned(const struct km_pinned_key *keys, size_t n, const struct km_pinned_key *key)
@@ -386,6 +408,7 @@ static size_t check_settings(const struct km_policy_change *change)
 
     n += check_protection(change, has_algorithm_limits, policy, "a limit on algorithms", "");
     n += check_protection(change, has_audit_settings, &policy->audit, "an audit setting", "");
+    n += check_protection(change, has_undo_period, policy, "the wait before erasure", "");
     n += check_protection(change, has_quorum, &policy->custodians, "the custodians' quorum", "");
     return n;
 }

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The job that erases keys and secrets at the end of their waiting period. The leader finds those
- * that are due, audits them, and proposes their erasure.
+ * The jobs that erase objects at the end of their waiting period, in their tokens and in the trash.
+ * The leader finds those that are due, audits them, and proposes their erasure.
  *
  * The store decides whether an object is due, and an object can be erased only once, so it does not
  * matter how many leaders try. Each server then removes native keys from its HSM, as after any
@@ -15,6 +15,7 @@
 #include "server/service/call/audit.h"
 #include "server/store/store_destruction.h"
 #include "server/store/store_series.h"
+#include "server/store/store_trash.h"
 
 #include <string.h>
 
@@ -22,6 +23,7 @@
 #define PAUSE_MS 10 /* after a full round, when more keys may be due */
 #define PROPOSAL_TIMEOUT_MS 5000
 #define KEYS_PER_ROUND 64
+#define TRASH_OBJECTS_PER_MS 10 /* the rest after a round, which visits the whole trash */
 #define OBJECTS_PER_KEY (KM_OBJECTS_PER_VERSION * KM_VERSIONS_MAX)
 
 /* --- finding what is due --- */
@@ -70,7 +72,7 @@ static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN
 
 /* Records that `object` is about to be erased or, if there is a `result`, the outcome. */
 static enum km_err audit(const struct km_job_env *env, const struct km_object *object,
-                         const Kml__Result *result)
+                         const char *token_label, const Kml__Result *result)
 {
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
     if (!metadata)
@@ -83,11 +85,10 @@ static enum km_err audit(const struct km_job_env *env, const struct km_object *o
         .label = label ? *label : (ProtobufCBinaryData){0, NULL},
         .class = metadata->key_class,
     };
-    struct km_token token;
     struct km_audit_event event = {
         .operation = "key.erase",
         .token = object->token,
-        .token_label = km_store_token(env->store, object->token, &token) ? token.label : NULL,
+        .token_label = token_label,
         .objects = &key,
         .n_objects = 1,
     };
@@ -103,8 +104,11 @@ static enum km_err audit(const struct km_job_env *env, const struct km_object *o
 static bool audit_all(const struct km_job_env *env, const struct erasure *erasure,
                       const Kml__Result *result)
 {
+    struct km_token token;
+    bool has_token = km_store_token(env->store, erasure->objects[0]->token, &token);
+
     for (size_t i = 0; i < erasure->n; i++)
-        if (audit(env, erasure->objects[i], result) != KM_OK)
+        if (audit(env, erasure->objects[i], has_token ? token.label : NULL, result) != KM_OK)
             return false;
 
     return true;
@@ -150,13 +154,18 @@ static bool advance_time(const struct km_job_env *env)
     return km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, NULL) == KM_OK;
 }
 
+static bool may_erase(const struct km_job_env *env)
+{
+    return km_replica_is_leader(env->replica) &&
+           km_audit_admits(env->audit, KM_AUDIT_ADMINISTRATION, NULL);
+}
+
 unsigned km_job_finish_destructions(void *arg)
 {
     const struct km_job_env *env = arg;
     uint8_t ids[KEYS_PER_ROUND][KM_ID_LEN];
 
-    if (!km_replica_is_leader(env->replica) ||
-        !km_audit_admits(env->audit, KM_AUDIT_ADMINISTRATION, NULL))
+    if (!may_erase(env))
         return PERIOD_MS;
 
     size_t n = km_store_due_destructions(env->store, km_replica_time_ms(env->replica), ids,
@@ -169,4 +178,62 @@ unsigned km_job_finish_destructions(void *arg)
             return PERIOD_MS;
 
     return n == KEYS_PER_ROUND ? PAUSE_MS : PERIOD_MS;
+}
+
+/* --- the trash --- */
+
+static bool audit_trashed(const struct km_job_env *env, const struct km_trashed *objects, size_t n,
+                          const Kml__Result *result)
+{
+    for (size_t i = 0; i < n; i++)
+        if (audit(env, objects[i].object, objects[i].entry->description->token, result) != KM_OK)
+            return false;
+
+    return true;
+}
+
+/* Erases those of the `n_ids` objects that are still due. Returns false if none was erased. */
+static bool erase_trashed(const struct km_job_env *env, uint8_t ids[][KM_ID_LEN], size_t n_ids)
+{
+    struct km_trashed objects[KEYS_PER_ROUND];
+    ProtobufCBinaryData due[KEYS_PER_ROUND];
+    Kml__TrashErase body = KML__TRASH_ERASE__INIT;
+    Kml__Command command = km_command_of(&body.base);
+    KM_CLEANUP(km_message_freep) Kml__Result *result = NULL;
+
+    body.ids = due;
+    for (size_t i = 0; i < n_ids; i++) {
+        struct km_trashed *next = &objects[body.n_ids];
+
+        if (km_store_trashed(env->store, ids[i], next) &&
+            next->entry->erase_ms <= km_store_time_ms(env->store))
+            due[body.n_ids++] = km_bytes(ids[i], KM_ID_LEN);
+        else
+            km_trashed_fini(next);
+    }
+
+    bool has_succeeded =
+        body.n_ids > 0 && audit_trashed(env, objects, body.n_ids, NULL) &&
+        km_service_propose(env->service, &command, PROPOSAL_TIMEOUT_MS, &result) == KM_OK &&
+        audit_trashed(env, objects, body.n_ids, result);
+
+    for (size_t i = 0; i < body.n_ids; i++)
+        km_trashed_fini(&objects[i]);
+    return has_succeeded;
+}
+
+unsigned km_job_empty_trash(void *arg)
+{
+    const struct km_job_env *env = arg;
+    uint8_t ids[KEYS_PER_ROUND][KM_ID_LEN];
+
+    if (!may_erase(env))
+        return PERIOD_MS;
+
+    size_t n =
+        km_store_due_trash(env->store, km_replica_time_ms(env->replica), ids, KEYS_PER_ROUND);
+    if (n > 0 && advance_time(env) && erase_trashed(env, ids, n) && n == KEYS_PER_ROUND)
+        return PAUSE_MS;
+
+    return PERIOD_MS + (unsigned)(km_store_trash_count(env->store) / TRASH_OBJECTS_PER_MS);
 }

@@ -109,6 +109,9 @@ unsigned km_job_maintain_audit(void *upkeep);
  * (docs/reference/keys.md). Takes a struct km_job_env. */
 unsigned km_job_finish_destructions(void *env);
 
+/* Likewise for the objects in the trash. */
+unsigned km_job_empty_trash(void *env);
+
 /* --- key_rotation.c --- */
 
 /* Times are cluster times. */

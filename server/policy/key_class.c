@@ -65,6 +65,16 @@ uint64_t km_class_destruction_wait_ms(const struct km_policy *policy, const stru
     return class ? class->destruction_wait_ms : 0;
 }
 
+uint64_t km_class_undo_ms(const struct km_policy *policy, const struct km_token *token,
+                          const Kml__Metadata *object)
+{
+    const struct km_key_class *class = km_class_of(policy, token, object);
+
+    if ((class && class->has_no_wait) || km_class_destruction_wait_ms(policy, token, object) > 0)
+        return 0;
+    return policy->undo_ms;
+}
+
 bool km_class_requires_unique(const struct km_policy *policy, const struct km_token *token,
                               const Kml__Metadata *object)
 {

@@ -31,6 +31,10 @@ const char *km_class_name_of(const struct km_policy *policy, const struct km_tok
 uint64_t km_class_destruction_wait_ms(const struct km_policy *policy, const struct km_token *token,
                                       const Kml__Metadata *object);
 
+/* Returns how long `object` stays in the trash. It is 0 if its class has a wait of its own. */
+uint64_t km_class_undo_ms(const struct km_policy *policy, const struct km_token *token,
+                          const Kml__Metadata *object);
+
 /* True if `object` is a key whose class requires a unique label and CKA_ID. */
 bool km_class_requires_unique(const struct km_policy *policy, const struct km_token *token,
                               const Kml__Metadata *object);

@@ -432,8 +432,8 @@ struct km_walk_position {
     uint8_t last_id[KM_ID_LEN];
 };
 
-/* Like km_store_walk, but begins at `position`. Leaves it at the object for which `visit` returned
- * false, or at the beginning if the walk is complete. */
+/* Like km_store_walk, but also visits the trash, and begins at `position`. Leaves that at the
+ * object for which `visit` returned false, or at the beginning if the walk is complete. */
 enum km_err km_store_walk_from(struct km_store *store, struct km_walk_position *position,
                                km_visit_fn *visit, void *arg) KM_CHECKED;
 

@@ -262,6 +262,15 @@ static const char *const commands[] = {
     "vendor_backup { index: 1 }",
     "key_set_reset { }",
     "pin_mask { change { token: 16 verifier: 32 expect_instance: 1 expect_generation: 1 } }",
+    "feature_level { level: 2 }",
+    CREATE V1 AS_KEY "}",
+    CREATE V2 AS_KEY STAGED "first { ids: " V1 "} } }",
+    "object_destroy { token: 16 ids: " V1 "ids: " V2 "undo_ms: 1000 }",
+    CREATE V1 IN_TOKEN "version: 2 class: CKO_SECRET_KEY owner: " ALICE
+                       "} seal: 32 } " RESTORED(V1) "number: 1 } is_from_trash: 1 } }",
+    "trash_erase { ids: " V2 "is_early: 1 }",
+    "token_delete { token: 16 expect_instance: 1 undo_ms: 1 }",
+    "trash_erase { ids: " V1 "}",
 };
 
 static bool has_seed(const struct node *log, const char *name)

@@ -818,6 +818,13 @@ static void seed_approval(struct sender sender, enum flags flags, const char *re
 
 static void seed_destruction(void)
 {
+    send_request(admin, PLAIN, "cluster_upgrade { level: %d }", KM_FEATURE_LEVEL);
+    send_request(user, CHANGE, "key_destroy { key { id: $id.ec } }");
+    send_request(officer, PLAIN, "trash_list { }");
+    send_request(officer, CHANGE, "key_restore { trash_ids: $id.ec new_label: 'n' }");
+    send_request(user, CHANGE, "key_destroy { key { id: $id.ec } }");
+    send_request(officer, CHANGE | LAST, "trash_erase { token: 'main' ids: $id.ec }");
+
     send_request(user, CHANGE | LAST, "key_destroy { key { id: $id.ec } }");
     send_request(officer, CHANGE | MAY_FAIL | LAST, "key_restore { objects: 'o' new_label: 'n' }");
 
@@ -995,7 +1002,6 @@ static bool can_succeed(const char *operation)
         "identity_renew",    /* likewise */
         "cluster_join",      /* likewise */
         "cluster_invite",    /* no seed has the master key's check value */
-        "key_restore",       /* no seed has the tag of a backup's object */
         "master_key_change", /* needs a file with a new master key */
         "cluster_assign",    /* needs a second server */
         "cluster_move",      /* likewise */

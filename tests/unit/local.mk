@@ -30,7 +30,7 @@ unit_programs = tests/unit/test_admission tests/unit/test_attr tests/unit/test_a
 	tests/unit/test_store_find tests/unit/test_store_master_key tests/unit/test_store_members \
 	tests/unit/test_store_last_use tests/unit/test_store_memory tests/unit/test_store_quota \
 	tests/unit/test_store_series tests/unit/test_store_destruction tests/unit/test_store_work \
-	tests/unit/test_store_invariants tests/unit/test_store_backup \
+	tests/unit/test_store_invariants tests/unit/test_store_backup tests/unit/test_store_trash \
 	tests/unit/test_store_snapshot tests/unit/test_surface tests/unit/test_template \
 	tests/unit/test_transfer tests/unit/test_watermark tests/unit/test_fork_barrier \
 	tests/unit/test_backup_file tests/unit/test_call
@@ -263,6 +263,10 @@ tests_unit_test_store_client_LDADD = $(store_libs)
 tests_unit_test_store_destruction_SOURCES = tests/unit/test_store_destruction.c \
 	tests/unit/store_fixture.c
 tests_unit_test_store_destruction_LDADD = $(store_libs)
+
+tests_unit_test_store_trash_SOURCES = tests/unit/test_store_trash.c \
+	tests/unit/store_fixture.c
+tests_unit_test_store_trash_LDADD = $(store_libs)
 
 tests_unit_test_store_find_SOURCES = tests/unit/test_store_find.c \
 	tests/unit/store_fixture.c

@@ -261,6 +261,11 @@ static Kmw__Request *make_valid(Kmw__Request *request)
         request->key_restore->n_objects = 1;
         return request;
 
+    case KMW__REQUEST__OP_TRASH_ERASE:
+        request->trash_erase->ids = &key.id;
+        request->trash_erase->n_ids = 1;
+        return request;
+
     case KMW__REQUEST__OP_KEY_ROTATE:
         request->key_rotate->key = &key;
         return request;

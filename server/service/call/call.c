@@ -138,6 +138,15 @@ Kml__Quota km_call_quota(const struct km_call *call)
     return quota;
 }
 
+uint64_t km_call_undo_ms(const struct km_call *call, const Kml__Metadata *object)
+{
+    if (km_store_feature_level(call->service->store) < 2)
+        return 0;
+    if (!object)
+        return call->policy->undo_ms;
+    return km_class_undo_ms(call->policy, &call->resolved.token, object);
+}
+
 enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, struct km_trial *ret)
 {
     Kml__Credential actor = km_credential_of(call->identity);

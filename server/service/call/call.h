@@ -81,6 +81,7 @@ struct km_call_sync_state {
 struct km_call_resolved {
     bool has_token;
     struct km_token token;
+    bool is_former_token;    /* of objects in the trash; `token` has only an id and a label */
     bool has_ticket;         /* the login is valid */
     struct km_ticket ticket; /* authentic, but perhaps no longer valid; zeroed if there is none */
     const struct km_resolved_object *keys[KM_KEY_ROLES];
@@ -254,6 +255,10 @@ enum km_flow km_call_try(struct km_call *call, const Kml__Command *command, stru
 
 /* Returns the quotas of the call's policy, for a command. */
 Kml__Quota km_call_quota(const struct km_call *call);
+
+/* Returns how long `object` (NULL: the whole token) would stay in the trash if the call destroyed
+ * it now, or 0 if it would not go there. */
+uint64_t km_call_undo_ms(const struct km_call *call, const Kml__Metadata *object);
 
 /* True if the result depends on the secret of an existing object. */
 bool km_call_uses_secrets(const struct km_call *call);

@@ -226,6 +226,8 @@ static bool covers_command(const struct km_call *call, const Kml__Command *comma
     case KML__COMMAND__BODY_DESTRUCTION_CANCEL:
         return covers_ids(effects, command->destruction_cancel->ids,
                           command->destruction_cancel->n_ids);
+    case KML__COMMAND__BODY_TRASH_ERASE:
+        return covers_ids(effects, command->trash_erase->ids, command->trash_erase->n_ids);
     case KML__COMMAND__BODY_VERSION_PROMOTE:
         return covers_series(effects, command->version_promote->series.data);
     case KML__COMMAND__BODY_KEY_STATE:

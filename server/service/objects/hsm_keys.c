@@ -17,6 +17,7 @@
 #include "server/service/call/progress.h"
 #include "server/service/call/result.h"
 #include "server/service/state/state_private.h"
+#include "server/store/store_trash.h"
 #include "server/util/fair_share.h"
 
 #include <string.h>
@@ -105,14 +106,18 @@ void km_hsm_destroy_removed(struct km_service *service, const struct km_object *
 {
     Kml__Object record = km_object_record(object);
 
-    if (!km_service_has_object(service, object->id))
+    if (!km_store_has_record(service->store, object->id))
         destroy_key(service, &record);
 }
 
-static bool is_committed(const Kml__Object *object, const ProtobufCBinaryData *ids, size_t n_ids)
+/* A key that failed to return from the trash is still there. */
+static bool is_committed(struct km_service *service, const Kml__Object *object,
+                         const ProtobufCBinaryData *ids, size_t n_ids)
 {
     KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_metadata_unpack(object);
-    bool is_committed = !metadata; /* keep a key that cannot be identified */
+
+    /* Keep a key that cannot be identified. */
+    bool is_committed = !metadata || km_store_has_record(service->store, metadata->id.data);
 
     for (size_t i = 0; i < n_ids && !is_committed; i++)
         is_committed = km_bytes_equal(ids[i], metadata->id);
@@ -123,7 +128,8 @@ void km_hsm_discard_uncommitted(struct km_service *service, const Kml__ObjectCre
                                 const ProtobufCBinaryData *ids, size_t n_ids)
 {
     for (size_t i = 0; i < body->n_objects; i++)
-        if (km_seal_is_hsm(&body->objects[i]->seal) && !is_committed(body->objects[i], ids, n_ids))
+        if (km_seal_is_hsm(&body->objects[i]->seal) &&
+            !is_committed(service, body->objects[i], ids, n_ids))
             destroy_key(service, body->objects[i]);
 }
 

@@ -27,7 +27,7 @@ enum km_flow km_recheck_locally(struct km_call *call)
 {
     bool has_lease = km_replica_has_lease(call->service->replica);
 
-    if (call->resolved.has_token)
+    if (call->resolved.has_token && !call->resolved.is_former_token)
         KM_STEP(km_recheck_login(call));
     if (!has_lease)
         return km_call_no_lease(call);

@@ -1,12 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The commands that destroy objects, at once or after a waiting period. Invariant: every entry of
- * the table DESTRUCTIONS has an object. Outages and clock jumps do not count toward the waiting
- * period, because nobody could cancel during them. See state/state.h for the locking rules.
+ * The commands that destroy objects. An object whose class has a waiting period stays in its token
+ * until that ends, disabled by an entry in the table DESTRUCTIONS. Any other goes to the trash
+ * (trash.c). Outages and clock jumps count toward neither wait, because nobody could cancel during
+ * them. See state/state.h for the locking rules.
  */
 #include "server/store/store_destruction.h"
 
 #include "server/store/keys/keys.h"
+#include "server/store/keys/trash.h"
 
 #include <string.h>
 
@@ -25,9 +27,7 @@ bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBi
     return false;
 }
 
-/* The sum of the time's jumps, modulo 2^64. Each stored erase_ms is relative to it, so that a jump
- * changes only one entry. */
-static uint64_t shift_ms(const struct km_state *state)
+uint64_t km_destruction_shift_ms(const struct km_state *state)
 {
     const Kml__Destruction *shift = km_table_get(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0);
 
@@ -38,7 +38,7 @@ static uint64_t due_ms(const struct km_state *state, const Kml__Destruction *des
 {
     if (destruction->is_on_hold)
         return KM_ERASE_ON_HOLD_MS;
-    return destruction->erase_ms + shift_ms(state);
+    return destruction->erase_ms + km_destruction_shift_ms(state);
 }
 
 static bool is_due(const struct km_state *state, const Kml__Destruction *destruction,
@@ -129,22 +129,6 @@ static void note_changes(struct km_state *state, struct km_token_state *token,
         km_outcome_add_id(ret, ids[i].data);
 }
 
-static void erase(struct km_state *state, struct km_token_state *token,
-                  const ProtobufCBinaryData *ids, size_t n)
-{
-    km_series_remove_objects(state, ids, n);
-
-    for (size_t i = 0; i < n; i++) {
-        struct km_record *record = km_record_find(state, ids[i].data, ids[i].len);
-        if (!record) /* it is listed twice */
-            continue;
-
-        km_table_remove(state, KM_TABLE_DESTRUCTIONS, ids[i].data, ids[i].len);
-        km_table_remove(state, KM_TABLE_LAST_USES, ids[i].data, ids[i].len);
-        km_record_drop(state, token, record);
-    }
-}
-
 /* A wait that has begun keeps its end. One that is on hold begins again. */
 static void schedule(struct km_state *state, const Kml__ObjectDestroy *body, ProtobufCBinaryData id)
 {
@@ -152,7 +136,7 @@ static void schedule(struct km_state *state, const Kml__ObjectDestroy *body, Pro
     Kml__Destruction destruction = KML__DESTRUCTION__INIT;
 
     destruction.wait_ms = body->wait_ms;
-    destruction.erase_ms = state->time_ms + body->wait_ms - shift_ms(state);
+    destruction.erase_ms = state->time_ms + body->wait_ms - km_destruction_shift_ms(state);
     if (old && !old->is_on_hold)
         destruction = *old;
 
@@ -182,8 +166,11 @@ bool km_apply_object_destroy(struct km_state *state, const Kml__ObjectDestroy *b
     if (body->wait_ms == 0 && km_destruction_is_scheduled(state, body->ids, body->n_ids))
         return km_refuse(ret, CKR_FUNCTION_REJECTED, "a waiting period began concurrently");
 
+    struct km_trash_template template;
+
     if (body->wait_ms == 0)
-        erase(state, token, body->ids, body->n_ids);
+        km_trash_remove_objects(state, token, body->ids, body->n_ids,
+                                km_trash_template(state, token, body->undo_ms, &template));
     else
         for (size_t i = 0; i < body->n_ids; i++)
             schedule(state, body, body->ids[i]);
@@ -228,12 +215,19 @@ bool km_apply_destruction_finish(struct km_state *state, const Kml__DestructionF
                              "the destruction was canceled or is not due");
     }
 
-    erase(state, token, body->ids, body->n_ids);
+    km_trash_remove_objects(state, token, body->ids, body->n_ids, NULL /* template */);
     note_changes(state, token, body->ids, body->n_ids, ret);
     return true;
 }
 
 /* --- time --- */
+
+/* The objects of an erased token have begun their wait before they reach the trash. */
+static bool is_any_waiting(const struct km_state *state)
+{
+    return state->tables[KM_TABLE_DESTRUCTIONS].n > 0 || state->tables[KM_TABLE_TRASH].n > 0 ||
+           (state->erased && state->feature_level >= 2);
+}
 
 void km_destructions_note_time(struct km_state *state, uint64_t time_ms)
 {
@@ -241,10 +235,10 @@ void km_destructions_note_time(struct km_state *state, uint64_t time_ms)
         time_ms >= state->time_ms && time_ms - state->time_ms <= KM_TIME_STEP_MAX_MS;
     Kml__Destruction shift = KML__DESTRUCTION__INIT;
 
-    if (is_small_step || state->tables[KM_TABLE_DESTRUCTIONS].n == 0)
+    if (is_small_step || !is_any_waiting(state))
         return;
 
-    shift.erase_ms = shift_ms(state) + time_ms - state->time_ms;
+    shift.erase_ms = km_destruction_shift_ms(state) + time_ms - state->time_ms;
     km_table_put(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0, &shift.base);
 }
 
@@ -259,4 +253,8 @@ void km_destructions_hold(struct km_state *state)
         held.is_on_hold = true;
         km_table_put(state, KM_TABLE_DESTRUCTIONS, cursor.key.data, cursor.key.len, &held.base);
     }
+
+    /* Nobody could decide on each object of a full trash. A new wait gives the same time to notice
+     * that one is needed as its destruction did. */
+    km_trash_restart_waits(state);
 }

@@ -2,14 +2,18 @@
  *
  * Erases a token in bounded steps. The erasing command moves the token's indexes to a holder in
  * km_state.erased, after which no lookup finds their objects. That command and the following Tick
- * commands free the objects. Until then they stay in snapshots, and count against the quotas.
+ * commands move the objects to the trash, or free them. Until then they stay in snapshots, and
+ * count against the quotas.
  *
  * Invariant: between commands, each holder has objects and an entry in the table ERASURES. See
  * state/state.h for the locking rules.
  */
 #include "server/store/keys/keys.h"
 
+#include "common/util/try.h"
 #include "common/wire/message.h"
+#include "server/store/keys/trash.h"
+#include "server/store/store_series.h"
 
 #include <endian.h>
 #include <string.h>
@@ -64,21 +68,63 @@ static struct km_record *first_record(const struct km_token_state *holder)
     return KM_TREE_OF(km_tree_first(lowest->objects), struct km_record, by_class);
 }
 
+/* Removes `first` with the other objects of its series. Returns the steps that this counts as. */
+static size_t remove_key(struct km_state *state, struct km_token_state *holder,
+                         const struct km_record *first, const Kml__TrashEntry *template)
+{
+    const Kml__VersionLink *link =
+        km_table_get(state, KM_TABLE_VERSION_LINKS, first->object.id, KM_ID_LEN);
+    const ProtobufCBinaryData id = km_bytes(first->object.id, KM_ID_LEN);
+    size_t steps = 1 + first->len / BYTES_PER_STEP;
+
+    if (!link) {
+        km_trash_remove_objects(state, holder, &id, 1, template);
+        return steps;
+    }
+
+    /* The ids must outlast the stored series. */
+    KM_CLEANUP(km_message_freep)
+    Kml__Series *series =
+        km_xmessage_dup(&km_series_find(state, link->series.data, link->series.len)->base);
+    KM_CLEANUP(km_freep)
+    ProtobufCBinaryData *ids =
+        km_xcalloc(series->n_versions * KM_OBJECTS_PER_VERSION * sizeof(*ids));
+    size_t n = 0;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        for (size_t j = 0; j < series->versions[i]->n_ids; j++)
+            ids[n++] = series->versions[i]->ids[j];
+
+    km_trash_remove_objects(state, holder, ids, n, template);
+    return n * steps;
+}
+
+/* Frees `record`, and its series without the other objects. Returns the steps as above. */
+static size_t free_object(struct km_state *state, struct km_token_state *holder,
+                          struct km_record *record)
+{
+    size_t steps = 1 + record->len / BYTES_PER_STEP + km_series_erase(state, record->object.id);
+
+    km_table_remove(state, KM_TABLE_DESTRUCTIONS, record->object.id, KM_ID_LEN);
+    km_table_remove(state, KM_TABLE_LAST_USES, record->object.id, KM_ID_LEN);
+    km_record_drop(state, holder, record);
+    return steps;
+}
+
 static void free_some_objects(struct km_state *state, struct km_token_state *holder)
 {
-    for (size_t steps = 0; steps < KM_STEPS_PER_COMMAND && holder->n_classes > 0; steps++) {
-        struct km_record *record = first_record(holder);
+    const struct erasure_key key = key_of(holder);
+    const Kml__Token *entry = km_table_get(state, KM_TABLE_ERASURES, &key, sizeof(key));
 
-        steps += record->len / BYTES_PER_STEP + km_series_erase(state, record->object.id);
-        km_table_remove(state, KM_TABLE_DESTRUCTIONS, record->object.id, KM_ID_LEN);
-        km_table_remove(state, KM_TABLE_LAST_USES, record->object.id, KM_ID_LEN);
-        km_record_drop(state, holder, record);
+    for (size_t steps = 0; steps < KM_STEPS_PER_COMMAND && holder->n_classes > 0;) {
+        if (entry && entry->trash)
+            steps += remove_key(state, holder, first_record(holder), entry->trash);
+        else
+            steps += free_object(state, holder, first_record(holder));
     }
 
     if (holder->n_classes > 0)
         return;
-
-    struct erasure_key key = key_of(holder);
 
     km_table_remove(state, KM_TABLE_ERASURES, &key, sizeof(key));
     km_tree_remove(&state->erased, &holder->by_id, cmp_holder);
@@ -109,17 +155,21 @@ static void move_objects(struct km_token_state *to, struct km_token_state *from)
     from->token.objects = 0;
 }
 
-void km_token_clear(struct km_state *state, struct km_token_state *token)
+void km_token_clear(struct km_state *state, struct km_token_state *token, uint64_t undo_ms)
 {
     struct km_token_state *holder =
         km_erasure_get_or_add(state, token->token.id, token->token.instance);
     struct erasure_key key = key_of(token);
     Kml__Token entry = KML__TOKEN__INIT;
+    struct km_trash_template template;
 
     km_pin_attempts_clear(state, token->token.id);
 
     entry.id = km_bytes(token->token.id, KM_ID_LEN);
     entry.label = token->token.label;
+    entry.trash = km_trash_template(state, token, undo_ms, &template);
+    if (entry.trash)
+        entry.trash->is_with_token = true;
     km_table_put(state, KM_TABLE_ERASURES, &key, sizeof(key), &entry.base);
 
     move_objects(holder, token);

@@ -77,6 +77,10 @@ void km_backup_drop_assumptions(struct km_state *state);
 bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
                                  size_t n);
 
+/* Returns the sum of the time's jumps, modulo 2^64. Each stored erase_ms is relative to it, so that
+ * a jump changes only one entry. */
+uint64_t km_destruction_shift_ms(const struct km_state *state);
+
 /* Returns the erase_ms of km_store_destruction. */
 uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
@@ -84,7 +88,8 @@ uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[
  * restore, it moves the scheduled destructions along. */
 void km_destructions_note_time(struct km_state *state, uint64_t time_ms);
 
-/* Stops all waiting periods. The objects stay disabled. */
+/* Stops the waiting periods of classes, whose objects stay disabled. Those in the trash begin
+ * again. */
 void km_destructions_hold(struct km_state *state);
 
 /* --- pin.c --- */
@@ -101,9 +106,9 @@ bool km_pin_attempts_are_valid(ProtobufCBinaryData key, const Kml__Attempts *att
 
 /* --- erasure.c --- */
 
-/* Removes all objects and PIN attempts. State entries remain, since the keys may still exist in an
- * HSM. The caller then drops the token or increments its instance. */
-void km_token_clear(struct km_state *state, struct km_token_state *token);
+/* Removes all PIN attempts and objects, which stay in the trash for `undo_ms`. State entries
+ * remain, since the keys may return. The caller then drops the token or increments its instance. */
+void km_token_clear(struct km_state *state, struct km_token_state *token, uint64_t undo_ms);
 
 /* Returns the holder (borrowed) of the objects of an erased token instance, adding it if needed. */
 struct km_token_state *km_erasure_get_or_add(struct km_state *state, const uint8_t token[KM_ID_LEN],

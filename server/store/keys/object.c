@@ -6,6 +6,7 @@
 #include "server/store/cluster/cluster.h"
 #include "server/store/governance/governance.h"
 #include "server/store/keys/keys.h"
+#include "server/store/keys/trash.h"
 
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -60,8 +61,10 @@ static bool is_new(const struct km_state *state, const struct creation *creation
         if (memcmp(creation->records[i]->object.id, record->object.id, KM_ID_LEN) == 0)
             return false;
 
-    /* An object of an erased token occupies its id until it is freed. */
-    return !km_tree_find(state->objects, &record->by_id, km_record_cmp_id);
+    /* An object of an erased token occupies its id until it is freed. One in the trash gives way to
+     * the same object from a backup, or to the next custom metadata of its secret. */
+    const struct km_record *old = km_record_find_any(state, record->object.id, KM_ID_LEN);
+    return !old || old->is_trashed;
 }
 
 static bool prepare_object(const struct km_state *state, const Kml__Object *object,
@@ -144,7 +147,14 @@ static bool check_private_names(const struct km_state *state, struct creation cr
     return check_label(state, &creation, ret) && (!with_id || check_id(state, &creation, ret));
 }
 
-/* --- objects from a backup --- */
+/* --- objects from a backup or from the trash --- */
+
+static bool follows_trashed(const struct km_state *state, const struct km_record *record)
+{
+    const struct km_record *old = km_trash_find(state, record->object.id);
+
+    return old && old->object.version + 1 == record->object.version;
+}
 
 static bool check_restorations(const struct km_state *state, const Kml__ObjectCreate *body,
                                const struct creation *creation, struct km_outcome *ret)
@@ -159,6 +169,9 @@ static bool check_restorations(const struct km_state *state, const Kml__ObjectCr
     for (size_t i = 0; i < creation->n; i++) {
         const struct creation one = {{creation->records[i]}, {creation->tokens[i]}, .n = 1};
 
+        if (body->restorations[i]->is_from_trash && !follows_trashed(state, creation->records[i]))
+            return km_refuse(ret, CKR_FUNCTION_REJECTED,
+                             "the destroyed object was erased or changed concurrently");
         if (body->restorations[i]->needs_unused_label && is_name_used(state, &one, CKA_LABEL))
             return km_refuse(
                 ret, CKR_ACTION_PROHIBITED,
@@ -229,10 +242,14 @@ static bool prepare_creation(const struct km_state *state, const Kml__ObjectCrea
         !km_series_check_version(state, body->new_version, creation->records, creation->n, ret))
         return false;
 
+    /* Otherwise a client could keep its destruction from being undone by filling its quota. */
+    if (creation->is_restore && body->restorations[0]->is_from_trash)
+        return true;
+
     return km_quota_allows_objects(state, creation->records, creation->n, NULL, ret);
 }
 
-/* `restoration` is NULL unless the object comes from a backup. */
+/* `restoration` is NULL for a new object. */
 static void add_object(struct km_state *state, struct km_token_state *token,
                        struct km_record *record, const Kml__Restoration *restoration,
                        struct km_outcome *ret)
@@ -243,9 +260,15 @@ static void add_object(struct km_state *state, struct km_token_state *token,
         km_state_entry_put(state, token, record->object.state_name, &status);
     }
 
-    km_record_add(state, token, record);
     km_token_note_change(state, token);
     km_outcome_add_id(ret, record->object.id);
+    if (restoration && restoration->is_from_trash) {
+        km_trash_bring_back(state, token, record, restoration);
+        return;
+    }
+
+    km_trash_erase(state, record->object.id);
+    km_record_add(state, token, record);
     if (restoration)
         km_series_restore(state, restoration);
 }
@@ -345,6 +368,20 @@ static bool charge_replacement(struct km_state *state, const struct km_record *o
     return !is_enlarged || km_quota_allows_objects(state, record, 1, old, ret);
 }
 
+/* Takes the reference to `record`. */
+static bool reseal_trashed(struct km_state *state, struct km_record *old, struct km_record *record,
+                           uint64_t expect_version, struct km_outcome *ret)
+{
+    if (!replace_check(&old->object, &record->object, expect_version, ret)) {
+        km_object_unref(&record->object);
+        return false;
+    }
+
+    km_outcome_add_id(ret, record->object.id);
+    km_trash_replace(state, old, record);
+    return true;
+}
+
 bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *body,
                              struct km_outcome *ret)
 {
@@ -357,6 +394,11 @@ bool km_apply_object_replace(struct km_state *state, const Kml__ObjectReplace *b
     struct km_record *record = make_record(state, body->object, &instance, ret);
     if (!record)
         return false;
+
+    /* Only the servers' own resealing has no actor. */
+    struct km_record *trashed = km_trash_find(state, record->object.id);
+    if (trashed && !state->command->actor && !state->command->origin)
+        return reseal_trashed(state, trashed, record, body->expect_version, ret);
 
     struct km_record *old = km_record_find(state, record->object.id, KM_ID_LEN);
     const ProtobufCBinaryData id = km_bytes(record->object.id, KM_ID_LEN);

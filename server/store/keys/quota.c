@@ -96,6 +96,21 @@ static uint64_t round_up_to_mib(uint64_t bytes)
     return (bytes + MIB - 1) / MIB;
 }
 
+/* Destroying objects frees no bytes while they are in the trash, so the remedy says that. */
+static bool is_size_within(const struct km_state *state, uint64_t bytes, uint32_t limit_mib,
+                           const char *name, struct km_outcome *ret)
+{
+    if (is_within(round_up_to_mib(bytes), limit_mib, name, ret))
+        return true;
+    if (state->tables[KM_TABLE_TRASH].n == 0)
+        return false;
+
+    return km_refuse(ret, CKR_DEVICE_MEMORY,
+                     "quota exceeded: %s = %" PRIu32 "; raise it in the policy's quotas, or have "
+                     "an officer erase objects from `keymoot key list --destroyed`",
+                     name, limit_mib);
+}
+
 /* Checks the usage that `identity` would have after the change. */
 static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData identity,
                             struct km_record *const *records, size_t n, const struct km_record *old,
@@ -127,8 +142,8 @@ static bool is_usage_within(const struct km_state *state, ProtobufCBinaryData id
     }
 
     return is_within(objects, quota->objects_per_identity, "objects_per_identity", ret) &&
-           is_within(round_up_to_mib(bytes), quota->mib_per_identity, "mib_per_identity", ret) &&
-           is_within(round_up_to_mib(total_bytes), quota->mib_total, "mib_total", ret);
+           is_size_within(state, bytes, quota->mib_per_identity, "mib_per_identity", ret) &&
+           is_size_within(state, total_bytes, quota->mib_total, "mib_total", ret);
 }
 
 bool km_quota_allows_objects(const struct km_state *state, struct km_record *const *records,

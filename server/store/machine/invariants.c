@@ -9,6 +9,7 @@
 #include "common/wire/message.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/keys/keys.h"
+#include "server/store/keys/trash.h"
 #include "server/store/state/client.h"
 #include "server/store/store_series.h"
 
@@ -64,14 +65,9 @@ static struct members members_of(struct km_tree_node *tree)
 /* Unlike km_record_find, this also finds an object of an erased token that is not freed yet. */
 static const struct km_record *find_unfreed(const struct km_state *state, ProtobufCBinaryData id)
 {
-    struct km_record probe = {.object = {.version = 0}};
+    const struct km_record *record = km_record_find_any(state, id.data, id.len);
 
-    if (id.len != KM_ID_LEN)
-        return NULL;
-
-    memcpy(probe.object.id, id.data, KM_ID_LEN);
-    return KM_TREE_OF(km_tree_find(state->objects, &probe.by_id, km_record_cmp_id),
-                      struct km_record, by_id);
+    return record && !record->is_trashed ? record : NULL;
 }
 
 /* --- objects and their indexes --- */
@@ -162,8 +158,34 @@ static const char *check_objects(const struct km_state *state)
         KM_TRY(check_indexes(state, token, &n));
     }
 
+    n += state->tables[KM_TABLE_TRASH].n;
     REQUIRE(n == state->n_objects && n == size_of(state->objects),
-            "each object belongs to one token, which may be erased");
+            "each object is in the trash or belongs to one token, which may be erased");
+    return NULL;
+}
+
+static const char *check_trash(const struct km_state *state)
+{
+    struct km_table_cursor cursor = {.table = KM_TABLE_TRASH};
+    const Kml__TrashEntry *entry;
+    uint64_t short_lived = 0;
+
+    while ((entry = km_table_next(state, &cursor))) {
+        const struct km_record *record = km_trash_find(state, cursor.key.data);
+
+        REQUIRE(record && record->is_short_lived == (bool)entry->is_short_lived &&
+                    km_trash_entry_is_valid(entry),
+                "an entry of the trash describes a record that is marked accordingly");
+
+        const ProtobufCBinaryData seal = km_bytes(record->object.seal, record->object.seal_len);
+        REQUIRE(km_state_has_keyset_of(state, &seal),
+                "an HSM key in the trash is sealed under a key set that is not retired");
+
+        short_lived += record->is_short_lived ? km_record_trash_cost(record) : 0;
+    }
+
+    REQUIRE(short_lived == km_count(state, KM_COUNT_SHORT_LIVED_TOTAL, "", 0),
+            "the budget for short-lived objects counts those in the trash");
     return NULL;
 }
 
@@ -330,6 +352,7 @@ static const char *broken_invariant(const struct km_state *state)
 {
     KM_TRY(check_tokens(state));
     KM_TRY(check_objects(state));
+    KM_TRY(check_trash(state));
     KM_TRY(check_object_tables(state));
     KM_TRY(check_state_entries(state));
     KM_TRY(check_series(state));

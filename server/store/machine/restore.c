@@ -8,6 +8,7 @@
 #include "common/util/try.h"
 #include "server/store/cluster/cluster.h"
 #include "server/store/keys/keys.h"
+#include "server/store/keys/trash.h"
 #include "server/store/machine/machine.h"
 #include "server/store/state/bytes.h"
 #include "server/store/state/client.h"
@@ -131,6 +132,7 @@ static enum km_err finish_slices(struct reader *r, struct slice *slices, size_t 
 static enum km_err add_objects(struct reader *r)
 {
     struct slice slices[PARSING_THREADS];
+    size_t n_trashed = 0;
 
     start_slices(r, slices, PARSING_THREADS, parse_slice);
     KM_TRY(finish_slices(r, slices, PARSING_THREADS));
@@ -144,9 +146,18 @@ static enum km_err add_objects(struct reader *r)
         if (at > r->objects && memcmp(object->id, at[-1].record->object.id, KM_ID_LEN) <= 0)
             return KM_ERR_CORRUPT;
 
-        if (!at->token || at->token->token.instance != at->instance)
+        const Kml__TrashEntry *trash =
+            km_table_get(r->state, KM_TABLE_TRASH, object->id, KM_ID_LEN);
+
+        n_trashed += trash != NULL;
+        at->record->is_trashed = trash != NULL;
+        at->record->is_short_lived = trash && trash->is_short_lived;
+        if (!trash && (!at->token || at->token->token.instance != at->instance))
             at->token = km_erasure_get_or_add(r->state, object->token, at->instance);
     }
+
+    if (n_trashed != r->state->tables[KM_TABLE_TRASH].n)
+        return KM_ERR_CORRUPT;
 
     /* Hashing takes about as long as indexing, which reorders its list. */
     size_t size = r->n_objects * sizeof(*r->objects);
@@ -188,6 +199,11 @@ static bool accept_entry(struct km_state *state, enum km_table table, ProtobufCB
     case KM_TABLE_STATE_ENTRIES:
         return key.len == sizeof(struct km_state_entry_key) && key.data[KM_ENTRY_SET_LEN] != 0 &&
                km_status_is_valid(value);
+    case KM_TABLE_TRASH:
+        return key.len == KM_ID_LEN && km_trash_entry_is_valid(value);
+    case KM_TABLE_ERASURES:
+        return !((const Kml__Token *)value)->trash ||
+               ((const Kml__Token *)value)->trash->description;
     case KM_TABLE_AUDIT_HEADS:
         return ((const Kml__AuditHead *)value)->hash.len == KM_DIGEST_LEN &&
                state->tables[table].n <= KM_AUDIT_HEADS_MAX;
@@ -330,6 +346,8 @@ static enum km_err read_state(struct reader *r, const struct km_snapshot_part *p
     /* Add the objects last, because counting them needs the record of the last backup. */
     if (r->n_objects > 0)
         KM_TRY(add_objects(r));
+    if (r->n_objects < r->state->tables[KM_TABLE_TRASH].n)
+        return KM_ERR_CORRUPT;
     if (r->state->feature_level < KM_FEATURE_LEVEL_MIN)
         return KM_ERR_VERSION;
 

@@ -91,7 +91,7 @@ enum km_err km_store_apply(struct km_store *store, uint64_t index, const uint8_t
 
 size_t km_store_object_count(const struct km_store *store)
 {
-    return store->state->n_objects;
+    return store->state->n_objects - store->state->tables[KM_TABLE_TRASH].n;
 }
 
 uint64_t km_store_object_bytes(const struct km_store *store)

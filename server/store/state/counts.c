@@ -15,6 +15,9 @@
 #include <string.h>
 
 #define RECOUNT_STEPS 2048
+#define TRASH_ENTRY_BYTES 256         /* about the size of a kml.TrashEntry */
+#define NATIVE_KEY_BYTES (256 * 1024) /* HSMs have room for few keys, so each counts as this much \
+                                       */
 
 /* --- the keys that are not backed up --- */
 
@@ -61,7 +64,7 @@ static bool needs_backup(const struct km_state *state, const struct km_record *r
     bool is_key = record->object.class == CKO_PRIVATE_KEY || record->object.class == CKO_SECRET_KEY;
     bool is_sealed_data = record->object.class == CKO_DATA && record->object.seal_len > 0;
 
-    if (!is_key && !is_sealed_data)
+    if ((!is_key && !is_sealed_data) || record->is_trashed)
         return false;
     return record->created_index > last_backup_index(state) ||
            (record->created_index > vendor_backup_index(state) && is_hsm_only(&record->object));
@@ -200,15 +203,44 @@ static void add(struct km_state *state, enum km_count kind, const void *key, siz
     }
 }
 
+uint64_t km_record_trash_cost(const struct km_record *record)
+{
+    const struct km_object *object = &record->object;
+    Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
+    bool is_native = seal && seal->form == KMH__SEAL__FORM__NATIVE;
+
+    kmh__seal__free_unpacked(seal, NULL);
+    return is_native ? NATIVE_KEY_BYTES : km_record_charge(record).bytes + TRASH_ENTRY_BYTES;
+}
+
+/* In the trash, a record counts against the quotas on bytes or, if it is short-lived, against the
+ * budget for those. */
+static void count_for_quotas(struct km_state *state, const struct km_record *record, int delta)
+{
+    const struct km_charge charge = km_record_charge(record);
+    const ProtobufCBinaryData identity = charge.identity;
+
+    if (record->is_short_lived) {
+        int64_t cost = delta * (int64_t)km_record_trash_cost(record);
+
+        add(state, KM_COUNT_SHORT_LIVED, identity.data, identity.len, cost);
+        add(state, KM_COUNT_SHORT_LIVED_TOTAL, "", 0, cost);
+        return;
+    }
+
+    int64_t bytes = delta * (int64_t)(charge.bytes + (record->is_trashed ? TRASH_ENTRY_BYTES : 0));
+
+    if (!record->is_trashed)
+        add(state, KM_COUNT_OBJECTS, identity.data, identity.len, delta);
+    add(state, KM_COUNT_OBJECT_BYTES, identity.data, identity.len, bytes);
+    state->object_bytes += (uint64_t)bytes;
+}
+
 void km_count_record(struct km_state *state, const struct km_record *record, int delta)
 {
     const struct km_object *object = &record->object;
-    const struct km_charge charge = km_record_charge(record);
-    int64_t bytes = delta * (int64_t)charge.bytes;
 
-    add(state, KM_COUNT_OBJECTS, charge.identity.data, charge.identity.len, delta);
-    add(state, KM_COUNT_OBJECT_BYTES, charge.identity.data, charge.identity.len, bytes);
-    state->object_bytes += (uint64_t)bytes;
+    count_for_quotas(state, record, delta);
     count_for_backup(state, record, delta);
 
     const uint8_t *check = km_seal_master_check(object->seal, object->seal_len);
@@ -220,7 +252,7 @@ void km_count_record(struct km_state *state, const struct km_record *record, int
     Kmh__Seal *seal = km_hsm_seal_decode(object->seal, object->seal_len, &km_xallocator);
     if (seal) {
         add(state, KM_COUNT_KEY_SET_SEALS, &(uint32_t){seal->set}, sizeof(uint32_t), delta);
-        if (seal->form != KMH__SEAL__FORM__RFC5649) {
+        if (seal->form != KMH__SEAL__FORM__RFC5649 && !record->is_trashed) {
             const uint64_t created = htobe64(record->created_index);
 
             add(state, KM_COUNT_HSM_ONLY_KEYS, "", 0, delta);

@@ -3,8 +3,9 @@
  * The indexes of objects, and search by template.
  *
  * Invariant: a record is in km_state.objects, in its token's tree for its class, and in the
- * token's CKA_ID, CKA_LABEL and fingerprint trees if it has these values. The links change on
- * the event loop thread under the write lock. Searches run on any thread.
+ * token's CKA_ID, CKA_LABEL and fingerprint trees if it has these values. A record in the trash is
+ * only in the first. The links change on the event loop thread under the write lock. Searches run
+ * on any thread.
  */
 #include "server/store/state/object.h"
 
@@ -72,7 +73,7 @@ static bool is_in_its_token(const struct km_state *state, const struct km_record
     return class && km_tree_find(class->objects, &record->by_class, cmp_class);
 }
 
-struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len)
+struct km_record *km_record_find_any(const struct km_state *state, const uint8_t *id, size_t id_len)
 {
     struct km_record probe = {.object = {.version = 0}};
 
@@ -82,8 +83,14 @@ struct km_record *km_record_find(const struct km_state *state, const uint8_t *id
     memcpy(probe.object.id, id, KM_ID_LEN);
 
     struct km_tree_node *node = km_tree_find(state->objects, &probe.by_id, km_record_cmp_id);
-    struct km_record *record = KM_TREE_OF(node, struct km_record, by_id);
-    if (record && state->erased && !is_in_its_token(state, record))
+    return KM_TREE_OF(node, struct km_record, by_id);
+}
+
+struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len)
+{
+    struct km_record *record = km_record_find_any(state, id, id_len);
+
+    if (!record || record->is_trashed || (state->erased && !is_in_its_token(state, record)))
         return NULL;
 
     return record;
@@ -121,14 +128,16 @@ void km_record_add_hash(struct km_state *state, const struct km_record *record)
 static void add_by_id(struct km_state *state, struct km_token_state *token,
                       struct km_record *record)
 {
-    struct km_class_index *class = class_get_or_add(token, record->object.class);
-
     km_tree_insert(&state->objects, &record->by_id, km_record_cmp_id);
-    km_tree_insert(&class->objects, &record->by_class, cmp_class);
-    class->n++;
-
     km_count_record(state, record, 1);
     state->n_objects++;
+    if (record->is_trashed)
+        return;
+
+    struct km_class_index *class = class_get_or_add(token, record->object.class);
+
+    km_tree_insert(&class->objects, &record->by_class, cmp_class);
+    class->n++;
     token->token.objects++;
 }
 
@@ -157,12 +166,17 @@ static void sort_roughly(struct km_addition *list, size_t n)
  * fill each index in its own order. Each pass also sets the order of the next. */
 void km_records_add(struct km_state *state, struct km_addition *list, size_t n)
 {
+    size_t n_in_tokens = 0;
+
     for (struct km_addition *at = list; at < list + n; at++) {
         add_by_id(state, at->token, at->record);
         memcpy(&at->order, at->record->object.fingerprint.data, sizeof(at->order));
         at->order = be64toh(at->order);
+        if (!at->record->is_trashed)
+            list[n_in_tokens++] = *at;
     }
 
+    n = n_in_tokens;
     sort_roughly(list, n);
     for (struct km_addition *at = list; at < list + n; at++) {
         km_fingerprint_index_add(at->token, at->record);
@@ -188,14 +202,11 @@ void km_record_add(struct km_state *state, struct km_token_state *token, struct 
     km_records_add(state, &(struct km_addition){.token = token, .record = record}, 1);
 }
 
-void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record)
+static void remove_from_token(struct km_token_state *token, struct km_record *record)
 {
     struct km_class_index *class = class_find(token, record->object.class);
-    struct km_sum sum = record_sum(state, record);
 
     assert(class);
-    km_sum_sub(&state->sum, &sum);
-    km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     km_tree_remove(&class->objects, &record->by_class, cmp_class);
     if (--class->n == 0)
         *class = token->classes[--token->n_classes];
@@ -205,9 +216,20 @@ void km_record_drop(struct km_state *state, struct km_token_state *token, struct
         km_tree_remove(&token->by_label, &record->by_label, cmp_label);
 
     km_fingerprint_index_remove(token, record);
+    token->token.objects--;
+}
+
+void km_record_drop(struct km_state *state, struct km_token_state *token, struct km_record *record)
+{
+    struct km_sum sum = record_sum(state, record);
+
+    if (!record->is_trashed)
+        remove_from_token(token, record);
+
+    km_sum_sub(&state->sum, &sum);
+    km_tree_remove(&state->objects, &record->by_id, km_record_cmp_id);
     km_count_record(state, record, -1);
     state->n_objects--;
-    token->token.objects--;
     state->obsolete_index = state->index; /* the log or the last snapshot still has the record */
     km_record_release(state, record);
 }

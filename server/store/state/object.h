@@ -15,9 +15,11 @@ struct km_record {
     atomic_bool is_removed;
     bool has_cka_id : 1; /* bits, so that these fields share eight bytes with `refs` */
     bool has_label : 1;
-    bool is_deleted : 1; /* by CKA_KEYMOOT_DELETED_MS */
-    bool is_kmip : 1;    /* it has CKA_KEYMOOT_KMIP */
-    uint8_t revocation;  /* CKA_KEYMOOT_REVOCATION, or 0 */
+    bool is_deleted : 1;     /* by CKA_KEYMOOT_DELETED_MS */
+    bool is_kmip : 1;        /* it has CKA_KEYMOOT_KMIP */
+    bool is_trashed : 1;     /* it has an entry in the table TRASH, and is in no token */
+    bool is_short_lived : 1; /* as in that entry */
+    uint8_t revocation;      /* CKA_KEYMOOT_REVOCATION, or 0 */
     uint64_t cka_id_hash;
     uint64_t label_hash;
     uint64_t created_index;
@@ -111,10 +113,15 @@ int km_record_cmp_id(const struct km_tree_node *a, const struct km_tree_node *b)
 
 /* --- index.c --- */
 
-/* Returns the record with this id (borrowed), or NULL if there is none or its token was erased. */
+/* Returns the record with this id (borrowed), or NULL if no token has it. */
 struct km_record *km_record_find(const struct km_state *state, const uint8_t *id, size_t id_len);
 
-/* Adds a record whose id is unused. Takes over the caller's reference. */
+/* Likewise, but also finds a record that is in the trash, or whose token was erased. */
+struct km_record *km_record_find_any(const struct km_state *state, const uint8_t *id,
+                                     size_t id_len);
+
+/* Adds a record whose id is unused. Takes over the caller's reference. Here and below, `token` is
+ * ignored for a record in the trash. */
 void km_record_add(struct km_state *state, struct km_token_state *token, struct km_record *record);
 
 /* A record for km_records_add. */
@@ -171,15 +178,17 @@ bool km_state_locate_key(const struct km_state *state, struct km_state_name name
 
 /* What is counted, and by which key. */
 enum km_count {
-    KM_COUNT_OBJECTS,          /* km_charge.identity */
-    KM_COUNT_OBJECT_BYTES,     /* likewise */
-    KM_COUNT_BUILTIN_SEALS,    /* no key */
-    KM_COUNT_MASTER_KEY_SEALS, /* the master key's check value */
-    KM_COUNT_KEY_SET_SEALS,    /* the set's number, as a uint32_t */
-    KM_COUNT_HSM_ONLY_KEYS,    /* no key */
-    KM_COUNT_HSM_ONLY_CREATED, /* their created_index, as a big-endian uint64_t */
-    KM_COUNT_IDENTITIES,       /* the officer who revoked the name or a key; no key: nobody did */
-    KM_COUNT_STATE_ENTRIES,    /* km_state_entry_key.set */
+    KM_COUNT_OBJECTS,           /* km_charge.identity */
+    KM_COUNT_OBJECT_BYTES,      /* likewise */
+    KM_COUNT_SHORT_LIVED,       /* likewise; the km_record_trash_cost of such records */
+    KM_COUNT_SHORT_LIVED_TOTAL, /* the same without a key */
+    KM_COUNT_BUILTIN_SEALS,     /* no key */
+    KM_COUNT_MASTER_KEY_SEALS,  /* the master key's check value */
+    KM_COUNT_KEY_SET_SEALS,     /* the set's number, as a uint32_t */
+    KM_COUNT_HSM_ONLY_KEYS,     /* no key */
+    KM_COUNT_HSM_ONLY_CREATED,  /* their created_index, as a big-endian uint64_t */
+    KM_COUNT_IDENTITIES,        /* the officer who revoked the name or a key; no key: nobody did */
+    KM_COUNT_STATE_ENTRIES,     /* km_state_entry_key.set */
 };
 
 /* Returns a count. */
@@ -191,6 +200,9 @@ uint64_t km_count(const struct km_state *state, enum km_count kind, const void *
 void km_count_record(struct km_state *state, const struct km_record *record, int delta);
 void km_count_entry(struct km_state *state, enum km_table table, ProtobufCBinaryData key,
                     const void *value, int delta);
+
+/* Returns how much of the budget for short-lived objects `record` takes in the trash, in bytes. */
+uint64_t km_record_trash_cost(const struct km_record *record);
 
 /* Frees all counts. */
 void km_counts_free(struct km_state *state);

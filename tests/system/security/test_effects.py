@@ -29,7 +29,7 @@ NEVER_NEED_VOTES = """
     identity_enroll identity_renew approval_list approval_approve approval_reject hsm_list
     hsm_adopt hsm_remove audit_heads audit_read audit_copy server_list cluster_status metrics
     cluster_join cluster_transfer master_key_status backup_done hsm_survey hsm_check
-    identity_exchange secret_delete secret_annotate kmip_connect review_get review_finish
+    identity_exchange secret_delete secret_annotate kmip_connect trash_list review_get review_finish
 """.split()
 
 
@@ -98,6 +98,13 @@ class Requests:
         saved = backup_object(self.user.cluster, erased).SerializeToString()
         require_ok(self.user.destroy(erased))
         yield "resume", "officer", "key_restore", {"objects": [saved]}
+
+        back, gone = self.key(), self.key()
+        for key in back, gone:
+            require_ok(self.user.destroy(key))
+        yield "resume", "officer", "key_restore", {"trash_ids": [back.id]}
+        erasure = {"token": self.user.token.label, "ids": [gone.id]}
+        yield "destroy delete-token", "officer", "trash_erase", erasure
 
     def rotations(self):
         require_ok(self.user.put_secret("password", generate={"len": 32}))

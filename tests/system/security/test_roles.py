@@ -21,9 +21,10 @@ PERMITTED = {
         cluster_status cluster_add cluster_remove cluster_assign cluster_auto_promote
         cluster_invite cluster_move cluster_set cluster_transfer cluster_upgrade
         hsm_retire hsm_reset hsm_survey policy_get metrics
-        alert_list identity_list approval_list approval_reject""",
+        alert_list identity_list approval_list approval_reject trash_list""",
     "officer": """token_list server_list client_register key_list key_show key_state token_set
         token_create token_delete token_unlock pin_reset key_destroy key_restore
+        trash_list trash_erase
         key_rotate key_promote key_retire progress
         key_generate key_pair_generate
         secret_put secret_delete
@@ -35,7 +36,7 @@ PERMITTED = {
         audit_copy review_get review_finish""",
     "auditor": """token_list server_list key_list key_show cluster_status master_key_status
         policy_get metrics alert_list audit_heads audit_read
-        identity_list approval_list""",
+        identity_list approval_list trash_list""",
     "custodian": "",
 }
 

@@ -22,6 +22,8 @@
 #include "server/policy/key_class.h"
 #include "server/service/objects/hsm_keys.h"
 #include "server/service/ops/operations.h"
+#include "server/store/store_trash.h"
+
 #include <string.h>
 
 #define AUDITED_NAME_SIZE 129
@@ -39,7 +41,7 @@ static Kmw__HsmObject__Kind kind_of(struct km_service *service, const Kmw__HsmOb
     if (creator == KM_CREATOR_TRANSPORT)
         return KMW__HSM_OBJECT__KIND__TRANSPORT;
     if (object->id.len == KM_ID_LEN && object->class_ != CKO_CERTIFICATE &&
-        km_service_has_object(service, object->id.data))
+        km_store_has_record(service->store, object->id.data))
         return KMW__HSM_OBJECT__KIND__RECORDED;
     if (creator == KM_CREATOR_FOREIGN)
         return KMW__HSM_OBJECT__KIND__FOREIGN;
@@ -210,6 +212,10 @@ static enum km_flow check_kind(struct km_call *call, Kmw__HsmObject__Kind kind)
     case KMW__HSM_OBJECT__KIND__RECORDED:
         if (has_adopted_record(call, call->in->hsm_adopt->object->id.data))
             return KM_FLOW_CONTINUE;
+        if (!km_service_has_object(call->service, call->in->hsm_adopt->object->id.data))
+            return km_call_rv(call, CKR_ACTION_PROHIBITED,
+                              "it is a native key that was destroyed and is not erased yet; see "
+                              "`keymoot key list --destroyed`");
 
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "it is a native key that already belongs to a token");

@@ -2,7 +2,8 @@
  *
  * C_DestroyObject (PKCS#11 v3.2 5.7.3) and `keymoot key destroy`. They differ only in the objects
  * that they select. If the class of those has a waiting period, they are only disabled, and
- * server/jobs/destruction.c erases them later. Runs on a thread that may block.
+ * server/jobs/destruction.c erases them later. Otherwise they go to the trash. Runs on a thread
+ * that may block.
  */
 #include "common/util/duration.h"
 #include "common/wire/message.h"
@@ -13,6 +14,7 @@
 #include "server/service/ops/operations.h"
 #include "server/store/store_certificate.h"
 #include "server/store/store_destruction.h"
+#include "server/store/store_trash.h"
 
 #include <inttypes.h>
 #include <string.h>
@@ -29,7 +31,8 @@ struct plan {
     size_t n_objects;
     ProtobufCBinaryData *ids; /* of `objects`, once the selection is complete */
     bool is_whole_key;        /* it applies to all versions */
-    uint64_t wait_ms;         /* 0: the objects are erased at once */
+    uint64_t wait_ms;         /* of their class */
+    uint64_t undo_ms;         /* without that, their time in the trash; 0: none */
 
     /* Of the key's kml.Series when the objects were chosen; 0 if there was none: */
     uint32_t newest;
@@ -366,6 +369,8 @@ static enum km_flow prepare(struct km_call *call)
     KM_STEP(select_certificates(call, plan));
 
     plan->wait_ms = longest_wait_ms(call);
+    if (plan->wait_ms == 0)
+        plan->undo_ms = km_call_undo_ms(call, named->policy_object.metadata);
     KM_STEP(keep_changed_objects(call, plan));
 
     if (!is_cancellation(call) && plan->wait_ms > 0)
@@ -453,7 +458,7 @@ static void describe(struct km_subject *subject)
 
     /* After a cancellation, a repeated request would destroy the key a second time. */
     if (plan->wait_ms == 0)
-        km_subject_allow_repetition(subject);
+        km_subject_allow_repetition(subject); /* that ends when an object is brought back */
     else
         km_subject_say(subject, "disabled at once, and erased after %s unless this is canceled",
                        km_duration_text(plan->wait_ms, wait));
@@ -469,8 +474,6 @@ static enum km_flow reply_unchanged(struct km_call *call)
     ProtobufCBinaryData id = plan->named->policy_object.metadata->id;
 
     KM_STEP(km_change_await_revocations(call));
-    if (!call->row->functions->reply)
-        return km_call_done(call);
     return call->row->functions->reply(call, &(Kml__Result){.ids = &id, .n_ids = 1});
 }
 
@@ -487,6 +490,7 @@ static enum km_flow execute_destroy(struct km_call *call)
     body.n_ids = plan->n_objects;
     body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
     body.wait_ms = plan->wait_ms;
+    body.undo_ms = plan->undo_ms;
     body.is_by_officer = km_call_is_officer(call);
     body.series = km_bytes(series, KM_ID_LEN);
     body.expect_newest = plan->newest;
@@ -514,6 +518,24 @@ static enum km_flow execute_cancel(struct km_call *call)
     return km_change_commit(call, &body.base);
 }
 
+/* Returns when the object `id` will be erased from the trash, or 0 if it is not there. */
+static uint64_t trash_erase_ms(const struct km_call *call, const uint8_t id[KM_ID_LEN])
+{
+    KM_CLEANUP(km_trashed_fini) struct km_trashed trashed = {0};
+
+    return km_store_trashed(call->service->store, id, &trashed) ? trashed.entry->erase_ms : 0;
+}
+
+/* Only the store knows whether a short-lived object found room in the trash. */
+static void audit_undo_period(struct km_call *call, const Kml__Result *result)
+{
+    const struct plan *plan = call->prepared.extra;
+
+    if (plan && plan->undo_ms > 0 && result->n_ids > 0)
+        km_call_audit_number(call, "undo_ms",
+                             trash_erase_ms(call, result->ids[0].data) != 0 ? plan->undo_ms : 0);
+}
+
 /* --- C_DestroyObject --- */
 
 static enum km_flow parse_object(struct km_call *call)
@@ -528,8 +550,15 @@ static enum km_flow parse_object(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static enum km_flow reply_object(struct km_call *call, const Kml__Result *result)
+{
+    audit_undo_period(call, result);
+    return km_call_done(call);
+}
+
 KM_DEFINE_OP(km_op_object_destroy, effects_of_destruction, .parse = parse_object,
-             .prepare = prepare, .describe = describe, .execute = execute_destroy);
+             .prepare = prepare, .describe = describe, .execute = execute_destroy,
+             .reply = reply_object);
 
 /* --- KeyDestroy --- */
 
@@ -552,7 +581,7 @@ static enum km_flow execute_key(struct km_call *call)
     return is_cancellation(call) ? execute_cancel(call) : execute_destroy(call);
 }
 
-/* Lists the changed objects that still exist. */
+/* Lists the changed objects that are not erased. */
 static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
 {
     Kmw__KeyListReply out = KMW__KEY_LIST_REPLY__INIT;
@@ -564,16 +593,23 @@ static enum km_flow reply_key(struct km_call *call, const Kml__Result *result)
         const uint8_t *id = result->ids[i].data;
         KM_CLEANUP(km_object_unrefp)
         const struct km_object *object = km_store_object(call->service->store, id);
-        if (!object)
+        uint64_t erase_ms = object ? destruction_of(call, id).erase_ms : trash_erase_ms(call, id);
+        if (!object && erase_ms == 0)
             continue;
 
         Kmw__KeyInfo *info = out.keys[out.n_keys++];
         info->id = result->ids[i];
+        info->erase_ms = erase_ms;
+        if (!object) {
+            info->state = KMW__KEY_STATE__KEY_DESTROYED;
+            continue;
+        }
+
         info->class_ = object->class;
         info->key_version = km_store_version_of(call->service->store, id).number;
-        info->erase_ms = destruction_of(call, id).erase_ms;
     }
 
+    audit_undo_period(call, result);
     return km_call_reply(call, &out.base);
 }
 

@@ -192,6 +192,7 @@ static enum km_flow execute_show(struct km_call *call)
 
     out->destruction_wait_ms =
         km_class_destruction_wait_ms(call->policy, &call->resolved.token, metadata);
+    out->undo_ms = km_call_undo_ms(call, metadata);
     if (class)
         put_class(class, out);
     KM_STEP(put_usages(call, metadata, out));

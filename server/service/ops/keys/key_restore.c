@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * KeyRestore: adds objects from a backup to a token. The caller can choose among the objects that
- * this cluster has tagged for a token with this label, but can neither read nor alter them. The
- * store gives them their states and their places among the versions. Runs on a thread that may
- * block.
+ * KeyRestore: adds objects from a backup or from the trash to a token. The caller can choose among
+ * the objects that this cluster has tagged or kept for a token with this label, but can neither
+ * read nor alter them. The store gives them their states and their places among the versions. Runs
+ * on a thread that may block.
  */
 #include "common/crypto/cert.h"
 #include "common/pkcs11/secret_object.h"
@@ -19,6 +19,7 @@
 #include "server/service/ops/operations.h"
 #include "server/store/store_certificate.h"
 #include "server/store/store_identity.h"
+#include "server/store/store_trash.h"
 
 #include <string.h>
 
@@ -28,7 +29,8 @@
 
 /* call->prepared.extra is an array of these, one for each object of the request. */
 struct item {
-    Kml__BackupObject *source;
+    Kml__BackupObject *source; /* NULL for an object in the trash */
+    const Kml__Object *old;    /* its record there */
     Kml__BackupDescription *description;
     Kml__Metadata *metadata; /* as the object returns */
     struct km_policy_object facts;
@@ -38,10 +40,21 @@ struct item {
     bool is_from_erased_token;
     bool is_label_free;          /* no object of the token has it */
     Kml__KeyStatus__State state; /* in which it would return */
+    Kml__KeyStatus status;       /* see inherit_state */
     Kml__Object record;
     Kml__Restoration restoration;
     struct km_identity creator;
 };
+
+static bool is_from_trash(const struct km_call *call)
+{
+    return call->in->key_restore->n_trash_ids > 0;
+}
+
+static size_t count_items(const struct km_call *call)
+{
+    return call->in->key_restore->n_objects + call->in->key_restore->n_trash_ids;
+}
 
 static enum km_flow refuse(struct km_call *call, const struct item *item, const char *constant)
 {
@@ -57,7 +70,12 @@ static enum km_flow parse_restore(struct km_call *call)
 {
     const Kmw__KeyRestore *in = call->in->key_restore;
 
-    if (in->n_objects == 0 || in->n_objects > KM_OBJECTS_PER_COMMAND)
+    if (is_from_trash(call))
+        call->parsed.operation = KM_OPERATION_DESTRUCTION_CANCEL;
+
+    if (in->n_objects > 0 && is_from_trash(call))
+        return km_call_rv(call, CKR_ARGUMENTS_BAD, "a request restores objects from one source");
+    if (count_items(call) == 0 || count_items(call) > KM_OBJECTS_PER_COMMAND)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "a request restores 1 to 64 objects");
     if (strlen(in->new_label) > NEW_LABEL_MAX)
         return km_call_rv(call, CKR_ARGUMENTS_BAD, "--new-label has at most 255 bytes");
@@ -70,7 +88,7 @@ static enum km_flow parse_restore(struct km_call *call)
  * seal names no master key, but it covers the time of creation. */
 static enum km_flow check_age(struct km_call *call, const struct item *item, uint32_t generation)
 {
-    const ProtobufCBinaryData *seal = &item->source->record->seal;
+    const ProtobufCBinaryData *seal = &item->old->seal;
     const uint8_t *check = km_seal_master_check(seal->data, seal->len);
     KM_CLEANUP(km_message_freep)
     Kml__ClusterState *cluster = km_store_cluster(call->service->store);
@@ -115,7 +133,6 @@ static enum km_flow check_tag(struct km_call *call, const struct item *item)
 
 static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, struct item *ret)
 {
-    const char *label = call->resolved.token.label;
     Kml__BackupObject *source = km_message_decode(&kml__backup_object__descriptor,
                                                   &call->arena.allocator, packed.data, packed.len);
     Kml__BackupDescription *description = NULL;
@@ -137,12 +154,49 @@ static enum km_flow decode(struct km_call *call, ProtobufCBinaryData packed, str
 
     ret->source = source;
     ret->description = description;
-    ret->metadata = km_metadata_unpack(source->record);
+    ret->old = source->record;
+    return KM_FLOW_CONTINUE;
+}
+
+static enum km_flow take_from_trash(struct km_call *call, ProtobufCBinaryData id, struct item *ret)
+{
+    KM_CLEANUP(km_trashed_fini) struct km_trashed trashed = {0};
+
+    if (id.len != KM_ID_LEN || !km_store_trashed(call->service->store, id.data, &trashed)) {
+        KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID,
+                          "the object was erased or is back already; see `keymoot key list`");
+    }
+
+    const Kml__Object record = km_object_record(trashed.object);
+    ProtobufCBinaryData packed;
+
+    /* Later steps point the description's fields elsewhere, so it must be in the arena. */
+    KM_STEP(km_call_encode(call, &trashed.entry->description->base, &packed));
+    ret->description =
+        kml__backup_description__unpack(&call->arena.allocator, packed.len, packed.data);
+    ret->old = km_call_copy(call, &record, sizeof(record));
+    KM_CHECK_MEMORY(call, ret->description && ret->old &&
+                              km_call_own_object(call, KM_TAKE(trashed.object)));
+    return KM_FLOW_CONTINUE;
+}
+
+/* Reads the request's object at position `at`. */
+static enum km_flow read_item(struct km_call *call, size_t at, struct item *ret)
+{
+    const Kmw__KeyRestore *in = call->in->key_restore;
+
+    if (is_from_trash(call))
+        KM_STEP(take_from_trash(call, in->trash_ids[at], ret));
+    else
+        KM_STEP(decode(call, in->objects[at], ret));
+
+    ret->metadata = km_metadata_unpack(ret->old);
     KM_CHECK_MEMORY(call, ret->metadata && km_call_own_message(call, &ret->metadata->base));
 
-    KM_STEP(check_tag(call, ret));
-    if (strlen(description->token) != km_token_label_len(label) ||
-        strncmp(description->token, label, strlen(description->token)) != 0)
+    if (ret->source)
+        KM_STEP(check_tag(call, ret));
+    if (!km_token_label_equal(ret->description->token, call->resolved.token.label))
         return km_call_rv(call, CKR_ARGUMENTS_BAD,
                           "an object returns only to a token with the label that it had");
 
@@ -236,6 +290,7 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
         item->fingerprint.len > 0 &&
         memcmp(stored->fingerprint.data, item->fingerprint.data, KM_FINGERPRINT_LEN) == 0;
     bool has_new_label = metadata->backup_ms == 0; /* see draft() */
+    bool has_returned = holder->is_restored || holder->backup_ms != 0;
 
     /* Objects may share their names again if they did in the backup; but see is_taken. */
     if (is_from_same_backup && !has_new_label)
@@ -243,7 +298,7 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     if (type == CKA_LABEL && km_metadata_is_key(metadata))
         return is_same_class ||
                (km_metadata_is_key(holder) && (!is_older || (has_new_label && !is_same_key)));
-    if (is_older && (!holder->is_restored || is_from_same_backup))
+    if (is_older && (!has_returned || is_from_same_backup))
         return false;
 
     /* A key's versions, its public key and its certificate may have its CKA_ID. */
@@ -297,7 +352,8 @@ static bool is_taken(const struct km_call *call, struct item *item, CK_ATTRIBUTE
     item->is_label_free |= type == CKA_LABEL && !after;
 
     /* A key that has its label to itself may be in use under it, whatever the backup had. */
-    if (type == CKA_LABEL && km_metadata_is_secret_or_private_key(item->metadata))
+    if (type == CKA_LABEL && km_metadata_is_secret_or_private_key(item->metadata) &&
+        !is_from_trash(call))
         has_rival |= n_same_class == 1;
     return has_rival;
 }
@@ -333,7 +389,7 @@ static enum km_flow draft(struct km_call *call, struct item *item)
 
     memcpy(metadata->token.data, call->resolved.token.id, KM_ID_LEN);
     metadata->token_instance = call->resolved.token.instance;
-    metadata->is_restored = true;
+    metadata->is_restored |= !is_from_trash(call);
     metadata->backup_ms =
         call->in->key_restore->new_label[0] == '\0' ? item->description->time_ms : 0;
 
@@ -363,19 +419,21 @@ static void join_pair(struct item *public_key, const struct item *private_key)
 
 static enum km_flow prepare_restore(struct km_call *call)
 {
-    const Kmw__KeyRestore *in = call->in->key_restore;
-    struct item *items = km_call_alloc(call, in->n_objects, sizeof(*items));
+    const size_t n = count_items(call);
+    struct item *items = km_call_alloc(call, n, sizeof(*items));
 
     KM_CHECK_MEMORY(call, items);
 
     KM_STEP(km_call_sync(call));
 
-    for (size_t i = 0; i < in->n_objects; i++) {
-        KM_STEP(decode(call, in->objects[i], &items[i]));
+    for (size_t i = 0; i < n; i++) {
+        KM_STEP(read_item(call, i, &items[i]));
         KM_STEP(draft(call, &items[i]));
 
         for (size_t j = 0; j < i; j++) {
-            if (items[j].description->time_ms != items[i].description->time_ms ||
+            bool is_same_time = items[j].description->time_ms == items[i].description->time_ms;
+
+            if ((!is_same_time && !is_from_trash(call)) ||
                 km_bytes_equal(items[j].metadata->id, items[i].metadata->id))
                 return km_call_rv(call, CKR_ARGUMENTS_BAD,
                                   "a request restores distinct objects of one backup");
@@ -385,14 +443,15 @@ static enum km_flow prepare_restore(struct km_call *call)
         }
     }
 
-    for (size_t i = 0; i < in->n_objects; i++) {
+    for (size_t i = 0; i < n; i++) {
         if (items[i].is_missing) {
             KM_STEP(choose_label(call, &items[i]));
             KM_STEP(choose_id(call, &items[i]));
         }
     }
 
-    km_call_audit_number(call, "backup_time_ms", items[0].description->time_ms);
+    if (!is_from_trash(call))
+        km_call_audit_number(call, "backup_time_ms", items[0].description->time_ms);
     call->prepared.extra = items;
     return KM_FLOW_CONTINUE;
 }
@@ -401,7 +460,7 @@ static void effects_of_restore(struct km_call *call, struct km_effects *effects)
 {
     const struct item *items = call->prepared.extra;
 
-    for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
+    for (size_t i = 0; i < count_items(call); i++) {
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_RESUME,
                                                    .object = &items[i].facts,
                                                    .is_routine = !items[i].is_missing});
@@ -441,10 +500,38 @@ static bool is_whole_key_revoked_elsewhere(const struct km_call *call, const str
     return is_revoked_elsewhere(call, item, km_series_state_name(place->series.data));
 }
 
+/* A token that was reinitialized under another label has kept the states of its former keys. Gives
+ * `item` its state from there. Returns false if the state is in some other token. */
+static bool inherit_state(const struct km_call *call, struct item *item, struct km_state_name name)
+{
+    struct km_store *store = call->service->store;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *old = km_metadata_unpack(item->old);
+    struct km_token former;
+
+    if (!is_from_trash(call) || !old || !km_store_token(store, old->token.data, &former))
+        return false;
+
+    item->status = km_store_status(store, former.id, name);
+    if (item->status.state == KML__KEY_STATUS__STATE__ACTIVE)
+        return false;
+
+    item->description->status = &item->status;
+    return true;
+}
+
+static bool is_adopted_again(const struct km_call *call, const struct item *item)
+{
+    struct km_key_location location;
+
+    return km_store_locate_key(call->service->store, km_state_name_of(item->fingerprint, NULL),
+                               &location) &&
+           !location.is_revoked;
+}
+
 static enum km_flow make_record(struct km_call *call, struct item *item)
 {
     struct km_backend *backend = call->service->backend;
-    Kml__Object old = *item->source->record;
+    Kml__Object old = *item->old;
     Kml__Object *record = &item->record;
     struct km_error error = {0};
 
@@ -452,11 +539,13 @@ static enum km_flow make_record(struct km_call *call, struct item *item)
     if (!km_metadata_has_sealed_value(item->metadata))
         return km_call_encode(call, &item->metadata->base, &record->metadata);
 
-    if (km_hsm_is_native(&old) || km_hsm_is_adopted(&old))
+    if (!is_from_trash(call) && (km_hsm_is_native(&old) || km_hsm_is_adopted(&old)))
         return refuse(
             call, item,
             "is a native or adopted HSM key, which no backup holds; if it was adopted, or "
             "lost in a restore of the cluster, use `keymoot hsm adopt`");
+    if (km_hsm_is_adopted(&old) && is_adopted_again(call, item))
+        return refuse(call, item, "has been adopted again; see `keymoot key list`");
     if (!km_store_has_keyset_of(call->service->store, &old.seal))
         return refuse(call, item, "needs an HSM key set that is retired; use a newer backup");
 
@@ -485,6 +574,7 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
     restoration->place = item->description->place;
     restoration->status = item->description->status;
     restoration->is_doubtful = is_whole_key_revoked_elsewhere(call, item);
+    restoration->is_from_trash = is_from_trash(call);
     restoration->created_ms = metadata->created_ms;
     restoration->creator = metadata->owner;
     if (km_identity_parse(metadata->owner, &item->creator) == KM_OK)
@@ -504,7 +594,7 @@ static void add_restoration(const struct km_call *call, struct item *item, Kml__
 
 static enum km_flow build_command(struct km_call *call)
 {
-    const size_t n = call->in->key_restore->n_objects;
+    const size_t n = count_items(call);
     struct item *items = call->prepared.extra;
     Kml__ObjectCreate *body = km_call_alloc(call, 1, sizeof(*body));
     Kml__Object **records = km_call_alloc(call, n, sizeof(*records));
@@ -519,8 +609,10 @@ static enum km_flow build_command(struct km_call *call)
     for (struct item *item = items; item < items + n; item++) {
         if (!item->is_missing)
             continue;
-        if (is_revoked_elsewhere(call, item,
-                                 km_state_name_of(item->fingerprint, item->metadata->id.data)))
+
+        const struct km_state_name name =
+            km_state_name_of(item->fingerprint, item->metadata->id.data);
+        if (is_revoked_elsewhere(call, item, name) && !inherit_state(call, item, name))
             return refuse(call, item,
                           "is suspended or revoked in another token, so it cannot return");
 
@@ -556,7 +648,7 @@ static enum km_flow check_restore(struct km_call *call)
     KM_STEP(km_call_try(call, &command, &trial));
 
     struct item *items = call->prepared.extra;
-    for (size_t i = 0, at = 0; i < call->in->key_restore->n_objects; i++)
+    for (size_t i = 0, at = 0; i < count_items(call); i++)
         if (items[i].is_missing)
             items[i].state = trial.states[at++];
     return KM_FLOW_CONTINUE;
@@ -571,16 +663,20 @@ static void describe_restore(struct km_subject *subject)
     char date[KM_UTC_TEXT_MAX];
     char text[64];
 
-    km_subject_say(subject, "restore objects to token '%s' from the backup of %s",
-                   call->resolved.token.label, km_utc_format(items[0].description->time_ms, date));
+    km_subject_say(subject, "restore objects to token '%s' %s %s", call->resolved.token.label,
+                   is_from_trash(call) ? "that were destroyed at" : "from the backup of",
+                   km_utc_format(items[0].description->time_ms, date));
 
     /* Bind the tags instead of the request, whose seals differ in each run with --reseal. */
     subject->request = &no_fields.base;
     km_subject_bind(subject, call->in->key_restore->new_label,
                     strlen(call->in->key_restore->new_label));
 
-    for (size_t i = 0; i < call->in->key_restore->n_objects; i++) {
-        km_subject_bind(subject, items[i].source->tag.data, KM_BACKUP_TAG_LEN);
+    for (size_t i = 0; i < count_items(call); i++) {
+        if (items[i].source)
+            km_subject_bind(subject, items[i].source->tag.data, KM_BACKUP_TAG_LEN);
+        else
+            km_subject_bind(subject, items[i].metadata->id.data, KM_ID_LEN);
         if (!items[i].is_missing)
             continue;
 
@@ -646,7 +742,7 @@ static enum km_flow execute_restore(struct km_call *call)
     Kml__ObjectCreate body = *call->prepared.create_command;
 
     if (km_call_is_dry_run(call))
-        return report_missing(call, call->prepared.extra, call->in->key_restore->n_objects);
+        return report_missing(call, call->prepared.extra, count_items(call));
 
     return body.n_objects > 0 ? km_change_commit(call, &body.base) : km_call_done(call);
 }

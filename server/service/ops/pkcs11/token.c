@@ -72,6 +72,7 @@ static void put_info(struct km_call *call, const struct km_token *token, Kmw__To
     info->is_strict = token->is_strict;
     info->user_pin = token->user_generation;
     info->so_pin = token->so_generation;
+    info->undo_ms = km_call_undo_ms(call, NULL /* object */);
     info->in_hsm = !strcmp(km_call_backend_for(call, token->label), "hsm");
 }
 
@@ -400,6 +401,7 @@ static enum km_flow init_again(struct km_call *call)
     body.owner = token->owner;
     body.expect_instance = token->instance;
     body.slot = token->slot;
+    body.undo_ms = km_call_undo_ms(call, NULL /* object */);
 
     const struct km_pin_binding pin_id = {token->id, token->instance + 1, CKU_SO,
                                           token->so_generation + 1};
@@ -662,6 +664,7 @@ static enum km_flow execute_delete(struct km_call *call)
     body.token = call->in->token_delete->token;
     body.expect_instance = call->in->token_delete->instance;
     body.expect_version = call->resolved.token.version;
+    body.undo_ms = km_call_undo_ms(call, NULL /* object */);
     return km_change_commit(call, &body.base);
 }
 

@@ -1,0 +1,490 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The trash makes a destruction reversible. A destroyed object leaves its token, its series and all
+ * indexes exactly as an erased one does, so its names are free and no search visits it. Its record
+ * stays in km_state.objects, and so in snapshots, and its entry in the table TRASH says where it
+ * was. It returns as an object from a backup does, which keeps any suspension or revocation.
+ *
+ * Nothing ever leaves the trash to make room. An object counts against the quotas until it is
+ * erased, unless it is short-lived. Those have a budget of their own, so that constant churn does
+ * not fill the quotas, and one that does not fit is erased at once. The budget grows by a step each
+ * time that the object's age doubles, so churn leaves room for every object that has lived longer.
+ *
+ * See state/state.h for the locking rules.
+ */
+#include "server/store/keys/trash.h"
+
+#include "common/util/try.h"
+#include "common/wire/message.h"
+#include "server/store/keys/keys.h"
+#include "server/store/store_series.h"
+#include "server/store/store_trash.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+#define SHORT_LIFE_S (24 * 3600)
+#define STEP_BYTES_PER_IDENTITY (UINT64_C(2) << 20)
+#define STEP_BYTES_TOTAL (UINT64_C(8) << 20)
+
+static const Kml__TrashEntry *find_entry(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    return km_table_get(state, KM_TABLE_TRASH, id, KM_ID_LEN);
+}
+
+struct km_record *km_trash_find(const struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    struct km_record *record = km_record_find_any(state, id, KM_ID_LEN);
+
+    return record && record->is_trashed ? record : NULL;
+}
+
+static uint64_t due_ms(const struct km_state *state, const Kml__TrashEntry *entry)
+{
+    return entry->erase_ms + km_destruction_shift_ms(state);
+}
+
+static void begin_wait(const struct km_state *state, Kml__TrashEntry *entry)
+{
+    entry->erase_ms = state->time_ms + entry->wait_ms - km_destruction_shift_ms(state);
+}
+
+bool km_trash_entry_is_valid(const Kml__TrashEntry *entry)
+{
+    const Kml__BackupDescription *description = entry->description;
+
+    return description && description->place && description->place->series.len == KM_ID_LEN &&
+           strlen(description->token) < sizeof(((struct km_token *)0)->label);
+}
+
+/* --- the budget for short-lived objects --- */
+
+static uint64_t age_s(const struct km_state *state, const struct km_record *record)
+{
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&km_xallocator, record->object.metadata_len, record->object.metadata);
+
+    return (state->time_ms - MIN(state->time_ms, metadata->created_ms)) / 1000;
+}
+
+static bool fits_budget(const struct km_state *state, struct km_record *const *records, size_t n,
+                        uint64_t oldest_s)
+{
+    uint64_t steps = 1;
+    uint64_t cost = 0;
+
+    for (uint64_t rest = oldest_s; rest > 0; rest /= 2)
+        steps++;
+    for (size_t i = 0; i < n; i++)
+        cost += km_record_trash_cost(records[i]);
+
+    /* The objects of one key nearly always have one owner, so each owner must have room for all. */
+    for (size_t i = 0; i < n; i++) {
+        const ProtobufCBinaryData owner = km_record_charge(records[i]).identity;
+
+        if (km_count(state, KM_COUNT_SHORT_LIVED, owner.data, owner.len) + cost >
+            steps * STEP_BYTES_PER_IDENTITY)
+            return false;
+    }
+
+    return km_count(state, KM_COUNT_SHORT_LIVED_TOTAL, "", 0) + cost <= steps * STEP_BYTES_TOTAL;
+}
+
+/* Decides whether the objects of one key go to the trash, and sets entry->is_short_lived. */
+static bool admit(const struct km_state *state, struct km_record *const *records, size_t n,
+                  Kml__TrashEntry *entry)
+{
+    uint64_t oldest_s = 0;
+
+    if (km_has_role(entry->destroyer, KM_ROLE_OFFICER))
+        return true;
+
+    for (size_t i = 0; i < n && oldest_s < SHORT_LIFE_S; i++)
+        oldest_s = MAX(oldest_s, age_s(state, records[i]));
+
+    entry->is_short_lived = oldest_s < SHORT_LIFE_S;
+    return !entry->is_short_lived || fits_budget(state, records, n, oldest_s);
+}
+
+/* --- into the trash --- */
+
+Kml__TrashEntry *km_trash_template(const struct km_state *state, const struct km_token_state *token,
+                                   uint64_t undo_ms, struct km_trash_template *ret)
+{
+    if (undo_ms == 0)
+        return NULL;
+
+    kml__backup_description__init(&ret->description);
+    ret->description.token = (char *)token->token.label;
+    ret->description.time_ms = state->time_ms;
+
+    kml__trash_entry__init(&ret->entry);
+    ret->entry.description = &ret->description;
+    ret->entry.wait_ms = undo_ms;
+    if (state->command->actor)
+        ret->entry.destroyer = state->command->actor->who;
+
+    begin_wait(state, &ret->entry);
+    return &ret->entry;
+}
+
+/* True if the `n` objects include all of `series`. Each is listed once. */
+static bool ends_series(const struct km_state *state, const Kml__Series *series,
+                        struct km_record *const *records, size_t n)
+{
+    size_t n_left = 0;
+
+    for (size_t i = 0; i < series->n_versions; i++)
+        n_left += series->versions[i]->n_ids;
+
+    for (size_t i = 0; i < n; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, records[i]->object.id, KM_ID_LEN);
+
+        n_left -= link && km_bytes_equal(link->series, series->id);
+    }
+
+    return n_left == 0;
+}
+
+/* Writes the entry of `record`, which is still in its series. `ended` is NULL, or the series that
+ * the destruction ends. */
+static void put_entry(struct km_state *state, const struct km_record *record, Kml__TrashEntry entry,
+                      const Kml__Series *ended)
+{
+    const uint8_t *id = record->object.id;
+    const Kml__VersionLink *link = km_table_get(state, KM_TABLE_VERSION_LINKS, id, KM_ID_LEN);
+    const Kml__LastUse *use = km_table_get(state, KM_TABLE_LAST_USES, id, KM_ID_LEN);
+    const Kml__Series *series =
+        link ? km_series_find(state, link->series.data, link->series.len) : NULL;
+    Kml__BackupDescription description = *entry.description;
+    Kml__VersionPlace place = KML__VERSION_PLACE__INIT;
+    Kml__SeriesVersion version;
+    Kml__Series numbers;
+
+    place.series = km_bytes(id, KM_ID_LEN);
+    place.number = place.current = 1;
+
+    if (series) {
+        version = *km_series_version(series, link->number);
+        version.n_ids = 0;
+        entry.version = &version;
+
+        place.series = series->id;
+        place.mode = series->mode;
+        place.number = version.number;
+        place.current = series->current;
+        place.is_prepared = version.is_prepared;
+        place.first_name = series->first_name;
+
+        /* An officer can still disable the whole key by the fingerprint of its first version. */
+        place.key_names = &place.first_name;
+        place.n_key_names = place.number > 1 && place.first_name.len > 0;
+    }
+
+    if (series && series == ended) {
+        numbers = *series;
+        numbers.n_versions = 0;
+        entry.ended_series = &numbers;
+    }
+
+    description.place = &place;
+    entry.description = &description;
+    entry.last_use_ms = use ? use->time_ms : 0;
+    km_table_put(state, KM_TABLE_TRASH, id, KM_ID_LEN, &entry.base);
+}
+
+static void put_entries(struct km_state *state, struct km_record *const *records, size_t n,
+                        const Kml__TrashEntry *entry)
+{
+    const Kml__Series *ended = NULL;
+
+    /* A key has one series. Its certificates and custom metadata have none. */
+    for (size_t i = 0; i < n && !ended; i++) {
+        const Kml__VersionLink *link =
+            km_table_get(state, KM_TABLE_VERSION_LINKS, records[i]->object.id, KM_ID_LEN);
+
+        if (link)
+            ended = km_series_find(state, link->series.data, link->series.len);
+    }
+
+    if (ended && !ends_series(state, ended, records, n))
+        ended = NULL;
+
+    for (size_t i = 0; i < n; i++)
+        put_entry(state, records[i], *entry, ended);
+}
+
+/* Adds a record that has an entry. Takes the caller's reference. */
+static void add_record(struct km_state *state, struct km_record *record)
+{
+    record->is_trashed = true;
+    record->is_short_lived = find_entry(state, record->object.id)->is_short_lived;
+    km_record_add(state, NULL /* token */, record);
+}
+
+/* Returns the records of `ids`, each once, in an array that the caller frees. */
+static struct km_record **find_records(const struct km_state *state, const ProtobufCBinaryData *ids,
+                                       size_t n_ids, size_t *ret_n)
+{
+    struct km_record **records = km_xcalloc(n_ids * sizeof(*records));
+    size_t n = 0;
+
+    for (size_t i = 0; i < n_ids; i++) {
+        size_t at = 0;
+
+        records[n] = km_record_find_any(state, ids[i].data, ids[i].len);
+        while (records[at] != records[n])
+            at++;
+        n += at == n;
+    }
+
+    *ret_n = n;
+    return records;
+}
+
+void km_trash_remove_objects(struct km_state *state, struct km_token_state *token,
+                             const ProtobufCBinaryData *ids, size_t n_ids,
+                             const Kml__TrashEntry *template)
+{
+    size_t n = 0;
+    KM_CLEANUP(km_freep) struct km_record **records = find_records(state, ids, n_ids, &n);
+    Kml__TrashEntry entry = KML__TRASH_ENTRY__INIT;
+
+    if (template)
+        entry = *template;
+
+    bool is_kept = template && admit(state, records, n, &entry);
+    if (is_kept)
+        put_entries(state, records, n, &entry);
+    km_series_remove_objects(state, ids, n_ids);
+
+    for (size_t i = 0; i < n; i++) {
+        struct km_record *record = records[i];
+
+        /* Keep a copy. Requests that hold the record must see that it was removed, and the servers
+         * then evict its key from their memory. */
+        struct km_record *copy = is_kept ? km_record_charged_to(record, record->charged_to) : NULL;
+
+        km_table_remove(state, KM_TABLE_DESTRUCTIONS, record->object.id, KM_ID_LEN);
+        km_table_remove(state, KM_TABLE_LAST_USES, record->object.id, KM_ID_LEN);
+        km_record_drop(state, token, record);
+        if (copy)
+            add_record(state, copy);
+    }
+}
+
+/* --- in the trash --- */
+
+void km_trash_replace(struct km_state *state, struct km_record *old, struct km_record *record)
+{
+    km_record_set_created(record, old->created_index);
+
+    struct km_record *charged = km_record_charged_to(record, old->charged_to);
+
+    km_object_unref(&record->object);
+    km_record_drop(state, NULL /* token */, old);
+    add_record(state, charged);
+}
+
+void km_trash_restart_waits(struct km_state *state)
+{
+    struct km_table_cursor cursor = {.table = KM_TABLE_TRASH};
+    const Kml__TrashEntry *stored;
+
+    while ((stored = km_table_next(state, &cursor))) {
+        Kml__TrashEntry entry = *stored;
+
+        begin_wait(state, &entry);
+        km_table_put(state, KM_TABLE_TRASH, cursor.key.data, cursor.key.len, &entry.base);
+    }
+}
+
+/* --- out of the trash --- */
+
+void km_trash_erase(struct km_state *state, const uint8_t id[KM_ID_LEN])
+{
+    struct km_record *record = km_trash_find(state, id);
+
+    if (record) {
+        km_table_remove(state, KM_TABLE_TRASH, id, KM_ID_LEN);
+        km_record_drop(state, NULL /* token */, record);
+    }
+}
+
+bool km_apply_trash_erase(struct km_state *state, const Kml__TrashErase *body,
+                          struct km_outcome *ret)
+{
+    if (body->n_ids > KM_TRASH_ERASE_MAX)
+        return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has too many objects");
+
+    for (size_t i = 0; i < body->n_ids; i++) {
+        if (body->ids[i].len != KM_ID_LEN)
+            return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has a malformed id");
+
+        const Kml__TrashEntry *entry = find_entry(state, body->ids[i].data);
+        if (!body->is_early && (!entry || due_ms(state, entry) > state->time_ms))
+            return km_refuse(ret, CKR_ACTION_PROHIBITED,
+                             "the destruction was canceled or is not due");
+    }
+
+    for (size_t i = 0; i < body->n_ids; i++)
+        km_trash_erase(state, body->ids[i].data);
+    return true;
+}
+
+/* Gives a version that has just been restored what no backup records. A restored series skips many
+ * numbers, because later versions may have been lost, but here the highest number is known. */
+static void complete_series(struct km_state *state, const Kml__VersionPlace *place,
+                            const Kml__TrashEntry *entry, bool is_new_series)
+{
+    const Kml__Series *restored = km_series_find(state, place->series.data, KM_ID_LEN);
+
+    if (!restored || !entry->version || !km_series_version(restored, place->number))
+        return;
+
+    Kml__Series *series = km_xmessage_dup(&restored->base);
+    Kml__SeriesVersion *version = km_series_version(series, place->number);
+    const Kml__Series *used = km_series_used_numbers(state, series);
+    const Kml__Series *ended = is_new_series ? entry->ended_series : NULL;
+
+    version->created_ms = entry->version->created_ms;
+    version->created_index = entry->version->created_index;
+    version->replaces_current = entry->version->replaces_current;
+    version->awaits_backup = entry->version->awaits_backup && version->number != series->current;
+
+    if (ended)
+        series->is_suspended = ended->is_suspended;
+    if (ended && ended->newest >= MAX(series->newest, used ? used->newest : 0)) {
+        series->newest = ended->newest;
+        series->newest_index = ended->newest_index;
+    }
+
+    km_series_put(state, series);
+}
+
+void km_trash_bring_back(struct km_state *state, struct km_token_state *token,
+                         struct km_record *record, const Kml__Restoration *restoration)
+{
+    const uint8_t *id = record->object.id;
+    const Kml__VersionPlace *place = restoration->place;
+    bool is_new_series = !km_series_find(state, place->series.data, KM_ID_LEN);
+    KM_CLEANUP(km_message_freep)
+    Kml__TrashEntry *entry = km_xmessage_dup(&find_entry(state, id)->base);
+    Kml__LastUse use = KML__LAST_USE__INIT;
+
+    /* Every backup since its creation has the object, in a token or in the trash. */
+    km_record_set_created(record, km_trash_find(state, id)->created_index);
+    km_trash_erase(state, id);
+    km_record_add(state, token, record);
+
+    use.time_ms = entry->last_use_ms;
+    if (use.time_ms != 0)
+        km_table_put(state, KM_TABLE_LAST_USES, id, KM_ID_LEN, &use.base);
+
+    km_series_restore(state, restoration);
+    complete_series(state, place, entry, is_new_series);
+}
+
+/* --- readers --- */
+
+static bool read_trashed(const struct km_state *state, const uint8_t id[KM_ID_LEN],
+                         struct km_trashed *ret)
+{
+    const Kml__TrashEntry *entry = find_entry(state, id);
+
+    *ret = (struct km_trashed){0};
+    if (!entry)
+        return false;
+
+    ret->object = km_record_ref(km_trash_find(state, id));
+    ret->entry = km_xmessage_dup(&entry->base);
+    ret->entry->erase_ms = due_ms(state, entry);
+    return true;
+}
+
+bool km_store_trashed(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_trashed *ret)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_found = read_trashed(store->state, id, ret);
+    pthread_rwlock_unlock(&store->lock);
+    return is_found;
+}
+
+bool km_store_next_trashed(struct km_store *store, const uint8_t *after, struct km_trashed *ret)
+{
+    uint8_t id[KM_ID_LEN] = {0};
+
+    if (after)
+        memcpy(id, after, KM_ID_LEN);
+    *ret = (struct km_trashed){0};
+
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_found = km_table_seek(store->state, KM_TABLE_TRASH, id, KM_ID_LEN, 0 /* prefix_len */,
+                                  !after /* is_inclusive */) &&
+                    read_trashed(store->state, id, ret);
+    pthread_rwlock_unlock(&store->lock);
+    return is_found;
+}
+
+void km_trashed_fini(struct km_trashed *trashed)
+{
+    km_object_unref(trashed->object);
+    kml__trash_entry__free_unpacked(trashed->entry, NULL);
+    *trashed = (struct km_trashed){0};
+}
+
+size_t km_store_trash_count(struct km_store *store)
+{
+    pthread_rwlock_rdlock(&store->lock);
+    size_t n = store->state->tables[KM_TABLE_TRASH].n;
+    pthread_rwlock_unlock(&store->lock);
+    return n;
+}
+
+struct survey {
+    const struct km_store *store;
+    uint64_t now_ms;
+    uint8_t (*ids)[KM_ID_LEN];
+    size_t max;
+    size_t n;
+};
+
+static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *entry)
+{
+    struct survey *survey = arg;
+
+    if (due_ms(survey->store->state, entry) <= survey->now_ms)
+        memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
+    return survey->n < survey->max;
+}
+
+size_t km_store_due_trash(struct km_store *store, uint64_t now_ms, uint8_t ret[][KM_ID_LEN],
+                          size_t max)
+{
+    struct survey survey = {.store = store, .now_ms = now_ms, .ids = ret, .max = max};
+
+    km_store_table_each(store, KM_TABLE_TRASH, note_if_due, &survey);
+    return survey.n;
+}
+
+bool km_store_is_clearing_token(struct km_store *store, const char *label)
+{
+    struct km_token token = {0};
+
+    snprintf(token.label, sizeof(token.label), "%s", label);
+
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_pending = km_erasure_is_pending(store->state, &token);
+    pthread_rwlock_unlock(&store->lock);
+    return is_pending;
+}
+
+bool km_store_has_record(struct km_store *store, const uint8_t id[KM_ID_LEN])
+{
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_found = km_record_find_any(store->state, id, KM_ID_LEN) != NULL;
+    pthread_rwlock_unlock(&store->lock);
+    return is_found;
+}
