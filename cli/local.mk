@@ -210,6 +210,9 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/softhsm_token.c \
 	cli/keys/token.c \
 	cli/keys/token_list.c \
+	cli/keys/trash.h \
+	cli/keys/trash_change.c \
+	cli/keys/trash_list.c \
 	cli/kmip/issue.c \
 	cli/pki/admin_key.c \
 	cli/pki/admin_key.h \

@@ -7,8 +7,6 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/try.h"
 
-/* A shorter id needs --id, so that a label such as 2024 never falls through to another key. */
-#define ID_LEN_MIN 8
 #define FINGERPRINT_LEN 16
 
 bool key_selects_version(const struct key_selector *selector)
@@ -100,7 +98,7 @@ static enum cli_exit match_hex(const struct key_source *source, struct key_selec
     uint8_t value[KEY_ID_MAX];
     size_t len = 0;
 
-    if (!key_read_hex(selector->label, value, sizeof(value), &len) || len < ID_LEN_MIN)
+    if (!key_read_hex(selector->label, value, sizeof(value), &len) || len < KEY_NAME_ID_LEN_MIN)
         return CLI_OK;
 
     other.label = NULL;

@@ -8,6 +8,9 @@
 
 #include "libclient/key_list.h"
 
+/* A shorter id needs --id, so that a label such as 2024 never falls through to another key. */
+#define KEY_NAME_ID_LEN_MIN 8
+
 /* Fills the empty list `ret` with the objects of all keys that `selector` names. If the name turns
  * out to be an id or a fingerprint, it moves to that member of `selector`. */
 enum cli_exit key_match(const struct key_source *source, struct key_selector *selector,

@@ -4,6 +4,9 @@
  * period. The request names an object that was shown, and never a label. Main thread.
  */
 #include "cli/client/key.h"
+#include "cli/client/last_use.h"
+#include "cli/keys/trash.h"
+#include "libclient/key_name.h"
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
@@ -21,6 +24,8 @@ struct options {
     struct key_selector selector;
     unsigned version; /* 0: all */
     bool cancels;
+    bool erases;
+    const char *new_label;
 };
 
 /* The key that the options select. */
@@ -33,6 +38,7 @@ struct target {
 static void name_target(const struct options *opt, struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;
+    const ProtobufCBinaryData name = key_name_of(key);
     char version[32] = "";
 
     if (opt->version > 0)
@@ -40,8 +46,7 @@ static void name_target(const struct options *opt, struct target *target)
 
     snprintf(target->name, sizeof(target->name), "%s%s '%.*s'", version,
              key->class_ == CKO_PUBLIC_KEY ? "public key" : "key",
-             (int)(key->label.len < 100 ? key->label.len : 100),
-             key->label.len > 0 ? (const char *)key->label.data : "");
+             (int)(name.len < 100 ? name.len : 100), name.len > 0 ? (const char *)name.data : "");
     km_sanitize_text(target->name);
 }
 
@@ -134,8 +139,7 @@ static enum cli_exit check_version(const struct options *opt, const struct targe
 /* Refuses to destroy all versions if the user has named only an old one by its id. */
 static enum cli_exit check_whole_key(const struct options *opt, const struct target *target)
 {
-    if (opt->version > 0 || target->listed->is_current ||
-        (!opt->selector.id && !opt->selector.object))
+    if (opt->version > 0 || target->listed->is_current || !key_selects_version(&opt->selector))
         return CLI_OK;
 
     return KM_LOG_FAILURE(CLI_REFUSED,
@@ -229,7 +233,6 @@ static void print_consequences(const struct options *opt, const Kmw__KeyShowRepl
 {
     char wait[KM_DURATION_TEXT_MAX];
 
-    puts("\nThe key may be in use even if no recent use is shown.");
     puts("Any data that is encrypted under it would be lost.");
 
     if (show->destruction_wait_ms > 0)
@@ -239,18 +242,24 @@ static void print_consequences(const struct options *opt, const Kmw__KeyShowRepl
             km_duration_text(show->destruction_wait_ms, wait));
     else if (count_versions(opt, show).waiting > 0)
         puts("A waiting period has begun, and nothing is erased before it ends.");
+    else if (show->undo_ms > 0)
+        km_print(stdout, "It would be erased after %s. Until then, an officer can bring it back.\n",
+                 km_duration_text(show->undo_ms, wait));
     else
         puts("It would be erased at once. This cannot be undone.");
 }
 
-static void explain(const struct options *opt, const struct target *target)
+static void explain(struct login *login, const struct options *opt, const struct target *target)
 {
     const Kmw__KeyShowReply *show = target->show;
+    const struct last_use use = last_use_fetch_versions(login, show, opt->version);
 
     km_print(stdout, "This destroys %s in token '%s'%s:\n\n", target->name, cli_options.token,
              target->listed->class_ == CKO_PRIVATE_KEY ? ", with its public key and certificates"
                                                        : "");
     print_selected(opt, show);
+    putchar('\n');
+    last_use_print(stdout, &use);
 
     /* Omit the warnings if no question follows, because they would read as the result. */
     if (!cli_options.confirm.yes || cli_options.confirm.dry_run)
@@ -262,7 +271,7 @@ static void explain(const struct options *opt, const struct target *target)
             "Of an adopted key, only the record is erased. The key itself stays in the HSMs until "
             "you delete it with the vendor's tools.\n");
     if (has_backend(opt, show, "hsm"))
-        puts("If the HSMs are in native mode, no keymoot backup can bring the key back.");
+        puts("If the HSMs are in native mode, no keymoot backup can bring back an erased key.");
 }
 
 static enum cli_exit destroy(struct login *login, const struct options *opt,
@@ -273,7 +282,7 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     KM_TRY(check_whole_key(opt, target));
     KM_TRY(check_version(opt, target));
 
-    explain(opt, target);
+    explain(login, opt, target);
     print_copies(login, opt, target);
 
     cluster_confirm_or_exit("Destroy it?");
@@ -284,7 +293,10 @@ static enum cli_exit destroy(struct login *login, const struct options *opt,
     km_result_set("erase_at=%s changed=%d", km_format_time(erase_ms, time),
                   erase_ms == 0 || before.waiting < before.selected);
     if (erase_ms == 0)
-        printf("Destroyed %s.\n", target->name);
+        printf("Destroyed %s.\nIt was erased at once.\n", target->name);
+    else if (target->show->destruction_wait_ms == 0 && before.waiting == 0)
+        printf("Destroyed %s.\nUntil %s, an officer can undo this with --cancel.\n", target->name,
+               km_format_time(erase_ms, time));
     else
         printf("Disabled %s. It will be erased at %s.\n", target->name,
                km_format_time(erase_ms, time));
@@ -350,6 +362,26 @@ static enum cli_exit cancel(struct login *login, const struct options *opt,
     return CLI_OK;
 }
 
+/* The trash does not have the key, or only an officer could look there. */
+static enum cli_exit check_in_token(struct login *login, const struct options *opt)
+{
+    KM_CLEANUP(key_list_free) struct key_list list = {0};
+    struct key_selector selector = opt->selector;
+    struct km_error error = {0};
+    enum cli_exit code = key_match(&(struct key_source){.login = login}, &selector, &list, &error);
+
+    if (code != CLI_OK)
+        return cli_fail(code, &error);
+    if (list.n == 0)
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "token '%s' has no such key; an officer can bring back those in "
+                              "`keymoot key list --destroyed`",
+                              cli_options.token);
+    if (opt->new_label)
+        return KM_LOG_FAILURE(CLI_USAGE, "the key is still in its token; leave out --new-label");
+    return CLI_OK;
+}
+
 /* --- the command --- */
 
 enum cli_exit cli_key_destroy(void)
@@ -360,19 +392,40 @@ enum cli_exit cli_key_destroy(void)
         KEY_VERSION_OPTION(&opt.version, "only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &opt.cancels, NULL,
          .help = "restore a key during its waiting period"},
+        {"new-label", KM_OPT_TEXT, &opt.new_label, "LABEL",
+         .help = "with --cancel: restore it under this label, if its own is taken"},
+        TRASH_ERASE_OPTION(&opt.erases),
         {0},
     };
 
-    cli_parse(options,
-              "The command destroys all versions of the key, with their public keys and "
-              "certificates. It leaves copies, and an adopted key stays in its HSMs. Older backups "
-              "still hold the key, unless it is an adopted or native HSM key. If the key's class "
-              "has a waiting period, the key is disabled at once and erased when that ends.\n"
-              "A client needs the token's user PIN. An officer needs none.",
-              "card-2019 --token pay --dry-run");
+    cli_parse(
+        options,
+        "The command destroys all versions of the key, with their public keys and "
+        "certificates. It leaves copies, and an adopted key stays in its HSMs. Older backups "
+        "still hold the key, unless it is an adopted or native HSM key.\n"
+        "The key is gone at once, and is erased after seven days, or after the waiting period "
+        "in the policy. Until then, an officer can bring it back with --cancel.\n"
+        "A client needs the token's user PIN. An officer needs none.",
+        "card-2019 --token pay --dry-run");
     opt.selector.prefers_waiting = opt.cancels;
 
+    if (opt.cancels && opt.erases)
+        return KM_LOG_FAILURE(CLI_USAGE, TRASH_OPTIONS_CONFLICT);
+    if (opt.new_label && !opt.cancels)
+        return KM_LOG_FAILURE(CLI_USAGE, "--new-label needs --cancel");
+    if (opt.erases)
+        return trash_erase_key(&opt.selector, opt.version);
+
+    enum cli_exit code = CLI_PROCEED;
+    if (opt.cancels)
+        code = trash_cancel_key(&opt.selector, opt.version, opt.new_label);
+    if (code != CLI_PROCEED)
+        return code;
+
     struct login *login = login_connect();
+    if (opt.cancels)
+        KM_TRY(check_in_token(login, &opt));
+
     struct target target = {.listed = key_require_one(login, &opt.selector)};
 
     target.show = key_require_versions(login, target.listed);

@@ -4,6 +4,7 @@
  * all, or those that do not comply with the policy. The servers decide on compliance. Main thread.
  */
 #include "cli/keys/keys.h"
+#include "cli/keys/trash.h"
 
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
@@ -57,6 +58,7 @@ struct listing {
     struct key_selector secrets; /* the same for secrets, which --noncompliant also lists */
     const char *prefix;          /* of the labels, or NULL */
     bool has_all_versions;
+    bool is_destroyed;
     bool is_noncompliant;
     bool shows_rotation;
     bool is_json_lines;
@@ -295,6 +297,11 @@ static enum cli_exit run(struct listing *listing)
     if (!cli_options.is_token_given && !cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
         cli_options.token = NULL;
 
+    if (listing->is_destroyed && (listing->is_noncompliant || listing->shows_rotation))
+        return KM_LOG_FAILURE(CLI_USAGE, "--destroyed excludes --noncompliant and --rotation");
+    if (listing->is_destroyed)
+        return trash_list_command(&listing->selector, listing->is_json_lines);
+
     listing->selector.is_by_key = !listing->has_all_versions && !listing->selector.object &&
                                   !listing->selector.wants_certificates;
     listing->secrets = listing->selector;
@@ -335,6 +342,8 @@ enum cli_exit cli_key_list(void)
          .help = "show when keys were created and are due, and if they are backed up"},
         {"noncompliant", KM_OPT_FLAG, &listing.is_noncompliant, NULL,
          .help = "list only keys and secrets that violate the policy"},
+        {"destroyed", KM_OPT_FLAG, &listing.is_destroyed, NULL,
+         .help = "list the destroyed objects of all kinds that an officer can bring back"},
         KEY_LIST_JSON_LINES_OPTION(&listing.is_json_lines),
         {0},
     };

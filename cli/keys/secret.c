@@ -6,7 +6,9 @@
 #include "cli/client/context.h"
 #include "cli/client/key.h"
 #include "cli/core/out_file.h"
+#include "cli/client/last_use.h"
 #include "cli/keys/keys.h"
+#include "cli/keys/trash.h"
 
 #include "common/util/file.h"
 #include "common/util/log.h"
@@ -285,6 +287,7 @@ struct destroy_options {
     const char *name;
     unsigned version; /* 0: all */
     bool cancels;
+    bool erases;
 };
 
 static enum cli_exit fetch_versions(struct login *login, const char *name, Kmw__Reply **ret)
@@ -367,8 +370,11 @@ static enum cli_exit confirm_destruction(struct login *login, const struct destr
                               "history`",
                               options->name, options->version);
 
+    const struct last_use use = last_use_fetch_versions(login, reply->key_show, options->version);
+
     print_versions(reply->key_show, options->version, false /* is_json */);
     print_versions(reply->key_show, options->version, true /* is_json */); /* only for --json */
+    last_use_print(stdout, &use);
     cluster_confirm_or_exit("Destroy the versions shown?");
     return CLI_OK;
 }
@@ -393,10 +399,11 @@ static enum cli_exit destroy_versions(struct login *login, const struct destroy_
     if (options->cancels)
         printf("Canceled the destruction; see `keymoot secret history`.\n");
     else if (erase_ms == 0)
-        printf("Destroyed %s of secret '%s'.\n", subject, options->name);
+        printf("Destroyed and erased %s of secret '%s'.\n", subject, options->name);
     else
         km_print(stdout,
-                 "Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
+                 "Destroyed %s of secret '%s'. Until the erasure at %s, an officer can undo this "
+                 "with --cancel.\n",
                  subject, options->name, km_format_time(erase_ms, time));
     return CLI_OK;
 }
@@ -409,15 +416,29 @@ enum cli_exit cli_secret_destroy(void)
         KEY_VERSION_OPTION(&wanted.version, "destroy only this version (default: all)"),
         {"cancel", KM_OPT_FLAG, &wanted.cancels, NULL,
          .help = "undo a destruction during its waiting period"},
+        TRASH_ERASE_OPTION(&wanted.erases),
         {0},
     };
 
     cli_parse(options,
-              "If the secret's class has a waiting period, the versions are disabled now and "
-              "erased when it ends. The command requires a client or officer certificate.",
+              "The versions are gone at once, and are erased after seven days, or after the "
+              "waiting period in the policy. Until then, an officer can bring them back with "
+              "--cancel. The command requires a client or officer certificate.",
               "db/password --token web --version 1");
     if (wanted.cancels && cli_options.confirm.dry_run)
         return KM_LOG_FAILURE(CLI_USAGE, "--cancel cannot be combined with --dry-run");
+    if (wanted.cancels && wanted.erases)
+        return KM_LOG_FAILURE(CLI_USAGE, TRASH_OPTIONS_CONFLICT);
+
+    const struct key_selector selector = {.label = wanted.name, .wants_secrets = true};
+    if (wanted.erases)
+        return trash_erase_key(&selector, wanted.version);
+
+    enum cli_exit code = CLI_PROCEED;
+    if (wanted.cancels)
+        code = trash_cancel_key(&selector, wanted.version, NULL /* new_label */);
+    if (code != CLI_PROCEED)
+        return code;
 
     struct login *login = login_connect();
     if (!wanted.cancels)

@@ -4,10 +4,13 @@
  */
 #include "cli/client/cluster.h"
 #include "cli/client/key.h"
+#include "cli/client/last_use.h"
 #include "cli/client/new_token.h"
 #include "cli/core/pin.h"
+#include "cli/keys/trash.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/duration.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
@@ -260,6 +263,7 @@ static void print_contents(const char *label, const Kmw__TokenInfo *token)
 {
     const struct key_selector secrets = {.wants_secrets = true};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
+    char wait[KM_DURATION_TEXT_MAX];
 
     cli_exit_on_failure(
         key_find_in(cluster_connect(), token->id, &(struct key_selector){0}, &list));
@@ -272,35 +276,68 @@ static void print_contents(const char *label, const Kmw__TokenInfo *token)
 
     cli_exit_on_failure(key_find_in(cluster_connect(), token->id, &secrets, &list));
 
+    const struct key_source source = {
+        .call = cluster_try_call, .client = cluster_connect(), .token = token->id};
+    const struct last_use use = last_use_fetch(&source, list.keys, list.n);
+
     if (list.n > 0)
         key_print(list.keys, list.n < KEYS_SHOWN_MAX ? list.n : KEYS_SHOWN_MAX,
                   false /* is_json */);
     if (list.n > KEYS_SHOWN_MAX)
         printf("... and %zu more; see `keymoot key list` and `secret list`\n",
                list.n - KEYS_SHOWN_MAX);
+    if (list.n > 0)
+        last_use_print(stdout, &use);
 
     km_print(
         stdout,
         "Deleting the token destroys all its objects and stops the applications that use it. Data "
         "that its keys have encrypted can no longer be decrypted.\n");
+
+    if (token->undo_ms > 0)
+        km_print(stdout, "For %s, an officer can bring the objects back with --cancel.\n",
+                 km_duration_text(token->undo_ms, wait));
+    else
+        puts("This cannot be undone.");
 }
 
 /* The request names the id, the instance and the version that were shown, so it destroys nothing
  * else. */
 enum cli_exit cli_token_delete(void)
 {
+    bool cancels = false;
+    bool erases = false;
+    const char *time = NULL;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
          .is_required = true},
+        {"cancel", KM_OPT_FLAG, &cancels, NULL,
+         .help = "bring back the objects that were destroyed with the token"},
+        {"destroyed-at", KM_OPT_TEXT, &time, "TIME",
+         .help = "with --cancel: which destruction, if there were several"},
+        {"erase", KM_OPT_FLAG, &erases, NULL,
+         .help = "destroy nothing, but erase all destroyed objects of the token now"},
         {0},
     };
     Kmw__TokenDelete body = KMW__TOKEN_DELETE__INIT;
 
     cli_parse(options,
-              "This cannot be undone. The command requires an officer certificate, and returns "
+              "The command requires an officer certificate, and returns "
               "once no server uses the token's keys. Keys that were suspended or revoked stay so "
-              "in a later token with the same label.",
+              "in a later token with the same label.\n"
+              "The objects are erased after seven days, or after the waiting period in the policy. "
+              "Until then, --cancel brings them back, also after C_InitToken. The PINs do not "
+              "return, so first create a deleted token again.",
               "web --dry-run");
+
+    if (cancels && erases)
+        return KM_LOG_FAILURE(CLI_USAGE, TRASH_OPTIONS_CONFLICT);
+    if (time && !cancels)
+        return KM_LOG_FAILURE(CLI_USAGE, "--destroyed-at needs --cancel");
+    if (cancels)
+        return trash_cancel_token(time);
+    if (erases)
+        return trash_erase_token();
 
     const Kmw__TokenInfo *token = cluster_require_token(cluster_connect(), cli_options.token);
     print_contents(cli_options.token, token);
