@@ -7,7 +7,7 @@
 format: 1
 
 classes:
-  # MySQL destroys these and registers their names again, which a waiting period would refuse. Only
+  # MySQL destroys these and registers their names again, which a class's wait would refuse. Only
   # namespaces that begin with mysql have such keys; other clients must not escape the wait.
   kmip-binlog:
     token: kmip

@@ -40,6 +40,7 @@ rules:
 #  allow: [default, rsa-1024]
 
 # These are the defaults.
+#destruction: {wait: 7d}
 #quotas:
 #  tokens_per_identity: 64
 #  objects_per_identity: 250000
