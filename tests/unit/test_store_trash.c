@@ -7,6 +7,8 @@
 
 #include "server/store/store_trash.h"
 
+#include <stdio.h>
+
 #define OK(result) assert_int_equal(rv_of(result), CKR_OK)
 #define TOKEN 1
 #define KEY 100
