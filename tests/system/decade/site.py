@@ -171,6 +171,12 @@ class Site:
         for section, entry in entries.items():
             self.policy = self.policy.replace(f"\n{section}:\n", f"\n{section}:\n  {entry}\n")
 
+    def _edit_policy(self, name, text):
+        """Writes `text` as an edited copy of the policy in force."""
+        comment = re.compile(r"(?m)^# Keep this line.*\n")
+        shown = self.officer.follow("policy.md", "keymoot policy show").stdout
+        self.officer.shell(f"cat >{name}", comment.sub("", text) + comment.search(shown)[0])
+
     def apply_policy(self, needs_approval=True):
         for role, people in (("officer", self.officers), ("custodian", self.custodians)):
             for person in people:
@@ -178,7 +184,7 @@ class Site:
                 key = re.search(r"(?m)^key +(\w+)", shown.stdout)[1]
                 self.policy = re.sub(rf"(?<={role}/{person.name}: sha256:)\w+", key, self.policy)
 
-        self.officer.shell("cat >policy.yaml", self.policy)
+        self._edit_policy("policy.yaml", self.policy)
         command = ("guides/change-the-policy.md", "keymoot policy apply policy.yaml --yes")
         if needs_approval:
             self.waiting_for_approval(self.officer, *command)
@@ -220,7 +226,7 @@ class Site:
 
     def losses(self, policy):
         """Returns the lines in which a dry run says who would lose what."""
-        self.officer.shell("cat >proposed.yaml", policy)
+        self._edit_policy("proposed.yaml", policy)
         command = ("policy.md", "keymoot policy apply {} --dry-run", "proposed.yaml")
         diff = self.officer.follow(*command, options="--since 7d", check=False)
         assert re.search("takes access away|take away nothing", diff.stderr), diff.stderr
