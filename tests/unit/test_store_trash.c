@@ -8,6 +8,8 @@
 #include "server/store/store_trash.h"
 
 #include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 
 #define OK(result) assert_int_equal(rv_of(result), CKR_OK)
 #define TOKEN 1
