@@ -94,6 +94,16 @@ class Names(Case):
             reply = agent.data("POST", f"web/sign/{name}", {"input": encode(b"x")})
             self.assertIn("signature", reply)
 
+    def test_a_key_is_restored_by_its_alias(self):
+        key = self.add_entry("web")
+        backup = take_backup(self.cluster)
+        self.cli("key destroy web --yes")
+
+        command = f"key restore web --from {backup.path} --yes"
+        self.cli(command, who="officer/officer", stdin=backup.shares)
+        self.assert_ok(self.user.sign(key))
+        self.assertIn("CN=web", self.cli("certificate show web"))
+
     def test_a_name_of_no_key_or_of_several_is_an_error(self):
         self.add_entry("web")
         self.cli("key create short --id 2024")

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
 from fixture import GCM, USER_PIN, ClusterTest, attribute, ck, made, mechanism, reference
-from fixture import template, wait_until
+from fixture import log, template, wait_until
 from fixture.clock import HOUR, Clock
 from fixture.environment import SOURCE
 from fixture.guide import GuideTest
@@ -545,10 +545,11 @@ class LastUse(KeyTest):
             user = self.cluster.connect("client/app", self.user.token, self.user.ticket, server)
             self.assert_ok(user.encrypt(keys[server.name], GCM))
 
-        def used():
-            return {label for label, time_ms in self.last_uses().items() if time_ms}
+        def is_recorded():
+            first, *others = map(self.last_uses, self.cluster.servers)
+            return others == [first] * 2 and all(first[key] for key in (*"abc", "readable"))
 
-        wait_until(lambda: used() >= {"a", "b", "c", "readable"}, "the uses are recorded")
+        wait_until(is_recorded, "the uses are recorded")
         before = self.last_uses()
         self.assertEqual(before["unused"], 0)
 
@@ -576,20 +577,28 @@ class LastUse(KeyTest):
         self.cluster.restart()
         self.user = self.user.clone()
 
+        def recorded_ms(key):
+            """Reads the replicated state, because a server's answers include what only it knows."""
+            table = 15  # LAST_USES in server/store/tables.def
+            data = self.assert_ok(self.cluster.operator().call(backup={})).backup.data
+            entries = log.Snapshot.FromString(data[8:]).entries
+            values = [each.value for each in entries if (each.table, each.key) == (table, key.id)]
+            return log.LastUse.FromString(b"".join(values)).time_ms
+
         key, marker = self.create("key"), self.create("marker")
         self.assert_ok(self.user.encrypt(key, GCM))
-        first_ms = wait_until(lambda: self.last_uses()["key"], "the use is recorded")
+        first_ms = wait_until(lambda: recorded_ms(key), "the use is recorded")
 
         self.assert_ok(self.user.encrypt(key, GCM))
         self.assert_ok(self.user.encrypt(marker, GCM))
-        wait_until(lambda: self.last_uses()["marker"], "the later use is recorded")
-        self.assertEqual(self.last_uses()["key"], first_ms)
+        wait_until(lambda: recorded_ms(marker), "the later use is recorded")
+        self.assertEqual(recorded_ms(key), first_ms)
 
         clock.advance_cluster(2 * HOUR, self.user)
 
         def use_is_recorded():
             self.assert_ok(self.user.encrypt(key, GCM))
-            return self.last_uses()["key"] > first_ms + HOUR * 1000
+            return recorded_ms(key) > first_ms + HOUR * 1000
 
         wait_until(use_is_recorded, "a use after an hour is recorded")
 
