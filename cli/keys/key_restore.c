@@ -150,6 +150,56 @@ static bool has_value(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, con
                       &(ProtobufCBinaryData){len, (uint8_t *)data});
 }
 
+/* True if `key` is part of a pair whose current version has a certificate with the label `name`. */
+static bool has_alias(const struct job *job, const Kml__Metadata *key, const char *name)
+{
+    struct km_copy_cursor cursor = {.skips_public_keys = true};
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
+
+    if (key->class_ != CKO_PRIVATE_KEY && key->class_ != CKO_PUBLIC_KEY)
+        return false;
+
+    const struct km_object *own =
+        key->class_ == CKO_PRIVATE_KEY
+            ? km_store_object(job->store, key->id.data)
+            : km_store_next_copy(job->store, key->token.data, km_fingerprint_of_metadata(key),
+                                 &cursor);
+    if (!own)
+        return false;
+
+    uint32_t number = km_store_version_of(job->store, own->id).current;
+    const struct km_object *current = km_store_version_object(job->store, own->id, number);
+    const struct km_object *certificate =
+        current ? km_store_key_certificate(job->store, current) : NULL;
+
+    if (certificate) {
+        metadata = kml__metadata__unpack(NULL, certificate->metadata_len, certificate->metadata);
+        km_check_allocation(metadata != NULL);
+    }
+
+    km_object_unref(certificate);
+    km_object_unref(current);
+    km_object_unref(own);
+    return metadata && has_value(metadata, CKA_LABEL, name, strlen(name));
+}
+
+/* Accepts the names of libclient/key_name.h, which cannot search a backup. */
+static bool has_name(const struct job *job, const Kml__Metadata *metadata, const char *name)
+{
+    uint8_t value[KEY_ID_MAX];
+    size_t len = 0;
+
+    if (has_value(metadata, CKA_LABEL, name, strlen(name)) || has_alias(job, metadata, name))
+        return true;
+    if (job->secret || !key_read_hex(name, value, sizeof(value), &len) || len < KEY_NAME_ID_LEN_MIN)
+        return false;
+
+    const struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
+
+    return has_value(metadata, CKA_ID, value, len) ||
+           km_bytes_equal(km_bytes(fingerprint.data, fingerprint.len), km_bytes(value, len));
+}
+
 static bool is_selected(const struct job *job, const Kml__Metadata *metadata, uint32_t number)
 {
     const char *label = job->secret ? job->secret : job->selector.label;
@@ -158,7 +208,7 @@ static bool is_selected(const struct job *job, const Kml__Metadata *metadata, ui
     if (job->version > 0 && (number != job->version || metadata->class_ == CKO_CERTIFICATE))
         return false;
     if (label && (km_metadata_belongs_to_secret(metadata) != (job->secret != NULL) ||
-                  !has_value(metadata, CKA_LABEL, label, strlen(label))))
+                  !has_name(job, metadata, label)))
         return false;
     if (object && !has_value(metadata, CKA_UNIQUE_ID, object, strlen(object)))
         return false;

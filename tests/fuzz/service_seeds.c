@@ -737,7 +737,8 @@ static void seed_administration(void)
     send_request(user, CHANGE | LAST, "object_destroy { id: $id.aes }");
 
     send_request(user, CHANGE, "key_rotate { key { id: $id.ec } expect_newest: 1 }");
-    send_request(officer, CHANGE, "key_promote { key { id: $id.ec version: 2 } }");
+    send_request(officer, CHANGE,
+                 "key_promote { key { id: $id.ec version: 2 } is_selected_by_id: 1 }");
     send_request(user, CHANGE, "key_retire { key { id: $id.ec version: 1 } }");
     send_request(officer, CHANGE, "key_state { ids: $id.ec state: KEY_SUSPENDED }");
     send_request(officer, CHANGE, "key_state { ids: $id.ec state: KEY_ACTIVE }");

@@ -95,8 +95,8 @@ class Versions(RestoreTest):
         self.assert_decrypts(key, ciphertexts)
 
         # Version 41 is lost, and its number is not given again.
-        self.assert_ok(self.user.rotate(key))
-        self.assertGreater(self.current(b"data"), 1000)
+        self.assertGreater(new_version(self.user.rotate(key)).key_version, 1000)
+        self.assertEqual(self.current(b"data"), 40, "a restored version is in a backup")
 
     def test_a_pair_joins_the_versions_that_were_made_after_the_backup(self):
         self.start()
