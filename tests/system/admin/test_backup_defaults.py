@@ -3,6 +3,7 @@
 
 import json
 import os
+import re
 import shutil
 import tempfile
 import uuid
@@ -125,14 +126,13 @@ class NativeKeys(EnvelopeCase):
         status = self.status()
         officer = self.cluster.config("officer/officer")
         metrics = self.cluster.run("cluster", "metrics")
-        listing = self.cluster.run("key", "list", "--rotation", "--json", config=officer)
-        (row,) = (row for row in json.loads(listing)["keys"] if row["label"] == label)
+        shown = self.cluster.run("key", "show", label, "--token=shared", "--json", config=officer)
         path = self.encrypt_to(uuid.uuid4().hex)
         seen = {
             "status": status["keys_since_backup"] == 0,
-            "metrics": "keymoot_keys_since_backup 0" in metrics,
+            "metrics": bool(re.search(r"(?m)^keymoot_keys_since_backup\S* 0$", metrics)),
             "doctor": "hsm confirm-backup" not in self.cluster.keymoot("doctor").stdout,
-            "key list": row["backed_up"],
+            "key show": json.loads(shown)["backed_up"],
             "rewrap": self.execute("rewrap", "--to-key", label, path).returncode == 0,
         }
         self.assertEqual(seen, dict.fromkeys(seen, is_expected))

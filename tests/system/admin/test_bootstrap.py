@@ -45,7 +45,7 @@ class FirstDeployment(BootstrapTest):
         key = ["tls"]
 
         self.log_in_to("a")
-        self.assertIn("Back up the master key", self.create().stdout)
+        self.assertIn("Set up backups", self.create().stdout)
         joined = self.join(self.b, "-", stdin=invite("cluster", *place(self.b)))
         self.assertIn("invite a third", joined)
         self.join(self.c, "-", stdin=invite("cluster", *place(self.c)))
@@ -551,6 +551,9 @@ class AsRoot(BootstrapTest):
             run([BUILD / "keymoot", *arguments])
             files = self.a.directory.glob("server/*master.key*")
             self.assertLessEqual(set(map(master_key.protection_of, files)), {"hsm"}, run)
+            keys = contents(self.admin).items()
+            plain = [path.name for path, data in keys if b"-BEGIN PRIVATE KEY" in data]
+            self.assertTrue(all("auditor" in name for name in plain), plain)
             if self.a.config.exists():
                 break
 

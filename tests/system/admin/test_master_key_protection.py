@@ -266,7 +266,7 @@ class WithHsm(ProtectionCase):
 
         options = ["--out", self.cluster.directory / "keyless", "--quorum", "1", "--shares", "1"]
         process = self.cluster.keymoot("backup", "create", *options)
-        self.assertIn("with --master-key", process.stderr)
+        self.assertIn("as root on a server", process.stderr)
         saved = backup.take_backup(self.cluster, *self.key_options())
 
         self.server.stop()
@@ -369,7 +369,7 @@ class Remedies(ProtectionCase):
         earlier_login = self.user.ticket
         session_key = self.user.import_secret(self.marker, TOKEN=False, SENSITIVE=False)
         saved = self.rotate_and_back_up()
-        keyless = backup.take_backup(self.cluster)
+        keyless = backup.take_backup(self.cluster, "--no-master-key")
         newer = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True, "LABEL": b"newer"}
         self.assert_ok(self.user.create(**newer, VALUE=b"x"))
 
@@ -426,7 +426,7 @@ class Remedies(ProtectionCase):
         roll_back = keyset.snapshot(self.cluster, "before", self.server.directory)
         self.cluster.start()
         saved = self.rotate_and_back_up()
-        keyless = backup.take_backup(self.cluster)
+        keyless = backup.take_backup(self.cluster, "--no-master-key")
         rotated = key_file(self.server).read_text()
 
         self.server.stop()
@@ -506,7 +506,7 @@ class Generated(ProtectionCase):
         self.start(3)
         self.assert_succeeds(self.protect())
         master_key.wait_until_files_are_read(self.cluster)
-        earlier = backup.take_backup(self.cluster)
+        earlier = backup.take_backup(self.cluster, "--no-master-key")
         checks = [master_key.check_value(self.first_key).hex()]
 
         for _ in range(2):
