@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Three servers under conf/policy/production.yaml, and what their administrators do."""
+"""Three servers under one of two policies, and what their administrators do."""
 
 import contextlib
 import itertools
@@ -19,6 +19,7 @@ from fixture.production_case import ProductionCase
 
 OFFICER = "officer/chi"
 AUDITOR = "auditor/auditor"
+GATEWAY = "client/kmip-1"
 PENDING_STATUS = 13
 
 # What a site adds to the samples for its applications. A key's name begins with its class.
@@ -39,27 +40,28 @@ alerts:
 
 
 class Deployment(ProductionCase):
-    """KMIP clients share the token kmip and one gateway. All others use the token apps."""
+    """KMIP clients share the token kmip and one gateway. A subclass has these methods:
+
+    govern()            starts the cluster, and gives it its policy and the token kmip
+    token_of(identity)  returns the label of the token of an application that is not a KMIP client
+    owner_of(app)       returns an identity that may change the attributes of the app's key
+    undo(*arguments)    runs an officer's command that lifts a restriction
+    """
 
     def set_up(self, cleanup):
         self.addCleanup = cleanup.callback
-        self.start(entry("backup"), size=3)
-        self.leader = self.cluster.leader()
-        self.apply_sample("web", "deploy")
-        self.text = merge(with_kmip(self.policy.decode()), ADDITIONS)
-        self.apply_policy(self.text)
-
-        for token in "apps", "kmip":
-            pins = {"so_pin": SO_PIN, "user_pin": USER_PIN}
-            body = {"label": token, "owner": "client/owner", **pins}
-            self.assert_ok(self.ana.call(token_create=body, token=None))
+        self.govern()
 
         self.pin_file = self.cluster.directory / "user.pin"
         write_private(self.pin_file, USER_PIN)
         self.ports = itertools.count(BASE_PORT + 1000)
         self.auditor = Auditor(self.cluster)
-        self.gateway = Gateway(self, self.cluster, config=self.config("client/kmip-1")).start()
+        self.gateway = Gateway(self, self.cluster, config=self.config(GATEWAY)).start()
         return self
+
+    def create_token(self, label, owner):
+        body = {"label": label, "owner": owner, "so_pin": SO_PIN, "user_pin": USER_PIN}
+        self.ask(OFFICER, token_create=body)
 
     def ask(self, identity, **request):
         """Sends a request that must succeed. The connection is closed, because their number is
@@ -114,11 +116,12 @@ class Deployment(ProductionCase):
         finally:
             self.apply_policy(self.text)
 
-    def set_attributes(self, token, label, **attributes):
-        """Changes a key as another application."""
+    def set_attributes(self, app, **attributes):
+        """Changes the app's key from another process."""
         tokens = self.ask(AUDITOR, token_list={}).token_list.tokens
-        client = self.cluster.connect("client/app-0", next(t for t in tokens if t.label == token))
-        key = made(client.login().find(LABEL=label.encode()))
+        token = next(each for each in tokens if each.label == app.token)
+        client = self.cluster.connect(self.owner_of(app), token)
+        key = made(client.login().find(LABEL=app.label.encode()))
         self.assert_ok(client.set(key, **attributes))
 
     def add_kmip_client(self, name):
@@ -158,3 +161,46 @@ class Deployment(ProductionCase):
 
     def records_of(self, identity):
         return self.auditor.search("--identity", identity)
+
+
+class Production(Deployment):
+    """conf/policy/production.yaml, with ADDITIONS. Applications share the token apps."""
+
+    def govern(self):
+        self.start(entry("backup"), size=3)
+        self.leader = self.cluster.leader()
+        self.apply_sample("web", "deploy")
+        self.text = merge(with_kmip(self.policy.decode()), ADDITIONS)
+        self.apply_policy(self.text)
+
+        for token in "apps", "kmip":
+            self.create_token(token, "client/owner")
+
+    def token_of(self, identity):
+        return "apps"
+
+    def owner_of(self, app):
+        return "client/app-0"
+
+    def undo(self, *arguments):
+        self.command_needs_approval(OFFICER, *arguments)
+
+
+class Starter(Deployment):
+    """The starter policy, with its rule for gateways enabled. Each application owns a token."""
+
+    def govern(self):
+        self.cluster = self.start_cluster(3)
+        self.leader = self.cluster.leader()
+        self.create_token("kmip", GATEWAY)
+
+    def token_of(self, identity):
+        label = identity.partition("/")[2]
+        self.create_token(label, identity)
+        return label
+
+    def owner_of(self, app):
+        return GATEWAY if app.token == "kmip" else app.identity
+
+    def undo(self, *arguments):
+        self.alone(*arguments)

@@ -47,7 +47,7 @@ class FrontEnd:
     decrypt_damaged()  sends a ciphertext that was tampered with
     """
 
-    token = "apps"
+    token = None  # the site chooses it
     uses = ()
     changes = ()
     unnamed_states = ()  # its descriptions cannot tell these from an active key
@@ -76,6 +76,7 @@ class FrontEnd:
         return ["key", "destroy", *self.selector, "--yes"]
 
     def start(self):
+        self.token = self.token or self.site.token_of(self.identity)
         self.open()
         if "encrypt" in self.uses:
             self.ciphertext = self.encrypt()

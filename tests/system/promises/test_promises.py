@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of promises and front ends. Each test is a row, and front_ends.py has the columns.
 
-All cells share one cluster of three servers under conf/policy/production.yaml. No cell waits
-between an officer's command and the request that must be refused.
+The table runs on two clusters of three servers: one under conf/policy/production.yaml, and one with
+the starter policy and no options. No cell waits between an officer's command and the request that
+must be refused.
 """
 
 import collections
@@ -13,22 +14,30 @@ import pytest
 from fixture import wait_until
 from fixture.approval import OFFICERS
 
-from .deployment import OFFICER, Deployment
+from .deployment import Production, Starter
 from .front_ends import FOUND, FRONT_ENDS, MISSING
 
-pytestmark = pytest.mark.xdist_group("promises")
+SITES = {"production": Production, "starter": Starter}
 
 
-def promise(**empty_cells):
+def promise(sites=SITES, **empty_cells):
     """Runs a test for each front end, except those for which `empty_cells` gives a reason."""
     assert set(empty_cells) < set(FRONT_ENDS) and all(empty_cells.values())
-    return pytest.mark.parametrize("front_end", [n for n in FRONT_ENDS if n not in empty_cells])
+    groups = [pytest.param(n, marks=pytest.mark.xdist_group(f"promises-{n}")) for n in sites]
+    by_site = pytest.mark.parametrize("site", groups, indirect=True, scope="module")
+    columns = pytest.mark.parametrize("front_end", [n for n in FRONT_ENDS if n not in empty_cells])
+    return lambda test: by_site(columns(test))
+
+
+def promise_of_the_policy(**empty_cells):
+    """A row that needs a rule, an approval or an alert, which the starter policy lacks."""
+    return promise(["production"], **empty_cells)
 
 
 @pytest.fixture(scope="module")
-def site():
+def site(request):
     with contextlib.ExitStack() as cleanup:
-        yield Deployment().set_up(cleanup)
+        yield SITES[request.param]().set_up(cleanup)
 
 
 @pytest.fixture
@@ -68,14 +77,14 @@ def test_revoking_an_identity_is_immediate_and_spares_the_others(site, start):
 
 
 @promise()
-def test_one_officer_suspends_an_identity_and_two_undo_that(site, start):
+def test_one_officer_suspends_an_identity_until_it_is_resumed(site, start):
     app = start()
     assert_served(app)
 
     site.alone("identity", "suspend", app.identity)
     assert_shut_out(app)
 
-    site.command_needs_approval(OFFICER, "identity", "resume", app.identity)
+    site.undo("identity", "resume", app.identity)
     assert_served(app)
 
 
@@ -92,14 +101,14 @@ def test_revoking_a_key_is_immediate(site, start):
 
 
 @promise()
-def test_one_officer_freezes_a_key_and_two_undo_that(site, start):
+def test_one_officer_freezes_a_key_until_it_is_resumed(site, start):
     app = start()
     assert_served(app)
 
     site.alone("key", "suspend", *app.selector)
     assert_refused(app, app.uses + app.changes)
 
-    site.command_needs_approval(OFFICER, "key", "resume", *app.selector)
+    site.undo("key", "resume", *app.selector)
     assert_served(app)
 
 
@@ -138,10 +147,10 @@ def test_lists_reads_and_uses_agree_in_every_state(site, start):
 def test_lists_reads_and_uses_agree_outside_of_a_keys_dates(site, start):
     app = start()
 
-    site.set_attributes(app.token, app.label, START_DATE=b"29990101")
+    site.set_attributes(app, START_DATE=b"29990101")
     assert_agreement(app, "before-start", {"export"})
 
-    site.set_attributes(app.token, app.label, START_DATE=b"", END_DATE=b"20000101")
+    site.set_attributes(app, START_DATE=b"", END_DATE=b"20000101")
     assert_agreement(app, "after-end", {"decrypt", "export"})
 
 
@@ -158,7 +167,7 @@ def test_lists_reads_and_uses_agree_that_a_destroyed_key_is_gone(site, start, ke
 # --- The policy ---
 
 
-@promise()
+@promise_of_the_policy()
 def test_a_rule_forbids_each_action(site, start):
     app = start()
 
@@ -168,7 +177,7 @@ def test_a_rule_forbids_each_action(site, start):
         assert app.try_to(action)
 
 
-@promise(kms="encrypting and decrypting never need approval, and the protocol has nothing else")
+@promise_of_the_policy(kms="it only encrypts and decrypts, which never need approval")
 def test_an_action_waits_for_two_votes(site, start):
     app = start("guarded")
 
@@ -199,7 +208,7 @@ def test_a_destruction_can_be_canceled_during_the_waiting_period(site, start):
     assert app.possible_uses() >= set(app.uses) - {"encrypt"}  # KMIP had to revoke the key
 
 
-@promise()
+@promise_of_the_policy()
 def test_a_rate_limit_counts_each_caller_by_itself(site, start):
     app, other = start(), start()
     use = app.uses[-1]
@@ -232,7 +241,7 @@ def test_the_audit_log_names_the_caller(site, start):
     wait_until(lambda: recorded() >= {*app.uses, "suspended"}, "the uses and the refusal appear")
 
 
-@promise()
+@promise_of_the_policy()
 def test_denials_raise_an_alert(site, start):
     app = start()
     use = app.uses[-1]
@@ -245,7 +254,7 @@ def test_denials_raise_an_alert(site, start):
         wait_until(is_raised, "the alert is raised")
 
 
-@promise(
+@promise_of_the_policy(
     command="`key export` wraps a key; the cell of secret_command reads one",
     transit="the agent has no request that exports a key",
     kms="the protocol exports no key",
@@ -259,7 +268,7 @@ def test_a_forbidden_export_raises_an_alert(site, start):
     wait_until(lambda: "export-attempt" in site.alerts_of(app.identity), "the alert is raised")
 
 
-@promise(secret_command="a secret decrypts nothing", kv="a secret decrypts nothing")
+@promise_of_the_policy(secret_command="a secret decrypts nothing", kv="a secret decrypts nothing")
 def test_damaged_ciphertexts_block_only_their_sender(site, start):
     app, other = start("watched"), start("watched")
 
@@ -285,7 +294,8 @@ def test_restoring_keys_readmits_nobody_and_revives_no_revoked_key(site, start):
     site.with_votes("key", "revoke", *leaked.selector, "--yes")
     for app in apps:
         site.with_votes(*app.destruction())
-    site.restore_keys(backup, other.token)
+    for token in {app.token for app in apps}:
+        site.restore_keys(backup, token)
 
     for app in apps:
         app.reconnect()
