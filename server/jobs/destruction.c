@@ -58,12 +58,7 @@ static void collect_key(const struct km_job_env *env, const uint8_t id[KM_ID_LEN
     KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(env->store, id);
 
     ret->n = 0;
-    if (!series) {
-        add_if_due(env, id, ret);
-        return;
-    }
-
-    for (size_t i = 0; i < series->n_versions; i++)
+    for (size_t i = 0; series && i < series->n_versions; i++)
         for (size_t j = 0; j < series->versions[i]->n_ids; j++)
             add_if_due(env, series->versions[i]->ids[j].data, ret);
 }

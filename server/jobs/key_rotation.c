@@ -73,10 +73,8 @@ static uint32_t newest_if_due(const struct round *round, const struct km_object 
         return 0;
 
     KM_CLEANUP(km_message_freep) Kml__Series *series = km_store_series(store, object->id);
-    if (!series)
-        return 1; /* it was never rotated */
+    const Kml__SeriesVersion *last = series ? km_series_last(series) : NULL;
 
-    const Kml__SeriesVersion *last = km_series_last(series);
     if (!last || km_rotation_due_ms(class, last->created_ms, round->horizon_ms) > round->horizon_ms)
         return 0;
     return is_pending(store, object->id, last) ? 0 : series->newest;

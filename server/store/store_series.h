@@ -41,14 +41,13 @@ bool km_version_is_handle(const struct km_version *version, const uint8_t id[KM_
 /* Returns the version that the object `id` belongs to. Does not check that the object exists. */
 struct km_version km_store_version_of(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
-/* Returns a copy of the series that has the id `id` or contains the object `id`, or NULL. The
- * caller frees it with kml__series__free_unpacked(series, NULL). */
+/* Returns a copy of the series, stored or implied, that has the id `id` or contains the object
+ * `id`; NULL only if there is no such object or series. The caller frees it with
+ * kml__series__free_unpacked(series, NULL). */
 Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN]);
 
-/* As km_store_series, but also returns an implied series. `*ret` is NULL only if there is no such
- * object or series. Errors: KM_ERR_NOMEM. */
-enum km_err km_store_versions(struct km_store *store, const uint8_t id[KM_ID_LEN],
-                              Kml__Series **ret) KM_CHECKED;
+/* True if `series` is not stored yet. It then has no mode, and lacks the public key of a pair. */
+bool km_series_is_implied(const Kml__Series *series);
 
 /* Finds version `number` of the key that `id` names as for km_store_series, and returns a reference
  * to its object. Of a pair, that is the public key if `id` is a public key, and otherwise the

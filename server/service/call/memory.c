@@ -180,18 +180,6 @@ enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
     return KM_FLOW_CONTINUE;
 }
 
-enum km_flow km_call_versions(struct km_call *call, const uint8_t id[KM_ID_LEN],
-                              const Kml__Series **ret)
-{
-    Kml__Series *series;
-
-    KM_CHECK_MEMORY(call, km_store_versions(call->service->store, id, &series) == KM_OK);
-    KM_CHECK_MEMORY(call, !series || km_call_own_message(call, &series->base));
-
-    *ret = series;
-    return KM_FLOW_CONTINUE;
-}
-
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
                             ProtobufCBinaryData *ret)
 {

@@ -48,10 +48,6 @@ void km_call_clean(struct km_call *call);
 enum km_flow km_call_series(struct km_call *call, const uint8_t id[KM_ID_LEN],
                             const Kml__Series **ret);
 
-/* As km_store_versions, but the call owns `*ret`. Errors: out of memory. */
-enum km_flow km_call_versions(struct km_call *call, const uint8_t id[KM_ID_LEN],
-                              const Kml__Series **ret);
-
 /* Encodes `message` into the call's memory. Errors: out of memory. */
 enum km_flow km_call_encode(struct km_call *call, const ProtobufCMessage *message,
                             ProtobufCBinaryData *ret);

@@ -52,11 +52,11 @@ enum km_flow km_rotation_read(struct km_call *call, const struct km_resolved_obj
 
     KM_STEP(km_call_series(call, key->stored->id, &series));
 
-    *ret = (struct km_rotation){.series = series, .newest = 1};
-    if (series)
-        KM_STEP(read_versions(call, ret));
-    else
-        KM_STEP(km_resolve_version(call, key->stored->id, 1, &ret->current));
+    if (!series)
+        return km_call_rv(call, CKR_KEY_HANDLE_INVALID, "the key was destroyed");
+
+    *ret = (struct km_rotation){.series = series};
+    KM_STEP(read_versions(call, ret));
 
     if (!ret->current.stored ||
         !km_metadata_is_secret_or_private_key(ret->current.policy_object.metadata))
@@ -104,7 +104,7 @@ static bool choose_mode(const struct km_call *call, struct km_rotation *rotation
     const char *source = NULL;
     const char *remedy = "use --mode staged";
 
-    if (rotation->series) {
+    if (!km_series_is_implied(rotation->series)) {
         mode = (enum km_rotation_mode)rotation->series->mode;
         source = "the key's earlier versions have";
         remedy = "create a new key";
@@ -154,7 +154,7 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
     if (!choose_mode(call, rotation, wanted, error))
         return false;
 
-    if (series && km_series_count(series) >= km_series_limit(series->mode)) {
+    if (km_series_count(series) >= km_series_limit(series->mode)) {
         km_error_set(error,
                      "the key has reached the limit of %zu versions; destroy versions that no data "
                      "needs any more, or create a new key",
@@ -177,7 +177,7 @@ bool km_rotation_check(const struct km_call *call, struct km_rotation *rotation,
 static enum km_flow find_public_key(struct km_call *call, const struct km_rotation *rotation,
                                     struct km_resolved_object *ret)
 {
-    if (!rotation->series)
+    if (km_series_is_implied(rotation->series))
         return km_resolve_public_half(call, &rotation->model, true /* needs_same_name */, ret);
 
     const Kml__SeriesVersion *version =

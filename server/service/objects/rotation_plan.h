@@ -9,8 +9,8 @@
 
 /* The versions of a key that matter for a rotation. Each is a secret or private key. */
 struct km_rotation {
-    const Kml__Series *series; /* NULL: the key was never rotated */
-    uint32_t newest;           /* as in kml.Series */
+    const Kml__Series *series;
+    uint32_t newest; /* as in kml.Series */
 
     /* The current version or, if that was destroyed, the newest one that is left. */
     struct km_resolved_object current;

@@ -103,23 +103,16 @@ struct km_version km_store_version_of(struct km_store *store, const uint8_t id[K
 }
 
 /* The series of an erased token stay in the table until their objects are freed. */
-static bool has_objects(void *arg, ProtobufCBinaryData key, const void *series)
+static bool has_objects(const struct km_state *state, const Kml__Series *series)
 {
-    const struct km_store *store = arg;
     const Kml__SeriesVersion *last = km_series_last(series);
 
-    (void)key;
-    return last && km_record_find(store->state, last->ids[0].data, last->ids[0].len);
+    return last && km_record_find(state, last->ids[0].data, last->ids[0].len);
 }
 
-Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN])
+bool km_series_is_implied(const Kml__Series *series)
 {
-    struct km_version version = km_store_version_of(store, id);
-
-    if (!km_store_table_peek(store, KM_TABLE_SERIES, version.series, KM_ID_LEN, has_objects, store))
-        return NULL;
-
-    return km_store_table_get(store, KM_TABLE_SERIES, version.series, KM_ID_LEN);
+    return series->mode == KML__SERIES__MODE__NONE;
 }
 
 /* Returns the series that the first rotation of `record` would store, without the new version. */
@@ -128,13 +121,11 @@ static Kml__Series *implied_series(const struct km_state *state, const struct km
     const struct km_object *object = &record->object;
     const struct km_token_state *token = km_token_find(state, object->token, KM_ID_LEN);
     KM_CLEANUP(km_message_freep)
-    Kml__Metadata *metadata = kml__metadata__unpack(NULL, object->metadata_len, object->metadata);
+    Kml__Metadata *metadata =
+        kml__metadata__unpack(&km_xallocator, object->metadata_len, object->metadata);
     Kml__SeriesVersion first = KML__SERIES_VERSION__INIT;
     Kml__Series series = KML__SERIES__INIT;
     struct km_identity creator;
-
-    if (!metadata)
-        return NULL;
 
     series.id = km_bytes(object->id, KM_ID_LEN);
     series.token = km_bytes(object->token, KM_ID_LEN);
@@ -154,29 +145,27 @@ static Kml__Series *implied_series(const struct km_state *state, const struct km
     if (km_identity_parse(metadata->owner, &creator) == KM_OK)
         first.creator = creator.who;
 
-    return km_message_dup(&series.base);
+    return km_xmessage_dup(&series.base);
 }
 
-enum km_err km_store_versions(struct km_store *store, const uint8_t id[KM_ID_LEN],
-                              Kml__Series **ret)
+Kml__Series *km_store_series(struct km_store *store, const uint8_t id[KM_ID_LEN])
 {
+    Kml__Series *series = NULL;
+
     pthread_rwlock_rdlock(&store->lock);
     const struct km_record *record = km_record_find(store->state, id, KM_ID_LEN);
     const Kml__Series *stored = linked_series(store->state, id);
 
     if (!stored)
         stored = km_series_find(store->state, id, KM_ID_LEN);
-    if (stored && !has_objects(store, stored->id, stored))
-        stored = NULL;
 
-    *ret = NULL;
-    if (stored)
-        *ret = km_message_dup(&stored->base);
+    if (stored && has_objects(store->state, stored))
+        series = km_xmessage_dup(&stored->base);
     else if (record)
-        *ret = implied_series(store->state, record);
+        series = implied_series(store->state, record);
 
     pthread_rwlock_unlock(&store->lock);
-    return (stored || record) && !*ret ? KM_ERR_NOMEM : KM_OK;
+    return series;
 }
 
 static struct km_record *find_version_record(const struct km_state *state,

@@ -83,8 +83,9 @@ static bool has_private_copy(const struct km_call *call, const struct km_object 
     return is_found;
 }
 
-/* The public key stays as long as a copy of the private key does. */
-static enum km_flow select_unrotated_key(struct km_call *call, const struct km_resolved_object *key)
+/* An implied series lacks the public key. That stays as long as a copy of the private key does. */
+static enum km_flow select_with_public_key(struct km_call *call,
+                                           const struct km_resolved_object *key)
 {
     struct km_resolved_object public_key;
 
@@ -190,29 +191,29 @@ static enum km_flow select_annotation(struct km_call *call, const Kml__Series *s
     return KM_FLOW_CONTINUE;
 }
 
-/* `series` is NULL for a key that was never rotated. */
 static enum km_flow select_objects(struct km_call *call, const Kml__Series *series,
                                    struct plan *plan)
 {
     const struct km_resolved_object *named = plan->named;
     bool is_pkcs11 = call->parsed.operation == KM_OPERATION_OBJECT_DESTROY;
-    bool is_transparent = series && series->mode == KML__SERIES__MODE__TRANSPARENT;
+    bool is_transparent = series->mode == KML__SERIES__MODE__TRANSPARENT;
     bool is_secret = km_metadata_is_named_secret(named->policy_object.metadata);
-    size_t n_versions = series ? series->n_versions : 1;
 
-    plan->objects = km_call_alloc(call, n_versions * KM_OBJECTS_PER_VERSION + CERTIFICATES_MAX,
-                                  sizeof(*plan->objects));
+    plan->objects =
+        km_call_alloc(call, series->n_versions * KM_OBJECTS_PER_VERSION + CERTIFICATES_MAX,
+                      sizeof(*plan->objects));
     KM_CHECK_MEMORY(call, plan->objects);
 
     /* C_DestroyObject takes only the named object, unless the key is transparent or a secret. The
      * other exception is a disabled current version, which keeps clients from promoting another. */
-    bool is_disabled_current = series && named->policy_object.version.number == series->current &&
+    bool is_disabled_current = !km_series_is_implied(series) &&
+                               named->policy_object.version.number == series->current &&
                                named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
 
     if (is_pkcs11 && !is_transparent && !is_secret && !is_disabled_current)
         return select_object(call, named->stored->id);
-    if (!series)
-        return select_unrotated_key(call, named);
+    if (km_series_is_implied(series))
+        return select_with_public_key(call, named);
 
     if (is_pkcs11)
         plan->is_whole_key = km_transparent_is_handle(&named->policy_object);
@@ -358,13 +359,16 @@ static enum km_flow prepare(struct km_call *call)
     KM_CHECK_MEMORY(call, plan);
 
     KM_STEP(km_call_series(call, named->stored->id, &series));
-    if (named->policy_object.version.mode != (series ? series->mode : KML__SERIES__MODE__NONE))
-        return km_call_busy(call, "the key was rotated during the request");
+    if (!series || named->policy_object.version.mode != series->mode)
+        return km_call_busy(call, "the key was rotated or destroyed during the request");
 
     call->prepared.extra = plan;
     plan->named = named;
-    plan->newest = series ? series->newest : 0;
-    plan->current = series ? series->current : 0;
+    if (!km_series_is_implied(series)) { /* the store compares these with what it has stored */
+        plan->newest = series->newest;
+        plan->current = series->current;
+    }
+
     KM_STEP(select_objects(call, series, plan));
     KM_STEP(select_certificates(call, plan));
 

@@ -149,13 +149,11 @@ static enum km_flow put_versions(struct km_call *call, Kmw__KeyShowReply *out)
     const Kml__Series *series;
 
     KM_STEP(km_call_series(call, call->resolved.keys[KM_KEY_MAIN]->stored->id, &series));
-    if (!series) {
-        out->versions = &out->key;
-        out->n_versions = 1;
-        return KM_FLOW_CONTINUE;
-    }
+    if (!series)
+        return km_call_rv(call, CKR_OBJECT_HANDLE_INVALID, "the key was destroyed");
 
-    out->mode = (Kmw__RotationMode)series->mode;
+    if (!km_series_is_implied(series)) /* or it will get the mode of its class */
+        out->mode = (Kmw__RotationMode)series->mode;
     out->versions = km_call_alloc(call, series->n_versions, sizeof(*out->versions));
     KM_CHECK_MEMORY(call, out->versions);
 

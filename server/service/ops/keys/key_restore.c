@@ -247,8 +247,8 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
     const Kml__Series *series;
 
     KM_STEP(km_call_series(call, id, &series));
-    const Kml__SeriesVersion *last = series ? km_series_last(series) : NULL;
-    KM_STEP(km_resolve_version(call, id, last ? last->number : 1, &relative));
+    if (series)
+        KM_STEP(km_resolve_version(call, id, km_series_last(series)->number, &relative));
 
     if (relative.stored) {
         const ProtobufCBinaryData *label =
@@ -714,7 +714,8 @@ static enum km_flow predict(struct km_call *call, const struct item *item, Kmw__
     info->state = (Kmw__KeyState)item->state;
     info->series = place->series;
     info->key_version = place->number;
-    info->is_current = place->number == (series ? series->current : place->current);
+    info->is_current = place->number ==
+                       (series && !km_series_is_implied(series) ? series->current : place->current);
 
     *ret = info;
     return KM_FLOW_CONTINUE;

@@ -106,7 +106,7 @@ static enum km_flow read_series(struct km_call *call, const uint8_t id[KM_ID_LEN
 {
     const Kml__Series *series;
 
-    KM_STEP(km_call_versions(call, id, &series));
+    KM_STEP(km_call_series(call, id, &series));
 
     bool is_found =
         series && km_bytes_equal(series->token, km_bytes(call->resolved.token.id, KM_ID_LEN));
