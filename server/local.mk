@@ -443,6 +443,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/object/metadata_cache.h \
 	server/object/pubkey.c \
 	server/object/pubkey.h \
+	server/object/usability.c \
+	server/object/usability.h \
 	server/policy/algorithm.c \
 	server/policy/algorithm.h \
 	server/policy/attributes.h \

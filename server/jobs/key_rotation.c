@@ -17,6 +17,7 @@
 #include "common/util/log_limiter.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
+#include "server/object/usability.h"
 #include "server/policy/algorithm.h"
 #include "server/policy/key_class.h"
 #include "server/policy/rotation.h"
@@ -55,8 +56,7 @@ static bool is_pending(struct km_store *store, const uint8_t id[KM_ID_LEN],
     KM_CLEANUP(km_object_unrefp)
     const struct km_object *object = km_store_version_object(store, id, version->number);
 
-    return version->is_prepared && object &&
-           km_store_key_state(store, object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
+    return version->is_prepared && object && km_store_key_state(store, object).restrictions == 0;
 }
 
 /* Returns the number of the newest version if the key with the current version `object` is due, or
@@ -176,10 +176,8 @@ static void visit_object(struct round *round, const struct km_object *object)
 {
     struct km_store *store = round->job->env->store;
     const struct km_key_state key = km_store_key_state(store, object);
-    bool is_revoked = key.effective.state > KML__KEY_STATUS__STATE__SUSPENDED;
-    bool is_being_destroyed = key.erase_ms != 0;
 
-    if (object->seal_len == 0 || is_revoked || is_being_destroyed)
+    if (object->seal_len == 0 || (key.restrictions & (KM_REVOKED | KM_AWAITS_ERASURE)))
         return;
 
     struct km_version version = km_store_version_of(store, object->id);
@@ -190,8 +188,7 @@ static void visit_object(struct round *round, const struct km_object *object)
     if (!metadata)
         return;
 
-    if (key.effective.state == KML__KEY_STATUS__STATE__ACTIVE &&
-        !km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
+    if (key.restrictions == 0 && !km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
         rotate_if_due(round, object, metadata);
     if (km_metadata_deleted_ms(metadata) == 0)
         count_violations(round, object, metadata);

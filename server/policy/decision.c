@@ -234,47 +234,33 @@ static struct km_decision check_namespace(const struct km_policy_request *reques
 
 /* --- keys --- */
 
-/* Decides whether the state of `key` allows an operation. A denial has the error `rv`. */
-static struct km_decision check_state(const struct km_policy_object *key, enum km_action action,
-                                      CK_RV rv)
+unsigned km_policy_restrictions(const struct km_policy_object *key, uint64_t now_ms)
 {
-    static const char *const reasons[] = {
-        [KML__KEY_STATUS__STATE__SUSPENDED] =
-            "the key is suspended; see `keymoot key list`, and ask an officer about resuming it",
-        [KML__KEY_STATUS__STATE__DEACTIVATED] =
-            "the key is revoked: deactivated; use another key or version from `keymoot key list`",
-        [KML__KEY_STATUS__STATE__COMPROMISED] =
-            "the key is revoked: compromised; use another key or version from `keymoot key list`",
-    };
+    unsigned restrictions = key->restrictions;
 
     if (key->version.awaits_backup)
-        return KM_DENY(
-            rv, "key-state",
-            "this version is in the pre-activation state until it is backed up; " KM_BACKUP_REMEDY);
-
-    /* Most KMIP clients fetch a key without ever activating it. */
-    if (key->is_pre_active && action != KM_ACTION_EXPORT)
-        return KM_DENY(rv, "key-state", "the key is not activated yet; send KMIP's Activate first");
-
-    /* The data of a compromised key must stay readable, but its signatures prove nothing. */
-    if (action == KM_ACTION_VERIFY && key->state == KML__KEY_STATUS__STATE__COMPROMISED)
-        return KM_DENY(rv, "key-state", reasons[key->state]);
-
-    if (key->state == KML__KEY_STATUS__STATE__ACTIVE ||
-        (key->may_process && !km_action_protects(action)))
-        return KM_ALLOW;
-    if (key->metadata->is_session)
-        return KM_DENY(
-            CKR_KEY_FUNCTION_NOT_PERMITTED, "key-state",
-            "the session key equals, or was made from, a token key that is suspended, revoked or "
-            "destroyed");
-
-    return KM_DENY(rv, "key-state", reasons[key->state]);
+        restrictions |= KM_AWAITS_BACKUP;
+    return km_restrictions_at(restrictions, key->metadata, now_ms);
 }
 
-bool km_policy_state_allows(const struct km_policy_object *key, enum km_action use)
+/* Decides whether the restrictions of `key` allow `use`. A denial has the error `rv`. */
+static struct km_decision check_state(const struct km_policy_object *key, enum km_use use, CK_RV rv,
+                                      uint64_t now_ms)
 {
-    return check_state(key, use, CKR_KEY_FUNCTION_NOT_PERMITTED).rv == CKR_OK;
+    const struct km_use_refusal refusal = km_use_refusal(km_policy_restrictions(key, now_ms), use);
+
+    if (refusal.restriction == 0)
+        return KM_ALLOW;
+    if (refusal.restriction == KM_SOURCE_DISABLED)
+        rv = CKR_KEY_FUNCTION_NOT_PERMITTED;
+    return KM_DENY(rv, refusal.rule, refusal.reason);
+}
+
+static enum km_use use_of(enum km_action action)
+{
+    if (action == KM_ACTION_VERIFY)
+        return KM_USE_VERIFY;
+    return km_action_protects(action) ? KM_USE_PROTECT : KM_USE_PROCESS;
 }
 
 struct km_decision km_attributes_decide_use(const Kml__Metadata *metadata,
@@ -305,25 +291,17 @@ static struct km_decision check_usage(const struct km_policy_object *key,
                                       const struct key_usage *usage, const struct km_mech *mech,
                                       enum km_action action, uint64_t now_ms)
 {
-    const Kml__Metadata *metadata = key->metadata;
-
-    KM_RETURN_IF_DENIED(km_attributes_decide_use(metadata, usage->operation, mech));
-    if (!km_attr_is_within_dates(km_metadata_value(metadata, CKA_START_DATE),
-                                 km_metadata_value(metadata, CKA_END_DATE), now_ms,
-                                 km_action_protects(action)))
-        return KM_DENY(CKR_KEY_FUNCTION_NOT_PERMITTED, "key-dates",
-                       "today is not within the key's CKA_START_DATE and CKA_END_DATE");
-
-    return check_state(key, action, CKR_KEY_FUNCTION_NOT_PERMITTED);
+    KM_RETURN_IF_DENIED(km_attributes_decide_use(key->metadata, usage->operation, mech));
+    return check_state(key, use_of(action), CKR_KEY_FUNCTION_NOT_PERMITTED, now_ms);
 }
 
 /* PKCS#11 v3.2 5.18.4 */
 static struct km_decision check_wrap(const Kml__Metadata *wrapping_key,
-                                     const struct km_policy_object *target)
+                                     const struct km_policy_object *target, uint64_t now_ms)
 {
     const Kml__Metadata *metadata = target->metadata;
 
-    KM_RETURN_IF_DENIED(check_state(target, KM_ACTION_EXPORT, CKR_KEY_NOT_WRAPPABLE));
+    KM_RETURN_IF_DENIED(check_state(target, KM_USE_BE_WRAPPED, CKR_KEY_NOT_WRAPPABLE, now_ms));
     if (!km_metadata_is_secret_or_private_key(metadata))
         return KM_DENY(CKR_KEY_NOT_WRAPPABLE, "key-type",
                        "only private and secret keys can be wrapped");
@@ -373,11 +351,11 @@ static bool keeps_attribute(const Kml__Metadata *source, const Kml__Metadata *co
 }
 
 static struct km_decision check_copy(const struct km_policy_object *source,
-                                     const Kml__Metadata *copy)
+                                     const Kml__Metadata *copy, uint64_t now_ms)
 {
     const Kml__Metadata *metadata = source->metadata;
 
-    KM_RETURN_IF_DENIED(check_state(source, KM_ACTION_CREATE, CKR_ACTION_PROHIBITED));
+    KM_RETURN_IF_DENIED(check_state(source, KM_USE_COPY, CKR_ACTION_PROHIBITED, now_ms));
     if (!km_metadata_bool(metadata, CKA_COPYABLE, true))
         return KM_DENY(CKR_ACTION_PROHIBITED, "copyable", "the object's CKA_COPYABLE is false");
     if (!metadata->is_session && copy->is_session && km_lineage_is_protected(metadata))
@@ -409,16 +387,16 @@ static struct km_decision check_destroyable(const struct km_policy_request *requ
     return KM_ALLOW;
 }
 
-static struct km_decision check_object(const struct km_policy_request *request)
+static struct km_decision check_object(const struct km_policy_request *request, uint64_t now_ms)
 {
     const struct km_policy_object *object = request->key;
 
     switch (request->operation) {
     case KM_OPERATION_WRAP:
-        return check_wrap(object->metadata, request->target);
+        return check_wrap(object->metadata, request->target, now_ms);
 
     case KM_OPERATION_OBJECT_COPY:
-        return check_copy(object, request->drafts[0]);
+        return check_copy(object, request->drafts[0], now_ms);
 
     case KM_OPERATION_OBJECT_SET:
         if (!km_metadata_bool(object->metadata, CKA_MODIFIABLE, true))
@@ -436,14 +414,7 @@ static struct km_decision check_object(const struct km_policy_request *request)
             return KM_DENY(CKR_ATTRIBUTE_SENSITIVE, "sensitive",
                            "the key is sensitive or unextractable");
 
-        /* An application that reads a key or secret needs a revoked version to decrypt old data.
-         * Revocation is permanent, so refusing that would lose the data. A KMIP client's own
-         * revocation does not count, because it must not undo a suspension. */
-        if (object->state >= KML__KEY_STATUS__STATE__DEACTIVATED &&
-            object->stored_status.state != KML__KEY_STATUS__STATE__SUSPENDED)
-            return check_state(object, KM_ACTION_DECRYPT, CKR_KEY_FUNCTION_NOT_PERMITTED);
-
-        return check_state(object, KM_ACTION_EXPORT, CKR_KEY_FUNCTION_NOT_PERMITTED);
+        return check_state(object, KM_USE_READ, CKR_KEY_FUNCTION_NOT_PERMITTED, now_ms);
 
     default:
         return KM_ALLOW;
@@ -668,7 +639,7 @@ static struct km_decision check_keys(const struct km_policy *policy,
     }
 
     KM_RETURN_IF_DENIED(km_transparent_decide_object(request));
-    KM_RETURN_IF_DENIED(check_object(request));
+    KM_RETURN_IF_DENIED(check_object(request, now_ms));
     if (!usage && request->n_drafts == 0)
         return KM_ALLOW;
 

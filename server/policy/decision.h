@@ -9,6 +9,7 @@
 #include "common/policy/policy.h"
 #include "common/util/identity.h"
 #include "common/wire/wire.pb-c.h"
+#include "server/object/usability.h"
 #include "server/store/store_series.h"
 
 enum km_operation_type {
@@ -25,31 +26,21 @@ enum km_login { KM_LOGIN_NONE, KM_LOGIN_USER, KM_LOGIN_SO };
 /* An existing object whose authenticity has been established. */
 struct km_policy_object {
     const Kml__Metadata *metadata;
-    Kml__KeyStatus__State state; /* session objects: active only while their source keys are */
 
-    /* Set by `key suspend --process` and `key revoke --process`. The key is not active, but may
-     * still "process" old data in the sense of NIST SP 800-57: decrypt, unwrap and, unless it is
-     * compromised, verify. */
-    bool may_process;
-
-    /* A KMIP key before its CKA_KEYMOOT_ACTIVATION, which can only be read. It is not revoked. */
-    bool is_pre_active;
-    bool is_revoked_by_client; /* by CKA_KEYMOOT_REVOCATION or CKA_KEYMOOT_DEACTIVATION */
+    /* As in struct km_key_state, or KM_SOURCE_DISABLED. A use needs km_policy_restrictions. */
+    unsigned restrictions;
 
     struct km_version version; /* token objects only; otherwise zeroed */
 
-    /* The cluster time at which the object will be erased, or 0. Until then it is at least
-     * suspended, and may not process. */
-    uint64_t erase_ms;
-
-    Kml__KeyStatus stored_status; /* token objects only: the state regardless of `erase_ms` */
+    uint64_t erase_ms;            /* the cluster time at which the object will be erased, or 0 */
+    Kml__KeyStatus stored_status; /* token objects only: its own state entry */
 };
 
 /* The inputs of a decision. All pointers are borrowed, and NULL if the operation has no such input.
  */
 struct km_policy_request {
     const struct km_identity *identity;
-    bool is_self; /* the identity is the deciding server's own */
+    bool is_self;     /* the identity is the deciding server's own */
     bool is_reviewer; /* it is that, and the cluster awaits its review */
     enum km_operation_type operation;
     bool is_preliminary; /* only identity and operation are known; a full decision must follow */
@@ -99,8 +90,8 @@ struct km_decision {
 struct km_decision km_policy_decide(const struct km_policy *policy,
                                     const struct km_policy_request *request, uint64_t now_ms);
 
-/* True if the key's state allows `use`, such as KM_ACTION_VERIFY. Ignores the key's dates. */
-bool km_policy_state_allows(const struct km_policy_object *key, enum km_action use);
+/* Returns all that restricts `key` at `now_ms`, for the functions of usability.h. */
+unsigned km_policy_restrictions(const struct km_policy_object *key, uint64_t now_ms);
 
 /* True if a suspension keeps clients from changing or destroying the object. */
 bool km_policy_is_frozen(const struct km_policy_object *object);

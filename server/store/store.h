@@ -480,9 +480,9 @@ Kml__KeyStatus km_store_status(struct km_store *store, const uint8_t token[KM_ID
                                struct km_state_name name);
 
 struct km_key_state {
-    Kml__KeyStatus stored;    /* for transitions, approvals and backups */
-    Kml__KeyStatus effective; /* for uses: an object that waits to be erased is disabled */
-    uint64_t erase_ms;        /* as in km_store_destruction */
+    Kml__KeyStatus stored; /* its own entry: for transitions, approvals and backups */
+    unsigned restrictions; /* see usability.h; without dates and KM_AWAITS_BACKUP */
+    uint64_t erase_ms;     /* as in km_store_destruction */
 };
 
 /* Returns the present state of `object`. */

@@ -5,6 +5,8 @@
  */
 #include "tests/unit/store_fixture.h"
 
+#include "server/object/usability.h"
+
 #include "common/util/clock.h"
 
 #include <stdlib.h>
@@ -360,7 +362,8 @@ static Kml__KeyStatus__State state_of(struct fixture *f, uint64_t id)
     const struct km_object *object = km_store_object(f->store, id_of(id));
 
     assert_non_null(object);
-    Kml__KeyStatus__State state = km_store_key_state(f->store, object).effective.state;
+    Kml__KeyStatus__State state =
+        (Kml__KeyStatus__State)km_listed_state(km_store_key_state(f->store, object).restrictions);
     km_object_unref(object);
     return state;
 }

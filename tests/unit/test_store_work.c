@@ -6,6 +6,7 @@
 #include "tests/unit/store_fixture.h"
 
 #include "server/store/store_destruction.h"
+#include "server/object/usability.h"
 #include "server/store/store_series.h"
 #include "server/store/state/tree.h"
 
@@ -292,7 +293,7 @@ static void an_object_that_outlives_its_token_is_disabled(void **state)
     const struct km_object *object = km_store_object(f->store, id_of(1));
 
     delete_token(f);
-    assert_int_equal(km_store_key_state(f->store, object).effective.state,
+    assert_int_equal(km_listed_state(km_store_key_state(f->store, object).restrictions),
                      KML__KEY_STATUS__STATE__SUSPENDED);
     km_object_unref(object);
 }

@@ -75,7 +75,7 @@ static void explain_secret(struct km_store *store, const struct km_resolved_obje
 
     if (newest && newest->n_ids > 0 && newest->awaits_backup)
         km_error_set(ret, "version %u waits for `keymoot backup create`", newest->number);
-    else if (secret->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+    else if (secret->policy_object.restrictions != 0)
         km_error_set(ret, "the schedule skips a secret whose current version is not active");
     else if (!km_metadata_find(secret->policy_object.metadata, CKA_KEYMOOT_FORMAT))
         km_error_set(ret, "the cluster did not generate the secret; use `keymoot secret put`");
@@ -112,7 +112,7 @@ enum km_flow km_explain_rotation(struct km_call *call, const struct km_object *o
     else if (rotation.pending.stored)
         km_error_set(ret, "version %u is prepared and waits for `keymoot key promote`",
                      pending->number);
-    else if (rotation.current.policy_object.state != KML__KEY_STATUS__STATE__ACTIVE &&
+    else if (rotation.current.policy_object.restrictions != 0 &&
              !km_metadata_find(key.policy_object.metadata, CKA_KEYMOOT_KMIP))
         km_error_set(ret, "the schedule skips a key whose current version is not active");
     else if (!km_algorithm_complies(call->policy, rotation.class,
@@ -189,43 +189,48 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
     return copy_attr(call, metadata, CKA_ID, CKA_ID_MAX, &info->cka_id);
 }
 
-static void apply_dates(const Kml__Metadata *metadata, uint64_t now_ms, Kmw__KeyInfo *info)
+/* The dates of a transparent key are those of its handle. */
+static enum km_flow read_restrictions(struct km_call *call, struct km_policy_object key,
+                                      unsigned *ret)
 {
-    const ProtobufCBinaryData *start = km_metadata_value(metadata, CKA_START_DATE);
-    const ProtobufCBinaryData *end = km_metadata_value(metadata, CKA_END_DATE);
-
-    if (km_attr_is_within_dates(start, end, now_ms, true /* checks_end */))
-        return;
-
-    info->may_process = km_attr_is_within_dates(start, end, now_ms, false /* checks_end */);
-    info->may_verify = info->may_process;
-    info->state =
-        info->may_process ? KMW__KEY_STATE__KEY_DEACTIVATED : KMW__KEY_STATE__KEY_PRE_ACTIVATION;
-    info->since_ms = 0;
-}
-
-/* Shows an active key as pre-activation before its start date, and as deactivated after its end
- * date. The dates of a transparent key are those of its handle. */
-static enum km_flow put_dates(struct km_call *call, const struct km_policy_object *key,
-                              Kmw__KeyInfo *info)
-{
-    uint64_t now_ms = km_call_time_ms(call);
     KM_CLEANUP(km_object_unrefp) const struct km_object *handle = NULL;
+    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = NULL;
 
-    if (info->state != KMW__KEY_STATE__KEY_ACTIVE)
-        return KM_FLOW_CONTINUE;
-
-    if (key->version.mode == KML__SERIES__MODE__TRANSPARENT)
-        handle = km_store_object(call->service->store, key->version.series);
-    if (!handle) {
-        apply_dates(key->metadata, now_ms, info);
-        return KM_FLOW_CONTINUE;
+    if (key.version.mode == KML__SERIES__MODE__TRANSPARENT)
+        handle = km_store_object(call->service->store, key.version.series);
+    if (handle) {
+        key.metadata = metadata = km_stored_metadata(handle);
+        KM_CHECK_MEMORY(call, metadata);
     }
 
-    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(handle);
-    KM_CHECK_MEMORY(call, metadata);
+    *ret = km_call_restrictions(call, &key);
+    return KM_FLOW_CONTINUE;
+}
 
-    apply_dates(metadata, now_ms, info);
+static enum km_flow put_state(struct km_call *call, const struct km_policy_object *key,
+                              Kmw__KeyInfo *info)
+{
+    const Kml__Metadata *metadata = key->metadata;
+    unsigned restrictions = 0;
+
+    KM_STEP(read_restrictions(call, *key, &restrictions));
+
+    info->state = km_listed_state(restrictions);
+    info->may_process = restrictions != 0 && km_use_is_allowed(restrictions, KM_USE_PROCESS);
+    info->may_verify = km_use_is_allowed(restrictions, KM_USE_VERIFY);
+    info->erase_ms = key->erase_ms;
+    info->deleted_ms = km_metadata_deleted_ms(metadata);
+
+    /* Only the attributes tell since when a date or a KMIP client has decided the state. */
+    info->since_ms =
+        key->stored_status.since_ms ? key->stored_status.since_ms : metadata->created_ms;
+    if ((restrictions & (KM_OUTSIDE_DATES | KM_REVOKED_BY_CLIENT)) &&
+        info->state != (Kmw__KeyState)key->stored_status.state)
+        info->since_ms = 0;
+
+    uint64_t deactivation_s = km_metadata_ulong(metadata, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER);
+    if (!(restrictions & KM_REVOKED_BY_CLIENT) && deactivation_s < KM_DATE_NEVER)
+        info->deactivation_ms = 1000 * deactivation_s;
     return KM_FLOW_CONTINUE;
 }
 
@@ -277,20 +282,7 @@ static enum km_flow put_history(struct km_call *call, const struct km_object *ob
     const Kml__Metadata *metadata = key->metadata;
 
     KM_STEP(put_version(call, &key->version, info));
-
-    info->erase_ms = key->erase_ms;
-    info->deleted_ms = km_metadata_deleted_ms(metadata);
-    info->state = km_reply_state(key);
-    info->may_process = key->may_process;
-    info->may_verify = km_policy_state_allows(key, KM_ACTION_VERIFY);
-    info->since_ms =
-        key->stored_status.since_ms ? key->stored_status.since_ms : metadata->created_ms;
-    if (key->is_revoked_by_client && key->state > key->stored_status.state)
-        info->since_ms = 0; /* only the KMIP attributes have the date */
-
-    uint64_t deactivation_s = km_metadata_ulong(metadata, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER);
-    if (!key->is_revoked_by_client && deactivation_s < KM_DATE_NEVER)
-        info->deactivation_ms = 1000 * deactivation_s;
+    KM_STEP(put_state(call, key, info));
 
     info->is_backed_up = km_store_is_backed_up(call->service->store, object);
 
@@ -359,12 +351,10 @@ static enum km_flow describe(struct km_call *call, const struct km_object *objec
         KM_STEP(put_alias(call, object, info));
     if (object->class == CKO_CERTIFICATE)
         KM_STEP(put_certificate(call, object, metadata, info));
-    else
-        KM_STEP(put_dates(call, &key, info));
 
     /* The age and the algorithm of a revoked or destroyed key no longer matter. */
-    if (info->is_current && object->seal_len > 0 && info->erase_ms == 0 &&
-        key.state <= KML__KEY_STATUS__STATE__SUSPENDED && info->deleted_ms == 0)
+    if (info->is_current && object->seal_len > 0 &&
+        !(km_call_restrictions(call, &key) & (KM_REVOKED | KM_DELETED | KM_AWAITS_ERASURE)))
         KM_STEP(put_compliance(call, object, metadata, info));
 
     *ret = info;

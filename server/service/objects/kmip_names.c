@@ -5,6 +5,7 @@
  */
 #include "server/service/objects/kmip_names.h"
 
+#include "server/service/objects/resolve.h"
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/kmip_id.h"
 #include "common/util/sanitize.h"
@@ -146,5 +147,7 @@ bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_obj
         return false;
 
     /* Synology DSM replaces its provisional name before it activates the key. */
-    return !(key->is_pre_active && is_hex && name.len == SYNOLOGY_NAME_DIGITS);
+    bool is_pre_active = km_call_restrictions(call, key) & KM_AWAITS_ACTIVATION;
+
+    return !(is_pre_active && is_hex && name.len == SYNOLOGY_NAME_DIGITS);
 }

@@ -53,7 +53,7 @@ bool km_promotion_needs_backup(const struct km_call *call, const struct km_resol
                                const struct km_resolved_object *next)
 {
     /* A revoked version takes no new data, so waiting would only stop the applications. */
-    if (!is_guarded(call) || current->policy_object.state > KML__KEY_STATUS__STATE__SUSPENDED)
+    if (!is_guarded(call) || (current->policy_object.restrictions & KM_REVOKED))
         return false;
 
     return is_backed_up(call, current) && !is_backed_up(call, next) &&
@@ -74,7 +74,7 @@ const char *km_promotion_harm_to_data(const struct km_call *call,
 static bool is_found_only_by_label(const struct km_resolved_object *version)
 {
     if (!version->stored || version->stored->class != CKO_PRIVATE_KEY ||
-        version->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE)
+        version->policy_object.restrictions != 0)
         return false;
 
     const ProtobufCBinaryData *id = km_metadata_value(version->policy_object.metadata, CKA_ID);

@@ -37,18 +37,6 @@ enum km_flow km_reply_objects(struct km_call *call, size_t n)
     return KM_FLOW_CONTINUE;
 }
 
-Kmw__KeyState km_reply_state(const struct km_policy_object *object)
-{
-    if (object->state == KML__KEY_STATUS__STATE__ACTIVE &&
-        (object->version.awaits_backup || object->is_pre_active))
-        return KMW__KEY_STATE__KEY_PRE_ACTIVATION;
-    if (object->stored_status.state == KML__KEY_STATUS__STATE__ACTIVE &&
-        km_metadata_deleted_ms(object->metadata) != 0)
-        return KMW__KEY_STATE__KEY_DELETED;
-
-    return (Kmw__KeyState)object->state;
-}
-
 static void add_attribute(Kmw__Object *out, uint64_t type, ProtobufCBinaryData value)
 {
     out->attrs[out->n_attrs]->type = type;
@@ -68,12 +56,16 @@ static enum km_flow add_object(struct km_call *call, const struct km_policy_obje
 
     KM_CHECK_MEMORY(call, out && list && series);
 
+    /* The module caches the object and compares its dates itself, and KMIP has no state that a key
+     * can return from. */
+    unsigned restrictions = km_call_restrictions(call, object) & ~KM_OUTSIDE_DATES;
+
     kmw__object__init(out);
     out->id = metadata->id;
     out->version = metadata->version;
-    out->state = km_reply_state(object);
-    out->is_pre_active = object->is_pre_active;
-    out->may_verify = km_policy_state_allows(object, KM_ACTION_VERIFY);
+    out->state = km_listed_state(restrictions);
+    out->is_pre_active = (restrictions & KM_AWAITS_ACTIVATION) != 0;
+    out->may_verify = km_use_is_allowed(restrictions, KM_USE_VERIFY);
     out->created_ms = metadata->created_ms;
     out->attrs = list;
 

@@ -18,9 +18,6 @@ char *km_call_who_of(struct km_call *call, const char *uri);
 /* Begins a reply with room for `n` objects. */
 enum km_flow km_reply_objects(struct km_call *call, size_t n);
 
-/* Returns the state that replies report for `object`. */
-Kmw__KeyState km_reply_state(const struct km_policy_object *object);
-
 /* Appends an object's attributes and state, and the secret attributes in `secrets` (NULL: none). */
 enum km_flow km_reply_object(struct km_call *call, const struct km_policy_object *object,
                              const Kmw__Template *secrets);

@@ -232,23 +232,9 @@ enum km_flow km_recheck_login(struct km_call *call)
 
 /* --- token objects --- */
 
-/* The store has no clock, so it leaves the dates of a KMIP key to this function. */
-static void apply_kmip_dates(const struct km_call *call, struct km_policy_object *key)
+unsigned km_call_restrictions(const struct km_call *call, const struct km_policy_object *key)
 {
-    const Kml__Metadata *metadata = key->metadata;
-    uint64_t now_s = km_call_time_ms(call) / 1000;
-
-    key->is_revoked_by_client =
-        km_metadata_find(metadata, CKA_KEYMOOT_REVOCATION) ||
-        now_s >= km_metadata_ulong(metadata, CKA_KEYMOOT_DEACTIVATION, KM_DATE_NEVER);
-
-    if (key->is_revoked_by_client && key->state < KML__KEY_STATUS__STATE__DEACTIVATED) {
-        key->may_process |= key->state == KML__KEY_STATUS__STATE__ACTIVE;
-        key->state = KML__KEY_STATUS__STATE__DEACTIVATED;
-    }
-
-    key->is_pre_active = key->state < KML__KEY_STATUS__STATE__DEACTIVATED &&
-                         now_s < km_metadata_ulong(metadata, CKA_KEYMOOT_ACTIVATION, 0);
+    return km_policy_restrictions(key, km_call_time_ms(call));
 }
 
 struct km_policy_object km_policy_object_of(const struct km_call *call,
@@ -256,18 +242,14 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const Kml__Metadata *metadata)
 {
     const struct km_key_state key = km_store_key_state(call->service->store, object);
-    struct km_policy_object ret = {
+
+    return (struct km_policy_object){
         .metadata = metadata,
-        .state = key.effective.state,
-        .may_process = key.effective.may_process,
+        .restrictions = key.restrictions,
         .version = km_store_version_of(call->service->store, object->id),
         .erase_ms = key.erase_ms,
         .stored_status = key.stored,
     };
-
-    if (object->class == CKO_SECRET_KEY && km_metadata_find(metadata, CKA_KEYMOOT_KMIP))
-        apply_kmip_dates(call, &ret);
-    return ret;
 }
 
 /* The call must own `object` and `metadata`. */
@@ -590,12 +572,12 @@ static enum km_flow check_session(struct km_call *call, struct km_resolved_objec
                               "a key that the session object was made from has been changed");
 
         /* A session key stays usable while the key that unwrapped it may process data. */
-        is_active &= ancestor.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE ||
-                     (ancestor.policy_object.may_process && is_unwrapped);
+        unsigned inherited =
+            km_call_restrictions(call, &ancestor.policy_object) & ~KM_OUTSIDE_DATES;
+        is_active &= km_use_is_allowed(inherited, is_unwrapped ? KM_USE_PROCESS : KM_USE_PROTECT);
     }
 
-    object->policy_object.state =
-        is_active ? KML__KEY_STATUS__STATE__ACTIVE : KML__KEY_STATUS__STATE__SUSPENDED;
+    object->policy_object.restrictions = is_active ? 0 : KM_SOURCE_DISABLED;
     return KM_FLOW_CONTINUE;
 }
 
@@ -671,7 +653,7 @@ static enum km_flow resolve_public_key(struct km_call *call, const Kmw__Template
     struct km_fingerprint fingerprint =
         km_fingerprint_of(metadata->class_, ret->record.metadata.data, ret->record.metadata.len);
     if (!is_fingerprint_active(call, fingerprint))
-        ret->policy_object.state = KML__KEY_STATUS__STATE__SUSPENDED;
+        ret->policy_object.restrictions = KM_SOURCE_DISABLED;
     ret->policy_object.metadata = metadata;
     return KM_FLOW_CONTINUE;
 }
@@ -768,8 +750,7 @@ static enum km_flow recheck_key(struct km_call *call, const struct km_resolved_o
     }
 
     if (now.policy_object.metadata->version != key->policy_object.metadata->version ||
-        now.policy_object.state != key->policy_object.state ||
-        now.policy_object.may_process != key->policy_object.may_process)
+        now.policy_object.restrictions != key->policy_object.restrictions)
         return km_call_busy(call, "the key was changed, suspended or revoked during the request");
     return KM_FLOW_CONTINUE;
 }

@@ -42,6 +42,9 @@ struct km_policy_object km_policy_object_of(const struct km_call *call,
                                             const struct km_object *object,
                                             const Kml__Metadata *metadata);
 
+/* As km_policy_restrictions, at the time of the call. */
+unsigned km_call_restrictions(const struct km_call *call, const struct km_policy_object *key);
+
 /* True if the request has needs_private_keys, and `object` is a key that this excludes. */
 bool km_call_rejects_key(const struct km_call *call, const Kml__Metadata *object);
 

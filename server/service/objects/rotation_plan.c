@@ -38,7 +38,7 @@ static enum km_flow read_versions(struct km_call *call, struct km_rotation *rota
         KM_STEP(km_resolve_version(call, series->id.data, 1, &rotation->model));
 
     const struct km_policy_object *facts = &last.policy_object;
-    if (facts->version.is_prepared && facts->state == KML__KEY_STATUS__STATE__ACTIVE)
+    if (facts->version.is_prepared && facts->restrictions == 0)
         rotation->pending = last;
 
     rotation->newest = series->newest;

@@ -90,7 +90,8 @@ static enum km_flow find_candidates(struct km_call *call, const struct km_resolv
     for (size_t i = n_versions; i-- > 0;) {
         KM_STEP(resolve_number(call, series->versions[i]->number, &candidates[n]));
         if (candidates[n].stored &&
-            km_policy_state_allows(&candidates[n].policy_object, KM_ACTION_DECRYPT))
+            km_use_is_allowed(km_call_restrictions(call, &candidates[n].policy_object),
+                              KM_USE_PROCESS))
             n++;
     }
 

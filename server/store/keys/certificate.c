@@ -222,7 +222,7 @@ static void note_expiry(void *arg, const struct km_object *certificate, const st
     struct km_certificate_expiry *expiry = survey->expiry;
 
     if (!km_version_is_current(&version) ||
-        km_store_key_state(survey->store, key).effective.state != KML__KEY_STATUS__STATE__ACTIVE)
+        km_store_key_state(survey->store, key).restrictions != 0)
         return;
 
     const struct km_validity validity =

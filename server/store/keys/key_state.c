@@ -5,6 +5,7 @@
  * which are permanent. All checks precede the first change, so a command is atomic. See
  * state/state.h for the locking rules.
  */
+#include "server/object/usability.h"
 #include "server/store/keys/keys.h"
 #include "server/store/store_series.h"
 
@@ -30,26 +31,26 @@ static Kml__KeyStatus related_status(const struct km_state *state,
 struct km_key_state km_key_state(const struct km_state *state, const struct km_object *object)
 {
     const struct km_token_state *token = km_token_find(state, object->token, KM_ID_LEN);
+    const struct km_record *record = (const struct km_record *)object;
     struct km_key_state ret = {
         .stored = km_state_entry_get(state, token, object->state_name),
         .erase_ms = km_destruction_erase_ms(state, object->id),
     };
 
-    /* A KMIP client revokes one object, whatever other keys have the same value. */
-    Kml__KeyStatus own = KML__KEY_STATUS__INIT;
-    own.state = ((const struct km_record *)object)->revocation;
-    own.may_process = true;
-
-    ret.effective = km_status_tighten(ret.stored, own);
+    ret.restrictions = km_restrictions_of_status(ret.stored);
     if (object->class == CKO_SECRET_KEY && object->fingerprint.len > 0)
-        ret.effective = km_status_tighten(ret.effective, related_status(state, token, object));
+        ret.restrictions |= km_restrictions_of_status(related_status(state, token, object));
 
-    if (ret.erase_ms != 0 || ((const struct km_record *)object)->is_deleted) {
-        ret.effective.may_process = false;
-        if (ret.effective.state == ACTIVE)
-            ret.effective.state = SUSPENDED;
-    }
+    /* A KMIP client revokes one object, whatever other keys have the same value. */
+    if (record->revocation != ACTIVE)
+        ret.restrictions |= KM_REVOKED_BY_CLIENT;
+    if (record->revocation == KML__KEY_STATUS__STATE__COMPROMISED)
+        ret.restrictions |= KM_COMPROMISED_MAY_PROCESS;
 
+    if (record->is_deleted)
+        ret.restrictions |= KM_DELETED;
+    if (ret.erase_ms != 0)
+        ret.restrictions |= KM_AWAITS_ERASURE;
     return ret;
 }
 

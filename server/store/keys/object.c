@@ -90,8 +90,7 @@ static bool prepare_object(const struct km_state *state, const Kml__Object *obje
 static bool is_active(const struct km_state *state, const ProtobufCBinaryData *id)
 {
     const struct km_record *record = km_record_find(state, id->data, id->len);
-    return record &&
-           km_key_state(state, &record->object).effective.state == KML__KEY_STATUS__STATE__ACTIVE;
+    return record && km_key_state(state, &record->object).restrictions == 0;
 }
 
 static bool check_adoption(const struct km_state *state, const struct creation *creation,

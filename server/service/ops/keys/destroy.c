@@ -208,7 +208,7 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
      * other exception is a disabled current version, which keeps clients from promoting another. */
     bool is_disabled_current = !km_series_is_implied(series) &&
                                named->policy_object.version.number == series->current &&
-                               named->policy_object.state != KML__KEY_STATUS__STATE__ACTIVE;
+                               named->policy_object.restrictions != 0;
 
     if (is_pkcs11 && !is_transparent && !is_secret && !is_disabled_current)
         return select_object(call, named->stored->id);

@@ -541,13 +541,14 @@ static enum km_flow execute_state(struct km_call *call)
         const struct km_resolved_object *key =
             call->parsed.n_listed > 0 ? call->resolved.listed : plan->holders;
 
-        if (key->stored && key->policy_object.is_revoked_by_client)
+        if (key->stored && (km_call_restrictions(call, &key->policy_object) & KM_REVOKED_BY_CLIENT))
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "a KMIP client has revoked the key, which is permanent; have the "
                               "client create a new key");
         if (key->stored && key->stored->class == CKO_SECRET_KEY &&
             key->policy_object.erase_ms == 0 &&
-            key->policy_object.state > key->policy_object.stored_status.state)
+            km_listed_state(key->policy_object.restrictions) >
+                (Kmw__KeyState)key->policy_object.stored_status.state)
             return km_call_rv(call, CKR_ACTION_PROHIBITED,
                               "the key has the state of another key with the same value; see "
                               "`keymoot key list`, and resume that key");

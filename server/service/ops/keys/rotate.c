@@ -70,18 +70,22 @@ static enum km_flow new_plan(struct km_call *call, struct plan **ret)
 
 /* --- revoking a version --- */
 
+static bool is_suspended(const struct km_policy_object *key)
+{
+    return km_listed_state(key->restrictions) == KMW__KEY_STATE__KEY_SUSPENDED;
+}
+
 /* A version that cannot process data now must not regain that until its key is resumed. */
 static void set_revoked_status(struct plan *plan, Kml__KeyStatus__State state, bool may_process)
 {
     const struct km_policy_object *key = &plan->revoked.policy_object;
-    bool is_disabled = key->state != KML__KEY_STATUS__STATE__ACTIVE && !key->may_process;
-    bool is_suspended = key->state == KML__KEY_STATUS__STATE__SUSPENDED ||
-                        key->stored_status.is_processing_suspended;
+    bool is_disabled = !km_use_is_allowed(key->restrictions, KM_USE_PROCESS);
+    bool is_paused = is_suspended(key) || key->stored_status.is_processing_suspended;
 
     kml__key_status__init(&plan->status);
     plan->status.state = state;
     plan->status.may_process = may_process && !is_disabled;
-    plan->status.is_processing_suspended = may_process && is_disabled && is_suspended;
+    plan->status.is_processing_suspended = may_process && is_disabled && is_paused;
 }
 
 /* Fills plan->revocation. The state also applies to the public key and to copies. */
@@ -231,7 +235,8 @@ static const struct km_resolved_object *find_existing(const struct plan *plan)
     const struct km_rotation *rotation = &plan->rotation;
     const struct km_resolved_object *revoked = &plan->revoked;
 
-    if (revoked->stored && revoked->policy_object.state != KML__KEY_STATUS__STATE__COMPROMISED)
+    if (revoked->stored &&
+        km_listed_state(revoked->policy_object.restrictions) != KMW__KEY_STATE__KEY_COMPROMISED)
         return NULL;
     if (reuses_pending(plan))
         return &rotation->pending;
@@ -257,12 +262,12 @@ static bool is_more_exposed(const Kml__Metadata *version, const Kml__Metadata *m
 /* A new version would let applications go on with a key that an administrator has disabled. */
 static void check_state(const struct km_call *call, struct plan *plan)
 {
-    Kml__KeyStatus__State state = plan->rotation.current.policy_object.state;
+    const struct km_policy_object *current = &plan->rotation.current.policy_object;
 
-    if (state == KML__KEY_STATUS__STATE__SUSPENDED && !revokes_current(plan))
+    if (is_suspended(current) && !revokes_current(plan))
         km_error_set(&plan->refusal, "the key is suspended; an officer can resume it, or replace "
                                      "it with `keymoot key rotate --compromised`");
-    else if (state != KML__KEY_STATUS__STATE__ACTIVE && !km_call_is_officer(call))
+    else if (current->restrictions != 0 && !km_call_is_officer(call))
         km_error_set(&plan->refusal,
                      "the key's current version is revoked; only an officer can rotate it");
 }
@@ -384,7 +389,7 @@ static void build_creation(struct km_call *call, struct plan *plan)
 
     kml__object_create__init(&plan->creation);
     plan->creation.new_version = version;
-    if (rotation->current.policy_object.state == KML__KEY_STATUS__STATE__ACTIVE)
+    if (rotation->current.policy_object.restrictions == 0)
         plan->creation.source = id_of(rotation->current.stored);
     if (plan->revoked.stored) {
         build_revocation(call, plan);
@@ -556,9 +561,8 @@ static enum km_flow parse_retire(struct km_call *call)
 static void check_client_retirement(const struct km_call *call, struct plan *plan)
 {
     const struct km_policy_object *key = &plan->revoked.policy_object;
-    bool is_retired = key->state == KML__KEY_STATUS__STATE__DEACTIVATED && key->may_process;
 
-    if (key->state != KML__KEY_STATUS__STATE__ACTIVE && !is_retired)
+    if (key->restrictions != 0 && key->restrictions != KM_DEACTIVATED_MAY_PROCESS)
         km_error_set(&plan->refusal, "the version is not active; ask an officer");
     else if (km_store_has_copy(call->service->store, plan->revoked.stored))
         km_error_set(&plan->refusal, "the token has a copy of the version, which would be retired "
@@ -577,7 +581,7 @@ static enum km_flow prepare_retire(struct km_call *call)
     if (is_current(&plan->revoked))
         km_error_set(&plan->refusal, "the current version cannot be retired; rotate the key or "
                                      "promote another version first");
-    else if (key->state == KML__KEY_STATUS__STATE__SUSPENDED)
+    else if (is_suspended(key))
         km_error_set(&plan->refusal,
                      "the version is suspended; an officer must resume or revoke it");
     else if (!km_call_is_officer(call))

@@ -274,7 +274,7 @@ static enum km_flow check_expectation(struct km_call *call, const struct put *pu
  * is not active is replaced, whatever its value. */
 static bool may_compare(const struct km_call *call, const struct km_policy_object *version)
 {
-    if (version->state != KML__KEY_STATUS__STATE__ACTIVE)
+    if (version->restrictions != 0)
         return false;
     return km_call_may(call, KM_OPERATION_OBJECT_SEE, version) &&
            km_call_may_freely(call, KM_OPERATION_OBJECT_EXPORT, version, NULL /* mech */);

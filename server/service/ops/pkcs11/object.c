@@ -243,15 +243,16 @@ static enum km_flow check_dates(struct km_call *call)
 {
     const struct km_policy_object *key = &call->resolved.keys[KM_KEY_MAIN]->policy_object;
     const Kml__Metadata *draft = call->prepared.drafts[0];
+    unsigned restrictions = km_call_restrictions(call, key);
 
-    if (is_changed(call, CKA_KEYMOOT_ACTIVATION) && !key->is_pre_active &&
+    if (is_changed(call, CKA_KEYMOOT_ACTIVATION) && !(restrictions & KM_AWAITS_ACTIVATION) &&
         km_metadata_ulong(draft, CKA_KEYMOOT_ACTIVATION, 0) != 0)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the key has been active, so its activation cannot be postponed");
     if (!is_changed(call, CKA_KEYMOOT_DEACTIVATION))
         return KM_FLOW_CONTINUE;
 
-    if (key->is_revoked_by_client)
+    if (restrictions & KM_REVOKED_BY_CLIENT)
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the key is revoked, which is permanent; create a new key");
 
