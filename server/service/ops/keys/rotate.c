@@ -513,6 +513,24 @@ static void check_promotion(const struct km_call *call, const struct km_resolved
             version->number);
 }
 
+/* A version that cannot be used must not replace one that can. The store checks the states again,
+ * but not the dates. Those of a transparent key are its handle's, whichever version is current. */
+static void check_usability(const struct km_call *call, const struct km_policy_object *current,
+                            struct plan *plan)
+{
+    const struct km_policy_object *next = &plan->rotation.pending.policy_object;
+    unsigned restrictions = km_call_restrictions(call, next);
+
+    if (next->version.mode == KML__SERIES__MODE__TRANSPARENT)
+        restrictions &= ~KM_OUTSIDE_DATES;
+
+    const struct km_use_refusal refusal = km_use_refusal(restrictions, KM_USE_PROTECT);
+    if (refusal.restriction &&
+        km_use_is_allowed(km_call_restrictions(call, current), KM_USE_PROTECT))
+        km_error_set(&plan->refusal, "version %u is not active: %s", next->version.number,
+                     refusal.reason);
+}
+
 static enum km_flow prepare_promote(struct km_call *call)
 {
     struct plan *plan = NULL;
@@ -527,6 +545,8 @@ static enum km_flow prepare_promote(struct km_call *call)
                                &current));
     if (!is_current(next))
         check_promotion(call, &current, plan);
+    if (!is_current(next) && current.stored)
+        check_usability(call, &current.policy_object, plan);
     return KM_FLOW_CONTINUE;
 }
 
