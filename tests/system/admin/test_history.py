@@ -45,6 +45,7 @@ class History(ClusterTest):
 
         self.restore_on(cluster, older, c)
         c.start()
+        cluster.review()
         self.assert_ok(cluster.connect(token=user.token, server=c).login().encrypt(key))
 
     def test_a_server_left_over_from_an_earlier_restore_is_refused(self):
@@ -64,6 +65,7 @@ class History(ClusterTest):
         b.start()
 
         self.assert_excluded(cluster, c, "different runs of `cluster init` or `restore`")
+        cluster.review()
         self.assertEqual(len(cluster.operator().list_tokens().tokens), 0)
 
     def test_servers_that_return_after_a_recovery_stop_for_good(self):

@@ -2,7 +2,8 @@
 """Random sequences of rotations, rewraps and backups, in which the only server is destroyed.
 
 The cluster is then restored from only what `backup create` has named. Data must survive if
-keymoot called its key backed up, and a rewrap must never make data lose that property.
+keymoot called its key backed up, and a rewrap must never make data lose that property. With the
+starter policy and no options, all data must survive once its key has been in one backup.
 
 A failure prints its seed and steps. To run one seed, optionally with another number of steps:
 
@@ -75,7 +76,7 @@ class FrontEnd:
         self.site.application(self.token, "key", "create", self.label)
 
     def rotate(self):
-        self.site.attempt(self.token, "key", "rotate", self.label, "--mode", "versioned")
+        self.site.rotate(self.token, self.label)
 
     def rewrap(self, stored):
         return None
@@ -190,10 +191,13 @@ class Kmip(FrontEnd):
 class Site:
     """A server with an HSM, its applications, and what is kept at another site."""
 
+    has_hsm = True
+    restore_options = ["--yes", "--protection", "none"]
+
     def __init__(self, test, seed):
         self.random = random.Random(seed)
         self.steps = []
-        self.cluster = test.start_cluster(hsm=True, initial_election_ms=100)
+        self.cluster = test.start_cluster(hsm=self.has_hsm, initial_election_ms=100)
         (self.server,) = self.cluster.servers
         master_key.use_own_file(self.server)
         self.cluster.restart()
@@ -261,6 +265,9 @@ class Site:
         assert process.returncode == 0 or "backup" in process.stderr, process.stderr
         return process.returncode == 0
 
+    def rotate(self, token, label):
+        self.attempt(token, "key", "rotate", label, "--mode", "versioned")
+
     def keys(self):
         """Whether each version is backed up, by its token, label and number."""
         officer = self.cluster.config("officer/officer")
@@ -277,7 +284,7 @@ class Site:
     def run(self, length):
         """Takes all kinds of steps in a random order before it repeats any. The server may be lost
         after each, and is lost after the last."""
-        kinds = [name for name in dir(self) if name.startswith("step_")]
+        kinds = [name for name in dir(self) if name.startswith("step_") and getattr(self, name)]
         plan = ["step_encrypt"]
         while len(plan) < length:
             plan += self.random.sample(kinds, len(kinds))
@@ -351,6 +358,9 @@ class Site:
             arguments += ["--master-key", key_file] if with_master_key else self.show_a_copy()
             output = self.cluster.run("backup", "create", *arguments)
 
+        return self.note_report(output)
+
+    def note_report(self, output):
         self.reports[int(re.search(r"taken: .*index (\d+)", output)[1])] = output
         return output
 
@@ -411,7 +421,6 @@ class Site:
         backup.wipe(self.server)
         for path in self.server.directory.glob("master.key*"):
             path.unlink()
-        shutil.rmtree(self.server.directory / "hsm/tokens")
 
         self.restore(report)
         for daemon in self.daemons:
@@ -424,17 +433,23 @@ class Site:
             self.steps.pop()
 
     def restore(self, report):
+        assert "HSM key set:" in report
+        shutil.rmtree(self.server.directory / "hsm/tokens")
+        shutil.copytree(self.spare.directory / "hsm/tokens", self.server.directory / "hsm/tokens")
+
+        file = self.restore_data(report)
+        wait_until(lambda: self.cluster.status().hsm.state == "up", "the HSM is up")
+        self.confirm_spare(file)  # the backup may be older than the confirmation
+
+    def restore_data(self, report):
         key_file = master_key.key_file(self.server)
         options = ["--server-config", self.server.config, "--master-key", key_file]
-        options += ["--protection", "none"]
 
         def run(file, *more):
-            command = [BUILD / "keymoot", "restore", file.path, "--yes", *options, *more]
+            command = [BUILD / "keymoot", "restore", file.path, *options, *more]
+            command += self.restore_options
             process = subprocess.run(command, input=file.shares, capture_output=True, text=True)
             assert process.returncode == 0, report + process.stderr
-
-        assert "HSM key set:" in report
-        shutil.copytree(self.spare.directory / "hsm/tokens", self.server.directory / "hsm/tokens")
 
         if earlier := re.search(r"key backup: .*index (\d+)", report):
             run(self.open_backup(self.reports[int(earlier[1])]), "--master-key-only")
@@ -446,24 +461,73 @@ class Site:
         file = self.open_backup(report)
         run(file)
         self.cluster.start()
-        wait_until(lambda: self.cluster.status().hsm.state == "up", "the HSM is up")
-        self.confirm_spare(file)  # the backup may be older than the confirmation
+        return file
+
+
+class SiteWithDefaults(Site):
+    """It has no HSM, and gives its commands only the options that they require. Its policy is the
+    starter policy, with what admits a KMIP gateway and Kubernetes' plugin."""
+
+    has_hsm = False
+    restore_options = ["--yes"]
+    step_rotate_the_key_set = None
+
+    def apply_policy(self):
+        text = with_kms().replace("#- {id: own-gateways", "- {id: own-gateways")
+        self.cluster.apply_policy(text.replace("90d, backup_first: true", "90d"))
+
+    def rotate(self, token, label):
+        self.application(token, "key", "rotate", label)
+
+    def note_what_is_backed_up(self):
+        for data in self.data:
+            data.must_survive = True
+
+    def step_backup(self, with_master_key=None):
+        """--server-config stands for the usual place of server.conf."""
+        path = self.backups / f"{uuid.uuid4().hex}.kmb"
+        arguments = ["--out", path, "--quorum", "1", "--custodians", self.custodian]
+        return self.note_report(
+            self.cluster.run("backup", "create", *arguments, "--server-config", self.server.config)
+        )
+
+    def step_backup_completely(self):
+        self.step_backup()
+        assert self.cluster.status().keys_since_backup == 0
+
+    def restore(self, report):
+        self.restore_data(report)
 
 
 class RandomDisasters(ClusterTest):
-    def run_sequence(self, seed, length):
+    def run_sequence(self, seed, length, kind=Site):
         seed = int(os.environ.get("SEED", seed))
-        site = Site(self, seed)
+        site = kind(self, seed)
 
         try:
             site.run(int(os.environ.get("STEPS", length)))
         except Exception as error:
             raise AssertionError(f"SEED={seed}, steps: {', '.join(site.steps)}") from error
+        return site
 
     def test_what_was_called_backed_up_is_restored(self):
         """This seed notices each of the patches tests/protections/backup-*."""
         self.run_sequence(seed=5, length=13)
 
+    def test_with_the_starter_policy_and_no_options_all_data_survives(self):
+        site = self.run_sequence(seed=5, length=8, kind=SiteWithDefaults)
+
+        # Whatever the seed, the server is also lost before and after the backup of a new version.
+        for backups in [], [site.step_backup]:
+            for step in site.step_rotate_and_rewrap, *backups, site.step_encrypt:
+                step()
+            site.lose_the_server()
+        self.assertGreater(max(data.version for data in site.data), 1)
+
     @pytest.mark.minutes
     def test_with_a_new_seed(self):
         self.run_sequence(seed=random.getrandbits(32), length=150)
+
+    @pytest.mark.minutes
+    def test_the_defaults_with_a_new_seed(self):
+        self.run_sequence(seed=random.getrandbits(32), length=100, kind=SiteWithDefaults)

@@ -19,7 +19,7 @@ from fixture.issuer import Issuer, pod, workload
 from fixture.kmip import Gateway
 from fixture.kmip_case import decrypt, encrypt
 from fixture.terminal import Terminal
-from fixture.ttlv import KmipClient
+from fixture.ttlv import KmipClient, KmipError
 from fixture.workload import exchange, try_exchange
 
 WAITS = "run `keymoot cluster review`"
@@ -184,7 +184,7 @@ class Closed(ReviewCase):
             try:
                 with KmipClient(gateway.address, files) as client:
                     return decrypt(client, stored)
-            except (AssertionError, OSError, EOFError):
+            except (KmipError, OSError):
                 return None
 
         module = Application(self.cluster)
@@ -197,6 +197,7 @@ class Closed(ReviewCase):
 
         wait_until(lambda: not transit().status and WAITS in agent.log(), "the agent logs why")
         self.assertIsNone(kmip())
+        self.assertIn(WAITS, gateway.log())
         self.assertEqual(module.result("sign"), ck.CKR_DEVICE_ERROR)
         self.assertIn(WAITS, module.log())
 

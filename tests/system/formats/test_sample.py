@@ -15,7 +15,7 @@ import pytest
 from fixture import log, master_key, tpm
 from fixture.agent import encode
 from fixture.audit import Auditor, failures, parse
-from fixture.backup import Backup, restore, verify
+from fixture.backup import Backup, try_restore, verify
 from fixture.enrollment import succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.keyset import hsm, so_pin
@@ -100,6 +100,8 @@ def assert_contents(cluster, parts, recorded_in):
         recorded = re.sub(r"to be erased at [\d-]+", "erasure on hold", recorded)
 
     for name, expected in json.loads(recorded).items():
+        if recorded_in.name == "backup.json" and name == "identities":
+            expected = [row for row in expected if " | invited | " not in row]  # are withdrawn
         assert actual[name] == expected, name
 
     for part in parts:
@@ -141,7 +143,12 @@ def test_the_backup_restores(stored):
         key_file.unlink()
 
         backup = Backup(stored / "backup.kmb", (stored / "backup.share").read_text())
-        restore(cluster, backup, "--master-key", key_file)
+        assert try_restore(cluster, backup, "--master-key", key_file).returncode == 0
+
+        # It awaits a review, whatever the feature level of the backup.
+        cluster.servers[0].start()
+        assert "`keymoot cluster review`" in cluster.connect().call(token_list={}).reason
+        cluster.review()
         assert_contents(cluster, sample.PARTS[:1], stored / "backup.json")
 
 
