@@ -10,6 +10,7 @@ from pathlib import Path
 from fixture import ClusterTest, ck, log, made, mechanism, require_ok, template, wait_until
 from fixture.backup import recover
 from fixture.client import P256_OID
+from fixture.destruction import ERASING_POLICY
 
 PIECE_LEN = 16
 
@@ -27,8 +28,8 @@ def files_with(seal, server):
 
 
 class Erasure(ClusterTest):
-    def start(self, size, erase_within_s):
-        self.cluster = self.start_cluster(size, erase_within_s=erase_within_s)
+    def start(self, size, erase_within_s, policy=ERASING_POLICY):
+        self.cluster = self.start_cluster(size, policy=policy, erase_within_s=erase_within_s)
         self.user = self.cluster.new_token()
 
     def stored_seal(self, key):
@@ -62,6 +63,16 @@ class Erasure(ClusterTest):
 
         seal = self.stored_seal(other)
         self.assert_ok(self.user.init_token("shared", self.user.token.slot))
+        self.wait_until_erased(seal)
+
+    def test_a_record_leaves_when_it_is_erased_from_the_trash(self):
+        self.start(1, erase_within_s=1, policy=None)
+        key = self.user.generate_aes()
+        self.assert_ok(self.user.destroy(key))
+        seal = self.stored_seal(key)
+
+        erasure = {"token": "shared", "ids": [key.id]}
+        self.assert_ok(self.cluster.officer().call(trash_erase=erasure))
         self.wait_until_erased(seal)
 
     def test_an_absent_member_does_not_delay_erasure_and_erases_on_return(self):

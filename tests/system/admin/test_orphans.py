@@ -8,6 +8,7 @@ from fixture import wait_until, wire
 from fixture.backup import restore, take_backup
 from fixture.client import P256_OID
 from fixture.clock import HOUR, Clock
+from fixture.destruction import ERASING_POLICY
 from fixture.hsm_objects import Hsm, adopt, object_files, remove_orphans, try_adopt
 from fixture.remedy import advised
 
@@ -16,7 +17,8 @@ HOLD = "touch started; while [ -e hold ]; do sleep 0.05; done"
 
 class Orphans(ClusterTest):
     def setUp(self):
-        self.cluster = self.start_cluster(hsm=True, hsm_settings="mode = native")
+        options = {"hsm": True, "hsm_settings": "mode = native"}
+        self.cluster = self.start_cluster(policy=ERASING_POLICY, **options)
         self.server = self.cluster.servers[0]
         self.hsm = Hsm(self.server)
         self.user = self.cluster.new_token()

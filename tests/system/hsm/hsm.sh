@@ -4,6 +4,13 @@
 
 hsm_status() { "$bin/keymoot" hsm status --config "$c/$1/server.conf"; }
 
+# erase_key ID: the application destroys a private key, and an officer ends its waiting period.
+erase_key() {
+    p11_user --delete-object --type privkey --id "$1" >/dev/null &&
+        "$bin/keymoot" key destroy --id "$1" --token shared --erase --yes \
+            --config "$c/officer.conf" >/dev/null
+}
+
 # keys TOKEN [OPTION...]: prints one line of JSON for each key.
 keys() {
     "$bin/keymoot" key list --config "$c/operator.conf" --json --token "$@" | jq -c '.keys[]'
