@@ -305,6 +305,7 @@ class Space(AuditTest):
         self.cluster.apply_policy(
             f"{path.read_text()}\napprovers: {{{approver}}}\napprovals: [{entry}]\n"
         )
+        apply = ["policy", "apply", "--yes", path, *self.cluster.replacing_policy()]
 
         # The server first gives up its reserve file, and then refuses ordinary commands.
         def is_refusing():
@@ -315,7 +316,6 @@ class Space(AuditTest):
         wait_until(lambda: is_refusing() and not (self.data / "audit/reserve").exists(), "no space")
         wait_until(is_refusing, "only emergency commands are accepted")
 
-        apply = ["policy", "apply", "--yes", path]
         refusal = self.cluster.keymoot(*apply, config=self.officer).stderr
         approval = re.search(r"approval (\w+) is pending", refusal)[1]
         self.cluster.run("approval", "approve", approval, "--yes", config=self.officer)

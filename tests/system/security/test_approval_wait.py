@@ -68,6 +68,7 @@ class Waiting(ApprovalTest):
     def test_one_approval_outlasts_an_interruption_the_leader_and_the_quorum(self):
         alerts = "alerts: [{id: probing, when: denials, rate: 1/h}]\n"
         self.start(entry("policy", need=3), entry("membership", name="m"), size=3, sections=alerts)
+        self.policy += alerts
 
         first = Waiter(self, ANA, *self.policy_change())
         first.process.terminate()
