@@ -130,7 +130,7 @@ class NativeKeys(EnvelopeCase):
         path = self.encrypt_to(uuid.uuid4().hex)
         seen = {
             "status": status["keys_since_backup"] == 0,
-            "metrics": bool(re.search(r"(?m)^keymoot_keys_since_backup\S* 0$", metrics)),
+            "metrics": bool(re.search(r"keymoot_keys_since_backup +0\b", metrics)),
             "doctor": "hsm confirm-backup" not in self.cluster.keymoot("doctor").stdout,
             "key show": json.loads(shown)["backed_up"],
             "rewrap": self.execute("rewrap", "--to-key", label, path).returncode == 0,

@@ -551,9 +551,6 @@ class AsRoot(BootstrapTest):
             run([BUILD / "keymoot", *arguments])
             files = self.a.directory.glob("server/*master.key*")
             self.assertLessEqual(set(map(master_key.protection_of, files)), {"hsm"}, run)
-            keys = contents(self.admin).items()
-            plain = [path.name for path, data in keys if b"-BEGIN PRIVATE KEY" in data]
-            self.assertTrue(all("auditor" in name for name in plain), plain)
             if self.a.config.exists():
                 break
 

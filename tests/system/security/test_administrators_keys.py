@@ -7,7 +7,8 @@ import subprocess
 from fixture import wait_until
 from fixture.bootstrap import UNATTENDED, BootstrapTest, contents
 from fixture.enrollment import succeeded
-from fixture.environment import PASSPHRASE
+from fixture.environment import BUILD, PASSPHRASE
+from fixture.interrupt import interruptions
 from fixture.terminal import Terminal
 
 
@@ -60,6 +61,18 @@ class AdministratorsKeys(BootstrapTest):
         terminal = Terminal("doctor", "--dir", self.a.directory, KEYMOOT_PASSPHRASE_FILE="")
         terminal.finish()
         self.assertRegex(terminal.output, rb"ok +ca-key(?s:.*)ok +secrets")
+
+    def test_an_interrupted_creation_leaves_no_plain_key_and_can_be_repeated(self):
+        arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
+        for run in interruptions("kill", step=9):
+            run([BUILD / "keymoot", *arguments])
+            self.assertEqual([name for name in self.plain_keys() if "auditor" not in name], [], run)
+            if self.a.config.exists():
+                break
+
+        self.create(*self.hsm_options(self.a))
+        succeeded(self.as_role("officer", "token", "list"))
+        succeeded(self.as_role("operator", "token", "list", launcher=UNATTENDED))
 
     def test_the_passphrase_can_be_typed(self):
         arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
