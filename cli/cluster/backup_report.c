@@ -151,15 +151,15 @@ enum cli_exit cli_hsm_confirm_backup(void)
     const char *index = NULL;
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &index, "INDEX", .is_required = true,
-         .help = "index of a keymoot backup that is older than the vendor's"},
+         .help = "the index that `keymoot backup create` printed"},
         {0},
     };
 
     cli_parse(options,
-              "A keymoot backup holds only references to native and adopted keys, so they count as "
+              "A backup holds only references to native and adopted keys, so they count as "
               "backed up only after this command. Run `keymoot backup create`, which prints INDEX. "
               "Then take the HSM vendor's backup, and then run this command. The servers cannot "
-              "check your word: they then let data move to the keys in that keymoot backup.",
+              "check your word: they then let data move to the keys in that backup.",
               "48211 --context prod-operator");
     body.vendor_backup_index = strtoull(index, NULL, 10);
     if (index[strspn(index, "0123456789")] != '\0' || body.vendor_backup_index == 0)

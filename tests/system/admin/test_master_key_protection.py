@@ -261,6 +261,8 @@ class WithHsm(ProtectionCase):
     def test_the_shares_are_the_way_back_from_a_dead_hsm(self):
         self.start_protected()
         self.assert_ok(self.user.destroy(self.ec))
+        erasure = {"token": "shared", "ids": [self.ec.id]}
+        self.assert_ok(self.cluster.officer().call(trash_erase=erasure))
         master_key.wait_until_files_are_read(self.cluster)
         self.cluster.run("master-key", "rotate", "--generate")
 
