@@ -503,6 +503,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/keys/token_change.c \
 	server/store/keys/trash.c \
 	server/store/keys/trash.h \
+	server/store/keys/trash_return.c \
 	server/store/keys/version.c \
 	server/store/machine/command.c \
 	server/store/machine/invariants.c \
@@ -530,6 +531,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/state/table.c \
 	server/store/state/token.c \
 	server/store/state/token.h \
+	server/store/state/trash_entry.c \
+	server/store/state/trash_entry.h \
 	server/store/state/tree.c \
 	server/store/state/tree.h \
 	server/store/state/walk.c \

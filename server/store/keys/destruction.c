@@ -27,13 +27,6 @@ bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBi
     return false;
 }
 
-uint64_t km_destruction_shift_ms(const struct km_state *state)
-{
-    const Kml__Destruction *shift = km_table_get(state, KM_TABLE_DESTRUCTION_SHIFT, "", 0);
-
-    return shift ? shift->erase_ms : 0;
-}
-
 static uint64_t due_ms(const struct km_state *state, const Kml__Destruction *destruction)
 {
     if (destruction->is_on_hold)

@@ -14,6 +14,7 @@
 #include "common/wire/message.h"
 #include "server/store/keys/trash.h"
 #include "server/store/store_series.h"
+#include "server/store/store_trash.h"
 
 #include <endian.h>
 #include <string.h>
@@ -187,4 +188,16 @@ bool km_erasure_is_pending(const struct km_state *state, const struct km_token *
             return true;
 
     return false;
+}
+
+bool km_store_is_clearing_token(struct km_store *store, const char *label)
+{
+    struct km_token token = {0};
+
+    snprintf(token.label, sizeof(token.label), "%s", label);
+
+    pthread_rwlock_rdlock(&store->lock);
+    bool is_pending = km_erasure_is_pending(store->state, &token);
+    pthread_rwlock_unlock(&store->lock);
+    return is_pending;
 }

@@ -77,10 +77,6 @@ void km_backup_drop_assumptions(struct km_state *state);
 bool km_destruction_is_scheduled(const struct km_state *state, const ProtobufCBinaryData *ids,
                                  size_t n);
 
-/* Returns the sum of the time's jumps, modulo 2^64. Each stored erase_ms is relative to it, so that
- * a jump changes only one entry. */
-uint64_t km_destruction_shift_ms(const struct km_state *state);
-
 /* Returns the erase_ms of km_store_destruction. */
 uint64_t km_destruction_erase_ms(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
 

@@ -27,34 +27,9 @@
 #define STEP_BYTES_PER_IDENTITY (UINT64_C(2) << 20)
 #define STEP_BYTES_TOTAL (UINT64_C(8) << 20)
 
-static const Kml__TrashEntry *find_entry(const struct km_state *state, const uint8_t id[KM_ID_LEN])
-{
-    return km_table_get(state, KM_TABLE_TRASH, id, KM_ID_LEN);
-}
-
-struct km_record *km_trash_find(const struct km_state *state, const uint8_t id[KM_ID_LEN])
-{
-    struct km_record *record = km_record_find_any(state, id, KM_ID_LEN);
-
-    return record && record->is_trashed ? record : NULL;
-}
-
-static uint64_t due_ms(const struct km_state *state, const Kml__TrashEntry *entry)
-{
-    return entry->erase_ms + km_destruction_shift_ms(state);
-}
-
 static void begin_wait(const struct km_state *state, Kml__TrashEntry *entry)
 {
     entry->erase_ms = state->time_ms + entry->wait_ms - km_destruction_shift_ms(state);
-}
-
-bool km_trash_entry_is_valid(const Kml__TrashEntry *entry)
-{
-    const Kml__BackupDescription *description = entry->description;
-
-    return description && description->place && description->place->series.len == KM_ID_LEN &&
-           strlen(description->token) < sizeof(((struct km_token *)0)->label);
 }
 
 /* --- the budget for short-lived objects --- */
@@ -220,7 +195,7 @@ static void put_entries(struct km_state *state, struct km_record *const *records
 static void add_record(struct km_state *state, struct km_record *record)
 {
     record->is_trashed = true;
-    record->is_short_lived = find_entry(state, record->object.id)->is_short_lived;
+    record->is_short_lived = km_trash_entry(state, record->object.id)->is_short_lived;
     km_record_add(state, NULL /* token */, record);
 }
 
@@ -323,8 +298,8 @@ bool km_apply_trash_erase(struct km_state *state, const Kml__TrashErase *body,
         if (body->ids[i].len != KM_ID_LEN)
             return km_refuse(ret, CKR_ARGUMENTS_BAD, "the command has a malformed id");
 
-        const Kml__TrashEntry *entry = find_entry(state, body->ids[i].data);
-        if (!body->is_early && (!entry || due_ms(state, entry) > state->time_ms))
+        const Kml__TrashEntry *entry = km_trash_entry(state, body->ids[i].data);
+        if (!body->is_early && (!entry || km_trash_due_ms(state, entry) > state->time_ms))
             return km_refuse(ret, CKR_ACTION_PROHIBITED,
                              "the destruction was canceled or is not due");
     }
@@ -332,159 +307,4 @@ bool km_apply_trash_erase(struct km_state *state, const Kml__TrashErase *body,
     for (size_t i = 0; i < body->n_ids; i++)
         km_trash_erase(state, body->ids[i].data);
     return true;
-}
-
-/* Gives a version that has just been restored what no backup records. A restored series skips many
- * numbers, because later versions may have been lost, but here the highest number is known. */
-static void complete_series(struct km_state *state, const Kml__VersionPlace *place,
-                            const Kml__TrashEntry *entry, bool is_new_series)
-{
-    const Kml__Series *restored = km_series_find(state, place->series.data, KM_ID_LEN);
-
-    if (!restored || !entry->version || !km_series_version(restored, place->number))
-        return;
-
-    Kml__Series *series = km_xmessage_dup(&restored->base);
-    Kml__SeriesVersion *version = km_series_version(series, place->number);
-    const Kml__Series *used = km_series_used_numbers(state, series);
-    const Kml__Series *ended = is_new_series ? entry->ended_series : NULL;
-
-    version->created_ms = entry->version->created_ms;
-    version->created_index = entry->version->created_index;
-    version->replaces_current = entry->version->replaces_current;
-    version->awaits_backup = entry->version->awaits_backup && version->number != series->current;
-
-    if (ended)
-        series->is_suspended = ended->is_suspended;
-    if (ended && ended->newest >= MAX(series->newest, used ? used->newest : 0)) {
-        series->newest = ended->newest;
-        series->newest_index = ended->newest_index;
-    }
-
-    km_series_put(state, series);
-}
-
-void km_trash_bring_back(struct km_state *state, struct km_token_state *token,
-                         struct km_record *record, const Kml__Restoration *restoration)
-{
-    const uint8_t *id = record->object.id;
-    const Kml__VersionPlace *place = restoration->place;
-    bool is_new_series = !km_series_find(state, place->series.data, KM_ID_LEN);
-    KM_CLEANUP(km_message_freep)
-    Kml__TrashEntry *entry = km_xmessage_dup(&find_entry(state, id)->base);
-    Kml__LastUse use = KML__LAST_USE__INIT;
-
-    /* Every backup since its creation has the object, in a token or in the trash. */
-    km_record_set_created(record, km_trash_find(state, id)->created_index);
-    km_trash_erase(state, id);
-    km_record_add(state, token, record);
-
-    use.time_ms = entry->last_use_ms;
-    if (use.time_ms != 0)
-        km_table_put(state, KM_TABLE_LAST_USES, id, KM_ID_LEN, &use.base);
-
-    km_series_restore(state, restoration);
-    complete_series(state, place, entry, is_new_series);
-}
-
-/* --- readers --- */
-
-static bool read_trashed(const struct km_state *state, const uint8_t id[KM_ID_LEN],
-                         struct km_trashed *ret)
-{
-    const Kml__TrashEntry *entry = find_entry(state, id);
-
-    *ret = (struct km_trashed){0};
-    if (!entry)
-        return false;
-
-    ret->object = km_record_ref(km_trash_find(state, id));
-    ret->entry = km_xmessage_dup(&entry->base);
-    ret->entry->erase_ms = due_ms(state, entry);
-    return true;
-}
-
-bool km_store_trashed(struct km_store *store, const uint8_t id[KM_ID_LEN], struct km_trashed *ret)
-{
-    pthread_rwlock_rdlock(&store->lock);
-    bool is_found = read_trashed(store->state, id, ret);
-    pthread_rwlock_unlock(&store->lock);
-    return is_found;
-}
-
-bool km_store_next_trashed(struct km_store *store, const uint8_t *after, struct km_trashed *ret)
-{
-    uint8_t id[KM_ID_LEN] = {0};
-
-    if (after)
-        memcpy(id, after, KM_ID_LEN);
-    *ret = (struct km_trashed){0};
-
-    pthread_rwlock_rdlock(&store->lock);
-    bool is_found = km_table_seek(store->state, KM_TABLE_TRASH, id, KM_ID_LEN, 0 /* prefix_len */,
-                                  !after /* is_inclusive */) &&
-                    read_trashed(store->state, id, ret);
-    pthread_rwlock_unlock(&store->lock);
-    return is_found;
-}
-
-void km_trashed_fini(struct km_trashed *trashed)
-{
-    km_object_unref(trashed->object);
-    kml__trash_entry__free_unpacked(trashed->entry, NULL);
-    *trashed = (struct km_trashed){0};
-}
-
-size_t km_store_trash_count(struct km_store *store)
-{
-    pthread_rwlock_rdlock(&store->lock);
-    size_t n = store->state->tables[KM_TABLE_TRASH].n;
-    pthread_rwlock_unlock(&store->lock);
-    return n;
-}
-
-struct survey {
-    const struct km_store *store;
-    uint64_t now_ms;
-    uint8_t (*ids)[KM_ID_LEN];
-    size_t max;
-    size_t n;
-};
-
-static bool note_if_due(void *arg, ProtobufCBinaryData key, const void *entry)
-{
-    struct survey *survey = arg;
-
-    if (due_ms(survey->store->state, entry) <= survey->now_ms)
-        memcpy(survey->ids[survey->n++], key.data, KM_ID_LEN);
-    return survey->n < survey->max;
-}
-
-size_t km_store_due_trash(struct km_store *store, uint64_t now_ms, uint8_t ret[][KM_ID_LEN],
-                          size_t max)
-{
-    struct survey survey = {.store = store, .now_ms = now_ms, .ids = ret, .max = max};
-
-    km_store_table_each(store, KM_TABLE_TRASH, note_if_due, &survey);
-    return survey.n;
-}
-
-bool km_store_is_clearing_token(struct km_store *store, const char *label)
-{
-    struct km_token token = {0};
-
-    snprintf(token.label, sizeof(token.label), "%s", label);
-
-    pthread_rwlock_rdlock(&store->lock);
-    bool is_pending = km_erasure_is_pending(store->state, &token);
-    pthread_rwlock_unlock(&store->lock);
-    return is_pending;
-}
-
-bool km_store_has_record(struct km_store *store, const uint8_t id[KM_ID_LEN])
-{
-    pthread_rwlock_rdlock(&store->lock);
-    bool is_found = km_record_find_any(store->state, id, KM_ID_LEN) != NULL;
-    pthread_rwlock_unlock(&store->lock);
-    return is_found;
 }

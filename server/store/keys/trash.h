@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "server/store/state/object.h"
+#include "server/store/state/trash_entry.h"
 
 /* The part of a kml.TrashEntry that is equal for all objects of one destruction. */
 struct km_trash_template {
@@ -25,9 +25,6 @@ void km_trash_remove_objects(struct km_state *state, struct km_token_state *toke
                              const ProtobufCBinaryData *ids, size_t n,
                              const Kml__TrashEntry *template);
 
-/* Returns the record with this id (borrowed) if it is in the trash, or NULL. */
-struct km_record *km_trash_find(const struct km_state *state, const uint8_t id[KM_ID_LEN]);
-
 /* Erases the object with this id if it is in the trash. */
 void km_trash_erase(struct km_state *state, const uint8_t id[KM_ID_LEN]);
 
@@ -41,6 +38,3 @@ void km_trash_bring_back(struct km_state *state, struct km_token_state *token,
 
 /* Begins all waiting periods in the trash again. */
 void km_trash_restart_waits(struct km_state *state);
-
-/* True if this entry of a snapshot is well-formed. */
-bool km_trash_entry_is_valid(const Kml__TrashEntry *entry);
