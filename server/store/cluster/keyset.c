@@ -178,7 +178,8 @@ bool km_apply_key_set_reset(struct km_state *state, const Kml__KeySetReset *body
     (void)body;
     if (count_records_below(state, UINT64_MAX) > 0)
         return km_refuse(ret, CKR_ACTION_PROHIBITED,
-                         "stored keys need the key sets; see keymoot key list");
+                         "stored keys need the key sets; see keymoot key list%s",
+                         state->tables[KM_TABLE_TRASH].n > 0 ? ", also with --destroyed" : "");
 
     cluster.n_key_sets = 0;
     cluster.hsm_mode = 0;
