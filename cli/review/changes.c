@@ -16,7 +16,7 @@
 
 #define OLD_PIN "The earlier PIN works again; run `keymoot token reset-pin`."
 #define OLD_POLICY "The earlier policy is in force; run `keymoot policy apply`."
-#define OLD_MODE "The token has its earlier mode; run `keymoot token set`."
+#define OLD_MODE "The token has its earlier consistency mode; an officer sets it again."
 #define DESTROYED "What was destroyed or deleted is back; destroy it again."
 #define ROTATED "The earlier version is the current one; rotate the key or secret again."
 #define CHANGED "The object has its earlier attributes; have its application change them again."
