@@ -52,7 +52,7 @@ class Backups(Case):
         path = self.cluster.directory / "order.enc"
         self.app("encrypt", "--key", "orders", "--out", path, stdin="order")
         self.assert_command_fails(self.try_app("rewrap", path), "version 3 of key 'orders' is not")
-        self.assert_command_fails(self.attempt("promote", "orders"), "not backed up")
+        self.assert_command_fails(self.attempt("promote", "orders"), "backup create")
 
         take_backup(self.cluster)
         self.assertEqual(self.encrypting_version(b"orders"), 3)
@@ -86,9 +86,9 @@ class Backups(Case):
             self.key("rotate", label)
         for label in "signer", "tls":
             self.key("promote", label)
-        self.assert_command_fails(self.attempt("promote", "kek"), "not backed up")
+        self.assert_command_fails(self.attempt("promote", "kek"), "backup create")
         by_id = ["promote", "both", "--selected-by-id"]
-        self.assert_command_fails(self.attempt(*by_id), "not backed up")
+        self.assert_command_fails(self.attempt(*by_id), "backup create")
 
         take_backup(self.cluster)
         self.key("promote", "kek")
@@ -201,6 +201,7 @@ class LastUse(Case):
     QUESTIONS = (
         (["revoke", "www", *RETIRE, "1"], "client/app"),
         (["revoke", "www"], OFFICER),
+        (["destroy", "www"], "client/app"),
         (["rotate", "www", "--compromised", "--version", "1"], OFFICER),
     )
 
