@@ -171,11 +171,12 @@ int fuzz_input(const uint8_t *data, size_t len)
 #define S1 "'secret version 1' "
 #define S2 "'secret version 2' "
 #define SERVER_KEY "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a"
+#define FIRST_LEVEL "feature_level { level: 1 }"
 #define NEW_MASTER_KEY "check: 'a new master key' "
 
 static const char *const commands[] = {
     "client_register { identity: " ALICE "}",
-    "feature_level { level: 1 }",
+    FIRST_LEVEL,
     "settings_change { election_ms: 300 lease_ms: 1000 sets_leader_zone: 1 leader_zone: 'a' }",
     "lease_settled { index: 3 }",    /* the position of the previous command */
     "history_begin { history: 16 }", /* waiting periods count only within a history */
@@ -294,7 +295,7 @@ static void check_seeds(ProtobufCBinaryData longest)
 }
 
 /* Each prefix of the commands above is a seed. Each command must succeed. */
-void fuzz_seeds(void (*add)(const void *data, size_t len))
+static void add_seeds(const char *first_level, void (*add)(const void *data, size_t len))
 {
     struct node *log =
         message_from_text(fuzz_input_type, "edit_offset: 100 edit_remove: 1 edit_insert: 1");
@@ -302,13 +303,13 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
     for (size_t i = 0; i < ARRAY_LEN(commands); i++) {
         struct node *command = message_add(log, 1 /* commands */);
+        const char *body = strcmp(commands[i], FIRST_LEVEL) == 0 ? first_level : commands[i];
         char text[1024];
 
-        snprintf(text, sizeof(text), "version: %d time_ms: %zu %s", KM_LOG_VERSION, 1000 + i,
-                 commands[i]);
+        snprintf(text, sizeof(text), "version: %d time_ms: %zu %s", KM_LOG_VERSION, 1000 + i, body);
         command->bytes = message_encode(message_from_text(&kml__command__descriptor, text));
         if (!apply(store, command->bytes))
-            fuzz_fail("the store refused the seed %s", commands[i]);
+            fuzz_fail("the store refused the seed %s", body);
 
         ProtobufCBinaryData seed = message_encode(log);
         add(seed.data, seed.len);
@@ -316,4 +317,11 @@ void fuzz_seeds(void (*add)(const void *data, size_t len))
 
     check_seeds(message_encode(log));
     km_store_free(store);
+}
+
+/* Most commands run at level 1 in an upgraded cluster, and at level 2 in a new one. */
+void fuzz_seeds(void (*add)(const void *data, size_t len))
+{
+    add_seeds(FIRST_LEVEL, add);
+    add_seeds("feature_level { level: 2 }", add);
 }

@@ -31,6 +31,26 @@ void fixture_fini(struct fixture *f)
     km_store_free(f->store);
 }
 
+static uint32_t level = KM_FEATURE_LEVEL_MIN;
+
+int run_at_each_level(const struct CMUnitTest *tests, size_t n)
+{
+    int n_failed = 0;
+
+    for (level = KM_FEATURE_LEVEL_MIN; level <= KM_FEATURE_LEVEL; level++)
+        n_failed += _cmocka_run_group_tests("tests", tests, n, NULL, NULL);
+    return n_failed;
+}
+
+static void raise_level(struct fixture *f)
+{
+    Kml__FeatureLevel body = KML__FEATURE_LEVEL__INIT;
+    Kml__Command command = km_command_of(&body.base);
+
+    body.level = level;
+    assert_int_equal(rv_of(apply(f, &command, (struct requester){0})), CKR_OK);
+}
+
 int fixture_setup(void **state)
 {
     struct fixture *f = malloc(sizeof(*f));
@@ -39,6 +59,9 @@ int fixture_setup(void **state)
         return -1;
 
     fixture_init(f);
+    if (level > KM_FEATURE_LEVEL_MIN)
+        raise_level(f);
+
     *state = f;
     return 0;
 }

@@ -38,6 +38,10 @@ void fixture_fini(struct fixture *f);
 int fixture_setup(void **state);
 int fixture_teardown(void **state);
 
+/* Runs `n` tests at each feature level, which fixture_setup gives their stores. Returns the number
+ * of failures. */
+int run_at_each_level(const struct CMUnitTest *tests, size_t n);
+
 /* Return a 16-byte id derived from `n`, or a 32-byte hash filled with `fill`. The result is in a
  * static buffer that is reused after eight calls. */
 uint8_t *id_of(uint64_t n);

@@ -196,5 +196,5 @@ int main(void)
         TEST(a_waiting_key_is_resealed_but_not_changed_by_a_client),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return run_at_each_level(tests, sizeof(tests) / sizeof(tests[0]));
 }

@@ -265,5 +265,5 @@ int main(void)
         TEST(a_retirement_loses_the_race_with_a_copy_or_a_suspension),
     };
 
-    return cmocka_run_group_tests(tests, NULL, NULL);
+    return run_at_each_level(tests, sizeof(tests) / sizeof(tests[0]));
 }
