@@ -105,7 +105,8 @@ class Deployment(ProductionCase):
     def apply_policy(self, text):
         path = self.cluster.directory / "site.yaml"
         path.write_text(text)
-        self.with_votes("policy", "apply", "--yes", "--no-impact", path)
+        replacing = self.cluster.replacing_policy()
+        self.with_votes("policy", "apply", "--yes", "--no-impact", *replacing, path)
 
     @contextlib.contextmanager
     def policy_with(self, sections):
