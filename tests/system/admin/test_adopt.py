@@ -209,7 +209,8 @@ class Adopt(ClusterTest):
                 self.assert_not_adopted(cluster, reason, "--label", label, token=token)
 
         assert_both_refused("belongs to token 'shared'", "other")
-        self.assert_ok(cluster.officer(user.token).set_state("KEY_COMPROMISED", *keys))
+        for key in keys:
+            self.assert_ok(cluster.officer(user.token).set_state("KEY_COMPROMISED", key))
         for key in keys:
             self.assert_ok(user.destroy(key))
         self.assert_ok(user.init_token("shared", user.token.slot))
