@@ -7,11 +7,17 @@
 #include "server/policy/rotation.h"
 
 #include "common/pkcs11/attr.h"
+#include "common/util/openssl_cleanup.h"
+#include "common/wire/x509.h"
 #include "server/policy/lineage.h"
+
+#include <openssl/x509v3.h>
 
 #define CIPHER_FLAGS (CKF_ENCRYPT | CKF_DECRYPT | CKF_WRAP | CKF_UNWRAP)
 #define SIGNING_USAGES (KM_USAGE_SIGN | KM_USAGE_VERIFY)
 #define DECRYPTING_USAGES (KM_USAGE_DECRYPT | KM_USAGE_UNWRAP)
+#define SIGNING_KEY_USAGES (KU_DIGITAL_SIGNATURE | KU_NON_REPUDIATION | KU_KEY_CERT_SIGN)
+#define ENCRYPTING_KEY_USAGES (KU_KEY_ENCIPHERMENT | KU_DATA_ENCIPHERMENT | KU_KEY_AGREEMENT)
 
 /* RSA with PKCS #1 v1.5 padding is not among these, because implicit rejection returns random bytes
  * for a wrong key. */
@@ -46,7 +52,7 @@ static bool allows_unauthenticated_cipher(const Kml__Metadata *key)
     return false;
 }
 
-bool km_rotation_protects_data(const Kml__Metadata *key, bool has_certificate)
+bool km_rotation_protects_data(const Kml__Metadata *key, bool is_certified_to_sign)
 {
     uint32_t usages = km_lineage_usages(key);
 
@@ -54,7 +60,30 @@ bool km_rotation_protects_data(const Kml__Metadata *key, bool has_certificate)
         return true;
     if (key->class_ == CKO_SECRET_KEY)
         return usages & ~SIGNING_USAGES;
-    return key->key_type == CKK_RSA && (usages & DECRYPTING_USAGES) && !has_certificate;
+
+    /* Tools also set flags for which the type of key has no mechanism. */
+    uint32_t data_usages = key->key_type == CKK_RSA  ? DECRYPTING_USAGES
+                           : key->key_type == CKK_EC ? KM_USAGE_DERIVE
+                                                     : 0;
+
+    return (usages & data_usages) && !is_certified_to_sign;
+}
+
+bool km_certificate_is_for_data(ProtobufCBinaryData der)
+{
+    KM_CLEANUP(km_x509_freep) X509 *certificate = km_x509_decode(der, KM_X509_STORED);
+
+    if (!certificate)
+        return false;
+
+    /* For an absent extension, OpenSSL sets all bits. */
+    bool has_purposes = X509_get_extension_flags(certificate) & EXFLAG_XKUSAGE;
+    uint32_t purposes = has_purposes ? X509_get_extended_key_usage(certificate) : 0;
+    uint32_t usages = X509_get_key_usage(certificate);
+
+    if ((purposes & XKU_SSL_SERVER) || !(usages & ENCRYPTING_KEY_USAGES))
+        return false;
+    return !(usages & SIGNING_KEY_USAGES) || (purposes & XKU_SMIME);
 }
 
 const char *km_rotation_wrong_result(const Kml__Metadata *key)

@@ -9,9 +9,13 @@
 #include "server/object/object.pb-c.h"
 
 /* True if data can depend on the secret or private key `key`, and false for a signing key. Tools
- * let a pair derive or decrypt by default, so a pair that signs counts as a signing key, except for
- * an RSA key that can decrypt and has no certificate. */
-bool km_rotation_protects_data(const Kml__Metadata *key, bool has_certificate);
+ * let a pair derive or decrypt by default, so a pair that can also sign is a signing key if its
+ * certificates say so, which is `is_certified_to_sign`. */
+bool km_rotation_protects_data(const Kml__Metadata *key, bool is_certified_to_sign);
+
+/* True if the X.509 certificate `der` invites others to encrypt data to its key: it is not a TLS
+ * server's, allows encryption, and either forbids signing or is for e-mail. */
+bool km_certificate_is_for_data(ProtobufCBinaryData der);
 
 /* Returns how the wrong version of `key` would give a wrong result without an error (static), or
  * NULL if all of its uses on existing data detect that. */

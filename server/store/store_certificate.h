@@ -22,6 +22,9 @@ const struct km_object *km_store_certificate_key(struct km_store *store,
 const struct km_object *km_store_key_certificate(struct km_store *store,
                                                  const struct km_object *key);
 
+/* Returns the CKA_VALUE of `certificate`, which owns the bytes. */
+ProtobufCBinaryData km_store_certificate_value(const struct km_object *certificate);
+
 /* Receives a certificate and its key, both borrowed. */
 typedef void km_certificate_fn(void *arg, const struct km_object *certificate,
                                const struct km_object *key);

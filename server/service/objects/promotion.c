@@ -10,6 +10,8 @@
 #include "server/service/state/state_private.h"
 #include "server/store/store_certificate.h"
 
+#include <sys/param.h>
+
 #define GUARDED_LEVEL 2 /* the feature level from which the conditions apply */
 
 static bool is_guarded(const struct km_call *call)
@@ -17,14 +19,26 @@ static bool is_guarded(const struct km_call *call)
     return km_store_feature_level(call->service->store) >= GUARDED_LEVEL;
 }
 
+/* What a version's certificate is for. If two versions differ, the later value counts. */
+enum purpose { NO_CERTIFICATE, FOR_SIGNING, FOR_DATA };
+
 /* `version` may be NULL. */
-static bool has_certificate(const struct km_call *call, const struct km_resolved_object *version)
+static enum purpose purpose_of(const struct km_call *call, const struct km_resolved_object *version)
 {
     KM_CLEANUP(km_object_unrefp) const struct km_object *certificate = NULL;
 
     if (version && version->stored)
         certificate = km_store_key_certificate(call->service->store, version->stored);
-    return certificate != NULL;
+    if (!certificate)
+        return NO_CERTIFICATE;
+
+    return km_certificate_is_for_data(km_store_certificate_value(certificate)) ? FOR_DATA
+                                                                               : FOR_SIGNING;
+}
+
+static bool has_certificate(const struct km_call *call, const struct km_resolved_object *version)
+{
+    return purpose_of(call, version) != NO_CERTIFICATE;
 }
 
 static bool is_backed_up(const struct km_call *call, const struct km_resolved_object *version)
@@ -45,19 +59,37 @@ static const Kml__Metadata *metadata_of(const struct km_resolved_object *current
 static bool protects_data(const struct km_call *call, const struct km_resolved_object *current,
                           const struct km_resolved_object *next)
 {
-    return km_rotation_protects_data(metadata_of(current, next),
-                                     has_certificate(call, current) || has_certificate(call, next));
+    enum purpose before = purpose_of(call, current);
+    enum purpose after = purpose_of(call, next);
+
+    return km_rotation_protects_data(metadata_of(current, next), MAX(before, after) == FOR_SIGNING);
+}
+
+/* A revoked version takes no new data, so waiting would only stop the applications. */
+static bool keeps_new_data_safe(const struct km_call *call,
+                                const struct km_resolved_object *current)
+{
+    return is_guarded(call) && is_backed_up(call, current) &&
+           !(current->policy_object.restrictions & KM_REVOKED);
 }
 
 bool km_promotion_needs_backup(const struct km_call *call, const struct km_resolved_object *current,
                                const struct km_resolved_object *next)
 {
-    /* A revoked version takes no new data, so waiting would only stop the applications. */
-    if (!is_guarded(call) || (current->policy_object.restrictions & KM_REVOKED))
+    return keeps_new_data_safe(call, current) && !is_backed_up(call, next) &&
+           protects_data(call, current, next);
+}
+
+bool km_promotion_of_secret_needs_backup(const struct km_call *call,
+                                         const struct km_resolved_object *current,
+                                         const Kmw__SecretFormat *format)
+{
+    /* Random bytes may be an encryption key. Alphanumeric characters are a password. */
+    if (!format || format->alphabet == KMW__SECRET_FORMAT__ALPHABET__ALPHANUMERIC)
         return false;
 
-    return is_backed_up(call, current) && !is_backed_up(call, next) &&
-           protects_data(call, current, next);
+    return keeps_new_data_safe(call, current) &&
+           !(current->policy_object.restrictions & (KM_DELETED | KM_AWAITS_ERASURE));
 }
 
 const char *km_promotion_harm_to_data(const struct km_call *call,

@@ -2,8 +2,7 @@
  *
  * Decides whether another version may take the place of a key's current one without harm to its
  * data or its name (docs/reference/rotation.md). Below feature level 2, only a missing CKA_ID
- * counts. Runs on the
- * call's thread.
+ * counts. Runs on the call's thread.
  *
  * The versions are secret or private keys. `next` is NULL for one that is yet to be created.
  * Otherwise, `current->stored` may be NULL, for one that was destroyed.
@@ -16,6 +15,12 @@
  * lose data that `current` keeps safe. */
 bool km_promotion_needs_backup(const struct km_call *call, const struct km_resolved_object *current,
                                const struct km_resolved_object *next);
+
+/* Likewise for a new version of the secret `current`. `format` is NULL if the caller supplies the
+ * value. */
+bool km_promotion_of_secret_needs_backup(const struct km_call *call,
+                                         const struct km_resolved_object *current,
+                                         const Kmw__SecretFormat *format);
 
 /* What a promotion would do to applications that search by label. The texts are static. */
 struct km_harm {

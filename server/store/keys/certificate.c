@@ -142,6 +142,11 @@ const struct km_object *km_store_key_certificate(struct km_store *store,
     return certificate ? certificate : find_certificate(store, key, CKA_LABEL);
 }
 
+ProtobufCBinaryData km_store_certificate_value(const struct km_object *certificate)
+{
+    return attribute_of(km_object_record(certificate).metadata, CKA_VALUE);
+}
+
 size_t km_store_each_certificate(struct km_store *store, const uint8_t token[KM_ID_LEN],
                                  km_certificate_fn *visit, void *arg)
 {

@@ -21,6 +21,7 @@
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
 #include "server/service/objects/authorize.h"
+#include "server/service/objects/promotion.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 
@@ -32,6 +33,7 @@
 struct put {
     struct km_named_secret secret;
     struct km_resolved_object previous; /* the newest existing version, if there is one */
+    struct km_resolved_object current;  /* `stored` is NULL if there is none */
     const Kmw__SecretFormat *format;    /* NULL unless the value is generated */
 };
 
@@ -106,6 +108,7 @@ static enum km_flow find_previous(struct km_call *call, struct put *put)
     KM_STEP(km_resolve_version(call, put->secret.id, put->secret.last_existing, &put->previous));
     if (put->previous.policy_object.erase_ms != 0)
         KM_STEP(skip_destroyed(call, put));
+    KM_STEP(km_resolve_version(call, put->secret.id, put->secret.current, &put->current));
 
     /* The newest version may come from an earlier attempt at this request. */
     KM_STEP(km_change_replay(call));
@@ -344,7 +347,8 @@ static enum km_flow execute_put(struct km_call *call)
     version.has_expectation = true;
     version.expect_newest = put->secret.newest;
     version.may_retry = true;
-    version.awaits_backup = class && class->rotation.needs_backup;
+    version.awaits_backup = (class && class->rotation.needs_backup) ||
+                            km_promotion_of_secret_needs_backup(call, &put->current, put->format);
     version.creator = (char *)call->identity->who;
 
     body.objects = records;
