@@ -98,7 +98,7 @@ struct last_use last_use_fetch(const struct key_source *source, Kmw__KeyInfo *co
 
     for (size_t i = 0; i < list->n_servers; i++)
         if (!ask_server(&survey, *source, list->servers[i]))
-            snprintf(use.doubt, sizeof(use.doubt), "server %s does not tell when it last used it",
+            snprintf(use.doubt, sizeof(use.doubt), "server %s did not report its uses",
                      list->servers[i]->name);
 
     for (size_t i = 0; i < survey.n; i++)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The last use of keys, for the question before an irreversible step. Main thread.
+ * The last use of keys on all servers. Main thread.
  */
 #pragma once
 

@@ -3,6 +3,7 @@
  * keymoot key show: prints what the cluster knows about one key and its versions. Main thread.
  */
 #include "cli/client/certificate.h"
+#include "cli/client/last_use.h"
 
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/mech.h"
@@ -220,8 +221,10 @@ void key_print_properties(const struct cli_column *columns, const json_t *row)
     }
 }
 
-static void print_key(const Kmw__KeyShowReply *show, const STACK_OF(X509) * chain)
+static void print_key(const Kmw__KeyShowReply *show, const STACK_OF(X509) * chain,
+                      const struct last_use *use)
 {
+    bool is_exact = use->doubt[0] == '\0';
     struct cli_table *versions = key_versions_new(cli_options.is_json);
     struct properties properties = {0};
 
@@ -234,12 +237,14 @@ static void print_key(const Kmw__KeyShowReply *show, const STACK_OF(X509) * chai
 
     if (cli_options.is_json) {
         km_check_allocation(json_object_set(key, "versions", cli_table_get_json(versions)) == 0);
+        km_check_allocation(json_object_set(key, "is_last_use_exact", json_boolean(is_exact)) == 0);
         cli_json_print(json_incref(key));
     } else {
         key_print_properties(properties.names, key);
         putchar('\n');
         cli_table_print(versions);
-        puts("\nThe key may be in use even if no recent use is shown.");
+        if (!is_exact)
+            km_print(stdout, "\nThe last use is not exact: %s.\n", use->doubt);
     }
 
     cli_table_free(versions);
@@ -269,6 +274,8 @@ enum cli_exit cli_key_show(void)
     if (show->key->class_ == CKO_PRIVATE_KEY)
         KM_TRY(certificate_chain_fetch(login, show->key, CERTIFICATE_TO_SHOW, &chain));
 
-    print_key(show, chain);
+    const struct last_use use = last_use_fetch_versions(login, show, 0 /* all */);
+
+    print_key(show, chain, &use);
     return CLI_OK;
 }

@@ -127,7 +127,11 @@ function describeKey(context, key, isSecret) {
     columns("narrow",
       tile({ label: "State", value: current.state, note: `version ${current.version}` }),
       tile({ label: "Created", value: day(key.created) ?? "–", note: identityLink(key.creator) }),
-      tile({ label: "Last use", value: day(key.last_use) ?? "–", note: "noted with a delay" }),
+      tile({
+        label: "Last use",
+        value: day(key.last_use) ?? "–",
+        note: key.is_last_use_exact ? "on any server" : "not exact",
+      }),
       tile({
         label: "Next rotation",
         value: day(key.next_rotation) ?? "–",

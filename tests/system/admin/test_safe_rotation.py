@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """With the starter policy and no options, a rotation harms no data and hides no use."""
 
+import json
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
@@ -94,6 +96,37 @@ class Backups(Case):
         self.key("promote", "kek")
         self.key(*by_id)
 
+    def test_a_secret_that_is_generated_as_a_key_waits_but_a_password_does_not(self):
+        self.start()
+        formats = {"hex": "hex", "base64": "base64", "password": "alphanumeric"}
+        formats |= dict.fromkeys(["given", "leaked", "scheduled"], "hex")
+
+        def served():
+            values = {name: self.app("secret", "get", name, "--json") for name in formats}
+            return [json.loads(value)["version"] for value in values.values()]
+
+        for name, alphabet in formats.items():
+            self.app("secret", "put", name, "--generate", alphabet)
+        take_backup(self.cluster)
+
+        self.assertIn("`keymoot backup create`", self.app("secret", "rotate", "hex"))
+        self.app("secret", "put", "base64", "--generate", "base64")
+        self.app("secret", "rotate", "password")
+        self.app("secret", "rotate", "given")
+        self.app("secret", "put", "given", stdin="mine")
+        revoke = "key revoke --token shared --secret leaked --version 1 --yes"
+        self.cluster.run(*revoke.split(), config=self.cluster.config(OFFICER))
+        self.app("secret", "rotate", "leaked")
+
+        schedule = "classes: {due: {label: scheduled, rotation: {mode: versioned, every: %s}}}"
+        self.apply(schedule % "1s")
+        wait_until(lambda: "pre-activation" in self.app("secret", "history", "scheduled"), "due")
+        self.assertEqual(served(), [1, 1, 2, 3, 2, 1])
+
+        self.apply(schedule % "365d")
+        take_backup(self.cluster)
+        self.assertEqual(served(), [2, 2, 2, 3, 2, 2])
+
     def test_the_schedule_waits_too(self):
         self.start()
         self.apply("classes: {orders: {label: orders, rotation: {mode: transparent, every: 365d}}}")
@@ -149,6 +182,60 @@ class WrongResults(Case):
         oaep = ["--usage", "decrypt", "--mechanisms", "rsa-pkcs-oaep"]
         self.create("oaep", "--algorithm", "rsa-2048", *oaep)
         self.assertTrue(self.key_json("rotate", "oaep", "--promote")["is_current"])
+
+    def certify(self, label, extensions, *options):
+        """Imports a certificate for the current version, or for a new one with `options`."""
+        directory = self.cluster.directory
+        request = self.app("key", "csr", label, "--subject", f"/CN={label}", *options)
+        (directory / "extensions").write_text(extensions.replace(" ", "\n"))
+        for command in (
+            "req -x509 -newkey ed25519 -noenc -subj /CN=ca -keyout ca.key -out issuer.crt",
+            "x509 -req -CA issuer.crt -CAkey ca.key -extfile extensions -out leaf.crt",
+        ):
+            arguments = ["openssl", *command.split()]
+            subprocess.run(arguments, input=request, text=True, cwd=directory, check=True)
+
+        chain = directory / "chain.crt"
+        chain.write_text("".join((directory / n).read_text() for n in ("leaf.crt", "issuer.crt")))
+        self.app("certificate", "import", chain)
+
+    def test_the_certificate_tells_whether_a_pair_with_two_uses_protects_data(self):
+        self.start()
+        rsa = ["--algorithm", "rsa-2048", "--usage", "sign,decrypt"]
+        ec = ["--algorithm", "ec-p256", "--usage", "sign,derive"]
+        both = "keyUsage=digitalSignature,keyEncipherment,keyAgreement"
+        for_data = {
+            "mail": (rsa, f"{both} extendedKeyUsage=clientAuth,emailProtection"),
+            "agreement": (ec, "keyUsage=keyAgreement"),
+            "uncertified": (ec, None),
+        }
+        for_signing = {
+            "server": (rsa, "keyUsage=keyEncipherment extendedKeyUsage=serverAuth"),
+            "client": (ec, f"{both} extendedKeyUsage=clientAuth"),
+            "signed-mail": (ec, "keyUsage=digitalSignature extendedKeyUsage=emailProtection"),
+        }
+        for label, (options, extensions) in (for_data | for_signing).items():
+            self.create(label, *options)
+            if extensions:
+                self.certify(label, extensions)
+        take_backup(self.cluster)
+
+        # The old version's purpose counts, although the new certificate states none.
+        for label, (_, extensions) in (for_data | for_signing).items():
+            self.key("rotate", label)
+            if extensions:
+                self.certify(label, "basicConstraints=CA:FALSE", "--new-version")
+
+        for label in for_signing:
+            self.key("promote", label)
+        for label in for_data:
+            self.assert_command_fails(self.attempt("promote", label), "create a new key")
+            by_id = self.attempt("promote", label, "--selected-by-id")
+            self.assert_command_fails(by_id, "backup create")
+
+        # A TLS key whose old certificate was only in a file.
+        self.certify("uncertified", "extendedKeyUsage=serverAuth", "--new-version")
+        self.key("promote", "uncertified")
 
     def test_no_other_way_gives_the_label_to_a_version_that_garbles(self):
         self.start()
@@ -210,7 +297,7 @@ class LastUse(Case):
         self.assertEqual(process.returncode, 0, process.stderr)
         return process.stdout + process.stderr
 
-    def test_questions_show_the_last_use_on_any_server_or_say_what_is_missing(self):
+    def test_commands_show_the_last_use_on_any_server_or_say_what_is_missing(self):
         self.start(3)
         self.create("www", "--algorithm", "ec-p256")
         key = made(self.user.find(LABEL=b"www", CLASS=ck.CKO_PRIVATE_KEY))
@@ -234,8 +321,13 @@ class LastUse(Case):
             shown = self.ask(*question).split("Last use on any server: ")[1].split(".")[0]
             self.assertGreater(datetime.fromisoformat(shown).timestamp(), recorded_s() + 1)
 
+        shown = self.key_json("show", "www")
+        self.assertGreater(datetime.fromisoformat(shown["last_use"]).timestamp(), recorded_s() + 1)
+        self.assertTrue(shown["is_last_use_exact"])
+
         last.stop()
-        self.assertIn(f"not exact: server {last.name} does not", self.ask(*self.QUESTIONS[0]))
+        self.assertIn(f"not exact: server {last.name} did not", self.key("show", "www"))
+        self.assertIn(f"not exact: server {last.name} did not", self.ask(*self.QUESTIONS[0]))
 
         self.restart(last)
         self.assertRegex(self.ask(*self.QUESTIONS[0]), "not exact: .* only once an hour")
