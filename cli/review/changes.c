@@ -36,6 +36,7 @@ static const struct operation {
     enum review_method method;
     Kmw__IdentityRevoke__Kind kind;
     Kmw__KeyState state;
+    bool holds_clients; /* losing the change may give a client access that it had lost */
 } operations[] = {
     {"identity.revoke", NULL, IDENTITY(REVOKE)},
     {"identity.revoke-officer", NULL, IDENTITY(REVOKE)},
@@ -55,10 +56,10 @@ static const struct operation {
     {"key.resume", .advice = RESUMED},
     {"object.set", .advice = CHANGED},
 
-    {"pin.init", .advice = OLD_PIN},
-    {"pin.set", .advice = OLD_PIN},
-    {"pin.reset", .advice = OLD_PIN},
-    {"policy.apply", .advice = OLD_POLICY},
+    {"pin.init", OLD_PIN, .holds_clients = true},
+    {"pin.set", OLD_PIN, .holds_clients = true},
+    {"pin.reset", OLD_PIN, .holds_clients = true},
+    {"policy.apply", OLD_POLICY, .holds_clients = true},
     {"token.set", .advice = OLD_MODE},
     {"key.destroy", .advice = DESTROYED},
     {"object.destroy", .advice = DESTROYED},
@@ -174,6 +175,7 @@ static void propose(struct review_change *change, const struct operation *operat
         .kind = operation->kind,
         .state = operation->state,
         .advice = operation->advice,
+        .holds_clients = operation->holds_clients,
         .has_succeeded = change->has_succeeded,
     };
 

@@ -2,7 +2,8 @@
  *
  * keymoot cluster review: lists what a restore or recovery may have undone, repeats the
  * revocations, and opens the cluster. Opening comes last, and every step before it can be repeated,
- * so an interruption leaves the cluster closed. Main thread.
+ * so an interruption leaves the cluster closed. An export with gaps, or with changes that clients
+ * must wait for, never opens it: that takes a later review without the export. Main thread.
  */
 #include "cli/review/review.h"
 
@@ -25,6 +26,7 @@ struct job {
     struct km_option_list paths;
     const char *checkpoints;
     struct km_option_list revoked;
+    bool allows_unseen;
     bool is_for_administrators;
 
     struct own_server server;
@@ -48,7 +50,7 @@ static void add_row(struct cli_table *table, const struct review_change *change,
     cli_table_cell(table, "%s", change->advice ? change->advice : "");
 }
 
-static void print_revocations(const struct review_changes *changes)
+static void print_revocations(const struct review_changes *changes, const char *heading)
 {
     struct cli_table *table = cli_table_new("revocations", columns, cli_options.is_json);
     size_t n = 0;
@@ -61,7 +63,7 @@ static void print_revocations(const struct review_changes *changes)
         }
     }
 
-    puts(n > 0 ? "\nThese revocations will be repeated:" : "\nThe export has no later revocation.");
+    km_print(stdout, "\n%s\n", n > 0 ? heading : "The export has no revocation to repeat.");
     if (n > 0 || cli_options.is_json)
         cli_table_print(table);
     cli_table_free(table);
@@ -121,9 +123,9 @@ static void print_coverage(const struct job *job)
 
 static void print_checklist(void)
 {
-    puts("\nWithout an audit export (--audit), ask the officers and the applications' owners\n"
-         "what has happened since:\n"
-         "- Was one of these identities revoked or suspended? Add --revoke ROLE/NAME.\n"
+    puts("\nWithout an audit export (--audit), ask the officers and the applications'\n"
+         "owners what has happened since:\n"
+         "- Was one of these identities revoked or suspended?\n"
          "- Was a key revoked, suspended, rotated or destroyed?\n"
          "- Was a PIN, a secret or the policy changed?\n"
          "- Was a server removed, or the master key rotated?");
@@ -142,24 +144,83 @@ static enum cli_exit print_review(const struct job *job)
         puts("It has seen no identity.");
 
     if (job->paths.n > 0) {
-        print_revocations(&job->export.changes);
+        print_revocations(&job->export.changes, "These revocations will be repeated:");
         print_other_changes(&job->export.changes);
         print_coverage(job);
     } else {
         print_checklist();
     }
 
-    for (size_t i = 0; i < job->revoked.n; i++)
-        km_print(stdout, "%s will be revoked permanently.\n", job->revoked.items[i]);
-    if (!job->is_for_administrators && !job->export.review->admits_administrators)
-        km_print(stdout, "\nTo let officers repeat other changes before clients are served, add "
-                         "--administrators-only.\n");
     return CLI_OK;
 }
 
 /* --- the command --- */
 
-static enum cli_exit finish(const struct job *job)
+/* A typing error must not open the cluster to the identity that was meant. */
+static enum cli_exit check_revoked(const struct job *job, const char *who)
+{
+    size_t n = 0;
+
+    putchar('\n');
+    KM_TRY(identity_print(who, false /* is_json */, &n));
+    if (n == 0 && !job->allows_unseen)
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "the cluster has not seen %s, so nothing was changed; check the "
+                              "spelling, or add --allow-unseen for a custodian or a certificate "
+                              "that was first used after the restored state",
+                              who);
+
+    km_print(stdout, "%s will be revoked permanently.\n", who);
+    return CLI_OK;
+}
+
+static bool holds_clients(const struct review_changes *changes)
+{
+    for (size_t i = 0; i < changes->n; i++)
+        if (changes->list[i].holds_clients)
+            return true;
+    return false;
+}
+
+static enum cli_exit confirm(const struct job *job, bool opens)
+{
+    const bool has_decided = cli_options.confirm.yes && !cli_options.confirm.dry_run;
+
+    if (!opens && !job->is_for_administrators)
+        km_print(stdout, "\nClients must wait until the changes of PINs and of the policy have "
+                         "been repeated.\n");
+    if (opens && !has_decided)
+        km_print(stdout, "\nTo revoke an identity first, add --revoke ROLE/NAME. To let officers "
+                         "repeat other changes first, add --administrators-only.\n");
+    return cli_confirm(opens ? "Open the cluster to clients?" : "Admit only the administrators?");
+}
+
+/* A server may neither revoke in an open cluster nor see what is revoked there. */
+static enum cli_exit report_open(const struct job *job)
+{
+    if (job->paths.n == 0 && job->revoked.n == 0) {
+        km_print(stdout, "Cluster %s is open and awaits no review. Nothing was changed.\n",
+                 job->server.cluster);
+        return CLI_OK;
+    }
+
+    if (job->paths.n > 0) {
+        print_revocations(&job->export.changes,
+                          "These revocations are NOT IN FORCE, unless the backup had them or the "
+                          "review repeated them:");
+        print_other_changes(&job->export.changes);
+    }
+    for (size_t i = 0; i < job->revoked.n; i++)
+        km_print(stdout, "%s was NOT revoked.\n", job->revoked.items[i]);
+
+    return KM_LOG_FAILURE(CLI_REFUSED,
+                          "cluster %s is already open, so this command revoked nothing; have an "
+                          "officer compare the above with `keymoot identity list` and `keymoot key "
+                          "list`, and run `keymoot identity revoke` or `keymoot key revoke`",
+                          job->server.cluster);
+}
+
+static enum cli_exit finish(const struct job *job, bool opens)
 {
     Kmw__ReviewFinish body = KMW__REVIEW_FINISH__INIT;
     Kmw__Request request = km_request_of(&body.base);
@@ -169,7 +230,7 @@ static enum cli_exit finish(const struct job *job)
         KM_TRY(review_revoke(job->revoked.items[i]));
     KM_TRY(review_repeat(&job->export.changes));
 
-    body.is_for_administrators = job->is_for_administrators;
+    body.is_for_administrators = !opens;
     return cluster_call(cluster_connect(), &request, &reply);
 }
 
@@ -184,33 +245,43 @@ static enum cli_exit review(struct job *job)
 
     km_result_set("cluster=%s open=%d changed=%d", job->server.cluster,
                   !job->export.review->is_pending, false);
-    if (!job->export.review->is_pending) {
-        km_print(stdout, "Cluster %s is open and awaits no review. Nothing was changed.\n",
-                 job->server.cluster);
-        return CLI_OK;
-    }
 
     if (job->checkpoints)
         KM_TRY(audit_verify_export(job->paths.items[0], job->checkpoints, job->server.ca));
     if (job->paths.n > 0)
         KM_TRY(review_export_read(&job->export, job->paths.items, job->paths.n));
-    KM_TRY(print_review(job));
+    if (!job->export.review->is_pending)
+        return report_open(job);
 
-    enum cli_exit code = cli_confirm(job->is_for_administrators ? "Admit the administrators?"
-                                                                : "Open the cluster to clients?");
+    KM_TRY(print_review(job));
+    for (size_t i = 0; i < job->revoked.n; i++)
+        KM_TRY(check_revoked(job, job->revoked.items[i]));
+    if (json_array_size(job->export.gaps) > 0 && !job->is_for_administrators)
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "the export may lack revocations, so nothing was changed; give a "
+                              "complete one, or if there is none, add --administrators-only and "
+                              "then run `keymoot cluster review` without --audit");
+
+    const bool opens = !job->is_for_administrators && !holds_clients(&job->export.changes);
+    enum cli_exit code = confirm(job, opens);
     if (code != CLI_PROCEED)
         return code;
 
-    code = finish(job);
+    code = finish(job, opens);
     if (code != CLI_OK)
         return KM_LOG_FAILURE(code, "the review is not finished; repeat this command");
 
-    km_result_set("open=%d changed=%d", !job->is_for_administrators, true);
-    if (job->is_for_administrators)
-        km_print(stdout, "Administrators are admitted. When they are done, run `keymoot cluster "
-                         "review` to admit the clients.\n");
-    else
+    km_result_set("open=%d changed=%d", opens, true);
+    if (opens)
         km_print(stdout, "Cluster %s is open. Take a new backup.\n", job->server.cluster);
+    else if (job->is_for_administrators)
+        km_print(stdout, "Administrators are admitted. When they are done, run `keymoot cluster "
+                         "review` without --audit to admit the clients.\n");
+    else
+        return KM_LOG_FAILURE(CLI_REFUSED,
+                              "only administrators are admitted, because an earlier PIN or policy "
+                              "is in force again; have officers repeat those changes, and then run "
+                              "`keymoot cluster review` without --audit to admit the clients");
     return CLI_OK;
 }
 
@@ -241,6 +312,8 @@ enum cli_exit cli_cluster_review(void)
         {"until", KM_OPT_TEXT, &until, "TIME",
          .help = "ignore the records from this time on, such as an intruder's"},
         {"revoke", KM_OPT_LIST, &job.revoked, "ROLE/NAME", .help = "also revoke this identity"},
+        {"allow-unseen", KM_OPT_FLAG, &job.allows_unseen, NULL,
+         .help = "let --revoke name an identity that the cluster has not seen"},
         {"administrators-only", KM_OPT_FLAG, &job.is_for_administrators, NULL,
          .help = "admit only administrators, so that they can repeat other changes first"},
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&job.config),
@@ -251,7 +324,9 @@ enum cli_exit cli_cluster_review(void)
         options,
         "After `keymoot restore` or `recover`, the cluster may lack revocations, so it serves "
         "neither clients nor administrators. This command lists what to check, repeats the "
-        "revocations and suspensions that the audit export has, and opens the cluster.\n"
+        "revocations and suspensions that the audit export has, and opens the cluster. It "
+        "refuses an export with gaps, and admits only administrators if the export shows a change "
+        "of a PIN or the policy. A later review without --audit then opens the cluster.\n"
         "Run it as root on a running server. It uses that server's certificate, and needs no "
         "officer and no approval. Repeat it if it is interrupted.",
         "--audit audit.jsonl");

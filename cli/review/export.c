@@ -134,6 +134,17 @@ static bool add_line(void *arg, const char *line, size_t len, const char *path, 
     return true;
 }
 
+/* The export may end before the head, and the restored state has those records' changes too. */
+static void note_missing_head(struct review_export *export, const struct log *log)
+{
+    const struct km_audit_link head = {
+        .server = log->server, .self = log->head, .time_ms = export->review->since_ms};
+
+    review_changes_drop_answered(&export->changes, &head);
+    add_gap(export, json_sprintf("the log of server %" PRIu64 " at the time of the restored state",
+                                 log->server));
+}
+
 enum cli_exit review_export_read(struct review_export *export, char *const *paths, size_t n)
 {
     KM_CLEANUP(km_freep) struct reader *reader = km_calloc(1, sizeof(*reader));
@@ -156,9 +167,7 @@ enum cli_exit review_export_read(struct review_export *export, char *const *path
 
     for (const struct log *log = reader->logs; log < reader->logs + reader->n_logs; log++)
         if (log->head.sequence > 0 && !log->is_head_found)
-            add_gap(export,
-                    json_sprintf("the log of server %" PRIu64 " at the time of the restored state",
-                                 log->server));
+            note_missing_head(export, log);
     if (export->newest_ms <= export->review->since_ms)
         add_gap(export, json_string("everything after the restored state"));
 

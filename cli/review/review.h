@@ -26,6 +26,7 @@ struct review_change {
     Kmw__IdentityRevoke__Kind kind; /* for REVIEW_IDENTITY */
     Kmw__KeyState state;            /* for REVIEW_KEY_STATE */
     const char *advice;             /* what is left for people to do (static); or NULL */
+    bool holds_clients;             /* they must wait until people have done that */
 
     uint64_t answer; /* the number of the record that answers it, or 0 */
     bool has_succeeded;

@@ -15,6 +15,7 @@ from fixture.audit import Auditor, encode as encode_record, parse
 from fixture.enrollment import connect_enrolled, enroll, entries, fingerprint, invite
 from fixture.enrollment import revoke, succeeded, try_enroll
 from fixture.environment import SOURCE
+from fixture.hsm_objects import try_adopt
 from fixture.issuer import Issuer, pod, workload
 from fixture.kmip import Gateway
 from fixture.kmip_case import decrypt, encrypt
@@ -354,7 +355,8 @@ class Repeating(ReviewCase):
         self.review("--audit", export, "--administrators-only")
         self.assert_waits("client/app")
         first = self.states()
-        result = self.review("--audit", export)
+        result = self.review("--audit", export, "--administrators-only")
+        self.review()
 
         self.assertEqual(self.states(), first)
         self.assertEqual(
@@ -379,6 +381,22 @@ class Repeating(ReviewCase):
         )
         out = self.cluster.directory / "encrypted"
         succeeded(self.application("encrypt", "--key", "resumed", "--out", out))
+
+    def test_a_revoked_native_key_that_the_backup_lacks_cannot_be_adopted(self):
+        self.cluster = self.start_cluster(hsm=True, hsm_settings="mode = native")
+        user = self.cluster.new_token("shared")
+        self.take_backup()
+        keys = {"aes": user.generate_aes(LABEL=b"aes"), "ec": user.generate_ec(LABEL=b"ec")[1]}
+        for label in keys:
+            self.key("revoke", label, "--yes")
+        export = self.export()
+        self.restore()
+
+        self.review("--audit", export)
+        for key in keys.values():
+            process = try_adopt(self.cluster, "--id", key.id.hex())
+            self.assertNotEqual(process.returncode, 0, process.stdout)
+            self.assertIn("is suspended or revoked", process.stdout + process.stderr)
 
     def test_an_export_is_verified_and_its_gaps_are_reported(self):
         self.start()
@@ -406,7 +424,9 @@ class Repeating(ReviewCase):
         self.assert_waits("client/app")
 
         for edited in lines[:1], lines[at:], lines[:at] + lines[at + 1 :], []:
-            self.assertIn("does NOT COVER", succeeded(attempt(edited, "--dry-run")).stdout)
+            process = attempt(edited, "--yes")
+            self.assertIn("does NOT COVER", process.stdout)
+            self.assert_fails(process, "the export may lack revocations")
         for edited in lines, [early], [*lines, lines[0][:50]]:
             output = succeeded(attempt(edited, "--dry-run")).stdout
             self.assertNotIn("NOT COVER", output)
@@ -430,12 +450,94 @@ class Repeating(ReviewCase):
         self.start()
         self.take_backup()
         self.restore()
-        self.review("--revoke", "officer/former")
+        self.review("--revoke", "officer/former", "--allow-unseen")
         export = self.export()
         self.restore()
 
-        self.assertNotEqual(self.review("--audit", export)["gaps"], [])
+        self.assertNotEqual(self.review("--audit", export, "--administrators-only")["gaps"], [])
         self.assert_shut_out(self.cluster.connect("officer/former"))
+
+
+class Mistakes(ReviewCase):
+    def test_a_stale_export_opens_nothing_and_a_late_one_is_not_ignored(self):
+        self.start()
+        enroll(self.cluster, "client/early")
+        self.auditor = Auditor(self.cluster)
+        stale = self.cluster.directory / "stale.jsonl"
+        stale.write_text(self.export().read_text())
+        self.user.generate_aes(LABEL=b"leaked")
+        self.take_backup()
+        self.key("revoke", "leaked", "--yes")
+        succeeded(revoke(self.cluster, "client/web-2"))
+        export = self.export()
+        self.restore()
+
+        process = self.try_review("--audit", stale, "--yes")
+        self.assert_fails(process, "add --administrators-only")
+        self.assertNotIn("identity.enroll", process.stdout)
+        for who in "client/app", "officer/officer":
+            self.assert_waits(who)
+
+        self.review("--audit", stale, "--administrators-only")
+        self.assertNotIn("--administrators-only", succeeded(self.try_review("--yes")).stdout)
+
+        process = self.try_review("--audit", export, "--yes")
+        self.assert_fails(process, "`keymoot key revoke`")
+        self.assertRegex(process.stdout, r"(?s)NOT IN FORCE.*leaked in shared.*client/web-2")
+        self.assert_fails(self.try_review("--revoke", "client/app", "--yes"), "revoked nothing")
+
+    def test_clients_wait_for_a_lost_change_of_a_pin_or_the_policy(self):
+        self.start()
+        new_pin = ["--generate", "--pin-file", self.cluster.directory / "new.pin", "--yes"]
+
+        for change in [
+            lambda: self.officer("token", "reset-pin", "shared", *new_pin),
+            lambda: self.cluster.apply_policy(TEST_POLICY + "# changed\n"),
+        ]:
+            self.take_backup()
+            change()
+            export = self.export()
+            self.restore()
+
+            for _ in range(2):
+                process = self.try_review("--audit", export, "--yes")
+                self.assert_fails(process, "`keymoot cluster review` without --audit")
+                self.assert_waits("client/app")
+            self.states()
+            self.assertTrue(self.review()["open"])
+            export.unlink()
+
+    def test_a_misspelled_identity_is_refused(self):
+        self.start()
+        self.cluster.connect("client/web-2").list_tokens()
+        wait_until(lambda: entries(self.cluster, "client/web-2"), "the identity is listed")
+        self.take_backup()
+        self.restore()
+
+        process = self.try_review("--revoke", "client/web-2", "--revoke", "client/web2", "--yes")
+        self.assert_fails(process, "has not seen client/web2")
+        self.assert_waits("client/web-2")
+        self.review("--revoke", "client/web-2")
+        self.assert_shut_out(self.cluster.connect("client/web-2"))
+
+    def test_restore_and_review_fit_a_terminal(self):
+        self.start()
+        enroll(self.cluster, "client/payments-frontend-1")
+        succeeded(revoke(self.cluster, "client/web-2", "--reason", "the host was compromised"))
+        self.take_backup()
+        config = ["--config", self.cluster.servers[0].config]
+
+        def assert_fits(*arguments):
+            terminal = Terminal(*arguments, *config, columns=80)
+            terminal.answer(b"proceed: ", b"no")
+            terminal.finish()
+            lines = terminal.output.decode().splitlines()
+            self.assertEqual([line for line in lines if len(line) > 80], [])
+
+        self.restore()
+        assert_fits("cluster", "review")
+        backup.wipe(self.cluster.servers[0])
+        assert_fits("restore", self.saved.path)
 
 
 class UnderTheProductionPolicy(ReviewSteps, production_case.ProductionCase):
@@ -449,6 +551,8 @@ class UnderTheProductionPolicy(ReviewSteps, production_case.ProductionCase):
         with mock.patch.object(production_case, "SAMPLE", text):
             self.apply_sample("web", "deploy").generate_aes(LABEL=b"leaked")
 
+        self.auditor = Auditor(self.cluster)
+        self.auditor.wait_for_copies()
         path = self.cluster.directory / "production.kmb"
         custodians = ",".join(str(pki / f"{name}.crt") for name in ("alice", "bob", "carol"))
         options = ["--out", path, "--quorum", "2", "--custodians", custodians]
@@ -457,7 +561,6 @@ class UnderTheProductionPolicy(ReviewSteps, production_case.ProductionCase):
         share = [BUILD / "keymoot", "backup", "share", path, "--ca", pki / "ca.crt", "--key-file"]
         shares = [subprocess.check_output([*share, pki / f"{n}.key"]) for n in ("alice", "bob")]
         self.saved = backup.Backup(path, b"".join(shares).decode(), printed["fingerprint"])
-        self.auditor = Auditor(self.cluster)
 
     def test_approved_revocations_are_repeated_without_votes_and_pending_ones_are_not(self):
         self.command_needs_approval("officer/ana", "identity", "revoke", "client/web-2", "--yes")
@@ -486,7 +589,8 @@ class UnderTheProductionPolicy(ReviewSteps, production_case.ProductionCase):
         self.cluster.servers[0].start()
         self.assert_waits("client/deploy")
 
-        output = self.cluster.review(None, "--revoke", "officer/ana", "--revoke", "officer/ben")
+        revoked = ["--revoke", "officer/ana", "--revoke", "officer/ben", "--allow-unseen"]
+        output = self.cluster.review(None, *revoked)
         self.assertIn("Was a PIN, a secret or the policy changed?", output)
         self.client("deploy").login()
 

@@ -353,7 +353,9 @@ class Site:
         self.a.follow(RESTORE, command, path, SERVER, master_key, fingerprint, stdin=shares)
         self.a.follow(RESTORE, "systemctl start keymootd")
         self.auditor.shell("scp audit.jsonl a:")
-        self.a.follow(RESTORE, "keymoot cluster review --audit audit.jsonl --yes")
+        review = "keymoot cluster review --audit audit.jsonl --yes"
+        self.a.follow(RESTORE, review, options="--administrators-only")
+        self.a.follow(RESTORE, "keymoot cluster review", options="--yes")
 
         for server in self.servers[1:]:
             files = f"/var/lib/keymoot/* /etc/keymoot/server {SERVER}"
