@@ -530,7 +530,7 @@ class Guide(ClusterTest):
             ADDRESS="%s:%d" % self.cluster.servers[0].address,
             KEYMOOT_CONF="pod/client.conf",
         )
-        self.assertRegex(output, r"\n[0-9a-f]{64}$")
+        self.assertRegex(output, r"\n[0-9A-Za-z]{32}$")
 
     def test_github_actions(self):
         body = json.dumps({"value": self.admit(GITHUB, examples(GITHUB, "sh"))}).encode()
@@ -560,5 +560,5 @@ class Guide(ClusterTest):
         deploy.chmod(0o755)
 
         output = self.shell(self.job(GITLAB)["deploy"]["script"], JWT=jwt)
-        self.assertRegex(output, "^[0-9a-f]{64}, no JWT")
+        self.assertRegex(output, "^[0-9A-Za-z]{32}, no JWT")
         self.assertEqual(list(self.directory.rglob("client.key")), [])
