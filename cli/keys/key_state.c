@@ -237,6 +237,36 @@ static enum cli_exit change(const Kmw__TokenInfo *token, const struct options *o
     return CLI_OK;
 }
 
+static bool has_version(const struct key_list *list, const Kmw__KeyInfo *version)
+{
+    for (size_t i = 0; i < list->n; i++)
+        if (km_bytes_equal(list->keys[i]->series, version->series) &&
+            list->keys[i]->key_version == version->key_version)
+            return true;
+    return false;
+}
+
+/* Refuses to change all versions of a key if the objects in `named` are only some of them. */
+static enum cli_exit check_whole_key(const struct key_source *source, const struct key_list *named)
+{
+    for (size_t i = 0; i < named->n; i++) {
+        const Kmw__KeyInfo *key = named->keys[i];
+        const struct key_selector selector = {.series = key->series};
+        KM_CLEANUP(key_list_free) struct key_list versions = {0};
+
+        KM_TRY(key_find_in(source->client, source->token, &selector, &versions));
+        for (size_t j = 0; j < versions.n; j++)
+            if (!has_version(named, versions.keys[j]))
+                return KM_LOG_FAILURE(CLI_REFUSED,
+                                      "this names version %u of a key that has others, so nothing "
+                                      "was changed; add --version %u for only that one, or give "
+                                      "the key's label for all",
+                                      key->key_version, key->key_version);
+    }
+
+    return CLI_OK;
+}
+
 static enum cli_exit change_by_attributes(struct km_client *client, const struct options *opt,
                                           Kmw__KeySetState body)
 {
@@ -248,6 +278,10 @@ static enum cli_exit change_by_attributes(struct km_client *client, const struct
 
     KM_TRY(key_match_at(&source, &selector, &list));
     KM_TRY(check_selection(&selector, &list));
+
+    /* As a name, an id or a fingerprint selects one version. As an option, it selects the key. */
+    if (opt->version == 0 && key_selects_version(&selector) && !key_selects_version(&opt->selector))
+        KM_TRY(check_whole_key(&source, &list));
 
     const Kmw__KeyInfo *key = newest_version(&list);
 
