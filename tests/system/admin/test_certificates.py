@@ -359,6 +359,7 @@ class Certificates(Steps, ClusterTest):
 
         fourth = self.certify("--new-version")
         self.assert_ok(self.user.destroy(made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))))
+        self.cli("key destroy www --version 4 --cancel", who="officer/officer")
         self.assertNotIn("keep version", self.store(fourth, "--promote"))
         self.assert_finds(fourth)
 

@@ -9,6 +9,7 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
+#include "server/policy/rotation.h"
 #include "server/policy/transparent.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
@@ -191,6 +192,65 @@ static enum km_flow select_annotation(struct km_call *call, const Kml__Series *s
     return KM_FLOW_CONTINUE;
 }
 
+static bool has_certificate(const struct km_call *call, const struct km_resolved_object *key)
+{
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *certificate =
+        km_store_key_certificate(call->service->store, key->stored);
+
+    return certificate != NULL;
+}
+
+/* An application that destroys the current version means to delete the key, and may then use its
+ * names again. Sets plan->is_whole_key unless data could depend on another version. */
+static enum km_flow check_signing_key(struct km_call *call, const Kml__Series *series,
+                                      struct plan *plan)
+{
+    const struct km_resolved_object *named = plan->named;
+
+    if (km_store_feature_level(call->service->store) < 2 || km_series_is_implied(series) ||
+        named->policy_object.version.number != series->current ||
+        !km_metadata_is_secret_or_private_key(named->policy_object.metadata))
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < series->n_versions; i++) {
+        struct km_resolved_object version;
+
+        KM_STEP(km_resolve_version(call, series->id.data, series->versions[i]->number, &version));
+        if (version.stored && series->versions[i]->number != series->current &&
+            km_rotation_protects_data(version.policy_object.metadata,
+                                      has_certificate(call, &version) ||
+                                          has_certificate(call, named)))
+            return KM_FLOW_CONTINUE;
+    }
+
+    plan->is_whole_key = true;
+    return KM_FLOW_CONTINUE;
+}
+
+/* Selects all versions, except for a public key that the application will destroy next. It has not
+ * made one without a label: Java stores no public keys, but a rotation does. */
+static enum km_flow select_signing_key(struct km_call *call, const Kml__Series *series,
+                                       struct plan *plan)
+{
+    size_t n = 0;
+
+    KM_STEP(select_versions(call, series, 0 /* all */));
+
+    for (size_t i = 0; i < plan->n_objects; i++) {
+        const struct km_resolved_object *object = &plan->objects[i];
+        const ProtobufCBinaryData *label =
+            km_metadata_value(object->policy_object.metadata, CKA_LABEL);
+
+        if (object->stored->class != CKO_PUBLIC_KEY || !label || label->len == 0 ||
+            object->policy_object.version.number != series->current)
+            plan->objects[n++] = *object;
+    }
+
+    plan->n_objects = n;
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow select_objects(struct km_call *call, const Kml__Series *series,
                                    struct plan *plan)
 {
@@ -204,8 +264,14 @@ static enum km_flow select_objects(struct km_call *call, const Kml__Series *seri
                       sizeof(*plan->objects));
     KM_CHECK_MEMORY(call, plan->objects);
 
-    /* C_DestroyObject takes only the named object, unless the key is transparent or a secret. The
-     * other exception is a disabled current version, which keeps clients from promoting another. */
+    if (is_pkcs11 && !is_transparent)
+        KM_STEP(check_signing_key(call, series, plan));
+    if (plan->is_whole_key)
+        return select_signing_key(call, series, plan);
+
+    /* Otherwise C_DestroyObject takes only the named object, unless it is transparent or a secret.
+     * The other exception is a disabled current version, which keeps clients from promoting
+     * another. */
     bool is_disabled_current = !km_series_is_implied(series) &&
                                named->policy_object.version.number == series->current &&
                                named->policy_object.restrictions != 0;
