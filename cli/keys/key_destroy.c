@@ -349,6 +349,8 @@ static enum cli_exit cancel(struct login *login, const struct options *opt,
     km_result_set("canceled=%zu changed=%d", n_waiting, n_waiting > 0);
     if (n_waiting == 0) {
         printf("No destruction of %s is scheduled.\n", target->name);
+        if (login_is_client(login))
+            km_print(stdout, TRASH_ASK_OFFICER);
         return CLI_OK;
     }
 

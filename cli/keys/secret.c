@@ -397,7 +397,8 @@ static enum cli_exit destroy_versions(struct login *login, const struct destroy_
     km_result_set("name=%s canceled=%d erase_at=%s", options->name, options->cancels,
                   km_format_time(erase_ms, time));
     if (options->cancels)
-        printf("Canceled the destruction; see `keymoot secret history`.\n");
+        km_print(stdout, "Canceled the destruction of any version in `keymoot secret history`.\n%s",
+                 login_is_client(login) ? TRASH_ASK_OFFICER : "");
     else if (erase_ms == 0)
         printf("Destroyed and erased %s of secret '%s'.\n", subject, options->name);
     else

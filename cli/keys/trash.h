@@ -16,9 +16,16 @@
 
 #define TRASH_OPTIONS_CONFLICT "give either --cancel or --erase"
 
+/* For a client whose --cancel has changed nothing, because it cannot see the trash. */
+#define TRASH_ASK_OFFICER                                                                       \
+    "If an earlier one with this name was destroyed, an officer can look for it with `keymoot " \
+    "key "                                                                                      \
+    "list --destroyed`.\n"
+
 struct trash_object {
     const Kmw__TrashObject *listed; /* points into the list's replies */
     const Kmw__KeyInfo *info;       /* its `object` */
+    ProtobufCBinaryData alias;      /* of a private key without a label: its certificate's label */
     bool is_named;
     bool is_selected;
     bool is_companion; /* a public key or certificate that was only selected with its key */
@@ -39,6 +46,9 @@ enum cli_exit trash_fetch(struct trash_list *ret);
 
 /* Frees the contents of `list`. */
 void trash_list_free(struct trash_list *list);
+
+/* True if the two keys or certificates have the same value or public key. */
+bool trash_is_same_pair(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b);
 
 /* Removes the objects that are not selected. */
 void trash_keep_selected(struct trash_list *list);

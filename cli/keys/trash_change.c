@@ -5,7 +5,9 @@
  */
 #include "cli/keys/trash.h"
 
+#include "cli/client/last_use.h"
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -13,9 +15,11 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-#define RESTORED_PER_REQUEST 32 /* the request then ends with the current key, or at the maximum \
-                                 */
+#define RESTORED_PER_REQUEST                                            \
+    32 /* the request then ends with the current key, or at the maximum \
+        */
 #define RESTORED_MAX 64
 #define RESTORED_BYTES_MAX (512 * 1024)
 #define ERASED_PER_REQUEST 1024
@@ -77,6 +81,7 @@ struct cancellation {
     struct trash_list *list; /* an object stays selected unless the servers refuse its key */
     ProtobufCBinaryData token;
     const char *new_label;
+    bool is_one_key;       /* all objects return, or none */
     enum cli_exit refusal; /* the last one, or CLI_OK */
     size_t n_restored;
 };
@@ -179,23 +184,27 @@ static enum cli_exit try_request(const struct cancellation *job, size_t at, size
     return CLI_OK;
 }
 
-/* Leaves out the key of the object at `at`. A key is not held up by a public key or certificate
- * whose place another has taken. */
+/* Leaves out the whole key of the object at `at`, with its public key and its certificates. */
 static void leave_out(struct cancellation *job, size_t at, enum cli_exit code,
                       const struct km_error *error)
 {
     const struct trash_object *refused = &job->list->objects[at];
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
 
-    if (refused->is_companion)
-        km_log(KM_LOG_WARN, "%s", error->reason);
-    else
-        job->refusal = cli_fail(code, error);
+    job->refusal = cli_fail(code, error);
+    if (refused->is_companion) {
+        km_hex_encode(refused->info->id.data, refused->info->id.len, id, sizeof(id));
+        km_log(KM_LOG_WARN,
+               "nothing was restored; to do without this object, erase it with --object %s --erase",
+               id);
+    }
 
     for (size_t i = 0; i < job->list->n; i++) {
         struct trash_object *each = &job->list->objects[i];
 
-        if (km_bytes_equal(each->info->series, refused->info->series) ||
-            (each->is_companion && !refused->is_companion))
+        if (job->is_one_key || km_bytes_equal(each->info->series, refused->info->series) ||
+            (each->info->class_ != refused->info->class_ &&
+             trash_is_same_pair(each->info, refused->info)))
             each->is_selected = false;
     }
 }
@@ -262,10 +271,10 @@ static enum cli_exit send_restorations(struct cancellation *job)
     return CLI_OK;
 }
 
-static enum cli_exit bring_back(struct trash_list *list, const char *new_label)
+static enum cli_exit bring_back(struct trash_list *list, const char *new_label, bool is_one_key)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    struct cancellation job = {.list = list, .new_label = new_label};
+    struct cancellation job = {.list = list, .new_label = new_label, .is_one_key = is_one_key};
     const size_t n = list->n;
 
     KM_TRY(find_token(&reply, &job.token));
@@ -275,11 +284,13 @@ static enum cli_exit bring_back(struct trash_list *list, const char *new_label)
                               "token create`, and repeat this command",
                               cli_options.token);
 
-    printf("This restores to token '%s':\n\n", cli_options.token);
-    trash_print(list);
-
     qsort(list->objects, list->n, sizeof(*list->objects), compare_for_restore);
     KM_TRY(leave_out_refused(&job));
+    if (list->n > 0) {
+        printf("This restores to token '%s':\n\n", cli_options.token);
+        trash_print(list);
+    }
+
     if (cli_options.confirm.dry_run && job.refusal == CLI_OK)
         return cli_confirm("Restore these objects?");
 
@@ -315,7 +326,7 @@ enum cli_exit trash_cancel_key(const struct key_selector *selector, unsigned ver
                               n_keys);
     }
 
-    return bring_back(&list, new_label);
+    return bring_back(&list, new_label, true /* is_one_key */);
 }
 
 enum cli_exit trash_cancel_token(const char *time)
@@ -347,10 +358,19 @@ enum cli_exit trash_cancel_token(const char *time)
                               cli_options.token, text);
     }
 
-    return bring_back(&list, NULL /* new_label */);
+    return bring_back(&list, NULL /* new_label */, false /* is_one_key */);
 }
 
 /* --- erasing --- */
+
+static void print_last_use(const struct trash_list *list)
+{
+    struct last_use use = {.doubt = "uses are recorded only once an hour"};
+
+    for (size_t i = 0; i < list->n; i++)
+        use.time_ms = MAX(use.time_ms, list->objects[i].info->last_use_ms);
+    last_use_print(stdout, &use);
+}
 
 static enum cli_exit erase(const struct trash_list *list)
 {
@@ -361,6 +381,8 @@ static enum cli_exit erase(const struct trash_list *list)
     printf("This erases destroyed objects of token '%s'. It cannot be undone.\n\n",
            cli_options.token);
     trash_print(list);
+    putchar('\n');
+    print_last_use(list);
     cluster_confirm_or_exit("Erase them?");
 
     for (size_t at = 0; at < list->n && (result == CLI_OK || cli_is_refusal(result));) {

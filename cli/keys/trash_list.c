@@ -56,6 +56,21 @@ static void add_page(struct trash_list *list, Kmw__Reply *reply)
                 (struct trash_object){.listed = page->objects[i], .info = page->objects[i]->object};
 }
 
+static void set_aliases(struct trash_list *list)
+{
+    struct trash_object *end = list->objects + list->n;
+
+    for (const struct trash_object *each = list->objects; each < end; each++) {
+        if (each->info->class_ != CKO_CERTIFICATE || each->info->label.len == 0)
+            continue;
+
+        for (struct trash_object *key = list->objects; key < end; key++)
+            if (key->info->class_ == CKO_PRIVATE_KEY && key->info->label.len == 0 &&
+                key->alias.len == 0 && trash_is_same_pair(key->info, each->info))
+                key->alias = each->info->label;
+    }
+}
+
 enum cli_exit trash_fetch(struct trash_list *ret)
 {
     Kmw__TrashList body = KMW__TRASH_LIST__INIT;
@@ -82,6 +97,7 @@ enum cli_exit trash_fetch(struct trash_list *ret)
     } while (body.after.len > 0);
 
     qsort(ret->objects, ret->n, sizeof(*ret->objects), compare_latest_first);
+    set_aliases(ret);
     return CLI_OK;
 }
 
@@ -126,7 +142,7 @@ static bool has_name(const struct trash_object *object, const char *name)
             (is_hex_of(name, info->cka_id) || is_hex_of(name, info->fingerprint)));
 }
 
-static bool is_same_pair(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
+bool trash_is_same_pair(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
 {
     return a->fingerprint.len > 0 && km_bytes_equal(a->fingerprint, b->fingerprint);
 }
@@ -155,8 +171,8 @@ static void mark_named(struct trash_list *list, const struct key_selector *selec
     for (const struct trash_object *each = list->objects; each < end; each++)
         if (each->is_named && each->info->class_ == CKO_CERTIFICATE)
             for (struct trash_object *key = list->objects; key < end; key++)
-                key->is_named |=
-                    key->info->class_ == CKO_PRIVATE_KEY && is_same_pair(key->info, each->info);
+                key->is_named |= key->info->class_ == CKO_PRIVATE_KEY &&
+                                 trash_is_same_pair(key->info, each->info);
 }
 
 /* Returns how well the selector names `object`, or 0. Only the best matches count, so that the name
@@ -191,7 +207,7 @@ static bool is_companion(const struct trash_object *key, const struct trash_obje
     if ((info->class_ != CKO_PUBLIC_KEY && info->class_ != CKO_CERTIFICATE) ||
         apart_ms > COMPANION_WITHIN_MS)
         return false;
-    if (is_same_pair(key->info, info))
+    if (trash_is_same_pair(key->info, info))
         return true;
     if (info->class_ != CKO_CERTIFICATE)
         return false;
@@ -258,16 +274,17 @@ static struct cli_table *new_table(const struct trash_list *list, size_t n, bool
         {NULL, "created"},
         {NULL, "last_use"},
         {NULL, "with_token"},
+        {NULL, "alias"},
         {0},
     };
     struct cli_table *table = cli_table_new("destroyed", columns, is_json);
 
-    cli_table_set_optional(table, cli_options.token ? "TOKEN,BY,ERASURE,VERSION" : "BY,ERASURE");
     for (const struct trash_object *each = list->objects; each < list->objects + n; each++) {
         const Kmw__KeyInfo *info = each->info;
+        const ProtobufCBinaryData name = is_json || info->label.len > 0 ? info->label : each->alias;
 
         cli_table_cell(table, "%s", each->listed->token);
-        cli_table_label(table, info->label.data, info->label.len);
+        cli_table_label(table, name.data, name.len);
         cli_table_cell(table, "%s", object_class_name(info->class_));
         cli_table_number(table, info->key_version);
         cli_table_time(table, each->listed->destroyed_ms);
@@ -279,6 +296,7 @@ static struct cli_table *new_table(const struct trash_list *list, size_t n, bool
         cli_table_time(table, info->created_ms);
         cli_table_time(table, info->last_use_ms);
         cli_table_bool(table, each->listed->is_with_token);
+        cli_table_label(table, each->alias.data, each->alias.len);
     }
 
     return table;
@@ -288,6 +306,8 @@ void trash_print(const struct trash_list *list)
 {
     struct cli_table *table = new_table(list, MIN(list->n, ROWS_SHOWN_MAX), false /* is_json */);
 
+    /* The user may have to choose among these with --object. */
+    cli_table_set_optional(table, "TOKEN,BY,ERASURE,VERSION,CLASS");
     cli_table_print(table);
     if (list->n > ROWS_SHOWN_MAX)
         printf("... and %zu more; see `keymoot key list --destroyed`\n", list->n - ROWS_SHOWN_MAX);
@@ -317,6 +337,7 @@ enum cli_exit trash_list_command(const struct key_selector *selector, bool is_js
 
     struct cli_table *table = new_table(&list, list.n, cli_options.is_json || is_json_lines);
 
+    cli_table_set_optional(table, "OBJECT,BY,ERASURE,VERSION");
     if (is_json_lines)
         cli_table_print_lines(table);
     else if (list.n > 0 || cli_options.is_json)

@@ -3,6 +3,7 @@
 
 import json
 import os
+import re
 import subprocess
 import time
 from datetime import datetime
@@ -20,11 +21,13 @@ from fixture.clock import DAY
 from fixture.hsm_objects import Hsm, remove_orphans
 from fixture.kmip import Gateway
 from fixture.remedy import advised
+from fixture.terminal import Terminal
 from fixture.token_case import OneTokenTest
 from fixture.ttlv import KmipClient, KmipError
 
 RULES = "rules: [{id: everything, who: [client/*, operator/*, officer/*, auditor/*], allow: all}]\n"
 IN_TOKEN = ("--token", "shared")
+ERASE = ("--erase", "--yes")
 
 
 def policy(sections):
@@ -149,27 +152,6 @@ class FrontEnds(UndoTest):
         self.assertEqual(self.versions("orders"), retired)
         self.assertIn("deactivated", retired[1])
 
-    @pytest.mark.program("keytool")
-    def test_an_entry_that_keytool_deleted_returns_with_its_certificate(self):
-        settings = self.cluster.directory / "java.cfg"
-        settings.write_text(f"name = keymoot\nlibrary = {MODULE}\nslotListIndex = 0\n")
-        environment = os.environ | {"KEYMOOT_CONF": str(self.cluster.config("client/app"))}
-
-        def keytool(*arguments):
-            command = ["keytool", *arguments, "-keystore", "NONE", "-storetype", "PKCS11"]
-            command += ["-storepass", USER_PIN, "-addprovider", "SunPKCS11"]
-            return subprocess.check_output([*command, "-providerArg", settings], env=environment)
-
-        keytool("-genkeypair", "-alias", "tls", "-keyalg", "EC", "-dname", "CN=tls")
-        before = keytool("-list")
-        keytool("-delete", "-alias", "tls")
-        self.assertEqual(self.found(), set())
-
-        self.cancel("tls")
-
-        self.assertIn(b"tls, PrivateKeyEntry", before)
-        self.assertEqual(keytool("-list"), before)
-
     def test_the_halves_of_a_pair_return_together(self):
         public, private = self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")
         for half in private, public:
@@ -222,18 +204,144 @@ class FrontEnds(UndoTest):
         self.assertRaises(KmipError, client.call, "GET", old)
         client.create("binlog")
 
-        command = ["key", "destroy", "db/binlog", "--token", "kmip", "--new-label", "db/old"]
-        self.cluster.run(*command, "--cancel", config=self.cluster.config("officer/officer"))
+        command = ["key", "destroy", "db/binlog", "--token", "kmip", "--cancel", "--new-label"]
+        config = self.cluster.config("officer/officer")
+        self.assertIn("NAMESPACE/NAME", self.cluster.keymoot(*command, "old", config=config).stderr)
+        self.cluster.run(*command, "db/old", config=config)
         self.assertEqual(client.call("GET", old), before)
 
 
+@pytest.mark.program("keytool")
+class Java(UndoTest):
+    def keytool(self, *arguments):
+        settings = self.cluster.directory / "java.cfg"
+        settings.write_text(f"name = keymoot\nlibrary = {MODULE}\nslotListIndex = 0\n")
+        environment = os.environ | {"KEYMOOT_CONF": str(self.cluster.config("client/app"))}
+        command = ["keytool", *arguments, "-keystore", "NONE", "-storetype", "PKCS11"]
+        command += ["-storepass", USER_PIN, "-addprovider", "SunPKCS11", "-providerArg", settings]
+        return subprocess.check_output(command, env=environment, text=True)
+
+    def generate(self, alias):
+        self.keytool("-genkeypair", "-alias", alias, "-keyalg", "EC", "-dname", "CN=tls")
+
+    def test_an_entry_that_keytool_deleted_returns_with_its_certificate(self):
+        self.generate("tls")
+        before = self.keytool("-list")
+        self.keytool("-delete", "-alias", "tls")
+        self.assertEqual(self.found(), set())
+        self.assertRegex(self.ok("key", "list", "--destroyed"), "tls +private")
+
+        self.cancel("tls")
+
+        self.assertIn("tls, PrivateKeyEntry", before)
+        self.assertEqual(self.keytool("-list"), before)
+
+    def test_nothing_returns_while_the_alias_is_taken(self):
+        self.generate("tls")
+        self.keytool("-delete", "-alias", "tls")
+        self.generate("tls")
+        live = self.found()
+
+        self.fails("--new-label", "key", "destroy", "tls", "--cancel")
+        self.assertEqual(self.found(), live)
+
+        self.cancel("tls", "--new-label", "old")
+        self.assertEqual(self.keytool("-list").count("PrivateKeyEntry"), 2)
+
+    def test_deleting_a_renewed_entry_frees_its_alias(self):
+        path = self.cluster.directory
+        self.generate("tls")
+        self.app("key", "csr", "tls", "--new-version", "--out", path / "tls.csr")
+        for command in (
+            "req -x509 -newkey ed25519 -noenc -subj /CN=ca -keyout ca.key -out ca.crt",
+            "req -in tls.csr -CA ca.crt -CAkey ca.key -out tls.crt",
+        ):
+            subprocess.run(["openssl", *command.split()], cwd=path, check=True)
+        self.app("certificate", "import", path / "tls.crt", "--promote")
+
+        self.keytool("-delete", "-alias", "tls")
+        self.assertEqual(json.loads(self.ok("key", "list", "--versions", "--json"))["keys"], [])
+        self.generate("tls")
+        self.keytool("-certreq", "-alias", "tls")
+
+        self.cancel("tls", "--new-label", "old")
+        self.assertEqual(self.keytool("-list").count("PrivateKeyEntry"), 2)
+        self.assertEqual(list(self.versions("old")), [1, 2])
+
+
+class RotatedKeys(UndoTest):
+    def test_an_application_destroys_a_signing_key_with_its_current_version(self):
+        self.app("key", "create", "tls", "--algorithm", "ec-p256")
+        self.app("key", "rotate", "tls", "--promote")
+        before = self.versions("tls")
+        classes = ck.CKO_PRIVATE_KEY, ck.CKO_PUBLIC_KEY
+
+        for half in [made(self.user.find(LABEL=b"tls", CLASS=each)) for each in classes]:
+            self.assert_ok(self.user.destroy(half))
+
+        self.assertEqual(self.labels(), ["tls"] * 4)
+        self.cancel("tls")
+        self.assertEqual(self.versions("tls"), before)
+
+        self.assert_ok(self.user.destroy(made(self.user.find(CLASS=ck.CKO_PRIVATE_KEY))))
+        self.cancel("tls")
+        self.assertEqual(self.versions("tls"), before)
+        self.assertEqual(self.labels(), [])
+
+    def test_an_application_destroys_no_other_version_that_protects_data(self):
+        self.app("key", "create", "orders")
+        self.app("key", "rotate", "orders", "--mode", "versioned")
+
+        self.assert_ok(self.user.destroy(made(self.user.find(LABEL=b"orders"))))
+
+        self.assertEqual(self.versions("orders"), {1: "active", 2: "destroyed"})
+
+    def test_the_id_of_a_version_does_not_change_the_state_of_the_others(self):
+        key_id = "2233445566778899"
+        self.app("key", "create", "tls", "--algorithm", "ec-p256", "--id", key_id)
+        fingerprint = json.loads(self.ok("key", "list", "--json"))["keys"][0]["fingerprint"]
+        for command in "suspend", "resume":
+            self.ok("key", command, key_id)
+        self.app("key", "rotate", "tls", "--promote")
+
+        for name in key_id, fingerprint:
+            for command in ["suspend"], ["resume"], ["revoke", "--yes"]:
+                self.fails("add --version 1", "key", *command, name)
+        self.ok("key", "revoke", key_id, "--version", "1", "--yes")
+        self.assertEqual(self.versions("tls"), {1: "compromised", 2: "active"})
+
+        self.ok("key", "suspend", "--id", key_id)
+        self.assertEqual(self.versions("tls")[2], "suspended")
+
+
 class Names(UndoTest):
+    def test_a_pair_does_not_return_in_part(self):
+        for half in self.user.generate_ec({"LABEL": b"public"}, LABEL=b"tls"):
+            self.assert_ok(self.user.destroy(half))
+        live = {half.id for half in self.user.generate_ec({"LABEL": b"public"}, LABEL=b"other")}
+
+        refused = self.attempt("key", "destroy", "tls", "--cancel")
+        self.assertEqual((refused.returncode > 0, refused.stdout), (True, ""))
+        self.assertEqual(self.found(), live)
+
+        self.ok("key", "destroy", *re.search(r"--object\s+\w+", refused.stderr)[0].split(), *ERASE)
+        self.cancel("tls")
+        self.assertEqual(len(self.found()), 3)
+
+    def test_an_older_key_can_take_the_id(self):
+        older = self.user.generate_aes(LABEL=b"older")
+        self.assert_ok(self.user.destroy(self.user.generate_aes(LABEL=b"orders", ID=b"\1")))
+        self.assert_ok(self.user.set(older, ID=b"\1"))
+
+        self.fails("CKA_ID", "key", "destroy", "orders", "--cancel")
+
     def test_a_key_whose_name_is_taken_returns_under_another(self):
         old, ciphertext = self.new_key(b"orders", ID=b"\1")
         self.assert_ok(self.user.destroy(old))
         self.app("key", "create", "orders", "--id", "01")
         (new,) = self.found(LABEL=b"orders")
 
+        self.assertIn("--destroyed", self.app("key", "destroy", "orders", "--cancel"))
         self.fails("--new-label", "key", "destroy", "orders", "--cancel")
         self.cancel("orders", "--new-label", "orders-old")
 
@@ -255,6 +363,7 @@ class Names(UndoTest):
         self.app("secret", "destroy", "db", "--yes")
         self.app("secret", "put", "db", stdin="new")
 
+        self.assertIn("--destroyed", self.app("secret", "destroy", "db", "--cancel"))
         self.assertIn("an earlier one", self.attempt("secret", "destroy", "db", "--cancel").stderr)
 
         self.assertEqual(self.app("secret", "get", "db"), "new")
@@ -348,6 +457,17 @@ class States(UndoTest):
 
 
 class Erasure(UndoTest):
+    def test_the_list_fits_a_narrow_terminal(self):
+        self.app("key", "create", "payments-signing-key", "--algorithm", "ec-p256")
+        self.app("key", "destroy", "payments-signing-key", "--yes")
+        config = self.cluster.config("officer/officer")
+
+        terminal = Terminal("key", "list", "--destroyed", "--config", config, columns=80)
+
+        self.assertEqual(terminal.finish(), 0)
+        self.assertRegex(terminal.output, rb"shared +payments-signing-key +private")
+        self.assertLessEqual(max(map(len, terminal.output.splitlines())), 80)
+
     def test_an_officer_erases_what_was_destroyed_and_nothing_else(self):
         for label in "ab":
             self.app("key", "create", label, "--algorithm", "ec-p256")
@@ -357,7 +477,7 @@ class Erasure(UndoTest):
         live = self.user.generate_aes(LABEL=b"a")
 
         self.fails("--yes", "key", "destroy", "a", "--erase")
-        self.ok("key", "destroy", "a", "--erase", "--dry-run")
+        self.assertIn("Last known use", self.ok("key", "destroy", "a", "--erase", "--dry-run"))
         self.assertEqual(self.labels(), ["a", "a", "b", "b", "db"])
 
         self.ok("key", "destroy", "a", "--erase", "--yes")

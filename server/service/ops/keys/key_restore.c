@@ -272,10 +272,32 @@ static enum km_flow choose_label(struct km_call *call, struct item *item)
         return refuse(call, item,
                       "cannot have a label of another class; choose another --new-label");
 
+    /* An officer may take a key from a backup out of its namespace, but undoing must not. */
+    if (is_from_trash(call) && item->metadata->namespace_tag != 0 &&
+        !memchr(wanted.data, '/', wanted.len))
+        return refuse(call, item,
+                      "belongs to a KMIP client, which would not find it; give --new-label as "
+                      "NAMESPACE/NAME");
+
     KM_STEP(set_label(call, item, wanted));
     if (km_draft_leaves_namespace(item->metadata))
         return refuse(call, item, "cannot move to another namespace; choose another --new-label");
     return KM_FLOW_CONTINUE;
+}
+
+static bool has_label(const Kml__Metadata *object)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(object, CKA_LABEL);
+
+    return label && label->len > 0;
+}
+
+static bool is_in_series_of(const struct km_call *call, const struct item *item,
+                            const struct km_object *other)
+{
+    const struct km_version version = km_store_version_of(call->service->store, other->id);
+
+    return memcmp(version.series, item->description->place->series.data, KM_ID_LEN) == 0;
 }
 
 /* True if applications that find `holder` by the attribute `type` could get `item` instead. */
@@ -295,16 +317,26 @@ static bool is_rival(const struct km_call *call, const struct item *item, CK_ATT
     /* Objects may share their names again if they did in the backup; but see is_taken. */
     if (is_from_same_backup && !has_new_label)
         return false;
+
+    /* An application that destroys a key can leave its public key behind. */
+    if (is_from_trash(call) && is_in_series_of(call, item, stored))
+        return false;
     if (type == CKA_LABEL && km_metadata_is_key(metadata))
         return is_same_class ||
                (km_metadata_is_key(holder) && (!is_older || (has_new_label && !is_same_key)));
+
+    /* Java names a key by its CKA_ID alone, and can give that to an older key. */
+    if (type == CKA_ID && is_from_trash(call) && is_same_class && !is_same_key &&
+        km_metadata_is_secret_or_private_key(holder))
+        return true;
     if (is_older && (!has_returned || is_from_same_backup))
         return false;
 
     /* A key's versions, its public key and its certificate may have its CKA_ID. */
     if (type == CKA_ID && km_metadata_is_secret_or_private_key(holder))
         return (km_metadata_is_key(metadata) || has_new_label) &&
-               !km_metadata_same_value(holder, metadata, CKA_LABEL) &&
+               (has_label(holder) ? !km_metadata_same_value(holder, metadata, CKA_LABEL)
+                                  : !is_in_series_of(call, item, stored)) &&
                (is_same_class || !is_same_key);
     if (!is_same_class || km_metadata_is_key(metadata))
         return false;
