@@ -163,6 +163,7 @@ static enum cli_exit repeat_key_state(const struct review_change *change, struct
 {
     const json_t *objects = json_object_get(change->record, "objects");
     bool is_found = false;
+    bool has_newest = false;
 
     /* Any version that the restored state has leads to the others. */
     for (size_t i = 0; i < json_array_size(objects); i++) {
@@ -183,9 +184,11 @@ static enum cli_exit repeat_key_state(const struct review_change *change, struct
         if (code != CLI_OK && code != CLI_NOT_FOUND)
             return code;
         is_found |= code == CLI_OK;
+        has_newest |= code == CLI_OK && i == 0;
     }
 
-    enum cli_exit code = is_found ? CLI_OK : set_state_by_fingerprint(change, error);
+    /* A native version that the restored state lacks is still in the HSM, and could be adopted. */
+    enum cli_exit code = has_newest ? CLI_OK : set_state_by_fingerprint(change, error);
     return code == CLI_NOT_FOUND ? CLI_OK : code;
 }
 

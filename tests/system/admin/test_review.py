@@ -385,16 +385,22 @@ class Repeating(ReviewCase):
     def test_a_revoked_native_key_that_the_backup_lacks_cannot_be_adopted(self):
         self.cluster = self.start_cluster(hsm=True, hsm_settings="mode = native")
         user = self.cluster.new_token("shared")
+        user.generate_aes(LABEL=b"rotated")
         self.take_backup()
-        keys = {"aes": user.generate_aes(LABEL=b"aes"), "ec": user.generate_ec(LABEL=b"ec")[1]}
-        for label in keys:
+        user.generate_aes(LABEL=b"aes")
+        user.generate_ec(LABEL=b"ec")
+        self.key("rotate", "rotated", "--mode", "staged")
+        for label in "aes", "ec", "rotated":
             self.key("revoke", label, "--yes")
         export = self.export()
         self.restore()
 
         self.review("--audit", export)
-        for key in keys.values():
-            process = try_adopt(self.cluster, "--id", key.id.hex())
+        orphans = self.cluster.run("hsm", "orphans", config=self.cluster.servers[0].config)
+        ids = re.findall(r"\b[0-9a-f]{32}\b", orphans)
+        self.assertEqual(len(ids), 3, orphans)
+        for orphan in ids:
+            process = try_adopt(self.cluster, "--id", orphan)
             self.assertNotEqual(process.returncode, 0, process.stdout)
             self.assertIn("is suspended or revoked", process.stdout + process.stderr)
 
