@@ -5,6 +5,7 @@
  */
 #include "common/util/sanitize.h"
 #include "server/service/ops/cluster/status.h"
+#include "server/service/ops/governance/policy.h"
 #include "server/service/ops/operations.h"
 
 #include <raft.h>
@@ -166,6 +167,13 @@ static enum km_flow parse_upgrade(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+static enum km_flow check_upgrade(struct km_call *call)
+{
+    if (km_store_feature_level(call->service->store) < 2 && call->in->cluster_upgrade->level >= 2)
+        return km_call_check_stored_policy(call);
+    return KM_FLOW_CONTINUE;
+}
+
 static void describe_upgrade(struct km_subject *subject)
 {
     km_subject_allow_repetition(subject);
@@ -182,4 +190,4 @@ static enum km_flow execute_upgrade(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_cluster_upgrade, km_effects_of_operation, .parse = parse_upgrade,
-             .describe = describe_upgrade, .execute = execute_upgrade);
+             .check = check_upgrade, .describe = describe_upgrade, .execute = execute_upgrade);

@@ -3,6 +3,8 @@
  * Reading and changing the policy. The server checks a new policy itself, because the command line
  * is not trusted. Runs on threads that may block.
  */
+#include "server/service/ops/governance/policy.h"
+
 #include "common/policy/spelling.h"
 #include "common/util/array.h"
 #include "common/util/hex.h"
@@ -221,6 +223,7 @@ static bool add_label(void *arg, const struct km_object *object)
 }
 
 static enum km_err check_object_labels(const struct km_call *call, const struct km_policy *policy,
+                                       const struct km_policy *checked,
                                        const struct km_token *token, struct km_error *error)
 {
     KM_CLEANUP(labels_fini) struct labels labels = {.capacity = token->objects};
@@ -231,14 +234,14 @@ static enum km_err check_object_labels(const struct km_call *call, const struct 
         !km_store_walk_token(call->service->store, token->id, add_label, &labels))
         return KM_ERR_NOMEM;
 
-    enum km_err err =
-        km_policy_match_objects(policy, call->policy, token->label, &labels.list, &match);
+    enum km_err err = km_policy_match_objects(policy, checked, token->label, &labels.list, &match);
     return err == KM_ERR_CONF ? km_near_match_fail(&match, "object", error) : err;
 }
 
-/* Refuses a pattern that nearly matches the label of a token or an object. */
+/* Refuses a pattern that nearly matches the label of a token or an object. The patterns for objects
+ * that `checked` has too are exempt. */
 static enum km_err check_spelling(const struct km_call *call, const struct km_policy *policy,
-                                  struct km_error *error)
+                                  const struct km_policy *checked, struct km_error *error)
 {
     KM_CLEANUP(km_freep) struct km_token *tokens = NULL;
     struct km_near_match match;
@@ -257,9 +260,9 @@ static enum km_err check_spelling(const struct km_call *call, const struct km_po
     if (err)
         return err == KM_ERR_CONF ? km_near_match_fail(&match, "token", error) : err;
 
-    if (km_policy_has_new_labels(policy, call->policy))
+    if (km_policy_has_new_labels(policy, checked))
         for (size_t i = 0; i < n; i++)
-            KM_TRY(check_object_labels(call, policy, &tokens[i], error));
+            KM_TRY(check_object_labels(call, policy, checked, &tokens[i], error));
     return KM_OK;
 }
 
@@ -281,7 +284,7 @@ static enum km_err check_document(const struct km_call *call, const struct km_po
             "only revoked officers could change it again; compare its rules and approvers "
             "with `keymoot identity list`");
     KM_TRY(check_pinned_key(call, policy, error));
-    KM_TRY(check_spelling(call, policy, error));
+    KM_TRY(check_spelling(call, policy, call->policy, error));
 
     return check_caller(call, policy, error);
 }
@@ -306,6 +309,40 @@ static enum km_flow check_apply(struct km_call *call)
         return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
     }
     return KM_FLOW_CONTINUE;
+}
+
+enum km_flow km_call_check_stored_policy(struct km_call *call)
+{
+    static const struct km_policy nothing;
+    struct km_policy *policy = NULL;
+    struct km_error error = {0};
+    uint64_t version = km_store_policy_version(call->service->store);
+
+    if (version == 0) /* the starter policy */
+        return KM_FLOW_CONTINUE;
+
+    KM_CLEANUP(km_message_freep)
+    Kml__Policy *stored = km_store_policy(call->service->store, version);
+    KM_CHECK_MEMORY(call, stored);
+
+    enum km_err err =
+        km_policy_parse((const char *)stored->text.data, stored->text.len, &policy, &error);
+    if (!err)
+        err = check_spelling(call, policy, &nothing, &error);
+    km_policy_free(policy);
+
+    KM_CHECK_MEMORY(call, err != KM_ERR_NOMEM);
+    if (!err)
+        return KM_FLOW_CONTINUE;
+
+    /* The unit min needs the level that is being refused. */
+    km_error_set(&error,
+                 "an officer must first correct the policy in force with `keymoot policy apply`%s: "
+                 "%s",
+                 strstr(error.reason, "min for minutes") ? " (until the upgrade, use s for min)"
+                                                         : "",
+                 error.reason);
+    return km_call_error(call, CKR_ARGUMENTS_BAD, &error);
 }
 
 /* A policy in report-only mode decides nothing, but it is evaluated for every request and can slow
