@@ -55,6 +55,7 @@ struct km_offline_options {
     const char *trust_anchor;
     const char *so_pin;
     bool no_sponsor;
+    bool allows_offline;
 };
 
 /* Sets `opt` to the defaults of `command`, and writes the table that parses its options to `opt`.

@@ -7,6 +7,7 @@
 #include "server/tools/ceremony.h"
 
 #include "common/client/client.h"
+#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
@@ -180,6 +181,9 @@ static int join(struct work *w)
                     !w->options->no_sponsor, &sets, &w->error))
         return failed("%s", w->error.reason);
 
+    if (!w->is_online)
+        km_print(stdout, "The cluster was not asked whether the sponsor was removed.\n");
+
     notify_server(w);
     km_result_set("imported_key_sets=%u", sets);
     if (sets > 0)
@@ -241,6 +245,16 @@ static const char *so_pin(struct work *w)
     return w->so_pin_prompt;
 }
 
+/* A server creates its audit log when it first starts. Before that, and on a spare HSM's machine,
+ * there is no cluster to ask. */
+static bool has_served(const struct work *w)
+{
+    char path[PATH_MAX + 8];
+
+    snprintf(path, sizeof(path), "%s/audit", w->conf.data_dir);
+    return km_file_exists(path);
+}
+
 static int sponsor(struct work *w)
 {
     struct km_hsm_request_info info;
@@ -256,6 +270,12 @@ static int sponsor(struct work *w)
     if (km_hsm_request_read(&w->conf.hsm.conf, &w->credentials, &w->files.in, attestation, &info,
                             &w->error))
         return failed("%s: %s", w->options->in, w->error.reason);
+    if (!w->is_online && has_served(w) && !w->options->allows_offline)
+        return failed("cannot ask the cluster whether server %s was removed; start server %s, or "
+                      "make sure of that yourself and add --allow-offline",
+                      info.server, w->conf.name);
+    if (!w->is_online)
+        km_print(stdout, "The cluster was not asked whether server %s was removed.\n", info.server);
     if (attestation)
         printf("The transport key is attested by %s.\n", info.issuer);
     if (!read_fingerprint(w, info.server, typed))

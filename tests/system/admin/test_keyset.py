@@ -418,6 +418,11 @@ class Files(KeySetTest):
         for arguments in (request, ["join", grant_path(self.cluster, self.a)]):
             self.assert_fails(self.a, arguments, "the removed server c")
 
+        self.cluster.stop()
+        request.remove("--allow-offline")
+        self.assert_fails(self.a, request, "cannot ask the cluster whether server c was removed")
+        self.assertIn("was not asked", hsm(self.cluster, self.a, *request, "--allow-offline"))
+
     def test_certificates_from_an_intermediate_ca(self):
         self.prepare()
         self.cluster.stop()
