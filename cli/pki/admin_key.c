@@ -15,6 +15,7 @@
 #include "cli/pki/local_server.h"
 #include "cli/pki/pki.h"
 #include "common/util/file.h"
+#include "common/util/log.h"
 #include "common/util/terminal.h"
 #include "common/util/try.h"
 #include "server/backend/secret_source.h"
@@ -26,6 +27,7 @@
 #include <openssl/x509v3.h>
 #include <pthread.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #define VARIABLE "KEYMOOT_PASSPHRASE_FILE"
 #define KEY_FILE_MAX (64 * 1024)
@@ -40,6 +42,34 @@ static struct km_secret entered;
 static struct km_secret chosen; /* for new keys */
 static bool is_required;
 static bool may_prompt = true;
+static char issuer_key[PKI_PATH_MAX + 8]; /* the path of the CA's key, or empty */
+
+struct path {
+    char text[PATH_MAX + 32];
+};
+
+/* Returns the path of `name` in the directory of the file `other`, without links if it exists. */
+static struct path path_beside(const char *other, const char *name)
+{
+    char copy[PATH_MAX];
+    char resolved[PATH_MAX];
+    struct path path;
+
+    snprintf(copy, sizeof(copy), "%s", other);
+    const char *directory = dirname(copy);
+    snprintf(path.text, sizeof(path.text), "%s/%s",
+             realpath(directory, resolved) ? resolved : directory, name);
+    return path;
+}
+
+/* Finds a server with an encrypted master key from the file `near`. */
+static bool find_protected_server(const char *near, struct local_server *ret)
+{
+    local_server_fini(ret);
+    *ret = (struct local_server){0};
+    return local_server_find(near, NULL /* cluster */, ret) &&
+           km_source_protection(ret->conf.master_key) != KM_PROTECTION_NONE;
+}
 
 /* --- passphrases --- */
 
@@ -58,6 +88,36 @@ static enum km_err prompt(const char *name, struct km_secret *ret, struct km_err
                    name);
 }
 
+/* Refuses a `source` that is a file below the `directory` of a server. */
+static enum km_err check_outside(const char *source, const char *directory, struct km_error *error)
+{
+    char file[PATH_MAX];
+    char top[PATH_MAX];
+    struct stat st;
+
+    if (!realpath(source, file) || stat(file, &st) != 0 || !S_ISREG(st.st_mode) ||
+        !realpath(directory, top) || strncmp(file, top, strlen(top)) != 0 ||
+        file[strlen(top)] != '/')
+        return KM_OK;
+
+    return km_fail(error, KM_ERR_CONF,
+                   VARIABLE " names %s, which a thief would get with the server's keys; shred it, "
+                            "and use a pipe, env:VARIABLE or a file on another disk",
+                   source);
+}
+
+static enum km_err read_source(const char *source, struct km_error *error)
+{
+    KM_CLEANUP(local_server_fini) struct local_server server = {0};
+
+    if (km_file_exists(source) && find_protected_server(source, &server)) {
+        KM_TRY(check_outside(source, path_beside(server.path, ".").text, error));
+        KM_TRY(check_outside(source, server.conf.data_dir, error));
+    }
+
+    return pin_read("passphrase", source, &entered, error);
+}
+
 /* Fills `entered` with the passphrase of the key in `path`. */
 static enum km_err enter_passphrase(const char *path, struct km_error *error)
 {
@@ -65,7 +125,7 @@ static enum km_err enter_passphrase(const char *path, struct km_error *error)
     char name[PATH_MAX + 32];
 
     if (source)
-        return entered.len > 0 ? KM_OK : pin_read("passphrase", source, &entered, error);
+        return entered.len > 0 ? KM_OK : read_source(source, error);
 
     km_secret_free(&entered);
     snprintf(name, sizeof(name), "passphrase of %s", path);
@@ -110,8 +170,13 @@ static enum km_err choose_passphrase(const char *what, struct km_error *error)
     return KM_OK;
 }
 
-enum km_err admin_key_require_passphrase(struct km_error *error)
+enum km_err admin_key_require_passphrase(const char *directory, struct km_error *error)
 {
+    const char *source = pin_get_variable(VARIABLE);
+
+    if (source)
+        KM_TRY(check_outside(source, directory, error));
+
     is_required = true;
     return choose_passphrase("the CA's and the administrators' keys", error);
 }
@@ -302,24 +367,6 @@ static enum km_err add_sealed_block(const struct km_server_conf *conf, EVP_PKEY 
     return KM_OK;
 }
 
-struct path {
-    char text[PATH_MAX + 32];
-};
-
-/* Returns the path of `name` in the directory of the file `other`, without links if it exists. */
-static struct path path_beside(const char *other, const char *name)
-{
-    char copy[PATH_MAX];
-    char resolved[PATH_MAX];
-    struct path path;
-
-    snprintf(copy, sizeof(copy), "%s", other);
-    const char *directory = dirname(copy);
-    snprintf(path.text, sizeof(path.text), "%s/%s",
-             realpath(directory, resolved) ? resolved : directory, name);
-    return path;
-}
-
 /* True if the key in `path` needs a block for the hardware of the server `conf`. */
 static bool is_for_timers(const struct km_server_conf *conf, const char *path,
                           enum admin_key_kind kind)
@@ -328,6 +375,11 @@ static bool is_for_timers(const struct km_server_conf *conf, const char *path,
 
     return kind == ADMIN_KEY_OPERATOR &&
            strcmp(path_beside(path, ".").text, path_beside(example.text, ".").text) == 0;
+}
+
+void admin_key_set_issuer(const char *ca_dir)
+{
+    snprintf(issuer_key, sizeof(issuer_key), "%s/ca.key", ca_dir);
 }
 
 enum km_err admin_key_encode(const char *path, EVP_PKEY *key, enum admin_key_kind kind,
@@ -339,12 +391,16 @@ enum km_err admin_key_encode(const char *path, EVP_PKEY *key, enum admin_key_kin
     replace_with_text(ret, plain);
     if (kind == ADMIN_KEY_NONE)
         return KM_OK;
-    if (is_required)
+
+    /* An operator's key on another machine stays plain, because timers use it. */
+    bool has_issuer = issuer_key[0] != '\0';
+    if (is_required ||
+        (kind == ADMIN_KEY_CA_OR_OFFICER && has_issuer && pki_key_needs_passphrase(issuer_key)))
         return encrypt(path, key, ret, error);
 
     /* The file may not exist yet, so look from its directory. */
-    if (!local_server_find(path_beside(path, "-").text, NULL /* cluster */, &server) ||
-        km_source_protection(server.conf.master_key) == KM_PROTECTION_NONE)
+    if (!find_protected_server(path_beside(path, "-").text, &server) &&
+        !(has_issuer && find_protected_server(issuer_key, &server)))
         return KM_OK;
 
     bool needs_block = is_for_timers(&server.conf, path, kind);
@@ -376,24 +432,32 @@ static enum km_err protect_key(const struct km_server_conf *conf, const char *pa
     return KM_OK;
 }
 
-/* Protects the key beside the certificate `cert_path`, if there is one. */
-static enum km_err protect_pair(const struct km_server_conf *conf, const char *cert_path,
+/* Protects the key in `path`, which ends in .key, if the certificate beside it calls for that. */
+static enum km_err protect_pair(const struct km_server_conf *conf, const char *path,
                                 struct km_error *error)
 {
     KM_CLEANUP(pki_certs_freep) STACK_OF(X509) *certs = NULL;
     KM_CLEANUP(km_secret_free) struct km_secret content = KM_SECRET_EMPTY;
-    char path[PATH_MAX];
+    bool has_hardware = km_source_protection(conf->master_key) != KM_PROTECTION_NONE;
+    char cert_path[PATH_MAX];
 
-    snprintf(path, sizeof(path), "%.*s.key", (int)(strlen(cert_path) - strlen(".crt")), cert_path);
-    if (!km_file_exists(path))
+    snprintf(cert_path, sizeof(cert_path), "%.*s.crt", (int)(strlen(path) - strlen(".key")), path);
+    KM_TRY(read_file(path, &content, error));
+
+    if (!km_file_exists(cert_path)) {
+        if (has_hardware && find_block(&content, "PRIVATE KEY-----") &&
+            !find_block(&content, PKI_BEGIN(PEM_STRING_PKCS8)))
+            km_log(KM_LOG_WARN,
+                   "%s stays plain, because no certificate beside it says whose key it is; move it "
+                   "off this server",
+                   path);
         return KM_OK;
+    }
 
     KM_TRY(pki_read_certs(cert_path, &certs, error));
-    KM_TRY(read_file(path, &content, error));
 
     enum admin_key_kind kind = admin_key_kind_of(sk_X509_value(certs, 0));
     bool needs_block = is_for_timers(conf, path, kind);
-    bool has_hardware = km_source_protection(conf->master_key) != KM_PROTECTION_NONE;
     bool uses_hardware = find_block(&content, PKI_BEGIN(PKI_SEALED_BLOCK)) ||
                          km_tls_key_protection(path, NULL) != KM_PROTECTION_NONE;
     bool is_exposed = kind != ADMIN_KEY_NONE && !find_block(&content, PKI_BEGIN(PEM_STRING_PKCS8));
@@ -403,15 +467,31 @@ static enum km_err protect_pair(const struct km_server_conf *conf, const char *c
     return KM_OK;
 }
 
+/* Follows no link to a directory, except one named pki. */
+static enum km_err protect_directory(const struct km_server_conf *conf, const char *directory,
+                                     struct km_error *error)
+{
+    KM_CLEANUP(globfree) glob_t files = {0};
+
+    if (!pki_list_files(directory, "{*,.[!.]*}", &files))
+        return km_fail(error, KM_ERR_IO, "cannot look for plain keys in %s", directory);
+
+    for (size_t i = 0; i < files.gl_pathc; i++) {
+        const char *path = files.gl_pathv[i];
+        const char *name = strrchr(path, '/') + 1;
+        const char *suffix = strrchr(name, '.');
+        struct stat st;
+
+        if ((strcmp(name, "pki") == 0 ? stat : lstat)(path, &st) == 0 && S_ISDIR(st.st_mode))
+            KM_TRY(protect_directory(conf, path, error));
+        else if (suffix && strcmp(suffix, ".key") == 0 && km_file_exists(path))
+            KM_TRY(protect_pair(conf, path, error));
+    }
+
+    return KM_OK;
+}
+
 enum km_err admin_keys_protect(const struct km_server_conf *conf, struct km_error *error)
 {
-    const struct path admin = path_beside(conf->path, "admin");
-    KM_CLEANUP(globfree) glob_t certs = {0};
-
-    if (!pki_list_files(admin.text, "{,pki/}*.crt", &certs))
-        return km_fail(error, KM_ERR_IO, "cannot look for plain keys in %s", admin.text);
-
-    for (size_t i = 0; i < certs.gl_pathc; i++)
-        KM_TRY(protect_pair(conf, certs.gl_pathv[i], error));
-    return KM_OK;
+    return protect_directory(conf, path_beside(conf->path, "admin").text, error);
 }

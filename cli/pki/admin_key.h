@@ -30,17 +30,21 @@ enum admin_key_kind {
 enum admin_key_kind admin_key_kind_of_role(enum km_role role);
 enum admin_key_kind admin_key_kind_of(X509 *cert);
 
-/* For a server that is not set up yet: obtains the passphrase for new keys, which they all get from
- * now on. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
-enum km_err admin_key_require_passphrase(struct km_error *error) KM_CHECKED;
+/* For a server that is not set up yet in `directory`: obtains the passphrase for new keys, which
+ * they all get from now on. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
+enum km_err admin_key_require_passphrase(const char *directory, struct km_error *error) KM_CHECKED;
+
+/* Names the CA of the new keys. If its key has a passphrase, an officer's gets one. The directory
+ * also leads to a server that was set up with --dir. */
+void admin_key_set_issuer(const char *ca_dir);
 
 /* Returns the content of the file `path` for `key`, encrypted if its `kind` and the file's place
  * require that. The caller frees `ret`, also after a failure. Errors: as above, KM_ERR_CRYPTO. */
 enum km_err admin_key_encode(const char *path, EVP_PKEY *key, enum admin_key_kind kind,
                              struct km_secret *ret, struct km_error *error) KM_CHECKED;
 
-/* Makes the keys in the directory admin/ beside the server.conf `conf` match the protection of its
- * master key, and prints what it changes. Without protection, an operator's key that depends on
+/* Makes the keys below the directory admin/ beside the server.conf `conf` match the protection of
+ * its master key, and prints what it changes. Without protection, an operator's key that depends on
  * hardware becomes plain, and the others stay. The call can be repeated. Errors: as above, and
  * those of km_tls_key_read. */
 enum km_err admin_keys_protect(const struct km_server_conf *conf,

@@ -6,6 +6,7 @@
  */
 #include "config.h"
 
+#include "cli/pki/admin_key.h"
 #include "cli/pki/identity.h"
 #include "cli/pki/pki.h"
 
@@ -183,6 +184,7 @@ static enum km_err issue(const struct issue_options *opt, struct km_error *error
     int days = 0;
 
     KM_TRY(pki_ca_read(opt->dir, &ca, error));
+    admin_key_set_issuer(opt->dir);
     if (opt->out)
         KM_TRY(pki_paths_init(&paths, NULL, opt->out, error));
     else

@@ -161,7 +161,8 @@ static enum cli_exit create_files(struct setup *setup)
                                    setup->self->name, &self, 1, &error) != KM_OK)
         return cli_fail(CLI_CONFLICT, &error);
 
-    if (setup->protection != KM_PROTECTION_NONE && admin_key_require_passphrase(&error) != KM_OK)
+    if (setup->protection != KM_PROTECTION_NONE &&
+        admin_key_require_passphrase(setup->dir, &error) != KM_OK)
         return cli_fail(CLI_USAGE, &error);
 
     KM_TRY(mark_unfinished(setup));

@@ -62,6 +62,35 @@ class AdministratorsKeys(BootstrapTest):
         terminal.finish()
         self.assertRegex(terminal.output, rb"ok +ca-key(?s:.*)ok +secrets")
 
+    def test_keys_that_are_issued_outside_the_servers_directory_get_a_passphrase(self):
+        self.create(*self.new_hsm(self.a))
+        copy = shutil.copytree(self.admin / "pki", self.cluster.directory / "copy")
+
+        for who, ca in (
+            ("officer/bob", self.admin / "pki"),
+            ("operator/eve", self.admin / "pki"),
+            ("officer/ida", copy),
+        ):
+            out = self.cluster.directory / who.split("/")[1]
+            succeeded(self.keymoot("pki", "issue", who, "--ca-dir", ca, "--out", out))
+            self.assertIn("BEGIN ENCRYPTED PRIVATE KEY", out.with_suffix(".key").read_text())
+
+    def test_a_passphrase_file_in_the_servers_directory_is_refused(self):
+        arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
+        inside, outside = self.a.directory / "passphrase", self.cluster.directory / "passphrase"
+        for path in inside, outside:
+            path.touch(0o600)
+            path.write_text(PASSPHRASE)
+
+        def run(path, *words):
+            return self.keymoot(*words, launcher=["env", f"KEYMOOT_PASSPHRASE_FILE={path}"])
+
+        self.assert_fails(run(inside, *arguments), "shred it")
+        self.create(*self.hsm_options(self.a))
+        issue = ["pki", "issue", "client/web", "--ca-dir", self.admin / "pki"]
+        self.assert_fails(run(inside, *issue), "shred it")
+        succeeded(run(outside, *issue))
+
     def test_an_interrupted_creation_leaves_no_plain_key_and_can_be_repeated(self):
         arguments = [*self.create_arguments(), *self.new_hsm(self.a)]
         for run in interruptions("kill", step=9):
@@ -95,8 +124,15 @@ class AdministratorsKeys(BootstrapTest):
         succeeded(self.keymoot("pki", "issue", "officer/early", *ca, launcher=UNATTENDED))
         self.assertLessEqual({"ca.key", "early.key", "officer.key"}, set(self.plain_keys()))
 
+        people = self.admin / "people"
+        people.mkdir()
+        succeeded(self.keymoot("pki", "issue", "officer/old", *ca, "--out", people / "old"))
+        shutil.copy(people / "old.key", people / "stray.key")
+
         protect = ["master-key", "protect", "--server-config", self.a.config]
         self.assert_fails(self.keymoot(*protect, launcher=UNATTENDED), "repeat this command")
+        self.assertIn("stray.key stays plain", " ".join(self.keymoot(*protect).stderr.split()))
+        (people / "stray.key").unlink()
         succeeded(self.keymoot(*protect))
         self.assertEqual(self.plain_keys(), ["auditor.key"])
         wait_until(lambda: self.cluster.status().is_master_key_encrypted, "the server notices")
