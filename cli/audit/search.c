@@ -173,7 +173,7 @@ enum cli_exit cli_audit_search(void)
 
     cli_parse(options,
               "Prints the records of all servers that match all options. TIME is a date "
-              "(2027-01-15, today, yesterday), a UTC time (2027-01-15T18:00:00Z) or an age (30m, "
+              "(2027-01-15, today, yesterday), a UTC time (2027-01-15T18:00:00Z) or an age (30min, "
               "7d). --key also finds the key's copies, what it did under other labels, and the "
               "deletion of its token.\n"
               "With --key, --summary shows who used the key, and what else they touched. The exit "

@@ -17,7 +17,7 @@
 #include <inttypes.h>
 #include <string.h>
 
-#define AGE_MONTHS_MAX 24 /* a larger number with the unit m, such as 30m, means minutes */
+#define AGE_MONTHS_MAX 120 /* a larger number with the unit m means minutes */
 #define DAY_MS (24 * 3600 * 1000)
 #define OBJECTS_MAX 4 /* that are printed */
 

@@ -348,12 +348,18 @@ void km_parser_note_unit(struct km_parser *parser, const struct km_node *node)
         km_parser_need_level(parser, node, 2);
 }
 
-bool km_read_duration(struct km_parser *parser, const struct km_node *node, void *ret)
+static bool read_duration(struct km_parser *parser, const struct km_node *node,
+                          const char *expected, uint64_t *ret)
 {
     km_parser_note_unit(parser, node);
     if (node->text[0] == '0' || !km_duration_parse(node->text, ret))
-        return km_parser_expected(parser, node, "a duration such as 30s, 15m, 12h or 400d");
+        return km_parser_expected(parser, node, expected);
     return true;
+}
+
+bool km_read_duration(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return read_duration(parser, node, "a duration such as 30s, 15m, 12h or 400d", ret);
 }
 
 bool km_read_long_duration(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -362,7 +368,7 @@ bool km_read_long_duration(struct km_parser *parser, const struct km_node *node,
 
     if (!parser->is_stored && km_duration_check_unit(node->text, UINT_MAX, &cause) != KM_OK)
         return km_parser_fail_from(parser, node, &cause);
-    return km_read_duration(parser, node, ret);
+    return read_duration(parser, node, "a duration such as 12h, 30d or 400d", ret);
 }
 
 bool km_read_size(struct km_parser *parser, const struct km_node *node, void *ret)

@@ -99,9 +99,18 @@ enum km_err km_file_lock(struct km_file_lock *lock, const char *path, const char
                        "another program keeps %s locked, so it was left as it is; try again, or "
                        "remove " LOCK_NAME " from its directory if no keymoot program is running",
                        name, base);
-    if (err)
-        return km_fail(error, err, "cannot write %s: %s", name, strerror(errno));
-    return KM_OK;
+    if (!err)
+        return KM_OK;
+
+    const char *cause = strerror(errno);
+    struct stat st;
+
+    if (lstat(lock->path, &st) == 0)
+        return km_fail(error, err,
+                       "cannot lock %s: cannot use " LOCK_NAME
+                       " in its directory: %s; remove that if no keymoot program is running",
+                       name, base, cause);
+    return km_fail(error, err, "cannot write %s: %s", name, cause);
 }
 
 void km_file_unlock(struct km_file_lock *lock)

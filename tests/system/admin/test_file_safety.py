@@ -73,6 +73,13 @@ class FileSafety(ClusterTest):
             succeeded(keymoot("pki", *words, *self.ca))
         self.assertEqual(list(certificate.parent.glob(".*")), [])
 
+    def test_a_lock_file_that_cannot_be_opened_is_named(self):
+        certificate = self.issue("client/web")
+        lock = certificate.with_name(".web.crt.keymoot-lock")
+        lock.mkdir()
+        process = keymoot("pki", "renew", certificate, *self.ca)
+        self.assert_fails(process, f"{lock.name} in its directory: Is a directory")
+
     def test_a_reader_cannot_hold_up_an_enrollment_or_a_renewal(self):
         web = enroll(self.cluster, "client/web")
         invitation = invite(self.cluster, "client/shop")

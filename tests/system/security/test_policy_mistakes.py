@@ -229,6 +229,8 @@ class Months(PolicyTest):
             self.assert_refused(self.send(STARTER + text % "6m"), "ARGUMENTS_BAD", remedy)
             self.assert_ok(self.send(STARTER + text % "182d"))
 
+        refusal = self.send(STARTER + "classes: {x: {destruction: {wait: 6M}}}")
+        self.assert_refused(refusal, "ARGUMENTS_BAD", "such as 12h, 30d or 400d")
         self.assert_ok(self.send(STARTER + "classes: {x: {destruction: {wait: 6min}}}"))
         self.assert_ok(self.send(STARTER + "tokens: [{token: x, login_max_age: 5m}]"))
 
@@ -238,7 +240,9 @@ class Months(PolicyTest):
         for command in "audit search --since", "policy draft --since", "audit search --until":
             refusal = self.cluster.keymoot(*command.split(), "6m", config=config)
             self.assert_fails(refusal, "write 6min for minutes, or 182d for months")
-        for age in "6min", "30m":
+        refusal = self.cluster.keymoot("audit", "report", "--since", "36m", config=config)
+        self.assert_fails(refusal, "36min for minutes")
+        for age in "6min", "150m":
             self.cluster.run("audit", "search", "--since", age, config=config)
 
         refusal = self.cluster.keymoot("drill", "restore", "--max-age", "1m")
