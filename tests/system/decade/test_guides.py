@@ -47,6 +47,14 @@ class Guides(unittest.TestCase):
             self.wait_until_serving()
             return
 
+        # The KMS plugin's rules are newer than the backup, so this takes the guide's two steps.
+        if command.startswith("keymoot cluster review --audit audit.jsonl --yes"):
+            process = machine.follow(guide, command, check=False)
+            self.assertIn("only administrators are admitted", process.stderr)
+            output = machine.follow(guide, "keymoot cluster review", options="--yes").stdout
+            self.assertTrue(Result(0, output).matches(expected), output)
+            return
+
         # These machines have no journal, so a unit prints to the terminal.
         if command.startswith("systemctl"):
             expected = "..."
