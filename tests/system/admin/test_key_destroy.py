@@ -98,8 +98,8 @@ class Command(CommandTest):
         self.assertEqual([row["state"] for row in versions], ["destroyed", "active", "active"])
         self.assertEqual(len(self.stored()), 4)
 
-        self.assertIn("cannot be undone", self.key(*destroy, "--dry-run"))
-        self.assertNotIn("erased at once", self.key(*destroy))
+        self.assertIn("would be erased after 7d", self.key(*destroy, "--dry-run"))
+        self.assertNotIn("would be erased", self.key(*destroy))
         self.assertEqual(self.stored(), set())
 
     def test_the_prompt_names_the_copies_that_remain(self):
