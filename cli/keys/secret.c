@@ -357,8 +357,9 @@ enum cli_exit cli_secret_history(void)
     return CLI_OK;
 }
 
-/* Exits if the user declines. */
-static enum cli_exit confirm_destruction(struct login *login, const struct destroy_options *options)
+/* Exits if the user declines. Sets `*ret_waits` if the secret's class has a waiting period. */
+static enum cli_exit confirm_destruction(struct login *login, const struct destroy_options *options,
+                                         bool *ret_waits)
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
 
@@ -376,10 +377,12 @@ static enum cli_exit confirm_destruction(struct login *login, const struct destr
     print_versions(reply->key_show, options->version, true /* is_json */); /* only for --json */
     last_use_print(stdout, &use);
     cluster_confirm_or_exit("Destroy the versions shown?");
+    *ret_waits = reply->key_show->destruction_wait_ms > 0;
     return CLI_OK;
 }
 
-static enum cli_exit destroy_versions(struct login *login, const struct destroy_options *options)
+static enum cli_exit destroy_versions(struct login *login, const struct destroy_options *options,
+                                      bool waits)
 {
     struct km_error error = {0};
     uint64_t erase_ms = 0;
@@ -401,6 +404,10 @@ static enum cli_exit destroy_versions(struct login *login, const struct destroy_
                  login_is_client(login) ? TRASH_ASK_OFFICER : "");
     else if (erase_ms == 0)
         printf("Destroyed and erased %s of secret '%s'.\n", subject, options->name);
+    else if (waits)
+        km_print(stdout,
+                 "Disabled %s of secret '%s'. Until the erasure at %s, --cancel undoes this.\n",
+                 subject, options->name, km_format_time(erase_ms, time));
     else
         km_print(stdout,
                  "Destroyed %s of secret '%s'. Until the erasure at %s, an officer can undo this "
@@ -442,7 +449,9 @@ enum cli_exit cli_secret_destroy(void)
         return code;
 
     struct login *login = login_connect();
+    bool waits = false;
+
     if (!wanted.cancels)
-        KM_TRY(confirm_destruction(login, &wanted));
-    return destroy_versions(login, &wanted);
+        KM_TRY(confirm_destruction(login, &wanted, &waits));
+    return destroy_versions(login, &wanted, waits);
 }
