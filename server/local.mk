@@ -513,6 +513,7 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/store/machine/review.c \
 	server/store/machine/snapshot.c \
 	server/store/machine/store.c \
+	server/store/machine/upgrade.c \
 	server/store/state/bytes.h \
 	server/store/state/client.c \
 	server/store/state/client.h \

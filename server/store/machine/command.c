@@ -121,20 +121,6 @@ enum km_err km_command_decode(const uint8_t *data, size_t len, uint32_t feature_
     return KM_OK;
 }
 
-bool km_apply_feature_level(struct km_state *state, const Kml__FeatureLevel *body,
-                            struct km_outcome *ret)
-{
-    uint32_t previous = state->feature_level;
-
-    if (body->level < previous)
-        return km_refuse(ret, CKR_FUNCTION_REJECTED, "the feature level cannot be lowered");
-
-    state->feature_level = body->level;
-    if (previous < 2 && body->level >= 2)
-        km_backup_drop_assumptions(state);
-    return true;
-}
-
 static Kml__Result *result_new(const struct km_outcome *outcome)
 {
     Kml__Result *result = km_xcalloc(sizeof(*result));
