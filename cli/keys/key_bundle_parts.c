@@ -294,6 +294,7 @@ static unsigned take_jwk_purposes(struct jwk *jwk)
 
     if (purposes != 0) {
         json_object_del(jwk->members, "key_ops");
+        json_object_del(jwk->members, "alg");
         json_object_del(jwk->members, "use");
     }
 

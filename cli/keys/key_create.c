@@ -74,7 +74,10 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
         const Kmw__Attr *found = km_attr_find(object->attrs, object->n_attrs, wanted->type);
 
         if (!km_bytes_equal(wanted->value, found ? found->value : km_bytes("", 0)))
-            return KM_LOG_FAILURE(CLI_CONFLICT, DIFFERENCE_FORMAT, km_attr_name(wanted->type));
+            return KM_LOG_FAILURE(CLI_CONFLICT, DIFFERENCE_FORMAT,
+                                  wanted->type == key->imposed_type
+                                      ? "template for its results (see --readable-results)"
+                                      : km_attr_name(wanted->type));
     }
 
     return CLI_OK;

@@ -88,7 +88,7 @@ class Exceptions(StarterTest):
         self.assertIn("deriving or unwrapping it again", self.ok("show", "customer"))
 
         self.assertIn("Kept the existing", self.ok("create", "base", *options))
-        self.assert_fails(EXIT_CONFLICT, "CKA_DERIVE_TEMPLATE", "create", "base", *options[:2])
+        self.assert_fails(EXIT_CONFLICT, "--readable-results", "create", "base", *options[:2])
         self.assert_fails(EXIT_USAGE, "only for", "create", "other", "--readable-results")
 
     def test_results_of_a_key_with_two_purposes_are_not_called_unreadable(self):
