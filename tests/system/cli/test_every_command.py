@@ -209,7 +209,7 @@ class Walk:
         self.step(f"secret get db {CLIENT}", "value value_base64 version=2")
         self.step(f"secret list {CLIENT}", "secrets")
         self.step(f"secret history db {CLIENT}", "versions")
-        self.step(f"secret destroy db --version 1 --yes {CLIENT}", "versions erase_at=null")
+        self.step(f"secret destroy db --version 1 --yes {CLIENT}", "versions erase_at")
         self.step(f"exec --secret DB=db {CLIENT} -- true")
 
         self.step(f"key create files --algorithm aes-256 {CLIENT}", "id")
@@ -235,7 +235,7 @@ class Walk:
         self.assertIn(self.share.strip(), self.step(line, "share number=1"))
 
         self.step(f"backup verify 2.kmb {SERVER}", "working unusable=0", stdin=self.share)
-        self.step(f"key destroy files --yes {CLIENT}", "versions erase_at=null")
+        self.step(f"key destroy files --yes {CLIENT}", "versions erase_at")
         line = f"key restore files --token web --from 2.kmb --yes {OFFICER}"
         self.step(line, "objects restored=1", stdin=self.share)
 
