@@ -514,13 +514,14 @@ static enum km_flow check_state(struct km_call *call)
     const struct state_plan *plan = call->prepared.extra;
     const Kml__KeyStatus wanted = wanted_status(call);
 
-    if (!plan->series || call->parsed.operation == KM_OPERATION_KEY_RESUME)
+    if (!plan->series)
         return KM_FLOW_CONTINUE;
 
     if (is_wholly_revoked(call, wanted.state) && is_unchanged(call))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the key is revoked and cannot return to a less restrictive state");
-    if (wanted.may_process && !keeps_processing(call))
+    if (call->parsed.operation != KM_OPERATION_KEY_RESUME && wanted.may_process &&
+        !keeps_processing(call))
         return km_call_rv(call, CKR_ACTION_PROHIBITED,
                           "the key may not process data now; leave out --process, or first repeat "
                           "its current state with --process");
