@@ -333,6 +333,7 @@ server_only_sources = \
 	server/service/ops/governance/identity_revoke.c \
 	server/service/ops/governance/kmip_client.c \
 	server/service/ops/governance/policy.c \
+	server/service/ops/governance/policy.h \
 	server/service/ops/keys/destroy.c \
 	server/service/ops/keys/key_list.c \
 	server/service/ops/keys/key_restore.c \

@@ -12,6 +12,7 @@ from fixture import ck, keyset, master_key, wait_until, wire
 from fixture.backup import Backup, printed_shares, recover, restore, take_backup, try_restore
 from fixture.backup import STRIPES, issue_rsa_custodian, verify, with_parity, without_parity
 from fixture.backup import work_on_a_server
+from fixture.destruction import ERASING_POLICY
 from fixture.hsm_objects import Hsm, adopt
 
 CA_CONFIG = """
@@ -444,7 +445,7 @@ class HsmKeys(RefusalCase):
         self.assert_fails(verify(self.cluster, backup), "not in this HSM: key 'adopted'")
 
     def test_a_destroyed_native_key_is_named_and_the_rest_can_be_restored(self):
-        self.start_with_keys(hsm=True, sections="[hsm]\nmode = native\n")
+        self.start_with_keys(hsm=True, sections="[hsm]\nmode = native\n", policy=ERASING_POLICY)
         _, doomed = self.user.generate_ec(LABEL=b"doomed\x1b")
         backup = take_backup(self.cluster)
         self.assert_succeeds(verify(self.cluster, backup), "4 working")

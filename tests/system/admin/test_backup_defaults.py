@@ -156,6 +156,6 @@ class NativeKeys(EnvelopeCase):
         self.assert_backed_up("second", False)
 
         process = self.cluster.keymoot("hsm", "confirm-backup", confirm_second[-1] + "0")
-        self.assertIn("no backup has this index", process.stderr)
+        self.assertIn("no backup has so high an index", process.stderr)
         self.cluster.run(*confirm_second)
         self.assert_backed_up("second", True)

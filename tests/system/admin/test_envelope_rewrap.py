@@ -25,10 +25,11 @@ class WithBackups(EnvelopeCase):
         self.new_key("new")
         old = path.read_bytes()
 
+        waits = "version 2 of key 'key' is not backed up yet"
         refusal = "the new version is not backed up"
-        self.refuse(f"2 of key 'key': {refusal}", "rewrap", path, status=4)
+        self.refuse(waits, "rewrap", path, status=4)
         self.refuse(f"1 of key 'new': {refusal}", "rewrap", "--to-key", "new", path, status=4)
-        self.assertEqual(self.refuse(refusal, "rewrap", stdin=old, status=4).stdout, b"")
+        self.assertEqual(self.refuse(waits, "rewrap", stdin=old, status=4).stdout, b"")
         self.assertEqual(path.read_bytes(), old)
 
         key_file = self.cluster.directory / "pki/master.key"

@@ -137,6 +137,7 @@ class BackupFile(BackupCase):
         self.out = self.cluster.directory / "out.kmb"
         self.command = [KEYMOOT, "backup", "create", "--out", self.out, "--quorum", "1"]
         self.command += ["--config", self.cluster.directory / "operator.conf"]
+        self.command += ["--server-config", self.server.config]
 
     def test_a_backup_is_recorded_only_when_it_is_complete(self):
         command = [*self.command, "--custodians", self.issue("custodian", "alice")]

@@ -14,6 +14,7 @@ from fixture import BUILD, ClusterTest, fake_hsm, require_ok, wait_until
 from fixture import ck, mechanism, reference, template
 from fixture.application import Application
 from fixture.cluster import Cluster
+from fixture.destruction import ERASING_POLICY
 from fixture.environment import TIMEOUT_S
 from fixture.forwarder import Forwarder
 from fixture.hsm_objects import object_files
@@ -216,6 +217,7 @@ class Faults(SlowHsmTest):
 
     def test_native_mode_keeps_no_key_of_an_application_that_has_gone(self):
         self.start(size=1, hsm_settings="mode = native")
+        self.cluster.apply_policy(ERASING_POLICY)
         generator, server = self.start_generation()
         before = object_files(server)
 

@@ -401,8 +401,9 @@ class Production(Commands, ProductionCase):
             self.assert_converges(who, line)
 
         backup = "backup create --out unused --quorum 1 --shares 1"
+        backup += f" --server-config {self.cluster.servers[0].config}"
         self.approve(self.error("pending", "operator/ops", backup)["approval_id"])
         restore(self.cluster, take_backup(self.cluster, has_spare=False))
-        for who, line in lines:
+        for who, line in lines[:-1]:  # a restore withdraws the invitation
             if "create tls" not in line and "suspend" not in line:
                 self.assertFalse(self.result(who, line)["changed"], line)
