@@ -157,6 +157,13 @@ static enum cli_exit accept_existing(struct login *login, struct new_key *key,
 
     KM_TRY(key_find_with_login(login, &selector, &list));
 
+    for (size_t i = 0; i < list.n; i++)
+        if (!list.keys[i]->is_current && list.keys[i]->erase_ms == 0)
+            return KM_LOG_FAILURE(CLI_CONFLICT,
+                                  "the token has a key '%s' whose current version was destroyed; "
+                                  "choose another label, or see `keymoot key show`",
+                                  key->options->label);
+
     const Kmw__KeyInfo *stored = find_equivalent(&list, algorithm);
     if (!stored)
         return cli_fail(CLI_CONFLICT, conflict);

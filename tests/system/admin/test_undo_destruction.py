@@ -295,6 +295,7 @@ class RotatedKeys(UndoTest):
         self.assert_ok(self.user.destroy(made(self.user.find(LABEL=b"orders"))))
 
         self.assertEqual(self.versions("orders"), {1: "active", 2: "destroyed"})
+        self.fails("current version was destroyed", "key", "create", "orders")
 
     def test_the_id_of_a_version_does_not_change_the_state_of_the_others(self):
         key_id = "2233445566778899"
