@@ -15,9 +15,10 @@
 #include <string.h>
 
 #define RECOUNT_STEPS 2048
-#define TRASH_ENTRY_BYTES 256         /* about the size of a kml.TrashEntry */
-#define NATIVE_KEY_BYTES (256 * 1024) /* HSMs have room for few keys, so each counts as this much \
-                                       */
+#define TRASH_ENTRY_BYTES 256 /* about the size of a kml.TrashEntry */
+#define NATIVE_KEY_BYTES                                                     \
+    (256 * 1024) /* HSMs have room for few keys, so each counts as this much \
+                  */
 
 /* --- the keys that are not backed up --- */
 
