@@ -16,9 +16,9 @@
 
 #define RECOUNT_STEPS 2048
 #define TRASH_ENTRY_BYTES 256 /* about the size of a kml.TrashEntry */
-#define NATIVE_KEY_BYTES                                                     \
-    (256 * 1024) /* HSMs have room for few keys, so each counts as this much \
-                  */
+
+/* HSMs have room for few keys, so each counts as this much. */
+#define NATIVE_KEY_BYTES (256 * 1024)
 
 /* --- the keys that are not backed up --- */
 
