@@ -387,6 +387,11 @@ class OneServer(RemedyTest):
         message = self.refusal(APP, "renew")
         self.follow(message, "pki renew", "pki/app.crt", "--ca-dir", "pki", who=None)
 
+        # The advice is for a key without a passphrase.
+        key, passphrase = self.admin / "pki/ca.key", "env:TEST_PASSPHRASE"
+        decrypt = ["openssl", "pkey", "-in", key, "-passin", passphrase]
+        key.write_bytes(subprocess.check_output(decrypt))
+
         self.doctor("ca-key", "shred pki/ and officer.*")
         offline = shutil.copytree(self.admin, self.directory / "offline")
         (self.admin / "pki/ca.key").unlink()

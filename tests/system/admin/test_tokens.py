@@ -267,6 +267,7 @@ class Deletion(TokenTest):
         self.assertTrue(hsm.read("ID", ID=native.id))
 
         self.token("destroy", "shared", "--yes")
+        self.token("destroy", "shared", "--erase", "--yes")
         wait_until(lambda: not hsm.read("ID", ID=native.id), "the key has left the HSM")
         self.assertTrue(hsm.read("LABEL", LABEL=b"old"))
 

@@ -31,7 +31,7 @@ INVITE = {"public_key": PUBLIC, "valid_s": 60, "days": 1}
 READS = """
     TOKEN_SEE OBJECT_SEE CLIENT_REGISTER TOKEN_LIST PROGRESS KEY_LIST KEY_SHOW KEY_INSPECT
     POLICY_GET ALERT_LIST IDENTITY_LIST APPROVAL_SEE APPROVAL_LIST AUDIT_HEADS AUDIT_READ
-    MASTER_KEY_STATUS SERVER_LIST CLUSTER_STATUS METRICS HSM_SURVEY
+    MASTER_KEY_STATUS SERVER_LIST CLUSTER_STATUS METRICS HSM_SURVEY TRASH_LIST
 """.split()
 
 
@@ -80,7 +80,10 @@ class EveryChange(Administrators):
 
         for _, role, operation, body in rows:
             if role in ("officer", "operator"):
-                self.pending(self.alone(role, self.user.token, **{operation: body}))
+                approval = self.pending(self.alone(role, self.user.token, **{operation: body}))
+
+                # An identity may wait for only 32 approvals.
+                self.assert_ok(self.ben.call(approval_reject={"id": int(approval, 16)}))
 
         refusal = self.alone("officer", self.user.token, secret_delete=deletion)
         self.assertTrue(refusal.is_wrong_role, refusal.reason)
