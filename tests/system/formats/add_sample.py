@@ -35,6 +35,9 @@ classes:
   kept: {{label: kept*, destruction: {{wait: 30d}}}}
   brief: {{label: brief, destruction: {{wait: 1s}}}}
   guarded: {{label: guarded*}}
+  unkept: {{label: unkept*, destruction: {{wait: 0}}}}
+  slow: {{label: slow*, destruction: {{wait: 90min}}}}
+destruction: {{wait: 10d}}
 rules:
   - {{id: administrators, who: [operator/*, officer/*, auditor/*], allow: all}}
   - {{id: applications, who: client/*, allow: all}}
@@ -136,6 +139,32 @@ def add_destructions(cluster, user):
     cluster.run_as("officer/officer", "token", "destroy", f"{token}-deleted", "--yes")
 
 
+def add_trash(cluster, user):
+    """One key with versions stays in the trash, one returns, and one is erased early."""
+    token = user.token.label
+
+    for label in "trashed", "returned", "erased":
+        cluster.run_as_owner(token, "key", "create", label)
+        cluster.run_as_owner(token, "key", "rotate", label)
+        cluster.run_as_owner(token, "key", "destroy", label, "--yes")
+
+    destroy = ["key", "destroy", "--token", token, "--yes"]
+    cluster.run_as("officer/officer", *destroy, "returned", "--cancel")
+    cluster.run_as("officer/officer", *destroy, "erased", "--erase")
+
+    reset = cluster.new_token(f"{token}-reset")
+    reset.generate_aes(LABEL=b"before the reset")
+    require_ok(reset.init_token(f"{token}-reset", slot=reset.token.slot))
+
+
+def add_derived_key(cluster, user):
+    cluster.run_as_owner(user.token.label, "key", "create", "base", "--usage", "derive")
+
+    derivation = mechanism("AES_ECB_ENCRYPT_DATA", shared_data=bytes(32))
+    result = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_AES, "VALUE_LEN": 32, "TOKEN": True}
+    made(user.derive(made(user.find(LABEL=b"base")), derivation, LABEL=b"derived", **result))
+
+
 def add_approvals(cluster, user):
     """One approval is used, and one lacks a vote."""
 
@@ -228,6 +257,8 @@ def add_part(cluster, part):
     add_keys(cluster, user)
     add_last_use(cluster, user)
     add_destructions(cluster, user)
+    add_trash(cluster, user)
+    add_derived_key(cluster, user)
     add_approvals(cluster, user)
     add_identities(cluster, part)
     add_alerts(cluster, part)
@@ -242,6 +273,14 @@ def add_part(cluster, part):
     stranger.try_pin(USER_PIN + b"?")
     cluster.run_as("officer/officer", "token", "unlock", part, "--all")
     stranger.try_pin(USER_PIN + b"?")
+
+
+def confirm_vendor_backup(cluster):
+    operator = cluster.operator()
+    index = require_ok(operator.call(token_list={})).index
+
+    require_ok(operator.call(backup_done={"index": index, "is_key_copy_shown": True}))
+    require_ok(operator.call(backup_done={"vendor_backup_index": index}))
 
 
 def write_json(path, value):
@@ -400,7 +439,7 @@ def write_audit_export(cluster, out):
 def add_deferred_work(cluster):
     """A backup and an erasure that each need slightly more than the 1,024 steps of a command."""
     users = [cluster.new_token(f"erased-{n}") for n in range(2)]
-    for user, secrets in zip(users, (51, 54)):
+    for user, secrets in zip(users, (1, 104)):
         for n in range(secrets * 10):
             index = require_ok(user.put_secret(str(n % secrets), b"erased")).index
 
@@ -414,14 +453,19 @@ def add_deferred_work(cluster):
         require_ok(officer.call(token_delete=deletion))
 
 
+def newest_snapshot(database):
+    """A chunk's id is that of its snapshot, followed by 20 bits for its position."""
+    query = "SELECT data FROM chunk WHERE id >> 20 = (SELECT max(id) >> 20 FROM chunk) ORDER BY id"
+    data = b"".join(chunk for (chunk,) in database.execute(query))
+    return log.Snapshot.FromString(data.removeprefix(b"KMSNAP"))
+
+
 def tables_in_snapshot(cluster):
     """Reads a copy of the database, which the running server has locked."""
     with tempfile.TemporaryDirectory() as copy:
         shutil.copytree(cluster.servers[0].directory / "data/raft", copy, dirs_exist_ok=True)
         with contextlib.closing(sqlite3.connect(f"{copy}/raft.db")) as database:
-            # The previous snapshot may not have been deleted yet.
-            ((chunk,),) = database.execute("SELECT data FROM chunk ORDER BY id DESC LIMIT 1")
-    return {entry.table for entry in log.Snapshot.FromString(chunk.removeprefix(b"KMSNAP")).entries}
+            return {entry.table for entry in newest_snapshot(database).entries}
 
 
 def take_snapshot(cluster):
@@ -482,12 +526,15 @@ def try_sample(out):
         # The backup has the first master key and key set, and the data directory has rotated ones.
         write_backup(cluster, out)
         cluster.run_as_owner("apps", "key", "destroy", "lost", "--yes")
+        erase = ["key", "destroy", "lost", "--token", "apps", "--erase", "--yes"]
+        cluster.run_as("officer/officer", *erase)
 
         # A jump of the time postpones the scheduled destructions.
         cluster.stop()
         clock.set_offset(sample.WRITTEN_AT + 600 - time.time())
         cluster.start()
 
+        confirm_vendor_backup(cluster)
         add_deferred_work(cluster)
         take_snapshot(cluster)
         if not DEFERRED_WORK_TABLES <= tables_in_snapshot(cluster):
@@ -497,6 +544,7 @@ def try_sample(out):
         keyset.rotate(cluster)
         add_part(cluster, "log")
         take_backup(cluster)
+        confirm_vendor_backup(cluster)
         write_json(out / "data.json", sample.describe(cluster, sample.PARTS))
 
         cluster.stop()

@@ -53,6 +53,7 @@ SECRET_FIELDS = "version state current created creator"
 POLICY_FIELDS = "version state applied author sha256"
 IDENTITY_FIELDS = "issuer identity state key serial expires invited_by revoked_by revoked reason"
 APPROVAL_FIELDS = "id state votes_missing requester requested expires source change"
+TRASH_FIELDS = "token label class version destroyed_at destroyed_by object with_token"
 ALERT_FIELDS = "id rule kind identity blocked count first last source operation"
 
 X509_V_FLAG_NO_CHECK_TIME = 0x200000
@@ -247,6 +248,10 @@ def describe(cluster, parts):
     # A restore, or a jump of the clock, postpones the erasure of a key within its day.
     keys = _list(cluster, "key list --versions", "keys", KEY_FIELDS)
     contents["keys"] = [re.sub(r"(erased at [\d-]+)T\S+", r"\1", line) for line in keys]
+
+    # Leave out the many objects of add_deferred_work.
+    trash = _list(cluster, "key list --destroyed", "destroyed", TRASH_FIELDS)
+    contents["trash"] = [line for line in trash if not line.startswith("erased-")]
 
     for part in parts:
         history = f"secret history db/password --token {part}"

@@ -35,6 +35,7 @@ COMMANDS_NOT_IN_THE_SAMPLE = {
     "history_begin",
     "key_set_retire",  # the sample's backup needs the first key set
     "key_set_reset",
+    "review_finish",  # only after a restore or a recovery
     "creation_fence",  # only for HSMs in native mode
     "server_notice",  # only for a removed server that had connected
 }
@@ -174,12 +175,29 @@ def test_a_key_returns_from_the_custodians_backup(stored):
         assert text.encode() == sample.SHORT_TEXT
 
 
+def test_a_key_returns_from_the_trash(stored):
+    with sample_server(stored) as cluster:
+        cluster.start()
+        token, label = "snapshot", "trashed"
+
+        # Level 1 has no trash, so upgrade it and destroy one of its keys.
+        if cluster.status().feature_level == 1:
+            token, label = "apps", "aes"
+            cluster.run("cluster", "upgrade", "--yes")
+            cluster.run_as_owner(token, "key", "destroy", label, "--yes")
+
+        cancel = ["key", "destroy", label, "--token", token, "--cancel", "--yes"]
+        cluster.run_as("officer/officer", *cancel)
+        shown = json.loads(cluster.run_as_owner(token, "key", "show", label, "--json"))
+        assert [version["state"] for version in shown["versions"]] == ["active", "active"]
+
+
 def test_the_ceremony_files_give_a_new_hsm_the_keys(stored):
     with sample_server(stored) as cluster:
         (server,) = cluster.servers
         files = stored / "ceremony"
         options = ["--fingerprint", (files / "fingerprint").read_text(), *so_pin(server)]
-        options += ["--out", cluster.directory / "grant"]
+        options += ["--out", cluster.directory / "grant", "--allow-offline"]
         hsm(cluster, server, "sponsor", *options, files / "request")
 
         spare = sample.new_hsm(cluster)
@@ -309,8 +327,7 @@ def test_a_new_sample_has_every_table_and_command(new_sample):
     uri = (new_sample / "data/raft/raft.db").resolve().as_uri() + "?immutable=1"
 
     with contextlib.closing(sqlite3.connect(uri, uri=True)) as database:
-        ((chunk,),) = database.execute("SELECT data FROM chunk")
-        snapshot = log.Snapshot.FromString(chunk.removeprefix(b"KMSNAP"))
+        snapshot = add_sample.newest_snapshot(database)
         definitions = (SOURCE / "server/store/tables.def").read_text()
         tables = {int(number) for number in re.findall(r"(?m)^KM_TABLE\(\w+, (\d+)", definitions)}
         assert {entry.table for entry in snapshot.entries} == tables
