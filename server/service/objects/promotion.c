@@ -56,8 +56,9 @@ static const Kml__Metadata *metadata_of(const struct km_resolved_object *current
     return next ? next->policy_object.metadata : current->policy_object.metadata;
 }
 
-static bool protects_data(const struct km_call *call, const struct km_resolved_object *current,
-                          const struct km_resolved_object *next)
+bool km_promotion_protects_data(const struct km_call *call,
+                                const struct km_resolved_object *current,
+                                const struct km_resolved_object *next)
 {
     enum purpose before = purpose_of(call, current);
     enum purpose after = purpose_of(call, next);
@@ -77,7 +78,7 @@ bool km_promotion_needs_backup(const struct km_call *call, const struct km_resol
                                const struct km_resolved_object *next)
 {
     return keeps_new_data_safe(call, current) && !is_backed_up(call, next) &&
-           protects_data(call, current, next);
+           km_promotion_protects_data(call, current, next);
 }
 
 bool km_promotion_of_secret_needs_backup(const struct km_call *call,
@@ -96,7 +97,7 @@ const char *km_promotion_harm_to_data(const struct km_call *call,
                                       const struct km_resolved_object *current,
                                       const struct km_resolved_object *next)
 {
-    if (!is_guarded(call) || !protects_data(call, current, next))
+    if (!is_guarded(call) || !km_promotion_protects_data(call, current, next))
         return NULL;
     return km_rotation_wrong_result(metadata_of(current, next));
 }

@@ -11,6 +11,11 @@
 
 #include "server/service/call/call.h"
 
+/* True if data may depend on a key with these versions, and false if it only signs. */
+bool km_promotion_protects_data(const struct km_call *call,
+                                const struct km_resolved_object *current,
+                                const struct km_resolved_object *next);
+
 /* True if `next` must be backed up before it replaces `current`, because a restore would otherwise
  * lose data that `current` keeps safe. */
 bool km_promotion_needs_backup(const struct km_call *call, const struct km_resolved_object *current,

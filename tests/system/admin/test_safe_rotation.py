@@ -199,6 +199,20 @@ class WrongResults(Case):
         chain.write_text("".join((directory / n).read_text() for n in ("leaf.crt", "issuer.crt")))
         self.app("certificate", "import", chain)
 
+    def test_an_application_does_not_destroy_the_old_version_of_a_key_for_mail(self):
+        self.start()
+        self.create("mail", "--algorithm", "ec-p256", "--usage", "sign,derive")
+        self.certify("mail", "keyUsage=keyAgreement")
+        self.key("rotate", "mail")
+        self.certify("mail", "keyUsage=keyAgreement", "--new-version")
+        self.key("promote", "mail", "--selected-by-id")
+
+        (current,) = self.user.find(LABEL=b"mail", CLASS=ck.CKO_PRIVATE_KEY).objects.objects
+        self.assert_ok(self.user.destroy(current))
+
+        first = json.loads(self.key("show", "mail", "--json"))["versions"][0]
+        self.assertEqual((first["version"], first["state"]), (1, "active"))
+
     def test_the_certificate_tells_whether_a_pair_with_two_uses_protects_data(self):
         self.start()
         rsa = ["--algorithm", "rsa-2048", "--usage", "sign,decrypt"]

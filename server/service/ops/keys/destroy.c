@@ -9,8 +9,8 @@
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
 #include "server/policy/key_class.h"
-#include "server/policy/rotation.h"
 #include "server/policy/transparent.h"
+#include "server/service/objects/promotion.h"
 #include "server/service/objects/secret_lookup.h"
 #include "server/service/ops/operations.h"
 #include "server/store/store_certificate.h"
@@ -192,15 +192,6 @@ static enum km_flow select_annotation(struct km_call *call, const Kml__Series *s
     return KM_FLOW_CONTINUE;
 }
 
-static bool has_certificate(const struct km_call *call, const struct km_resolved_object *key)
-{
-    KM_CLEANUP(km_object_unrefp)
-    const struct km_object *certificate =
-        km_store_key_certificate(call->service->store, key->stored);
-
-    return certificate != NULL;
-}
-
 /* An application that destroys the current version means to delete the key, and may then use its
  * names again. Sets plan->is_whole_key unless data could depend on another version. */
 static enum km_flow check_signing_key(struct km_call *call, const Kml__Series *series,
@@ -218,9 +209,7 @@ static enum km_flow check_signing_key(struct km_call *call, const Kml__Series *s
 
         KM_STEP(km_resolve_version(call, series->id.data, series->versions[i]->number, &version));
         if (version.stored && series->versions[i]->number != series->current &&
-            km_rotation_protects_data(version.policy_object.metadata,
-                                      has_certificate(call, &version) ||
-                                          has_certificate(call, named)))
+            km_promotion_protects_data(call, named, &version))
             return KM_FLOW_CONTINUE;
     }
 
