@@ -62,11 +62,25 @@ bool km_rotation_protects_data(const Kml__Metadata *key, bool is_certified_to_si
         return usages & ~SIGNING_USAGES;
 
     /* Tools also set flags for which the type of key has no mechanism. */
-    uint32_t data_usages = key->key_type == CKK_RSA  ? DECRYPTING_USAGES
-                           : key->key_type == CKK_EC ? KM_USAGE_DERIVE
-                                                     : 0;
+    bool has_data_usage = (key->key_type == CKK_RSA && (usages & DECRYPTING_USAGES)) ||
+                          (key->key_type == CKK_EC && (usages & KM_USAGE_DERIVE));
 
-    return (usages & data_usages) && !is_certified_to_sign;
+    return has_data_usage && !is_certified_to_sign;
+}
+
+static bool names_a_host(const X509 *certificate)
+{
+    GENERAL_NAMES *names = X509_get_ext_d2i(certificate, NID_subject_alt_name, NULL, NULL);
+    bool is_found = false;
+
+    for (int i = 0; i < sk_GENERAL_NAME_num(names); i++) {
+        int type = sk_GENERAL_NAME_value(names, i)->type;
+
+        is_found |= type == GEN_DNS || type == GEN_IPADD;
+    }
+
+    GENERAL_NAMES_free(names);
+    return is_found;
 }
 
 bool km_certificate_is_for_data(ProtobufCBinaryData der)
@@ -83,7 +97,12 @@ bool km_certificate_is_for_data(ProtobufCBinaryData der)
 
     if ((purposes & XKU_SSL_SERVER) || !(usages & ENCRYPTING_KEY_USAGES))
         return false;
-    return !(usages & SIGNING_KEY_USAGES) || (purposes & XKU_SMIME);
+    if (!(usages & SIGNING_KEY_USAGES) || (purposes & XKU_SMIME))
+        return true;
+
+    /* It states encryption, and nothing suggests that this is only for TLS. */
+    return (X509_get_extension_flags(certificate) & EXFLAG_KUSAGE) && !has_purposes &&
+           !names_a_host(certificate);
 }
 
 const char *km_rotation_wrong_result(const Kml__Metadata *key)

@@ -14,7 +14,8 @@
 bool km_rotation_protects_data(const Kml__Metadata *key, bool is_certified_to_sign);
 
 /* True if the X.509 certificate `der` invites others to encrypt data to its key: it is not a TLS
- * server's, allows encryption, and either forbids signing or is for e-mail. */
+ * server's, allows encryption, and forbids signing, is for e-mail, or states that use without a
+ * purpose or a host's name. */
 bool km_certificate_is_for_data(ProtobufCBinaryData der);
 
 /* Returns how the wrong version of `key` would give a wrong result without an error (static), or

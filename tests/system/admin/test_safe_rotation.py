@@ -221,10 +221,12 @@ class WrongResults(Case):
         for_data = {
             "mail": (rsa, f"{both} extendedKeyUsage=clientAuth,emailProtection"),
             "agreement": (ec, "keyUsage=keyAgreement"),
+            "two-uses": (ec, both),
             "uncertified": (ec, None),
         }
         for_signing = {
             "server": (rsa, "keyUsage=keyEncipherment extendedKeyUsage=serverAuth"),
+            "host": (ec, f"{both} subjectAltName=DNS:www.example.com"),
             "client": (ec, f"{both} extendedKeyUsage=clientAuth"),
             "signed-mail": (ec, "keyUsage=digitalSignature extendedKeyUsage=emailProtection"),
         }
