@@ -276,6 +276,8 @@ server_only_sources = \
 	server/service/governance/approval_subject.h \
 	server/service/governance/gateway.c \
 	server/service/governance/gateway.h \
+	server/service/governance/policy_mistakes.c \
+	server/service/governance/policy_mistakes.h \
 	server/service/governance/rate_limit.c \
 	server/service/governance/rate_limit.h \
 	server/service/objects/authorize.c \
@@ -333,7 +335,6 @@ server_only_sources = \
 	server/service/ops/governance/identity_revoke.c \
 	server/service/ops/governance/kmip_client.c \
 	server/service/ops/governance/policy.c \
-	server/service/ops/governance/policy.h \
 	server/service/ops/keys/destroy.c \
 	server/service/ops/keys/key_list.c \
 	server/service/ops/keys/key_restore.c \

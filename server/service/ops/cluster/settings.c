@@ -5,7 +5,7 @@
  */
 #include "common/util/sanitize.h"
 #include "server/service/ops/cluster/status.h"
-#include "server/service/ops/governance/policy.h"
+#include "server/service/governance/policy_mistakes.h"
 #include "server/service/ops/operations.h"
 
 #include <raft.h>
