@@ -17,9 +17,8 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define RESTORED_PER_REQUEST                                            \
-    32 /* the request then ends with the current key, or at the maximum \
-        */
+/* After this many objects, a request ends with the current key, or at the maximum. */
+#define RESTORED_PER_REQUEST 32
 #define RESTORED_MAX 64
 #define RESTORED_BYTES_MAX (512 * 1024)
 #define ERASED_PER_REQUEST 1024
