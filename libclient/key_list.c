@@ -9,6 +9,7 @@
 #include "common/util/hex.h"
 #include "libclient/key_template.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -112,6 +113,8 @@ void key_list_free(struct key_list *list)
 static enum cli_exit fetch_page(const struct key_source *source, Kmw__Request *request,
                                 Kmw__Reply **ret, struct km_error *error)
 {
+    assert(source->login || source->call);
+
     if (!source->login)
         return source->call(source->client, request, ret, error);
     if (source->client)
