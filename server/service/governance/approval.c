@@ -119,9 +119,8 @@ static CK_RV refusal_rv(const struct km_call *call)
     if (call->resolved.keys[KM_KEY_TARGET])
         return CKR_KEY_NOT_WRAPPABLE;
 
-    for (size_t i = 0; i < call->access.n_queries; i++)
-        if (call->access.queries[i].action == KM_ACTION_EXPORT)
-            return CKR_KEY_FUNCTION_NOT_PERMITTED;
+    if (km_call_counts_as_export(call, true /* with_routine */))
+        return CKR_KEY_FUNCTION_NOT_PERMITTED;
 
     return CKR_ACTION_PROHIBITED;
 }
