@@ -25,6 +25,11 @@
 #define KM_KEY_CHILD "--key-child"
 #define KM_CHILD_FD 3
 
+/* The further channels of an HSM's process. The first carries no messages, only one byte for each
+ * slow call that the HSM has finished. */
+#define KM_HSM_PROGRESS_CHANNEL 1
+#define KM_HSM_FIRST_REQUEST_CHANNEL 2
+
 struct km_ipc_channel {
     int fd;              /* -1 if closed */
     unsigned timeout_ms; /* for receiving; 0: none */

@@ -11,7 +11,7 @@
 #include <limits.h>
 #include <sys/types.h>
 
-#define KM_CHILD_CHANNELS_MAX (KM_HSM_SESSIONS_MAX + 1)
+#define KM_CHILD_CHANNELS_MAX (KM_HSM_FIRST_REQUEST_CHANNEL + KM_HSM_SESSIONS_MAX)
 
 /* A child of this process or of the monitor; all zeros if there is none. One thread at a time. */
 struct km_child {

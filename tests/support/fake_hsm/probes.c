@@ -83,5 +83,5 @@ void fake_forge_reply(const char *hex)
     while (packet.len < REPLY_LEN_MAX &&
            sscanf(hex + 2 * packet.len, "%2hhx", &packet.body[packet.len]) == 1)
         packet.len++;
-    send(KM_CHILD_FD + 1, &packet, sizeof(uint32_t) + packet.len, 0);
+    send(KM_CHILD_FD + KM_HSM_FIRST_REQUEST_CHANNEL, &packet, sizeof(uint32_t) + packet.len, 0);
 }

@@ -73,7 +73,8 @@ class Device:
 
     `counts` is a Counter of all commands that it has received, also inside sessions. `log` has the
     latest commands of sessions, as if all were audited. With `is_audit_forced`, they fail while it
-    is full; clearing it stands for an auditor's reading it.
+    is full; clearing it stands for an auditor's reading it. `delays_s` maps a command to the time
+    that it takes.
     """
 
     def __init__(self, serial: int) -> None:
@@ -82,6 +83,7 @@ class Device:
         self.counts: collections.Counter[int] = collections.Counter()
         self.log: collections.deque[int] = collections.deque(maxlen=LOG_ENTRIES_MAX)
         self.is_audit_forced = False
+        self.delays_s: dict[int, float] = {}
         self._sessions: dict[int, _Session] = {}
         self._lock = threading.RLock()
 
@@ -165,6 +167,7 @@ class Device:
             raise Refusal(Error.LOG_FULL)
 
         self.log.append(code)
+        time.sleep(self.delays_s.get(code, 0))
         try:
             return HANDLERS[code](self.storage, data)
         except (KeyError, ValueError):

@@ -3,6 +3,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -12,6 +13,7 @@ from fixture import GCM, READABLE, attribute, backup, ck, keyset, made, mechanis
 from fixture import outcome, wait_until
 from fixture.cryptoki import P256_OID
 from fixture.enrollment import succeeded
+from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import adopt, wait_for_verdict
 from fixture.yubihsm import YubiHsmTest
 from yubihsm_device import Command, Device, Kind
@@ -345,6 +347,27 @@ class Availability(KeysTest):
         # The device signs only hashes.
         request = partial(self.use_once, "SIGN", signer, mechanism("RSA_PKCS"), bytes(36))
         wait_for_verdict(request, "DATA_LEN_RANGE")
+        self.assertEqual(self.cluster.status().hsm.restarts, restarts)
+
+    def test_slow_decryptions_of_several_clients_do_not_take_the_device_out(self):
+        self.start_alone()
+        users = [self.cluster.new_token(name, f"client/{name}") for name in "abcd"]
+        pairs = {user: user.generate_rsa(DECRYPT=True, SIGN=False) for user in users}
+        restarts, start = self.cluster.status().hsm.restarts, len(self.a.log())
+
+        def decrypt_invalid(user):
+            body = {"operation": "DECRYPT", "key": reference(pairs[user][1]), "mechanism": OAEP}
+            body["data"] = b"\1" + bytes(255)
+            for _ in range(2):
+                reply = user.call_once(use=body, timeout_ms=TIMEOUT_S * 1000)
+                self.assertIn("the HSM returned CKR_DEVICE_ERROR", reply.reason)
+
+        self.hsm.device.delays_s[Command.DECRYPT_OAEP] = 1.1  # two of them outlast a timeout
+        with ThreadPoolExecutor(len(users)) as pool:
+            list(pool.map(decrypt_invalid, users))
+            list(pool.map(lambda user: self.assert_decrypts(user, OAEP, *pairs[user]), users))
+
+        self.assertNotIn("is unavailable", self.a.log()[start:])
         self.assertEqual(self.cluster.status().hsm.restarts, restarts)
 
 

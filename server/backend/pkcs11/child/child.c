@@ -9,6 +9,7 @@
 
 #include "common/util/log.h"
 #include "server/backend/pkcs11/child/p11.h"
+#include "server/backend/pkcs11/token/repeat.h"
 #include "server/backend/process/channel.h"
 #include "server/backend/process/messages.h"
 #include "server/backend/process/sandbox.h"
@@ -82,6 +83,8 @@ static void *worker_main(void *arg)
     struct km_ipc_channel channel;
     pthread_t next;
     bool has_next;
+
+    km_repeat_report_slow_calls(KM_CHILD_FD + KM_HSM_PROGRESS_CHANNEL);
 
     for (;;) {
         km_ipc_init(&channel, take_channel(unused));
@@ -207,16 +210,16 @@ static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
     return reply_opened(control, err, &error) && !err;
 }
 
-/* Serves the control channel on this thread and each other channel on its own, until the parent
+/* Serves the control channel on this thread and each request channel on its own, until the parent
  * closes them. If a worker hangs in the library, the parent kills the process. */
-static bool run_workers(struct km_p11 *p11, struct km_ipc_channel *control, unsigned n_workers)
+static bool run_channels(struct km_p11 *p11, struct km_ipc_channel *control, unsigned n_channels)
 {
-    struct unused_channels unused = {.p11 = p11, .n = n_workers};
+    struct unused_channels unused = {.p11 = p11};
     pthread_t first;
 
-    for (unsigned i = 0; i < n_workers; i++)
-        unused.fds[i] = (struct pollfd){.fd = KM_CHILD_FD + 1 + (int)i, .events = POLLIN};
-    if (n_workers == 0 || pthread_create(&first, NULL, worker_main, &unused) != 0)
+    for (unsigned i = KM_HSM_FIRST_REQUEST_CHANNEL; i < n_channels; i++)
+        unused.fds[unused.n++] = (struct pollfd){.fd = KM_CHILD_FD + (int)i, .events = POLLIN};
+    if (unused.n == 0 || pthread_create(&first, NULL, worker_main, &unused) != 0)
         return false;
 
     serve(p11, control);
@@ -225,21 +228,21 @@ static bool run_workers(struct km_p11 *p11, struct km_ipc_channel *control, unsi
 }
 
 static bool serve_backend(struct km_ipc_channel *control, const struct km_hsm_conf *conf,
-                          CK_FUNCTION_LIST *functions, unsigned n_workers)
+                          CK_FUNCTION_LIST *functions, unsigned n_channels)
 {
     struct km_error error = {0};
     struct km_p11 *p11 = NULL;
     enum km_err err = km_p11_open(conf, functions, &p11, &error);
 
     bool is_ok = reply_opened(control, err, &error) && !err && log_in(control, p11) &&
-                 run_workers(p11, control, n_workers);
+                 run_channels(p11, control, n_channels);
 
     km_p11_close(p11);
     return is_ok;
 }
 
 static bool serve_library(struct km_ipc_channel *control, const struct km_hsm_conf *conf,
-                          bool is_proxy, unsigned n_workers)
+                          bool is_proxy, unsigned n_channels)
 {
     struct km_error error = {0};
     CK_FUNCTION_LIST *functions = NULL;
@@ -253,7 +256,7 @@ static bool serve_library(struct km_ipc_channel *control, const struct km_hsm_co
     if (err)
         reply_opened(control, err, &error);
     else if (!is_proxy)
-        is_ok = serve_backend(control, conf, functions, n_workers);
+        is_ok = serve_backend(control, conf, functions, n_channels);
     else if (reply_opened(control, KM_OK, &error))
         km_proxy_serve(control, functions);
 
@@ -272,7 +275,7 @@ static int run(unsigned n_channels)
     KM_CLEANUP(km_message_freep)
     Kmh__Request *first = km_ipc_next(&control, &kmh__request__descriptor);
     bool is_ok = first && first->conf && read_conf(first->conf, &conf) &&
-                 serve_library(&control, &conf, first->conf->is_proxy, n_channels - 1);
+                 serve_library(&control, &conf, first->conf->is_proxy, n_channels);
 
     /* The socket stays open until the process exits, which is how the parent detects the exit. */
     control.fd = -1;

@@ -45,9 +45,20 @@ bool km_supervisor_is_generating_slowly(const struct km_supervisor *supervisor)
     return oldest && km_now_ms() - oldest->start_ms >= SLOW_MS;
 }
 
-bool km_supervisor_has_backlog(const struct km_supervisor *supervisor)
+/* Reads the child's reports of slow calls. Requires the lock. */
+static void read_progress(struct km_supervisor *supervisor)
 {
-    return supervisor->slow_reply_ms > 0 && km_now_ms() - supervisor->slow_reply_ms < REQUEST_MS;
+    int fd = supervisor->progress.fd;
+
+    /* The limit keeps a faulty library from occupying this thread. */
+    for (int i = 0; i < KM_HSM_SESSIONS_MAX && recv(fd, &(char){}, 1, MSG_DONTWAIT) > 0; i++)
+        supervisor->progress_ms = km_now_ms();
+}
+
+bool km_supervisor_has_backlog(struct km_supervisor *supervisor)
+{
+    read_progress(supervisor);
+    return supervisor->progress_ms > 0 && km_now_ms() - supervisor->progress_ms < REQUEST_MS;
 }
 
 static void set_state(struct km_supervisor *supervisor, enum km_hsm_state state, const char *reason,
@@ -97,6 +108,7 @@ static void stop_child(struct km_supervisor *supervisor)
     supervisor->incarnation++;
     supervisor->status.is_busy = false;
 
+    km_ipc_fini(&supervisor->progress);
     while (supervisor->n_idle > 0)
         km_ipc_fini(&supervisor->idle[--supervisor->n_idle]);
     while (supervisor->n_abandoned > 0)
@@ -305,6 +317,8 @@ static bool is_idle_check_due(const struct km_supervisor *supervisor)
 static bool begin_check(struct km_supervisor *supervisor)
 {
     pthread_mutex_lock(&supervisor->lock);
+    read_progress(supervisor); /* or an old report would later pass for a new one */
+
     bool is_slow = supervisor->status.check_ms >= QUICK_CHECK_MS && !supervisor->has_limited_log;
     bool is_thorough = supervisor->status.state != KM_HSM_UP || supervisor->is_suspect || is_slow ||
                        supervisor->n_busy + supervisor->n_abandoned > 0 ||
@@ -470,12 +484,13 @@ static bool open_hsm(struct km_supervisor *supervisor, bool *ret_refused, struct
     KM_CLEANUP(km_child_reply_freep) Kmh__Reply *reply = NULL;
 
     *ret_refused = false;
-    if (start_child(supervisor, channels, n + 1, error) != KM_OK)
+    if (start_child(supervisor, channels, KM_HSM_FIRST_REQUEST_CHANNEL + n, error) != KM_OK)
         return false;
 
     supervisor->control = channels[0];
     pthread_mutex_lock(&supervisor->lock);
-    memcpy(supervisor->idle, channels + 1, n * sizeof(channels[0]));
+    supervisor->progress = channels[KM_HSM_PROGRESS_CHANNEL];
+    memcpy(supervisor->idle, channels + KM_HSM_FIRST_REQUEST_CHANNEL, n * sizeof(channels[0]));
     supervisor->n_idle = n;
     supervisor->wants_rescan = false;
     supervisor->failure.reason[0] = '\0';
@@ -666,6 +681,7 @@ enum km_err km_supervisor_new(const struct km_hsm_conf *conf, struct km_supervis
     supervisor->relogin_ms = RELOGIN_MIN_MS;
     TAILQ_INIT(&supervisor->generating);
     km_ipc_init(&supervisor->control, -1);
+    km_ipc_init(&supervisor->progress, -1);
     snprintf(supervisor->status.reason, sizeof(supervisor->status.reason), "connecting to the HSM");
     pthread_mutex_init(&supervisor->lock, NULL);
     km_cond_init_monotonic(&supervisor->wake);

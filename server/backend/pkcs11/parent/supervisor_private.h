@@ -60,7 +60,8 @@ struct km_supervisor {
     TAILQ_HEAD(, running_generation) generating; /* the oldest first */
     int64_t unblocked_ms;                        /* when a slow key generation last ended */
     int64_t importing_ms;                        /* when a slow import was last seen to run */
-    int64_t slow_reply_ms;                       /* when a slow request was last executed, or 0 */
+    int64_t progress_ms;                         /* when a slow call was last seen to end, or 0 */
+    struct km_ipc_channel progress;              /* see KM_HSM_PROGRESS_CHANNEL */
     struct abandoned_request abandoned[KM_HSM_SESSIONS_MAX];
     size_t n_abandoned;
     Kmh__Request *deferred[DEFERRED_MAX]; /* removals of keys that found the HSM busy */
@@ -79,9 +80,9 @@ struct km_supervisor {
 /* True if a key generation has been running for SLOW_MS. Requires the lock. */
 bool km_supervisor_is_generating_slowly(const struct km_supervisor *supervisor);
 
-/* True if a request that took longer than SLICE_MS was executed in the last REQUEST_MS. The HSM
- * then works, and other calls may be waiting in its queue. Requires the lock. */
-bool km_supervisor_has_backlog(const struct km_supervisor *supervisor);
+/* True if the HSM has finished a slow call of a request in the last REQUEST_MS. It then works, and
+ * other calls may be waiting in its queue. Requires the lock. */
+bool km_supervisor_has_backlog(struct km_supervisor *supervisor);
 
 /* Waits up to `timeout_ms` for a reply, which the caller releases. Errors: as km_ipc_receive. */
 enum km_err km_supervisor_receive(struct km_ipc_channel *channel, unsigned timeout_ms,

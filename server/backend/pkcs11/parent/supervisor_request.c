@@ -3,8 +3,8 @@
  * Sends requests to the child process, each on a channel of its own. A request whose reply is late
  * fails, so that the client can try another server, and the reply is discarded when it arrives. The
  * library counts as hung only if the reply also outlasts the time for its failover, and no key
- * generation or import explains that. While other slow requests succeed, a request waits for its
- * turn. Any thread.
+ * generation or import explains that. While the HSM finishes other slow calls, a request waits
+ * for its turn. Any thread.
  */
 #include "server/backend/pkcs11/parent/supervisor_private.h"
 
@@ -321,16 +321,6 @@ static enum km_err exchange(struct km_supervisor *supervisor, struct km_ipc_chan
         if (is_late && !is_queued)
             break;
         err = km_supervisor_receive(channel, SLICE_MS, ret);
-    }
-
-    /* An HSM that is rejecting one client's input is working too. A refusal has followed a health
-     * check. */
-    bool has_worked = err == KM_OK && ((*ret)->result == KM_BE_OK || (*ret)->result == KM_BE_ARG ||
-                                       (*ret)->result == KM_BE_REFUSED);
-    if (has_worked && km_now_ms() - start_ms > SLICE_MS) {
-        pthread_mutex_lock(&supervisor->lock);
-        supervisor->slow_reply_ms = km_now_ms();
-        pthread_mutex_unlock(&supervisor->lock);
     }
 
     return err;

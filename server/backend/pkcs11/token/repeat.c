@@ -11,11 +11,13 @@
 #include "server/backend/pkcs11/token/library.h"
 
 #include <assert.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 #define AMBIGUOUS_ATTEMPTS 3
 #define BUSY_MS 200
 #define FIRST_PAUSE_US 5000
+#define SLOW_CALL_MS 250
 
 typedef CK_RV init_fn(CK_SESSION_HANDLE, CK_MECHANISM *, CK_OBJECT_HANDLE);
 
@@ -23,6 +25,7 @@ typedef CK_RV init_fn(CK_SESSION_HANDLE, CK_MECHANISM *, CK_OBJECT_HANDLE);
 static CK_FUNCTION_LIST *real;
 static struct km_hsm_quirks hsm;
 static _Thread_local bool was_busy;
+static _Thread_local int progress_fd = -1;
 
 /* The arguments of this thread's last C_SignInit or similar call. keymoot uses only single-part
  * operations, whose second call follows at once. */
@@ -49,13 +52,27 @@ static bool is_busy(CK_RV rv)
     return hsm.throttles && rv == CKR_FUNCTION_FAILED;
 }
 
+/* Some HSMs reject invalid input with an ambiguous error, so that too shows a working HSM. */
+static void report_slow_call(CK_RV rv)
+{
+    enum km_fault fault = km_fault_of(rv);
+    bool has_worked =
+        fault == KM_FAULT_NONE || fault == KM_FAULT_INPUT || fault == KM_FAULT_AMBIGUOUS;
+
+    if (has_worked && !is_busy(rv) && progress_fd >= 0)
+        (void)send(progress_fd, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+}
+
 /* Counts an attempt, and pauses if the HSM is busy. */
 static bool should_repeat(struct attempts *attempts, CK_RV rv)
 {
+    int64_t elapsed_ms = km_now_ms() - attempts->start_ms;
+
+    if (elapsed_ms > SLOW_CALL_MS)
+        report_slow_call(rv);
     if (rv == CKR_OK)
         return false;
 
-    int64_t elapsed_ms = km_now_ms() - attempts->start_ms;
     attempts->n++;
     if (!is_busy(rv))
         return km_fault_of(rv) == KM_FAULT_AMBIGUOUS && attempts->is_harmless &&
@@ -220,6 +237,11 @@ CK_FUNCTION_LIST *km_repeat_calls(CK_FUNCTION_LIST *functions, const struct km_h
     OPERATIONS(INSTALL_BOTH)
     repeating.C_GetAttributeValue = repeating_C_GetAttributeValue;
     return &repeating;
+}
+
+void km_repeat_report_slow_calls(int fd)
+{
+    progress_fd = fd;
 }
 
 bool km_repeat_take_busy(void)

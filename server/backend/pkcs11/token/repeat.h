@@ -16,5 +16,9 @@
  * use the library. */
 CK_FUNCTION_LIST *km_repeat_calls(CK_FUNCTION_LIST *functions, const struct km_hsm_quirks *quirks);
 
+/* From now on, each slow call of this thread that the HSM has executed or rejected sends a byte to
+ * the socket `fd`, without waiting. */
+void km_repeat_report_slow_calls(int fd);
+
 /* True if a call of this thread has returned KM_CKR_BUSY since this function was last called. */
 bool km_repeat_take_busy(void);
