@@ -51,7 +51,8 @@ EXTRA_DIST += .ci/run .clang-format .clang-tidy .editorconfig .flake8 .git-blame
 	.github/workflows/ci.yml .gitignore .shellcheckrc tests/coverage tests/support/coverage.c \
 	tests/support/sp_exchange.h \
 	tests/support/coverage.h .github/workflows/nightly.yml tests/source/lint \
-	tests/source/nested-conditionals
+	tests/source/nested-conditionals tests/source/lint-exempt tests/source/eslint/eslint.config.js \
+	tests/source/eslint/package.json tests/source/eslint/package-lock.json
 .PHONY: lint format coverage
 lint: built-sources
 	$(srcdir)/tests/source/lint -std=gnu23 $(DEFS) -I$(abs_top_builddir) -I$(abs_top_srcdir) \

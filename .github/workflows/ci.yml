@@ -58,9 +58,8 @@ jobs:
 
       - run: contrib/install-gcc
 
-      # Without it, the test of node-vault would be skipped.
-      - if: startsWith(inputs.part, 'applications')
-        uses: actions/setup-node@v4
+      # For ESLint, and for the test of node-vault.
+      - uses: actions/setup-node@v4
         with:
           node-version: 26
 
