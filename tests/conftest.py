@@ -48,6 +48,7 @@ def pytest_configure(config):
         config.addinivalue_line("markers", f"{name}: needs {need.description}")
     config.addinivalue_line("markers", "program(NAME...): needs these programs from Debian")
     config.addinivalue_line("markers", "browser: needs Chromium")
+    config.addinivalue_line("markers", "regression: guards against a known bug, so CI must run it")
 
     # A part says by itself whether it takes the tests with this mark.
     if config.option.part:

@@ -126,6 +126,7 @@ def test_keys(run_suite):
     )
 
 
+@pytest.mark.regression
 def test_servers_join_a_cluster_with_100000_key_pairs(run_suite):
     """Two bugs showed only with a snapshot of this size."""
     run_suite(

@@ -12,6 +12,7 @@ SANITIZERS_CANNOT_RUN = "children_of_a_busy_parent_work|an_aead_message_is_limit
 POST_QUANTUM = r"(?i)ML.KEM|ML.DSA|SLH.DSA|capsulate"
 
 
+@pytest.mark.regression
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_loop(run_suite, program):
     run_suite("tests/module/loop/run", program, may_skip={SANITIZERS_CANNOT_RUN: "no_sanitizer"})

@@ -9,7 +9,12 @@ import pytest
 
 from fixture.environment import SOURCE
 
-BUGS = "".join((SOURCE / f"docs/internals/{x}.md").read_text() for x in ("bugs", "workarounds"))
+WORKAROUNDS = (SOURCE / "docs/internals/workarounds.md").read_text()
+SEEDS_OF_BUGS = [
+    "--scenario snapshots --seconds 22 --seed 458",  # a removal during a snapshot's installation
+    "--scenario snapshots --seconds 22 --seed 220",  # a second snapshot during an installation
+    *re.findall(r"`tests/sim/sim ([^`]*--seeds? \d+)`", WORKAROUNDS),
+]
 TABLE = Path(__file__).with_name("mutants.def").read_text()
 MUTANTS = re.findall(r'^MUTANT\("([^"]+)"', TABLE, re.MULTILINE)
 
@@ -51,7 +56,8 @@ def test_a_mutant_is_detected(run_suite, mutant):
 
 
 @pytest.mark.minutes
-@pytest.mark.parametrize("options", re.findall(r"`tests/sim/sim ([^`]*--seeds? \d+)`", BUGS))
+@pytest.mark.regression
+@pytest.mark.parametrize("options", SEEDS_OF_BUGS)
 def test_the_seeds_that_have_found_bugs(run_suite, options):
     run_suite("tests/sim/sim", *options.split())
 

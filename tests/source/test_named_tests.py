@@ -42,12 +42,12 @@ def test_commands_in_the_documents_select_tests():
     pages = [*SOURCE.glob("*.md"), *SOURCE.glob("docs/**/*.md"), *SOURCE.glob("contrib/*/*.md")]
     commands = [(page.name, text) for page in pages for text in COMMAND.findall(page.read_text())]
 
-    assert len(commands) > 100
+    assert len(commands) > 30
     assert [(page, text) for page, text in commands if not all(selections(text))] == []
 
 
 def as_arguments(reproducer):
-    """Returns the arguments with which tests/run runs a reproducer of bugs.md."""
+    """Returns the arguments with which tests/run runs a reproducer that a document names."""
     forms = {
         r"tests/run (.*)": r"\1",
         r"tests/unit/(\w+)": r"unit -k [\1]",
@@ -69,12 +69,12 @@ def missing_from_ci(reproducers):
     return [reproducer for reproducer in reproducers if not is_in_ci(reproducer)]
 
 
-@pytest.mark.parametrize("page, minimum", [("bugs.md", 200), ("workarounds.md", 30)])
-def test_ci_runs_the_reproducer_of_every_bug(page, minimum):
-    cells = re.findall(r"(?m)\| ([^|]*) \|$", (SOURCE / "docs/internals" / page).read_text())
+def test_ci_runs_the_reproducer_of_every_workaround():
+    page = (SOURCE / "docs/internals/workarounds.md").read_text()
+    cells = re.findall(r"(?m)\| ([^|]*) \|$", page)
     reproducers = re.findall(r"`([^`]+)`", "".join(cells))
 
-    assert len(reproducers) > minimum
+    assert len(reproducers) > 30
     assert missing_from_ci(reproducers) == []
 
 
@@ -95,11 +95,12 @@ def test_ci_tests_every_row_of_the_threat_model():
         assert tests and missing_from_ci(tests) == [], attacker
 
 
-def test_ci_runs_every_security_test():
-    security = {test for test in collect() if parts.matches("system/security", test)}
+@pytest.mark.parametrize("pattern", ["system/security", "@regression", "unit", "sim/*detected"])
+def test_ci_runs_every_test_of_security_and_of_known_bugs(pattern):
+    tests = {test for test in collect() if parts.matches(pattern, test)}
 
-    assert security
-    assert security - set(parts.select("ci", collect())) == set()
+    assert tests
+    assert tests - set(parts.select("ci", collect())) == set()
 
 
 def test_every_pattern_of_the_parts_matches_a_test():

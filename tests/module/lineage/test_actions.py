@@ -9,6 +9,7 @@ import copy
 import re
 import subprocess
 
+import pytest
 from action_routes import BACKWARD, HASHES, create_targets
 from fixture import attribute, ck, template, wire
 from fixture.backup import take_backup
@@ -184,9 +185,11 @@ class Search(GrantsTest):
         self.search_versions()
         self.search_revoked()
 
+    @pytest.mark.regression
     def test_no_action_yields_another_with_built_in_keys(self):
         self.search(hsm=False)
 
+    @pytest.mark.regression
     def test_no_action_yields_another_with_hsm_keys(self):
         self.search(hsm=True)
 

@@ -7,6 +7,8 @@ import os
 import subprocess
 from unittest import mock
 
+import pytest
+
 from fixture import TEST_POLICY, ClusterTest, attribute, ck, made, mechanism, wait_until, wire
 from fixture.backup import restore, take_backup, verify
 from fixture.client import P256_OID
@@ -15,6 +17,8 @@ from fixture.hsm_objects import Hsm, adopt, adopt_new_key, remove_orphans, try_a
 from fixture.keyset import retire, rotate, wait_for_status
 from fixture.remedy import advised
 from fixture.rotation import new_version
+
+pytestmark = pytest.mark.regression
 
 ED25519 = {"KEY_TYPE": ck.CKK_EC_EDWARDS, "EC_PARAMS": bytes.fromhex("06032b6570")}
 RSA = {"MODULUS_BITS": 2048, "PUBLIC_EXPONENT": b"\x01\x00\x01"}

@@ -9,6 +9,8 @@ import ssl
 import subprocess
 import time
 
+import pytest
+
 from fixture import BUILD, TEST_POLICY, ClusterTest, is_ok, made, mechanism, wait_until
 from fixture.audit import ALL_RECORDS, Auditor, encode, failures, parse, rechain
 from fixture.audit import sign_checkpoint
@@ -151,6 +153,7 @@ class Offline(AuditTest):
             path.write_text(kept + forged)
             self.assertTrue(failures(self.auditor.verify_offline(lines, status=1)))
 
+    @pytest.mark.regression
     def test_forged_additions_fail_or_are_reported_as_claims(self):
         self.start(size=1)
         self.auditor.checkpoint()
@@ -207,10 +210,12 @@ class Offline(AuditTest):
         self.assertEqual(found, [("missing", 1, 1, cut)])
         return cut
 
+    @pytest.mark.regression
     def test_a_forged_expiry_fails_even_if_it_is_postdated(self):
         cut = self.forge_drop("retention", later_ms=500 * DAY_MS)
         self.assertEqual(failures(self.auditor.verify_online(status=1)), [("missing", 1, 1, cut)])
 
+    @pytest.mark.regression
     def test_a_forged_drop_for_the_quota_fails_offline_and_is_pointed_out_online(self):
         self.forge_drop("quota")
         self.assertIn("of 1 log are ABSENT", self.auditor.run("verify").stdout.splitlines()[-1])
@@ -233,6 +238,7 @@ class Offline(AuditTest):
         self.auditor.verify_offline(new[3:], since=since, status=1)
         self.auditor.verify_offline([], since=since, status=1)
 
+    @pytest.mark.regression
     def test_only_servers_of_the_cluster_can_sign_checkpoints(self):
         self.start(size=1)
         self.auditor.checkpoint()
@@ -357,6 +363,7 @@ class Searching(AuditTest):
         counts = [line.split()[5:9] for line in text.splitlines() if " www " in line]
         self.assertEqual(counts, [["1", "0", "0", "1"]])
 
+    @pytest.mark.regression
     def test_a_search_follows_copies_and_finds_the_deletion_of_the_token(self):
         self.start(size=1)
         (server,) = self.cluster.servers

@@ -5,11 +5,15 @@ import json
 import shutil
 import time
 
+import pytest
+
 from fixture import backup, wait_until
 from fixture.audit import encode, failures, parse, rechain, sign_checkpoint
 from fixture.bootstrap import BootstrapTest
 from fixture.clock import DAY, Clock
 from fixture.enrollment import succeeded
+
+pytestmark = pytest.mark.regression
 
 
 def log_of(server, records):

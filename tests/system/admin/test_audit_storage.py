@@ -16,6 +16,8 @@ import pytest
 from fixture import BUILD, ClusterTest, is_ok, mechanism, wait_until
 from fixture.network import Network
 
+pytestmark = pytest.mark.regression
+
 HTTP_PORT = 6499
 MIB = 1024 * 1024
 

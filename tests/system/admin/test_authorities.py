@@ -6,6 +6,8 @@ import re
 import shutil
 import subprocess
 
+import pytest
+
 from fixture import BUILD, ClusterTest, backup, members, wait_until
 from fixture.application import Application
 from fixture.environment import TIMEOUT_S
@@ -207,6 +209,7 @@ class SigningRequests(AuthorityTest):
         self.assert_served("client/web")
 
 
+@pytest.mark.regression
 class NewAuthority(AuthorityTest):
     """Follows docs/guides/replace-the-ca.md. All processes share one CA file."""
 

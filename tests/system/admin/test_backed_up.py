@@ -9,11 +9,15 @@ import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import ck, keyset, master_key, wait_until
 from fixture.backup import restore, run_timer, take_backup, verify
 from fixture.remedy import advised
 
 from .backup_case import BackupCase
+
+pytestmark = pytest.mark.regression
 
 POLICY = """\
 format: 1

@@ -7,6 +7,8 @@ import ssl
 import struct
 import subprocess
 
+import pytest
+
 from .backup_case import KEYMOOT, BackupCase, execute
 from fixture import ck, keyset, master_key, wait_until, wire
 from fixture.backup import Backup, printed_shares, recover, restore, take_backup, try_restore
@@ -111,6 +113,7 @@ class BuiltinKeys(RefusalCase):
         self.assert_succeeds(execute(command))
         return path
 
+    @pytest.mark.regression
     def test_backup_refuses_a_wrong_master_key(self):
         process = self.try_backup("--shares", "2", "--master-key", self.new_master_key())
 
@@ -208,6 +211,7 @@ class BuiltinKeys(RefusalCase):
         self.assert_fails(execute(command), "too few shares")
         self.assert_fails(execute(command, other.shares), "a share of another backup")
 
+    @pytest.mark.regression
     def test_only_an_operator_of_the_cluster_can_sign(self):
         backup = take_backup(self.cluster)
 
@@ -313,6 +317,7 @@ class BuiltinKeys(RefusalCase):
         self.assert_succeeds(try_restore(self.cluster, backup, "--ca", self.pki / "ca.crt"))
         self.assert_succeeds(try_restore(self.cluster, backup, "--fingerprint", backup.fingerprint))
 
+    @pytest.mark.regression
     def test_custodians_are_distinct_and_have_that_role(self):
         alice = self.issue("custodian", "alice")
         self.issue("custodian", "alice", "--out", self.pki / "alice-2")
@@ -336,6 +341,7 @@ class BuiltinKeys(RefusalCase):
         shares = self.open_share(self.out, "alice") + self.open_share(self.out, "bob")
         self.assert_succeeds(verify(self.cluster, Backup(self.out, shares)))
 
+    @pytest.mark.regression
     def test_issuing_a_certificate_overwrites_no_irreplaceable_key(self):
         self.issue("custodian", "alice")
         command = [KEYMOOT, "pki", "issue", "--ca-dir", self.pki, "client/x"]
@@ -385,6 +391,7 @@ class HsmKeys(RefusalCase):
         shutil.rmtree(self.server.directory / "hsm/tokens")
         shutil.copytree(saved, self.server.directory / "hsm/tokens")
 
+    @pytest.mark.regression
     def test_a_backup_needs_an_hsm_with_its_key_sets(self):
         self.start_with_keys(hsm=True)
         spare = shutil.copytree(self.server.directory / "hsm/tokens", self.cluster.directory / "s")

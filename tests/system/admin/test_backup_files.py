@@ -10,10 +10,14 @@ import struct
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from .backup_case import BackupCase
 from fixture import BUILD, log, wait_until
 from fixture.backup import run_timer, take_backup, try_restore, verify, with_parity, without_parity
 from .test_backup import sign_again
+
+pytestmark = pytest.mark.regression
 
 EVP_CTRL_AEAD_GET_TAG = 0x10
 TAG_LEN = 16

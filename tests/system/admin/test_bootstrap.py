@@ -381,6 +381,7 @@ class Attacks(BootstrapTest):
         self.cluster.review()
         self.assert_worthless(invitation, "was withdrawn")
 
+    @pytest.mark.regression
     def test_an_approval_for_membership_covers_the_invited_key(self):
         self.create()
         shown = succeeded(self.keymoot("pki", "show", self.admin / "officer.crt")).stdout

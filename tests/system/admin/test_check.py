@@ -250,6 +250,7 @@ class Check(ClusterTest):
         program.unlink()
         assert_refused("No such file or directory")
 
+    @pytest.mark.regression
     def test_a_wrong_master_key_is_found_beside_a_running_server_and_after_a_crash(self):
         self.cluster.new_token()
         shell("openssl rand -hex 32 >pki/master.key", self.cluster.directory)

@@ -6,10 +6,14 @@ import http.client
 import json
 import time
 
+import pytest
+
 from fixture import ClusterTest, outcome, wait_until
 from fixture.application import Application
 from fixture.backup import recover, restore, take_backup
 from fixture.clock import DAY, HOUR, Clock
+
+pytestmark = pytest.mark.regression
 
 
 class ClockTest(ClusterTest):

@@ -4,10 +4,14 @@ join`."""
 
 import shutil
 
+import pytest
+
 from fixture.backup import printed_shares
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
 from fixture.environment import wait_until
+
+pytestmark = pytest.mark.regression
 
 
 class DisasterRecovery(BootstrapTest):

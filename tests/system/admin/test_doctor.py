@@ -410,6 +410,7 @@ class Servers(DoctorTest):
         self.finds("error", "peer-ports", "server c at", "--timeout", "2")
         self.finds("error", "peer-ports", "no contact", "--timeout", "2", *self.admin)
 
+    @pytest.mark.regression
     def test_clocks(self):
         servers = self.start(3)
         clock = Clock(servers[1])

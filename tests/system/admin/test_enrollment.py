@@ -171,6 +171,7 @@ class Enrollment(EnrollmentTest):
         self.assertRaises(OSError, connect, old)
         connect(new)
 
+    @pytest.mark.regression
     def test_a_renewal_that_the_log_lacks_survives_a_rotation(self):
         renew_on = self.start_with_clocks()
         early = backup.take_backup(self.cluster)
@@ -186,6 +187,7 @@ class Enrollment(EnrollmentTest):
         self.cluster.new_token(identity="client/other")  # the log gets the time
         connect_enrolled(self.cluster, self.certificate.parent).list_tokens()
 
+    @pytest.mark.regression
     def test_a_renewal_that_is_not_saved_does_not_hide_the_expiry(self):
         renew_on = self.start_with_clocks()
         succeeded(renew_on(1.5))
@@ -287,6 +289,7 @@ class Enrollment(EnrollmentTest):
         succeeded(self.use(new))
         self.assert_fails(self.use(old), "revoked")
 
+    @pytest.mark.regression
     def test_a_key_of_the_offline_ca_is_replaced_only_on_request(self):
         self.start()
         old = self.cluster.connect("client/app")

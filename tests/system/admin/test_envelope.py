@@ -81,6 +81,7 @@ class Encryption(EnvelopeCase):
             plaintext += out.raw
         self.assertEqual(plaintext, DATA)
 
+    @pytest.mark.regression
     def test_a_data_key_does_not_make_other_files(self):
         self.start()
         file = self.encrypt(data=b"pay 1")

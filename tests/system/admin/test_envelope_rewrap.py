@@ -6,6 +6,8 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from .envelope_case import DATA, HEADER_LEN, EnvelopeCase, with_field, with_flipped_bit
 from fixture import USER_PIN, ck, wait_until
 from fixture.backup import restore, take_backup
@@ -13,6 +15,7 @@ from fixture.environment import TIMEOUT_S
 from fixture.interrupt import interruptions
 
 
+@pytest.mark.regression
 class WithBackups(EnvelopeCase):
     forces_rewrap = False
 
@@ -79,6 +82,7 @@ class Rewrap(EnvelopeCase):
         self.start(hsm=True)
         self.check_both_modes()
 
+    @pytest.mark.regression
     def test_an_old_version_does_not_pass_for_a_destroyed_current_one(self):
         self.start()
         path = self.encrypt_to("file")

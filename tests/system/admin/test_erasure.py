@@ -7,10 +7,14 @@ import shutil
 import time
 from pathlib import Path
 
+import pytest
+
 from fixture import ClusterTest, ck, log, made, mechanism, require_ok, template, wait_until
 from fixture.backup import recover
 from fixture.client import P256_OID
 from fixture.destruction import ERASING_POLICY
+
+pytestmark = pytest.mark.regression
 
 PIECE_LEN = 16
 

@@ -4,12 +4,16 @@
 import json
 import os
 
+import pytest
+
 from fixture import ClusterTest, wait_until
 from fixture.application import Application
 from fixture.backup import recover, restore, take_backup, try_restore, wipe
 from fixture.environment import TIMEOUT_S
 from fixture.members import PEER_PORT_OFFSET, reissue, wait_until_bound
 from fixture.remedy import advised
+
+pytestmark = pytest.mark.regression
 
 
 def history(cluster):

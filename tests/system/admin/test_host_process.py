@@ -13,6 +13,8 @@ from fixture import ClusterTest
 from fixture.application import Application
 from fixture.child import MODULE
 
+pytestmark = pytest.mark.regression
+
 # The groups that hardened units remove from @system-service.
 FORBIDDEN = "@memlock @privileged @resources @ipc @aio @keyring @chown @setuid @sync @timer"
 

@@ -97,12 +97,15 @@ class NewLog(BackupCase):
                 self.cluster.start()
                 self.assert_keys_work()
 
+    @pytest.mark.regression
     def test_init(self):
         self.check_init(sample())
 
+    @pytest.mark.regression
     def test_restore(self):
         self.check_restore(sample())
 
+    @pytest.mark.regression
     def test_recover(self):
         self.check_recover(sample())
 
@@ -118,6 +121,7 @@ class NewLog(BackupCase):
     def test_recover_at_every_write(self):
         self.check_recover(interruptions())
 
+    @pytest.mark.regression
     def test_an_abandoned_recovery_leaves_the_server_as_it_was(self):
         self.server.stop()
         for run in interruptions("kill", step=10):
@@ -130,6 +134,7 @@ class NewLog(BackupCase):
         self.assertEqual([path.name for path in self.data.glob("raft*")], ["raft"])
 
 
+@pytest.mark.regression
 class BackupFile(BackupCase):
     def setUp(self):
         self.start_with_keys()
@@ -170,6 +175,7 @@ class BackupFile(BackupCase):
 
 
 class WorkloadFiles(PodTest):
+    @pytest.mark.regression
     def test_enroll_with_a_jwt(self):
         self.check_enroll(interruptions(step=3))
 
@@ -189,6 +195,7 @@ class WorkloadFiles(PodTest):
                 # Unlike the commands that log in, this one would not repair the certificate.
                 self.assertIn("db", self.cluster.run("token", "list", config=self.config))
 
+    @pytest.mark.regression
     def test_set_keys_leaves_the_old_policy_or_the_new_one(self):
         path = Path(self.enterContext(tempfile.TemporaryDirectory())) / "policy.yaml"
         command = [KEYMOOT, "policy", "set-keys", path, "--issuer", "k8s"]
@@ -225,6 +232,7 @@ class KmipFiles(ClusterTest):
                     with KmipClient(gateway.address, out) as client:
                         client.create()
 
+    @pytest.mark.regression
     def test_a_certificate_exists_only_with_its_key(self):
         self.check_issue(interruptions("kill", step=9))
 
@@ -233,6 +241,7 @@ class KmipFiles(ClusterTest):
         self.check_issue(interruptions())
 
 
+@pytest.mark.regression
 class PkiFiles(BackupCase):
     def setUp(self):
         self.pki = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="keymoot-test.")))

@@ -3,8 +3,12 @@
 
 import subprocess
 
+import pytest
+
 from fixture import USER_PIN, attribute, ck
 from .test_keys import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, KeyTest, openssl
+
+pytestmark = pytest.mark.regression
 
 SIGNATURES = {
     "rsa-2048": "sha256WithRSAEncryption",

@@ -5,6 +5,8 @@ import json
 import time
 from datetime import datetime
 
+import pytest
+
 from fixture import USER_PIN, ck, wait_until
 from fixture.application import Application
 from fixture.backup import take_backup, try_restore
@@ -235,6 +237,7 @@ class Erasure(CommandTest):
         self.assert_ok(self.user.encrypt(key))
         self.assertEqual(self.cluster.final_audit_records("key.erase"), [])
 
+    @pytest.mark.regression
     def test_a_restore_erases_nothing_until_it_is_destroyed_again(self):
         self.start("2d")
         canceled, repeated = (self.user.generate_aes(LABEL=name) for name in (b"kept", b"kept-2"))

@@ -6,6 +6,8 @@ import os
 import re
 from unittest import mock
 
+import pytest
+
 from fixture import BUILD, SO_PIN, USER_PIN, attribute, ck, is_ok, keyset, made, master_key
 from fixture.approval import ApprovalTest, entry, id_in
 from fixture.backup import backup_object, redescribed, restore, take_backup
@@ -13,6 +15,8 @@ from fixture.cluster import Cluster
 from fixture.enrollment import succeeded
 from fixture.interrupt import interruptions
 from fixture.rotation import GCM_ONLY, RotationTest, new_version
+
+pytestmark = pytest.mark.regression
 
 WWW = {"LABEL": b"www"}
 

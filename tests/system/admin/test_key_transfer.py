@@ -21,6 +21,8 @@ from fixture.rotation import version
 from .test_keys import EXIT_CONFLICT, EXIT_DENIED, EXIT_PENDING, EXIT_REFUSED, EXIT_USAGE
 from .test_keys import EXIT_WRONG_PIN, POLICY, KeyTest, openssl
 
+pytestmark = pytest.mark.regression
+
 P256 = ("EC", "-pkeyopt", "group:P-256")
 MAC = ("--algorithm", "generic-secret")
 PASSPHRASE = ("-passout", "pass:sesame")

@@ -6,10 +6,14 @@ import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import ClusterTest, backup, keyset, mechanism, outcome, template, wait_until
 from fixture import fake_hsm, members
 from fixture.keyset import Keys, grant_path, hsm, labels, set_labels
 from fixture.remedy import advised
+
+pytestmark = pytest.mark.regression
 
 
 class KeySetTest(ClusterTest):

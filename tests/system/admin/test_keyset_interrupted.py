@@ -127,21 +127,27 @@ class InterruptedCeremony(ClusterTest):
                 self.assertEqual(labels(server), set_labels(2), point)
             keys.check()
 
+    @pytest.mark.regression
     def test_init(self):
         self.init("modifying")
 
+    @pytest.mark.regression
     def test_sponsor(self):
         self.sponsor("modifying")
 
+    @pytest.mark.regression
     def test_join(self):
         self.join("modifying")
 
+    @pytest.mark.regression
     def test_rotate(self):
         self.rotate("modifying")
 
+    @pytest.mark.regression
     def test_retire(self):
         self.retire("modifying")
 
+    @pytest.mark.regression
     def test_sponsor_at_each_file_write(self):
         self.prepare_join()
         arguments = keyset.request(self.cluster, self.a, self.b)
@@ -165,6 +171,7 @@ class InterruptedCeremony(ClusterTest):
             hsm(self.cluster, self.a, *keyset.request(self.cluster, self.a, self.b))
             self.finish_join(str(run))
 
+    @pytest.mark.regression
     def test_request_at_some_file_writes(self):
         """Each run generates two RSA keys, so CI takes a sample."""
         self.request_at_file_writes(interruptions(step=11))
@@ -173,6 +180,7 @@ class InterruptedCeremony(ClusterTest):
     def test_request_at_each_file_write(self):
         self.request_at_file_writes(interruptions())
 
+    @pytest.mark.regression
     def test_retire_with_two_hsms(self):
         self.retire("modifying", size=2)
 

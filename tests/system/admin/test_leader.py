@@ -5,6 +5,8 @@ import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import ClusterTest, is_ok, master_key, wait_until
 
 
@@ -97,6 +99,7 @@ class Voters(LeaderTest):
             self.assertFalse(is_ok(demotion.result()))
         self.assertEqual(self.cluster.member_status(alive)["role"], "voter")
 
+    @pytest.mark.regression
     def test_the_leader_gives_up_a_forwarded_addition_that_has_failed(self):
         """Otherwise it would block other changes, and might still give the server a vote."""
         absent = {"id": 4, "name": "d", "zone": "d", "role": "voter"}
@@ -186,6 +189,7 @@ class PreferredZone(LeaderTest):
         wait_until(lambda: self.cluster.leader() is preferred, "the repaired server leads")
 
 
+@pytest.mark.regression
 class LostQuorum(LeaderTest):
     def test_a_brief_loss_of_quorum_does_not_make_clients_give_up(self):
         """A client gives up when it sees lacks_majority, so the log's delay applies to that too."""

@@ -111,6 +111,7 @@ class MasterKeyTest(ClusterTest):
 
 
 class WrongKey(MasterKeyTest):
+    @pytest.mark.regression
     def test_a_server_with_another_key_serves_nothing(self):
         a, _, c = self.start(3)
         c.stop()
@@ -303,6 +304,7 @@ class Rotation(MasterKeyTest):
         master_key.install_next([server], old_key)
         self.assert_rotate_fails("was the master key before")
 
+    @pytest.mark.regression
     def test_logins_outlive_retired_keys(self):
         self.start(3)
         busy, idle = ModuleApplication(self.cluster), ModuleApplication(self.cluster, zone="b")
@@ -322,6 +324,7 @@ class Rotation(MasterKeyTest):
         self.assert_ok(self.app.user.as_so().call(pin_init={"pin": USER_PIN}))
         self.assertFalse(idle.succeeds("generate"))
 
+    @pytest.mark.regression
     def test_an_idle_login_lasts_long_after_a_rotation(self):
         (server,) = self.configure(1)
         clock = Clock(server)

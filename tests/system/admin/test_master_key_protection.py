@@ -82,6 +82,7 @@ class ProtectionCase(BackupCase):
 
 
 class WithHsm(ProtectionCase):
+    @pytest.mark.regression
     def test_a_running_server_is_converted_and_its_disk_has_no_key(self):
         self.start()
         key = bytes.fromhex(self.first_key)
@@ -105,6 +106,7 @@ class WithHsm(ProtectionCase):
         self.assert_succeeds(self.protect("--protection", "none"), "not encrypted")
         self.assertEqual(key_file(self.server).read_text(), self.first_key)
 
+    @pytest.mark.regression
     def test_a_copy_that_changes_meanwhile_is_not_left_plain_as_if_its_device_were_lost(self):
         self.start()
         check = master_key.check_value(self.first_key).hex()
@@ -125,6 +127,7 @@ class WithHsm(ProtectionCase):
         self.assert_succeeds(self.protect(), "encrypted under the HSM")
         self.assertEqual(protection_of(copy), "hsm")
 
+    @pytest.mark.regression
     def test_the_hsms_key_is_unextractable_and_not_offered_to_applications(self):
         self.start_protected()
         master_key.wait_until_files_are_read(self.cluster)
@@ -135,6 +138,7 @@ class WithHsm(ProtectionCase):
         self.assertNotEqual(try_adopt(self.cluster, "--id", key_id.hex()).returncode, 0)
         self.assertEqual(len(self.user.find(LABEL=RSA_LABEL).objects.objects), 0)
 
+    @pytest.mark.regression
     def test_a_new_tls_key_is_encrypted_when_the_server_loads_it(self):
         self.start_protected()
         members.reissue(self.cluster, self.server)
@@ -155,6 +159,7 @@ class WithHsm(ProtectionCase):
         wait_until(has_decided, "the server has loaded the key")
         self.assertEqual(protection_of(self.tls_key), "none")
 
+    @pytest.mark.regression
     def test_the_network_process_does_not_get_the_master_key_as_its_tls_key(self):
         self.start_protected()
         self.server.stop()
@@ -164,6 +169,7 @@ class WithHsm(ProtectionCase):
         self.assertEqual(self.server.wait_for_exit(), 1)
         self.assertIn("holds no TLS key", self.server.log())
 
+    @pytest.mark.regression
     def test_a_running_server_needs_its_hsm_only_once(self):
         self.start_protected()
         master_key.wait_until_files_are_read(self.cluster)
@@ -172,6 +178,7 @@ class WithHsm(ProtectionCase):
         os.kill(self.server.pid_of("keys"), signal.SIGKILL)
         self.assert_keys_work()
 
+    @pytest.mark.regression
     def test_a_rejected_pin_is_tried_once(self):
         self.start_protected()
         self.server.stop()
@@ -191,6 +198,7 @@ class WithHsm(ProtectionCase):
         self.cluster.wait_until_serving(self.server)
         self.assert_keys_work()
 
+    @pytest.mark.regression
     def test_after_a_crash_in_the_login_only_a_proven_pin_is_tried_again(self):
         self.start_protected()
         self.server.stop()
@@ -207,6 +215,7 @@ class WithHsm(ProtectionCase):
         pin.touch()
         self.assert_succeeds(self.protect())
 
+    @pytest.mark.regression
     def test_a_running_server_survives_the_loss_of_the_hsms_key(self):
         self.start_protected()
         master_key.wait_until_files_are_read(self.cluster)
@@ -233,6 +242,7 @@ class WithHsm(ProtectionCase):
         self.cluster.restart()
         self.assert_keys_work()
 
+    @pytest.mark.regression
     def test_a_file_gets_another_oaep_hash_after_the_hsm_dropped_its_own(self):
         self.start()
         keyset.configure(self.server, "oaep_hash = sha256")
@@ -250,6 +260,7 @@ class WithHsm(ProtectionCase):
         self.cluster.start()
         self.assert_keys_work()
 
+    @pytest.mark.regression
     def test_a_token_on_its_last_attempt_is_used_once_that_is_reset(self):
         self.start_protected()
         self.server.stop()
@@ -258,6 +269,7 @@ class WithHsm(ProtectionCase):
             self.assert_fails(self.protect(), "reset the counter")
         self.assert_succeeds(self.protect())
 
+    @pytest.mark.regression
     def test_the_shares_are_the_way_back_from_a_dead_hsm(self):
         self.start_protected()
         self.assert_ok(self.user.destroy(self.ec))
@@ -287,6 +299,7 @@ class WithHsm(ProtectionCase):
         user = self.cluster.connect(token=self.user.token).login()
         self.assertEqual(user.encrypt(self.aes).use.data, self.ciphertext)
 
+    @pytest.mark.regression
     def test_a_damaged_file_is_refused(self):
         self.start_protected()
         self.server.stop()
@@ -298,6 +311,7 @@ class WithHsm(ProtectionCase):
             self.assert_fails(self.protect("--protection", "none"), "is damaged")
             self.assertEqual(path.read_bytes(), damaged)
 
+    @pytest.mark.regression
     def test_an_interrupted_conversion_can_be_repeated(self):
         self.check_conversion(interruptions(step=5))
 
@@ -324,6 +338,7 @@ class WithHsm(ProtectionCase):
                 self.assert_succeeds(self.protect("--protection", "none"))
                 self.assertEqual({path: path.read_bytes() for path in plain}, plain)
 
+    @pytest.mark.regression
     @pytest.mark.root
     def test_only_the_key_process_keeps_a_generated_key(self):
         self.start_protected()
@@ -337,6 +352,7 @@ class WithHsm(ProtectionCase):
             self.assertEqual(process.find_in_memory(pid, keys), set())
 
 
+@pytest.mark.regression
 class Remedies(ProtectionCase):
     def restore_key(self, saved, server=None, shares=None):
         arguments = ["restore", saved.path, "--master-key-only", "--yes"]
@@ -503,6 +519,7 @@ class Remedies(ProtectionCase):
         self.assert_keys_work()
 
 
+@pytest.mark.regression
 class Generated(ProtectionCase):
     def current(self):
         return master_key.check_value(key_file(self.server).read_text())
@@ -623,6 +640,7 @@ class Generated(ProtectionCase):
         self.assert_fails(self.rotate(), ".next to another directory")
 
 
+@pytest.mark.regression
 @pytest.mark.root
 @pytest.mark.program(*TPM_PROGRAMS)
 class WithTpm(BootstrapTest):

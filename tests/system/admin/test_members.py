@@ -22,6 +22,8 @@ from fixture.issuer import Issuer
 from fixture.members import Peer, member_key, reissue, tls_key, wait_until_bound
 from fixture.network import Network
 
+pytestmark = pytest.mark.regression
+
 REMOVE_C = ("cluster", "remove", "--id", "3")
 RELAYS_PER_S = 30  # server/service/ops/cluster/status.c
 

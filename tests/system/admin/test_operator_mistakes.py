@@ -5,6 +5,8 @@ import json
 import re
 import subprocess
 
+import pytest
+
 from fixture import BUILD, USER_PIN, ClusterTest, keyset, master_key, wait_until
 from fixture.backup import take_backup, verify, wipe
 from fixture.environment import TIMEOUT_S
@@ -12,6 +14,7 @@ from fixture.hsm_objects import Hsm, adopt
 
 
 class OperatorMistakes(ClusterTest):
+    @pytest.mark.regression
     def test_a_backup_whose_shares_would_be_lost_is_refused(self):
         cluster = self.start_cluster()
         options = "--config operator.conf --out lost --quorum 1 --shares 1"
@@ -26,6 +29,7 @@ class OperatorMistakes(ClusterTest):
             self.assertFalse((cluster.directory / "lost").exists())
         self.assertIsNone(json.loads(cluster.run("cluster", "status", "--json"))["last_backup"])
 
+    @pytest.mark.regression
     def test_a_command_whose_output_is_lost_fails(self):
         cluster = self.start_cluster(hsm=True)
         cluster.new_token()
@@ -53,6 +57,7 @@ class OperatorMistakes(ClusterTest):
         check("keymoot recover --dry-run --config a/server.conf")
         check("keymootd --check --json --config a/server.conf")
 
+    @pytest.mark.regression
     def test_a_new_cluster_does_not_retire_the_key_sets_of_an_old_backup(self):
         cluster = self.start_cluster(hsm=True)
         (server,) = cluster.servers

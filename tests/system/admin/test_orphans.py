@@ -3,6 +3,8 @@
 
 import os
 
+import pytest
+
 from fixture import ClusterTest, attribute, ck, fake_hsm, made, mechanism, template
 from fixture import wait_until, wire
 from fixture.backup import restore, take_backup
@@ -36,6 +38,7 @@ class Orphans(ClusterTest):
         restore(self.cluster, backup)
         self.user = self.user.without_login().login()
 
+    @pytest.mark.regression
     def test_keys_of_a_newer_backup_are_spared_and_can_be_adopted(self):
         older = take_backup(self.cluster)
         _, key = self.user.generate_ec()

@@ -8,6 +8,8 @@ import tempfile
 import textwrap
 from pathlib import Path
 
+import pytest
+
 from fixture import GCM_NEW_IV, BUILD, ClusterTest
 from fixture.environment import SOURCE
 
@@ -157,6 +159,7 @@ class Offline(ClusterTest):
         text = sample.replace("\nrules:\n", "\nrules:\n" + rule)
         self.assertIn("0 warnings", self.check(text).stdout)
 
+    @pytest.mark.regression
     def test_a_shadowed_class_is_refused(self):
         for classes, is_shadowed in [
             ("a: {token: pay}, z: {token: pay, label: card-*}", True),

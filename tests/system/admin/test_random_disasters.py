@@ -510,10 +510,12 @@ class RandomDisasters(ClusterTest):
             raise AssertionError(f"SEED={seed}, steps: {', '.join(site.steps)}") from error
         return site
 
+    @pytest.mark.regression
     def test_what_was_called_backed_up_is_restored(self):
         """This seed notices the patch tests/protections/backup-spare-hsm."""
         self.run_sequence(seed=5, length=13)
 
+    @pytest.mark.regression
     def test_with_the_starter_policy_and_no_options_all_data_survives(self):
         site = self.run_sequence(seed=5, length=8, kind=SiteWithDefaults)
 

@@ -8,10 +8,14 @@ import shutil
 import subprocess
 from types import SimpleNamespace
 
+import pytest
+
 from fixture import BUILD, ClusterTest, master_key, members, wait_until
 from fixture.application import Application
 from fixture.clock import DAY, Clock
 from fixture.environment import TIMEOUT_S
+
+pytestmark = pytest.mark.regression
 
 KEEPING = "keeping the previous certificates"
 RELOADED = "reloaded the certificates"

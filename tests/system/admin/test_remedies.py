@@ -11,6 +11,8 @@ import re
 import shutil
 import subprocess
 
+import pytest
+
 from fixture import BUILD, USER_PIN, keyset, made, master_key, wait_until
 from fixture.approval import OFFICERS
 from fixture.bootstrap import BootstrapTest, place
@@ -18,6 +20,8 @@ from fixture.enrollment import fingerprint, succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.needs import can_create_namespaces
 from fixture.remedy import advised
+
+pytestmark = pytest.mark.regression
 
 APP, OFFICER, OPERATOR = "client/app", OFFICERS[0], "operator/ops"
 CUSTODIANS = ("alice", "bob", "carol")

@@ -6,6 +6,8 @@ import re
 import subprocess
 from unittest import mock
 
+import pytest
+
 from fixture import BUILD, TEST_POLICY, USER_PIN, ClusterTest, backup, ck, production_case
 from fixture import wait_until
 from fixture.agent import Agent, encode, write_private
@@ -641,6 +643,7 @@ class Confirmation(ReviewCase):
         shown = process.stdout.partition("fingerprint: ")[2].split()[0]
         succeeded(self.attempt("--ca", other / "ca.crt", "--fingerprint", shown))
 
+    @pytest.mark.regression
     def test_key_restore_shows_the_signer_or_checks_the_fingerprint(self):
         def attempt(*options):
             arguments = ["key", "restore", "--all", "--from", self.saved.path, "--token", "shared"]

@@ -6,6 +6,8 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import GCM, READABLE, TEST_POLICY, USER_PIN, attribute, backup, ck, made, mechanism
 from fixture import outcome, reference, wait_until
 from fixture.clock import DAY, Clock
@@ -313,6 +315,7 @@ class Backups(CommandCase):
         self.assertEqual((self.current(b"tls"), self.current(b"gcm")), (1, 1))
         self.key("promote", "tls")
 
+    @pytest.mark.regression
     def test_a_backup_during_a_suspension_leaves_the_version_to_the_next_one(self):
         self.start(classes(gcm="mode: transparent, backup_first: true"))
         key = self.user.generate_aes(LABEL=b"gcm")
@@ -323,6 +326,7 @@ class Backups(CommandCase):
             backup.take_backup(self.cluster)
             self.assertEqual(self.current(b"gcm"), current)
 
+    @pytest.mark.regression
     def test_a_staged_replacement_is_current_after_the_backup(self):
         self.start(classes(tls="mode: staged, backup_first: true"))
         self.user.generate_ec({"LABEL": b"tls"}, LABEL=b"tls")

@@ -7,6 +7,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
+import pytest
+
 from fixture import GCM, ck, made, mechanism, wait_until
 from fixture.agent import Agent, encode
 from fixture.backup import take_backup
@@ -42,6 +44,7 @@ class Case(CommandCase):
 
 
 class Backups(Case):
+    @pytest.mark.regression
     def test_new_data_stays_with_the_backed_up_version_until_the_next_backup(self):
         self.start()
         self.create("orders")

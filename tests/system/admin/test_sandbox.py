@@ -6,7 +6,11 @@ import shlex
 import shutil
 from unittest import mock
 
+import pytest
+
 from fixture import ClusterTest, fake_hsm
+
+pytestmark = pytest.mark.regression
 
 HIDDEN = [
     "pki/master.key",

@@ -6,12 +6,16 @@ import re
 import shutil
 import subprocess
 
+import pytest
+
 from fixture import BUILD, SO_PIN, USER_PIN, wait_until
 from fixture.application import Application
 from fixture.backup import printed_shares, wipe
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import succeeded
 from fixture.environment import TIMEOUT_S
+
+pytestmark = pytest.mark.regression
 
 BACKUP = ("backup", "create", "--quorum", "1", "--shares", "1", "--timeout", "100", "--out")
 

@@ -264,6 +264,7 @@ class Commands(SecretCommandTest):
         self.assertEqual(self.output(self.secret("get", "a")), b"2")
         self.assertEqual(self.output(self.secret("get", "a", "--version", "1")), b"1")
 
+    @pytest.mark.regression
     def test_a_deleted_version_is_missing_for_every_front_end(self):
         self.start()
         self.assert_ok(self.user.put_secret("empty", b"{}", has_fields=True))

@@ -9,6 +9,8 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from subprocess import PIPE
 
+import pytest
+
 from fixture import BUILD, ClusterTest, wait_until
 from fixture.bootstrap import BootstrapTest
 from fixture.enrollment import enroll, succeeded
@@ -83,6 +85,7 @@ class ServerList(BootstrapTest):
         self.assertEqual(self.renew(web), "")
 
 
+@pytest.mark.regression
 class OtherWriters(ClusterTest):
     def renew_while_writing(self, cluster, config, text):
         """Writes `text` in place while `renew` waits for a server that never answers."""

@@ -107,6 +107,7 @@ class Commands:
 
 
 class Signatures(Commands, KeyTest):
+    @pytest.mark.regression
     def test_key_pairs(self):
         self.start()
         self.check_pairs(*PAIRS)
@@ -151,6 +152,7 @@ class Signatures(Commands, KeyTest):
 
         self.check_pair("slh-dsa-shake-128f", None, options=f"--timeout {TIMEOUT_S:.0f}")
 
+    @pytest.mark.regression
     @pytest.mark.openssl35
     def test_ml_dsa(self):
         self.start()
@@ -163,6 +165,7 @@ class Signatures(Commands, KeyTest):
         self.assertEqual((jwk["kty"], jwk["alg"]), ("AKP", "ML-DSA-87"))
         self.assertEqual(jwt.utils.base64url_decode(jwk["pub"]), der[-2592:])
 
+    @pytest.mark.regression
     def test_restricted_keys(self):
         self.start()
         for algorithm, mechanism, dgst in [
@@ -188,6 +191,7 @@ class Signatures(Commands, KeyTest):
         self.assertEqual(set(self.jwks("x")["1"]), {"kid", "kty", "crv", "x"})
         self.assertIn("--usage sign", self.cli("sign --key x", status=EXIT_REFUSED))
 
+    @pytest.mark.regression
     def test_macs_and_forged_tokens(self):
         self.start()
         for label, algorithm, secret, dgst in [
@@ -235,6 +239,7 @@ class Signatures(Commands, KeyTest):
         ]:
             self.assertIn(reason, self.cli(f"verify --jwt --key {key}", token.encode(), 1))
 
+    @pytest.mark.regression
     def test_versions_and_their_states(self):
         self.start()
         for key in "generic-secret", "ec-p256":
@@ -260,6 +265,7 @@ class Signatures(Commands, KeyTest):
         self.assert_invalid(key)
         self.assertEqual(self.jwks(key), {})
 
+    @pytest.mark.regression
     def test_a_verifier_and_a_class_with_delays(self):
         self.start(policy=DELAYS)
         self.create("k", "--algorithm", "ec-p256")
@@ -285,6 +291,7 @@ class Signatures(Commands, KeyTest):
         self.ok("rotate", "hmac")
         self.assertEqual(self.verify("hmac"), 1)
 
+    @pytest.mark.regression
     def test_wrapped_keys_in_an_hsm(self):
         self.check_hsm("")
 
@@ -302,6 +309,7 @@ class Signatures(Commands, KeyTest):
         self.verify("ed", bytes(64 << 20))
 
 
+@pytest.mark.regression
 class Production(Commands, ProductionCase):
     who, token_label = "client/deploy", "web"
 
@@ -314,6 +322,7 @@ class Production(Commands, ProductionCase):
         self.assertEqual(list(self.jwks("www")), ["1", "2"])
 
 
+@pytest.mark.regression
 class Guide(KeyTest, GuideTest):
     def test_the_commands_work_as_shown(self):
         self.start()

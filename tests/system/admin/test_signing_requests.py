@@ -4,6 +4,8 @@
 import re
 import shutil
 
+import pytest
+
 from fixture import BUILD, keyset, wait_until
 from fixture.bootstrap import BootstrapTest, contents
 from fixture.enrollment import fingerprint, succeeded
@@ -11,6 +13,8 @@ from fixture.interrupt import interruptions
 from fixture.remedy import advised
 
 from .test_authorities import AuthorityTest, openssl
+
+pytestmark = pytest.mark.regression
 
 SHELL = f"env PATH={BUILD}:$PATH sh -c"
 

@@ -128,6 +128,7 @@ class Generation(SlowHsmTest):
     def test_a_session_key_in_4_seconds(self):
         self.check(4, "ec", "session")
 
+    @pytest.mark.regression
     def test_a_token_key_in_12_seconds(self):
         self.check(12, "rsa", "token")
 
@@ -206,6 +207,7 @@ class BuiltinGeneration(ClusterTest):
         self.assertEqual(len(self.assert_ok(user.find()).objects.objects), 2)
 
 
+@pytest.mark.regression
 class Faults(SlowHsmTest):
     def start_generation(self, zone="a"):
         """Returns the application, and the server whose HSM it blocks. Other HSMs are quick."""

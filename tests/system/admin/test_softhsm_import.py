@@ -8,6 +8,8 @@ import os
 import shutil
 import subprocess
 
+import pytest
+
 from fixture import USER_PIN, ClusterTest, ck, made, template, wire
 from fixture.child import MODULE, Child
 from fixture.cryptoki import P256_OID, UserSession
@@ -432,6 +434,7 @@ class Policies(Importing, ProductionCase):
         self.assertEqual(predicted.count(False), 4)
         self.assertEqual(accepted(), predicted)
 
+    @pytest.mark.regression
     def test_what_belongs_to_a_refused_key_is_left_out_and_unreadable_data_is_not(self):
         user = self.deploy("web", "deploy")
         old = self.old_token("web")

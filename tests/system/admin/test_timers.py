@@ -3,9 +3,13 @@
 
 import json
 
+import pytest
+
 from fixture import ClusterTest, is_ok, mechanism, reference, wait_until
 from fixture.clock import Disk
 from fixture.members import replace, wait_until_bound
+
+pytestmark = pytest.mark.regression
 
 
 def settings(cluster):

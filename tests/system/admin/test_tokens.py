@@ -5,6 +5,8 @@ import json
 import os
 import urllib.request
 
+import pytest
+
 from fixture import SO_PIN, TEST_POLICY, USER_PIN, ClusterTest, ck, made, wait_until
 from fixture.application import Application
 from fixture.backup import restore, take_backup
@@ -129,6 +131,7 @@ class UnderPolicy(TokenTest):
 
 
 class Creation(TokenTest):
+    @pytest.mark.regression
     def test_generated_pins_are_only_in_private_files(self):
         self.start()
         so_pin, user_pin = (self.cluster.directory / name for name in ("so", "user"))
@@ -349,6 +352,7 @@ class Pins(TokenTest):
         self.assert_refused(user.try_pin(USER_PIN), "PIN_INCORRECT")
         self.assert_ok(user.login(new.read_bytes()).encrypt(key))
 
+    @pytest.mark.regression
     def test_a_reset_needs_a_new_pin(self):
         self.start()
         user = self.create()

@@ -3,8 +3,12 @@
 
 import json
 
+import pytest
+
 from fixture import ClusterTest, ck
 from fixture.impostor import Impostor
+
+pytestmark = pytest.mark.regression
 
 HOSTILE = "x\x1b[2J\n\x9b\u202ey"
 SANITIZED = "x?[2J??????y"

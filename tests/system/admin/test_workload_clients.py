@@ -33,6 +33,8 @@ from fixture.pod import PodTest
 from fixture.remedy import advised
 from fixture.workload import exchange
 
+pytestmark = pytest.mark.regression
+
 
 class WorkloadAgent(Agent):
     def command(self, *options, **settings):

@@ -29,7 +29,7 @@ def test_drill(run_suite):
 
 
 @pytest.mark.program("softhsm2-util")
-@pytest.mark.parametrize("group", ["faults", "safety"])
+@pytest.mark.parametrize("group", ["faults", pytest.param("safety", marks=pytest.mark.regression)])
 def test_drill_all(run_suite, group):
     run_suite("tests/system/cli/drill_all", group, may_skip={"survive_a_full_disk": "namespaces"})
 

@@ -51,6 +51,7 @@ def test_leases(run_suite, group):
     run_suite("tests/system/cluster/leases", group)
 
 
+@pytest.mark.regression
 @pytest.mark.parametrize(
     "subject", ["members", "recovery", "bad-entry", "daemon", "dev", "check-history"]
 )
@@ -58,12 +59,14 @@ def test_script(run_suite, subject):
     run_suite(f"tests/system/cluster/test-{subject}.sh")
 
 
+@pytest.mark.regression
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool")
 def test_the_faults_that_have_found_bugs(run_suite):
     run_suite("tests/system/cluster/faults", "kill-leader", "pause-leader")
 
 
+@pytest.mark.regression
 @pytest.mark.no_sanitizer
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool")
@@ -82,6 +85,7 @@ def test_all_faults(run_suite, half):
     run_suite("tests/system/cluster/faults", *names.split()[half::2])
 
 
+@pytest.mark.regression
 @pytest.mark.namespaces
 @pytest.mark.program("nft", "ethtool")
 def test_a_short_election_timeout_can_be_raised(run_suite):

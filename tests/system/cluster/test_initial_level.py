@@ -4,7 +4,11 @@
 import contextlib
 import sqlite3
 
+import pytest
+
 from fixture import ClusterTest, log
+
+pytestmark = pytest.mark.regression
 
 RAFT_COMMAND = 1
 

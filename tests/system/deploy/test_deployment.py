@@ -183,6 +183,7 @@ class Deployment(unittest.TestCase):
             self.assertIn(words[0], ["keymoot", "ssh", "scp"])
             self.assertNotRegex(" ".join(words), "[<>]|--config")
 
+    @pytest.mark.regression
     def test_the_guides_keep_the_custodians_keys_off_the_servers_disks(self):
         commands = "".join(step.command for step in STEPS).replace("\\\n", "")
         (directory,) = re.findall(r"pki issue custodian/.* --out (\S+)/", commands)
@@ -190,6 +191,7 @@ class Deployment(unittest.TestCase):
         self.assertRegex(directory, "^/run/")
         self.assertIn(f"rm -r {directory}\n", commands)
 
+    @pytest.mark.regression
     def test_the_unit_may_open_the_tpm(self):
         """check_the_units_with_a_tpm shows that this line has the intended effect."""
         unit = (SOURCE / "contrib/systemd/keymootd.service.in").read_text()

@@ -22,7 +22,7 @@ APPLICATIONS = [
     LUKS,
     application("nginx-rotation", "nginx"),
     application("mariadb", "mariadbd"),
-    pytest.param("nginx", marks=pytest.mark.program("nginx")),
+    pytest.param("nginx", marks=[pytest.mark.program("nginx"), pytest.mark.regression]),
     application("nginx-variants", "nginx"),
     application("dns", "pdns_server", "named", "delv"),
     application("apache", "apache2"),

@@ -78,6 +78,7 @@ class Errors(FailureTest):
             ("C_GenerateKey", lambda: user.generate(mechanism("AES_KEY_GEN"), **new_aes)),
         ]
 
+    @pytest.mark.regression
     def test_no_error_is_a_verdict_on_valid_input(self):
         self.start(imitated("softhsm", "unsupported = builtin"))
         requests = self.valid_requests()
@@ -161,6 +162,7 @@ class Errors(FailureTest):
             self.assert_refused(too_long, "DATA_LEN_RANGE", "at most 16384")
         self.assert_not_restarted()
 
+    @pytest.mark.regression
     def test_an_invalid_ciphertext_does_not_restart_a_yubihsm(self):
         self.check_invalid_input("yubihsm2")
 
@@ -238,6 +240,7 @@ class Commands(FailureTest):
         self.assertRegex(process.stderr, pattern)
         self.assertNotRegex(process.stdout + process.stderr, DRASTIC)
 
+    @pytest.mark.regression
     def test_a_failing_hsm_leads_to_no_drastic_advice(self):
         self.start(imitated("softhsm"))
 

@@ -9,11 +9,15 @@ NO_LEAK_CHECK = {"LSAN_OPTIONS": "detect_leaks=0"}
 
 
 @pytest.mark.program("softhsm2-util")
-@pytest.mark.parametrize("rounds", [4, pytest.param(100, marks=pytest.mark.minutes)])
+@pytest.mark.parametrize(
+    "rounds",
+    [pytest.param(4, marks=pytest.mark.regression), pytest.param(100, marks=pytest.mark.minutes)],
+)
 def test_wrap_mode(run_suite, rounds):
     run_suite("tests/system/hsm/run", env={"ROUNDS": rounds})
 
 
+@pytest.mark.regression
 @pytest.mark.program("softhsm2-util")
 def test_native_mode(run_suite):
     run_suite("tests/system/hsm/native")

@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """An HSM's permanent refusal reaches the user, with the call, the attribute and the remedy."""
 
+import pytest
 from test_vendors import VendorTest, imitated, replace_settings, softhsm
 
 from fixture import GCM, USER_PIN, ck, fake_hsm, keyset, mechanism, template
 from fixture.agent import write_private
 from fixture.application import Application
 from fixture.hsm_objects import object_files
+
+pytestmark = pytest.mark.regression
 
 UNWRAP_REFUSED = r"refuses C_UnwrapKey \(\w+\) with CKA_DERIVE: CKR_\w+; .*keymoot hsm check"
 

@@ -8,12 +8,16 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from fixture import BUILD, ClusterTest, fake_hsm, keyset, wait_until
 from fixture import ck, made, mechanism, reference, template
 from fixture.cluster import SANITIZER_REPORT
 from fixture.environment import TIMEOUT_S
 from fixture.hsm_objects import object_files
 from fixture.process import descendants
+
+pytestmark = pytest.mark.regression
 
 ROUNDS = 40
 

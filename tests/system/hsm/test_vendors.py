@@ -159,6 +159,7 @@ class WholeProductTest(VendorTest):
         self.assertTrue(self.transit("decrypt", ciphertext=ciphertext) == plaintext)
 
 
+@pytest.mark.regression
 @pytest.mark.program("certutil")
 class Nss(WholeProductTest):
     def test_native_mode(self):
@@ -189,6 +190,7 @@ class Presets(WholeProductTest):
     def test_lunacloud(self):
         self.check(imitated("lunacloud"))
 
+    @pytest.mark.regression
     def test_luna_with_key_export_in_fips_mode(self):
         self.check(imitated("luna", "mode = wrap", "gcm_iv = appended", profile="luna-fips"))
 
@@ -198,6 +200,7 @@ class Presets(WholeProductTest):
     def test_nshield_in_wrap_mode(self):
         self.check(imitated("nshield", NSHIELD_SHARED, *NSHIELD_WRAP))
 
+    @pytest.mark.regression
     def test_cloudhsm(self):
         self.check(imitated("cloudhsm"))
 
@@ -225,6 +228,7 @@ class Ceremonies(VendorTest):
         self.assertEqual(process.returncode, 1)
         roll_back()
 
+    @pytest.mark.regression
     def test_a_ceremony_that_damages_an_older_set_fails(self):
         self.prepare(fake_hsm.install, fake_hsm.install)
         a, b = self.servers
@@ -337,6 +341,7 @@ class Quirks(VendorTest):
         self.assertEqual(len(hsm.read("ID", LABEL=label)), 1)
         self.assert_ok(self.user.sign(key))
 
+    @pytest.mark.regression
     def test_a_clients_lengths_neither_truncate_a_key_nor_cause_retries(self):
         self.start(nss("value_len = yes"))
         kwp, value = mechanism("AES_KEY_WRAP_KWP"), bytes(range(64))
@@ -353,6 +358,7 @@ class Quirks(VendorTest):
         decrypted = self.user.use("DECRYPT", self.user.generate_aes(), kwp, bytes(7))
         self.assert_refused(decrypted, "ENCRYPTED_DATA_LEN_RANGE")
 
+    @pytest.mark.regression
     def test_an_hsm_that_runs_one_slow_call_at_a_time_stays_available(self):
         self.start(imitated("yubihsm2"))
         _, key = self.user.generate_rsa(SIGN=True)

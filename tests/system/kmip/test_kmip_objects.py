@@ -150,6 +150,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             with self.fails("PERMISSION_DENIED", "reserved"):
                 self.client.modify(self.client.create(name), "Name", "kept-taken")
 
+    @pytest.mark.regression
     def test_giving_up_a_name_counts_as_destroying(self):
         client = self.client
         for name, reason in ("kept-name", "waiting period"), ("guarded-name", "is pending"):
@@ -174,6 +175,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             for uid in client.create(), moved, client.create("b" * 128):
                 client.modify(uid, "Name", f"named-{uid}")
 
+    @pytest.mark.regression
     def test_a_key_with_damaged_attributes_can_be_found_and_fetched(self):
         client = self.connect("damaged")
         uid = client.create("key")
@@ -223,6 +225,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             client.add(uid, "Object Group", "g" * 100)
             self.assertEqual(client.locate(None, mask | {"Object Group": "g" * 100}), [uid])
 
+    @pytest.mark.regression
     def test_a_date_can_be_postponed_although_the_attributes_are_full(self):
         soon, later = date(int(time.time()) + 3600), date(2**32)
         uid = self.client.create("full", ACTIVE | {"Deactivation Date": soon})
@@ -327,6 +330,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
         with self.fails("ITEM_NOT_FOUND"):
             self.client.get(b"planted".hex())
 
+    @pytest.mark.regression
     def test_a_key_that_was_planted_without_the_pin_occupies_no_name_or_identifier(self):
         client, value = self.client, os.urandom(32)
         for label, key_id in (b"db/squat", b"kmip:db/71"), (b"db/squat-2", b"\x72"):
@@ -340,6 +344,7 @@ class Objects(SharedGatewayTest, ApprovalTest):
             client.register(value, None, {"Unique Identifier": uid})
             self.assertEqual(client.get(uid), value)
 
+    @pytest.mark.regression
     def test_equal_values_in_two_namespaces_are_unrelated(self):
         value, other = (1).to_bytes(16, "little"), self.connect("mysql")  # MySQL's counter
         own, foreign = self.client.register(value, "counter"), other.register(value, "counter")

@@ -65,6 +65,8 @@ def case(mode, name=None, needs_minutes=False):
     marks = [pytest.mark.xdist_group(f"mechanisms-{mode}")]
     if needs_minutes:
         marks.append(pytest.mark.minutes)
+    if name == "AES_KEY_WRAP_KWP":
+        marks.append(pytest.mark.regression)
     if DOCUMENTED.get(name):
         marks.append(pytest.mark.openssl35)
     return pytest.param(*filter(None, [mode, name]), marks=marks)
@@ -160,6 +162,7 @@ def test_refusals_name_a_remedy(run):
     run("refusals")
 
 
+@pytest.mark.regression
 @pytest.mark.parametrize("mode, name", list(basic_cases()))
 def test_basic_cases(run, name):
     run("mechanism", name, False)

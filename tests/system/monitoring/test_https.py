@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 
+import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -94,6 +95,7 @@ class Https(MonitoringTest):
         self.assertIn("not valid here", text)
         wait_until(lambda: "its CA is not in" in self.cluster.servers[0].log(), "it is logged")
 
+    @pytest.mark.regression
     def test_a_stranger_gets_no_metrics_and_displaces_nobody(self):
         self.start_with_https()
         cert, key = self.files_of("auditor/prometheus")
@@ -141,6 +143,7 @@ class Https(MonitoringTest):
         self.assertEqual(self.get("/health"), (503, "unavailable\n"))
         self.assertIn("\nkeymoot_healthy 0\n", self.get("/metrics", "auditor/prometheus")[1])
 
+    @pytest.mark.regression
     def test_the_ports_key_is_good_for_nothing_else(self):
         self.start_with_https()
         server = self.cluster.servers[0]
