@@ -10,7 +10,7 @@ dist_check_SCRIPTS += tests/system/cluster/test-bad-entry.sh \
 	tests/system/cluster/test-recovery.sh tests/system/cluster/leases \
 	tests/system/cluster/test-check-history.sh
 EXTRA_DIST += tests/system/cluster/faults tests/system/cluster/faults.def \
-	tests/system/cluster/faults_page.sh tests/system/cluster/fault_kinds.sh \
+	tests/system/cluster/fault_kinds.sh \
 	tests/system/cluster/fault_injector.c tests/system/cluster/run \
 	tests/system/cluster/signers.sh tests/system/cluster/namespaces.sh \
 	tests/system/cluster/regions tests/system/cluster/regions.sh
@@ -48,10 +48,8 @@ tests/system/security/intruder.so: tests/system/security/intruder.c
 	$(AM_V_CC)mkdir -p $(@D) && $(CC) $(CFLAGS) -fPIC -shared -o $@ $<
 
 phony_targets += check-faults
-# Injects each fault (or those in FAULTS), then pairs for PAIRS seconds. Updates
-# docs/internals/faults.md.
+# Injects each fault (or those in FAULTS), then pairs for PAIRS seconds.
 check-faults: test-programs
 	$(run_test)/system/cluster/faults $(FAULTS); rc=$$?; \
 	test -z "$(PAIRS)" || $(run_test)/system/cluster/faults pairs $(PAIRS) || rc=1; \
-	$(run_test)/system/cluster/faults page >faults.md && \
-	mv faults.md $(srcdir)/docs/internals/ && exit $$rc
+	exit $$rc
