@@ -117,13 +117,17 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/pin.h \
 	cli/core/progress.c \
 	cli/core/progress.h \
+	cli/doctor/backup_timer.c \
 	cli/doctor/cluster.c \
+	cli/doctor/configuration.c \
+	cli/doctor/disk.c \
 	cli/doctor/doctor.c \
 	cli/doctor/doctor.h \
 	cli/doctor/kmip.c \
-	cli/doctor/local.c \
 	cli/doctor/probe.c \
 	cli/doctor/renewal.c \
+	cli/doctor/secrets.c \
+	cli/doctor/server_check.c \
 	cli/doctor/server_list.c \
 	cli/doctor/token.c \
 	cli/drill/command.c \

@@ -141,7 +141,7 @@ const Kmw__Server *doctor_find_member(const struct doctor_view *view, const char
  * That includes a member's earlier address in server.conf, if nothing answers there. */
 bool doctor_is_former_member(const struct doctor_view *view, const struct doctor_probe *probe);
 
-/* --- this machine (local.c) --- */
+/* --- this machine (server_check.c, configuration.c, secrets.c, disk.c and backup_timer.c) --- */
 
 /* Runs `keymootd --check` on `path`, as `user` unless that is NULL. Returns its output, which the
  * caller releases, or NULL. */

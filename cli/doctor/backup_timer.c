@@ -1,0 +1,107 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The check of `keymoot doctor` for the backup timer's settings. Main thread.
+ */
+#include "cli/doctor/doctor.h"
+
+#include "cli/cluster/custodian.h"
+#include "common/util/file.h"
+
+#include <ctype.h>
+#include <errno.h>
+#include <glob.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+#define FILE_MAX (UINT64_C(1) << 20)
+
+struct backup_settings {
+    const char *config;        /* or NULL */
+    char custodians[PATH_MAX]; /* separated by commas */
+    unsigned long quorum;
+    size_t n_custodians;
+};
+
+static size_t count_matches(const char *pattern)
+{
+    KM_CLEANUP(globfree) glob_t found = {0};
+
+    return glob(pattern, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
+}
+
+/* `item` is one element of the value of the setting `name`. */
+static void note_backup_item(struct backup_settings *settings, const char *name, const char *item)
+{
+    if (strcmp(name, "CUSTODIANS") == 0) {
+        size_t len = strlen(settings->custodians);
+        size_t n_files = count_matches(item);
+
+        snprintf(settings->custodians + len, sizeof(settings->custodians) - len, "%s,", item);
+        settings->n_custodians += MAX(n_files, 1);
+    } else if (strcmp(name, "CONFIG") == 0 && access(item, R_OK) == 0) {
+        settings->config = item;
+    } else if (strcmp(name, "QUORUM") == 0) {
+        settings->quorum = strtoul(item, NULL, 10);
+    }
+}
+
+/* `line` is NAME=VALUE, and is modified. A value that names files is a list of absolute paths. */
+static void check_backup_setting(struct doctor *doctor, const char *conf, char *line,
+                                 struct backup_settings *settings)
+{
+    char *rest = line;
+    const char *name = strsep(&rest, "=");
+
+    for (size_t len = rest ? strlen(rest) : 0; len > 0 && isspace((unsigned char)rest[len - 1]);)
+        rest[--len] = '\0';
+
+    for (const char *path; (path = strsep(&rest, ",\"'"));) {
+        if (path[0] == '\0')
+            continue;
+
+        note_backup_item(settings, name, path);
+
+        bool is_unmatched_path = path[0] == '/' && count_matches(path) == 0;
+        if (!is_unmatched_path || access(path, F_OK) == 0 || errno != ENOENT)
+            continue;
+
+        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s does not exist", path);
+        doctor_remedy(doctor, "put it back, or correct %s in %s", name, conf);
+    }
+}
+
+void doctor_check_backup_timer(struct doctor *doctor)
+{
+    struct backup_settings settings = {0};
+    struct km_error error = {0};
+    char conf[PATH_MAX];
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
+    size_t len = 0;
+
+    if (km_file_read(doctor_path(doctor, "backup.conf", conf), FILE_MAX, &text, &len, NULL) !=
+        KM_OK)
+        return;
+
+    for (char *rest = (char *)text, *line; (line = strsep(&rest, "\n"));)
+        if (isupper((unsigned char)line[0]))
+            check_backup_setting(doctor, conf, line, &settings);
+
+    if (settings.config && settings.n_custodians > 0 &&
+        !custodians_check(settings.config, settings.custodians, (unsigned)settings.quorum,
+                          doctor->best != NULL, &error)) {
+        doctor_add(doctor, DOCTOR_WARNING, "the backup timer will fail: %s", error.reason);
+        doctor_remedy(doctor, "follow docs/guides/replace-a-custodian.md, or for a new CA, "
+                              "docs/guides/replace-the-ca.md");
+    }
+
+    if (settings.n_custodians <= settings.quorum) {
+        doctor_add(doctor, DOCTOR_WARNING,
+                   "the timer has no spare custodian, so one lost key makes its backups useless");
+        doctor_remedy(doctor,
+                      "list more CUSTODIANS than QUORUM in %s; if the policy pins custodians, add "
+                      "the new ones there first",
+                      conf);
+    }
+}
