@@ -258,6 +258,8 @@ server_only_sources = \
 	server/net/peers.c \
 	server/net/peers.h \
 	server/net/peers_private.h \
+	server/net/ready_queue.c \
+	server/net/ready_queue.h \
 	server/recovery/data_dir.c \
 	server/recovery/data_dir.h \
 	server/recovery/key_check.c \
@@ -266,7 +268,9 @@ server_only_sources = \
 	server/recovery/recovery.c \
 	server/recovery/recovery.h \
 	server/recovery/restore.c \
+	server/recovery/restore_job.c \
 	server/recovery/restore_job.h \
+	server/recovery/restore_master_key.c \
 	server/recovery/verify.c \
 	server/service/call/audit.c \
 	server/service/call/audit.h \
@@ -376,6 +380,9 @@ server_only_sources = \
 	server/service/ops/pkcs11/login.h \
 	server/service/ops/pkcs11/object.c \
 	server/service/ops/pkcs11/token.c \
+	server/service/ops/pkcs11/token.h \
+	server/service/ops/pkcs11/token_erasure.c \
+	server/service/ops/pkcs11/token_officer.c \
 	server/service/ops/pkcs11/wrap.c \
 	server/service/pipeline.c \
 	server/service/pipeline.h \
@@ -430,6 +437,8 @@ server_libkmserver_a_SOURCES = $(server_only_sources) \
 	server/backend/builtin/key_files.c \
 	server/backend/builtin/key_generate.c \
 	server/backend/builtin/key_import.c \
+	server/backend/builtin/key_process.c \
+	server/backend/builtin/key_process.h \
 	server/backend/hsm.h \
 	server/backend/hsm_conf.c \
 	server/backend/hsm_conf.h \

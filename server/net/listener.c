@@ -12,19 +12,15 @@
  *   nng receive --> advance() --> ready queue --> I/O thread: on_message --> advance() ...
  *                      |                                 \--> on_end, if the pipe is closed
  *                      \--> parked until the previous reply has been written
- *
- * Each group of pipes has its own ready queues, and the groups take turns. More connections
- * therefore give a group no more processor time. Among ungrouped pipes, the sources take turns.
  */
 #define _GNU_SOURCE /* pthread_cond_clockwait */
 #include "server/net/listener.h"
 
 #include "common/util/clock.h"
-#include "common/util/hash_table.h"
-#include "common/util/random_id.h"
 #include "common/util/try.h"
 #include "common/wire/sp.h"
 #include "server/net/nng_support.h"
+#include "server/net/ready_queue.h"
 #include "server/util/thread.h"
 
 #include <netdb.h>
@@ -32,7 +28,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <utlist.h>
 
 /* Bytes of input buffer that a pipe keeps. Most requests and a TLS ClientHello fit. */
 #define SMALL_BUFFER 2048u
@@ -40,47 +35,6 @@
 #define THREADS_PER_CORE 2
 #define THREADS_MIN 2
 #define THREADS_MAX 32
-
-#define GROUPS 4096  /* names with the same hash share a group */
-#define UNGROUPED 0  /* the group of new pipes; no name has it */
-#define SOURCES 4093 /* likewise for sources and their queues; a prime, see source_index */
-
-/* See take_next. */
-#define IN_ORDER_MAX 16
-#define SKIP_MAX 256
-
-/* A message is overdue after this time in a ready queue, if this many others are waiting too. */
-#define OVERDUE_MS 1000
-#define OVERDUE_BACKLOG 64
-
-/* Ordinary pipes get a turn after this many prioritized messages, so that they cannot starve. */
-#define OVERTAKES_MAX 16
-
-enum priority { ORDINARY, PRIORITIZED, PRIORITIES };
-
-/* Pipes with a message that waits for an I/O thread. */
-struct queue {
-    struct km_pipe *pipes; /* a circular list */
-    unsigned n_pipes;
-    struct queue *prev; /* in its `ring`, while it has pipes */
-    struct queue *next;
-};
-
-/* Queues that take turns. */
-struct ring {
-    struct queue *queues; /* a circular list */
-    unsigned n_queues;
-};
-
-struct group {
-    struct km_pipe *ended; /* closed pipes that wait for on_end */
-    struct ring ready[PRIORITIES];
-    struct queue own[PRIORITIES]; /* UNGROUPED has a queue for each source instead */
-    unsigned n_overtakes;         /* prioritized messages that ordinary ones have waited for */
-    unsigned n_available;         /* further I/O threads that it may occupy */
-    struct group *prev;           /* in the listener's `waiting`; NULL if it is not there */
-    struct group *next;
-};
 
 struct km_listener {
     struct km_listener_conf conf; /* without its strings */
@@ -94,34 +48,24 @@ struct km_listener {
     bool has_acceptor;
     pthread_t threads[2 * THREADS_MAX];
     unsigned n_threads;
-    unsigned source_base; /* see source_index */
+    struct km_ready_queue *ready;
 
     pthread_mutex_t lock; /* protects the fields below */
     pthread_cond_t acceptor_wakeup;
     bool is_accept_done;
     bool is_stopping; /* ends the acceptor thread */
-    pthread_cond_t pipe_ready;
-    struct group groups[GROUPS];
-    struct group *waiting; /* the groups with ready pipes, in the order of their turns */
-    struct queue sources[SOURCES][PRIORITIES];
-    unsigned n_ready;
-    unsigned random_state;
-    bool is_closing; /* ends the I/O threads */
 };
 
 struct km_pipe {
-    atomic_int refs; /* the user's, and the listener's until on_end */
+    struct km_ready_entry entry; /* first, so that handle_ready can cast it */
+    atomic_int refs;             /* the user's, and the listener's until on_end */
     nng_stream *stream;
     nng_aio *receive_aio;
     nng_aio *send_aio;
-    unsigned source; /* in the listener's `sources` */
     void *arg;
 
     /* The input; see the diagram above. */
     struct km_listener *listener; /* valid until on_end */
-    struct queue *queue;          /* in which it waits, or NULL; under the listener's lock */
-    struct km_pipe *prev;         /* in that queue, or in the group's `ended` */
-    struct km_pipe *next;
     uint8_t *in;
     size_t in_len;
     size_t in_cap;
@@ -130,10 +74,6 @@ struct km_pipe {
     size_t message_len; /* of the complete message at the start of `in`, with its prefix; or 0 */
     struct km_pipe_header header;
     const char *violation;
-    struct group *group;
-    int64_t ready_ms;
-    bool is_overdue;
-    enum priority priority;
 
     pthread_mutex_t lock; /* protects the fields below */
     enum { IDLE, IN_PROGRESS, SENDING } state;
@@ -144,64 +84,6 @@ struct km_pipe {
 };
 
 static void advance(struct km_pipe *pipe);
-
-/* --- ready queues. These functions require the listener's lock. */
-
-static void join_queue(struct km_listener *listener, struct km_pipe *pipe)
-{
-    struct ring *ring = &pipe->group->ready[pipe->priority];
-    struct queue *queue = &pipe->group->own[pipe->priority];
-
-    if (pipe->group == &listener->groups[UNGROUPED])
-        queue = &listener->sources[pipe->source][pipe->priority];
-
-    if (queue->n_pipes++ == 0) {
-        CDL_APPEND(ring->queues, queue);
-        ring->n_queues++;
-    }
-
-    CDL_APPEND(queue->pipes, pipe);
-    pipe->queue = queue;
-    listener->n_ready++;
-}
-
-static void leave_queue(struct km_listener *listener, struct km_pipe *pipe)
-{
-    struct ring *ring = &pipe->group->ready[pipe->priority];
-    struct queue *queue = pipe->queue;
-
-    if (--queue->n_pipes == 0) {
-        CDL_DELETE(ring->queues, queue);
-        ring->n_queues--;
-    }
-
-    CDL_DELETE(queue->pipes, pipe);
-    pipe->queue = NULL;
-    listener->n_ready--;
-}
-
-static unsigned choose_skip(struct km_listener *listener, unsigned length)
-{
-    return length > IN_ORDER_MAX ? (unsigned)rand_r(&listener->random_state) % SKIP_MAX : 0;
-}
-
-/* Takes a pipe from the queue whose turn it is. Under overload, the client that has waited longest
- * is about to give up, and so is each one behind it when its turn comes. If `is_shuffled` is set,
- * long lists are therefore served in random order. */
-static struct km_pipe *take_next(struct km_listener *listener, struct ring *ring, bool is_shuffled)
-{
-    for (unsigned n = is_shuffled ? choose_skip(listener, ring->n_queues) : 0; n > 0; n--)
-        ring->queues = ring->queues->next;
-
-    struct queue *queue = ring->queues;
-    ring->queues = queue->next;
-    for (unsigned n = is_shuffled ? choose_skip(listener, queue->n_pipes) : 0; n > 0; n--)
-        queue->pipes = queue->pipes->next;
-
-    struct km_pipe *pipe = queue->pipes;
-    leave_queue(listener, pipe);
-    return pipe;
-}
 
 /* --- pipe lifetime */
 
@@ -223,8 +105,6 @@ void km_pipe_unref(struct km_pipe *pipe)
 
 static void close_locked(struct km_pipe *pipe)
 {
-    struct km_listener *listener = pipe->listener;
-
     /* The pipe may have ended, and its listener may be gone. */
     if (pipe->is_closed)
         return;
@@ -233,13 +113,7 @@ static void close_locked(struct km_pipe *pipe)
     nng_stream_close(pipe->stream);
 
     /* It ends without waiting for its turn, or evicted pipes would pile up with their sockets. */
-    pthread_mutex_lock(&listener->lock);
-    if (pipe->queue) {
-        leave_queue(listener, pipe);
-        DL_APPEND(pipe->group->ended, pipe);
-    }
-
-    pthread_mutex_unlock(&listener->lock);
+    km_ready_end_early(pipe->listener->ready, &pipe->entry);
 }
 
 void km_pipe_close(struct km_pipe *pipe)
@@ -413,26 +287,6 @@ static const char *parse_input(struct km_pipe *pipe)
 
 /* --- receiving */
 
-static void enqueue_ready(struct km_pipe *pipe, bool has_ended)
-{
-    struct km_listener *listener = pipe->listener;
-    struct group *group = pipe->group;
-
-    pipe->ready_ms = km_now_ms();
-
-    pthread_mutex_lock(&listener->lock);
-    if (has_ended)
-        DL_APPEND(group->ended, pipe);
-    else
-        join_queue(listener, pipe);
-
-    if (!group->prev)
-        DL_APPEND(listener->waiting, group);
-    if (group->n_available > 0)
-        pthread_cond_signal(&listener->pipe_ready);
-    pthread_mutex_unlock(&listener->lock);
-}
-
 /* Whether the complete message in the input was sent without waiting for the previous reply, or is
  * followed by another. Requires the pipe's lock. */
 static bool is_pipelined(const struct km_pipe *pipe)
@@ -472,7 +326,7 @@ static void advance(struct km_pipe *pipe)
 
     pthread_mutex_unlock(&pipe->lock);
     if (is_ready)
-        enqueue_ready(pipe, has_ended);
+        km_ready_add(pipe->listener->ready, &pipe->entry, has_ended);
 }
 
 static void on_read(void *arg)
@@ -489,65 +343,24 @@ static void on_read(void *arg)
 
 /* --- I/O threads */
 
-/* Takes a pipe from the next group that may use a thread, or returns NULL. Requires the lock. */
-static struct km_pipe *dequeue_ready(struct km_listener *listener)
-{
-    struct group *group = listener->waiting;
-
-    while (group && group->n_available == 0)
-        group = group->next;
-    if (!group)
-        return NULL;
-
-    struct ring *ordinary = &group->ready[ORDINARY];
-    struct ring *prioritized = &group->ready[PRIORITIZED];
-    struct km_pipe *pipe = group->ended;
-
-    if (pipe) {
-        DL_DELETE(group->ended, pipe);
-    } else if (prioritized->queues && (!ordinary->queues || group->n_overtakes < OVERTAKES_MAX)) {
-        pipe = take_next(listener, prioritized, false /* is_shuffled */);
-        group->n_overtakes = ordinary->queues ? group->n_overtakes + 1 : 0;
-    } else {
-        pipe =
-            take_next(listener, ordinary, group == &listener->groups[UNGROUPED] /* is_shuffled */);
-        group->n_overtakes = 0;
-    }
-
-    DL_DELETE(listener->waiting, group);
-    group->prev = NULL;
-    if (group->ended || ordinary->queues || prioritized->queues)
-        DL_APPEND(listener->waiting, group);
-
-    pipe->is_overdue =
-        listener->n_ready >= OVERDUE_BACKLOG && km_now_ms() - pipe->ready_ms > OVERDUE_MS;
-    return pipe;
-}
-
 void km_pipe_set_group(struct km_pipe *pipe, const char *name)
 {
-    unsigned hash;
-
-    HASH_FNV(name, strlen(name), hash);
-    pipe->group = &pipe->listener->groups[1 + hash % (GROUPS - 1)];
+    km_ready_set_group(pipe->listener->ready, &pipe->entry, name);
 }
 
 void km_pipe_prioritize(struct km_pipe *pipe, bool is_prioritized)
 {
-    pipe->priority = is_prioritized ? PRIORITIZED : ORDINARY;
+    pipe->entry.is_prioritized = is_prioritized;
 }
 
 bool km_pipe_is_overdue(const struct km_pipe *pipe)
 {
-    return pipe->is_overdue;
+    return pipe->entry.is_overdue;
 }
 
 bool km_pipe_is_queued(const struct km_pipe *pipe)
 {
-    pthread_mutex_lock(&pipe->listener->lock);
-    bool is_queued = pipe->queue != NULL;
-    pthread_mutex_unlock(&pipe->listener->lock);
-    return is_queued;
+    return km_ready_has(pipe->listener->ready, &pipe->entry);
 }
 
 bool km_pipe_is_reset(const struct km_pipe *pipe)
@@ -570,34 +383,23 @@ static void deliver_message(struct km_pipe *pipe)
     advance(pipe);
 }
 
+static void handle_ready(struct km_ready_entry *entry)
+{
+    struct km_pipe *pipe = (struct km_pipe *)entry;
+
+    if (is_closed(pipe)) {
+        pipe->listener->events.on_end(pipe->arg, pipe->violation);
+        km_pipe_unref(pipe);
+    } else {
+        deliver_message(pipe);
+    }
+}
+
 static void *run_io_thread(void *arg)
 {
     struct km_listener *listener = arg;
 
-    pthread_mutex_lock(&listener->lock);
-    while (!listener->is_closing) {
-        struct km_pipe *pipe = dequeue_ready(listener);
-        if (!pipe) {
-            pthread_cond_wait(&listener->pipe_ready, &listener->lock);
-            continue;
-        }
-
-        struct group *group = pipe->group; /* the event may change it or free the pipe */
-        group->n_available--;
-        pthread_mutex_unlock(&listener->lock);
-
-        if (is_closed(pipe)) {
-            listener->events.on_end(pipe->arg, pipe->violation);
-            km_pipe_unref(pipe);
-        } else {
-            deliver_message(pipe);
-        }
-
-        pthread_mutex_lock(&listener->lock);
-        group->n_available++;
-    }
-
-    pthread_mutex_unlock(&listener->lock);
+    km_ready_serve(listener->ready, handle_ready);
     return NULL;
 }
 
@@ -622,7 +424,6 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     pthread_mutex_init(&pipe->lock, NULL);
     pipe->stream = stream;
     pipe->listener = listener;
-    pipe->group = &listener->groups[UNGROUPED];
     pipe->body_max = MIN(listener->conf.body_max, KM_PIPE_FIRST_BODY_MAX);
     pipe->in = malloc(SMALL_BUFFER);
     pipe->in_cap = SMALL_BUFFER;
@@ -634,17 +435,6 @@ static struct km_pipe *pipe_new(struct km_listener *listener, nng_stream *stream
     }
 
     return pipe;
-}
-
-/* A polynomial hash with a secret base, so that a stranger cannot choose whose queue to share. */
-static unsigned source_index(const struct km_listener *listener, const struct sockaddr *address)
-{
-    struct km_remote_source source = km_remote_source_of(address);
-    unsigned index = 0;
-
-    for (size_t i = 0; i < sizeof(source.bytes); i++)
-        index = (index * listener->source_base + source.bytes[i]) % SOURCES;
-    return index;
 }
 
 static void open_pipe(struct km_listener *listener, nng_stream *stream)
@@ -664,7 +454,7 @@ static void open_pipe(struct km_listener *listener, nng_stream *stream)
     /* This fails if the connection was already reset, which the first read then reports. */
     (void)nng_stream_get_addr(stream, NNG_OPT_REMADDR, &remote);
     km_nng_to_sockaddr(&remote, &from);
-    pipe->source = source_index(listener, (struct sockaddr *)&from);
+    km_ready_entry_init(listener->ready, &pipe->entry, (struct sockaddr *)&from);
 
     pipe->arg = listener->events.on_open(listener->arg, pipe, (struct sockaddr *)&from);
     if (!pipe->arg) {
@@ -788,9 +578,6 @@ static bool start_threads(struct km_listener *listener, const struct km_listener
 {
     unsigned total = conf->n_threads + conf->n_group_threads;
 
-    for (size_t i = 0; i < GROUPS; i++)
-        listener->groups[i].n_available = i == UNGROUPED ? conf->n_threads : conf->n_group_threads;
-
     while (listener->n_threads < total &&
            km_thread_start(&listener->threads[listener->n_threads], NULL, conf->thread_name,
                            run_io_thread, listener))
@@ -810,20 +597,22 @@ enum km_err km_listener_open(const struct km_listener_conf *conf,
                              struct km_listener **ret, struct km_error *error)
 {
     struct km_listener *listener = calloc(1, sizeof(*listener));
+    struct km_ready_queue *ready = km_ready_new(conf->n_threads, conf->n_group_threads);
 
-    if (!listener)
+    if (!listener || !ready) {
+        free(listener);
+        km_ready_free(ready);
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
+    }
 
+    listener->ready = ready;
     listener->conf = *conf;
     listener->conf.address = NULL;
     listener->conf.thread_name = NULL;
     listener->events = *events;
     listener->arg = arg;
-    listener->source_base = 1 + (unsigned)(km_random_id() % (SOURCES - 1));
-    listener->random_state = (unsigned)km_random_id();
     pthread_mutex_init(&listener->lock, NULL);
     pthread_cond_init(&listener->acceptor_wakeup, NULL);
-    pthread_cond_init(&listener->pipe_ready, NULL);
 
     if (start_listening(listener, conf->address, error) != KM_OK ||
         !start_threads(listener, conf, error)) {
@@ -856,11 +645,7 @@ void km_listener_close(struct km_listener *listener)
 
     km_listener_stop(listener);
 
-    pthread_mutex_lock(&listener->lock);
-    listener->is_closing = true;
-    pthread_cond_broadcast(&listener->pipe_ready);
-    pthread_mutex_unlock(&listener->lock);
-
+    km_ready_close(listener->ready);
     for (unsigned i = 0; i < listener->n_threads; i++)
         pthread_join(listener->threads[i], NULL);
 
@@ -868,7 +653,7 @@ void km_listener_close(struct km_listener *listener)
     if (listener->stream_listener)
         nng_stream_listener_free(listener->stream_listener);
 
-    pthread_cond_destroy(&listener->pipe_ready);
+    km_ready_free(listener->ready);
     pthread_cond_destroy(&listener->acceptor_wakeup);
     pthread_mutex_destroy(&listener->lock);
     free(listener);

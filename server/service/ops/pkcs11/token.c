@@ -2,10 +2,8 @@
  *
  * Lists, creates, reinitializes and configures tokens, and registers the client sessions under
  * which changes are numbered. Runs on a thread that may block.
- *
- * An officer can also create, delete and unlock tokens, and reset their PINs. None of that needs a
- * PIN.
  */
+#include "server/service/ops/pkcs11/token.h"
 
 #include "common/policy/spelling.h"
 #include "common/util/hex.h"
@@ -13,21 +11,16 @@
 #include "common/wire/message.h"
 #include "server/backend/router.h"
 #include "server/policy/algorithm.h"
-#include "server/service/call/op_table.h"
 #include "server/service/objects/omission.h"
 #include "server/service/ops/operations.h"
 #include "server/service/ops/pkcs11/login.h"
 #include "server/store/log.pb-c.h"
-#include "server/store/store_table.h"
 
 #include <openssl/rand.h>
-#include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
 
 #define LABEL_MAX 32
-#define SERIAL_BYTES 8       /* the start of the token's id */
-#define ERASED_IDS_MAX 50000 /* fit into one command; further objects go to the trash */
+#define SERIAL_BYTES 8 /* the start of the token's id */
 
 static uint64_t pin_flags(uint32_t failed, uint64_t low, uint64_t final, uint64_t locked)
 {
@@ -253,113 +246,6 @@ static enum km_flow execute_register(struct km_call *call)
 
 KM_DEFINE_OP(km_op_client_register, km_effects_of_operation, .execute = execute_register);
 
-/* --- erasing a token --- */
-
-struct erasure {
-    struct km_call *call;
-    struct km_effects *effects;
-};
-
-static bool add_erased_object(void *arg, const struct km_object *object)
-{
-    const struct erasure *erasure = arg;
-
-    km_effects_add_sample(erasure->call, erasure->effects, KM_ACTION_DELETE_TOKEN, object);
-    return true;
-}
-
-/* The km_effects_fn of a request that erases the call's token, if it has one. The command expects
- * the token's version, so it cannot erase an object that is added later. */
-static void effects_of_erasure(struct km_call *call, struct km_effects *effects)
-{
-    struct erasure erasure = {call, effects};
-
-    km_effects_add_operation(effects);
-    if (call->resolved.has_token)
-        km_store_walk_token(call->service->store, call->resolved.token.id, add_erased_object,
-                            &erasure);
-}
-
-struct erased_ids {
-    const struct km_call *call;
-    uint8_t (*ids)[KM_ID_LEN];
-    size_t n;
-    size_t max;
-    bool has_failed;
-};
-
-static bool note_if_without_wait(void *arg, const struct km_object *object)
-{
-    struct erased_ids *found = arg;
-    KM_CLEANUP(km_message_freep) Kml__Metadata *metadata = km_stored_metadata(object);
-    const struct km_key_class *class = metadata ? km_call_class_of(found->call, metadata) : NULL;
-
-    found->has_failed = !metadata;
-    if (class && class->has_no_wait)
-        memcpy(found->ids[found->n++], object->id, KM_ID_LEN);
-    return metadata && found->n < found->max;
-}
-
-static int compare_ids(const void *a, const void *b)
-{
-    return memcmp(a, b, KM_ID_LEN);
-}
-
-static bool has_class_without_wait(const struct km_policy *policy)
-{
-    for (size_t i = 0; i < policy->n_classes; i++)
-        if (policy->classes[i].has_no_wait)
-            return true;
-
-    return false;
-}
-
-/* Lists the objects of the call's token whose class has `wait: 0`, as kml.TokenDelete.erased_ids.
- * The store knows no classes. The call owns `*ret`. */
-static enum km_flow find_erased_ids(struct km_call *call, ProtobufCBinaryData *ret)
-{
-    const struct km_token *token = &call->resolved.token;
-    struct erased_ids found = {.call = call, .max = MIN(token->objects, ERASED_IDS_MAX)};
-
-    if (km_store_feature_level(call->service->store) < 3 || found.max == 0 ||
-        !has_class_without_wait(call->policy))
-        return KM_FLOW_CONTINUE;
-
-    found.ids = km_call_alloc(call, found.max, KM_ID_LEN);
-    KM_CHECK_MEMORY(call, found.ids);
-
-    km_store_walk_token(call->service->store, token->id, note_if_without_wait, &found);
-    KM_CHECK_MEMORY(call, !found.has_failed);
-
-    qsort(found.ids, found.n, KM_ID_LEN, compare_ids);
-    *ret = km_bytes(found.ids, found.n * KM_ID_LEN);
-    return KM_FLOW_CONTINUE;
-}
-
-static bool list_erased_object(void *subject, const struct km_object *object)
-{
-    km_subject_bind(subject, object->id, KM_ID_LEN);
-    km_subject_list_object(subject, object, false /* must_show */);
-    return true;
-}
-
-/* Describes such a request for approvers. */
-static void describe_erasure(struct km_subject *subject)
-{
-    const struct km_call *call = subject->call;
-
-    km_subject_allow_repetition(subject);
-    km_subject_say(subject, "%s token '%s' and destroy all its objects",
-                   call->parsed.label ? "reinitialize" : "delete", call->resolved.token.label);
-    if (call->parsed.label)
-        km_subject_say(subject, "the new label is '%s'", call->parsed.label);
-
-    /* Leave labels out of the digest, or a client could keep an officer from acting. */
-    subject->is_commenting = true;
-    km_store_walk_token(call->service->store, call->resolved.token.id, list_erased_object, subject);
-    km_subject_end_list(subject, "objects");
-}
-
 /* --- initializing a token --- */
 
 /* Refuses a new label that would escape the entries of the policy that were meant for it. */
@@ -409,12 +295,8 @@ static enum km_flow commit_init(struct km_call *call, Kml__TokenInit *body,
     return km_change_commit(call, &body->base);
 }
 
-/* Creates a token with the label call->parsed.label for the identity `owner` (a URI), and replies.
- * `slot` must be the free slot, or 0 for whichever that is. `user_pin` may be NULL. Blocks. Errors:
- * as km_change_commit. */
-static enum km_flow create_token(struct km_call *call, uint64_t slot, const char *owner,
-                                 const ProtobufCBinaryData *so_pin,
-                                 const ProtobufCBinaryData *user_pin)
+enum km_flow km_token_create(struct km_call *call, uint64_t slot, const char *owner,
+                             const ProtobufCBinaryData *so_pin, const ProtobufCBinaryData *user_pin)
 {
     Kml__TokenInit body = KML__TOKEN_INIT__INIT;
     uint8_t id[KM_ID_LEN];
@@ -461,16 +343,14 @@ static enum km_flow init_again(struct km_call *call)
     body.expect_instance = token->instance;
     body.slot = token->slot;
     body.undo_ms = km_call_undo_ms(call, NULL /* object */);
-    KM_STEP(find_erased_ids(call, &body.erased_ids));
+    KM_STEP(km_token_find_erased_ids(call, &body.erased_ids));
 
     const struct km_pin_binding pin_id = {token->id, token->instance + 1, CKU_SO,
                                           token->so_generation + 1};
     return commit_init(call, &body, &pin_id, so_pin);
 }
 
-/* Removes the padding from `label`, a field of the request, checks it, and makes it
- * call->parsed.label. Errors: CKR_ARGUMENTS_BAD. */
-static enum km_flow parse_label(struct km_call *call, char *label)
+enum km_flow km_token_parse_label(struct km_call *call, char *label)
 {
     /* PKCS#11 pads labels with spaces, so the rules must not tell "pay " from "pay". */
     for (size_t len = strlen(label); len > 0 && label[len - 1] == ' '; len--)
@@ -493,7 +373,7 @@ static enum km_flow parse_init(struct km_call *call)
     const Kmw__TokenInit *in = call->in->token_init;
 
     km_call_audit_number(call, "slot", in->slot);
-    KM_STEP(parse_label(call, in->label));
+    KM_STEP(km_token_parse_label(call, in->label));
     return km_pin_check_len(call, &in->so_pin);
 }
 
@@ -530,7 +410,7 @@ static enum km_flow prepare_init(struct km_call *call)
 
 static void effects_of_init(struct km_call *call, struct km_effects *effects)
 {
-    effects_of_erasure(call, effects);
+    km_token_effects_of_erasure(call, effects);
     if (call->resolved.has_token &&
         !km_token_label_equal(call->resolved.token.label, call->parsed.label))
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_CREATE_TOKEN});
@@ -543,11 +423,10 @@ static enum km_flow execute_init(struct km_call *call)
     if (call->parsed.operation != KM_OPERATION_TOKEN_CREATE)
         return init_again(call);
 
-    return create_token(call, in->slot, call->identity->uri, &in->so_pin, NULL /* user_pin */);
+    return km_token_create(call, in->slot, call->identity->uri, &in->so_pin, NULL /* user_pin */);
 }
 
-/* Replies with the token that `result` names. Errors: CKR_TOKEN_NOT_PRESENT. */
-static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
+enum km_flow km_token_reply(struct km_call *call, const Kml__Result *result)
 {
     Kmw__TokenInitReply out = KMW__TOKEN_INIT_REPLY__INIT;
     Kmw__TokenInfo *info = km_call_alloc(call, 1, sizeof(*info));
@@ -574,7 +453,8 @@ static enum km_flow reply_token(struct km_call *call, const Kml__Result *result)
 }
 
 KM_DEFINE_OP(km_op_token_init, effects_of_init, .parse = parse_init, .prepare = prepare_init,
-             .describe = describe_erasure, .execute = execute_init, .reply = reply_token);
+             .describe = km_token_describe_erasure, .execute = execute_init,
+             .reply = km_token_reply);
 
 /* --- consistency settings --- */
 
@@ -596,216 +476,4 @@ static enum km_flow execute_set(struct km_call *call)
 }
 
 KM_DEFINE_OP(km_op_token_set, km_effects_of_operation, .parse = parse_set, .execute = execute_set,
-             .reply = reply_token);
-
-/* --- an officer's requests --- */
-
-/* Parses "client/NAME". Only clients own tokens and try PINs. */
-static enum km_flow parse_client(struct km_call *call, const char *who, struct km_identity *ret)
-{
-    if (km_identity_parse_who(call->service->conf.cluster, who, ret) != KM_OK ||
-        ret->role != KM_ROLE_CLIENT)
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the identity must have the form client/NAME");
-    return KM_FLOW_CONTINUE;
-}
-
-/* The officer has confirmed the request for the contents that the token had then. */
-static enum km_flow check_instance(struct km_call *call, uint64_t instance)
-{
-    if (call->resolved.token.instance != instance)
-        return km_call_refuse(
-            call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
-            "the token was initialized again after it was shown; repeat the command");
-    return KM_FLOW_CONTINUE;
-}
-
-/* --- creating --- */
-
-static enum km_flow parse_create(struct km_call *call)
-{
-    const Kmw__TokenCreate *in = call->in->token_create;
-    struct km_identity owner;
-
-    KM_STEP(parse_label(call, in->label));
-    if (in->label[0] == '\0')
-        return km_call_rv(call, CKR_ARGUMENTS_BAD, "the token needs a label");
-
-    KM_STEP(parse_client(call, in->owner, &owner));
-    km_call_audit_text(call, "owner", in->owner);
-
-    if (in->so_pin.len > 0)
-        KM_STEP(km_pin_check_len(call, &in->so_pin));
-    return km_pin_check_len(call, &in->user_pin);
-}
-
-static enum km_flow execute_create(struct km_call *call)
-{
-    const Kmw__TokenCreate *in = call->in->token_create;
-    uint8_t random[32] = {0};
-    const ProtobufCBinaryData so_pin =
-        in->so_pin.len > 0 ? in->so_pin : km_bytes(random, sizeof(random));
-    struct km_identity owner;
-
-    KM_STEP(parse_client(call, in->owner, &owner));
-    if (RAND_priv_bytes(random, sizeof(random)) != 1)
-        return km_call_err(call, KM_ERR_CRYPTO, "initializing the token");
-
-    enum km_flow flow =
-        create_token(call, 0 /* the free slot */, owner.uri, &so_pin, &in->user_pin);
-    km_wipe(random, sizeof(random));
-    return flow;
-}
-
-/* True if the name is revoked, and no key has been enrolled for it since. */
-static bool is_shut_out(const struct km_call *call, const char *who)
-{
-    KM_CLEANUP(km_message_freep)
-    Kml__Identity *record =
-        km_store_table_get(call->service->store, KM_TABLE_IDENTITIES, who, strlen(who));
-    bool result = record && record->revocation;
-
-    for (size_t i = 0; result && i < record->n_keys; i++)
-        result = record->keys[i]->revocation != NULL;
-
-    return result;
-}
-
-static enum km_flow reply_create(struct km_call *call, const Kml__Result *result)
-{
-    enum km_flow flow = reply_token(call, result);
-
-    if (call->out.result_case == KMW__REPLY__RESULT_TOKEN_INIT)
-        call->out.token_init->is_owner_revoked = is_shut_out(call, call->in->token_create->owner);
-    return flow;
-}
-
-KM_DEFINE_OP(km_op_token_create, km_effects_of_operation, .parse = parse_create,
-             .execute = execute_create, .reply = reply_create);
-
-/* --- deleting --- */
-
-static enum km_flow prepare_delete(struct km_call *call)
-{
-    const Kmw__TokenDelete *in = call->in->token_delete;
-
-    KM_STEP(km_call_sync(call));
-    call->resolved.has_token =
-        in->token.len == KM_ID_LEN &&
-        km_store_token(call->service->store, in->token.data, &call->resolved.token);
-
-    if (!call->resolved.has_token) {
-        KM_STEP(km_change_replay(call)); /* an earlier attempt may have been applied just now */
-        return km_call_rv(call, CKR_TOKEN_NOT_PRESENT, "there is no such token");
-    }
-
-    km_call_audit_number(call, "destroyed_objects", call->resolved.token.objects);
-    KM_STEP(check_instance(call, in->instance));
-
-    if (in->version != 0 && in->version != call->resolved.token.version)
-        return km_call_refuse(call, KM_FAILURE(CONFLICT), CKR_ACTION_PROHIBITED,
-                              "the token or its objects changed after it was shown, so nothing was "
-                              "deleted; stop its applications, and repeat the command");
-    return KM_FLOW_CONTINUE;
-}
-
-static void describe_delete(struct km_subject *subject)
-{
-    /* Any application can change the token's version, even by a failed login. */
-    static const Kmw__TokenDelete without_version = KMW__TOKEN_DELETE__INIT;
-
-    subject->request = &without_version.base;
-    describe_erasure(subject);
-}
-
-static enum km_flow execute_delete(struct km_call *call)
-{
-    Kml__TokenDelete body = KML__TOKEN_DELETE__INIT;
-
-    body.token = call->in->token_delete->token;
-    body.expect_instance = call->in->token_delete->instance;
-    body.expect_version = call->resolved.token.version;
-    body.undo_ms = km_call_undo_ms(call, NULL /* object */);
-    KM_STEP(find_erased_ids(call, &body.erased_ids));
-    return km_change_commit(call, &body.base);
-}
-
-KM_DEFINE_OP(km_op_token_delete, effects_of_erasure, .prepare = prepare_delete,
-             .describe = describe_delete, .execute = execute_delete);
-
-/* --- unlocking --- */
-
-static enum km_flow parse_unlock(struct km_call *call)
-{
-    const char *who = call->in->token_unlock->identity;
-    struct km_identity identity;
-
-    if (who[0] != '\0')
-        KM_STEP(parse_client(call, who, &identity));
-
-    km_call_audit_text(call, "unlocked", who[0] != '\0' ? who : "all");
-    return KM_FLOW_CONTINUE;
-}
-
-static enum km_flow execute_unlock(struct km_call *call)
-{
-    const char *who = call->in->token_unlock->identity;
-    struct km_identity identity = {0};
-    Kml__TokenUnlock body = KML__TOKEN_UNLOCK__INIT;
-
-    if (who[0] != '\0')
-        KM_STEP(parse_client(call, who, &identity));
-
-    body.token = km_bytes(call->resolved.token.id, KM_ID_LEN);
-    body.identity = identity.uri;
-    return km_change_commit(call, &body.base);
-}
-
-KM_DEFINE_OP(km_op_token_unlock, km_effects_of_operation, .parse = parse_unlock,
-             .execute = execute_unlock);
-
-/* --- resetting a PIN --- */
-
-static enum km_flow parse_reset(struct km_call *call)
-{
-    const Kmw__PinReset *in = call->in->pin_reset;
-
-    KM_STEP(km_pin_check_user_type(call, in->user_type));
-    km_call_audit_text(call, "user_type", in->user_type == CKU_SO ? "so" : "user");
-    if (km_call_is_dry_run(call) && in->pin.len == 0) /* it has yet to be chosen */
-        return KM_FLOW_CONTINUE;
-    return km_pin_check_len(call, &in->pin);
-}
-
-static enum km_flow prepare_reset(struct km_call *call)
-{
-    return check_instance(call, call->in->pin_reset->instance);
-}
-
-/* The comparisons come after authorization and approval, and each wrong guess replaces a PIN. */
-static enum km_flow execute_reset(struct km_call *call)
-{
-    const Kmw__PinReset *in = call->in->pin_reset;
-    bool is_equal = false;
-
-    if (km_call_is_dry_run(call)) /* it would allow guesses at no cost */
-        return km_call_done(call);
-
-    KM_STEP(km_pin_equals(call, in->user_type, &in->pin, &is_equal));
-    if (is_equal) {
-        KM_STEP(km_change_await_revocations(call)); /* for an interrupted reset */
-        return km_call_rv(call, CKR_PIN_INVALID,
-                          "the token has this PIN already, so nothing was changed; if this repeats "
-                          "an interrupted reset, that is complete; otherwise give a new PIN, or a "
-                          "file that does not exist for --generate");
-    }
-
-    KM_STEP(km_pin_equals(call, in->user_type == CKU_SO ? CKU_USER : CKU_SO, &in->pin, &is_equal));
-    if (is_equal)
-        return km_call_rv(call, CKR_PIN_INVALID,
-                          "the user PIN would equal the SO PIN; choose another PIN");
-
-    return km_pin_change(call, in->user_type, &in->pin);
-}
-
-KM_DEFINE_OP(km_op_pin_reset, km_effects_of_operation, .parse = parse_reset,
-             .prepare = prepare_reset, .execute = execute_reset);
+             .reply = km_token_reply);
