@@ -76,7 +76,6 @@ static const struct km_conf_row rows[] = {
     {SETTING(timeout_ms, KM_CONF_UINT), .min = 100, .max = 600000},
     {SETTING(connect_timeout_ms, KM_CONF_UINT), .min = 10, .max = 60000, .init = "3000"},
     {SETTING(attempt_timeout_ms, KM_CONF_UINT), .min = 10, .max = 600000, .init = "3000"},
-    {.section = "default", .key = "sha1_signatures", .kind = KM_CONF_POLICY},
     {.section = "servers", .kind = KM_CONF_SECTION, .is_required = true, .each = each_server},
     {.section = "revoked", .kind = KM_CONF_SECTION, .each = each_revoked},
     {0},

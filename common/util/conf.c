@@ -404,8 +404,6 @@ static enum km_err set_value(struct reader *r, const struct km_conf_row *row, co
         enum km_err err = row->each(r->target, e->name, value, r->error);
         return err == KM_ERR_CONF ? locate_value(r, e) : err;
     }
-    case KM_CONF_POLICY: /* set_given refuses it */
-        break;
     }
 
     assert(!"unknown km_conf_kind");
@@ -439,8 +437,6 @@ static enum km_err fail_unknown(struct reader *r, const struct entry *e)
     for (const struct km_conf_row *row = r->rows; row->section; row++) {
         bool is_new = row == r->rows || strcmp(row->section, row[-1].section) != 0;
 
-        if (row->kind == KM_CONF_POLICY)
-            continue;
         if (is_section_known && strcmp(row->section, e->section) == 0)
             list_add(known, sizeof(known), row->key, strlen(row->key));
         if (!is_section_known && is_new && strcmp(row->section, default_section) != 0) {
@@ -509,9 +505,6 @@ static enum km_err set_given(struct reader *r)
             continue;
         if (!row)
             return fail_unknown(r, e);
-        if (row->kind == KM_CONF_POLICY)
-            return fail(r, e->line, e->section, e->name, "a setting of the cluster's policy",
-                        "none in this file; use `keymoot policy apply` (docs/reference/policy.md)");
         if (!is_header)
             KM_TRY(set_value(r, row, e));
     }
@@ -521,7 +514,7 @@ static enum km_err set_given(struct reader *r)
 
 static void clear(const struct km_conf_row *rows, void *target)
 {
-    static const size_t sizes[KM_CONF_POLICY + 1] = {
+    static const size_t sizes[KM_CONF_SECTION + 1] = {
         [KM_CONF_STRING] = sizeof(char *), [KM_CONF_PATH] = sizeof(char *),
         [KM_CONF_UINT] = sizeof(unsigned), [KM_CONF_BOOL] = sizeof(bool),
         [KM_CONF_CHOICE] = sizeof(int),

@@ -17,7 +17,6 @@ enum km_conf_kind {
     KM_CONF_BOOL,    /* bool: yes/no, true/false, on/off */
     KM_CONF_CHOICE,  /* int: index into `choices`, a "|"-separated list */
     KM_CONF_SECTION, /* any key of the section; passed to `each` in file order */
-    KM_CONF_POLICY,  /* a key or section that belongs in the cluster's policy; always an error */
 };
 
 struct km_conf_row {

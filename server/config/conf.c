@@ -67,7 +67,6 @@ static enum km_err each_hsm(void *target, const char *name, const char *value,
 #define KEY(name, type)                                         \
     .section = "default", .key = #name, .kind = KM_CONF_##type, \
     .offset = offsetof(struct km_server_conf, name)
-#define IN_POLICY(where, name) {.section = where, .key = name, .kind = KM_CONF_POLICY}
 
 static const struct km_conf_row rows[] = {
     {KEY(cluster, STRING), .is_required = true},
@@ -95,15 +94,10 @@ static const struct km_conf_row rows[] = {
     {KEY(blocking_workers, UINT), .min = 4, .max = 1024, .init = "64"},
     {KEY(queue_max, UINT), .min = 16, .max = 1000000, .init = "4096"},
     {KEY(request_timeout_ms, UINT), .min = 100, .max = 60000, .init = "5000"},
-    IN_POLICY("default", "sha1_signatures"),
     {KEY(erase_within_s, UINT), .min = 1, .max = 3600, .init = "600"},
     {KEY(connections_max, UINT), .min = 1, .max = 1000000, .init = "65536"},
     {KEY(handshake_ms, UINT), .min = 1000, .max = 60000, .init = "5000"},
     {.section = "members", .kind = KM_CONF_SECTION, .each = each_member},
-    IN_POLICY("access", NULL),
-    IN_POLICY("key_separation", NULL),
-    IN_POLICY("backend", NULL),
-    IN_POLICY("limits", NULL),
     {.section = "hsm", .kind = KM_CONF_SECTION, .each = each_hsm},
     {0},
 };
