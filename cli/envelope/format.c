@@ -25,11 +25,15 @@
 #define FORMAT 1
 #define ALGORITHM 1 /* AES-GCM for the data key; XChaCha20-Poly1305 and Ed25519 for the data */
 
+/* Builds before the first release used these numbers, so the next format is 4. */
+#define IS_UNRELEASED(format) ((format) == 2 || (format) == 3)
+
 #define CIPHER_OVERHEAD crypto_secretstream_xchacha20poly1305_ABYTES
 #define OVERHEAD (CIPHER_OVERHEAD + crypto_sign_BYTES)
 #define TAG_MESSAGE crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
 #define TAG_FINAL crypto_secretstream_xchacha20poly1305_TAG_FINAL
 
+static_assert(!IS_UNRELEASED(FORMAT), "no older file has the format's number");
 static_assert(sizeof(struct envelope_header) == 512, "the header has the documented size");
 static_assert(ENVELOPE_KEY_LEN == DATA_KEY_LEN, "the data key fits the cipher");
 
@@ -92,6 +96,8 @@ enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_
         return km_fail(error, KM_ERR_CORRUPT, "it is empty");
     if (memcmp(header.magic, MAGIC, sizeof(header.magic)) != 0)
         return km_fail(error, KM_ERR_CORRUPT, "it was not written by `keymoot encrypt`");
+    if (IS_UNRELEASED(header.format))
+        return km_fail(error, KM_ERR_TOO_OLD, "it was %s", km_err_text(KM_ERR_TOO_OLD));
     if (len > (ssize_t)sizeof(header.magic) && header.format != FORMAT)
         return fail_unknown("format", header.format, error);
     if (len != sizeof(header))

@@ -83,7 +83,7 @@ enum km_err envelope_create(bool has_aad, struct envelope_header *ret_header,
                             struct km_error *error) KM_CHECKED;
 
 /* Reads a header and checks its form. Only unwrapping the data key authenticates it. Errors:
- * KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_VERSION. */
+ * KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_TOO_OLD. */
 enum km_err envelope_read_header(int fd, struct envelope_header *ret,
                                  struct km_error *error) KM_CHECKED;
 

@@ -540,6 +540,17 @@ static enum km_err find_body(struct km_backup *backup, size_t size)
     return err;
 }
 
+/* Before the first release, the header's length directly followed the magic. So the header's fields
+ * `version` and `cluster` began where a body length below 4 GiB has zeros. */
+static bool predates_first_release(const struct km_backup *backup)
+{
+    uint8_t header[3];
+
+    return begins_with_magic(backup) &&
+           read_at(backup, MAGIC_LEN + LENGTH_LEN, header, sizeof(header)) &&
+           header[0] == 0x08 /* field 1, a number */ && header[2] == 0x12 /* field 2, a text */;
+}
+
 enum km_err km_backup_read(const char *path, struct km_backup *ret)
 {
     struct km_backup backup = {.path = path, .repair_offset = SIZE_MAX};
@@ -574,6 +585,8 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
                "%s has backup format %u, but this release reads only formats up to %d; use a "
                "newer release of keymoot",
                path, backup.header->version, KM_BACKUP_VERSION);
+    else if (predates_first_release(&backup))
+        err = KM_LOG_FAILURE(KM_ERR_TOO_OLD, "%s was %s", path, km_err_text(KM_ERR_TOO_OLD));
     else
         km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed",
                path);

@@ -69,7 +69,7 @@ enum km_err km_backup_write(const struct km_backup_output *output, const Kmw__Ba
 /* Opens a file and checks its signature against the embedded certificate. That does not
  * authenticate the signer; see km_backup_check_signer. The header's strings are safe to print.
  * Damage that leaves the signed content recoverable gives only a warning; the file is not changed.
- * Free with km_backup_fini. Errors: KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_VERSION. */
+ * Free with km_backup_fini. Errors: KM_ERR_IO, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_TOO_OLD. */
 enum km_err km_backup_read(const char *path, struct km_backup *ret) KM_CHECKED;
 
 /* Checks that an operator of the backup's cluster signed it, according to the CA certificates in

@@ -44,6 +44,7 @@ CK_RV km_err_rv(enum km_err err)
     case KM_ERR_TIMEOUT:
     case KM_ERR_PROTO:
     case KM_ERR_VERSION:
+    case KM_ERR_TOO_OLD:
     case KM_ERR_TLS:
     case KM_ERR_IDENTITY:
     case KM_ERR_NOT_LEADER:

@@ -34,7 +34,8 @@
     X(TOO_LARGE, "over the size limit")                         \
     X(FULL, "no space left")                                    \
     X(CLOSED, "closed")                                         \
-    X(QUORUM, "a server that would vote does not answer")
+    X(QUORUM, "a server that would vote does not answer")       \
+    X(TOO_OLD, "written by a build older than 0.1.0-rc1, the first release; use that build")
 
 enum km_err {
     KM_OK = 0,

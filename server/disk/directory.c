@@ -166,7 +166,7 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
     text[n] = 0;
 
     int version = 0;
-    unsigned crc; /* verified by the comparison below */
+    unsigned crc;
     unsigned long long id = 0;
     char instance[2 * KM_DISK_INSTANCE_LEN + 1] = "";
     struct km_disk_identity identity = {0};
@@ -182,6 +182,12 @@ enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_id
         FIRST_LINE " %d cluster %64s server %llu name %64s instance %32s state initialised crc %8x",
         &version, identity.cluster, &id, identity.name, instance, &crc);
     identity.server_id = id;
+
+    /* The checksum tells an earlier format from a damaged digit. */
+    if (fields == 6 && version < FORMAT_VERSION &&
+        crc == km_crc32c(0, text, (size_t)n - strlen("crc 01234567\n")))
+        return km_fail(error, KM_ERR_TOO_OLD, KM_DISK_IDENTITY_FILE ": %s",
+                       km_err_text(KM_ERR_TOO_OLD));
 
     /* Formatting the parsed values must reproduce the file exactly, including its checksum. */
     if (fields != 6 || !km_hex_decode(instance, identity.instance, KM_DISK_INSTANCE_LEN) ||

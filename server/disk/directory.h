@@ -34,7 +34,7 @@ enum km_err km_disk_directory_open_unlocked(const char *dir, int *ret_fd,
                                             struct km_error *error) KM_CHECKED;
 
 /* Reads and verifies the identity file. `dir` is used in messages only. Errors:
- * KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_IO. */
+ * KM_ERR_NOT_FOUND, KM_ERR_CORRUPT, KM_ERR_VERSION, KM_ERR_TOO_OLD, KM_ERR_IO. */
 enum km_err km_disk_identity_read(int dir_fd, const char *dir, struct km_disk_identity *ret,
                                   struct km_error *error) KM_CHECKED;
 

@@ -202,7 +202,7 @@ enum km_err km_store_snapshot_parts(struct km_store *store, struct km_snapshot_p
 void km_snapshot_parts_free(struct km_snapshot_part *parts, size_t n);
 
 /* Replaces the whole state with a snapshot. On failure the store is unchanged. Errors:
- * KM_ERR_CORRUPT (including a digest mismatch), KM_ERR_VERSION, KM_ERR_NOMEM. */
+ * KM_ERR_CORRUPT (including a digest mismatch), KM_ERR_VERSION, KM_ERR_TOO_OLD, KM_ERR_NOMEM. */
 enum km_err km_store_restore(struct km_store *store, const uint8_t *data, size_t len) KM_CHECKED;
 
 /* Advances `object`, which is zeroed at first, to the next packed kml.BackupObject in a `snapshot`

@@ -239,8 +239,9 @@ static enum km_err restore_scalar(struct reader *r, uint64_t field, uint64_t val
 {
     switch ((enum km_snapshot_field)field) {
     case KM_SNAPSHOT_VERSION_FIELD:
-        return value >= FIRST_RELEASED_VERSION && value <= KM_SNAPSHOT_VERSION ? KM_OK
-                                                                               : KM_ERR_VERSION;
+        if (value < FIRST_RELEASED_VERSION)
+            return KM_ERR_TOO_OLD;
+        return value <= KM_SNAPSHOT_VERSION ? KM_OK : KM_ERR_VERSION;
     case KM_SNAPSHOT_INDEX:
         r->state->index = value;
         return KM_OK;
@@ -337,6 +338,13 @@ static enum km_err read_parts(struct reader *r, const struct km_snapshot_part *p
     return KM_OK;
 }
 
+/* Builds before the first release gave their snapshots the same version, but no release can check
+ * their PIN verifiers. Unlike them, every release stores the index of each reported backup. */
+static bool predates_first_release(const Kml__ClusterState *cluster)
+{
+    return cluster->last_backup && cluster->reported_backup_index == 0;
+}
+
 static enum km_err read_state(struct reader *r, const struct km_snapshot_part *parts, size_t n)
 {
     uint8_t digest[KM_DIGEST_LEN];
@@ -356,7 +364,7 @@ static enum km_err read_state(struct reader *r, const struct km_snapshot_part *p
     km_state_digest(r->state, digest);
     if (memcmp(digest, r->digest, sizeof(digest)) != 0 || r->state->next_slot == 0)
         return KM_ERR_CORRUPT;
-    return KM_OK;
+    return predates_first_release(r->state->cluster) ? KM_ERR_TOO_OLD : KM_OK;
 }
 
 enum km_err km_snapshot_decode(const struct km_snapshot_part *parts, size_t n,

@@ -211,7 +211,7 @@ class HostileFiles(EnvelopeCase):
             self.assertEqual(process.stdout, b"")
 
     def test_an_unknown_format_or_algorithm_is_named(self):
-        self.refuse("unknown format 2", "decrypt", stdin=b"KMCIPHER\2")
+        self.refuse("unknown format 4", "decrypt", stdin=b"KMCIPHER\4")
         newer = with_field(self.file, slice(191, 192), b"\2")
         self.refuse("unknown algorithm 2", "decrypt", stdin=newer)
 
@@ -237,7 +237,7 @@ class HostileFiles(EnvelopeCase):
             ("it is empty", b""),
             ("not written by `keymoot encrypt`", DATA),
             ("header is truncated", header[:-1]),
-            ("unknown format 2", with_field(self.file, slice(8, 9), b"\2")),
+            ("unknown format 4", with_field(self.file, slice(8, 9), b"\4")),
             ("it is truncated", header),
             ("it is truncated", header + first + second),
             ("truncated, extended or modified", self.file[:-1]),
