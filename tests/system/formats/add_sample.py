@@ -24,6 +24,7 @@ from fixture.enrollment import enroll, fingerprint, invite, revoke, succeeded, t
 from fixture.environment import SOURCE
 
 from . import sample
+from .add_sites import write_sites
 
 POLICY = """\
 # Written for the {part} of the sample.
@@ -627,17 +628,9 @@ def try_sample(out):
 def write_sample(target):
     for _ in range(10):
         with tempfile.TemporaryDirectory() as directory:
-            if not try_sample(Path(directory)):
-                continue
-
-            # Unlike copytree, this gives the files the modes that they have in a checkout.
-            for path in filter(Path.is_file, Path(directory).rglob("*")):
-                copy = target / path.relative_to(directory)
-                copy.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(path, copy)
-
-            (target / "SHA256SUMS").write_text(sample.checksums(target))
-            return
+            if try_sample(Path(directory)):
+                sample.store(Path(directory), target)
+                return
 
     raise AssertionError("no snapshot had deferred work; see add_deferred_work")
 
@@ -648,6 +641,7 @@ def main():
         raise SystemExit(f"{target} exists, and a release's sample is never replaced")
 
     write_sample(target)
+    write_sites(target / "sites")
     print(f"wrote {target}")
 
 

@@ -56,6 +56,10 @@ APPROVAL_FIELDS = "id state votes_missing requester requested expires source cha
 TRASH_FIELDS = "token label class version destroyed_at destroyed_by object with_token"
 ALERT_FIELDS = "id rule kind identity blocked count first last source operation"
 
+ADVICE = """\
+This build cannot read a sample in tests/system/formats/releases as it was written. Users have such
+files, so fix the reader; never change or replace a release's sample."""
+
 X509_V_FLAG_NO_CHECK_TIME = 0x200000
 
 
@@ -97,6 +101,15 @@ class SampleCluster(Cluster):
 
 
 @contextlib.contextmanager
+def advice_on_failure():
+    try:
+        yield
+    except Exception as error:
+        error.add_note(ADVICE)
+        raise
+
+
+@contextlib.contextmanager
 def clock_set_to(timestamp):
     """Sets the clock of all programs that are started in this context. Yields the Clock."""
     with tempfile.TemporaryDirectory(prefix="keymoot-test.") as directory:
@@ -128,10 +141,21 @@ def install(source, target):
 
 
 def checksums(directory):
-    """Returns the text of a sample's SHA256SUMS."""
-    paths = sorted(set(filter(Path.is_file, directory.rglob("*"))) - {directory / "SHA256SUMS"})
+    """Returns the text of the SHA256SUMS of a sample, or of its sites, which have their own."""
+    others = {directory / "SHA256SUMS", *directory.glob("sites/**/*")}
+    paths = sorted(set(filter(Path.is_file, directory.rglob("*"))) - others)
     sums = {path: hashlib.sha256(path.read_bytes()).hexdigest() for path in paths}
     return "".join(f"{sums[path]}  {path.relative_to(directory)}\n" for path in paths)
+
+
+def store(source, target):
+    """Copies the files of a new sample with the modes of a checkout, and adds their checksums."""
+    for path in filter(Path.is_file, source.rglob("*")):
+        copy = target / path.relative_to(source)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(path, copy)
+
+    (target / "SHA256SUMS").write_text(checksums(target))
 
 
 def start_agent(cluster):

@@ -21,14 +21,11 @@ from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.keyset import hsm, so_pin
 
 from . import add_sample, sample
+from .sample import advice_on_failure
 
 pytestmark = pytest.mark.program("softhsm2-util")
 
 RELEASES = sorted(path.name for path in sample.RELEASES.iterdir())
-
-ADVICE = """\
-This build cannot read a sample in tests/system/formats/releases as it was written. Users have such
-files, so fix the reader; never change or replace a release's sample."""
 
 COMMANDS_NOT_IN_THE_SAMPLE = {
     "feature_level",  # only a new cluster writes these two, before its first snapshot
@@ -41,15 +38,6 @@ COMMANDS_NOT_IN_THE_SAMPLE = {
 }
 
 RAFT_COMMAND = 1
-
-
-@contextlib.contextmanager
-def advice_on_failure():
-    try:
-        yield
-    except Exception as error:
-        error.add_note(ADVICE)
-        raise
 
 
 @pytest.fixture(scope="module")
