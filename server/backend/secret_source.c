@@ -235,7 +235,8 @@ static enum km_err read_passphrase(const char *path, const char *cluster,
     KM_CLEANUP(km_secret_free) struct km_secret phrase = KM_SECRET_EMPTY;
 
     KM_TRY(read_private(path, OTHERS, &phrase, error));
-    if (has_hidden_bytes(&phrase) && !(known->key && known->key->len > 0))
+    known->has_hidden_bytes = has_hidden_bytes(&phrase);
+    if (known->has_hidden_bytes && !(known->key && known->key->len > 0))
         km_log(
             KM_LOG_WARN,
             "%s has " KM_HIDDEN_BYTES

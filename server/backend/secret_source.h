@@ -33,6 +33,7 @@ enum km_err km_master_key_read_either(const char *source, const char *next_sourc
 struct km_known_master_key {
     const struct km_secret *key; /* borrowed; NULL or empty if there was none */
     uint8_t passphrase_mac[32];  /* under `key`, so it is useless without the key */
+    bool has_hidden_bytes;       /* as km_source_has_hidden_bytes, at the last read */
 };
 
 /* Like km_master_key_read, for a source that is read repeatedly. If it still holds the passphrase

@@ -67,7 +67,7 @@ static bool read_files(struct km_backend *backend, bool must_sync,
         file->has_key = err == KM_OK && km_master_key_check(&keys[i], file->check) == KM_OK;
         file->is_encrypted =
             file->has_key && km_source_protection(files->sources[i]) != KM_PROTECTION_NONE;
-        file->has_hidden_bytes = file->has_key && km_source_has_hidden_bytes(files->sources[i]);
+        file->has_hidden_bytes = file->has_key && files->known[i].has_hidden_bytes;
         if (file->has_key && must_sync)
             file->is_synced = km_source_sync(files->sources[i], &file->error) == KM_OK;
     }
