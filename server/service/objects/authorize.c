@@ -8,12 +8,16 @@
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 #include "server/policy/lineage.h"
+#include "server/policy/transparent.h"
 #include "server/service/call/memory.h"
 #include "server/service/call/result.h"
+#include "server/service/objects/change.h"
 #include "server/service/objects/resolve.h"
 #include "server/service/state/state_private.h"
 
 #include <string.h>
+
+#define COPIES_EXAMINED_MAX 64
 
 static const struct km_policy_object *facts_of(const struct km_resolved_object *object)
 {
@@ -130,6 +134,45 @@ static enum km_flow check_imported_version(struct km_call *call, const Kml__Meta
     return KM_FLOW_CONTINUE;
 }
 
+/* Tells an import that wants an unused label whether it repeats an earlier one. It needs a key
+ * whose check value the caller can read, so whoever could use it to test a guess of the key's value
+ * can do that already, without a request. */
+static enum km_flow check_repetition(struct km_call *call, const Kml__Metadata *made,
+                                     struct km_fingerprint fingerprint)
+{
+    struct km_copy_cursor cursor = {.skips_public_keys = true};
+    struct km_resolved_object copy;
+
+    if (!call->parsed.wants_unused_label || made->class_ != CKO_SECRET_KEY || !made->is_private ||
+        made->is_session)
+        return KM_FLOW_CONTINUE;
+
+    for (size_t i = 0; i < COPIES_EXAMINED_MAX; i++) {
+        KM_STEP(km_resolve_stored(
+            call,
+            km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint, &cursor),
+            &copy));
+        if (!copy.stored)
+            break;
+
+        const Kml__Metadata *stored = copy.policy_object.metadata;
+        const ProtobufCBinaryData *check = km_metadata_value(stored, CKA_CHECK_VALUE);
+
+        if (!km_metadata_same_value(stored, made, CKA_LABEL) ||
+            !km_metadata_same_value(stored, made, CKA_ID) || !check || check->len == 0 ||
+            km_transparent_is_rotated(&copy.policy_object) ||
+            !km_call_may(call, KM_OPERATION_OBJECT_SEE, &copy.policy_object))
+            continue;
+
+        /* The key may come from an earlier attempt at this request. */
+        KM_STEP(km_change_replay(call));
+        return km_call_refuse(call, KM_FAILURE(CONFLICT), CKR_KEY_NOT_NEEDED,
+                              "the token already has this key, with this label; use that key");
+    }
+
+    return KM_FLOW_CONTINUE;
+}
+
 static enum km_flow authorize_record(struct km_call *call, const Kml__Object *record)
 {
     Kml__Metadata *metadata =
@@ -165,6 +208,7 @@ static enum km_flow authorize_record(struct km_call *call, const Kml__Object *re
         return km_call_deny(call, &decision);
     if (call->parsed.operation == KM_OPERATION_VERSION_IMPORT)
         KM_STEP(check_imported_version(call, metadata));
+    KM_STEP(check_repetition(call, metadata, fingerprint));
 
     km_call_consult_report_only(call, &request);
     return KM_FLOW_CONTINUE;
