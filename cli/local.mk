@@ -109,6 +109,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/core/diff.c \
 	cli/core/diff.h \
 	cli/core/file_owner.c \
+	cli/core/input.c \
+	cli/core/input.h \
 	cli/core/options.c \
 	cli/core/out_file.c \
 	cli/core/out_file.h \
@@ -181,6 +183,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/exec_files.c \
 	cli/keys/key_bundle.c \
 	cli/keys/key_bundle.h \
+	cli/keys/key_bundle_encrypted.c \
 	cli/keys/key_bundle_parts.c \
 	cli/keys/key_create.c \
 	cli/keys/key_csr.c \

@@ -1,17 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Reads, orders and stores certificates. A key's certificate has the key's CKA_ID and name, which
+ * Orders and stores certificates. A key's certificate has the key's CKA_ID and name, which
  * applications expect to find once. Its issuers therefore get other names. Main thread.
  */
-#define _GNU_SOURCE /* memmem */
 #include "cli/client/certificate.h"
 
 #include "cli/client/key.h"
-#include "cli/core/pin.h"
 #include "common/crypto/cert.h"
 #include "common/util/array.h"
 #include "common/util/clock.h"
-#include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/sanitize.h"
@@ -20,14 +17,11 @@
 #include "libclient/key_request.h"
 
 #include <assert.h>
-#include <errno.h>
-#include <fcntl.h>
+#include <openssl/core_names.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/x509v3.h>
 #include <string.h>
-#include <sys/stat.h>
-#include <unistd.h>
 
 #define OTHER_OUTPUT "choose a new --out, or move the file away if nothing needs them"
 
@@ -131,137 +125,6 @@ uint64_t certificate_chain_end_ms(const STACK_OF(X509) * chain)
 
 /* --- files --- */
 
-/* Decodes one certificate or PKCS #7 bundle, and advances `*der` past it. */
-static bool decode_item(const uint8_t **der, long len, STACK_OF(X509) * list)
-{
-    X509 *certificate = d2i_X509(NULL, der, len);
-    if (certificate) {
-        add_once(list, certificate);
-        X509_free(certificate);
-        return true;
-    }
-
-    PKCS7 *bundle = d2i_PKCS7(NULL, der, len);
-    bool is_bundle = bundle && PKCS7_type_is_signed(bundle) && bundle->d.sign;
-
-    for (int i = 0; is_bundle && i < sk_X509_num(bundle->d.sign->cert); i++)
-        add_once(list, sk_X509_value(bundle->d.sign->cert, i));
-
-    PKCS7_free(bundle);
-    return is_bundle;
-}
-
-static bool decode_der(const uint8_t *der, long len, STACK_OF(X509) * list)
-{
-    for (const uint8_t *end = der + len; der < end;)
-        if (!decode_item(&der, end - der, list))
-            return false;
-
-    return true;
-}
-
-/* Returns false if a block is damaged. */
-static bool decode_pem(const uint8_t *text, long text_len, STACK_OF(X509) * list)
-{
-    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new_mem_buf(text, (int)text_len);
-    bool is_intact = true;
-    char *type;
-    char *header;
-    uint8_t *der;
-    long len;
-
-    km_check_allocation(bio != NULL);
-    while (PEM_read_bio(bio, &type, &header, &der, &len) == 1) {
-        const uint8_t *at = der;
-
-        /* Go by the content, because some CAs call a PKCS #7 bundle a certificate. */
-        if (!decode_item(&at, len, list))
-            is_intact &= strcmp(type, PEM_STRING_X509) != 0 && strcmp(type, PEM_STRING_PKCS7) != 0;
-
-        OPENSSL_free(type);
-        OPENSSL_free(header);
-        OPENSSL_clear_free(der, (size_t)len);
-    }
-
-    return is_intact && ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE;
-}
-
-/* OpenSSL silently skips a PEM block that does not begin at the start of its line. */
-static bool has_indented_block(const uint8_t *text, size_t len)
-{
-    static const char *const marks[] = {" -----BEGIN ", "\t-----BEGIN ", ">-----BEGIN "};
-
-    for (size_t i = 0; i < KM_COUNT(marks); i++)
-        if (memmem(text, len, marks[i], strlen(marks[i])))
-            return true;
-    return false;
-}
-
-static enum cli_exit decode_file(const char *name, const uint8_t *data, long len,
-                                 STACK_OF(X509) * *ret)
-{
-    KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *list = new_list();
-    bool is_intact = decode_der(data, len, list);
-
-    if (sk_X509_num(list) == 0)
-        is_intact = decode_pem(data, len, list);
-    ERR_clear_error();
-
-    if (has_indented_block(data, (size_t)len))
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "%s has an indented or quoted PEM block; remove what precedes its lines",
-            name);
-    if (!is_intact)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is damaged or incomplete; get another copy", name);
-    if (sk_X509_num(list) == 0)
-        return KM_LOG_FAILURE(CLI_FAILED,
-                              "%s is not a certificate in PEM, DER or PKCS #7 form; check the path",
-                              name);
-
-    *ret = KM_TAKE(list);
-    return CLI_OK;
-}
-
-enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret)
-{
-    if (!pin_reserve_for_data(path))
-        return CLI_USAGE;
-
-    bool is_stdin = strcmp(path, "-") == 0;
-    const char *name = is_stdin ? "standard input" : path;
-    uint8_t *data = km_calloc(CLI_PEM_FILE_MAX + 1, 1);
-    KM_CLEANUP(km_closep)
-    int fd = is_stdin ? dup(STDIN_FILENO) : open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY);
-    ssize_t len = fd >= 0 ? km_file_read_all(fd, data, CLI_PEM_FILE_MAX + 1) : -1;
-    enum cli_exit code = CLI_FAILED;
-
-    if (len < 0)
-        km_log(KM_LOG_ERROR, "cannot read %s: %s", name, strerror(errno));
-    else if (len > CLI_PEM_FILE_MAX)
-        km_log(KM_LOG_ERROR, "%s is too long for a certificate chain; check the path", name);
-    else
-        code = decode_file(name, data, len, ret);
-
-    OPENSSL_cleanse(data, CLI_PEM_FILE_MAX + 1); /* the file may contain the key too */
-    free(data);
-    return code;
-}
-
-enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret)
-{
-    struct stat st;
-
-    if (!path)
-        return CLI_OK;
-
-    KM_TRY(key_check_pem_output(path, PEM_STRING_X509));
-    if (stat(path, &st) != 0 || st.st_size == 0)
-        return CLI_OK;
-    if (certificate_read_file(path, ret) != CLI_OK)
-        return KM_LOG_FAILURE(CLI_FAILED, "cannot check the old %s; move it away", path);
-    return CLI_OK;
-}
-
 enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * chain)
 {
     KM_CLEANUP(km_bio_freep) BIO *pem = BIO_new(BIO_s_mem());
@@ -275,20 +138,104 @@ enum cli_exit certificate_chain_write(const char *path, const STACK_OF(X509) * c
     return key_write_pem(path, km_bytes(text, len), PEM_STRING_X509);
 }
 
-/* --- chains --- */
+/* --- keys --- */
 
-/* True if `certificate` has the public key of `version`, whose fingerprint is the beginning of that
- * key's SHA-256 hash. */
+static EVP_PKEY *convert_pss_key(const EVP_PKEY *key)
+{
+    KM_CLEANUP(km_pkey_ctx_freep) EVP_PKEY_CTX *ctx = EVP_PKEY_CTX_new_from_name(NULL, "RSA", NULL);
+    OSSL_PARAM *numbers = NULL;
+    EVP_PKEY *plain = NULL;
+
+    if (ctx && EVP_PKEY_todata(key, OSSL_KEYMGMT_SELECT_KEYPAIR, &numbers) == 1 &&
+        EVP_PKEY_fromdata_init(ctx) == 1)
+        EVP_PKEY_fromdata(ctx, &plain, OSSL_KEYMGMT_SELECT_KEYPAIR, numbers);
+
+    for (OSSL_PARAM *number = numbers; number && number->key; number++)
+        km_wipe(number->data, number->data_size);
+    OSSL_PARAM_free(numbers);
+    return plain;
+}
+
+EVP_PKEY *certificate_normalize_key(const EVP_PKEY *key)
+{
+    EVP_PKEY *copy =
+        EVP_PKEY_is_a(key, "RSA-PSS") ? convert_pss_key(key) : EVP_PKEY_dup((EVP_PKEY *)key);
+
+    if (copy && EVP_PKEY_is_a(copy, "EC")) {
+        EVP_PKEY_set_utf8_string_param(copy, OSSL_PKEY_PARAM_EC_POINT_CONVERSION_FORMAT,
+                                       OSSL_PKEY_EC_POINT_CONVERSION_FORMAT_UNCOMPRESSED);
+        EVP_PKEY_set_utf8_string_param(copy, OSSL_PKEY_PARAM_EC_ENCODING,
+                                       OSSL_PKEY_EC_ENCODING_GROUP);
+    }
+
+    return copy;
+}
+
+/* Returns NULL if OpenSSL cannot decode the key. */
+static EVP_PKEY *normal_key_of(const X509 *certificate)
+{
+    const EVP_PKEY *key = X509_get0_pubkey(certificate);
+
+    return key ? certificate_normalize_key(key) : NULL;
+}
+
+bool certificate_has_key(const X509 *certificate, const EVP_PKEY *key)
+{
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *own = normal_key_of(certificate);
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *other = certificate_normalize_key(key);
+
+    return own && other && EVP_PKEY_eq(own, other) == 1;
+}
+
+/* Computes the SHA-256 hash of the SubjectPublicKeyInfo, which begins with the key's fingerprint.
+ */
+static bool hash_key(const X509 *certificate, uint8_t ret[SHA256_DIGEST_LENGTH])
+{
+    return ASN1_item_digest(ASN1_ITEM_rptr(X509_PUBKEY), EVP_sha256(),
+                            X509_get_X509_PUBKEY(certificate), ret, NULL) == 1;
+}
+
+/* Likewise in the normal encoding. A key that OpenSSL cannot decode stays as it is. */
+static bool hash_normal_key(const X509 *certificate, uint8_t ret[SHA256_DIGEST_LENGTH])
+{
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = normal_key_of(certificate);
+    uint8_t *info = NULL;
+    int len = key ? i2d_PUBKEY(key, &info) : 0;
+    bool is_ok = len > 0 ? SHA256(info, (size_t)len, ret) != NULL : hash_key(certificate, ret);
+
+    OPENSSL_free(info);
+    return is_ok;
+}
+
+static bool is_fingerprint_of(const uint8_t hash[SHA256_DIGEST_LENGTH], const Kmw__KeyInfo *version)
+{
+    size_t len = version->fingerprint.len;
+
+    return len > 0 && len <= SHA256_DIGEST_LENGTH &&
+           memcmp(hash, version->fingerprint.data, len) == 0;
+}
+
+/* True if `certificate` has the public key of `version`, in the normal encoding. */
 static bool is_for(const X509 *certificate, const Kmw__KeyInfo *version)
 {
     uint8_t hash[SHA256_DIGEST_LENGTH];
-    size_t len = version->fingerprint.len;
 
-    return len > 0 && len <= sizeof(hash) &&
-           ASN1_item_digest(ASN1_ITEM_rptr(X509_PUBKEY), EVP_sha256(),
-                            X509_get_X509_PUBKEY(certificate), hash, NULL) == 1 &&
-           memcmp(hash, version->fingerprint.data, len) == 0;
+    return hash_key(certificate, hash) && is_fingerprint_of(hash, version);
 }
+
+const Kmw__KeyInfo *certificate_find_key(const X509 *certificate, const struct key_list *keys)
+{
+    uint8_t hash[SHA256_DIGEST_LENGTH];
+    bool is_hashed = hash_normal_key(certificate, hash);
+
+    for (size_t i = 0; is_hashed && i < keys->n; i++)
+        if (is_fingerprint_of(hash, keys->keys[i]))
+            return keys->keys[i];
+
+    return NULL;
+}
+
+/* --- chains --- */
 
 X509 *certificate_find(const STACK_OF(X509) * list, const Kmw__KeyInfo *version)
 {
@@ -407,34 +354,77 @@ static void extend_chain(STACK_OF(X509) * chain, const STACK_OF(X509) * candidat
     ERR_clear_error();
 }
 
+static bool has_begun(const X509 *certificate)
+{
+    return km_validity_of(certificate).start_s <= (long long)(km_utc_ms() / 1000);
+}
+
+/* Compares two certificates of one key. */
+static bool is_better_own(X509 *a, X509 *b)
+{
+    if (!has_expired(a) && !has_expired(b) && has_begun(a) != has_begun(b))
+        return has_begun(a);
+    return is_better_issuer(a, b);
+}
+
+/* One warning is enough, because a key store may also hold every root that its program trusts. */
+static void warn_of_others(const STACK_OF(X509) * all, const STACK_OF(X509) * chain,
+                           const char *source)
+{
+    const X509 *own = sk_X509_value(chain, 0);
+    const X509 *first = NULL;
+    int n = 0;
+    char name[CERTIFICATE_NAME_SIZE];
+    char more[32] = "";
+    char end[KM_TIME_SIZE];
+    bool has_several = false;
+
+    for (int i = 0; i < sk_X509_num(all); i++) {
+        const X509 *other = sk_X509_value(all, i);
+
+        if (has_same_key(other, own))
+            has_several |= position_in(chain, other) < 0;
+        else if (!has_ca(chain, other, false /* by_same_issuer */) && n++ == 0)
+            first = other;
+    }
+
+    if (has_several)
+        km_log(KM_LOG_WARN,
+               "%s has several certificates for this key; using the one that ends at %s", source,
+               km_format_time((uint64_t)km_validity_of(own).end_s * 1000, end));
+    if (n > 1)
+        snprintf(more, sizeof(more), " and %d more", n - 1);
+    if (first)
+        km_log(KM_LOG_WARN,
+               "leaving out '%s'%s of %s, which %s not in the key's chain; check whether an "
+               "intermediate certificate is missing",
+               certificate_name_text(X509_get_subject_name(first), name), more, source,
+               n > 1 ? "are" : "is");
+}
+
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
                                       const char *source)
 {
     KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = new_list();
-    char name[CERTIFICATE_NAME_SIZE];
-    X509 *certificate;
+    X509 *own = NULL;
 
-    for (int i = 0; i < sk_X509_num(certificates); i++)
-        if (X509_check_private_key(sk_X509_value(certificates, i), key) == 1)
-            add_once(chain, sk_X509_value(certificates, i));
+    for (int i = 0; i < sk_X509_num(certificates); i++) {
+        X509 *certificate = sk_X509_value(certificates, i);
 
-    if (sk_X509_num(chain) == 0)
-        return KM_LOG_FAILURE(CLI_FAILED, "%s is for another key; use the certificate of this key",
-                              source);
-    if (sk_X509_num(chain) > 1)
-        return KM_LOG_FAILURE(
-            CLI_FAILED, "%s has several certificates for this key; remove all but one", source);
-
-    extend_chain(chain, certificates);
-    while ((certificate = sk_X509_shift(certificates))) {
-        if (!has_ca(chain, certificate, false /* by_same_issuer */))
-            km_log(KM_LOG_WARN,
-                   "leaving out '%s' of %s, which is not in the key's chain; check whether an "
-                   "intermediate certificate is missing",
-                   certificate_name_text(X509_get_subject_name(certificate), name), source);
-        X509_free(certificate);
+        if (certificate_has_key(certificate, key) && (!own || is_better_own(certificate, own)))
+            own = certificate;
     }
 
+    if (!own)
+        return KM_LOG_FAILURE(CLI_FAILED, "%s is for another key; use the certificate of this key",
+                              source);
+
+    add_once(chain, own);
+    extend_chain(chain, certificates);
+    warn_of_others(certificates, chain, source);
+
+    while (sk_X509_num(certificates) > 0)
+        X509_free(sk_X509_pop(certificates));
     km_check_allocation(X509_add_certs(certificates, chain, X509_ADD_FLAG_UP_REF) == 1);
     return CLI_OK;
 }
@@ -740,6 +730,35 @@ static enum cli_exit remove_duplicates(struct login *login, const Kmw__KeyInfo *
     return CLI_OK;
 }
 
+/* Finds a certificate whose key has another encoding, and which find_stored therefore misses. */
+static enum cli_exit find_unrelated(struct login *login, const Kmw__KeyInfo *version,
+                                    const X509 *certificate, bool *ret_is_stored)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    Kmw__ObjectFind body = KMW__OBJECT_FIND__INIT;
+    Kmw__Request request = km_request_of(&body.base);
+    struct key_template template;
+    struct km_error error = {0};
+    uint8_t *der = NULL;
+    int len = i2d_X509(certificate, &der);
+
+    km_check_allocation(len > 0);
+    key_template_init(&template);
+    key_template_add_ulong(&template, CKA_CLASS, CKO_CERTIFICATE);
+    key_template_add(&template, CKA_ID, version->cka_id.data, version->cka_id.len);
+    key_template_add(&template, CKA_VALUE, der, (size_t)len);
+    body.template_ = &template.message;
+
+    enum cli_exit code = login_try_call(login, &request, false /* is_change */, &reply, &error);
+
+    OPENSSL_free(der);
+    if (code != CLI_OK)
+        return cli_fail(code, &error);
+
+    *ret_is_stored = reply->objects->n_objects > 0;
+    return CLI_OK;
+}
+
 /* Adds the issuers, then renews the key's own certificate, and only then removes all others. This
  * order gives applications a complete chain at all times. */
 enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *version,
@@ -766,6 +785,8 @@ enum cli_exit certificate_chain_store(struct login *login, const Kmw__KeyInfo *v
     }
 
     bool is_up_to_date = old && same == stored.own && km_bytes_equal(old->cka_id, version->cka_id);
+    if (!is_for(own, version))
+        KM_TRY(find_unrelated(login, version, own, &is_up_to_date));
     if (!is_up_to_date) {
         KM_TRY(store_own(login, version, own, old));
         is_changed = true;

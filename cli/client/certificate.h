@@ -11,24 +11,32 @@
 
 #include <openssl/x509.h>
 
-/* Reads all certificates of a file, or of standard input if `path` is "-". It may be PEM, DER or
- * PKCS #7, and must have at least one. Other PEM blocks are skipped. Free `*ret` with
- * certificate_chain_free. */
-enum cli_exit certificate_read_file(const char *path, STACK_OF(X509) * *ret);
-
-/* Checks that a chain can be written to `path`, and reads the certificates that it would replace.
- * `*ret` is untouched if `path` is NULL, or the file is absent or empty. */
-enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret);
-
 /* Checks that the chain of `certificate` may replace `old`, which certificate_read_output has read
  * from `path`. Refuses a bundle and a CA's file. `remedy` is NULL if the certificate is for the
  * current version. Otherwise the file must be that of the same version, or `remedy` is advised. */
 enum cli_exit certificate_check_replacement(const char *path, const STACK_OF(X509) * old,
                                             const X509 *certificate, const char *remedy);
 
-/* Turns `certificates` into the chain of `key`, a public or private key. Fails unless exactly one
- * of them is for that key. Removes duplicates and, with a warning, certificates that are not part
- * of the chain. `source` names their file in messages. */
+/* Returns a copy of `key`, which the caller frees, in the encoding that keymoot stores: a named
+ * curve and an uncompressed point, or plain RSA for RSASSA-PSS. NULL: OpenSSL cannot copy it. */
+EVP_PKEY *certificate_normalize_key(const EVP_PKEY *key);
+
+/* True if `certificate` is for `key`, a public or private key, in whatever encoding. */
+bool certificate_has_key(const X509 *certificate, const EVP_PKEY *key);
+
+/* Returns the first of `keys` that `certificate` is for, in whatever encoding (borrowed), or NULL.
+ */
+const Kmw__KeyInfo *certificate_find_key(const X509 *certificate, const struct key_list *keys);
+
+/* What a certificate has that certificate_find misses, although it is for the key. The servers do
+ * not relate such a certificate to its key. */
+#define CERTIFICATE_OTHER_ENCODING \
+    "a compressed point, explicit curve parameters or the key type RSASSA-PSS"
+
+/* Turns `certificates` into the chain of `key`, a public or private key. Fails if none of them is
+ * for that key. Of several, it prefers one that is valid, then one from a CA, then the last to
+ * expire. Removes duplicates and, with a warning, certificates that are not part of the chain.
+ * `source` names their file in messages. */
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
                                       const char *source);
 

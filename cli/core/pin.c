@@ -29,6 +29,7 @@
 
 #define RANDOM_LEN (PIN_PORTABLE_LEN_MAX / 2) /* bytes; each becomes two hexadecimal digits */
 #define SOURCE_MAX 1024                       /* bytes */
+#define WHOLE_MAX 16000                       /* bytes */
 #define DESCRIPTORS_MAX 1024
 #define SHARED_INPUT "%s cannot supply both the data and a PIN or passphrase; name a file for one"
 
@@ -188,8 +189,9 @@ static void remove_final(struct km_secret *text, uint8_t byte)
         km_secret_shrink(text, text->len - 1);
 }
 
-static enum km_err read_as_saved(size_t len_max, const char *name, const char *source,
-                                 struct km_secret *ret, struct km_error *error)
+/* Reads at most `size` bytes. */
+static enum km_err read_source(size_t size, const char *name, const char *source,
+                               struct km_secret *ret, struct km_error *error)
 {
     KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
@@ -199,7 +201,7 @@ static enum km_err read_as_saved(size_t len_max, const char *name, const char *s
     if (!source)
         return km_prompt_secret(name, ret, error);
 
-    if (km_secret_new(&text, len_max + sizeof("\r\n")) != KM_OK)
+    if (km_secret_new(&text, size) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, CLI_NO_LOCKED_MEMORY);
 
     const char *variable = km_conf_variable(source);
@@ -209,10 +211,23 @@ static enum km_err read_as_saved(size_t len_max, const char *name, const char *s
         KM_TRY(read_path(name, source, &text, error));
     pin_hide(source);
 
+    *ret = km_secret_take(&text);
+    return KM_OK;
+}
+
+static enum km_err read_as_saved(size_t len_max, bool keeps_line_end, const char *name,
+                                 const char *source, struct km_secret *ret, struct km_error *error)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+
+    KM_TRY(read_source(len_max + sizeof("\r\n"), name, source, &text, error));
+
     /* A shell's $(...) leaves the CR of a CRLF. */
-    remove_final(&text, '\n');
-    remove_final(&text, '\r');
-    if (text.len == 0 || text.len > len_max)
+    if (source && !keeps_line_end) {
+        remove_final(&text, '\n');
+        remove_final(&text, '\r');
+    }
+    if (source && (text.len == 0 || text.len > len_max))
         return km_fail(error, KM_ERR_CONF, "%s is %s; it must contain only the %s",
                        pin_source_name(source), text.len == 0 ? "empty" : "too long", name);
 
@@ -220,10 +235,25 @@ static enum km_err read_as_saved(size_t len_max, const char *name, const char *s
     return KM_OK;
 }
 
+enum km_err pin_read_whole(const char *name, const char *source, struct km_secret *ret,
+                           struct km_error *error)
+{
+    return read_as_saved(WHOLE_MAX, true /* keeps_line_end */, name, source, ret, error);
+}
+
 enum km_err pin_read(const char *name, const char *source, struct km_secret *ret,
                      struct km_error *error)
 {
-    return read_as_saved(SOURCE_MAX, name, source, ret, error);
+    return read_as_saved(SOURCE_MAX, false /* keeps_line_end */, name, source, ret, error);
+}
+
+void pin_warn_of_encoding(const char *name, const char *source, const struct km_secret *secret)
+{
+    struct km_error error = {0};
+
+    if (source &&
+        km_text_check(pin_source_name(source), km_bytes(secret->data, secret->len), &error))
+        km_log(KM_LOG_WARN, "if the %s is refused, the cause may be %s", name, error.reason);
 }
 
 enum km_err pin_read_text(const char *name, const char *source, struct km_secret *ret,
@@ -249,7 +279,7 @@ enum km_err pin_read_up_to(size_t len_max, const char *name, const char *source,
 {
     KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
-    KM_TRY(read_as_saved(len_max, name, source, &text, error));
+    KM_TRY(read_as_saved(len_max, false /* keeps_line_end */, name, source, &text, error));
     KM_TRY(make_text(name, source, &text, error));
 
     *ret = km_secret_take(&text);

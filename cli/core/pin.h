@@ -45,9 +45,18 @@ void pin_hide(const char *source);
 /* Reads `source` without its final line ending, and hides it. If `source` is NULL, asks for `name`,
  * such as "user PIN", on the terminal. Warns of a file that is open to every user. The caller frees
  * `ret`. An existing PIN may consist of any bytes, so all others are kept; whoever checks it also
- * tries its km_text_line. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
+ * tries its km_text_forms. Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
 enum km_err pin_read(const char *name, const char *source, struct km_secret *ret,
                      struct km_error *error) KM_CHECKED;
+
+/* As pin_read, but keeps the final line ending, and takes a longer file. It is for a passphrase
+ * that another program has read from `source` by its own rules. */
+enum km_err pin_read_whole(const char *name, const char *source, struct km_secret *ret,
+                           struct km_error *error) KM_CHECKED;
+
+/* Warns if `secret`, the `name` from `source`, is not UTF-8. That is no error, because another
+ * program can set a PIN or passphrase to any bytes. `source` may be NULL. */
+void pin_warn_of_encoding(const char *name, const char *source, const struct km_secret *secret);
 
 /* As pin_read, but `source` must be UTF-8, and the result is its km_text_line. */
 enum km_err pin_read_text(const char *name, const char *source, struct km_secret *ret,

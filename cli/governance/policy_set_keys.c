@@ -5,14 +5,13 @@
  */
 #include "cli/governance/policy_file.h"
 
+#include "cli/core/input.h"
 #include "common/policy/key_set.h"
 #include "common/policy/yaml_tree.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/text.h"
 
-#include <errno.h>
-#include <fcntl.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -43,24 +42,21 @@ static void report_flaw(size_t number, enum km_key_flaw flaw)
 /* Returns the JSON in `path` or, if that is NULL, in standard input; or exits. */
 static json_t *require_json(const char *path)
 {
-    const char *name = path ? path : "standard input";
-    KM_CLEANUP(km_freep) uint8_t *text = km_calloc(KEY_SET_MAX + 1, 1);
-    KM_CLEANUP(km_closep)
-    int fd = path ? open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY) : dup(STDIN_FILENO);
-    ssize_t n = fd >= 0 ? km_file_read_all(fd, text, KEY_SET_MAX + 1) : -1;
-    size_t len = (size_t)n;
+    const char *source = path ? path : "-";
+    const char *name = cli_input_name(source);
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
     struct km_error error = {0};
     json_error_t syntax;
 
-    if (n < 0)
-        cli_exit(KM_LOG_FAILURE(CLI_CONF, "cannot read %s: %s", name, strerror(errno)));
-    if (n > KEY_SET_MAX)
-        cli_exit(KM_LOG_FAILURE(CLI_CONF, "%s is too long for a key set; check the path", name));
-    if (km_text_clean(name, text, &len, &error) != KM_OK)
+    if (cli_input_read(source, KEY_SET_MAX, &text) != CLI_OK)
+        cli_exit(CLI_CONF);
+
+    size_t len = text.len;
+    if (km_text_clean(name, text.data, &len, &error) != KM_OK)
         cli_exit(cli_fail(CLI_CONF, &error));
 
     /* Jansson's message quotes the input, which may be a secret that was named by mistake. */
-    json_t *json = json_loadb((const char *)text, len, JSON_REJECT_DUPLICATES, &syntax);
+    json_t *json = json_loadb((const char *)text.data, len, JSON_REJECT_DUPLICATES, &syntax);
     if (!json)
         cli_exit(KM_LOG_FAILURE(CLI_CONF,
                                 "%s:%d:%d: not valid JSON; expected the issuer's key set, of the "

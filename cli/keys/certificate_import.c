@@ -4,6 +4,7 @@
  * and can put the version into service. Repeating an interrupted command is safe. Main thread.
  */
 #include "cli/client/certificate.h"
+#include "cli/keys/keys.h"
 #include "libclient/key_request.h"
 
 #include "common/pkcs11/cryptoki.h"
@@ -15,6 +16,7 @@
 
 struct job {
     const char *file;
+    const char *passphrase_file;
     struct key_selector selector;
     bool promotes;
     bool replaces_issuers;
@@ -46,6 +48,25 @@ static const X509 *certificate_for(const struct job *job, const Kmw__KeyInfo *ke
     return certificate;
 }
 
+static enum cli_exit explain_missing_key(const struct job *job)
+{
+    for (int i = 0; i < sk_X509_num(job->chain); i++) {
+        const Kmw__KeyInfo *key = certificate_find_key(sk_X509_value(job->chain, i), &job->keys);
+
+        if (key && !certificate_find(job->chain, key))
+            return KM_LOG_FAILURE(CLI_REFUSED,
+                                  "%s is for this key, but has " CERTIFICATE_OTHER_ENCODING
+                                  ", so it would not follow the key's versions; request a "
+                                  "certificate with `keymoot key csr`",
+                                  job->file);
+    }
+
+    return KM_LOG_FAILURE(CLI_REFUSED,
+                          "%s is for another key, or its key in token '%s' is destroyed or hidden "
+                          "by the policy; request a certificate with `keymoot key csr`",
+                          job->file, cli_options.token);
+}
+
 /* Sets job->version, and orders the chain. */
 static enum cli_exit find_version(struct job *job)
 {
@@ -63,10 +84,7 @@ static enum cli_exit find_version(struct job *job)
     }
 
     if (!job->version)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "%s is for another key, or its key in token '%s' is destroyed or "
-                              "hidden by the policy; request a certificate with `keymoot key csr`",
-                              job->file, cli_options.token);
+        return explain_missing_key(job);
 
     const EVP_PKEY *public_key = X509_get0_pubkey(certificate_for(job, job->version));
     if (!public_key)
@@ -74,7 +92,11 @@ static enum cli_exit find_version(struct job *job)
                               "this build's OpenSSL lacks the key type of %s; see "
                               "docs/reference/install.md",
                               job->file);
-    return certificate_chain_order(job->chain, public_key, job->file);
+
+    KM_TRY(certificate_chain_order(job->chain, public_key, job->file));
+    if (certificate_find(job->chain, job->version) != sk_X509_value(job->chain, 0))
+        return explain_missing_key(job);
+    return CLI_OK;
 }
 
 /* Refuses the CA's answer to an earlier renewal where it would undo a rotation. */
@@ -212,7 +234,7 @@ static enum cli_exit promote(const struct job *job)
 
 static enum cli_exit run(struct job *job)
 {
-    KM_TRY(certificate_read_file(job->file, &job->chain));
+    KM_TRY(certificate_read_file(job->file, job->passphrase_file, &job->chain));
     KM_TRY(find_version(job));
     KM_TRY(certificate_read_output(job->out, &job->replaced));
     KM_TRY(check_version(job));
@@ -242,6 +264,8 @@ enum cli_exit cli_certificate_import(void)
         {"id", KM_OPT_TEXT, &job.selector.id, "HEX", .help = "select the key by CKA_ID"},
         {"object", KM_OPT_TEXT, &job.selector.object, "HEX",
          .help = "select the key by CKA_UNIQUE_ID"},
+        {"passphrase-file", KM_OPT_TEXT, &job.passphrase_file, "FILE",
+         .help = "passphrase of a PKCS#12 file (default: a prompt)"},
         {"promote", KM_OPT_FLAG, &job.promotes, NULL,
          .help = "also make the certificate's prepared version the current one"},
         {"replace-issuers", KM_OPT_FLAG, &job.replaces_issuers, NULL,
@@ -251,13 +275,14 @@ enum cli_exit cli_certificate_import(void)
         {0},
     };
 
-    cli_parse(options,
-              "The file may be PEM, DER or PKCS #7. Its public key selects the key and the "
-              "version, and it replaces the certificate that the version has. If the file has no "
-              "issuers, those that the key or --out has already are used. Cross-signed issuers "
-              "stay until they expire.\n"
-              "The command requires a client certificate and the user PIN.",
-              "new.crt --token web --promote --out /etc/nginx/www.crt");
+    cli_parse(
+        options,
+        "The file may be PEM, DER, PKCS #7 or PKCS#12. Its public key selects the key and the "
+        "version, and it replaces the certificate that the version has. If the file has no "
+        "issuers, those that the key or --out has already are used. Cross-signed issuers "
+        "stay until they expire.\n"
+        "The command requires a client certificate and the user PIN.",
+        "new.crt --token web --promote --out /etc/nginx/www.crt");
     job.login = login_connect();
     return run(&job);
 }

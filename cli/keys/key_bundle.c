@@ -1,31 +1,33 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Recognizes key files, and decodes the formats that OpenSSL knows. OpenSSL's own loaders return
- * the first key and ignore the rest, so this code visits each PEM block and PKCS#12 bag itself. No
+ * Recognizes key files, and chooses one of their keys. OpenSSL's own loaders silently pass over
+ * what they cannot read, and lose the names, so this code gives OpenSSL one part at a time. No
  * state; any thread.
  */
 #define _GNU_SOURCE /* memmem */
 #include "cli/keys/key_bundle.h"
 
-#include "common/crypto/issuer.h"
 #include "common/util/array.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/text.h"
 
-#include <openssl/err.h>
+#include <ctype.h>
 #include <openssl/pem.h>
-#include <openssl/pkcs12.h>
 #include <sodium.h>
 #include <string.h>
+#include <strings.h>
 
 #define DER_KEY_LEN_MIN 40 /* shorter data could be a raw key that looks like DER by chance */
 #define DER_ERROR 0x80     /* in the result of ASN1_get_object */
 #define DER_SEQUENCE 0x30
 #define DER_TWO_LENGTH_BYTES 0x82
 #define PEM_BEGIN "-----BEGIN "
+#define PEM_NAME "friendlyName: " /* as `openssl pkcs12` prints it before a block */
+#define NAME_SIZE 256
 #define PKCS_OID "\x2a\x86\x48\x86\xf7\x0d\x01" /* 1.2.840.113549.1 */
 
-#define DAMAGED "it is damaged; use another copy"
 #define NO_KEY "it has no private key, but perhaps a public key or certificate; name the key's file"
+#define UTF16 "it is in UTF-16; convert it with `iconv -f utf-16 -t utf-8 FILE`"
 #define JAVA                                                                             \
     "it is a Java keystore; convert it with `keytool -importkeystore -srckeystore FILE " \
     "-destkeystore NEW.p12 -deststoretype pkcs12`"
@@ -34,7 +36,7 @@
 static const struct {
     const char *marker;
     size_t len;
-    const char *reason;
+    const char *reason; /* NULL for an SSH public key, which may stand beside PEM blocks */
 } foreign_formats[] = {
 #define MARKER(text) text, sizeof(text) - 1
     {MARKER("\xfe\xed\xfe\xed\0\0\0"), JAVA},
@@ -47,13 +49,13 @@ static const struct {
     {MARKER("-----BEGIN PGP "), "it is OpenPGP data; convert an RSA key with `openpgp2ssh`"},
     {MARKER("Private-key-format: v"),
      "it is a BIND key; convert it with `softhsm2-keyconv --in FILE --out NEW`"},
-    {MARKER("-\0B\0E\0G\0I\0N\0"),
-     "it is in UTF-16; convert it with `iconv -f utf-16 -t utf-8 FILE`"},
+    {MARKER("-\0B\0E\0G\0I\0N\0"), UTF16},
+    {MARKER("\"\0k\0t\0y\0\""), UTF16},
     {MARKER("LS0tLS1CRUdJTi"), "it is PEM in base64; convert it with `base64 -d FILE`"},
     {MARKER("AGE-SECRET-KEY-"), "it is an age key; store it with `keymoot secret put`"},
-    {MARKER("ssh-rsa AAAA"), NO_KEY},
-    {MARKER("ssh-ed25519 AAAA"), NO_KEY},
-    {MARKER(" AAAAE2VjZHNh"), NO_KEY}, /* ecdsa-sha2-* */
+    {MARKER("ssh-rsa AAAA"), NULL},
+    {MARKER("ssh-ed25519 AAAA"), NULL},
+    {MARKER(" AAAAE2VjZHNh"), NULL}, /* ecdsa-sha2-* */
 #undef MARKER
 };
 
@@ -68,14 +70,9 @@ bool key_bundle_add_key(struct key_bundle *bundle, EVP_PKEY *pkey)
     if (!pkey)
         return key_bundle_fail(bundle, "it has no intact private key of a known type; name another "
                                        "file, or see docs/reference/mechanisms.md");
-    if (!bundle->pkey) {
-        bundle->pkey = pkey;
-        return true;
-    }
 
-    EVP_PKEY_free(pkey);
-    return key_bundle_fail(bundle, "it has several keys; put each into a PEM file of its own "
-                                   "(`openssl pkcs12 -in FILE` converts PKCS#12)");
+    bundle->pkey = pkey;
+    return true;
 }
 
 bool key_bundle_add_certificate(struct key_bundle *bundle, X509 *certificate)
@@ -96,6 +93,83 @@ void key_bundle_skip(struct key_bundle *bundle, const char *name)
     snprintf(bundle->skipped + len, sizeof(bundle->skipped) - len, "%s%s", len ? ", " : "", name);
 }
 
+/* --- entries --- */
+
+bool key_bundle_visit(struct key_bundle *bundle, const char *name, bool is_secret)
+{
+    bundle->n_visited++;
+    if (bundle->chosen > 0)
+        return bundle->n_visited == bundle->chosen;
+
+    if (!is_secret) {
+        bundle->n_private++;
+        bundle->last_private = bundle->n_visited;
+    }
+
+    char *copy = OPENSSL_strdup(name ? name : "");
+    if (!copy || sk_OPENSSL_STRING_push(bundle->names, copy) <= 0)
+        OPENSSL_free(copy); /* key_bundle_list notices that */
+    return false;
+}
+
+/* Returns the number of the only entry that has `name`, or 0. */
+static int find_entry(const struct key_bundle *bundle, const char *name,
+                      int (*compare)(const char *, const char *))
+{
+    int found = 0;
+
+    for (int i = 0; name && i < sk_OPENSSL_STRING_num(bundle->names); i++) {
+        if (compare(sk_OPENSSL_STRING_value(bundle->names, i), name) != 0)
+            continue;
+        if (found > 0)
+            return 0;
+        found = i + 1;
+    }
+
+    return found;
+}
+
+/* Returns the number of the wanted entry, or 0. */
+static int choose_entry(const struct key_bundle *bundle)
+{
+    const char *name = bundle->entry ? bundle->entry : bundle->label;
+    int found = find_entry(bundle, name, strcmp);
+    char *end = NULL;
+
+    if (found == 0) /* Java stores an alias in lower case */
+        found = find_entry(bundle, name, strcasecmp);
+    if (found > 0)
+        return found;
+
+    if (bundle->entry) {
+        long number = strtol(bundle->entry, &end, 10);
+
+        return *end == '\0' && number > 0 && number <= bundle->n_visited ? (int)number : 0;
+    }
+
+    if (bundle->n_visited == 1)
+        return 1;
+    return bundle->n_private == 1 && !bundle->wants_secret ? bundle->last_private : 0;
+}
+
+static bool fail_choice(struct key_bundle *bundle)
+{
+    char list[2 * NAME_SIZE] = "";
+    size_t len = 0;
+
+    for (int i = 0; i < bundle->n_visited && len < sizeof(list); i++) {
+        const char *name = sk_OPENSSL_STRING_value(bundle->names, i);
+
+        len += (size_t)snprintf(list + len, sizeof(list) - len, name[0] ? "%s%d '%s'" : "%s%d%s",
+                                i > 0 ? ", " : "", i + 1, name);
+    }
+
+    km_error_set(&bundle->error, "%s (%s%s); give the name or number of one with --entry",
+                 bundle->entry ? "--entry does not select one of its keys" : "it has several keys",
+                 list, len < sizeof(list) ? "" : "...");
+    return false;
+}
+
 /* --- DER --- */
 
 /* Advances `*at` to the content of an element, and returns its length or -1. */
@@ -108,15 +182,15 @@ static long enter_element(const uint8_t **at, const uint8_t *end)
     return (ASN1_get_object(at, &len, &tag, &class, end - *at) & DER_ERROR) ? -1 : len;
 }
 
-/* True if the data begins with a sequence like those of keys and certificates. */
-static bool is_der(const uint8_t *data, size_t len)
+bool key_bundle_is_der(const uint8_t *data, size_t len)
 {
     const uint8_t *end = data;
     ASN1_SEQUENCE_ANY *items = d2i_ASN1_SEQUENCE_ANY(NULL, &end, (long)len);
     int first = sk_ASN1_TYPE_num(items) > 1 ? ASN1_TYPE_get(sk_ASN1_TYPE_value(items, 0)) : 0;
 
     sk_ASN1_TYPE_pop_free(items, ASN1_TYPE_free);
-    return end - data >= DER_KEY_LEN_MIN && (first == V_ASN1_INTEGER || first == V_ASN1_SEQUENCE);
+    return end - data >= DER_KEY_LEN_MIN &&
+           (first == V_ASN1_INTEGER || first == V_ASN1_SEQUENCE || first == V_ASN1_OBJECT);
 }
 
 static bool is_der_in_base64(const uint8_t *text, size_t text_len)
@@ -126,7 +200,7 @@ static bool is_der_in_base64(const uint8_t *text, size_t text_len)
     bool is_match = data &&
                     sodium_base642bin(data, text_len, (const char *)text, text_len, " \r\n=", &len,
                                       NULL, sodium_base64_VARIANT_ORIGINAL_NO_PADDING) == 0 &&
-                    is_der(data, len);
+                    key_bundle_is_der(data, len);
 
     OPENSSL_clear_free(data, text_len);
     return is_match;
@@ -167,241 +241,160 @@ static EVP_PKEY *decode_pkcs8_v2(const uint8_t *data, size_t len)
     return pkey;
 }
 
-static EVP_PKEY *decode_plain_key(const uint8_t *data, size_t len)
+bool key_bundle_decode_plain(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
-    const uint8_t *at = data;
-    EVP_PKEY *pkey = d2i_AutoPrivateKey(NULL, &at, (long)len);
+    EVP_PKEY *pkey = d2i_AutoPrivateKey(NULL, &(const uint8_t *){data}, (long)len);
 
-    return pkey ? pkey : decode_pkcs8_v2(data, len);
+    return key_bundle_add_key(bundle, pkey ? pkey : decode_pkcs8_v2(data, len));
 }
 
-/* --- encryption --- */
-
-/* Call this directly after the failure, because it reads OpenSSL's errors. */
-static bool fail_decryption(struct key_bundle *bundle, const char *cipher)
+static bool decode_key(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
-    for (unsigned long code; (code = ERR_get_error()) != 0;) {
-        int reason = ERR_GET_REASON(code);
-        bool is_missing = reason == ERR_R_UNSUPPORTED || reason == EVP_R_UNKNOWN_PBE_ALGORITHM ||
-                          reason == EVP_R_UNKNOWN_CIPHER || reason == EVP_R_UNSUPPORTED_CIPHER;
+    X509_SIG *encrypted = d2i_X509_SIG(NULL, &(const uint8_t *){data}, (long)len);
+    const uint8_t *content = data;
+    long content_len = enter_element(&content, data + len);
 
-        if (ERR_GET_LIB(code) == ERR_LIB_EVP && is_missing) {
-            km_error_set(&bundle->error,
-                         "OpenSSL lacks its cipher (%s); install OpenSSL's legacy provider, or "
-                         "convert it elsewhere with `openssl pkey -aes256` or `openssl pkcs12`",
-                         cipher);
-            return false;
-        }
-    }
+    if (content_len > 0 && content + content_len < data + len)
+        key_bundle_skip(bundle, "the data after the key");
 
-    return key_bundle_fail(bundle, "it cannot be decrypted; check the passphrase");
-}
+    bool is_ok = encrypted ? key_bundle_decrypt_pkcs8(bundle, encrypted)
+                           : key_bundle_decode_plain(bundle, data, len);
 
-/* Checks the plaintext's form first, because a wrong passphrase can yield valid padding. */
-static bool add_decrypted_key(struct key_bundle *bundle, const uint8_t *data, size_t len)
-{
-    if (!is_der(data, len))
-        return fail_decryption(bundle, "");
-    return key_bundle_add_key(bundle, decode_plain_key(data, len));
-}
-
-static bool decrypt_pkcs8(struct key_bundle *bundle, const X509_SIG *encrypted,
-                          const struct km_secret *passphrase)
-{
-    const X509_ALGOR *algorithm;
-    const ASN1_OCTET_STRING *content;
-    uint8_t *data = NULL;
-    int len = 0;
-
-    X509_SIG_get0(encrypted, &algorithm, &content);
-    if (!PKCS12_pbe_crypt(algorithm, (const char *)passphrase->data, (int)passphrase->len,
-                          content->data, content->length, &data, &len, 0 /* en_de */))
-        return fail_decryption(bundle, OBJ_nid2ln(OBJ_obj2nid(algorithm->algorithm)));
-
-    bool is_ok = add_decrypted_key(bundle, data, (size_t)len);
-
-    OPENSSL_clear_free(data, (size_t)len);
+    X509_SIG_free(encrypted);
     return is_ok;
 }
 
-/* --- PKCS#12 (RFC 7292) --- */
-
-/* Asks for the passphrase if it is NULL. A file without a MAC may never need one. */
-static bool require_passphrase(struct key_bundle *bundle, const struct km_secret **passphrase)
+/* Adds one certificate or those of a PKCS #7 bundle, and advances `*der` past it. Returns false if
+ * it is neither. */
+static bool take_certificates(struct key_bundle *bundle, const uint8_t **der, const uint8_t *end)
 {
-    if (!*passphrase)
-        *passphrase = bundle->get_passphrase(bundle->arg, &bundle->error);
-    return *passphrase != NULL;
-}
+    X509 *certificate = d2i_X509(NULL, der, end - *der);
+    if (certificate)
+        return key_bundle_add_certificate(bundle, certificate);
 
-static bool decode_bag(struct key_bundle *bundle, const PKCS12_SAFEBAG *bag,
-                       const struct km_secret *passphrase)
-{
-    switch (PKCS12_SAFEBAG_get_nid(bag)) {
-    case NID_keyBag:
-        return key_bundle_add_key(bundle, EVP_PKCS82PKEY(PKCS12_SAFEBAG_get0_p8inf(bag)));
-    case NID_pkcs8ShroudedKeyBag:
-        return require_passphrase(bundle, &passphrase) &&
-               decrypt_pkcs8(bundle, PKCS12_SAFEBAG_get0_pkcs8(bag), passphrase);
-    case NID_certBag:
-        return key_bundle_add_certificate(bundle, PKCS12_SAFEBAG_get1_cert(bag));
-    default:
-        key_bundle_skip(bundle, OBJ_nid2ln(PKCS12_SAFEBAG_get_nid(bag)));
-        return true;
-    }
-}
+    PKCS7 *pkcs7 = d2i_PKCS7(NULL, der, end - *der);
+    bool is_ok = pkcs7 && PKCS7_type_is_signed(pkcs7) && pkcs7->d.sign;
 
-static bool decode_safe(struct key_bundle *bundle, PKCS7 *safe, const struct km_secret *passphrase)
-{
-    STACK_OF(PKCS12_SAFEBAG) * bags;
-    bool is_ok = true;
+    while (is_ok && (certificate = sk_X509_shift(pkcs7->d.sign->cert)))
+        is_ok = key_bundle_add_certificate(bundle, certificate);
 
-    /* Some releases of OpenSSL dereference missing content. */
-    if (!safe->d.ptr || (PKCS7_type_is_encrypted(safe) && !safe->d.encrypted->enc_data->enc_data))
-        return key_bundle_fail(bundle, DAMAGED);
-
-    if (PKCS7_type_is_data(safe))
-        bags = PKCS12_unpack_p7data(safe);
-    else if (!require_passphrase(bundle, &passphrase))
-        return false;
-    else
-        bags = PKCS12_unpack_p7encdata(safe, (const char *)passphrase->data, (int)passphrase->len);
-    if (!bags)
-        return fail_decryption(bundle, "that of the certificates, usually RC2");
-
-    for (int i = 0; is_ok && i < sk_PKCS12_SAFEBAG_num(bags); i++)
-        is_ok = decode_bag(bundle, sk_PKCS12_SAFEBAG_value(bags, i), passphrase);
-
-    sk_PKCS12_SAFEBAG_pop_free(bags, PKCS12_SAFEBAG_free);
-    return is_ok;
-}
-
-static bool has_valid_mac(PKCS12 *file, const struct km_secret *passphrase)
-{
-    return PKCS12_verify_mac(file, (const char *)passphrase->data, (int)passphrase->len) == 1;
-}
-
-static bool decode_pkcs12(struct key_bundle *bundle, PKCS12 *file)
-{
-    /* An absent and an empty passphrase give different keys, and both are in use. */
-    const struct km_secret absent = KM_SECRET_EMPTY;
-    const struct km_secret empty = {.data = (uint8_t *)""};
-    const struct km_secret *passphrase = has_valid_mac(file, &absent) ? &absent : &empty;
-
-    if (!has_valid_mac(file, passphrase))
-        passphrase = NULL;
-    if (PKCS12_mac_present(file) && !require_passphrase(bundle, &passphrase))
-        return false;
-    if (passphrase && !has_valid_mac(file, passphrase))
-        return fail_decryption(bundle, "that of the MAC");
-
-    STACK_OF(PKCS7) *safes = PKCS12_unpack_authsafes(file);
-    bool is_ok = true;
-    if (!safes)
-        return key_bundle_fail(bundle, DAMAGED);
-
-    for (int i = 0; is_ok && i < sk_PKCS7_num(safes); i++)
-        is_ok = decode_safe(bundle, sk_PKCS7_value(safes, i), passphrase);
-
-    sk_PKCS7_pop_free(safes, PKCS7_free);
+    PKCS7_free(pkcs7);
     return is_ok;
 }
 
 static bool decode_der(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
+    const uint8_t *end = data + len;
+    const uint8_t *at = data;
     PKCS12 *file = d2i_PKCS12(NULL, &(const uint8_t *){data}, (long)len);
-    X509_SIG *encrypted = d2i_X509_SIG(NULL, &(const uint8_t *){data}, (long)len);
-    const uint8_t *content = data;
-    long content_len = enter_element(&content, data + len);
-    bool is_ok;
-
-    if (content_len > 0 && content + content_len < data + len)
-        key_bundle_skip(bundle, "the data after the key");
 
     if (file) {
-        is_ok = decode_pkcs12(bundle, file);
-    } else if (encrypted) {
-        const struct km_secret *passphrase = bundle->get_passphrase(bundle->arg, &bundle->error);
+        bool is_ok = key_bundle_decode_pkcs12(bundle, file);
 
-        is_ok = passphrase && decrypt_pkcs8(bundle, encrypted, passphrase);
-    } else {
-        is_ok = key_bundle_add_key(bundle, decode_plain_key(data, len));
+        PKCS12_free(file);
+        return is_ok;
     }
 
-    X509_SIG_free(encrypted);
-    PKCS12_free(file);
-    return is_ok;
+    while (bundle->chosen == 0 && at < end && take_certificates(bundle, &at, end))
+        while (at < end && isspace(*at))
+            at++;
+
+    if (at > data)
+        return at == end || key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);
+    return !key_bundle_visit(bundle, NULL, false /* is_secret */) || decode_key(bundle, data, len);
 }
 
 /* --- PEM --- */
 
-/* For OpenSSL's traditional format, whose header names the cipher. */
-static bool decrypt_block(struct key_bundle *bundle, char *header, uint8_t *data, long len)
+static bool decode_key_block(struct key_bundle *bundle, const char *type, char *header,
+                             const uint8_t *data, size_t len)
 {
-    EVP_CIPHER_INFO info;
-
-    if (PEM_get_EVP_CIPHER_INFO(header, &info) != 1)
-        return key_bundle_fail(bundle, "OpenSSL lacks the cipher in its DEK-Info line; convert it "
-                                       "elsewhere with `openssl pkey -aes256`");
-
-    const struct km_secret *passphrase = bundle->get_passphrase(bundle->arg, &bundle->error);
-    if (!passphrase)
-        return false;
-    if (PEM_do_header(&info, data, &len, km_pem_passphrase, (void *)passphrase) != 1)
-        return fail_decryption(bundle, EVP_CIPHER_get0_name(info.cipher));
-
-    return add_decrypted_key(bundle, data, (size_t)len);
+    if (strcmp(type, "OPENSSH PRIVATE KEY") == 0)
+        return key_bundle_decode_openssh(bundle, data, len);
+    if (header[0] != '\0')
+        return key_bundle_decrypt_pem(bundle, header, data, len);
+    return decode_key(bundle, data, len);
 }
 
-static bool decode_block(struct key_bundle *bundle, const char *name, char *header, uint8_t *data,
-                         long len)
+static bool decode_block(struct key_bundle *bundle, const char *name, const char *type,
+                         char *header, const uint8_t *data, size_t len)
 {
-    if (strcmp(name, PEM_STRING_X509) == 0)
-        return key_bundle_add_certificate(bundle, d2i_X509(NULL, &(const uint8_t *){data}, len));
-    if (strcmp(name, "OPENSSH PRIVATE KEY") == 0)
-        return key_bundle_decode_openssh(bundle, data, (size_t)len);
-    if (strstr(name, "PRIVATE KEY") && header[0] != '\0')
-        return decrypt_block(bundle, header, data, len);
-    if (strstr(name, "PRIVATE KEY"))
-        return decode_der(bundle, data, (size_t)len);
+    if (strstr(type, "PRIVATE KEY"))
+        return !key_bundle_visit(bundle, name, false /* is_secret */) ||
+               decode_key_block(bundle, type, header, data, len);
+    if (strcmp(type, "PKCS12") == 0) /* as GnuTLS writes it */
+        return decode_der(bundle, data, len);
 
-    if (strcmp(name, PEM_STRING_ECPARAMETERS) != 0) /* the key repeats them */
-        key_bundle_skip(bundle, name);
+    /* Go by the content, because some CAs call a PKCS #7 bundle a certificate. */
+    if (bundle->chosen > 0 || take_certificates(bundle, &(const uint8_t *){data}, data + len))
+        return true;
+    if (strcmp(type, PEM_STRING_X509) == 0 || strcmp(type, PEM_STRING_PKCS7) == 0)
+        return key_bundle_add_certificate(bundle, NULL);
+
+    if (strcmp(type, PEM_STRING_ECPARAMETERS) != 0) /* the key repeats them */
+        key_bundle_skip(bundle, type);
     return true;
 }
 
-static size_t count_occurrences(const uint8_t *data, size_t len, const char *text)
+static const uint8_t *find_text(const uint8_t *start, const uint8_t *end, const char *text)
 {
-    size_t n = 0;
-
-    for (size_t i = 0; i + strlen(text) <= len; i++)
-        n += memcmp(data + i, text, strlen(text)) == 0;
-    return n;
+    return memmem(start, (size_t)(end - start), text, strlen(text));
 }
 
-static bool decode_pem(struct key_bundle *bundle, const uint8_t *text, size_t text_len)
+/* Decodes the block from `start` to `end`. The text from `previous` to `start` precedes it. */
+static bool read_block(struct key_bundle *bundle, const uint8_t *previous, const uint8_t *start,
+                       const uint8_t *end)
 {
-    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new_mem_buf(text, (int)text_len);
-    bool is_ok = true;
-    size_t n_blocks = 0;
-    char *name;
+    KM_CLEANUP(km_bio_freep) BIO *bio = BIO_new_mem_buf(start, (int)(end - start));
+    const uint8_t *named = find_text(previous, start, PEM_NAME);
+    char name[NAME_SIZE] = "";
+    char *type;
     char *header;
     uint8_t *data;
     long len;
 
-    while (is_ok && bio && PEM_read_bio(bio, &name, &header, &data, &len) == 1) {
-        is_ok = decode_block(bundle, name, header, data, len);
-        n_blocks++;
-
-        OPENSSL_free(name);
-        OPENSSL_free(header);
-        OPENSSL_clear_free(data, (size_t)len);
+    if (named) {
+        named += strlen(PEM_NAME);
+        snprintf(name, sizeof(name), "%.*s", (int)(start - named), named);
+        name[strcspn(name, "\n")] = '\0';
     }
 
-    /* Count the blocks, because OpenSSL skips one that does not begin at the start of a line. */
-    if (is_ok && n_blocks != count_occurrences(text, text_len, PEM_BEGIN))
-        return key_bundle_fail(bundle, "it has a damaged or indented PEM block; correct that");
+    if (start > previous && strchr(" \t>#", start[-1]))
+        return key_bundle_fail(bundle, "it has an indented or quoted PEM block; remove what "
+                                       "precedes its lines");
+    if (!bio || PEM_read_bio(bio, &type, &header, &data, &len) != 1)
+        return key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);
+
+    bool is_ok = decode_block(bundle, name, type, header, data, (size_t)len);
+
+    OPENSSL_free(type);
+    OPENSSL_free(header);
+    OPENSSL_clear_free(data, (size_t)len);
     return is_ok;
+}
+
+/* Where files were joined, a block may follow a byte order mark, or another block on its line. */
+static bool decode_pem(struct key_bundle *bundle, const uint8_t *saved, size_t saved_len)
+{
+    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+
+    if (km_secret_new_from(&text, saved, saved_len) != KM_OK)
+        return key_bundle_fail(bundle, "out of memory");
+
+    const uint8_t *end = text.data + km_text_normalize(text.data, text.len);
+    const uint8_t *previous = text.data;
+
+    for (const uint8_t *start = find_text(previous, end, PEM_BEGIN); start;) {
+        const uint8_t *next = find_text(start + 1, end, PEM_BEGIN);
+
+        if (!read_block(bundle, previous, start, next ? next : end))
+            return false;
+
+        previous = start;
+        start = next;
+    }
+
+    return true;
 }
 
 /* --- Ed25519 as Vault, Go and libsodium store it: the seed, then the public key --- */
@@ -426,49 +419,89 @@ static bool is_raw_ed25519(const uint8_t *data, size_t len)
 
 /* --- any format --- */
 
-enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, size_t len)
+/* Makes one pass over the file. Errors: as key_bundle_decode. */
+static enum km_err visit_all(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
-    bool has_pem_key = count_occurrences(data, len, "PRIVATE KEY-----") > 0;
-
-    for (size_t i = 0; i < KM_COUNT(foreign_formats); i++) {
-        if (!memmem(data, len, foreign_formats[i].marker, foreign_formats[i].len))
-            continue;
-        if (!has_pem_key || strcmp(foreign_formats[i].reason, NO_KEY) != 0) {
-            km_error_set_constant(&bundle->error, foreign_formats[i].reason);
-            return KM_ERR_ARG;
-        }
-
-        key_bundle_skip(bundle, "an SSH public key"); /* harmless beside a private key in PEM */
-    }
-
-    json_auto_t *json = json_loadb((const char *)data, len, JSON_REJECT_DUPLICATES, NULL);
+    const ProtobufCBinaryData text = km_text_line((ProtobufCBinaryData){len, (uint8_t *)data});
+    json_auto_t *json = json_loadb((const char *)text.data, text.len, JSON_REJECT_DUPLICATES, NULL);
+    const uint8_t *end = data + len;
     enum km_err err = KM_ERR_ARG;
     bool is_ok = false;
 
-    km_openssl_clear_errors();
+    bundle->n_visited = 0;
     if (is_raw_ed25519(data, len))
-        is_ok = key_bundle_add_key(bundle, decode_ed25519_seed(data));
-    else if (json || count_occurrences(data, len, "\"kty\"") > 0)
+        is_ok = !key_bundle_visit(bundle, NULL, false /* is_secret */) ||
+                key_bundle_add_key(bundle, decode_ed25519_seed(data));
+    else if (json || find_text(data, end, "\"kty\""))
         is_ok = key_bundle_decode_jwk(bundle, json);
-    else if (is_der(data, len))
+    else if (key_bundle_is_der(data, len))
         is_ok = decode_der(bundle, data, len);
-    else if (count_occurrences(data, len, PEM_BEGIN) > 0)
+    else if (find_text(data, end, PEM_BEGIN))
         is_ok = decode_pem(bundle, data, len);
-    else if (is_der_in_base64(data, len))
+    else if (is_der_in_base64(text.data, text.len))
         is_ok = key_bundle_fail(
             bundle, "it is DER or PKCS#12 in base64; convert it with `base64 -di FILE`");
-    else if (count_occurrences(data, len, PKCS_OID) > 0)
+    else if (find_text(data, end, PKCS_OID))
         is_ok = key_bundle_fail(bundle, "it is damaged DER or PKCS#12; use another copy");
     else
         err = km_fail(&bundle->error, KM_ERR_NOT_FOUND,
                       "it is not a private key in PEM, DER, PKCS#12, OpenSSH or JWK form; only if "
                       "it is the raw bytes of a secret key, add --algorithm");
 
-    if (is_ok && !bundle->pkey && bundle->secret.len == 0)
-        is_ok = key_bundle_fail(bundle, NO_KEY);
-
     km_openssl_clear_errors();
     return is_ok ? KM_OK : err;
+}
+
+enum km_err key_bundle_list(struct key_bundle *bundle, const uint8_t *data, size_t len)
+{
+    bool has_ssh_key = false;
+
+    for (size_t i = 0; i < KM_COUNT(foreign_formats); i++) {
+        if (!memmem(data, len, foreign_formats[i].marker, foreign_formats[i].len))
+            continue;
+        if (foreign_formats[i].reason) {
+            key_bundle_fail(bundle, foreign_formats[i].reason);
+            return KM_ERR_ARG;
+        }
+
+        has_ssh_key = true;
+    }
+
+    if (has_ssh_key)
+        key_bundle_skip(bundle, "an SSH public key");
+
+    bundle->names = sk_OPENSSL_STRING_new_null();
+    enum km_err err = visit_all(bundle, data, len);
+
+    if (sk_OPENSSL_STRING_num(bundle->names) != bundle->n_visited)
+        return km_fail(&bundle->error, KM_ERR_ARG, "out of memory");
+    return err == KM_ERR_NOT_FOUND && has_ssh_key ? KM_OK : err;
+}
+
+static bool decode_wanted(struct key_bundle *bundle, const uint8_t *data, size_t len)
+{
+    if (bundle->n_visited == 0)
+        return key_bundle_fail(bundle, NO_KEY);
+
+    bundle->chosen = choose_entry(bundle);
+    if (bundle->chosen == 0)
+        return fail_choice(bundle);
+    if (bundle->n_visited > 1)
+        key_bundle_skip(bundle, "its other keys");
+
+    return visit_all(bundle, data, len) == KM_OK &&
+           (bundle->pkey || bundle->secret.len > 0 || key_bundle_fail(bundle, NO_KEY));
+}
+
+enum km_err key_bundle_decode(struct key_bundle *bundle, const uint8_t *data, size_t len)
+{
+    KM_TRY(key_bundle_list(bundle, data, len));
+    return decode_wanted(bundle, data, len) ? KM_OK : KM_ERR_ARG;
+}
+
+static void free_name(char *name)
+{
+    OPENSSL_free(name);
 }
 
 void key_bundle_fini(struct key_bundle *bundle)
@@ -476,4 +509,5 @@ void key_bundle_fini(struct key_bundle *bundle)
     EVP_PKEY_free(bundle->pkey);
     km_secret_free(&bundle->secret);
     sk_X509_pop_free(bundle->certificates, X509_free);
+    sk_OPENSSL_STRING_pop_free(bundle->names, free_name);
 }

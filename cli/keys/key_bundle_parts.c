@@ -15,8 +15,11 @@
 #include <string.h>
 
 #define PART_LEN_MAX 2048 /* bytes; an RSA modulus of 16,384 bits */
+#define POINT_LEN_MAX 133 /* bytes; P-521 */
 #define ED25519_LEN 32
 #define OPENSSH_MAGIC "openssh-key-v1"
+#define INVALID_JWK \
+    "it is JSON, but not a valid JWK; extract the value with `jq -r`, and decode any base64"
 
 struct part {
     const uint8_t *data; /* borrowed */
@@ -217,6 +220,24 @@ static struct part take_member(struct jwk *jwk, const char *name)
     return part;
 }
 
+/* RFC 7518 6.2.1.2 fixes the length of a coordinate, but some writers drop or add leading zeros. */
+static struct part join_point(const char *curve, struct part x, struct part y,
+                              uint8_t ret[POINT_LEN_MAX])
+{
+    int nid = EC_curve_nist2nid(curve);
+    KM_CLEANUP(km_ec_group_freep)
+    EC_GROUP *group = EC_GROUP_new_by_curve_name(nid != NID_undef ? nid : OBJ_sn2nid(curve));
+    KM_CLEANUP(km_bn_freep) BIGNUM *number = BN_new();
+    int len = group ? (EC_GROUP_get_degree(group) + 7) / 8 : 0;
+
+    ret[0] = POINT_CONVERSION_UNCOMPRESSED;
+    bool is_ok = len > 0 && 1 + 2 * len <= POINT_LEN_MAX && read_number(x, number) &&
+                 BN_bn2binpad(number, ret + 1, len) == len && read_number(y, number) &&
+                 BN_bn2binpad(number, ret + 1 + len, len) == len;
+
+    return (struct part){ret, is_ok ? 1 + 2 * (size_t)len : 0};
+}
+
 static EVP_PKEY *take_jwk_pair(struct jwk *jwk, const char *type, const char *curve)
 {
     static const char *const names[RSA_NUMBERS] = {"n", "e", "d", "qi", "p", "q", "dp", "dq"};
@@ -229,15 +250,14 @@ static EVP_PKEY *take_jwk_pair(struct jwk *jwk, const char *type, const char *cu
         return build_rsa_key(parts);
     }
 
-    /* The buffer is still empty, so these members form the point at its start. */
-    bool is_ec = strcmp(type, "EC") == 0;
-    if (is_ec)
-        jwk->buffer.data[jwk->n_used++] = POINT_CONVERSION_UNCOMPRESSED;
-    take_member(jwk, "x");
-    take_member(jwk, "y");
+    const struct part x = take_member(jwk, "x");
+    const struct part y = take_member(jwk, "y");
+    const struct part secret = take_member(jwk, "d");
+    uint8_t point[POINT_LEN_MAX];
 
-    const struct part point = {jwk->buffer.data, jwk->n_used};
-    return build_curve_key(is_ec, curve, point, take_member(jwk, "d"));
+    if (strcmp(type, "EC") != 0)
+        return build_curve_key(false /* is_ec */, curve, x, secret);
+    return build_curve_key(true /* is_ec */, curve, join_point(curve, x, y, point), secret);
 }
 
 static bool add_jwk_certificates(struct key_bundle *bundle, struct jwk *jwk)
@@ -252,8 +272,6 @@ static bool add_jwk_certificates(struct key_bundle *bundle, struct jwk *jwk)
             return false;
     }
 
-    if (json_is_array(chain))
-        json_object_del(jwk->members, "x5c");
     return true;
 }
 
@@ -312,41 +330,59 @@ static unsigned take_jwk_purposes(struct jwk *jwk)
     return purposes;
 }
 
+static bool take_jwk(struct key_bundle *bundle, struct jwk *jwk)
+{
+    const char *type = "";
+    const char *curve = "";
+
+    if (json_unpack(jwk->members, "{s:s, s?s}", "kty", &type, "crv", &curve) != 0)
+        return key_bundle_fail(bundle, INVALID_JWK);
+    if (strcmp(type, "RSA") == 0 && json_object_get(jwk->members, "d") &&
+        !json_object_get(jwk->members, "p"))
+        return key_bundle_fail(bundle, "it is an RSA JWK without the primes p and q; export the "
+                                       "key again with them, or as PEM");
+
+    if (strcmp(type, "oct") == 0) {
+        km_secret_shrink(&jwk->buffer, take_member(jwk, "k").len);
+        bundle->secret = km_secret_take(&jwk->buffer);
+    } else if (!key_bundle_add_key(bundle, take_jwk_pair(jwk, type, curve))) {
+        return false;
+    }
+
+    bundle->mechanisms = mechanisms_of(json_object_get(jwk->members, "alg"));
+    bundle->purposes = take_jwk_purposes(jwk);
+    json_object_del(jwk->members, "kty");
+    json_object_del(jwk->members, "crv");
+    if (json_is_array(json_object_get(jwk->members, "x5c")))
+        json_object_del(jwk->members, "x5c");
+
+    for (void *at = json_object_iter(jwk->members); at;
+         at = json_object_iter_next(jwk->members, at))
+        key_bundle_skip(bundle, json_object_iter_key(at));
+    return true;
+}
+
 bool key_bundle_decode_jwk(struct key_bundle *bundle, json_t *json)
 {
     const json_t *set = json_object_get(json, "keys");
-    struct jwk jwk = {.members = set ? json_array_get(set, 0) : json};
-    const char *type = "";
-    const char *curve = "";
+    size_t n = set ? json_array_size(set) : 1;
+    struct jwk jwk = {0};
     bool is_ok = true;
 
-    if (json_array_size(set) > 1)
-        return key_bundle_fail(bundle, "it is a JWK set with several keys; select one with `jq "
-                                       "'.keys[0]' FILE`");
-    if (json_unpack(jwk.members, "{s:s, s?s}", "kty", &type, "crv", &curve) != 0)
-        return key_bundle_fail(bundle, "it is JSON, but not a valid JWK; extract the key with `jq "
-                                       "-r`, and decode any base64");
-    if (strcmp(type, "RSA") == 0 && json_object_get(jwk.members, "d") &&
-        !json_object_get(jwk.members, "p"))
-        return key_bundle_fail(bundle, "it is an RSA JWK without the primes p and q; export the "
-                                       "key again with them, or as PEM");
+    if (set ? n == 0 : !json_object_get(json, "kty"))
+        return key_bundle_fail(bundle, INVALID_JWK);
     if (km_secret_new(&jwk.buffer, json_dumpb(json, NULL, 0, 0) + 1) != KM_OK)
         return key_bundle_fail(bundle, "out of memory");
 
-    if (strcmp(type, "oct") == 0) {
-        km_secret_shrink(&jwk.buffer, take_member(&jwk, "k").len);
-        bundle->secret = km_secret_take(&jwk.buffer);
-    } else {
-        is_ok = key_bundle_add_key(bundle, take_jwk_pair(&jwk, type, curve)) &&
-                add_jwk_certificates(bundle, &jwk);
-    }
+    for (size_t i = 0; is_ok && i < n; i++) {
+        jwk.members = set ? json_array_get(set, i) : json;
 
-    bundle->mechanisms = mechanisms_of(json_object_get(jwk.members, "alg"));
-    bundle->purposes = take_jwk_purposes(&jwk);
-    json_object_del(jwk.members, "kty");
-    json_object_del(jwk.members, "crv");
-    for (void *at = json_object_iter(jwk.members); at; at = json_object_iter_next(jwk.members, at))
-        key_bundle_skip(bundle, json_object_iter_key(at));
+        if (key_bundle_visit(bundle, json_string_value(json_object_get(jwk.members, "kid")),
+                             false /* is_secret */))
+            is_ok = take_jwk(bundle, &jwk);
+        else if (bundle->chosen == 0)
+            is_ok = add_jwk_certificates(bundle, &jwk);
+    }
 
     km_secret_free(&jwk.buffer);
     return is_ok;

@@ -7,6 +7,7 @@
 #include "cli/client/signer.h"
 
 #include "cli/client/certificate.h"
+#include "cli/keys/keys.h"
 #include "cli/pki/identity.h"
 #include "libclient/key_request.h"
 #include "common/crypto/issuer.h"

@@ -20,12 +20,27 @@ bool key_encoding_is_known(const char *encoding)
            strcmp(encoding, "base64") == 0 || strcmp(encoding, "text") == 0;
 }
 
+/* True for Latin letters in UTF-16 without a byte order mark. */
+static bool has_zero_in_each_pair(const struct km_secret *content)
+{
+    const uint8_t *data = content->data;
+
+    for (size_t i = 0, zero = data[0] == 0 ? 0 : 1; i < content->len; i++)
+        if (i % 2 == zero ? data[i] != 0 : iscntrl(data[i]) && !isspace(data[i]))
+            return false;
+
+    return content->len % 2 == 0;
+}
+
 /* Fewer than one in 10,000 random keys of 16 bytes do, and almost no longer ones. */
 static bool looks_like_text(const struct km_secret *content)
 {
     const uint8_t *data = content->data;
     bool has_utf16_mark =
         content->len > 2 && (memcmp(data, "\xff\xfe", 2) == 0 || memcmp(data, "\xfe\xff", 2) == 0);
+
+    if (has_zero_in_each_pair(content))
+        return true;
 
     for (size_t i = 0; i < content->len; i++)
         if (iscntrl(data[i]) && !isspace(data[i]) && !(has_utf16_mark && data[i] == 0))

@@ -14,6 +14,7 @@
 #include "common/util/log.h"
 #include "common/util/openssl_cleanup.h"
 #include "common/util/random_id.h"
+#include "common/util/text.h"
 #include "common/util/try.h"
 #include "server/store/store.h"
 
@@ -29,10 +30,15 @@ static enum cli_exit read_recipient(const char *path, Kml__Metadata **ret)
     OSSL_DECODER_CTX *decoder =
         OSSL_DECODER_CTX_new_for_pkey(&pkey, NULL, NULL, "RSA", EVP_PKEY_PUBLIC_KEY, NULL, NULL);
 
-    if (key_file_read(path, &content) == CLI_OK &&
-        !OSSL_DECODER_from_data(decoder, &(const uint8_t *){content.data}, &(size_t){content.len}))
+    bool is_read = key_file_read(path, &content) == CLI_OK;
+    size_t len = content.len;
+
+    /* DER is no text, and stays as it is. */
+    if (km_text_check(path, km_bytes(content.data, len), NULL) == KM_OK)
+        len = km_text_normalize(content.data, len);
+    if (is_read && !OSSL_DECODER_from_data(decoder, &(const uint8_t *){content.data}, &len))
         km_log(KM_LOG_ERROR,
-               "%s is not an RSA public key in PEM or DER form; convert a certificate with "
+               "%s is not an RSA public key in PEM (UTF-8) or DER form; convert a certificate with "
                "`openssl x509 -pubkey -noout`, and base64 with `base64 -d`",
                path);
     *ret = pkey ? key_describe(pkey, CKO_PUBLIC_KEY) : NULL;

@@ -15,6 +15,7 @@
 #include "common/util/clock.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/x509.h"
@@ -23,6 +24,9 @@
 
 #include <string.h>
 #include <sys/stat.h>
+
+/* For a key whose file restricts it to RSASSA-PSS (RFC 4055 1.2). */
+#define PSS_MECHANISMS "rsa-pkcs-pss,sha256-rsa-pkcs-pss,sha384-rsa-pkcs-pss,sha512-rsa-pkcs-pss"
 
 /* The command's options and state. free_import frees what it owns. */
 struct import {
@@ -90,7 +94,8 @@ static enum cli_exit check_secret(const struct import *import)
 static enum cli_exit describe_pair(struct import *import)
 {
     KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
-    EVP_PKEY *pkey = import->bundle.pkey;
+    const EVP_PKEY *pkey = import->bundle.pkey;
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *normal = certificate_normalize_key(pkey);
 
     if (import->algorithm)
         return KM_LOG_FAILURE(CLI_USAGE, "the input is a private key; leave out --algorithm");
@@ -100,7 +105,7 @@ static enum cli_exit describe_pair(struct import *import)
         import->public_part = key_describe(pkey, CKO_PUBLIC_KEY);
     if (!import->public_part)
         return CLI_FAILED;
-    if (km_key_encode(pkey, &packed) != CKR_OK)
+    if (!normal || km_key_encode(normal, &packed) != CKR_OK)
         return KM_LOG_FAILURE(
             CLI_FAILED,
             "the file has no complete private key; check it with `openssl pkey -check -noout`");
@@ -108,6 +113,19 @@ static enum cli_exit describe_pair(struct import *import)
     import->secrets = kmw__template__unpack(NULL, packed.len, packed.data);
     km_check_allocation(import->secrets != NULL);
     return CLI_OK;
+}
+
+/* In a file with several keys, the certificates may all belong to the others. */
+static void drop_foreign_certificates(struct key_bundle *bundle)
+{
+    if (sk_OPENSSL_STRING_num(bundle->names) == 1 && bundle->pkey)
+        return;
+
+    for (int i = 0; bundle->pkey && i < sk_X509_num(bundle->certificates); i++)
+        if (certificate_has_key(sk_X509_value(bundle->certificates, i), bundle->pkey))
+            return;
+
+    certificate_chain_free(KM_TAKE(bundle->certificates));
 }
 
 /* Makes one chain of the certificates in both files. */
@@ -118,7 +136,7 @@ static enum cli_exit read_chain(struct import *import)
     STACK_OF(X509) *all = NULL;
 
     if (import->certificate_file) {
-        if (certificate_read_file(import->certificate_file, &all) != CLI_OK)
+        if (certificate_read_file(import->certificate_file, import->passphrase_file, &all))
             return CLI_FAILED;
 
         km_check_allocation(X509_add_certs(all, bundle->certificates, X509_ADD_FLAG_UP_REF));
@@ -137,8 +155,10 @@ static enum cli_exit read_input(struct import *import)
         return import->wrapping.label ? CLI_OK : check_secret(import);
     }
 
-    KM_TRY(key_file_decode(import->file, import->passphrase_file, import->algorithm != NULL,
-                           &import->bundle));
+    import->bundle.label = import->options.label;
+    import->bundle.wants_secret = import->algorithm != NULL;
+    KM_TRY(key_file_decode(import->file, import->passphrase_file, &import->bundle));
+    drop_foreign_certificates(&import->bundle);
     if (!import->bundle.pkey)
         return check_secret(import);
 
@@ -164,31 +184,33 @@ static void build_template(const struct import *import, struct key_template *ret
     }
 }
 
-static enum cli_exit create_key(struct import *import)
+static enum cli_exit create_key(struct import *import, struct km_error *error)
 {
     Kmw__ObjectCreate body = KMW__OBJECT_CREATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
 
     build_template(import, &template);
     body.template_ = &template.message;
     body.needs_unused_label = true;
-    return login_change(import->login, &body.base, &import->created);
+    return login_try_call(import->login, &request, true /* is_change */, &import->created, error);
 }
 
 /* The same request creates the public key. */
-static enum cli_exit create_version(struct import *import)
+static enum cli_exit create_version(struct import *import, struct km_error *error)
 {
     Kmw__Key key = key_reference(import->predecessor->id, 0 /* version */);
     Kmw__ImportedVersion imported = KMW__IMPORTED_VERSION__INIT;
     Kmw__KeyRotate body = KMW__KEY_ROTATE__INIT;
+    Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
     struct key_template public_template;
 
     if (import->predecessor->key_type != import->key.type)
-        return KM_LOG_FAILURE(CLI_REFUSED,
-                              "key '%s' is %s, and the input is of another type; import it as a "
-                              "new key",
-                              import->options.label, import->predecessor->algorithm);
+        return CALL_FAILURE(CLI_REFUSED, error,
+                            "key '%s' is %s, and the input is of another type; import it as a "
+                            "new key",
+                            import->options.label, import->predecessor->algorithm);
 
     build_template(import, &template);
     imported.key = &key;
@@ -202,7 +224,7 @@ static enum cli_exit create_version(struct import *import)
     if (import->mode)
         body.mode = strcmp(import->mode, "staged") == 0 ? KMW__ROTATION_MODE__ROTATION_STAGED
                                                         : KMW__ROTATION_MODE__ROTATION_VERSIONED;
-    return login_change(import->login, &body.base, &import->created);
+    return login_try_call(import->login, &request, true /* is_change */, &import->created, error);
 }
 
 /* Returns the secret or private key that this command has created, or NULL. */
@@ -231,14 +253,13 @@ static void describe_unwrapped(struct import *import)
 }
 
 /* Without `is_kept`, the result is a session key, which the servers do not store. */
-static enum cli_exit unwrap_key(struct import *import, bool is_kept)
+static enum cli_exit unwrap_key(struct import *import, bool is_kept, struct km_error *error)
 {
     bool is_secret = km_secret_type_is_known(import->key.type);
     struct key_wrapping *wrapping = &import->wrapping;
     Kmw__KeyUnwrap body = KMW__KEY_UNWRAP__INIT;
     Kmw__Request request = km_request_of(&body.base);
     struct key_template template;
-    struct km_error error = {0};
 
     new_key_template(&import->key, is_secret ? CKO_SECRET_KEY : CKO_PRIVATE_KEY, &template);
     if (is_secret && import->algorithm->bits > 0)
@@ -255,14 +276,26 @@ static enum cli_exit unwrap_key(struct import *import, bool is_kept)
     request.needs_hsm = wrapping->object->needs_hsm;
 
     enum cli_exit code =
-        login_try_call(import->login, &request, is_kept /* is_change */, &import->created, &error);
-    if (error.rv == CKR_WRAPPED_KEY_INVALID || error.rv == CKR_WRAPPED_KEY_LEN_RANGE)
-        km_error_set(&error, "%s; check --wrapping-key, --wrapping and --algorithm", error.reason);
-    if (code != CLI_OK)
-        return cli_fail_in(code, &error, "cannot unwrap with %s", wrapping->method);
+        login_try_call(import->login, &request, is_kept /* is_change */, &import->created, error);
+    if (error->rv == CKR_WRAPPED_KEY_INVALID || error->rv == CKR_WRAPPED_KEY_LEN_RANGE)
+        km_error_set(error, "%s; check --wrapping-key, --wrapping and --algorithm", error->reason);
+    if (code != CLI_OK) {
+        km_error_set(error, "cannot unwrap with %s: %s", wrapping->method, error->reason);
+        return code;
+    }
 
     describe_unwrapped(import);
     return CLI_OK;
+}
+
+static void adopt_id(struct import *import, const Kmw__KeyInfo *key)
+{
+    if (import->options.id)
+        return;
+
+    import->key.id_len = key->cka_id.len;
+    if (key->cka_id.len > 0)
+        memcpy(import->key.id, key->cka_id.data, key->cka_id.len);
 }
 
 /* Notes which objects of this key the token has under its label, and adopts their CKA_ID. */
@@ -289,12 +322,7 @@ static enum cli_exit find_stored(struct import *import)
             continue;
 
         import->stored = key;
-        if (import->options.id)
-            continue;
-
-        import->key.id_len = key->cka_id.len;
-        if (key->cka_id.len > 0)
-            memcpy(import->key.id, key->cka_id.data, key->cka_id.len);
+        adopt_id(import, key);
     }
 
     return code;
@@ -311,10 +339,12 @@ static enum cli_exit prepare_unwrapping(struct import *import)
     if (import->list.n == 0)
         return CLI_OK;
 
-    enum cli_exit code = unwrap_key(import, false /* is_kept */);
+    struct km_error error = {0};
+    enum cli_exit code = unwrap_key(import, false /* is_kept */, &error);
     if (code != CLI_OK)
-        return KM_LOG_FAILURE(code, "the token already has a key with this label, and cannot "
-                                    "compare it with the input; choose another label");
+        return KM_LOG_FAILURE(cli_fail(code, &error),
+                              "the token already has a key with this label, and cannot compare it "
+                              "with the input; choose another label");
 
     cluster_free_reply(&import->created);
     import->created = NULL; /* it was only a session key */
@@ -357,20 +387,92 @@ static enum cli_exit check_stored(const struct import *import)
     return CLI_OK;
 }
 
+/* Returns the secret key that an earlier run of this command would have made, or NULL: the first
+ * version with the label or, with --new-version, the last imported one. */
+static const Kmw__KeyInfo *find_candidate(const struct import *import)
+{
+    const Kmw__KeyInfo *best = NULL;
+
+    for (size_t i = 0; i < import->list.n; i++) {
+        const Kmw__KeyInfo *key = import->list.keys[i];
+
+        if (key->class_ != CKO_SECRET_KEY || key->key_type != import->key.type ||
+            !km_bytes_equal(key->label, km_text_bytes(import->options.label)) ||
+            strcmp(key->origin, "generated") == 0 || key->cka_id.len > sizeof(import->key.id))
+            continue;
+        if (best && !km_bytes_equal(key->series, best->series))
+            return NULL;
+        if (!best || (key->key_version > best->key_version) == (import->predecessor != NULL))
+            best = key;
+    }
+
+    return best;
+}
+
+/* An HSM may give the same value another fingerprint, but its key gives the same results. */
+static bool works_like_input(const struct import *import, const Kmw__KeyInfo *key)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    const struct km_secret *value = &import->bundle.secret;
+    const char *proof = NULL;
+    struct km_error error = {0};
+
+    if (import->wrapping.label || strcmp(key->backend, "hsm") != 0 ||
+        key_request_get(import->login, key_reference(key->id, 0 /* version */), &reply, &error))
+        return false;
+
+    const Kmw__Object *object = reply->objects->objects[0];
+
+    return km_attr_ulong(object->attrs, object->n_attrs, CKA_VALUE_LEN, 0) == value->len &&
+           key_prove(import->login, object, km_bytes(value->data, value->len), &proof, &error) ==
+               CLI_OK &&
+           proof;
+}
+
+/* Decides whether the import was refused with `refusal` because it repeats that of `candidate`. The
+ * servers say so if a new key has the label, the CKA_ID and the value of an existing one. */
+static bool is_repetition(struct import *import, const Kmw__KeyInfo *candidate, enum cli_exit code,
+                          const struct km_error *refusal)
+{
+    struct km_error error = *refusal;
+
+    if (import->predecessor &&
+        (code == CLI_REFUSED || strcmp(refusal->request.rule, "rotation") == 0))
+        code = create_key(import, &error);
+
+    return code == CLI_CONFLICT &&
+           (error.rv == CKR_KEY_NOT_NEEDED || works_like_input(import, candidate));
+}
+
+static enum cli_exit send_key(struct import *import, struct km_error *error)
+{
+    if (import->wrapping.label)
+        return unwrap_key(import, true /* is_kept */, error);
+    return import->predecessor ? create_version(import, error) : create_key(import, error);
+}
+
 /* Sets import->stored. */
 static enum cli_exit store_key(struct import *import)
 {
-    if (import->public_part)
+    bool is_secret = km_secret_type_is_known(import->key.type);
+    struct km_error error = {0};
+
+    if (import->public_part || is_secret)
         KM_TRY(find_stored(import));
     if (import->stored)
         return check_stored(import);
 
-    if (import->wrapping.label)
-        KM_TRY(unwrap_key(import, true /* is_kept */));
-    else if (import->predecessor)
-        KM_TRY(create_version(import));
-    else
-        KM_TRY(create_key(import));
+    const Kmw__KeyInfo *candidate = is_secret ? find_candidate(import) : NULL;
+    if (candidate)
+        adopt_id(import, candidate);
+
+    enum cli_exit code = send_key(import, &error);
+    if (code != CLI_OK && candidate && is_repetition(import, candidate, code, &error)) {
+        import->stored = candidate;
+        return check_stored(import);
+    }
+    if (code != CLI_OK)
+        return cli_fail(code, &error);
 
     KM_TRY(find_stored(import));
     if (!import->stored)
@@ -450,9 +552,8 @@ static void warn_of_chain(const struct import *import)
     }
 
     if (chain && !certificate_find(chain, import->stored))
-        km_log(KM_LOG_WARN,
-               "the certificate has a compressed point or explicit curve parameters, so it will "
-               "not follow the key's versions; get a new one with `keymoot key csr`");
+        km_log(KM_LOG_WARN, "the certificate has " CERTIFICATE_OTHER_ENCODING ", so it will "
+                            "not follow the key's versions; get a new one with `keymoot key csr`");
 }
 
 static enum cli_exit report_exposure(const struct import *import)
@@ -488,6 +589,9 @@ static enum cli_exit run(struct import *import)
 
     if (!import->options.mechanisms && type == CKK_AES && is_cipher)
         import->options.mechanisms = import->bundle.mechanisms;
+    if (!import->options.mechanisms && import->bundle.pkey &&
+        EVP_PKEY_is_a(import->bundle.pkey, "RSA-PSS"))
+        import->options.mechanisms = PSS_MECHANISMS;
 
     KM_TRY(new_key_init(&import->options, type, &import->key));
     if (import->wrapping.label)
@@ -525,7 +629,8 @@ static const char *find_conflict(const struct import *import)
 
     if (import->is_token &&
         (has_attributes || key->label || key->algorithm || import->certificate_file ||
-         import->is_new_version || import->mode || is_wrapped || import->wrapping.method))
+         import->bundle.entry || import->is_new_version || import->mode || is_wrapped ||
+         import->wrapping.method))
         return "the objects of a SoftHSMv2 token keep their attributes; leave out the options "
                "that describe a key";
     if (!import->is_token && !key->label)
@@ -551,9 +656,10 @@ static const char *find_conflict(const struct import *import)
         return "--encoding is for a secret or wrapped key; add --algorithm";
     if (import->algorithm && !is_wrapped && !km_secret_type_is_known(import->algorithm->key_type))
         return "the file of a private key names its algorithm; leave out --algorithm";
-    if (import->algorithm && (import->certificate_file || import->passphrase_file))
-        return "--certificate and --passphrase-file are not for secret or wrapped keys; leave them "
-               "out";
+    if (import->algorithm && import->certificate_file)
+        return "--certificate is not for secret or wrapped keys; leave it out";
+    if ((is_wrapped || import->encoding) && (import->passphrase_file || import->bundle.entry))
+        return "--passphrase-file and --entry are not for wrapped or encoded keys; leave them out";
     return NULL;
 }
 
@@ -565,13 +671,15 @@ enum cli_exit cli_key_import(void)
          .help = "the key, or the directory of a SoftHSMv2 token (default: standard input)"},
         {"label", KM_OPT_TEXT, &import.options.label, "LABEL",
          .help = "the key's label; required for a file"},
+        {"entry", KM_OPT_TEXT, &import.bundle.entry, "NAME",
+         .help = "the name or number of the key, if the file has several (default: the label)"},
         {"algorithm", KM_OPT_TEXT, &import.options.algorithm, "NAME",
          .help = "the algorithm of a secret or wrapped key, such as aes-256"},
         {"encoding", KM_OPT_TEXT, &import.encoding, "NAME",
          .help =
              "of a secret or wrapped key: " KEY_ENCODINGS " (default: raw, but text is refused)"},
         {"passphrase-file", KM_OPT_TEXT, &import.passphrase_file, "FILE",
-         .help = "passphrase of an encrypted private key, or user PIN of the SoftHSMv2 token "
+         .help = "passphrase of an encrypted key or store, or user PIN of the SoftHSMv2 token "
                  "(default: a prompt)"},
         {"certificate", KM_OPT_TEXT, &import.certificate_file, "FILE",
          .help = "also import this certificate or chain"},
@@ -594,7 +702,8 @@ enum cli_exit cli_key_import(void)
 
     cli_parse(options,
               "A private key may be in PEM, DER, PKCS#12, OpenSSH or JWK form. The token also gets "
-              "its public key and certificates. A secret key is raw bytes or a JWK. The attributes "
+              "its public key and certificates. A secret key is raw bytes, a JWK, or an entry of "
+              "Java's PKCS#12 store. The attributes "
               "are those of `keymoot key create`, but a purpose that the certificate or JWK states "
               "is the default of --usage. Delete the file and its copies once a backup has "
               "the key.\n"

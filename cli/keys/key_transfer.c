@@ -4,13 +4,14 @@
  */
 #include "cli/keys/key_transfer.h"
 
+#include "cli/client/certificate.h"
 #include "libclient/key_request.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/openssl_cleanup.h"
 #include "server/object/metadata.h"
 #include "server/object/pubkey.h"
 
-#include <openssl/core_names.h>
 #include <string.h>
 
 /* The values of --wrapping. */
@@ -30,16 +31,10 @@ static const struct method {
     {"aes-kw", CKK_AES, CKM_AES_KEY_WRAP, 0, 0, 0},
 };
 
-Kml__Metadata *key_describe(EVP_PKEY *pkey, CK_OBJECT_CLASS class)
+Kml__Metadata *key_describe(const EVP_PKEY *given, CK_OBJECT_CLASS class)
 {
-    /* A file may have a compressed point or explicit curve parameters. */
-    if (EVP_PKEY_is_a(pkey, "EC")) {
-        EVP_PKEY_set_utf8_string_param(pkey, OSSL_PKEY_PARAM_EC_POINT_CONVERSION_FORMAT,
-                                       OSSL_PKEY_EC_POINT_CONVERSION_FORMAT_UNCOMPRESSED);
-        EVP_PKEY_set_utf8_string_param(pkey, OSSL_PKEY_PARAM_EC_ENCODING,
-                                       OSSL_PKEY_EC_ENCODING_GROUP);
-    }
-
+    KM_CLEANUP(km_pkey_freep) EVP_PKEY *normal = certificate_normalize_key(given);
+    const EVP_PKEY *pkey = normal ? normal : given;
     const struct km_param_set *param_set = km_param_set_of_pkey(pkey);
     Kml__Metadata *metadata = NULL;
 

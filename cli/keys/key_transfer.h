@@ -13,7 +13,7 @@
 
 /* Returns the attributes that follow from the public part of `pkey`, for an object of `class`. The
  * caller frees them. Returns NULL if keymoot does not support the key. */
-Kml__Metadata *key_describe(EVP_PKEY *pkey, CK_OBJECT_CLASS class);
+Kml__Metadata *key_describe(const EVP_PKEY *pkey, CK_OBJECT_CLASS class);
 
 /* Adds the attributes of `description` that C_CreateObject accepts. The template borrows them. */
 void key_template_add_metadata(struct key_template *template, const Kml__Metadata *description);

@@ -6,6 +6,7 @@
 #include "cli/client/certificate.h"
 
 #include "cli/core/pin.h"
+#include "cli/keys/keys.h"
 #include "cli/pki/identity.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/file.h"
@@ -153,7 +154,7 @@ static unsigned require_certified_version(const Kmw__KeyShowReply *show, const c
     KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *certificates = NULL;
     unsigned number = 0;
 
-    cli_exit_on_failure(certificate_read_file(path, &certificates));
+    cli_exit_on_failure(certificate_read_file(path, NULL /* passphrase_file */, &certificates));
     for (size_t i = 0; i < show->n_versions; i++)
         if (certificate_find(certificates, show->versions[i]))
             number = show->versions[i]->key_version;

@@ -55,11 +55,21 @@ enum cli_exit key_check_existing(struct login *login, const struct new_key *key,
 /* Reads 1 byte to 64 KiB into locked memory. The caller frees `ret`, also after a failure. */
 enum cli_exit key_file_read(const char *path, struct km_secret *ret);
 
-/* Reads a file with one key, and warns of parts that it skips. With `may_be_raw`, a file in no
- * known format is a secret key. A passphrase comes from `passphrase_file` or, if that is NULL, from
- * the terminal. Call key_bundle_fini afterwards, also after a failure. */
-enum cli_exit key_file_decode(const char *path, const char *passphrase_file, bool may_be_raw,
-                              struct key_bundle *ret);
+/* Reads one key and all certificates of a file into `bundle`, and warns of parts that it skips. The
+ * caller sets its `entry`, `label` and `wants_secret`, with which a file in no known format is a
+ * secret key. A passphrase comes from `passphrase_file` or, if that is NULL, from the terminal.
+ * Call key_bundle_fini afterwards, also after a failure. */
+enum cli_exit key_file_decode(const char *path, const char *passphrase_file,
+                              struct key_bundle *bundle);
+
+/* Reads only the certificates of such a file, which must have at least one. Free `*ret` with
+ * certificate_chain_free. */
+enum cli_exit certificate_read_file(const char *path, const char *passphrase_file,
+                                    STACK_OF(X509) * *ret);
+
+/* Checks that a chain can be written to `path`, and reads the certificates that it would replace.
+ * `*ret` is untouched if `path` is NULL, or the file is absent or empty. */
+enum cli_exit certificate_read_output(const char *path, STACK_OF(X509) * *ret);
 
 /* --- key_import_token.c: `keymoot key import` for a SoftHSMv2 token --- */
 

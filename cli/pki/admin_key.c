@@ -231,18 +231,19 @@ static bool try_passphrase(struct km_secret *passphrase, struct km_secret *conte
     return true;
 }
 
-/* Calls try_passphrase with the entered passphrase, and then without its byte order mark and final
- * line ends. */
 static bool try_entered(struct km_secret *content)
 {
-    KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+    const struct km_text_forms forms =
+        km_text_forms_of((ProtobufCBinaryData){entered.len, entered.data});
 
-    if (entered.len == 0)
-        return false;
+    for (size_t i = 0; i < forms.n; i++) {
+        struct km_secret form = {.data = forms.items[i].data, .len = forms.items[i].len};
 
-    km_check_allocation(km_secret_new_from(&text, entered.data, entered.len) == KM_OK);
-    return try_passphrase(&entered, content) ||
-           (km_text_keep_line(&text) && try_passphrase(&text, content));
+        if (try_passphrase(&form, content))
+            return true;
+    }
+
+    return false;
 }
 
 /* Replaces `content` with its plaintext if it has a block that this machine's hardware decrypts.

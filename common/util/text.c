@@ -38,22 +38,27 @@ enum km_err km_text_check(const char *name, ProtobufCBinaryData text, struct km_
     return KM_OK;
 }
 
-enum km_err km_text_clean(const char *name, uint8_t *text, size_t *len, struct km_error *error)
+size_t km_text_normalize(uint8_t *text, size_t len)
 {
     size_t used = 0;
 
-    KM_TRY(km_text_check(name, (ProtobufCBinaryData){*len, text}, error));
-
-    for (size_t at = bom_len(text, *len); at < *len; at++) {
+    for (size_t at = bom_len(text, len); at < len; at++) {
         bool is_cr = text[at] == '\r';
 
-        if (!is_cr || at + 1 == *len || text[at + 1] != '\n')
+        if (!is_cr || at + 1 == len || text[at + 1] != '\n')
             text[used++] = is_cr ? '\n' : text[at];
     }
 
-    if (used < *len)
-        km_wipe(text + used, *len - used);
-    *len = used;
+    if (used < len)
+        km_wipe(text + used, len - used);
+    return used;
+}
+
+enum km_err km_text_clean(const char *name, uint8_t *text, size_t *len, struct km_error *error)
+{
+    KM_TRY(km_text_check(name, (ProtobufCBinaryData){*len, text}, error));
+
+    *len = km_text_normalize(text, *len);
     return KM_OK;
 }
 
@@ -67,14 +72,20 @@ ProtobufCBinaryData km_text_line(ProtobufCBinaryData saved)
     return (ProtobufCBinaryData){end - start, start > 0 ? saved.data + start : saved.data};
 }
 
-bool km_text_keep_line(struct km_secret *secret)
+void km_text_keep_line(struct km_secret *secret)
 {
     ProtobufCBinaryData line = km_text_line((ProtobufCBinaryData){secret->len, secret->data});
 
     if (line.len == secret->len)
-        return false;
+        return;
 
     memmove(secret->data, line.data, line.len);
     km_secret_shrink(secret, line.len);
-    return true;
+}
+
+struct km_text_forms km_text_forms_of(ProtobufCBinaryData saved)
+{
+    const ProtobufCBinaryData line = km_text_line(saved);
+
+    return (struct km_text_forms){{saved, line}, line.len == saved.len ? 1 : 2};
 }

@@ -69,7 +69,7 @@ tests_fuzz_fuzz_envelope_SOURCES = tests/fuzz/fuzz_envelope.c cli/envelope/forma
 tests_fuzz_fuzz_envelope_CFLAGS = $(AM_CFLAGS) $(SODIUM_CFLAGS)
 tests_fuzz_fuzz_envelope_LDADD = $(fuzz_libs) $(SODIUM_LIBS)
 tests_fuzz_fuzz_bundle_SOURCES = tests/fuzz/fuzz_bundle.c cli/keys/key_bundle.c \
-	cli/keys/key_bundle_parts.c $(fuzz_main)
+	cli/keys/key_bundle_encrypted.c cli/keys/key_bundle_parts.c $(fuzz_main)
 tests_fuzz_fuzz_bundle_CFLAGS = $(AM_CFLAGS) $(JANSSON_CFLAGS) $(SODIUM_CFLAGS)
 tests_fuzz_fuzz_bundle_LDADD = $(fuzz_libs) $(JANSSON_LIBS) $(SODIUM_LIBS)
 tests_fuzz_fuzz_bundle_LDFLAGS = $(AM_LDFLAGS) \

@@ -14,7 +14,7 @@ import pytest
 
 from fixture import SO_PIN, USER_PIN, attribute, backup, ck, made, mechanism, reference, template
 from fixture.approval import ApprovalTest, entry, id_in
-from fixture.production_case import ProductionCase
+from fixture.production_case import SAMPLE, ProductionCase
 from fixture.remedy import advised
 from fixture.rotation import version
 
@@ -91,6 +91,14 @@ class TransferTest(KeyTest):
     def pkcs12_of(self, pem, *options):
         everything = self.file("all.pem", pem + self.chain_for(pem))
         return openssl("pkcs12", "-export", "-in", everything, *options)
+
+    def certificate(self, *arguments):
+        """Runs `keymoot certificate import`, and returns the CompletedProcess."""
+        command = ["certificate", "import", *arguments, "--token", "pay", "--pin-file", self.pin]
+        return self.cluster.keymoot(*command, config=self.cluster.config("client/app"))
+
+    def assert_unchanged(self, *arguments, **options):
+        self.assertIs(json.loads(self.ok(*arguments, "--json", **options))["changed"], False)
 
     def count_certificates(self):
         return len(self.user.find(CLASS=ck.CKO_CERTIFICATE).objects.objects)
@@ -222,18 +230,47 @@ class Formats(TransferTest):
 
 
 class BackEnds(TransferTest):
+    def check_repetition(self, recognizes_secrets=True):
+        value = os.urandom(32)
+        text = ["--encoding", "hex"]
+        self.ok(*self.importing("copy", value, *MAC))
+        self.ok(*self.importing("again", value.hex().encode(), *MAC, *text))
+        self.assert_value(self.find("again"), value)
+        self.assert_unchanged(*self.importing("again", value, *MAC))
+
+        for other in os.urandom(32), value + b"\0":
+            command = self.importing("again", other, *MAC)
+            self.assert_fails(EXIT_CONFLICT, "with this label", *command)
+        for options in ["--extractable"], ["--id", "01"], ["--usage", "derive"]:
+            command = self.importing("again", value, *MAC, *options)
+            self.assert_fails(EXIT_CONFLICT, "already", *command)
+
+        # This key can show its value in no way.
+        command = self.importing("transport", os.urandom(32), "--algorithm", "aes-256")
+        self.ok(*command, "--usage", "wrap")
+        if recognizes_secrets:
+            self.assert_unchanged(*command, "--usage", "wrap")
+        else:
+            self.assert_fails(EXIT_CONFLICT, "with this label", *command, "--usage", "wrap")
+        self.assertEqual(len(self.rows()), 3)
+
     def check_versions(self, recognizes_secrets=True):
         first, second = os.urandom(32), os.urandom(48)
         self.ok(*self.importing("mac", first, *MAC))
         command = self.importing("mac", second, *MAC, "--new-version")
         self.assertIn("Imported version 2", self.ok(*command))
         self.assert_value(self.find("mac"), first)
-        self.assert_fails(EXIT_REFUSED, "version 2 is not current yet", *command)
+        self.assert_unchanged(*command)
+        third = self.importing("mac", os.urandom(48), *MAC, "--new-version")
+        self.assert_fails(EXIT_REFUSED, "version 2 is not current yet", *third)
 
         self.ok("promote", "mac")
         self.assert_value(self.find("mac"), second)
         if recognizes_secrets:
-            self.assert_fails(EXIT_DENIED, "already has this key", *command)
+            self.assert_unchanged(*self.importing("mac", second, *MAC, "--new-version"))
+            earlier = self.importing("mac", first, *MAC, "--new-version")
+            self.assert_fails(EXIT_DENIED, "already has this key", *earlier)
+        self.assert_unchanged(*self.importing("mac", first, *MAC))
         short = self.importing("mac", os.urandom(31), *MAC, "--new-version")
         self.assert_fails(EXIT_REFUSED, "shorter", *short)
         self.ok("rotate", "mac")
@@ -314,10 +351,10 @@ class BackEnds(TransferTest):
         def round_trip(algorithm, payload):
             command = wrapped(algorithm, payload)
             self.ok(*command)
-            if algorithm == "aes-256":
-                self.assert_fails(EXIT_CONFLICT, "already has", *command)
-            elif has_session_keys:
+            if has_session_keys:
                 self.assertIn("Kept the existing", self.ok(*command))
+            elif algorithm == "aes-256":
+                self.assert_fails(EXIT_CONFLICT, "already has", *command)
             else:
                 self.assert_fails(EXIT_REFUSED, "cannot compare", *command)
             self.assertTrue(self.show(algorithm)["extractable"])
@@ -355,6 +392,7 @@ class BackEnds(TransferTest):
     def test_without_one_server_and_after_a_restore(self):
         self.start(3, policy=POLICY + "tokens: [{token: pay, separation: strict}]\n")
         self.cluster.servers[2].kill()
+        self.check_repetition()
         value = self.check_versions()
         self.check_wrapping("sha256")
 
@@ -364,6 +402,7 @@ class BackEnds(TransferTest):
 
     def check_hsm(self, mode):
         self.start(hsm=True, hsm_settings=f"min_hsms = 1\nmode = {mode}")
+        self.check_repetition(recognizes_secrets=mode != "native")
         self.check_versions(recognizes_secrets=mode != "native")
         self.check_wrapping("sha1", has_session_keys=mode != "native")
         keys = [row for row in self.rows("--versions") if row["class"] != "public"]
@@ -414,6 +453,29 @@ class Substitution(TransferTest):
         command = self.importing("x", kwp(shared, os.urandom(32)), *MAC, "--wrapping-key", "inbox")
         self.assertIn("class is 'transport'", self.ok(*command))
 
+    def test_only_a_caller_who_reads_the_check_value_learns_of_a_repetition(self):
+        self.start()
+        value = os.urandom(32)
+
+        def send(label, client=self.user, **more):
+            key = {"CLASS": ck.CKO_SECRET_KEY, "KEY_TYPE": ck.CKK_GENERIC_SECRET, "VALUE": value}
+            names = {"LABEL": label, "ID": label, "TOKEN": True, "PRIVATE": True}
+            body = {"template": template(**key | names | more), "needs_unused_label": True}
+            return client.call(object_create=body)
+
+        self.assert_ok(send(b"open"))
+        self.assert_refused(send(b"open"), "KEY_NOT_NEEDED")
+        self.assert_ok(send(b"open", self.user.without_login(), PRIVATE=False))
+        self.assert_ok(send(b"open", TOKEN=False))
+
+        self.assert_ok(send(b"password", CHECK_VALUE=b""))
+        right, wrong = send(b"password"), send(b"password", VALUE=os.urandom(32))
+        self.assertEqual((right.rv, right.reason), (wrong.rv, wrong.reason))
+
+        rule = "  - {id: stop, who: anyone, forbid: [import]}\n"
+        self.cluster.apply_policy(POLICY + rule)
+        self.assert_refused(send(b"open"), "ACTION_PROHIBITED", "import")
+
     def test_a_private_key_without_a_public_key_gets_a_complete_version(self):
         self.start()
         key, pem = self.create("tls", "--algorithm", "rsa-2048"), generate("RSA")
@@ -445,6 +507,19 @@ class Production(ProductionCase, TransferTest):
         self.create("tls", "--algorithm", "ec-p256", **deploy)
         command = self.importing("tls", generate(*P256), "--new-version")
         self.assert_fails(EXIT_DENIED, "generate the key in the token", *command, **deploy)
+
+        secret = self.importing("hooks", os.urandom(32).hex().encode(), *MAC, "--encoding", "hex")
+        self.assert_fails(EXIT_DENIED, "generate the key in the token", *secret, **deploy)
+
+    def test_a_key_in_text_is_imported_once_where_the_policy_permits_imports(self):
+        rule = "\nrules:\n  - {id: hooks, who: client/app, token: hooks, allow: [import]}\n"
+        with mock.patch("fixture.production_case.SAMPLE", SAMPLE.replace("\nrules:\n", rule)):
+            self.user = self.deploy("hooks", "app")
+        self.pin = self.file("pin", USER_PIN)
+
+        command = self.importing("mac", base64.b64encode(os.urandom(32)), *MAC)
+        self.ok(*command, "--encoding", "base64", token="hooks")
+        self.assert_unchanged(*command, "--encoding", "base64", token="hooks")
 
 
 class Approvals(ApprovalTest, TransferTest):

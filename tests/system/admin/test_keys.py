@@ -302,13 +302,13 @@ class Import(KeyTest):
         pem = openssl("genpkey", "-algorithm", "ED25519")
         path = self.file("key", openssl("pkey", "-aes256", "-passout", "pass:sesame", data=pem))
         public = self.file("public", openssl("pkey", "-pubout", "-outform", "DER", data=pem))
-        pss = self.file("pss", openssl("genpkey", "-algorithm", "RSA-PSS"))
+        dh = self.file("dh", openssl("genpkey", "-algorithm", "DH", "-pkeyopt", "group:ffdhe2048"))
 
         for reason, arguments in (
             ("check the passphrase", [path, "--passphrase-file", self.pin]),
             ("is not a private key", [self.pin]),
             ("private key", [public]),
-            ("not supported", [pss]),
+            ("not supported", [dh]),
             ("standard input is empty", []),
             ("16 bytes are not", [self.file("raw", bytes(16)), "--algorithm", "aes-256"]),
         ):
