@@ -6,7 +6,6 @@
 
 #include "cli/core/pin.h"
 #include "common/util/log.h"
-#include "common/util/text.h"
 #include "common/wire/message.h"
 #include "common/util/try.h"
 
@@ -37,11 +36,8 @@ static enum km_err read_pin(const char *token, const char *pin_file, struct km_s
         return km_fail(error, err, "%s; name a PIN file with --pin-file%s", error->reason,
                        cli_options.context ? "" : " or KEYMOOT_PIN_FILE, or set KEYMOOT_PIN");
 
-    /* Only warn of another encoding, because an application can set a PIN to any bytes. */
-    struct km_error encoding = {0};
-    if (!err && pin_file &&
-        km_text_check(pin_source_name(pin_file), km_bytes(ret->data, ret->len), &encoding) != KM_OK)
-        km_log(KM_LOG_WARN, "if the PIN is refused, the cause may be %s", encoding.reason);
+    if (!err)
+        pin_warn_of_encoding("PIN", pin_file, ret);
     return err;
 }
 

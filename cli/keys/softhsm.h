@@ -33,9 +33,8 @@ struct softhsm_file {
 enum km_err softhsm_file_decode(struct softhsm_file *file, const struct km_secret *key,
                                 struct km_error *error) KM_CHECKED;
 
-/* Decrypts the token's key with the user PIN. This overwrites a value in `token`, the decoded
- * token.object. The caller frees `ret`. Errors: KM_ERR_DENIED (a wrong PIN), KM_ERR_CORRUPT,
- * KM_ERR_NOMEM. */
+/* Decrypts the token's key with the user PIN. `token` is the decoded token.object. The caller frees
+ * `ret`. Errors: KM_ERR_DENIED (a wrong PIN), KM_ERR_CORRUPT, KM_ERR_NOMEM. */
 enum km_err softhsm_file_unlock(struct softhsm_file *token, const struct km_secret *pin,
                                 struct km_secret *ret, struct km_error *error) KM_CHECKED;
 

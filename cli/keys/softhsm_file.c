@@ -212,15 +212,17 @@ enum km_err softhsm_file_unlock(struct softhsm_file *token, const struct km_secr
 {
     const Kmw__Attr *blob = km_attr_find(token->attrs, token->n_attrs, USER_PIN_ATTR);
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+    KM_CLEANUP(km_secret_free) struct km_secret copy = KM_SECRET_EMPTY; /* decrypted in place */
 
     /* The salt, the IV, and three blocks with the magic and the key. */
     if (!blob || blob->value.len != SALT_LEN + 4 * BLOCK_LEN)
         return fail_damaged(error, "it has no user PIN");
 
-    if (km_secret_new(&key, SOFTHSM_KEY_LEN) != KM_OK || !derive_key(blob->value.data, pin, &key))
+    if (km_secret_new(&key, SOFTHSM_KEY_LEN) != KM_OK || !derive_key(blob->value.data, pin, &key) ||
+        km_secret_new_from(&copy, blob->value.data, blob->value.len) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, "out of memory");
 
-    ProtobufCBinaryData text = km_bytes(blob->value.data + SALT_LEN, blob->value.len - SALT_LEN);
+    ProtobufCBinaryData text = km_bytes(copy.data + SALT_LEN, copy.len - SALT_LEN);
 
     if (!decrypt(&key, &text) || text.len != KEY_MAGIC_LEN + SOFTHSM_KEY_LEN ||
         memcmp(text.data, KEY_MAGIC, KEY_MAGIC_LEN) != 0)

@@ -97,8 +97,18 @@ static enum km_err unlock(struct softhsm_token *token, const char *pin_file, str
     KM_TRY(read_file(token->directory, TOKEN_FILE, &file.content, error));
     KM_TRY(softhsm_file_decode(&file, NULL /* key */, error));
     KM_TRY(pin_read("user PIN of SoftHSMv2 (--passphrase-file)", pin_file, &pin, error));
-    km_text_keep_line(&pin);
-    return softhsm_file_unlock(&file, &pin, &token->key, error);
+    pin_warn_of_encoding("PIN", pin_file, &pin);
+
+    const struct km_text_forms forms = km_text_forms_of((ProtobufCBinaryData){pin.len, pin.data});
+    enum km_err err = KM_ERR_DENIED;
+
+    for (size_t i = 0; err == KM_ERR_DENIED && i < forms.n; i++) {
+        const struct km_secret form = {.data = forms.items[i].data, .len = forms.items[i].len};
+
+        err = softhsm_file_unlock(&file, &form, &token->key, error);
+    }
+
+    return err;
 }
 
 static int is_object_file(const struct dirent *entry)

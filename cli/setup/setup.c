@@ -461,8 +461,10 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     KM_TRY(choose_protection(setup, SETUP_PENDING_CONF, has_hsm(&setup->options)));
     KM_TRY(check_data_dir(setup));
     KM_TRY(setup_check_ports(setup));
-    if (pin_file && pin_read_text("HSM's user PIN", pin_file, &setup->hsm_pin, &error) != KM_OK)
+    if (pin_file && pin_read("HSM's user PIN", pin_file, &setup->hsm_pin, &error) != KM_OK)
         return cli_fail_in(CLI_FAILED, &error, "--hsm-pin-file");
+
+    pin_warn_of_encoding("HSM's PIN", pin_file, &setup->hsm_pin);
     return create_directories(setup);
 }
 

@@ -167,19 +167,22 @@ enum km_err km_pin_prove(struct km_backend *backend, const struct km_token *toke
                          struct km_pin_proof *ret)
 {
     const struct km_pin_binding binding = km_pin_binding_of(token, user_type);
+    const struct km_text_forms forms = km_text_forms_of(km_bytes(pin, pin_len));
     uint32_t made_in = km_pin_verifier_of(token, user_type)->made_in;
     uint8_t verifier[KM_PIN_VERIFIER_LEN];
 
     KM_TRY(km_pin_remask(backend, token, user_type, made_in, verifier));
-    KM_TRY(compute_proof(backend, made_in, &binding, verifier, pin, pin_len, ret));
-    KM_TRY(compare_proof(backend, made_in, verifier, ret));
 
-    ProtobufCBinaryData text = km_text_line(km_bytes(pin, pin_len));
-    if (ret->is_right || text.len == pin_len)
-        return KM_OK;
+    for (size_t i = 0; i < forms.n; i++) {
+        const ProtobufCBinaryData form = forms.items[i];
 
-    KM_TRY(compute_proof(backend, made_in, &binding, verifier, text.data, text.len, ret));
-    return compare_proof(backend, made_in, verifier, ret);
+        KM_TRY(compute_proof(backend, made_in, &binding, verifier, form.data, form.len, ret));
+        KM_TRY(compare_proof(backend, made_in, verifier, ret));
+        if (ret->is_right)
+            break;
+    }
+
+    return KM_OK;
 }
 
 enum km_err km_pin_attempt_id(struct km_backend *backend, const char *identity,

@@ -3,6 +3,7 @@
 
 import base64
 import codecs
+import contextlib
 import hashlib
 import json
 import os
@@ -12,11 +13,20 @@ import textwrap
 from pathlib import Path
 from unittest import mock
 
-from fixture import USER_PIN, backup, keyset, master_key, require_ok, wait_until
+from fixture import SO_PIN, USER_PIN, attribute, backup, ck, keyset, master_key, require_ok
+from fixture import wait_until
+from fixture.agent import Agent
+from fixture.bootstrap import BootstrapTest
+from fixture.child import MODULE, Child
+from fixture.cryptoki import UserSession
 from fixture.enrollment import invite, succeeded, try_enroll
 from fixture.environment import BUILD
+from fixture.hsm_objects import OldToken
+from fixture.kmip import Gateway
+from fixture.kms import STARTER_POLICY
+from fixture.ttlv import KmipClient
 
-from .test_key_transfer import MAC, P256, TransferTest, generate
+from .test_key_transfer import MAC, P256, TransferTest, generate, jwk, public_of
 from .test_keys import POLICY, openssl
 from .test_policy_set_keys import EXAMPLE, GITLAB
 
@@ -34,6 +44,7 @@ OTHER_ENCODINGS = {
     "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
     "Latin-1": lambda text: f"# é {text}".encode("latin-1", "replace"),
 }
+UTF16 = ("UTF-16", "UTF-16 without a mark")  # a comment beside a PEM block may be in any encoding
 PIN = "Frühling 2027"
 PHRASE = "correct horse battery"
 
@@ -43,20 +54,25 @@ def words(process):
 
 
 class SavedFileTest(TransferTest):
-    def check_forms(self, text, use):
+    def check_forms(self, text, use, refused=tuple(OTHER_ENCODINGS)):
         """use(path) returns a CompletedProcess, and checks the result of one that succeeded."""
         for name, save in FORMS.items():
             with self.subTest(name):
                 succeeded(use(self.file("saved", save(text))))
 
-        for name, save in OTHER_ENCODINGS.items():
+        for name in refused:
             with self.subTest(name):
-                process = use(self.file("saved", save(text)))
+                process = use(self.file("saved", OTHER_ENCODINGS[name](text)))
                 self.assertNotEqual(process.returncode, 0)
-                self.assertIn("UTF-8", process.stderr)
+                self.assertIn("UTF-8", process.stderr.upper())
 
     def as_officer(self, *arguments):
         return self.cluster.keymoot(*arguments, config=self.cluster.config("officer/officer"))
+
+    def run_offline(self, *arguments, stdin=b""):
+        process = subprocess.run([BUILD / "keymoot", *arguments], input=stdin, capture_output=True)
+        process.stderr = process.stderr.decode()
+        return process
 
     def create_token(self, pin_file):
         label = os.urandom(4).hex()
@@ -73,6 +89,13 @@ class Forms(SavedFileTest):
     def test_each_file_is_read_in_each_form(self):
         self.start(policy=POLICY)
         saved = backup.take_backup(self.cluster, "--no-master-key")
+        shared = backup.take_backup(self.cluster)
+        pem, recipient = generate(*P256), generate("RSA")
+        chain = self.chain_for(pem).decode()
+        locked = openssl("pkey", "-aes256", "-passout", f"pass:{PIN}", data=pem)
+        value = os.urandom(32)
+        old = OldToken(self.cluster.directory / "old", "old")
+        self.ok(*self.importing("certified", pem))
         config = self.cluster.config("client/app").read_text()
         key_set = json.dumps({"keys": [GITLAB]}, indent=2) + "\n"
 
@@ -88,12 +111,46 @@ class Forms(SavedFileTest):
             self.assertEqual(GITLAB["kid"].encode() in policy.read_bytes(), not process.returncode)
             return process
 
-        def import_key(path):
+        def import_secret(expected, *arguments):
             label = os.urandom(4).hex()
-            process = self.key("import", path, "--label", label, *MAC, "--encoding", "text")
+            process = self.key("import", "--label", label, *MAC, *arguments)
             if process.returncode == 0:
-                self.assert_value(self.find(label), 3 * PIN.encode())
+                self.assert_value(self.find(label), expected)
             return process
+
+        def import_pair(*arguments):
+            label = os.urandom(4).hex()
+            process = self.key("import", "--label", label, *arguments)
+            if process.returncode == 0:
+                self.assert_pair(label, pem)
+            return process
+
+        def import_chain(path):
+            process = self.certificate(path, "--key", "certified", "--replace-issuers", "--json")
+            if process.returncode == 0:
+                self.assertEqual(json.loads(process.stdout)["issuers"], 1)
+            return process
+
+        def trust(path):
+            login = ["--token", "pay", "--so-pin-file", self.file("so-pin", SO_PIN)]
+            command = ["key", "trust", path, "--label", "kms", *login]
+            process = self.cluster.keymoot(*command, config=self.cluster.config("client/app"))
+            if process.returncode == 0:
+                info = attribute(self.find("kms", "PUBLIC_KEY"), "PUBLIC_KEY_INFO")
+                self.assertEqual(info, public_of(recipient))
+            return process
+
+        def recover(path):
+            ca = ["--ca", self.cluster.directory / "pki/ca.crt"]
+            return self.run_offline("backup", "verify", shared.path, *ca, stdin=path.read_bytes())
+
+        def enroll(path):
+            """An invitation works once, so the file is only the pattern for a new one."""
+            name = os.urandom(4).hex()
+            saves = (FORMS | OTHER_ENCODINGS).values()
+            save = next(each for each in saves if each("a\nb\n") == path.read_bytes())
+            path.write_bytes(save(invite(self.cluster, f"client/{name}").read_text()))
+            return try_enroll(path, self.cluster.directory / name)
 
         def verify(*options):
             return backup.verify(self.cluster, saved, *options)
@@ -108,24 +165,44 @@ class Forms(SavedFileTest):
                 lambda path: set_keys(path, self.file("keys", key_set.encode())),
             ),
             "a key set": (key_set, lambda path: set_keys(self.file("p", EXAMPLE.encode()), path)),
-            "a secret key": (f"{3 * PIN}\n", import_key),
+            "a SoftHSMv2 token's PIN": (
+                f"{old.PIN}\n",
+                lambda path: self.key("import", old.path, "--passphrase-file", path),
+            ),
+            "a key's passphrase": (
+                f"{PIN}\n",
+                lambda path: import_pair(self.file("locked", locked), "--passphrase-file", path),
+            ),
+            "a secret key": (
+                f"{3 * PIN}\n",
+                lambda path: import_secret(3 * PIN.encode(), path, "--encoding", "text"),
+            ),
+            "a key in base64": (
+                base64.encodebytes(2 * value).decode(),
+                lambda path: import_secret(2 * value, path, "--encoding", "base64"),
+            ),
+            "a JWK": (
+                jwk(kty="oct", k=value).decode().replace(",", ",\n") + "\n",
+                lambda path: import_secret(value, path),
+                UTF16,
+            ),
+            "a private key": (pem.decode() + chain, import_pair, UTF16),
+            "a chain": (chain, import_chain, UTF16),
+            "a public key": (openssl("pkey", "-pubout", data=recipient).decode(), trust, UTF16),
+            "a share": (shared.shares, recover),
+            "an invitation": ("a\nb\n", enroll),
             "a master key": (
                 master_key.key_file(self.cluster.servers[0]).read_text(),
                 lambda path: verify("--master-key", path),
             ),
         }
-        for name, (text, use) in files.items():
+        for name, row in files.items():
             with self.subTest(name):
-                self.check_forms(text, use)
+                self.check_forms(*row)
 
     def log_in(self, pin_file):
         process = self.list_keys("pay", pin_file)
         self.user.login()  # so that wrong PINs do not add up
-        return process
-
-    def run_offline(self, *arguments, stdin=b""):
-        process = subprocess.run([BUILD / "keymoot", *arguments], input=stdin, capture_output=True)
-        process.stderr = process.stderr.decode()
         return process
 
     def test_shares_survive_retyping_and_mail(self):
@@ -136,10 +213,6 @@ class Forms(SavedFileTest):
 
         def verify(text):
             return self.run_offline(*command, stdin=text)
-
-        for save in FORMS.values():
-            succeeded(verify(save(saved.shares)))
-        self.assertIn("UTF-8", verify(saved.shares.encode("utf-16")).stderr)
 
         wrapped = textwrap.wrap(share, 40, break_on_hyphens=False)
         mistyped = share[:40] + ("0" if share[40] != "0" else "1") + share[41:]
@@ -172,16 +245,35 @@ class Forms(SavedFileTest):
             return textwrap.fill(text, 50, break_on_hyphens=False).encode()
 
         for save in (
-            FORMS["all that Notepad adds"],
-            FORMS["CR"],
             lambda text: textwrap.indent(text, "\u00a0   ").encode(),
             lambda text: f"You wrote:\n{textwrap.indent(text, '> ')}Thanks".encode(),
             rewrap,
         ):
             succeeded(enroll(save))
 
-        self.assertIn("UTF-8", enroll(OTHER_ENCODINGS["UTF-16"]).stderr)
         self.assertIn("not a complete", words(enroll(lambda text: text[:-200].encode())))
+
+    def test_each_front_end_takes_a_pin_from_windows(self):
+        self.start(policy=STARTER_POLICY)
+        saved = FORMS["all that Notepad adds"](f"{USER_PIN.decode()}\n")
+
+        variables = {"KEYMOOT_CONF": str(self.cluster.config("client/app"))}
+        with contextlib.closing(Child(MODULE, variables, UserSession, saved, "pay")) as module:
+            data = {"CLASS": ck.CKO_DATA, "TOKEN": True, "PRIVATE": True, "LABEL": b"module"}
+            module.call("new_object", "CreateObject", data)
+        self.find("module", "DATA")
+
+        self.cluster.new_token("db")
+        agent = Agent(self, self.cluster)
+        agent.pin_file.write_bytes(saved)
+        agent.start().write("password", value="1")
+        self.assertEqual(agent.read("password"), {"value": "1"})
+
+        self.cluster.new_token("kmip")
+        gateway = Gateway(self, self.cluster)
+        gateway.pin_file.write_bytes(saved)
+        with KmipClient(gateway.start().address, gateway.add_client("db")) as client:
+            self.assertEqual(client.locate(), [])
 
     def test_the_servers_files_may_come_from_windows(self):
         self.start(hsm=True)
@@ -210,7 +302,8 @@ class Ambiguous(SavedFileTest):
         self.start()
         value = b"\xfb\xff" + os.urandom(30)
         text = f"{3 * PIN}\n"
-        for content in b"0f" * 16, text.encode(), BOM + b"a" * 32, text.encode("utf-16"):
+        encodings = "utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"
+        for content in b"0f" * 16, *map(text.encode, encodings):
             self.assert_fails(1, "--encoding", *self.importing("k", content, *MAC))
 
         cases = [
@@ -247,6 +340,18 @@ class Ambiguous(SavedFileTest):
         process = backup.verify(self.cluster, backup.Backup(image, ""))
         self.assertIn("is not a keymoot backup", words(process))
 
+        policy = self.file("policy", EXAMPLE.encode())
+        for path in image, "/dev/zero":
+            key = self.importing("k", generate(*P256))
+            for process in (
+                self.key("import", path, "--label", "k"),
+                self.key("import", path, "--label", "k", *MAC, "--encoding", "hex"),
+                self.key(*key, "--certificate", path),
+                self.certificate(path),
+                self.run_offline("policy", "set-keys", policy, "--issuer", "k8s", "--jwks", path),
+            ):
+                self.assertRegex(words(process), r"is longer than \d+ KiB")
+
     def test_the_audit_search_finds_a_name_that_records_shorten(self):
         self.start()
         name = 10 * "team/service/" + "password"
@@ -269,6 +374,12 @@ class EarlierSecrets(SavedFileTest):
             require_ok(self.user.as_so().call(pin_init={"pin": pin}))
             succeeded(self.list_keys("pay", self.file("saved", pin + b"\r\n")))
             self.assertNotEqual(self.user.try_pin(PIN.encode()).rv, 0)
+
+    def test_the_pin_of_a_softhsm_token_keeps_its_byte_order_mark(self):
+        self.start()
+        with mock.patch.object(OldToken, "PIN", f"\ufeff{PIN}"):
+            old = OldToken(self.cluster.directory / "old", "old")
+        self.ok("import", old.path, "--passphrase-file", old.pin_file)
 
     def test_a_keys_passphrase_is_tried_in_both_forms(self):
         self.start()
@@ -318,3 +429,9 @@ class EarlierSecrets(SavedFileTest):
         saved = backup.take_backup(self.cluster, "--no-master-key")
         retyped = self.file("saved", BOM + b"another passphrase\r\n")
         succeeded(backup.verify(self.cluster, saved, "--master-key", retyped))
+
+
+class NewCluster(BootstrapTest):
+    def test_the_pin_of_an_hsm_keeps_its_byte_order_mark(self):
+        self.create(*self.new_hsm(self.a, pin=f"\ufeff{PIN}"))
+        self.assertEqual(master_key.protection_of(self.a.directory / "server/master.key"), "hsm")

@@ -267,20 +267,21 @@ static CK_RV send_pin(struct km_library *library, CK_USER_TYPE user, ProtobufCBi
     return rv;
 }
 
-/* Sends the file's text. A PIN that was set with `$(cat FILE)` includes its other bytes, so they
- * are tried next, unless the token then has one of the flags `near_lock`. */
+/* The HSM counts failures, so the file's text goes first as the likelier form. No other follows if
+ * the token then has one of the flags `near_lock`. */
 static CK_RV send_pin_file(struct km_library *library, CK_USER_TYPE user,
                            const struct km_secret *pin, CK_FLAGS near_lock)
 {
-    const ProtobufCBinaryData saved = {pin->len, pin->data};
-    const ProtobufCBinaryData text = km_text_line(saved);
+    struct km_text_forms forms = km_text_forms_of((ProtobufCBinaryData){pin->len, pin->data});
     CK_TOKEN_INFO info;
-    CK_RV rv = send_pin(library, user, text);
+    CK_RV rv;
 
-    if (rv != CKR_PIN_INCORRECT || text.len == saved.len ||
-        km_library_read_token(library, &info) != CKR_OK || (info.flags & near_lock) != 0)
-        return rv;
-    return send_pin(library, user, saved);
+    do {
+        rv = send_pin(library, user, forms.items[--forms.n]);
+    } while (rv == CKR_PIN_INCORRECT && forms.n > 0 &&
+             km_library_read_token(library, &info) == CKR_OK && (info.flags & near_lock) == 0);
+
+    return rv;
 }
 
 /* SoftHSMv2 reads the PINs only in C_Initialize, and finds none while another process logs in. It
