@@ -359,6 +359,20 @@ static bool has_begun(const X509 *certificate)
     return km_validity_of(certificate).start_s <= (long long)(km_utc_ms() / 1000);
 }
 
+int certificate_count_valid(const STACK_OF(X509) * list, const EVP_PKEY *key)
+{
+    int n = 0;
+
+    for (int i = 0; i < sk_X509_num(list); i++) {
+        const X509 *certificate = sk_X509_value(list, i);
+
+        n += has_begun(certificate) && !has_expired(certificate) &&
+             certificate_has_key(certificate, key);
+    }
+
+    return n;
+}
+
 /* Compares two certificates of one key. */
 static bool is_better_own(X509 *a, X509 *b)
 {

@@ -24,6 +24,9 @@ EVP_PKEY *certificate_normalize_key(const EVP_PKEY *key);
 /* True if `certificate` is for `key`, a public or private key, in whatever encoding. */
 bool certificate_has_key(const X509 *certificate, const EVP_PKEY *key);
 
+/* Returns how many certificates in `list` are for `key` and valid at present. */
+int certificate_count_valid(const STACK_OF(X509) * list, const EVP_PKEY *key);
+
 /* Returns the first of `keys` that `certificate` is for, in whatever encoding (borrowed), or NULL.
  */
 const Kmw__KeyInfo *certificate_find_key(const X509 *certificate, const struct key_list *keys);

@@ -37,7 +37,7 @@ static enum km_err read_pin(const char *token, const char *pin_file, struct km_s
                        cli_options.context ? "" : " or KEYMOOT_PIN_FILE, or set KEYMOOT_PIN");
 
     if (!err)
-        pin_warn_of_encoding("PIN", pin_file, ret);
+        pin_warn_of_form("PIN", pin_file, ret);
     return err;
 }
 

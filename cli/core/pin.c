@@ -247,13 +247,21 @@ enum km_err pin_read(const char *name, const char *source, struct km_secret *ret
     return read_as_saved(SOURCE_MAX, false /* keeps_line_end */, name, source, ret, error);
 }
 
-void pin_warn_of_encoding(const char *name, const char *source, const struct km_secret *secret)
+void pin_warn_of_form(const char *name, const char *source, const struct km_secret *secret)
 {
+    const ProtobufCBinaryData line = km_text_line(km_bytes(secret->data, secret->len));
     struct km_error error = {0};
 
-    if (source &&
-        km_text_check(pin_source_name(source), km_bytes(secret->data, secret->len), &error))
+    if (!source || line.len == 0)
+        return;
+
+    if (km_text_check(pin_source_name(source), line, &error) != KM_OK)
         km_log(KM_LOG_WARN, "if the %s is refused, the cause may be %s", name, error.reason);
+    else if (isspace(line.data[0]) || isspace(line.data[line.len - 1]))
+        km_log(
+            KM_LOG_WARN,
+            "if the %s is refused, the cause may be a blank at the start or end of %s; remove it",
+            name, pin_source_name(source));
 }
 
 enum km_err pin_read_text(const char *name, const char *source, struct km_secret *ret,

@@ -54,9 +54,10 @@ enum km_err pin_read(const char *name, const char *source, struct km_secret *ret
 enum km_err pin_read_whole(const char *name, const char *source, struct km_secret *ret,
                            struct km_error *error) KM_CHECKED;
 
-/* Warns if `secret`, the `name` from `source`, is not UTF-8. That is no error, because another
- * program can set a PIN or passphrase to any bytes. `source` may be NULL. */
-void pin_warn_of_encoding(const char *name, const char *source, const struct km_secret *secret);
+/* Warns if `secret`, the `name` from `source`, is not UTF-8 or has a blank at either end. That is
+ * no error, because another program can set a PIN or passphrase to any bytes. `source` may be NULL.
+ */
+void pin_warn_of_form(const char *name, const char *source, const struct km_secret *secret);
 
 /* As pin_read, but `source` must be UTF-8, and the result is its km_text_line. */
 enum km_err pin_read_text(const char *name, const char *source, struct km_secret *ret,

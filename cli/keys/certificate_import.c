@@ -93,6 +93,13 @@ static enum cli_exit find_version(struct job *job)
                               "docs/reference/install.md",
                               job->file);
 
+    /* They may be for different names, and the wrong one would replace the one in service. */
+    if (certificate_count_valid(job->chain, public_key) > 1)
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s has several certificates for this key that are valid; remove all but one",
+            job->file);
+
     KM_TRY(certificate_chain_order(job->chain, public_key, job->file));
     if (certificate_find(job->chain, job->version) != sk_X509_value(job->chain, 0))
         return explain_missing_key(job);

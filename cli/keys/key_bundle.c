@@ -423,7 +423,9 @@ static bool is_raw_ed25519(const uint8_t *data, size_t len)
 static enum km_err visit_all(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
     const ProtobufCBinaryData text = km_text_line((ProtobufCBinaryData){len, (uint8_t *)data});
-    json_auto_t *json = json_loadb((const char *)text.data, text.len, JSON_REJECT_DUPLICATES, NULL);
+    json_error_t syntax;
+    json_auto_t *json =
+        json_loadb((const char *)text.data, text.len, JSON_REJECT_DUPLICATES, &syntax);
     const uint8_t *end = data + len;
     enum km_err err = KM_ERR_ARG;
     bool is_ok = false;
@@ -432,8 +434,11 @@ static enum km_err visit_all(struct key_bundle *bundle, const uint8_t *data, siz
     if (is_raw_ed25519(data, len))
         is_ok = !key_bundle_visit(bundle, NULL, false /* is_secret */) ||
                 key_bundle_add_key(bundle, decode_ed25519_seed(data));
-    else if (json || find_text(data, end, "\"kty\""))
+    else if (json)
         is_ok = key_bundle_decode_jwk(bundle, json);
+    else if (find_text(data, end, "\"kty\"")) /* Jansson's message would quote the key */
+        km_error_set(&bundle->error, "it is not a valid JWK (bad JSON in line %d); correct that",
+                     syntax.line);
     else if (key_bundle_is_der(data, len))
         is_ok = decode_der(bundle, data, len);
     else if (find_text(data, end, PEM_BEGIN))

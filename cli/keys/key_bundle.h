@@ -98,5 +98,5 @@ bool key_bundle_decode_pkcs12(struct key_bundle *bundle, PKCS12 *file);
 /* Decodes the content of the PEM block OPENSSH PRIVATE KEY (OpenSSH's PROTOCOL.key). */
 bool key_bundle_decode_openssh(struct key_bundle *bundle, const uint8_t *data, size_t len);
 
-/* Visits a JWK, or those of a set (RFC 7517, RFC 7518 6, RFC 8037 2). `json` may be NULL. */
+/* Visits a JWK, or those of a set (RFC 7517, RFC 7518 6, RFC 8037 2). */
 bool key_bundle_decode_jwk(struct key_bundle *bundle, json_t *json);

@@ -68,7 +68,7 @@ static enum km_err decode_with(typeof(key_bundle_decode) *decode, const struct k
 
     enum km_err err = decode(bundle, content->data, content->len);
     if (err)
-        pin_warn_of_encoding("passphrase", passphrase_file, &passphrase.value);
+        pin_warn_of_form("passphrase", passphrase_file, &passphrase.value);
 
     bundle->arg = NULL;
     km_secret_free(&passphrase.value);

@@ -97,7 +97,7 @@ static enum km_err unlock(struct softhsm_token *token, const char *pin_file, str
     KM_TRY(read_file(token->directory, TOKEN_FILE, &file.content, error));
     KM_TRY(softhsm_file_decode(&file, NULL /* key */, error));
     KM_TRY(pin_read("user PIN of SoftHSMv2 (--passphrase-file)", pin_file, &pin, error));
-    pin_warn_of_encoding("PIN", pin_file, &pin);
+    pin_warn_of_form("PIN", pin_file, &pin);
 
     const struct km_text_forms forms = km_text_forms_of((ProtobufCBinaryData){pin.len, pin.data});
     enum km_err err = KM_ERR_DENIED;

@@ -464,7 +464,7 @@ enum cli_exit setup_open(struct setup *setup, const char *cluster, Kmw__Server *
     if (pin_file && pin_read("HSM's user PIN", pin_file, &setup->hsm_pin, &error) != KM_OK)
         return cli_fail_in(CLI_FAILED, &error, "--hsm-pin-file");
 
-    pin_warn_of_encoding("HSM's PIN", pin_file, &setup->hsm_pin);
+    pin_warn_of_form("HSM's PIN", pin_file, &setup->hsm_pin);
     return create_directories(setup);
 }
 

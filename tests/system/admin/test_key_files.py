@@ -146,7 +146,9 @@ class Stores(FileTest):
         self.assertEqual(self.certificate_of("web"), der_of(own[2]))
         self.assert_unchanged(*self.importing("web", store, *self.sesame))
 
-        process = self.certificate(self.file("store", store), *self.sesame, "--json")
+        process = self.certificate(self.file("store", store), *self.sesame)
+        self.assertIn("several certificates for this key that are valid", process.stderr)
+        process = self.certificate(self.file("all", own[0] + own[2] + own[3]), "--json")
         self.assertIs(json.loads(process.stdout)["changed"], False, process.stderr)
 
 

@@ -214,6 +214,7 @@ class Formats(TransferTest):
             (1, "damaged", pem + pem[:60]),
             (1, "indented", pem + b" " + pem),
             (1, "not a valid JWK", b'{"data": {"keys": {}}}'),
+            (1, "bad JSON in line 2", b'{"kty": "oct",\n}'),
             (1, "`base64 -d", base64.b64encode(pem)),
             (1, "`base64 -d", base64.encodebytes(pkcs8_of(generate("X448")))),
             (1, "damaged DER", self.pkcs12_of(pem, *PASSPHRASE)[:-9]),

@@ -122,7 +122,8 @@ class SetKeys(unittest.TestCase):
 
     def test_a_mistake_leaves_the_file_unchanged(self):
         for issuer, stdin, reason in (
-            ("k8s", "", "not valid JSON"),
+            ("k8s", "", "is empty"),
+            ("k8s", "<html>", "not valid JSON"),
             ("k8s", key_set(), "cannot read signing keys"),
             ("k8s", '{"kind": "Status", "code": 403}', "cannot read signing keys"),
             ("k8s", key_set("SECRET"), "cannot read signing keys"),

@@ -44,7 +44,7 @@ OTHER_ENCODINGS = {
     "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
     "Latin-1": lambda text: f"# é {text}".encode("latin-1", "replace"),
 }
-UTF16 = ("UTF-16", "UTF-16 without a mark")  # a comment beside a PEM block may be in any encoding
+UTF16 = ("UTF-16", "UTF-16 without a mark")  # the other only adds a comment
 PIN = "Frühling 2027"
 PHRASE = "correct horse battery"
 
@@ -189,7 +189,7 @@ class Forms(SavedFileTest):
             "a private key": (pem.decode() + chain, import_pair, UTF16),
             "a chain": (chain, import_chain, UTF16),
             "a public key": (openssl("pkey", "-pubout", data=recipient).decode(), trust, UTF16),
-            "a share": (shared.shares, recover),
+            "a share": (shared.shares, recover, UTF16),
             "an invitation": ("a\nb\n", enroll),
             "a master key": (
                 master_key.key_file(self.cluster.servers[0]).read_text(),
@@ -297,6 +297,16 @@ class Ambiguous(SavedFileTest):
             _, process = self.create_token(self.file("saved", text.encode()))
             self.assertIn("a blank at its start or end", words(process))
             self.assertNotIn(PIN, process.stderr)
+
+    def test_a_blank_is_named_as_the_cause_of_a_refusal(self):
+        self.start()
+        saved = self.file("saved", USER_PIN + b" \r\n")
+        locked = openssl("pkey", "-aes256", "-passout", b"pass:" + USER_PIN, data=generate(*P256))
+        command = self.importing("k", locked, "--passphrase-file", saved)
+
+        for process in self.list_keys("pay", saved), self.key(*command):
+            self.assertNotEqual(process.returncode, 0)
+            self.assertIn("a blank at the start or end", words(process))
 
     def test_a_secret_key_in_text_needs_its_encoding(self):
         self.start()
