@@ -156,8 +156,9 @@ static CK_RV crypt_xts(struct km_symmetric_job *job)
 
 /* --- counter modes ---
  *
- * The key stream never repeats within a message: the AES counter may wrap around but not reach its
- * start again, and the ChaCha20 counter may not overflow. Longer messages are rejected. */
+ * A counter must not overflow, because it would repeat the key stream of another message. Only in
+ * decryption may the AES counter wrap around, since stored ciphertexts can need that; even then it
+ * must not reach its start again. Longer messages are rejected. */
 
 /* Returns the number of blocks until the counter's low `bits` wrap to zero, but at most `limit`. */
 static size_t blocks_to_wrap(const uint8_t counter[KM_BLOCK], unsigned bits, size_t limit)
@@ -204,6 +205,8 @@ static CK_RV crypt_ctr(struct km_symmetric_job *job)
     if (!cipher)
         return CKR_KEY_SIZE_RANGE;
     if (bits < 32 && blocks > (size_t)1 << bits)
+        return length_error(job);
+    if (job->is_encrypt && blocks_to_wrap(job->m->iv.data, bits, blocks) < blocks)
         return length_error(job);
 
     memcpy(counter, job->m->iv.data, KM_BLOCK);

@@ -211,9 +211,21 @@ static uint64_t chacha_counter(const struct km_operation *op)
     return n;
 }
 
-/* True if `len` more bytes can be processed without reusing key stream. The counter of AES-CTR
- * may wrap but must not reach its initial value again; that of ChaCha20 must not wrap (RFC 8439
- * 2.4). */
+/* True if the counter of AES-CTR has not wrapped around, and does not within `len` more bytes. */
+static bool has_counter_values(const struct km_operation *op, size_t len)
+{
+    const uint8_t *counter = op->param->iv.data;
+    uint8_t wrapped[KM_BLOCK];
+
+    memcpy(wrapped, counter, KM_BLOCK);
+    size_t n = km_symmetric_ctr_until_wrap(wrapped, op->param->counter_bits, op->skip + len);
+
+    /* After a part that has used the last value, the counter is zero. */
+    return n == op->skip + len && (op->blocks == 0 || memcmp(counter, wrapped, KM_BLOCK) != 0);
+}
+
+/* True if `len` more bytes can be processed without reusing key stream. A counter must not wrap
+ * (RFC 8439 2.4), except that of AES-CTR in decryption; see common/crypto/symmetric.c. */
 static bool has_key_stream(const struct km_operation *op, size_t len)
 {
     unsigned bits = op->param->counter_bits;
@@ -221,6 +233,8 @@ static bool has_key_stream(const struct km_operation *op, size_t len)
 
     if (rule_of(op)->chaining != COUNTER || len == 0)
         return true;
+    if (op->mech->scheme == KM_MS_CTR && is_encrypting(op))
+        return has_counter_values(op, len);
 
     uint64_t limit = bits >= 64 ? UINT64_MAX : UINT64_C(1) << bits;
     if (op->mech->scheme == KM_MS_CHACHA20) /* subtract the initial counter */

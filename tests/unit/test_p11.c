@@ -138,6 +138,7 @@ static void secret_keys_match_the_builtin_back_end(void **state)
     static const uint8_t iv[16] = "0123456789abcde";
     Kml__Object here = KML__OBJECT__INIT;
     Kml__Object there = KML__OBJECT__INIT;
+    uint8_t last_counter[16] = {[14] = 1, [15] = 0xff};
     struct call c = {.data = TEXT("thirty-two bytes of a known text"),
                      .mechanism.iv = BYTES(iv, 16)};
 
@@ -154,6 +155,13 @@ static void secret_keys_match_the_builtin_back_end(void **state)
         c.mechanism.counter_bits = 128;
         compare(&here, &there, c);
     }
+
+    /* The second block needs the counter to wrap around, which only decryption allows. */
+    c.op = DECRYPT;
+    c.mechanism.iv = BYTES(last_counter, 16);
+    c.mechanism.counter_bits = 8;
+    compare(&here, &there, c);
+    c.mechanism.iv = BYTES(iv, 16);
 
     c.op = ENCRYPT;
     c.type = CKM_AES_CBC_PAD;

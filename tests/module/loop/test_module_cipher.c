@@ -577,7 +577,7 @@ static void counter_wraparound_is_refused(void **state)
     CK_BYTE text[600] = {0};
     CK_BYTE out[600];
     CK_BYTE iv[16] = {0};
-    CK_AES_CTR_PARAMS ctr = {.ulCounterBits = 4, .cb = {[15] = 0x0f}};
+    CK_AES_CTR_PARAMS ctr;
     CK_CHACHA20_PARAMS stream = {iv, 32, iv + 4, 96};
     CK_MECHANISM m = {CKM_AES_CTR, &ctr, sizeof(ctr)};
     CK_OBJECT_HANDLE aes = import(CKK_AES, raw, 16);
@@ -586,20 +586,42 @@ static void counter_wraparound_is_refused(void **state)
 
     (void)state;
 
-    OK(C_EncryptInit(s, &m, aes));
-    OK(C_Encrypt(s, text, 256, out, &n));
-    OK(C_EncryptInit(s, &m, aes));
-    n = sizeof(out);
-    RV(C_Encrypt(s, text, 257, out, &n), CKR_DATA_LEN_RANGE);
-    OK(C_EncryptInit(s, &m, aes));
+    /* The first row is the example of PKCS#11 v3.2 6.11.2. */
+    const struct {
+        CK_AES_CTR_PARAMS ctr;
+        CK_ULONG len_max;
+    } rows[] = {{{2, {[15] = 1}}, 48},
+                {{2, {[15] = 0xfc}}, 64},
+                {{32, {[12] = 0xff, 0xff, 0xff, 0xfe}}, 32}};
 
-    for (int i = 0; i < 2; i++) {
-        n = sizeof(out);
-        OK(C_EncryptUpdate(s, text, 128, out, &n));
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        CK_ULONG len = rows[i].len_max;
+
+        ctr = rows[i].ctr;
+        OK(C_EncryptInit(s, &m, aes));
+        OK(C_Encrypt(s, text, len, out, &(CK_ULONG){sizeof(out)}));
+        OK(C_EncryptInit(s, &m, aes));
+        RV(C_Encrypt(s, text, len + 1, out, &(CK_ULONG){sizeof(out)}), CKR_DATA_LEN_RANGE);
+
+        for (CK_ULONG rest = 0; rest < 2; rest++) {
+            OK(C_EncryptInit(s, &m, aes));
+            OK(C_EncryptUpdate(s, text, 17, out, &(CK_ULONG){sizeof(out)}));
+            OK(C_EncryptUpdate(s, text, len - 17 - rest, out, &(CK_ULONG){sizeof(out)}));
+            RV(C_EncryptUpdate(s, text, rest + 1, out, &(CK_ULONG){sizeof(out)}),
+               CKR_DATA_LEN_RANGE);
+        }
     }
 
-    n = sizeof(out);
-    RV(C_EncryptUpdate(s, text, 1, out, &n), CKR_DATA_LEN_RANGE);
+    /* A stored ciphertext may have wrapped around. Its second block has the counter 0. */
+    ctr = (CK_AES_CTR_PARAMS){.ulCounterBits = 4, .cb = {[15] = 0x0f}};
+    OK(C_DecryptInit(s, &m, aes));
+    RV(C_Decrypt(s, text, 257, out, &(CK_ULONG){sizeof(out)}), CKR_ENCRYPTED_DATA_LEN_RANGE);
+    OK(C_DecryptInit(s, &m, aes));
+    OK(C_Decrypt(s, text, 256, out, &(CK_ULONG){sizeof(out)}));
+    ctr.cb[15] = 0;
+    OK(C_EncryptInit(s, &m, aes));
+    OK(C_Encrypt(s, text, 240, out + 256, &(CK_ULONG){240}));
+    assert_memory_equal(out + 16, out + 256, 240);
 
     m = (CK_MECHANISM){CKM_CHACHA20, &stream, sizeof(stream)};
     memset(iv, 0xff, 4);

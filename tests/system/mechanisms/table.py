@@ -229,7 +229,8 @@ def ctr(name, key):
     parameters = [
         counter("counter of 128 bits", 128, pattern(16)),
         counter("counter of 32 bits", 32, pattern(12) + bytes(4)),
-        counter("counter that wraps around", 8, pattern(15) + b"\xfd"),
+        counter("counter that reaches its end", 8, pattern(15) + b"\xf9"),
+        counter("counter that wraps around", 8, pattern(15) + b"\xfa", "DATA_LEN_RANGE"),
         counter("counter that is too short", 2, bytes(16), "DATA_LEN_RANGE"),
     ]
     return Plan(parameters, MESSAGES)

@@ -81,7 +81,8 @@ static CK_RV run(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_
     }
 }
 
-/* HSMs refuse a counter that wraps around, so the input is split at that point. */
+/* A counter may wrap around only in decryption; see common/crypto/symmetric.c. HSMs refuse that, so
+ * the input is split at that point. */
 static CK_RV run_ctr(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJECT_HANDLE key,
                      struct km_p11_mechanism *translated, const Kmw__CryptoRequest *use,
                      const uint8_t *data, size_t len, uint8_t *out, CK_ULONG *out_len)
@@ -89,6 +90,9 @@ static CK_RV run_ctr(const struct km_p11 *p11, CK_SESSION_HANDLE session, CK_OBJ
     CK_AES_CTR_PARAMS next = translated->param.ctr;
     size_t head_len = km_symmetric_ctr_until_wrap(next.cb, (unsigned)next.ulCounterBits, len);
     CK_ULONG tail_len = len - head_len;
+
+    if (tail_len > 0 && use->operation == KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT)
+        return CKR_DATA_LEN_RANGE;
 
     KM_TRY(run(p11, session, key, translated, use, data, head_len, out, out_len));
 
