@@ -142,10 +142,9 @@ static size_t wrapped_len(const struct km_mech *mech, const struct wrap_param *w
     case KM_MS_GCM:
     case KM_MS_CCM:
         return len + w->param->tag_bits / 8 - w->tag_len;
-    case KM_MS_KW:
-        return len + SEMIBLOCK;
     case KM_MS_KW_PKCS7:
         return (len / SEMIBLOCK + 1) * SEMIBLOCK + SEMIBLOCK;
+    case KM_MS_KW:
     case KM_MS_KWP:
         return (len + SEMIBLOCK - 1) / SEMIBLOCK * SEMIBLOCK + SEMIBLOCK;
     default:

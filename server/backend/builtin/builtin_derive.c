@@ -153,13 +153,12 @@ static bool pads_with_zeros(const struct km_mech *mech)
     return mech->scheme == KM_MS_CBC || mech->scheme == KM_MS_ECB;
 }
 
-/* Returns the multiple to which `key` is padded with zeros. PKCS#8 encodes its own length, so a
- * private key can be padded for AES key wrap too. */
-static size_t padding_unit(const struct km_mech *mech, const struct km_loaded_key *key)
+/* Returns the multiple to which a key is padded with zeros. */
+static size_t padding_unit(const struct km_mech *mech)
 {
     if (pads_with_zeros(mech))
         return BLOCK;
-    return mech->scheme == KM_MS_KW && key->class == CKO_PRIVATE_KEY ? SEMIBLOCK : 1;
+    return mech->scheme == KM_MS_KW ? SEMIBLOCK : 1;
 }
 
 static CK_RV run_cipher(struct km_backend *backend, struct km_loaded_key *key,
@@ -227,7 +226,7 @@ static CK_RV wrap(struct km_backend *backend, struct km_loaded_key *with, struct
 {
     KM_CLEANUP(km_secret_free) struct km_secret bytes = KM_SECRET_EMPTY;
     struct km_secret padded = KM_SECRET_EMPTY;
-    size_t unit = padding_unit(mech, key);
+    size_t unit = padding_unit(mech);
 
     KM_TRY(km_key_export(key, &bytes));
 
@@ -304,6 +303,16 @@ static CK_RV unwrap_rsa_aes(struct km_backend *backend, struct km_loaded_key *wi
                    wrapped->data + with->len, wrapped->len - with->len, ret);
 }
 
+/* Removes the zeros that CKM_AES_KEY_WRAP has added to a secret key of CKA_VALUE_LEN bytes. Other
+ * bytes stay, and the template is refused: keys of several lengths could reveal them one by one. */
+static void remove_semiblock_padding(const Kml__Metadata *metadata, struct km_secret *bytes)
+{
+    CK_ULONG len = km_metadata_ulong(metadata, CKA_VALUE_LEN, bytes->len);
+
+    if (len < bytes->len && km_is_semiblock_padding(bytes->data + len, bytes->data + bytes->len))
+        km_secret_shrink(bytes, len);
+}
+
 enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__Object *with,
                                          const struct km_mech *mech, const Kmw__Mechanism *param,
                                          const ProtobufCBinaryData *wrapped,
@@ -327,6 +336,8 @@ enum km_backend_result km_builtin_unwrap(struct km_backend *backend, const Kml__
         rv = decrypt(backend, key, mech, param, wrapped->data, wrapped->len, &bytes);
 
     bool was_decrypted = rv != CKR_WRAPPED_KEY_LEN_RANGE; /* the ciphertext's length is public */
+    if (rv == CKR_OK && mech->scheme == KM_MS_KW && metadata->class_ == CKO_SECRET_KEY)
+        remove_semiblock_padding(metadata, &bytes);
     if (rv == CKR_OK)
         rv = km_key_import_unwrapped(&km_builtin_of(backend)->crypto, metadata, &bytes,
                                      pads_with_zeros(mech), &sealed, error);

@@ -104,8 +104,7 @@ static CK_RV normalize_ec(EVP_PKEY **pkey)
     return CKR_OK;
 }
 
-/* SoftHSMv2 pads a key with zeros to a multiple of 8 bytes before it wraps it. */
-static bool is_semiblock_padding(const unsigned char *p, const unsigned char *end)
+bool km_is_semiblock_padding(const unsigned char *p, const unsigned char *end)
 {
     bool is_short = end - p < 8;
 
@@ -128,7 +127,7 @@ static CK_RV import_private_key(Kml__Metadata *metadata, const struct km_secret 
         return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
                           "the wrapped key is not a PKCS#8 PrivateKeyInfo; check CKA_CLASS, or "
                           "convert it with `openssl pkcs8 -topk8 -nocrypt -outform DER`");
-    if (!is_padded && !is_semiblock_padding(p, bytes->data + bytes->len))
+    if (!is_padded && !km_is_semiblock_padding(p, bytes->data + bytes->len))
         return km_fail_rv(error, CKR_WRAPPED_KEY_INVALID,
                           "the wrapped PKCS#8 key is followed by other data; wrap only the key");
     if (!pkey)

@@ -65,3 +65,7 @@ CK_RV km_key_export(const struct km_loaded_key *key, struct km_secret *ret);
 CK_RV km_key_import_unwrapped(const struct km_algorithms *crypto, Kml__Metadata *metadata,
                               const struct km_secret *bytes, bool is_padded,
                               struct km_secret *ret_secret, struct km_error *error);
+
+/* True if the bytes from `p` to `end` can be the zeros that pad a key to a multiple of 8 bytes.
+ * CKM_AES_KEY_WRAP adds those, and SoftHSMv2 does so for its other mechanisms too. */
+bool km_is_semiblock_padding(const unsigned char *p, const unsigned char *end);

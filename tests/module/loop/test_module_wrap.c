@@ -143,9 +143,48 @@ static void every_aes_mechanism_wraps_and_unwraps(void **state)
     RV(C_WrapKey(s, &m[0], 999999, key, wrapped, &n), CKR_WRAPPING_KEY_HANDLE_INVALID);
     RV(C_WrapKey(s, &m[0], with, 999999, wrapped, &n), CKR_KEY_HANDLE_INVALID);
     n = sizeof(wrapped);
-    RV(C_WrapKey(s, &m[0], with, loop_import_secret(s, CKK_GENERIC_SECRET, "twelve bytes", 12),
-                 wrapped, &n),
+    RV(C_WrapKey(s, &m[0], with, loop_import_secret(s, CKK_GENERIC_SECRET, "8 bytes!", 8), wrapped,
+                 &n),
        CKR_KEY_SIZE_RANGE);
+}
+
+static void aes_key_wrap_pads_a_secret_key_with_zeros(void **state)
+{
+    static const char value[24] = "a key of twenty byte";
+    CK_MECHANISM kw = {CKM_AES_KEY_WRAP, NULL, 0};
+    CK_KEY_TYPE generic = CKK_GENERIC_SECRET;
+    CK_BBOOL is_sensitive = CK_FALSE;
+    CK_ULONG len = 20;
+    CK_ATTRIBUTE t[] = {{CKA_CLASS, &secret_class, sizeof(secret_class)},
+                        {CKA_KEY_TYPE, &generic, sizeof(generic)},
+                        {CKA_SENSITIVE, &is_sensitive, 1},
+                        {CKA_EXTRACTABLE, &yes, 1},
+                        {CKA_VALUE_LEN, &len, sizeof(len)}};
+    CK_ATTRIBUTE roles[] = {{CKA_VALUE_LEN, &(CK_ULONG){32}, sizeof(CK_ULONG)},
+                            {CKA_WRAP, &yes, 1},
+                            {CKA_UNWRAP, &yes, 1},
+                            {CKA_ENCRYPT, &yes, 1},
+                            {CKA_DECRYPT, &yes, 1}};
+    CK_OBJECT_HANDLE key = loop_import_secret(s, generic, value, 20);
+    CK_OBJECT_HANDLE with = 0;
+    CK_BYTE bytes[32];
+    CK_ULONG n = sizeof(bytes);
+
+    (void)state;
+    OK(C_GenerateKey(s, &(CK_MECHANISM){CKM_AES_KEY_GEN, NULL, 0}, roles, COUNT(roles), &with));
+
+    /* Without CKA_VALUE_LEN, the padding is part of the key. */
+    for (CK_ULONG n_t = 4; n_t <= 5; n_t++) {
+        CK_ATTRIBUTE found = {CKA_VALUE, bytes, sizeof(bytes)};
+
+        OK(C_GetAttributeValue(s, round_trip(&kw, with, with, key, t, n_t), &found, 1));
+        assert_int_equal(found.ulValueLen, n_t == 5 ? 20 : 24);
+        assert_memory_equal(bytes, value, found.ulValueLen);
+    }
+
+    len = 19;
+    OK(C_WrapKey(s, &kw, with, key, bytes, &n));
+    RV(C_UnwrapKey(s, &kw, with, bytes, n, t, 5, &key), CKR_TEMPLATE_INCONSISTENT);
 }
 
 static void wrapping_keys_wrap_sensitive_keys(void **state)
@@ -295,6 +334,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(every_aes_mechanism_wraps_and_unwraps),
+        cmocka_unit_test(aes_key_wrap_pads_a_secret_key_with_zeros),
         cmocka_unit_test(wrapping_keys_wrap_sensitive_keys),
         cmocka_unit_test(private_keys_are_wrapped_as_pkcs8),
         cmocka_unit_test(rsa_wraps),
