@@ -2,8 +2,8 @@
  *
  * EdDSA (RFC 8032), ML-DSA (FIPS 204) and SLH-DSA (FIPS 205). No state; any thread.
  *
- * An absent or empty parameter selects pure Ed25519. PKCS#11 v3.2 6.3.14 would make an empty one
- * Ed25519ctx without a context, which RFC 8032 8.3 discourages and OpenSSL does not support.
+ * An empty context selects pure Ed25519. Where PKCS#11 v3.2 6.3.14 makes it Ed25519ctx, the module
+ * refuses to sign; see module/core/operation_init.c.
  *
  * OpenSSL does not implement HashML-DSA and HashSLH-DSA, so their message encoding is built here
  * and signed as it is.

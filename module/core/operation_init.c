@@ -17,6 +17,8 @@
 #include "module/core/supported_mechanisms.h"
 #include "module/core/token_list.h"
 
+#include <openssl/asn1.h>
+#include <string.h>
 #include <time.h>
 
 static CK_RV check_key(const struct km_operation_row *row, const struct km_mech *mech,
@@ -80,6 +82,25 @@ static CK_RV prepare_param(struct km_operation *op, const CK_MECHANISM *mechanis
     if (op->kind == KM_OP_MESSAGE_ENCRYPT || op->kind == KM_OP_MESSAGE_DECRYPT)
         return km_mechanism_explain(op->mech, km_message_param_check(mechanism));
     return km_mechanism_read(op->mech, mechanism, &op->param);
+}
+
+/* A parameter without a flag or context selects Ed25519ctx if CKA_EC_PARAMS is a curve name, and
+ * pure Ed25519 if it is an OID (PKCS#11 v3.2 6.3.14). OpenSSL cannot compute the former without a
+ * context. Verification takes it for pure Ed25519, with which stored signatures were made. */
+static CK_RV check_ed25519_context(const struct km_operation *op, const CK_MECHANISM *mechanism)
+{
+    const ProtobufCBinaryData *curve = km_attr_value_of(op->key->object, CKA_EC_PARAMS);
+
+    if (mechanism->ulParameterLen == 0 || op->param->is_prehashed || op->param->context.len > 0 ||
+        !curve || curve->len == 0 || curve->data[0] != V_ASN1_PRINTABLESTRING)
+        return CKR_OK;
+
+    const struct km_param_set *set = km_param_set_find(CKK_EC_EDWARDS, curve->data, curve->len);
+    if (set && strcmp(set->name, "ED25519") == 0)
+        return KM_REFUSAL(CKR_MECHANISM_PARAM_INVALID,
+                          "CKM_EDDSA: this parameter selects Ed25519ctx, which needs a context; "
+                          "for Ed25519, pass no parameter");
+    return CKR_OK;
 }
 
 static bool is_supported(const struct km_mech *mech, CK_FLAGS function)
@@ -147,6 +168,8 @@ static CK_RV prepare(struct km_session *session, struct km_operation *op,
         KM_TRY(prepare_public_key(session, op, handle));
     if (op->mech->scheme == KM_MS_MESSAGE || op->mech->scheme == KM_MS_PREHASH)
         KM_TRY(km_mechanism_explain(op->mech, km_local_check_param(op)));
+    if (op->mech->type == CKM_EDDSA && row->base_kind == KM_OP_SIGN)
+        KM_TRY(check_ed25519_context(op, mechanism));
     if (is_signature && op->mech->digest != CK_UNAVAILABLE_INFORMATION)
         KM_TRY(km_local_digest(op->mech->md, &op->digest));
     return CKR_OK;

@@ -117,7 +117,8 @@ static void eddsa_signs(void **state)
         const char *params;
         size_t params_len;
         size_t signature_len;
-    } rows[] = {{ED25519, 5, 64}, {EDWARDS25519, 14, 64}, {ED448, 5, 114}};
+        bool needs_context; /* the parameter selects Ed25519ctx */
+    } rows[] = {{ED25519, 5, 64, false}, {EDWARDS25519, 14, 64, true}, {ED448, 5, 114, false}};
 
     CK_EDDSA_PARAMS none = {CK_FALSE, 0, NULL};
     CK_EDDSA_PARAMS context = {CK_FALSE, 3, (CK_BYTE *)(uintptr_t)"foo"};
@@ -140,7 +141,18 @@ static void eddsa_signs(void **state)
         make_pair(CKM_EC_EDWARDS_KEY_PAIR_GEN, rows[i].params, rows[i].params_len, &public,
                   &private);
         loop_check_sign_verify(s, &plain, public, private, NULL, -1, rows[i].signature_len);
-        loop_check_sign_verify(s, &with_none, public, private, NULL, -1, rows[i].signature_len);
+        if (rows[i].needs_context)
+            RV(C_SignInit(s, &with_none, private), CKR_MECHANISM_PARAM_INVALID);
+        else
+            loop_check_sign_verify(s, &with_none, public, private, NULL, -1, rows[i].signature_len);
+
+        /* Stored signatures that were made with the empty parameter are pure ones. */
+        len = sizeof(signature);
+        OK(C_SignInit(s, &plain, private));
+        OK(C_Sign(s, BYTES("m"), signature, &len));
+        OK(C_VerifyInit(s, &with_none, public));
+        OK(C_Verify(s, BYTES("m"), signature, len));
+
         for (size_t k = 0; k < sizeof(bad) / sizeof(bad[0]); k++)
             RV(C_SignInit(s, &(CK_MECHANISM){CKM_EDDSA, &bad[k], sizeof(bad[k])}, private),
                CKR_MECHANISM_PARAM_INVALID);
