@@ -68,6 +68,15 @@ enum km_attr_kind km_attr_kind(CK_ATTRIBUTE_TYPE type)
     return KM_ATTR_BYTES;
 }
 
+CK_ATTRIBUTE_TYPE km_attr_type_from_ck(CK_ATTRIBUTE_TYPE type)
+{
+    const CK_ATTRIBUTE_TYPE flagged = type | CKF_ARRAY_ATTRIBUTE;
+
+    if (flagged == CKA_ENCAPSULATE_TEMPLATE || flagged == CKA_DECAPSULATE_TEMPLATE)
+        return flagged;
+    return type;
+}
+
 const struct km_attr_row *km_attr_rows(size_t *ret_n)
 {
     *ret_n = KM_COUNT(table);
@@ -411,6 +420,7 @@ static CK_RV template_from_ck(const void *attrs, CK_ULONG n, int depth, Kmw__Tem
         if (!attr)
             return CKR_HOST_MEMORY;
 
+        in.type = km_attr_type_from_ck(in.type);
         kmw__attr__init(attr);
         t->attrs[t->n_attrs++] = attr;
         CK_RV rv = attr_from_ck(&in, depth, attr);

@@ -101,6 +101,10 @@ const struct km_attr_row *km_attr_row(CK_ATTRIBUTE_TYPE type, CK_OBJECT_CLASS cl
 /* Returns the kind of `type`, or KM_ATTR_BYTES if it is not in the table. */
 enum km_attr_kind km_attr_kind(CK_ATTRIBUTE_TYPE type);
 
+/* Returns the table's type for an application's `type`. They differ for the two templates to which
+ * the published header of PKCS#11 v3.2 does not give CKF_ARRAY_ATTRIBUTE. */
+CK_ATTRIBUTE_TYPE km_attr_type_from_ck(CK_ATTRIBUTE_TYPE type);
+
 /* Returns the name of `type`, such as "CKA_LABEL" (static), or NULL if it is not in the table. */
 const char *km_attr_name(CK_ATTRIBUTE_TYPE type);
 

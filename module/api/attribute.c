@@ -52,7 +52,8 @@ static bool can_change(const struct km_cached_object *cached, CK_ATTRIBUTE_TYPE 
 static CK_RV copy_attribute(const struct km_cached_object *cached, const Kmw__Object *source,
                             CK_ATTRIBUTE *entry)
 {
-    const Kmw__Attr *attr = km_attr_find(source->attrs, source->n_attrs, entry->type);
+    const Kmw__Attr *attr =
+        km_attr_find(source->attrs, source->n_attrs, km_attr_type_from_ck(entry->type));
     CK_RV rv = CKR_ATTRIBUTE_TYPE_INVALID;
 
     if (is_secret(cached, entry->type) && is_sensitive_key(cached))

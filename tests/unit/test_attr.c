@@ -256,6 +256,27 @@ static void malformed_values_from_a_server_are_refused(void **state)
     assert_int_equal(km_attr_to_ck(&attr, &out), CKR_ATTRIBUTE_VALUE_INVALID);
 }
 
+/* The published header of PKCS#11 v3.2 has the first two numbers, and the corrected one the others.
+ */
+static void the_templates_of_a_kem_have_two_numbers(void **state)
+{
+    static const CK_ATTRIBUTE_TYPE types[] = {0x62a, 0x62b, 0x4000062a, 0x4000062b};
+    CK_ATTRIBUTE inner = {CKA_SENSITIVE, &(CK_BBOOL){CK_TRUE}, sizeof(CK_BBOOL)};
+
+    (void)state;
+    for (size_t i = 0; i < 4; i++) {
+        CK_ATTRIBUTE size = {types[i], NULL, 0};
+        Kmw__Template *t = NULL;
+
+        assert_int_equal(from_ck(&(CK_ATTRIBUTE){types[i], &inner, sizeof(inner)}, 1, &t), CKR_OK);
+        assert_int_equal(t->attrs[0]->type,
+                         i % 2 ? CKA_DECAPSULATE_TEMPLATE : CKA_ENCAPSULATE_TEMPLATE);
+        assert_int_equal(km_attr_to_ck(t->attrs[0], &size), CKR_OK);
+        assert_int_equal(size.ulValueLen, sizeof(inner));
+        kmw__template__free_unpacked(t, NULL);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -265,6 +286,7 @@ int main(void)
         cmocka_unit_test(sizes_are_reported_and_short_buffers_refused),
         cmocka_unit_test(malformed_values_are_refused),
         cmocka_unit_test(templates_nest),
+        cmocka_unit_test(the_templates_of_a_kem_have_two_numbers),
         cmocka_unit_test(templates_may_be_unaligned_or_overlap),
         cmocka_unit_test(dates_are_validated_and_compared),
         cmocka_unit_test(malformed_values_from_a_server_are_refused),
