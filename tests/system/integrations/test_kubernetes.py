@@ -21,7 +21,7 @@ from fixture.child import MODULE, tool_environment
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.issuer import fetching_from
 from fixture.kms import SOCKET, KmsAgent, merge, snippet, with_kms
-from fixture.kubernetes import API_PORT, ISSUER, Kubernetes
+from fixture.kubernetes import API_PORT, ISSUER, START_TIMEOUT_S, Kubernetes
 
 pytestmark = [pytest.mark.conda, pytest.mark.minutes]
 
@@ -100,6 +100,21 @@ class ApiServer(ClusterTest):
         self.kube.shell(snippet("store-again.sh"))
         self.assertEqual(self.count_versions(), {2: 4})
         self.agent.as_officer("keymoot key revoke etcd --token kubernetes --version 1 --yes")
+
+    def rescue_lost_version(self):
+        """The API server has forgotten the seeds, so only its watch cache has the Secrets."""
+        self.kube.reload_encryption()
+        wait_until(
+            lambda: self.kube.request("GET", f"{SHOP}/secrets/old")[0] == 500,
+            "a Secret cannot be read from etcd",
+            START_TIMEOUT_S,
+        )
+        with self.assertRaises(subprocess.CalledProcessError):
+            self.kube.shell(snippet("store-again.sh"))
+
+        steps = [snippet(name, "reference/kubernetes.md") for name in ("save.sh", "rescue.sh")]
+        self.kube.shell("\n".join(steps))
+        self.assertEqual(self.count_versions(), {2: 4})
 
     def restart_without_agent(self):
         self.agent.stop()
@@ -227,9 +242,8 @@ class ApiServer(ClusterTest):
         self.store_until_counted(self.values, {3: 4})
         self.check_pods(pod, public_key)
 
-        # The restore loses version 3, but the running API server still has the seed.
-        restore(self.cluster, backup)
-        self.store_until_counted(self.values, {2: 4})
+        restore(self.cluster, backup)  # loses version 3
+        self.rescue_lost_version()
 
         # Only a start shows that nothing needs the revoked or the lost version.
         self.kube.kill()
