@@ -100,11 +100,25 @@ static bool is_one_account(const struct shared_issuer *service, const char *name
     return false;
 }
 
-static bool names_account(const struct km_claim *claims, const struct shared_issuer *service)
+static bool demands_verified_email(const struct km_workload_rule *rule)
+{
+    for (size_t i = 0; i < rule->typed_claims.n_members; i++) {
+        const struct km_claim *claim = &rule->typed_claims.members[i];
+
+        if (strcmp(claim->name, "email_verified") == 0)
+            return claim->patterns.n == 1 && strcmp(claim->patterns.items[0], "true") == 0;
+    }
+
+    return false;
+}
+
+static bool names_account(const struct km_claim *claims, const struct shared_issuer *service,
+                          bool trusts_email)
 {
     for (size_t i = 0; i < claims->n_members; i++) {
         const struct km_claim *claim = &claims->members[i];
-        bool is_named = claim->patterns.n > 0;
+        bool is_named =
+            claim->patterns.n > 0 && (trusts_email || strcmp(claim->name, "email") != 0);
 
         for (size_t j = 0; j < claim->patterns.n; j++)
             is_named &= is_one_account(service, claim->name, claim->patterns.items[j]);
@@ -119,11 +133,18 @@ static enum km_err check_workload(const struct km_workload_rule *rule, struct km
 {
     const struct shared_issuer *service = find_shared_issuer(rule->issuer->url);
 
-    if (service && !names_account(&rule->claims, service))
+    if (service && !names_account(&rule->claims, service, true /* trusts_email */))
         return km_fail_at(error, rule->position,
                           "other customers of %s could become client/%s; add the claim %s, "
                           "without *",
                           service->host, rule->client, service->claims[0].name);
+
+    /* An account can have an address that belongs to someone else (OpenID Connect Core 5.1). */
+    if (service && !names_account(&rule->claims, service, demands_verified_email(rule)))
+        return km_fail_at(error, rule->position,
+                          "an account at %s with an unverified address could become client/%s; "
+                          "add typed_claims: {email_verified: true}, or the claim sub",
+                          service->host, rule->client);
 
     if (!restricts(&rule->claims))
         return km_fail_at(error, rule->position,

@@ -251,13 +251,10 @@ static bool finish_source(struct km_parser *parser, const struct km_node *node,
 
 /* --- workloads --- */
 
-static bool read_claim(struct km_parser *parser, const struct km_node *node, void *ret);
-
-static bool read_members(struct km_parser *parser, const struct km_node *node, void *ret)
+static bool read_members(struct km_parser *parser, const struct km_node *node,
+                         km_read_fn *read_member, struct km_claim *claim)
 {
-    struct km_claim *claim = ret;
-
-    claim->members = km_read_entries(parser, node, KM_NODE_MAPPING, read_claim, sizeof(*claim),
+    claim->members = km_read_entries(parser, node, KM_NODE_MAPPING, read_member, sizeof(*claim),
                                      &claim->n_members);
     if (!claim->members)
         return false;
@@ -272,9 +269,45 @@ static bool read_claim(struct km_parser *parser, const struct km_node *node, voi
     if (!km_read_text(parser, node->key, &claim->name))
         return false;
     if (node->kind == KM_NODE_MAPPING)
-        return read_members(parser, node, claim);
+        return read_members(parser, node, read_claim, claim);
 
     return km_read_patterns(parser, node, km_read_pattern, &claim->patterns);
+}
+
+static bool read_claims(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return read_members(parser, node, read_claim, ret);
+}
+
+/* Values are compared as text, so this accepts only the form in which Jansson writes them. */
+static bool read_typed_value(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    json_auto_t *value = json_loads(node->text, JSON_DECODE_ANY, NULL);
+
+    if (node->is_quoted || !(json_is_boolean(value) || json_is_integer(value)) ||
+        strcmp(node->text, "-0") == 0)
+        return km_parser_expected(parser, node,
+                                  "true, false or a whole number, without quotes; put strings "
+                                  "under \"claims\"");
+    return km_read_text(parser, node, ret);
+}
+
+static bool read_typed_claim(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    struct km_claim *claim = ret;
+
+    if (!km_read_text(parser, node->key, &claim->name))
+        return false;
+    if (node->kind == KM_NODE_MAPPING)
+        return read_members(parser, node, read_typed_claim, claim);
+
+    claim->is_typed = true;
+    return km_read_patterns(parser, node, read_typed_value, &claim->patterns);
+}
+
+static bool read_typed_claims(struct km_parser *parser, const struct km_node *node, void *ret)
+{
+    return read_members(parser, node, read_typed_claim, ret);
 }
 
 static bool read_lifetime(struct km_parser *parser, const struct km_node *node, void *ret)
@@ -290,7 +323,9 @@ static bool read_lifetime(struct km_parser *parser, const struct km_node *node, 
 static bool read_workload(struct km_parser *parser, const struct km_node *node, void *ret)
 {
     static const struct km_field fields[] = {
-        KM_REQUIRED("claims", read_members, struct km_workload_rule, claims),
+        KM_REQUIRED("claims", read_claims, struct km_workload_rule, claims),
+        KM_OPTIONAL("typed_claims", read_typed_claims, struct km_workload_rule, typed_claims,
+                    .level = 4),
         KM_REQUIRED("client", km_read_name, struct km_workload_rule, client),
         KM_OPTIONAL("lifetime", read_lifetime, struct km_workload_rule, lifetime_ms),
         KM_OPTIONAL("without_pin", km_read_tokens, struct km_workload_rule, without_pin),
@@ -316,6 +351,13 @@ static bool read_workloads(struct km_parser *parser, const struct km_node *node,
         struct km_workload_rule *rule = &issuer->rules[i];
         json_auto_t *terms = json_pack("[sssso]", issuer->name, issuer->url, issuer->audience,
                                        rule->client, json_of_claim(&rule->claims));
+
+        /* Certificates hold the digest, so that of an entry without them must not change. */
+        if (rule->typed_claims.n_members > 0 &&
+            json_array_append_new(terms, json_of_claim(&rule->typed_claims)) != 0) {
+            parser->err = KM_ERR_NOMEM;
+            return false;
+        }
 
         rule->issuer = issuer;
         if (!encode(parser, terms, rule->digest))

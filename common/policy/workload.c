@@ -214,9 +214,22 @@ static const char *find_refusal(const json_t *claims, const struct km_jwt_issuer
     return NULL;
 }
 
+static bool matches_typed(const struct km_claim *claim, const json_t *value)
+{
+    char text[sizeof("-9223372036854775808")];
+
+    if (json_is_boolean(value))
+        return km_patterns_match(&claim->patterns, json_is_true(value) ? "true" : "false");
+
+    snprintf(text, sizeof(text), "%" JSON_INTEGER_FORMAT, json_integer_value(value));
+    return json_is_integer(value) && km_patterns_match(&claim->patterns, text);
+}
+
 static bool matches(const struct km_claim *claim, const json_t *value)
 {
-    if (claim->n_members == 0)
+    if (claim->patterns.n > 0 && claim->is_typed)
+        return matches_typed(claim, value);
+    if (claim->patterns.n > 0)
         return json_is_string(value) &&
                km_patterns_match(&claim->patterns, json_string_value(value));
 
@@ -225,6 +238,11 @@ static bool matches(const struct km_claim *claim, const json_t *value)
             return false;
 
     return true;
+}
+
+static bool has_claims_of(const struct km_workload_rule *rule, const json_t *claims)
+{
+    return matches(&rule->claims, claims) && matches(&rule->typed_claims, claims);
 }
 
 /* A job's description is the path of its page at GitHub or GitLab. */
@@ -266,7 +284,7 @@ static const struct km_workload_rule *first_match(const struct km_jwt_issuer *is
                                                   const json_t *claims)
 {
     for (size_t i = 0; i < issuer->n_rules; i++)
-        if (matches(&issuer->rules[i].claims, claims))
+        if (has_claims_of(&issuer->rules[i], claims))
             return &issuer->rules[i];
 
     return NULL;
@@ -317,7 +335,7 @@ bool km_workload_proves(const struct km_policy *policy, const char *jwt, size_t 
 
     const struct km_jwt_issuer *issuer = signer.issuer;
     const struct km_workload_origin actual = origin_of(issuer, claims);
-    if (!has_audience(claims, issuer->audience) || !matches(&rule->claims, claims))
+    if (!has_audience(claims, issuer->audience) || !has_claims_of(rule, claims))
         return false;
 
     /* A binding is the digest of the rule, followed by that of the key. */

@@ -9,7 +9,7 @@
 #include "common/util/hex.h"
 #include "common/util/identity.h"
 
-#define KM_JWT_MAX 8192            /* bytes of a JWT */
+#define KM_JWT_MAX (28 * 1024)     /* bytes of a JWT; GitLab can list 200 groups in one */
 #define KM_WORKLOAD_BINDING_LEN 32 /* the digest of a rule, then that of an issuer's key */
 #define KM_WORKLOAD_DIGEST_LEN (KM_WORKLOAD_BINDING_LEN / 2)
 #define KM_KEY_SOURCE_ID_SIZE KM_HEX_SIZE(KM_WORKLOAD_DIGEST_LEN)
@@ -19,6 +19,7 @@
 struct km_claim {
     const char *name;
     struct km_patterns patterns;
+    bool is_typed; /* the patterns are JSON's Booleans and integers, and match no string */
     struct km_claim *members;
     size_t n_members;
 };
@@ -27,6 +28,7 @@ struct km_claim {
 struct km_workload_rule {
     const struct km_jwt_issuer *issuer;
     struct km_claim claims;
+    struct km_claim typed_claims;   /* without members if the entry has none */
     const char *client;             /* the NAME of client/NAME */
     uint64_t lifetime_ms;           /* of a certificate */
     struct km_patterns without_pin; /* the tokens in which the user PIN is waived */

@@ -32,6 +32,7 @@
 
 #define PEM_FILE_MAX (4 * 1024 * 1024)
 #define VERIFY_DEPTH 4
+#define SESSION_TICKET_MAX (13 * 1024) /* bytes; a ClientHello may have 16 KiB */
 #define CIPHERS "TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
 
 /* How long files that lack a previous CA must be unchanged before they are used. */
@@ -211,10 +212,18 @@ out:
     return err;
 }
 
-/* Stores the latest session ticket in the channel, which takes ownership of it. */
+/* Stores the latest session ticket in the channel, which takes ownership of it. A ticket holds the
+ * client's certificate, and with a large JWT in that, it would not fit into a ClientHello. */
 static int ticket_cb(SSL *ssl, SSL_SESSION *session)
 {
     struct km_channel *channel = SSL_get_app_data(ssl);
+    const unsigned char *ticket = NULL;
+    size_t len = 0;
+
+    SSL_SESSION_get0_ticket(session, &ticket, &len);
+    if (len > SESSION_TICKET_MAX)
+        return 0;
+
     SSL_SESSION_free(channel->ticket);
     channel->ticket = session;
     return 1;

@@ -14,7 +14,7 @@
 #include <stdlib.h>
 
 /* All in bytes. */
-#define IDENTITY_MAX (12 * 1024) /* room for ML-DSA-87, or for a workload's JWT */
+#define IDENTITY_MAX (12 * 1024) /* room for ML-DSA-87; a workload's JWT does not count */
 #define CHAIN_MAX (32 * 1024)
 #define PRIVATE_KEY_MAX (16 * 1024) /* OpenSSL multiplies any number of RSA primes */
 #define OID_MAX 32                  /* the conversion to text takes quadratic time */
@@ -201,16 +201,34 @@ static int count_relative_crl_names(const signed_part *body)
     return n;
 }
 
+/* Returns the bytes of a workload's JWT, which OpenSSL does not decode. */
+static size_t jwt_len(const signed_part *body)
+{
+    ASN1_OBJECT *oid = OBJ_txt2obj(KM_X509_JWT_OID, 1 /* no_name */);
+    int position = oid ? X509v3_get_ext_by_OBJ(body->extensions, oid, -1 /* from the start */) : -1;
+
+    ASN1_OBJECT_free(oid);
+    if (position < 0)
+        return 0;
+    return (size_t)ASN1_STRING_length(
+        X509_EXTENSION_get_data(sk_X509_EXTENSION_value(body->extensions, position)));
+}
+
 /* Returns what is wrong with a certificate, or NULL. */
 static const char *problem_of(ProtobufCBinaryData der, enum km_x509_use use)
 {
-    if (use == KM_X509_IDENTITY && der.len > IDENTITY_MAX)
-        return "is longer than 12 KiB";
+    static const char too_long[] = "is longer than 12 KiB";
+    const bool is_long = use == KM_X509_IDENTITY && der.len > IDENTITY_MAX;
+
+    if (is_long && der.len > CHAIN_MAX)
+        return too_long;
 
     certificate *outline = parse(der, certificate_it());
     const char *problem = NULL;
 
-    if (!outline)
+    if (is_long && (!outline || der.len - jwt_len(outline->body) > IDENTITY_MAX))
+        problem = too_long;
+    else if (!outline)
         problem = "is malformed";
     else if ((use == KM_X509_IDENTITY && !is_cheap_to_verify_with(outline->body->key)) ||
              !is_cheap_to_decode(outline->body->key->algorithm))

@@ -10,6 +10,10 @@
 
 #include <openssl/x509.h>
 
+/* The extension with a workload's encrypted JWT. The OID is a random UUID below the arc that
+ * Microsoft offers for those. Some parsers refuse the single large number of the arc 2.25. */
+#define KM_X509_JWT_OID "1.2.840.113556.1.8000.2554.570.7504.53401.17790.40468.2513388.2193082"
+
 enum km_x509_use {
     KM_X509_STORED,   /* an application's object, which may have any type of key */
     KM_X509_IDENTITY, /* it authenticates someone, or is the certificate of their CA */

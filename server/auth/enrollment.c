@@ -25,10 +25,6 @@ static const uint8_t p256_prefix[] = {
 #define P256_COORDINATES_LEN 64
 #define MAC_LEN 32
 
-/* The extension with the encrypted JWT. The OID is a random UUID below the arc that Microsoft
- * offers for those. Some parsers refuse the single large number of the arc 2.25. */
-#define JWT_OID "1.2.840.113556.1.8000.2554.570.7504.53401.17790.40468.2513388.2193082"
-
 /* Returns the key that signs the certificate of `identity`, or NULL on failure. */
 static EVP_PKEY *derive_key(struct km_backend *backend, const struct km_identity *identity)
 {
@@ -193,7 +189,7 @@ enum km_err km_enrollment_add_jwt(struct km_backend *backend, X509 *cert,
 
     KM_CLEANUP(km_pkey_freep) EVP_PKEY *key = derive_key(backend, identity);
     ASN1_IA5STRING *comment = s2i_ASN1_IA5STRING(NULL, NULL, origin);
-    ASN1_OBJECT *oid = OBJ_txt2obj(JWT_OID, 1 /* no_name */);
+    ASN1_OBJECT *oid = OBJ_txt2obj(KM_X509_JWT_OID, 1 /* no_name */);
     ASN1_OCTET_STRING *value = ASN1_OCTET_STRING_new();
     bool is_signed = key && comment && oid && value &&
                      crypt_jwt(backend, cert, identity->workload.generation, jwt.data, (int)jwt.len,
@@ -217,7 +213,7 @@ enum km_err km_enrollment_read_jwt(struct km_backend *backend, const X509 *cert,
                                    const struct km_identity *claimed, uint8_t ret[KM_JWT_MAX],
                                    size_t *ret_len)
 {
-    ASN1_OBJECT *oid = OBJ_txt2obj(JWT_OID, 1 /* no_name */);
+    ASN1_OBJECT *oid = OBJ_txt2obj(KM_X509_JWT_OID, 1 /* no_name */);
     if (!oid)
         return KM_ERR_CLOSED;
 

@@ -9,7 +9,7 @@
 #include <openssl/rsa.h>
 
 struct jwt_text {
-    char text[16384];
+    char text[32768];
 };
 
 /* Appends `len` bytes in base64url, and then `suffix` as it is. */

@@ -336,7 +336,7 @@ static void depth_and_size_are_bounded(void **state)
     assert_forged(sign(ec, ES256, nested(64).text));
     assert_forged(sign(ec, ES256, nested(2900).text));
 
-    for (size_t n = 5970; n < 6010; n++) {
+    for (size_t n = KM_JWT_MAX / 4 * 3 - 174; n < KM_JWT_MAX / 4 * 3 - 134; n++) {
         struct jwt_text jwt = sign(ec, ES256, text_of(CLAIMS "%s", repeat(' ', n).text).text);
 
         assert_int_equal(verify(jwt) == KM_OK, strlen(jwt.text) <= KM_JWT_MAX);
@@ -413,6 +413,40 @@ static void the_first_workload_whose_claims_all_match_counts(void **state)
     /* A JWT needs a subject even if its rule does not mention one. */
     assert_string_equal(client_of("'n':'','k.io':{'a':{'b':'1'}}"), "");
     assert_reason("malformed");
+}
+
+static void typed_claims_match_booleans_and_integers(void **state)
+{
+    static const char *const cases[][2] = {
+        {"'ok':true,'a':{'id':7}", "typed"},
+        {"'ok':true,'a':{'id':-8}", "typed"},
+        {"'ok':false,'a':{'id':7}", ""},
+        {"'ok':'true','a':{'id':7}", "text"},
+        {"'ok':true,'a':{'id':'7'}", ""},
+        {"'ok':true,'a':{'id':7.5}", ""},
+        {"'ok':true,'a':{'id':[7]}", ""},
+        {"'ok':true,'a':{'id':70}", ""},
+        {"'ok':1,'a':{'id':7}", ""},
+        {"'ok':true,'a':{'id':null}", ""},
+        {"'ok':true", ""},
+    };
+    static const char *const invalid[] = {"'true'", "yes", "07", "-0", "1.5", "7*", "[]", "{}"};
+
+    (void)state;
+
+    /* Under `claims`, true is a string. */
+    assert_true(load(usual_issuer("{client: text, claims: {sub: web, ok: true}}, "
+                                  "{client: typed, claims: {sub: web},"
+                                  " typed_claims: {ok: true, a: {id: [0, 7, -8]}}}")));
+    assert_int_equal(km_policy_check_level(policy, 3, &error), KM_ERR_CONF);
+    assert_int_equal(km_policy_check_level(policy, 4, &error), KM_OK);
+
+    for (size_t i = 0; i < KM_COUNT(cases); i++)
+        assert_string_equal(client_of(text_of("'sub':'web',%s", cases[i][0]).text), cases[i][1]);
+
+    for (size_t i = 0; i < KM_COUNT(invalid); i++)
+        assert_false(load(usual_issuer(
+            text_of("{client: a, claims: {sub: a}, typed_claims: {a: %s}}", invalid[i]).text)));
 }
 
 static void the_description_names_the_pod_or_job(void **state)
@@ -501,6 +535,8 @@ static void a_binding_ends_only_with_its_rule_or_key(void **state)
     assert_false(is_still_admitted(issuer("k8s", "j", key.text, WEB)));
     assert_false(is_still_admitted(usual_issuer("{client: db, claims: {sub: web*}}")));
     assert_false(is_still_admitted(usual_issuer("{client: web, claims: {sub: web*, a: b}}")));
+    assert_false(is_still_admitted(
+        usual_issuer("{client: web, claims: {sub: web*}, typed_claims: {a: 1}}")));
     assert_false(is_still_admitted(usual_issuer("")));
     assert_false(is_still_admitted(
         text_of(" k8s: {url: i, audience: b, keys: [%s], workloads: [" WEB "]}\n", key.text)));
@@ -571,6 +607,10 @@ static void workloads_that_admit_strangers_are_refused(void **state)
         {GITLAB ".example", "ref: main", NULL},
         {"accounts.google.com", "email: '*.iam.gserviceaccount.com'", "other customers"},
         {"https://accounts.google.com", "sub: 1234", NULL},
+        {"accounts.google.com", "email: a@example.com, email_verified: true", "unverified"},
+        {"accounts.google.com", "email: a@example.com}, typed_claims: {email_verified: false",
+         "unverified"},
+        {"accounts.google.com", "email: a@example.com}, typed_claims: {email_verified: true", NULL},
         {"https://agent.buildkite.com", "pipeline_slug: web", "other customers"},
         {"https://app.terraform.io", "sub: 'organization:acme*'", "other customers"},
         {"https://app.terraform.io", "sub: 'organization:acme:*'", NULL},
@@ -617,6 +657,7 @@ int main(void)
         CASE(depth_and_size_are_bounded),
         CASE(registered_claims_are_checked),
         CASE(the_first_workload_whose_claims_all_match_counts),
+        CASE(typed_claims_match_booleans_and_integers),
         CASE(the_description_names_the_pod_or_job),
         CASE(only_its_own_jwt_proves_a_certificate),
         CASE(a_certificate_outlasts_its_jwt_by_one_lifetime),

@@ -125,6 +125,30 @@ class Commands(ClientTest):
         self.assert_fails(self.enroll("--force"), 5, "is not from a JWT")
         self.assertEqual(contents(self.config.parent), before)
 
+    def test_a_jwt_can_list_200_groups_and_match_by_a_number(self):
+        self.start()
+        self.rule["typed_claims"] = {"runner_id": 7}
+        self.apply_policy()
+        groups = [f"acme/{'team-' * 17}{n}" for n in range(200)]
+
+        self.project_jwt(groups_direct=groups, runner_id=8)
+        self.assert_fails(self.enroll(), 11, "matches none")
+        self.project_jwt(groups_direct=groups * 2, runner_id=7)
+        self.assert_fails(self.enroll(), 5, "too long")
+
+        self.project_jwt(groups_direct=groups, runner_id=7)
+        self.assertGreater(self.jwt.stat().st_size, 24 * 1024)
+        succeeded(self.enroll())
+        self.assert_exec_works()
+
+        # A second connection must not offer a TLS ticket, which would hold the certificate.
+        agent = WorkloadAgent(self, self.cluster, self.config).start()
+        self.assertTrue(agent.serves())
+        self.cluster.stop()
+        self.cluster.start()
+        wait_until(agent.serves, "the agent has connected again")
+        self.assertNotIn("ClientHello", self.cluster.servers[0].log())
+
     def test_commands_exchange_the_jwt_only_when_they_must(self):
         self.start()
         succeeded(self.enroll())

@@ -199,6 +199,10 @@ KM_DEFINE_OP(km_op_identity_renew, km_effects_of_operation, .execute = execute_r
 
 /* --- the exchange of a workload's JWT --- */
 
+/* Servers of lower levels refuse a certificate with a larger JWT. */
+#define SMALL_JWT_MAX 8192
+#define LARGE_JWT_LEVEL 4
+
 /* Makes `workload` the caller, so that the revocations, limits and shares of its name apply. One
  * without a rule stays anonymous, but the audit log names its pod or job. */
 static enum km_flow assume_identity(struct km_call *call, const struct km_workload *workload)
@@ -266,6 +270,13 @@ static enum km_flow parse_exchange(struct km_call *call)
 
     enum km_err err = km_workload_verify(call->policy, (const char *)jwt.data, jwt.len,
                                          km_call_time_ms(call), &workload, &error);
+    if (!err && jwt.len > SMALL_JWT_MAX &&
+        km_store_feature_level(call->service->store) < LARGE_JWT_LEVEL)
+        err =
+            km_fail(&error, KM_ERR_DENIED,
+                    "the JWT of '%s' has more than %d bytes, which needs feature level %d; ask an "
+                    "operator to run `keymoot cluster upgrade`",
+                    workload.origin.description, SMALL_JWT_MAX, LARGE_JWT_LEVEL);
     if (!err)
         return assume_identity(call, &workload);
 
