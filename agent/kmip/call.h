@@ -18,6 +18,9 @@
 #define KMIP_ATTRIBUTES_RESERVE 2048
 #define KMIP_ROOM_FOR_GET 128 /* by which the first Get may enlarge them */
 
+/* From this feature level on, indexes are stored and new keys are Fresh. */
+#define KMIP_ATTRIBUTES_LEVEL 4
+
 /* Enumerations (KMIP 1.4 9.1.3.2 and 9.1.3.3). */
 enum kmip_type { KMIP_SYMMETRIC_KEY = 2, KMIP_SECRET_DATA = 7 };
 enum { KMIP_AES = 3 };
@@ -127,6 +130,9 @@ struct ttlv kmip_attribute(struct ttlv list, const char *name);
 /* Checks that the Attributes in `list` are complete, and that those known have the right type. */
 enum kmip_result kmip_check_attributes(struct kmip_call *call, struct ttlv list);
 
+/* Checks that the name of `attribute` is one of the standard's, or a custom one (KMIP 1.4 3.39). */
+enum kmip_result kmip_check_name(struct kmip_call *call, struct ttlv attribute);
+
 /* Sets object->stored from `list`. Anyone who may modify a key can store anything, so this leaves
  * out what no client could have set, and could not remove either. */
 void kmip_read_stored(struct kmip_object *object, struct ttlv list);
@@ -149,11 +155,17 @@ enum kmip_result kmip_draft_new(struct kmip_call *call, struct ttlv list, struct
 /* Begins a draft with the stored attributes of `object`. */
 void kmip_draft_copy(const struct kmip_object *object, struct kmip_draft *ret);
 
+/* Makes the draft that records the first Get of `object`, which is fresh or has nothing stored. */
+void kmip_draft_served(const struct kmip_object *object, struct kmip_draft *ret);
+
 /* Add or replace the attribute `name`. Dates are in seconds since 1970. */
 void kmip_draft_set(struct kmip_draft *draft, const char *name, struct ttlv value);
 void kmip_draft_set_date(struct kmip_draft *draft, const char *name, int64_t date);
 
 /* --- store.c: the requests to the cluster. A failure is never KMIP_ITEM_NOT_FOUND. --- */
+
+/* Sets `*ret` to the cluster's current feature level, or to 0 if that is below 4 and unknown. */
+enum kmip_result kmip_store_level(struct kmip_call *call, unsigned *ret);
 
 /* Sets `*ret` to the next key, which points into call->page, or to NULL at the end. Its label
  * begins with the namespace and a slash. Keys that wait to be erased have the state KEY_DESTROYED.

@@ -94,6 +94,23 @@ static void put_ciphertext(struct kmip_call *call, const Kmw__CryptoRequest *bod
                        km_bytes(output.data + output.len - tag_len, tag_len));
 }
 
+/* Sets `*ret` to the bytes of an IV that the client leaves to the server (KMIP 1.4 3.6). */
+static enum kmip_result read_iv_len(struct kmip_call *call, bool is_gcm, size_t *ret)
+{
+    const int64_t usual = is_gcm ? GCM_IV_LEN : BLOCK_LEN;
+    const int64_t length = ttlv_find_number(parameters_of(call), TAG_IV_LENGTH, usual);
+
+    /* IV Length is in bits, but kmip-go, which OpenBao uses, gives bytes. */
+    const int64_t bits = length <= BLOCK_LEN ? 8 * length : length;
+
+    if (bits != 8 * usual && bits != 8 * (int64_t)BLOCK_LEN)
+        return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                         "a random IV has 128 bits, or with GCM 96; correct the IV Length");
+
+    *ret = (size_t)bits / 8;
+    return KMIP_OK;
+}
+
 enum kmip_result kmip_encrypt(struct kmip_call *call)
 {
     Kmw__Mechanism mechanism = KMW__MECHANISM__INIT;
@@ -107,13 +124,17 @@ enum kmip_result kmip_encrypt(struct kmip_call *call)
     if (!chooses_iv && ttlv_find_number(parameters_of(call), TAG_RANDOM_IV, false))
         return KMIP_FAIL(call, KMIP_INVALID_FIELD, "give either an IV or Random IV, but not both");
 
-    /* With the cluster's own IV, GCM needs only the policy's action `encrypt`. */
+    /* With the cluster's own IV, which has 96 bits, GCM needs only the policy's action `encrypt`.
+     */
     if (chooses_iv) {
+        size_t iv_len = 0;
+
+        KM_TRY(read_iv_len(call, mechanism.type == CKM_AES_GCM, &iv_len));
         if (RAND_bytes(iv, sizeof(iv)) != 1)
             return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "cannot generate random bytes");
 
-        mechanism.generate_iv = mechanism.type == CKM_AES_GCM;
-        mechanism.iv = km_bytes(iv, mechanism.generate_iv ? GCM_IV_LEN : BLOCK_LEN);
+        mechanism.generate_iv = iv_len == GCM_IV_LEN;
+        mechanism.iv = km_bytes(iv, iv_len);
     }
 
     body.operation = KMW__CRYPTO_REQUEST__OPERATION__ENCRYPT;

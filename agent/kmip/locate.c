@@ -60,21 +60,42 @@ static int newest_first(const void *a, const void *b)
     return strcmp(left->uid, right->uid);
 }
 
+/* Returns the structure whose Attributes are the conditions. The standard has them directly in the
+ * payload, but FortiOS puts them into a Template-Attribute. */
+static struct ttlv conditions_of(const struct kmip_call *call)
+{
+    const struct ttlv template = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
+
+    return template.tag ? template : call->payload;
+}
+
+static enum kmip_result refuse_field(struct kmip_call *call)
+{
+    return KMIP_FAIL(call, KMIP_INVALID_FIELD,
+                     "Locate needs its conditions as Attributes, either all directly in the "
+                     "payload or all in a Template-Attribute");
+}
+
+/* Ignoring a field that may hold a condition would give the client the wrong key. */
 static enum kmip_result check_fields(struct kmip_call *call)
 {
-    /* Some clients send their conditions as Attributes inside another structure. Ignoring that
-     * structure would give them the wrong key. */
+    const struct ttlv template = ttlv_find(call->payload, TAG_TEMPLATE_ATTRIBUTE);
+
+    KM_TRY(kmip_check_attributes(call, template));
+    for (struct ttlv field = {0}; ttlv_next(template, TAG_ANY, &field);)
+        if (field.tag != TAG_ATTRIBUTE)
+            return refuse_field(call);
+
     for (struct ttlv field = {0}; ttlv_next(call->payload, TAG_ANY, &field);) {
-        if (field.tag != TAG_ATTRIBUTE && field.tag != TAG_MAXIMUM_ITEMS &&
-            field.tag != TAG_OFFSET_ITEMS && field.tag != TAG_STORAGE_STATUS_MASK &&
-            field.tag != TAG_OBJECT_GROUP_MEMBER)
-            return KMIP_FAIL(call, KMIP_INVALID_FIELD,
-                             "Locate needs its Attributes directly in the payload");
+        if (field.tag != (template.tag ? TAG_TEMPLATE_ATTRIBUTE : TAG_ATTRIBUTE) &&
+            field.tag != TAG_MAXIMUM_ITEMS && field.tag != TAG_OFFSET_ITEMS &&
+            field.tag != TAG_STORAGE_STATUS_MASK && field.tag != TAG_OBJECT_GROUP_MEMBER)
+            return refuse_field(call);
         if (ttlv_number(field, 0) < 0)
             return KMIP_FAIL(call, KMIP_INVALID_FIELD, "a number in the payload is negative");
     }
 
-    if (kmip_attribute(call->payload, "Digest").tag)
+    if (kmip_attribute(conditions_of(call), "Digest").tag)
         return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED,
                          "a search by Digest is not supported; use the name");
     return KMIP_OK;
@@ -84,8 +105,9 @@ static enum kmip_result collect(struct kmip_call *call, struct matches *matches)
 {
     const int64_t deadline_ms = km_now_ms() + TIME_MAX_MS;
     const int64_t storage = ttlv_find_number(call->payload, TAG_STORAGE_STATUS_MASK, 0);
+    const struct ttlv conditions = conditions_of(call);
     struct kmip_search search = {
-        .name = ttlv_find(kmip_attribute(call->payload, "Name"), TAG_NAME_VALUE).value,
+        .name = ttlv_find(kmip_attribute(conditions, "Name"), TAG_NAME_VALUE).value,
     };
 
     /* Percona's client always asks for the default member of a group, and expects all of them. */
@@ -101,11 +123,22 @@ static enum kmip_result collect(struct kmip_call *call, struct matches *matches)
             return KMIP_OK;
         if (wants_fresh && !kmip_is_fresh(&call->object))
             continue;
-        if (kmip_matches(&call->object, call->payload) && !matches_add(matches, &call->object))
+        if (kmip_matches(&call->object, conditions) && !matches_add(matches, &call->object))
             return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "out of memory");
     }
 
     return KMIP_FAIL(call, KMIP_GENERAL_FAILURE, "the search took too long");
+}
+
+/* A client that finds nothing creates another key, so a misspelled name is an error (KMIP 1.4
+ * 11.10). It is checked only then, because stored keys can have attributes with any name. */
+static enum kmip_result check_names(struct kmip_call *call)
+{
+    const struct ttlv conditions = conditions_of(call);
+
+    for (struct ttlv condition = {0}; ttlv_next(conditions, TAG_ATTRIBUTE, &condition);)
+        KM_TRY(kmip_check_name(call, condition));
+    return KMIP_OK;
 }
 
 enum kmip_result kmip_locate(struct kmip_call *call)
@@ -118,7 +151,9 @@ enum kmip_result kmip_locate(struct kmip_call *call)
     assert(first >= 0);
 
     KM_TRY(collect(call, &matches));
-    if (matches.n > 0)
+    if (matches.n == 0)
+        KM_TRY(check_names(call));
+    else
         qsort(matches.items, (size_t)matches.n, sizeof(*matches.items), newest_first);
 
     /* The count is optional, and came with Offset Items. Other clients may not expect it. */

@@ -34,24 +34,25 @@ static const struct operation {
     const char *name;
     enum kmip_result (*run)(struct kmip_call *call);
     bool takes_object;
-    int minor; /* of the first version that has it */
+    int minor;           /* of the first version that has it */
+    uint32_t repeatable; /* the tag that its payload can have several times, or 0 */
 } operations[] = {
-    {0x01, "Create", kmip_create, false, 0},
-    {0x03, "Register", kmip_register, false, 0},
-    {0x08, "Locate", kmip_locate, false, 0},
-    {0x0A, "Get", kmip_get, true, 0},
-    {0x0B, "GetAttributes", kmip_get_attributes, true, 0},
-    {0x0C, "GetAttributeList", kmip_get_attribute_list, true, 0},
-    {0x0D, "AddAttribute", kmip_add_attribute, true, 0},
-    {0x0E, "ModifyAttribute", kmip_modify_attribute, true, 0},
-    {0x0F, "DeleteAttribute", kmip_delete_attribute, true, 0},
-    {0x12, "Activate", kmip_activate, true, 0},
-    {0x13, "Revoke", kmip_revoke, true, 0},
-    {0x14, "Destroy", kmip_destroy, true, 0},
-    {0x18, "Query", query, false, 0},
-    {0x1E, "DiscoverVersions", discover_versions, false, 1},
-    {0x1F, "Encrypt", kmip_encrypt, true, 2},
-    {0x20, "Decrypt", kmip_decrypt, true, 2},
+    {0x01, "Create", kmip_create, false, 0, 0},
+    {0x03, "Register", kmip_register, false, 0, 0},
+    {0x08, "Locate", kmip_locate, false, 0, TAG_ATTRIBUTE},
+    {0x0A, "Get", kmip_get, true, 0, 0},
+    {0x0B, "GetAttributes", kmip_get_attributes, true, 0, TAG_ATTRIBUTE_NAME},
+    {0x0C, "GetAttributeList", kmip_get_attribute_list, true, 0, 0},
+    {0x0D, "AddAttribute", kmip_add_attribute, true, 0, 0},
+    {0x0E, "ModifyAttribute", kmip_modify_attribute, true, 0, 0},
+    {0x0F, "DeleteAttribute", kmip_delete_attribute, true, 0, 0},
+    {0x12, "Activate", kmip_activate, true, 0, 0},
+    {0x13, "Revoke", kmip_revoke, true, 0, 0},
+    {0x14, "Destroy", kmip_destroy, true, 0, 0},
+    {0x18, "Query", query, false, 0, TAG_QUERY_FUNCTION},
+    {0x1E, "DiscoverVersions", discover_versions, false, 1, TAG_PROTOCOL_VERSION},
+    {0x1F, "Encrypt", kmip_encrypt, true, 2, 0},
+    {0x20, "Decrypt", kmip_decrypt, true, 2, 0},
 };
 
 /* Fields that change the meaning of a payload, and so cannot be ignored. */
@@ -134,6 +135,26 @@ static const struct operation *operation_of(struct ttlv item)
     return NULL;
 }
 
+/* Only the first of two equal fields would be read, so they are an error (KMIP 1.4 11.1). */
+static enum kmip_result check_once(struct kmip_call *call, struct ttlv parent, uint32_t repeatable)
+{
+    const uint32_t tag = ttlv_find_repeated(parent, repeatable);
+
+    if (tag)
+        return KMIP_FAIL(call, KMIP_INVALID_MESSAGE,
+                         "the field with the tag 0x%06x is repeated; give it once", (unsigned)tag);
+    return KMIP_OK;
+}
+
+static enum kmip_result check_payload_once(struct kmip_call *call, uint32_t repeatable)
+{
+    const struct ttlv payload = call->payload;
+
+    KM_TRY(check_once(call, ttlv_find(payload, TAG_CRYPTOGRAPHIC_PARAMETERS), 0 /* repeatable */));
+    KM_TRY(check_once(call, ttlv_find(payload, TAG_REVOCATION_REASON), 0 /* repeatable */));
+    return check_once(call, payload, repeatable);
+}
+
 static enum kmip_result execute(struct kmip_call *call, struct ttlv item)
 {
     const struct operation *operation = operation_of(item);
@@ -156,6 +177,7 @@ static enum kmip_result execute(struct kmip_call *call, struct ttlv item)
             return KMIP_FAIL(call, KMIP_FEATURE_NOT_SUPPORTED, "%s is not supported",
                              unsupported_fields[i].feature);
 
+    KM_TRY(check_payload_once(call, operation->repeatable));
     KM_TRY(kmip_check_attributes(call, call->payload));
     if (operation->takes_object) {
         KM_TRY(kmip_load(call));
@@ -283,10 +305,15 @@ static enum kmip_result decode(struct kmip_call *call, ProtobufCBinaryData reque
                          "this version or kind of message is not supported; use KMIP 1.0 to 1.4");
     call->minor = MIN(minor, MINOR_MAX);
 
-    for (struct ttlv item = {0}; ttlv_next(*ret, TAG_BATCH_ITEM, &item); n_items++)
+    KM_TRY(check_once(call, *ret, TAG_BATCH_ITEM));
+    KM_TRY(check_once(call, header, TAG_ATTESTATION_TYPE));
+
+    for (struct ttlv item = {0}; ttlv_next(*ret, TAG_BATCH_ITEM, &item); n_items++) {
+        KM_TRY(check_once(call, item, TAG_MESSAGE_EXTENSION));
         if (!ttlv_find(item, TAG_OPERATION).tag || !ttlv_find(item, TAG_REQUEST_PAYLOAD).tag)
             return KMIP_FAIL(call, KMIP_INVALID_MESSAGE,
                              "a batch item lacks its operation or its payload");
+    }
 
     if (n_items == 0 || n_items > BATCH_ITEMS_MAX ||
         n_items != ttlv_find_number(header, TAG_BATCH_COUNT, 0))

@@ -257,16 +257,13 @@ enum kmip_result kmip_register(struct kmip_call *call)
  * Likewise, a key stops being fresh first, so that it is never fresh once it has been served. */
 static enum kmip_result prepare_export(struct kmip_call *call)
 {
-    const bool is_fresh = kmip_is_fresh(&call->object);
+    const struct kmip_object *object = &call->object;
     struct kmip_draft draft;
-    uint8_t bytes[8];
 
-    if (!kmip_is_readable(&call->object) || (call->object.stored.tag && !is_fresh))
+    if (!kmip_is_readable(object) || (object->stored.tag && !kmip_is_fresh(object)))
         return KMIP_OK;
 
-    kmip_draft_copy(&call->object, &draft);
-    if (is_fresh)
-        kmip_draft_set(&draft, "Fresh", ttlv_of_number(TTLV_BOOLEAN, false, bytes));
+    kmip_draft_served(object, &draft);
 
     enum kmip_result result = kmip_store_update(call, &draft);
     if (result != KMIP_OK)

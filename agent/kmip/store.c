@@ -66,6 +66,16 @@ enum kmip_result kmip_connect(struct login *login, char ret_name_space[KM_NAME_M
     return KMIP_OK;
 }
 
+enum kmip_result kmip_store_level(struct kmip_call *call, unsigned *ret)
+{
+    Kmw__KmipConnect body = KMW__KMIP_CONNECT__INIT;
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+
+    KM_TRY(send_request(call, km_request_of(&body.base), false /* is_change */, &reply));
+    *ret = reply->kmip_namespace->feature_level;
+    return KMIP_OK;
+}
+
 /* Adds nothing for an empty name. `template` borrows `label`. */
 static void add_label(const struct kmip_call *call, ProtobufCBinaryData name,
                       char label[LABEL_SIZE], struct key_template *template)

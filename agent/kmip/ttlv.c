@@ -20,14 +20,14 @@ static const uint8_t widths[TTLV_INTERVAL + 1] = {
     [TTLV_BOOLEAN] = 8, [TTLV_DATE] = 8,         [TTLV_INTERVAL] = 4,
 };
 
-static enum ttlv_type type_of(uint32_t tag)
-{
-    static const uint8_t types[] = {
+static const uint8_t types[] = {
 #define KMIP_TAG(name, number, type) [TAG_##name - FIRST_TAG] = TTLV_##type,
 #include "agent/kmip/tags.def"
 #undef KMIP_TAG
-    };
+};
 
+static enum ttlv_type type_of(uint32_t tag)
+{
     if (tag < FIRST_TAG || tag - FIRST_TAG >= sizeof(types))
         return TTLV_ANY;
     return types[tag - FIRST_TAG];
@@ -135,6 +135,21 @@ struct ttlv ttlv_find(struct ttlv parent, uint32_t tag)
 
     (void)ttlv_next(parent, tag, &member);
     return member;
+}
+
+uint32_t ttlv_find_repeated(struct ttlv parent, uint32_t repeatable)
+{
+    bool is_seen[sizeof(types)] = {0};
+
+    for (struct ttlv member = {0}; ttlv_next(parent, TAG_ANY, &member);) {
+        if (member.tag == repeatable || member.tag - FIRST_TAG >= sizeof(types))
+            continue;
+        if (is_seen[member.tag - FIRST_TAG])
+            return member.tag;
+        is_seen[member.tag - FIRST_TAG] = true;
+    }
+
+    return 0;
 }
 
 int64_t ttlv_number(struct ttlv item, int64_t absent)

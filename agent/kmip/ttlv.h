@@ -54,6 +54,10 @@ bool ttlv_next(struct ttlv parent, uint32_t tag, struct ttlv *member);
 /* Returns the first member of `parent` with `tag`, or an absent item. */
 struct ttlv ttlv_find(struct ttlv parent, uint32_t tag);
 
+/* Returns a tag that several members of `parent` have, or 0. It leaves out the tags that are higher
+ * than those of tags.def, and `repeatable`. */
+uint32_t ttlv_find_repeated(struct ttlv parent, uint32_t repeatable);
+
 /* Returns the value of a number, Boolean or date, or `absent` for any other item. */
 int64_t ttlv_number(struct ttlv item, int64_t absent);
 

@@ -40,7 +40,8 @@ static bool grow(struct km_effects *effects)
 
 void km_effects_add(struct km_effects *effects, struct km_effect effect)
 {
-    assert(effect.action != KM_ACTION_NONE);
+    /* Without an action, an effect only declares the object that a request changes. */
+    assert(effect.action != KM_ACTION_NONE || effect.object);
 
     if (effects->n == effects->capacity && !grow(effects)) {
         effects->has_failed = true;

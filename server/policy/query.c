@@ -40,6 +40,8 @@ size_t km_effect_queries(const struct km_policy *policy, const struct km_policy_
 
     if (is_exempt(request) || (object && object->scope == KML__METADATA__SCOPE__TEMPORARY))
         return 0;
+    if (effect->action == KM_ACTION_NONE && object) /* the caller need only see the object */
+        return 0;
 
     /* What a derived session key can do was allowed and approved with its derivation. */
     bool is_derived = object && object->scope == KML__METADATA__SCOPE__DERIVED;

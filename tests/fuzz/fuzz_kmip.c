@@ -90,6 +90,13 @@ static enum kmip_result commit(struct kmip_call *call, struct key *key, struct k
     return KMIP_OK;
 }
 
+enum kmip_result kmip_store_level(struct kmip_call *call, unsigned *ret)
+{
+    (void)call;
+    *ret = KMIP_ATTRIBUTES_LEVEL;
+    return KMIP_OK;
+}
+
 enum kmip_result kmip_store_next(struct kmip_call *call, struct kmip_search *search,
                                  const Kmw__Object **ret)
 {

@@ -128,6 +128,32 @@ enum km_flow km_kmip_check_changes(struct km_call *call)
     return KM_FLOW_CONTINUE;
 }
 
+bool km_kmip_only_ends_freshness(const struct km_call *call, const Kml__Metadata *key)
+{
+    /* The name and the value of the attribute in TTLV, up to the Boolean's last byte. */
+    static const char fresh[] = "\x42\x00\x0a\x07\0\0\0\x05"
+                                "Fresh\0\0\0"
+                                "\x42\x00\x0b\x06\0\0\0\x08"
+                                "\0\0\0\0\0\0\0";
+    const size_t fresh_len = sizeof(fresh) - 1;
+    const ProtobufCBinaryData *old = km_metadata_value(key, CKA_KEYMOOT_KMIP);
+    const Kmw__Template *changes = call->prepared.changes;
+
+    if (!km_call_gateway(call) || !old || changes->n_attrs != 1 ||
+        changes->attrs[0]->type != CKA_KEYMOOT_KMIP || changes->attrs[0]->value.len != old->len)
+        return false;
+
+    const uint8_t *new = changes->attrs[0]->value.data;
+    size_t at = 0;
+
+    while (at < old->len && old->data[at] == new[at])
+        at++;
+
+    return at >= fresh_len && at < old->len && new[at] == 0 &&
+           memcmp(new + at - fresh_len, fresh, fresh_len) == 0 &&
+           memcmp(new + at + 1, old->data + at + 1, old->len - at - 1) == 0;
+}
+
 bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_object *key)
 {
     const ProtobufCBinaryData name = name_in(call, km_metadata_value(key->metadata, CKA_LABEL));

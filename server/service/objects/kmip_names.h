@@ -15,5 +15,8 @@ enum km_flow km_kmip_check_new_key(struct km_call *call, const Kml__Metadata *dr
  * state; passes for other callers. Errors: CKR_ACTION_PROHIBITED. */
 enum km_flow km_kmip_check_changes(struct km_call *call);
 
+/* True if the caller is a KMIP client whose prepared changes only make `key`'s Fresh false. */
+bool km_kmip_only_ends_freshness(const struct km_call *call, const Kml__Metadata *key);
+
 /* True if the caller is a KMIP client, and `key` has a name by which clients may search for it. */
 bool km_kmip_key_is_named(const struct km_call *call, const struct km_policy_object *key);

@@ -53,6 +53,7 @@ issuers:
     keys_refresh: 1h
     workloads:
       - {{claims: {{sub: web}}, client: web}}
+      - {{claims: {{sub: job}}, typed_claims: {{runner_id: 7}}, client: job}}
 alerts:
   - {{id: moved, when: new-network, who: client/*-traveler}}
 # With a small quota, the audit log soon has closed and compressed segments.
@@ -380,6 +381,9 @@ def write_kmip(cluster, out):
         ids = {"registered": client.register(sample.SHORT_TEXT, "registered")}
         ids["revoked"] = client.create("revoked")
         client.add(ids["registered"], "x-purpose", "sample")
+        for value in "deleted", "kept":
+            client.add(ids["registered"], "x-index", value)
+        client.delete(ids["registered"], "x-index", 0)
         for uid in ids.values():
             client.call("ACTIVATE", uid)
         client.revoke(ids["revoked"])

@@ -19,6 +19,7 @@ from fixture.backup import Backup, try_restore, verify
 from fixture.enrollment import succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
 from fixture.keyset import hsm, so_pin
+from fixture.ttlv import KmipError
 
 from . import add_sample, sample
 from .sample import advice_on_failure
@@ -264,7 +265,28 @@ def test_a_kmip_client_finds_its_keys(stored):
             assert {name: client.locate(name) for name in ids} == {n: [ids[n]] for n in ids}
             assert client.get(ids["registered"]) == sample.SHORT_TEXT
             assert client.attributes(ids["registered"])["x-purpose"] == ["sample"]
+            # Samples from before feature level 4 lack this attribute.
+            assert client.instances(ids["registered"]).get("x-index") in (None, {1: "kept"})
             assert [client.state(uid) for uid in ids.values()] == ["ACTIVE", "DEACTIVATED"]
+
+
+def test_kmip_stores_indexes_and_freshness_only_from_feature_level_4():
+    stored = sample.RELEASES / "level-3"
+    with sample_server(stored) as cluster:
+        cluster.start()
+        sample.install(stored / "kmip-ca", cluster.directory / "kmip-ca")
+
+        with sample.connect_kmip(sample.start_gateway(cluster), stored / "kmip-client") as client:
+            old = client.create("old", {"x-a": list("abc")})
+            with pytest.raises(KmipError, match="cluster upgrade"):
+                client.delete(old, "x-a", 0)
+            client.delete(old, "x-a", 2)
+            assert client.instances(old, "x-a", "Fresh") == {"x-a": {0: "a", 1: "b"}}
+
+            cluster.run("cluster", "upgrade", "--yes")
+            client.delete(old, "x-a", 0)
+            assert client.instances(old, "x-a", "Fresh") == {"x-a": {1: "b"}}
+            assert client.attributes(client.create("new"), "Fresh") == {"Fresh": [True]}
 
 
 def test_an_enrolled_application_connects(stored):

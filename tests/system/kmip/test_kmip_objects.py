@@ -225,6 +225,19 @@ class Objects(SharedGatewayTest, ApprovalTest):
             client.add(uid, "Object Group", "g" * 100)
             self.assertEqual(client.locate(None, mask | {"Object Group": "g" * 100}), [uid])
 
+    def test_fetching_a_fresh_key_needs_no_modify_and_is_one_export(self):
+        client = self.connect("reader")
+        uid = client.create("fresh", {"x-note": "a"})
+        self.assertEqual(client.attributes(uid, "Fresh"), {"Fresh": [True]})
+
+        limit = "rate_limits: [{id: once, who: kmip/reader, action: [export], rate: 1/d}]\n"
+        rule = "  - {id: no, who: kmip/reader, forbid: [modify]}\n"
+        with self.policy_with("rules:\n", limit + "rules:\n" + rule):
+            self.assertEqual(len(client.get(uid)), 32)
+            self.assertEqual(client.attributes(uid, "Fresh"), {"Fresh": [False]})
+            with self.fails("PERMISSION_DENIED"):
+                client.modify(uid, "x-note", "b")
+
     @pytest.mark.regression
     def test_a_date_can_be_postponed_although_the_attributes_are_full(self):
         soon, later = date(int(time.time()) + 3600), date(2**32)
@@ -267,7 +280,8 @@ class Objects(SharedGatewayTest, ApprovalTest):
         self.assertEqual(self.client.attributes(uid, "x-note"), {"x-note": ["second"]})
 
         for name, index, reason in [
-            ("x-note", 1, "ITEM_NOT_FOUND"),
+            ("x-note", 0, "ITEM_NOT_FOUND"),
+            ("x-note", 2, "ITEM_NOT_FOUND"),
             ("x-note", -1, "ITEM_NOT_FOUND"),
             ("x-absent", 0, "ITEM_NOT_FOUND"),
             ("Name", 0, "PERMISSION_DENIED"),

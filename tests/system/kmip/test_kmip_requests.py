@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The requests of KMIP clients that the tests cannot run.
 
-They follow the clients' source, or for vCenter and Synology the traces in the tests of Cosmian KMS.
+They follow the clients' source, or for vCenter, Synology and FortiOS the traces in the tests of
+Cosmian KMS.
 """
 
 import os
@@ -179,6 +180,21 @@ class Requests(SharedGatewayTest):
 
         self.assertEqual(client.attributes(uid, *values), values)
         self.assertEqual(len(client.get(uid)), 32)
+
+    def test_fortios_locates_its_keys_with_a_template_attribute(self):
+        client = self.client
+        client.version = (1, 0)
+        uids = {name: client.create(name) for name in ("fw1-fw2-ENC", "fw2-fw1-ENC")}
+        names = [*uids, "fw1-fw2"]
+
+        items = [
+            operation("LOCATE", MAXIMUM_ITEMS=1, TEMPLATE_ATTRIBUTE={"ATTRIBUTE": [condition]})
+            for name in names
+            for condition in attributes({"Name": name})
+        ]
+        answers = client.batch(*items, BATCH_ORDER_OPTION=True)
+        found = [answer["RESPONSE_PAYLOAD"].get("UNIQUE_IDENTIFIER") for answer in answers]
+        self.assertEqual(found, [*uids.values(), None])
 
     def test_a_key_can_get_its_name_later(self):
         uid = self.client.create()

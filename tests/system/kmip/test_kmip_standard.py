@@ -6,7 +6,7 @@ import time
 
 from fixture import wait_until
 from fixture.kmip import Gateway
-from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest
+from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest, decrypt, encrypt
 from fixture.ttlv import AES, SECRET_DATA, SYMMETRIC_KEY, attributes, creation, date, enums
 from fixture.ttlv import Raw, operation, result
 
@@ -81,6 +81,95 @@ class Standard(SharedGatewayTest):
                 self.client.modify(uid, "Activation Date", date(time.time()))
             self.compromise_and_destroy(uid)
 
+    # --- attributes ---
+
+    def test_an_index_stays_when_other_instances_are_deleted_or_added(self):
+        client = self.client
+        uid = client.create(None, {"x-a": list("abcd"), "x-b": list("ef")})
+
+        def change(verb, value, index=None):
+            attribute = attributes({"x-a": value})[0] | {"ATTRIBUTE_INDEX": index}
+            return client.call(f"{verb}_ATTRIBUTE", uid, ATTRIBUTE=attribute)
+
+        for step, index, expected in [
+            (lambda: client.delete(uid, "x-a", 0), 0, {1: "b", 2: "c", 3: "d"}),
+            (lambda: client.delete(uid, "x-a", 2), 2, {1: "b", 3: "d"}),
+            (lambda: change("MODIFY", "D", 3), 3, {1: "b", 3: "D"}),
+            (lambda: change("ADD", "e"), 4, {1: "b", 3: "D", 4: "e"}),
+            (lambda: client.delete(uid, "x-a", 3), 3, {1: "b", 4: "e"}),
+            (lambda: client.delete(uid, "x-a", 1), 1, {4: "e"}),
+        ]:
+            self.assertEqual(step()["ATTRIBUTE"].get("ATTRIBUTE_INDEX", 0), index)
+            found = client.instances(uid, "x-a", "x-b")
+            self.assertEqual(found, {"x-a": expected, "x-b": {0: "e", 1: "f"}})
+
+        client.get(uid)
+        self.assertEqual(self.connect().instances(uid)["x-a"], {4: "e"})
+        self.assertIn("x-a", client.call("GET_ATTRIBUTE_LIST", uid)["ATTRIBUTE_NAME"])
+        self.assertEqual(client.locate(None, {"x-a": "e"}), [uid])
+        for step in lambda: change("MODIFY", "x"), lambda: client.delete(uid, "x-a"):
+            with self.fails("ITEM_NOT_FOUND"):
+                step()
+
+    def test_the_parameters_with_the_lowest_index_are_the_default(self):
+        modes = [{"BLOCK_CIPHER_MODE": enums.BlockCipherMode.ECB}, GCM]
+        values = {"Activation Date": date(0), "Cryptographic Parameters": modes}
+        uid = self.client.create(None, values)
+
+        self.client.delete(uid, "Cryptographic Parameters")
+        self.assertIn("AUTHENTICATED_ENCRYPTION_TAG", encrypt(self.client, uid, parameters=None))
+
+    def test_skff_m_9_lists_the_attributes_of_a_compromised_key(self):
+        """The case also has Lease Time, which is optional."""
+        uid = self.client.create("SKFF-M-9", USAGE)
+        self.activate(uid)
+        self.client.revoke(uid, "KEY_COMPROMISE")
+        expected = (
+            "Unique Identifier,Object Type,Cryptographic Algorithm,Cryptographic Length,"
+            "Activation Date,Always Sensitive,Compromise Date,Compromise Occurrence Date,"
+            "Cryptographic Usage Mask,Digest,Extractable,Fresh,Initial Date,Last Change Date,Name,"
+            "Never Extractable,Original Creation Date,Random Number Generator,Revocation Reason,"
+            "Sensitive,State"
+        ).split(",")
+
+        listed = self.client.call("GET_ATTRIBUTE_LIST", uid)["ATTRIBUTE_NAME"]
+        self.assertCountEqual(listed, expected)
+
+        found = self.client.attributes(uid, *listed)
+        generator = {"RNG_ALGORITHM": enums.RNGAlgorithm.UNSPECIFIED.value}
+        self.assertCountEqual(found, expected)
+        self.assertEqual(found["Random Number Generator"], [generator])
+        self.assertAlmostEqual(*found["Original Creation Date"], time.time(), delta=600)
+
+    def test_a_key_that_never_leaves_the_cluster_says_so(self):
+        for is_kept in False, True:
+            uid = self.client.create(None, {"Sensitive": is_kept, "Extractable": not is_kept})
+            expected = {"Always Sensitive": [is_kept], "Never Extractable": [is_kept]}
+
+            self.assertEqual(self.client.attributes(uid, *expected), expected)
+            listed = self.client.call("GET_ATTRIBUTE_LIST", uid)["ATTRIBUTE_NAME"]
+            self.assertEqual("Digest" in listed, not is_kept)
+
+    # --- Encrypt ---
+
+    def test_a_random_iv_has_the_iv_length(self):
+        uid = self.client.create(None, {"Activation Date": date(0)})
+        cbc = {"BLOCK_CIPHER_MODE": enums.BlockCipherMode.CBC}
+
+        def seal(mode, length):
+            parameters = mode | {"RANDOM_IV": True, "IV_LENGTH": length}
+            return encrypt(self.client, uid, bytes(16), parameters)
+
+        # kmip-go gives the length in bytes.
+        for mode, length, size in (GCM, 96, 12), (GCM, 128, 16), (GCM, 12, 12), (cbc, 128, 16):
+            sealed = seal(mode, length)
+            self.assertEqual(len(sealed["IV_COUNTER_NONCE"]), size)
+            self.assertEqual(decrypt(self.client, sealed), bytes(16))
+
+        for mode, length in (GCM, 64), (GCM, 100), (GCM, -96), (GCM, 2**31 - 1), (cbc, 96):
+            with self.fails("INVALID_FIELD", "IV Length"):
+                seal(mode, length)
+
     # --- Locate ---
 
     def create_in_turn(self, client, values):
@@ -121,6 +210,7 @@ class Standard(SharedGatewayTest):
             "b": {"Activation Date": date(200), "Object Group": "x", "Cryptographic Usage Mask": 4},
             "c": {"Activation Date": date(300), "Application Specific Information": tape},
         }
+        keys["c"]["Not Standard"] = 1
         names = {client.create(name, values): name for name, values in keys.items()}
         names[client.register(b"password", "d", None, PASSWORD)] = "d"
         (name_a, name_b) = (attributes({"Name": name})[0]["ATTRIBUTE_VALUE"] for name in "ab")
@@ -144,6 +234,8 @@ class Standard(SharedGatewayTest):
             ({"State": enums.State.ACTIVE}, "abc"),
             ({"Name": [name_a, name_b]}, ""),
             ({"x-unknown": "value"}, ""),
+            ({"Link": {}}, ""),
+            ({"Not Standard": 1}, "c"),
         ]:
             found = sorted(names[uid] for uid in client.locate(None, conditions))
             self.assertEqual("".join(found), expected, conditions)
@@ -151,10 +243,12 @@ class Standard(SharedGatewayTest):
     def test_a_fresh_key_is_found_until_it_is_fetched(self):
         client, group = self.client, {"Object Group": "pool"}
         fresh = {"OBJECT_GROUP_MEMBER": enums.ObjectGroupMember.GROUP_MEMBER_FRESH}
-        uids = [client.create(None, group | {"Fresh": True}) for _ in range(2)]
+        uids = [client.create(None, group | {"Fresh": value}) for value in (None, True, None)]
+        uids.append(client.register(bytes(range(32)), None, group))
+        client.create(None, group | {"Fresh": False})
 
         client.get(uids[0])
-        self.assertEqual(client.locate(None, group, **fresh), uids[1:])
+        self.assertCountEqual(client.locate(None, group, **fresh), uids[1:])
         self.assertEqual(client.attributes(uids[0], "Fresh"), {"Fresh": [False]})
 
     # --- errors (KMIP 1.4 section 11) ---
@@ -167,6 +261,9 @@ class Standard(SharedGatewayTest):
         template = {"TEMPLATE_ATTRIBUTE": {"NAME": name["ATTRIBUTE_VALUE"]}}
         weak = enums.CryptographicAlgorithm.TRIPLE_DES
         unknown_reason = {"REVOCATION_REASON_CODE": Raw(5, (8).to_bytes(4))}
+        misspelled = attributes({"Object group": "pool"})
+        two = attributes({"x-a": "a", "x-b": "b"})
+        two_tags = GCM | {"TAG_LENGTH": [12, 16]}
 
         def change(verb, values, **fields):
             return operation(f"{verb}_ATTRIBUTE", uid, ATTRIBUTE=attributes(values)[0] | fields)
@@ -190,6 +287,14 @@ class Standard(SharedGatewayTest):
             ("PERMISSION_DENIED", operation("ACTIVATE", uid)),
             ("INVALID_FIELD", operation("REVOKE", uid, REVOCATION_REASON=unknown_reason)),
             ("ITEM_NOT_FOUND", operation("GET", "absent")),
+            ("INVALID_FIELD", operation("LOCATE", ATTRIBUTE=misspelled)),
+            ("INVALID_FIELD", operation("LOCATE", TEMPLATE_ATTRIBUTE={"ATTRIBUTE": misspelled})),
+            ("INVALID_FIELD", change("ADD", {"x-new": "value"}, ATTRIBUTE_INDEX=5)),
+            ("INVALID_FIELD", change("ADD", {"x-new": "value"}, ATTRIBUTE_VALUE=["a", "b"])),
+            ("INVALID_MESSAGE", operation("GET_ATTRIBUTES", [uid, "other"])),
+            ("INVALID_MESSAGE", operation("ADD_ATTRIBUTE", uid, ATTRIBUTE=two)),
+            ("INVALID_MESSAGE", operation("DELETE_ATTRIBUTE", uid, ATTRIBUTE_NAME=["x-a", "x-b"])),
+            ("INVALID_MESSAGE", operation("ENCRYPT", uid, CRYPTOGRAPHIC_PARAMETERS=two_tags)),
             (
                 "KEY_COMPRESSION_TYPE_NOT_SUPPORTED",
                 operation("GET", uid, KEY_COMPRESSION_TYPE=compression),

@@ -89,6 +89,9 @@ class Messages(SharedGatewayTest):
         self.assert_invalid(message(first, *[QUERY] * 32), "1 to 32")
         self.assert_invalid(message(first, PROTOCOL_VERSION=None), "use KMIP 1.0 to 1.4")
 
+        self.assert_invalid(message(first, BATCH_COUNT=[1, 2]), "is repeated")
+        self.assert_invalid(message(first | {"REQUEST_PAYLOAD": [{}, {}]}), "is repeated")
+
         self.assertEqual(self.client.locate("malformed"), [])
         self.assertEqual(self.results(first, *[nested(12)] * 31), ["OK"] * 32)
 
@@ -99,7 +102,10 @@ class Messages(SharedGatewayTest):
             listed = self.client.call("GET_ATTRIBUTE_LIST", uid)["ATTRIBUTE_NAME"]
             operations = self.client.send(QUERY)["OPERATION"]
 
-            self.assertEqual(listed, list(self.client.attributes(uid)))
+            by_name = ["Digest"]
+            by_name += ["Original Creation Date", "Random Number Generator"] * (minor >= 3)
+            by_name += ["Always Sensitive", "Extractable", "Never Extractable"] * (minor == 4)
+            self.assertCountEqual(listed, [*self.client.attributes(uid), *by_name])
             self.assertEqual({"Comment" in listed, "Sensitive" in listed}, {minor == 4})
             self.assertEqual(enums.Operation.ENCRYPT.value in operations, minor >= 2)
 
@@ -177,7 +183,9 @@ class Messages(SharedGatewayTest):
         with self.fails("KEY_FORMAT_TYPE_NOT_SUPPORTED"):
             self.client.call("GET", uid, KEY_FORMAT_TYPE=enums.KeyFormatType.PKCS_8)
         with self.fails("INVALID_FIELD", "directly in the payload"):
-            self.client.locate(TEMPLATE_ATTRIBUTE={"ATTRIBUTE": attributes({"Name": "absent"})})
+            self.client.locate("absent", TEMPLATE_ATTRIBUTE={})
+        with self.fails("INVALID_FIELD", "directly in the payload"):
+            self.client.locate(TEMPLATE_ATTRIBUTE={"NAME": {"NAME_VALUE": "absent"}})
         with self.fails("INVALID_FIELD", "directly in the payload"):
             self.client.locate(NAME_VALUE="absent")
         with self.fails("INVALID_FIELD", "CBC cannot authenticate"):

@@ -18,6 +18,7 @@ static enum km_flow reply_namespace(struct km_call *call, const struct km_identi
     Kmw__KmipNamespace out = KMW__KMIP_NAMESPACE__INIT;
 
     out.key_namespace = (char *)client->key_namespace;
+    out.feature_level = km_store_feature_level(call->service->store);
     return km_call_reply(call, &out.base);
 }
 

@@ -304,6 +304,12 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
     if (object->metadata->is_session)
         return;
 
+    /* This precedes a key's first Get, which must need nothing but the action of every Get. */
+    if (km_kmip_only_ends_freshness(call, object->metadata)) {
+        km_effects_add(effects, (struct km_effect){.action = KM_ACTION_NONE, .object = object});
+        return;
+    }
+
     /* A key that gives up its name is lost to its users, and another key can take its place. */
     bool is_found_by_name = km_call_gateway(call) ? km_kmip_key_is_named(call, object)
                                                   : object->metadata->namespace_tag != 0;
