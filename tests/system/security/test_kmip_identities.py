@@ -8,6 +8,7 @@ import os
 import socket
 
 from fixture import GCM, READABLE, ck, is_ok, made, mechanism, reference, template, wait_until
+from fixture import ttlv
 from fixture.approval import ApprovalTest, entry
 from fixture.backup import take_backup
 from fixture.hsm_objects import object_files
@@ -89,6 +90,31 @@ class KmipIdentities(ApprovalTest):
     def alerts(self):
         rows = json.loads(self.succeeds("auditor/auditor", "alerts", "list", "--json"))["alerts"]
         return {(row["rule"], row["identity"]) for row in rows}
+
+    def test_without_modify_a_client_can_only_end_the_freshness_of_a_key(self):
+        def stored(is_fresh, before="a", after="a"):
+            values = {"x-before": before, "Fresh": is_fresh, "x-after": after}
+            return ttlv.encode({"TEMPLATE_ATTRIBUTE": {"ATTRIBUTE": ttlv.attributes(values)}})
+
+        self.deploy()
+        rules = RULES + "  - {id: read-only, who: kmip/*, forbid: [modify]}\n"
+        self.cluster.apply_policy(self.policy.replace("rules:\n", "rules:\n" + rules))
+        self.admit("db", "other")
+        key = made(self.relay("db", **generation(b"db/key", KEYMOOT_KMIP=stored(True))))
+
+        for name, changes in [
+            ("other", {"KEYMOOT_KMIP": stored(False)}),
+            ("db", {"KEYMOOT_KMIP": stored(False, before="b")}),
+            ("db", {"KEYMOOT_KMIP": stored(False, after="b")}),
+            ("db", {"KEYMOOT_KMIP": stored(True, after="\0")}),
+            ("db", {"KEYMOOT_KMIP": stored(False) + bytes(8)}),
+            ("db", {"KEYMOOT_KMIP": stored(False), "LABEL": b"db/renamed"}),
+        ]:
+            self.assertFalse(is_ok(self.relay(name, **change(key, **changes))), changes)
+
+        self.assert_ok(self.relay("db", **change(key, KEYMOOT_KMIP=stored(False))))
+        refreshing = self.relay("db", **change(key, KEYMOOT_KMIP=stored(True)))
+        self.assert_refused(refreshing, "ACTION_PROHIBITED", "modify")
 
     def test_a_native_key_with_a_refused_id_does_not_stay_in_the_hsm(self):
         self.deploy(hsm=True, hsm_settings="mode = native")
