@@ -37,9 +37,13 @@ cli_libkmcli_a_SOURCES = \
 	cli/audit/checkpoint.c \
 	cli/audit/cluster.c \
 	cli/audit/cluster.h \
+	cli/audit/coverage.c \
 	cli/audit/cursor.c \
 	cli/audit/export.c \
 	cli/audit/file.c \
+	cli/audit/key.c \
+	cli/audit/lookup.c \
+	cli/audit/names.c \
 	cli/audit/report.c \
 	cli/audit/search.c \
 	cli/audit/selection.c \
@@ -50,6 +54,7 @@ cli_libkmcli_a_SOURCES = \
 	cli/audit/tail.c \
 	cli/audit/text.c \
 	cli/audit/verify.c \
+	cli/audit/versions.c \
 	cli/client/approval_wait.c \
 	cli/client/approval_wait.h \
 	cli/client/certificate.c \

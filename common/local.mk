@@ -50,6 +50,8 @@ common_libkmtools_la_SOURCES = \
 	common/audit/reader.h \
 	common/audit/segment.c \
 	common/audit/segment.h \
+	common/audit/text.c \
+	common/audit/text.h \
 	common/audit/verifier.c \
 	common/audit/verifier.h \
 	common/backup/file.c \
@@ -115,6 +117,8 @@ common_libkmtools_la_SOURCES = \
 	common/policy/yaml_tree.h \
 	common/program/process.c \
 	common/program/process.h \
+	common/program/times.c \
+	common/program/times.h \
 	common/program/values.c \
 	common/program/values.h \
 	common/util/arena.c \

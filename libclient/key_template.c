@@ -190,7 +190,7 @@ static enum km_err read_mechanisms(const char *list, struct new_key *key, struct
 
         if (list[len] == '\0')
             return KM_OK;
-        list += len + 1;
+        list += len + 1 + strspn(list + len + 1, " ");
     }
 }
 
@@ -211,7 +211,7 @@ static enum km_err read_usages(const char *list, struct new_key *key, struct km_
 
         if (list[len] == '\0')
             break;
-        list += len + 1;
+        list += len + 1 + strspn(list + len + 1, " ");
     }
 
     if (!is_limited)

@@ -17,6 +17,7 @@
 
 #define TIMEOUT_S 5
 #define PAUSE_FACTOR 5     /* the pause after a failed call, in multiples of its duration */
+#define GAPS_MAX 100       /* that are kept; all are logged */
 #define COMMITTED_MAX 1024 /* as many as a server's store holds */
 
 /* --- sources --- */
@@ -172,8 +173,9 @@ static void add_logs(struct audit_cluster *cluster, struct audit_source *source)
     const struct audit_source *owner = audit_log_owner(cluster, heads->own->server);
 
     if (owner != source) {
-        km_log(KM_LOG_WARN, "%s and %s both claim to be server %" PRIu64 "; one may be compromised",
-               owner->server.name, source->server.name, heads->own->server);
+        audit_cluster_add_gap(
+            cluster, "%s and %s both claim to be server %" PRIu64 "; one may be compromised",
+            owner->server.name, source->server.name, heads->own->server);
         cluster->is_incomplete = true;
     }
 
@@ -256,6 +258,27 @@ bool audit_log_is_current(const struct audit_cluster *cluster, uint64_t log)
 
 /* --- the cluster --- */
 
+void audit_cluster_add_gap(struct audit_cluster *cluster, const char *format, ...)
+{
+    va_list args;
+
+    va_start(args, format);
+    json_auto_t *sentence = json_vsprintf(format, args);
+    va_end(args);
+
+    if (!cluster->gaps)
+        cluster->gaps = json_array();
+    km_check_allocation(sentence && cluster->gaps);
+
+    for (size_t i = 0; i < json_array_size(cluster->gaps); i++)
+        if (json_equal(json_array_get(cluster->gaps, i), sentence))
+            return;
+
+    km_log(KM_LOG_WARN, "%s", json_string_value(sentence));
+    if (json_array_size(cluster->gaps) < GAPS_MAX)
+        km_check_allocation(json_array_append(cluster->gaps, sentence) == 0);
+}
+
 bool audit_cluster_lacks_member(const struct audit_cluster *cluster)
 {
     for (size_t i = 0; i < cluster->n_sources; i++)
@@ -334,5 +357,6 @@ enum cli_exit audit_cluster_close(struct audit_cluster *cluster, enum cli_exit c
 
     free(cluster->sources);
     free(cluster->logs);
+    json_decref(cluster->gaps);
     return code == CLI_OK && cluster->is_incomplete ? CLI_UNREACHABLE : code;
 }

@@ -34,6 +34,7 @@ struct audit_cluster {
     uint64_t *logs; /* the ids of the servers that have written records, sorted */
     size_t n_logs;
     bool is_incomplete; /* a warning has said that records are missing */
+    json_t *gaps;       /* sentences about what the answer may lack; NULL until there is one */
 };
 
 /* Asks all members for their heads, and warns about those that do not answer. Fails if none does.
@@ -46,6 +47,10 @@ enum cli_exit audit_cluster_refresh(struct audit_cluster *cluster);
 /* Frees what `cluster` holds. Returns `code`, or CLI_UNREACHABLE if that is CLI_OK but records were
  * missing. */
 enum cli_exit audit_cluster_close(struct audit_cluster *cluster, enum cli_exit code);
+
+/* Warns that records may be missing, and adds the sentence to cluster->gaps, unless it is there. */
+void audit_cluster_add_gap(struct audit_cluster *cluster, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
 
 /* Sends `request` to a source that is up. If that fails, warns, marks the source as down and
  * returns NULL. The caller frees the reply. */

@@ -69,7 +69,7 @@ static bool begin(struct job *job)
     struct stat status;
     enum km_err err = KM_ERR_NOT_FOUND;
 
-    job->file = job->path ? audit_file_open(job->path, "{\"seq\":") : km_result_stream();
+    job->file = job->path ? audit_file_open(job->path, AUDIT_RECORD_START) : km_result_stream();
     if (!job->file)
         return false;
 
@@ -87,8 +87,10 @@ static bool begin(struct job *job)
     bool is_same_file =
         status.st_ino == job->cursor.inode && (uint64_t)status.st_size >= job->cursor.bytes;
     if (err == KM_ERR_NOT_FOUND || is_same_file) {
+        const struct audit_lines lines = {AUDIT_RECORD_START, skip_exported, &job->cursor};
+
         fseeko(job->file, (off_t)job->cursor.bytes, SEEK_SET);
-        if (!audit_file_read(job->file, job->path, skip_exported, &job->cursor))
+        if (!audit_file_read(job->file, job->path, &lines))
             return false;
     }
 

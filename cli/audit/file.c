@@ -16,11 +16,16 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/param.h>
 #include <unistd.h>
+
+/* A file is refused after this many bytes in a row without a line of its kind. Less is damage,
+ * beyond which verification goes on. */
+#define FOREIGN_BYTES_MAX (1024 * 1024)
 
 /* --- appending --- */
 
@@ -86,37 +91,64 @@ bool audit_file_sync(FILE *file, const char *path)
 
 /* --- reading --- */
 
-/* Returns the length of the next line, or 0 at the end. */
-static size_t read_line(FILE *file, char ret[KM_AUDIT_LINE_MAX])
+/* Returns the length of the next line, or 0 at the end. It adds all bytes that it reads to
+ * `*n_bytes`, and stops once they exceed FOREIGN_BYTES_MAX. */
+static size_t read_line(FILE *file, char ret[KM_AUDIT_LINE_MAX], size_t *n_bytes)
 {
     size_t len = 0;
 
-    for (int c = 0; c != '\n' && (c = getc_unlocked(file)) != EOF;)
+    for (int c = 0; c != '\n' && *n_bytes <= FOREIGN_BYTES_MAX && (c = getc_unlocked(file)) != EOF;
+         ++*n_bytes)
         if (len < KM_AUDIT_LINE_MAX)
             ret[len++] = (char)c;
     return len;
 }
 
-bool audit_file_read(FILE *file, const char *path, audit_line_fn *receive, void *arg)
+static bool fail_as_foreign(const char *path, const char *start, uint64_t last_number)
+{
+    const char *command = strcmp(start, AUDIT_RECORD_START) == 0 ? "export" : "checkpoint";
+
+    if (last_number > 0)
+        return KM_LOG_FAILURE(false,
+                              "%s has other data after line %" PRIu64 ", so it was changed or "
+                              "damaged; use another copy",
+                              path, last_number);
+    return KM_LOG_FAILURE(false,
+                          "%s is not the output of the command `audit %s`; give that file, and "
+                          "decompress it first if necessary",
+                          path, command);
+}
+
+bool audit_file_read(FILE *file, const char *path, const struct audit_lines *lines)
 {
     char line[KM_AUDIT_LINE_MAX];
     uint64_t number = 0;
+    uint64_t last_number = 0; /* of the last line that began as expected */
+    size_t n_bytes = 0;       /* since that line */
 
-    for (size_t len; (len = read_line(file, line)) > 0;)
-        if (!receive(arg, line, len, path, ++number))
+    for (size_t len; (len = read_line(file, line, &n_bytes)) > 0;) {
+        if (n_bytes > FOREIGN_BYTES_MAX)
+            return fail_as_foreign(path, lines->start, last_number);
+        if (!lines->receive(lines->arg, line, len, path, ++number))
             return false;
+
+        if (memcmp(line, lines->start, MIN(len, strlen(lines->start))) == 0) {
+            last_number = number;
+            n_bytes = 0;
+        }
+    }
 
     if (ferror(file))
         return KM_LOG_FAILURE(false, "cannot read %s: %s", path, strerror(errno));
-    return true;
+    return number == 0 || last_number > 0 || fail_as_foreign(path, lines->start, 0);
 }
 
-static bool read_one_file(const char *path, audit_line_fn *receive, void *arg)
+static bool read_one_file(const char *path, const struct audit_lines *lines)
 {
     KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
     if (!file)
         return KM_LOG_FAILURE(false, "cannot open %s: %s", path, strerror(errno));
-    return audit_file_read(file, path, receive, arg);
+    return audit_file_read(file, path, lines);
 }
 
 static int is_lines_file(const struct dirent *entry)
@@ -124,23 +156,23 @@ static int is_lines_file(const struct dirent *entry)
     return fnmatch("*.jsonl", entry->d_name, FNM_PERIOD) == 0;
 }
 
-bool audit_path_read(const char *path, audit_line_fn *receive, void *arg)
+bool audit_path_read(const char *path, const struct audit_lines *lines)
 {
     struct dirent **entries = NULL;
     bool is_done = true;
 
     if (strcmp(path, "-") == 0)
-        return audit_file_read(stdin, "standard input", receive, arg);
+        return audit_file_read(stdin, "standard input", lines);
 
     int n = scandir(path, &entries, is_lines_file, versionsort);
     if (n < 0)
-        return read_one_file(path, receive, arg);
+        return read_one_file(path, lines);
 
     for (int i = 0; i < n; i++) {
         char file[PATH_MAX];
 
         snprintf(file, sizeof(file), "%s/%s", path, entries[i]->d_name);
-        is_done = is_done && read_one_file(file, receive, arg);
+        is_done = is_done && read_one_file(file, lines);
         free(entries[i]);
     }
 

@@ -26,6 +26,7 @@
 #define WORDS_MAX 4   /* of a section's command */
 #define OPTIONS_MAX 4 /* that run_command adds, each with a value */
 #define CLOCK_SKEW_MS 60000
+#define DRILLS_FILE_MAX (4 * 1024 * 1024)
 
 /* From the best to the worst, which decides the exit status. */
 enum result { INCLUDED, WARNINGS, FINDINGS, INCOMPLETE, FAILED };
@@ -237,6 +238,17 @@ static enum result add_drill(const struct report *report, const char *file, json
     return strcmp(outcome, "failed") == 0 ? FINDINGS : INCLUDED;
 }
 
+/* Returns NULL unless the file is JSON of a plausible size. */
+static json_t *read_drills(const char *path)
+{
+    KM_CLEANUP(km_freep) uint8_t *text = NULL;
+    size_t len = 0;
+
+    if (km_file_read(path, DRILLS_FILE_MAX, &text, &len, NULL) != KM_OK)
+        return NULL;
+    return json_loadb((const char *)text, len, 0, NULL);
+}
+
 static int is_json_file(const struct dirent *entry)
 {
     return fnmatch("*.json", entry->d_name, FNM_PERIOD) == 0;
@@ -260,7 +272,7 @@ static enum result add_drills(const struct report *report)
         char path[PATH_MAX];
 
         snprintf(path, sizeof(path), "%s/%s", report->drills, entries[i]->d_name);
-        json_t *file = json_load_file(path, 0, NULL);
+        json_t *file = read_drills(path);
         json_t *list = json_object_get(file, "drills"); /* of `drill run all` */
 
         for (size_t k = 0; k < MAX(json_array_size(list), 1); k++) {

@@ -1,21 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Selects records by operation and role. One that might match is selected: a malformed record, and
- * a summary of mixed requests, whose operation or identity is "*". test_audit_questions.py compares
- * the lists of operations with the server's source.
+ * Selects records by operation, role and version. One that might match is selected: a malformed
+ * record, the use of an unknown version, and a summary of mixed requests, whose operation or
+ * identity is "*". test_audit_questions.py compares the lists of operations with the server's
+ * source.
  */
 #include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
+#include "common/audit/page.h"
 #include "common/util/log.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 /* Any other operation counts as a change, so that a new one is not overlooked. */
 #define NOT_CHANGES                                                                              \
     "use,login,see,list,get,find,show,inspect,status,export,wrap,register,exchange,read,heads,"  \
     "audit.copy,survey,check,backup,backup-done,metrics,progress,random,batch,malformed,derive," \
     "encapsulate,decapsulate,connect,count-failure,reset-failures"
+
+#define USES "use,wrap,unwrap,derive,encapsulate,decapsulate,export"
 
 static const char *const requests[] = {
 #define KM_OPERATION_TYPE(identifier, name, roles, action, function) name,
@@ -36,15 +41,21 @@ static const char *const events[] = {
 #define ROLE_WORD(name, text) text,
 static const char *const roles[] = {KM_ROLES(ROLE_WORD) KM_KMIP_WORD, "system", KM_ANONYMOUS, NULL};
 
-/* Copies the first item of `*list`, and advances the list. Returns false after the last item. */
-static bool take_item(const char **list, char ret[KM_AUDIT_FIELD_MAX])
+bool audit_take_item(const char **list, char *ret)
 {
     if (!*list)
         return false;
 
-    const char *comma = strchr(*list, ',');
-    snprintf(ret, KM_AUDIT_FIELD_MAX, "%.*s", (int)strcspn(*list, ","), *list);
-    *list = comma ? comma + 1 : NULL;
+    const char *item = *list + strspn(*list, " ");
+    size_t len = strcspn(item, ",");
+
+    *list = item[len] == ',' ? item + len + 1 : NULL;
+    while (len > 0 && item[len - 1] == ' ')
+        len--;
+
+    len = MIN(len, KM_AUDIT_FIELD_MAX - 1);
+    memcpy(ret, item, len);
+    ret[len] = '\0';
     return true;
 }
 
@@ -54,7 +65,7 @@ static bool covers(const char *list, const char *name)
     size_t group_len = strcspn(name, "./");
     const char *verb = name[group_len] == '.' ? name + group_len + 1 : name;
 
-    for (char item[KM_AUDIT_FIELD_MAX]; take_item(&list, item);) {
+    for (char item[KM_AUDIT_FIELD_MAX]; audit_take_item(&list, item);) {
         bool is_group = strlen(item) == group_len && strncmp(item, name, group_len) == 0;
 
         /* "use" means the uses of keys, and not approval.use. */
@@ -89,11 +100,11 @@ bool audit_selection_check(const struct audit_selection *selection)
 {
     char item[KM_AUDIT_FIELD_MAX];
 
-    for (const char *list = selection->operations; take_item(&list, item);)
+    for (const char *list = selection->operations; audit_take_item(&list, item);)
         if (!covers_any(item, requests) && !covers_any(item, events))
             return fail_operation(item);
 
-    for (const char *list = selection->roles; take_item(&list, item);)
+    for (const char *list = selection->roles; audit_take_item(&list, item);)
         if (!covers_any(item, roles))
             return KM_LOG_FAILURE(
                 false,
@@ -110,6 +121,21 @@ bool audit_has_operation(const json_t *record, const char *list)
     return covers(list, km_audit_field_text(record, "op", operation, sizeof(operation)));
 }
 
+static bool is_one_of(const char *name, const char *const *names)
+{
+    while (*names && strcmp(*names, name) != 0)
+        names++;
+    return *names != NULL;
+}
+
+bool audit_is_event(const json_t *record)
+{
+    const char *operation = km_json_text(record, "op");
+
+    return strcmp(km_json_text(record, "identity"), "system") == 0 ||
+           (is_one_of(operation, events) && !is_one_of(operation, requests));
+}
+
 /* Matches the actions too, so that a client cannot hide a signature as a raw decryption. */
 static bool has_action(const json_t *record, const char *list)
 {
@@ -123,6 +149,23 @@ static bool has_action(const json_t *record, const char *list)
     return false;
 }
 
+static bool has_version(const struct audit_selection *selection, const json_t *record)
+{
+    const json_t *objects = json_object_get(record, "objects");
+
+    for (size_t i = 0; i < json_array_size(objects); i++) {
+        const json_t *object = json_array_get(objects, i);
+        uint32_t version = audit_version_of(selection->versions, record, object);
+
+        if ((version == selection->version ||
+             (version == 0 && audit_has_operation(record, USES))) &&
+            km_audit_has_key(object, selection->keys))
+            return true;
+    }
+
+    return km_audit_erases_key(record, selection->keys);
+}
+
 static bool is_selected(const struct audit_selection *selection, const json_t *record)
 {
     char who[KM_AUDIT_FIELD_MAX];
@@ -131,6 +174,9 @@ static bool is_selected(const struct audit_selection *selection, const json_t *r
     if (km_audit_field_who(record, who)[0] == '\0')
         strcpy(who, "system");
     if (selection->roles && strcmp(who, "*") != 0 && !covers(selection->roles, who))
+        return false;
+
+    if (selection->version != 0 && !has_version(selection, record))
         return false;
 
     /* A derivation is a change only if it stores its key, which takes a session. */
@@ -146,7 +192,8 @@ static bool is_selected(const struct audit_selection *selection, const json_t *r
 const struct audit_record *audit_selection_next(const struct audit_selection *selection,
                                                 struct audit_merge *merge)
 {
-    if (!selection->operations && !selection->roles && !selection->wants_changes)
+    if (!selection->operations && !selection->roles && !selection->wants_changes &&
+        selection->version == 0)
         return audit_merge_next(merge);
 
     for (const struct audit_record *record; (record = audit_merge_next(merge));) {

@@ -76,6 +76,28 @@ static const char *check_report(CMS_ContentInfo *cms, const char *text, size_t l
     return strncmp(text, start, strlen(start)) == 0 ? NULL : "it names another signer";
 }
 
+/* Looks at the first line, so that a large file of another kind is not read. */
+static bool is_foreign(const char *path)
+{
+    KM_CLEANUP(km_fclosep) FILE *file = fopen(path, "re");
+    size_t len = strcspn(AUDIT_REPORT_START, "\n");
+    char start[sizeof(AUDIT_REPORT_START)];
+
+    return file &&
+           (fread(start, 1, len, file) != len || memcmp(start, AUDIT_REPORT_START, len) != 0);
+}
+
+/* Returns NULL if the file cannot be read as a signature. */
+static CMS_ContentInfo *read_signature(const char *path)
+{
+    KM_CLEANUP(km_freep) uint8_t *der = NULL;
+    size_t len = 0;
+
+    if (km_file_read(path, CLI_PEM_FILE_MAX, &der, &len, NULL) != KM_OK)
+        return NULL;
+    return d2i_CMS_ContentInfo(NULL, &(const uint8_t *){der}, (long)len);
+}
+
 enum cli_exit audit_report_verify(const char *path, X509_STORE *trusted, const char *cluster)
 {
     struct km_error error = {0};
@@ -85,12 +107,17 @@ enum cli_exit audit_report_verify(const char *path, X509_STORE *trusted, const c
     KM_CLEANUP(km_freep) uint8_t *text = NULL;
     size_t len = 0;
 
+    km_result_set("passed=%d", false);
+    if (is_foreign(path))
+        return KM_LOG_FAILURE(
+            CLI_FAILED,
+            "%s does not begin like a report; give the file that `keymoot audit report` wrote",
+            path);
     if (km_file_read(path, INT_MAX, &text, &len, &error) != KM_OK)
         return cli_fail(CLI_FAILED, &error);
 
     snprintf(signature, sizeof(signature), SIGNATURE_PATH, path);
-    KM_CLEANUP(km_bio_freep) BIO *file = BIO_new_file(signature, "rb");
-    KM_CLEANUP(cms_freep) CMS_ContentInfo *cms = file ? d2i_CMS_bio(file, NULL) : NULL;
+    KM_CLEANUP(cms_freep) CMS_ContentInfo *cms = read_signature(signature);
     const char *fault = check_report(cms, (const char *)text, len, trusted, &signer);
 
     if (!fault && cluster[0] != '\0' && strcmp(cluster, signer.cluster) != 0)

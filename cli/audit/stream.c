@@ -7,7 +7,6 @@
 #include "cli/audit/stream.h"
 
 #include "common/audit/page.h"
-#include "common/util/log.h"
 #include "common/util/try.h"
 
 #include <inttypes.h>
@@ -128,8 +127,8 @@ static bool report_gap(struct audit_stream *stream, uint64_t last)
         cause = "are no longer stored";
 
     if (!stream->is_quiet) {
-        km_log(KM_LOG_WARN, "records %" PRIu64 "-%" PRIu64 " of server %" PRIu64 " %s",
-               stream->next, last, stream->log, cause);
+        audit_cluster_add_gap(cluster, "records %" PRIu64 "-%" PRIu64 " of server %" PRIu64 " %s",
+                              stream->next, last, stream->log, cause);
         cluster->is_incomplete |= is_unreachable || !may_be_expired;
     }
 
@@ -212,6 +211,15 @@ struct audit_merge audit_merge_of(struct audit_cluster *cluster, Kmw__AuditFilte
         merge.streams[i].filter = filter;
     }
 
+    return merge;
+}
+
+struct audit_merge audit_merge_quietly(struct audit_cluster *cluster, Kmw__AuditFilter *filter)
+{
+    struct audit_merge merge = audit_merge_of(cluster, filter);
+
+    for (size_t i = 0; i < merge.n; i++)
+        merge.streams[i].is_quiet = true;
     return merge;
 }
 

@@ -55,6 +55,9 @@ struct audit_merge {
  * with audit_merge_fini. */
 struct audit_merge audit_merge_of(struct audit_cluster *cluster, Kmw__AuditFilter *filter);
 
+/* As audit_merge_of, but the streams do not report missing records. */
+struct audit_merge audit_merge_quietly(struct audit_cluster *cluster, Kmw__AuditFilter *filter);
+
 /* Returns the earliest of the streams' next records, borrowed until the next call, or NULL at the
  * end. The records of one log stay in order. */
 const struct audit_record *audit_merge_next(struct audit_merge *merge);

@@ -8,44 +8,53 @@
 #include "common/audit/fields.h"
 #include "common/audit/page.h"
 #include "common/util/hash_table.h"
-#include "common/util/hex.h"
-#include "common/util/log.h"
 #include "common/util/try.h"
 
+#include <arpa/inet.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #define KEY_ROWS_MAX 20000
 #define ROWS_MAX (2 * KEY_ROWS_MAX)
-#define ID_LEN 16
-#define ID_SIZE KM_HEX_SIZE(ID_LEN)
 #define ENTRIES_MAX 200000
 #define LOOKUPS_MAX 1000
-#define LOOKUP_TIMEOUT_MS 5000
-
-/* If one of these succeeds, its objects belong to one key. */
-#define OF_ONE_KEY "key.rotate,key.replace,key.promote,key.destroy,secret.update"
+#define OBJECTS_MAX 128 /* of a record */
+#define TOKEN_SIZE 64   /* for a label or an id */
+#define PROGRAM_SIZE 257
 
 static const struct cli_column columns[] = {
-    {"IDENTITY", "identity"},   {"ADDRESS", "address"},
-    {"TOKEN", "token"},         {"KEY", "key"},
-    {"OPERATION", "operation"}, {"COUNT", "count"},
-    {"DENIED", "denied"},       {"FAILED", "failed"},
-    {"PROPOSED", "proposed"},   {"FIRST", "first"},
-    {"LAST", "last"},           {"OBJECT", "key_id"},
-    {NULL, "serial"},           {0},
+    {"IDENTITY", "identity"},
+    {"PROGRAM", "program"},
+    {"ADDRESS", "address"},
+    {"TOKEN", "token"},
+    {"KEY", "key"},
+    {"VERSION", "version"},
+    {"OPERATION", "operation"},
+    {"COUNT", "count"},
+    {"DENIED", "denied"},
+    {"FAILED", "failed"},
+    {"PROPOSED", "proposed"},
+    {"EVENTS", "events"},
+    {"FIRST", "first"},
+    {"LAST", "last"},
+    {"OBJECT", "key_id"},
+    {NULL, "serial"},
+    {0},
 };
 
 /* Padded with zeros, so that rows are compared and sorted as bytes. */
-struct row_key {
-    char who[KM_AUDIT_FIELD_MAX];
+struct [[gnu::packed]] row_key {
+    char who[KM_IDENTITY_MAX];
+    char program[PROGRAM_SIZE];
     char address[KM_ADDRESS_TEXT_MAX];
     char serial[KM_SERIAL_MAX];
-    char token[KM_AUDIT_FIELD_MAX];
+    char token[TOKEN_SIZE];
     char label[KM_AUDIT_FIELD_MAX];
-    char id[ID_SIZE];
+    char id[AUDIT_ID_SIZE];
+    uint32_t version; /* big endian; 0: unknown, or several */
     char operation[32];
+    bool is_event;
 };
 
 struct row {
@@ -56,7 +65,6 @@ struct row {
     uint64_t proposed;
     uint64_t first_ms;
     uint64_t last_ms;
-    uint64_t last_record; /* summary->n_records when it was last counted */
     UT_hash_handle hh;
 };
 
@@ -66,6 +74,7 @@ struct row {
 struct known_keys {
     json_t *parents; /* for an object's id, the id of an earlier object of its key */
     json_t *owners;  /* for a token and a fingerprint, series or label, the first object's id */
+    json_t *versions;
     unsigned n_lookups;
 };
 
@@ -75,7 +84,6 @@ struct summary {
     struct audit_selection selection;
     struct known_keys *known;
     struct row *rows;
-    uint64_t n_records;
     bool has_overflowed;
 };
 
@@ -104,8 +112,8 @@ static void resolve_key(const struct known_keys *keys, char *id)
 
 static void join(struct known_keys *keys, const char *earlier, const char *later)
 {
-    char parent[ID_SIZE];
-    char child[ID_SIZE];
+    char parent[AUDIT_ID_SIZE];
+    char child[AUDIT_ID_SIZE];
 
     resolve_key(keys, strcpy(parent, earlier));
     resolve_key(keys, strcpy(child, later));
@@ -131,38 +139,20 @@ static const char *claim(struct known_keys *keys, const char *token, const char 
 
 static void look_up_series(struct known_keys *keys, const char *token, const char *id)
 {
-    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
-    Kmw__Key key = KMW__KEY__INIT;
-    Kmw__KeyShow body = KMW__KEY_SHOW__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-    struct km_error error = {0};
-    uint8_t token_bytes[ID_LEN];
-    uint8_t id_bytes[ID_LEN];
-    char series[ID_SIZE];
+    char series[AUDIT_ID_SIZE];
 
     /* Look up each id once: `claim` returns the pointer `id` only the first time. */
     if (keys->n_lookups == LOOKUPS_MAX || claim(keys, token, "lookup", id, id) != id)
         return;
-    if (!km_hex_decode(token, token_bytes, ID_LEN) || !km_hex_decode(id, id_bytes, ID_LEN))
-        return;
 
-    key.id = km_bytes(id_bytes, ID_LEN);
-    body.key = &key;
-    request.token = km_bytes(token_bytes, ID_LEN);
-    request.timeout_ms = LOOKUP_TIMEOUT_MS;
     keys->n_lookups++;
-
-    /* Stop all lookups after a timeout or denial: more would take long, or could raise an alert. */
-    enum km_err err =
-        km_client_try_call(cluster_connect(), &request, true /* retryable */, &reply, &error);
-    if (err || reply->is_policy_denial)
-        keys->n_lookups = LOOKUPS_MAX;
-    if (err || reply->result_case != KMW__REPLY__RESULT_KEY_SHOW || !reply->key_show->key ||
-        reply->key_show->key->series.len != ID_LEN)
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = audit_look_up_key(token, id);
+    if (!reply)
         return;
 
-    km_hex_encode(reply->key_show->key->series.data, ID_LEN, series, sizeof(series));
+    audit_id_text(reply->key_show->key->series, series);
     join(keys, claim(keys, token, "series", series, id), id);
+    audit_versions_learn_shown(keys->versions, reply->key_show);
 }
 
 static void learn_object(struct known_keys *keys, const char *token, const json_t *object, char *id)
@@ -188,10 +178,10 @@ static void learn_keys(struct known_keys *keys, json_t *record)
     const json_t *objects = json_object_get(record, "objects");
     const json_t *first = json_array_get(objects, 0);
     bool is_one_key =
-        audit_has_operation(record, OF_ONE_KEY) && km_audit_field_number(record, "rv") == 0;
+        audit_has_operation(record, AUDIT_OF_ONE_KEY) && km_audit_field_number(record, "rv") == 0;
     bool is_mixed = false;
-    char token[ID_SIZE] = "";
-    char first_id[ID_SIZE];
+    char token[AUDIT_ID_SIZE] = "";
+    char first_id[AUDIT_ID_SIZE];
 
     if (json_object_size(keys->parents) + json_object_size(keys->owners) >= ENTRIES_MAX)
         return;
@@ -202,7 +192,7 @@ static void learn_keys(struct known_keys *keys, json_t *record)
     for (size_t i = 0; i < json_array_size(objects); i++) {
         json_t *object = json_array_get(objects, i);
         char role[KM_AUDIT_FIELD_MAX];
-        char id[ID_SIZE] = "";
+        char id[AUDIT_ID_SIZE] = "";
 
         km_audit_field_text(object, "id", id, sizeof(id));
         km_audit_field_text(object, "role", role, sizeof(role));
@@ -215,20 +205,33 @@ static void learn_keys(struct known_keys *keys, json_t *record)
         if (is_implied || is_one_key)
             join(keys, first_id, id);
         learn_object(keys, token, object, id);
-        if (is_implied)
+        if (is_implied) {
             json_object_set(object, "label", json_object_get(first, "label"));
+            json_object_set(object, "label_hex", json_object_get(first, "label_hex"));
+        }
     }
 }
 
 /* --- counting --- */
 
-static struct row *row_of(struct summary *summary, const json_t *record, const json_t *object)
+/* A key that a record is counted for. */
+struct subject {
+    const json_t *object;   /* the first of its objects; NULL if the record has none */
+    char id[AUDIT_ID_SIZE]; /* stands for the key */
+    uint32_t version;       /* 0: unknown, or several */
+};
+
+static struct row *row_of(struct summary *summary, const json_t *record,
+                          const struct subject *subject)
 {
-    struct row_key key = {0};
+    const json_t *object = subject->object;
+    struct row_key key = {.is_event = audit_is_event(record)};
     char who[KM_AUDIT_FIELD_MAX];
     struct row *row = NULL;
 
-    strcpy(key.who, km_audit_field_who(record, who));
+    km_audit_field_who(record, who);
+    memcpy(key.who, who, strnlen(who, sizeof(key.who) - 1));
+    km_audit_field_text(record, "program", key.program, sizeof(key.program));
     km_audit_field_text(record, "address", key.address, sizeof(key.address));
     km_audit_field_text(record, "op", key.operation, sizeof(key.operation));
     km_audit_field_text(object, "label", key.label, sizeof(key.label));
@@ -239,16 +242,18 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
     if (cli_options.is_json)
         km_audit_field_text(record, "serial", key.serial, sizeof(key.serial));
 
-    km_audit_field_text(object, "id", key.id, sizeof(key.id));
-    resolve_key(summary->known, key.id);
+    strcpy(key.id, subject->id);
+    key.version = htonl(subject->version);
 
     HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
 
-    /* Drop only the key at first, so that one client's many keys do not hide the other clients. */
+    /* First drop what a client chooses, so that its many keys do not hide the other clients. */
     if (!row && HASH_COUNT(summary->rows) >= KEY_ROWS_MAX) {
         summary->has_overflowed = true;
         strncpy(key.label, "*", sizeof(key.label));
+        strncpy(key.program, "*", sizeof(key.program));
         memset(key.id, 0, sizeof(key.id));
+        key.version = 0;
         HASH_FIND(hh, summary->rows, &key, sizeof(key), row);
     }
 
@@ -264,26 +269,15 @@ static struct row *row_of(struct summary *summary, const json_t *record, const j
 }
 
 /* Counts a change's proposal apart from its outcome, because it may have only one of them. */
-static void count_object(struct summary *summary, const json_t *record, const json_t *object,
-                         uint64_t time_ms)
+static void count_subject(struct summary *summary, const json_t *record,
+                          const struct subject *subject, uint64_t time_ms)
 {
     uint64_t count = MAX(km_audit_field_number(record, "count"), 1);
-    bool is_match =
-        km_audit_has_key(object, summary->keys) || km_audit_erases_key(record, summary->keys);
+    struct row *row = row_of(summary, record, subject);
     char outcome[KM_AUDIT_FIELD_MAX];
 
-    bool is_wanted = summary->is_about_others ? !is_match : is_match;
-    if (summary->keys->n_keys > 0 && !is_wanted)
-        return;
-
-    struct row *row = row_of(summary, record, object);
     if (!row)
         return;
-
-    /* Count a record once, even if it names both keys of a pair or several versions. */
-    if (row->last_record == summary->n_records)
-        return;
-    row->last_record = summary->n_records;
 
     if (strcmp(km_audit_field_text(record, "outcome", outcome, sizeof(outcome)), "proposed") == 0)
         row->proposed += count;
@@ -299,15 +293,51 @@ static void count_object(struct summary *summary, const json_t *record, const js
     row->last_ms = MAX(row->last_ms, time_ms);
 }
 
+static bool is_wanted(const struct summary *summary, const json_t *record, const json_t *object)
+{
+    bool is_match =
+        km_audit_has_key(object, summary->keys) || km_audit_erases_key(record, summary->keys);
+
+    return summary->keys->n_keys == 0 || is_match != summary->is_about_others;
+}
+
+/* Adds each key once, even if a record names both keys of a pair or several versions. */
+static void add_subject(const struct known_keys *known, const json_t *record, const json_t *object,
+                        struct subject *subjects, size_t *n)
+{
+    struct subject *subject = &subjects[*n];
+
+    subject->object = object;
+    km_audit_field_text(object, "id", subject->id, sizeof(subject->id));
+    subject->version = audit_version_of(known->versions, record, object);
+    resolve_key(known, subject->id);
+
+    struct subject *first = subjects;
+    while (strcmp(first->id, subject->id) != 0)
+        first++;
+
+    if (first == subject)
+        ++*n;
+    else if (first->version != subject->version)
+        first->version = 0;
+}
+
 static void count_record(struct summary *summary, const struct audit_record *record)
 {
     json_auto_t *members = km_audit_fields_parse(record->line, record->len);
     const json_t *objects = json_object_get(members, "objects");
+    struct subject subjects[OBJECTS_MAX];
+    size_t n = 0;
 
+    audit_versions_learn(summary->known->versions, members);
     learn_keys(summary->known, members);
-    summary->n_records++;
-    for (size_t i = 0; i < MAX(json_array_size(objects), 1); i++)
-        count_object(summary, members, json_array_get(objects, i), record->link.time_ms);
+
+    for (size_t i = 0; i < MAX(json_array_size(objects), 1) && n < OBJECTS_MAX; i++)
+        if (is_wanted(summary, members, json_array_get(objects, i)))
+            add_subject(summary->known, members, json_array_get(objects, i), subjects, &n);
+
+    for (size_t i = 0; i < n; i++)
+        count_subject(summary, members, &subjects[i], record->link.time_ms);
 }
 
 static void count_records(struct summary *summary, struct audit_cluster *cluster,
@@ -363,18 +393,24 @@ static void add_row(struct cli_table *table, const struct row *row)
     const struct row_key *key = &row->key;
 
     cli_table_cell(table, "%s", key->who);
+    cli_table_cell(table, "%s", key->program);
     cli_table_cell(table, "%s", key->address);
     cli_table_cell(table, "%s", key->token);
     cli_table_cell(table, "%s",
                    key->label[0] != '\0' || cli_options.is_json ? key->label : key->id);
+    audit_add_number(table, ntohl(key->version));
     cli_table_cell(table, "%s", key->operation);
-    cli_table_number(table, (json_int_t)row->count);
+    cli_table_number(table, key->is_event ? 0 : (json_int_t)row->count);
     cli_table_number(table, (json_int_t)row->denied);
     cli_table_number(table, (json_int_t)row->failed);
-    cli_table_number(table, (json_int_t)row->proposed);
+    cli_table_number(table, key->is_event ? 0 : (json_int_t)row->proposed);
+
+    /* An event has the record of a proposal, that of an outcome, or both. */
+    cli_table_number(table, key->is_event ? (json_int_t)MAX(row->count, row->proposed) : 0);
     cli_table_time(table, row->first_ms);
     cli_table_time(table, row->last_ms);
-    cli_table_cell(table, cli_options.is_json ? "%s" : "%.8s", key->id);
+    cli_table_cell(table, "%.*s", cli_options.is_json ? AUDIT_ID_SIZE : KM_AUDIT_SHORT_ID_DIGITS,
+                   key->id);
     cli_table_cell(table, "%s", key->serial);
 }
 
@@ -383,7 +419,7 @@ static struct cli_table *take_table(struct summary *summary)
 {
     struct cli_table *table = cli_table_new("", columns, cli_options.is_json);
 
-    cli_table_set_optional(table, "FIRST,LAST,FAILED,ADDRESS");
+    cli_table_set_optional(table, "FIRST,EVENTS,PROPOSED,FAILED,LAST,ADDRESS,OBJECT");
 
     /* A later record may have shown that two rows are about one key. */
     for (struct row *row = summary->rows; row; row = row->hh.next)
@@ -408,10 +444,12 @@ static struct cli_table *take_table(struct summary *summary)
     return table;
 }
 
-void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
-                     const struct audit_selection *selection, bool shows_others)
+json_t *audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
+                        const struct audit_selection *selection, bool shows_others,
+                        bool *ret_has_matches)
 {
-    struct known_keys known = {.parents = json_object(), .owners = json_object()};
+    struct known_keys known = {
+        .parents = json_object(), .owners = json_object(), .versions = selection->versions};
     struct summary matches = {.keys = filter, .selection = *selection, .known = &known};
     struct summary others = {.keys = filter, .is_about_others = true, .known = &known};
 
@@ -420,22 +458,20 @@ void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
         count_others(&others, &matches, cluster);
 
     if (matches.has_overflowed || others.has_overflowed) {
-        km_log(KM_LOG_WARN, "the summary has too many rows and is incomplete; narrow the search");
+        audit_cluster_add_gap(cluster,
+                              "the summary has too many rows and is incomplete; narrow the search");
         cluster->is_incomplete = true;
     }
 
-    bool has_matches = matches.rows != NULL;
+    *ret_has_matches = matches.rows != NULL;
     bool has_others = others.rows != NULL;
     struct cli_table *first = take_table(&matches);
     struct cli_table *second = take_table(&others);
+    json_t *result = json_pack("{s:O*, s:O*}", "matches", cli_table_get_json(first), "others",
+                               cli_table_get_json(second));
 
-    if (cli_options.is_json)
-        cli_json_print(json_pack("{s:O, s:O}", "matches", cli_table_get_json(first), "others",
-                                 cli_table_get_json(second)));
-    else if (has_matches)
+    if (!cli_options.is_json && *ret_has_matches)
         cli_table_print(first);
-    else
-        puts("no records match");
 
     if (!cli_options.is_json && has_others) {
         puts("\nWhat else these identities did in the same period:\n");
@@ -446,4 +482,5 @@ void audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
     cli_table_free(second);
     json_decref(known.parents);
     json_decref(known.owners);
+    return result;
 }

@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Prints a record's most useful members, and parses the times of --since and --until. Clients
+ * Prints a record's most useful members, and parses the period of --since and --until. Clients
  * choose labels, so a value is quoted if it could be taken for further members.
  */
 #include "cli/audit/audit.h"
 
 #include "common/audit/fields.h"
 #include "common/pkcs11/error_rv.h"
-#include "common/policy/syntax.h"
 #include "common/util/clock.h"
-#include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
@@ -17,8 +15,6 @@
 #include <inttypes.h>
 #include <string.h>
 
-#define AGE_MONTHS_MAX 120 /* a larger number with the unit m means minutes */
-#define DAY_MS (24 * 3600 * 1000)
 #define OBJECTS_MAX 4 /* that are printed */
 
 /* Prints " NAME=VALUE", or " VALUE" if `name` is empty. */
@@ -50,6 +46,8 @@ static void print_member(FILE *out, const char *name, const json_t *object, cons
     km_audit_field_text(object, preferred, text, sizeof(text));
     if (text[0] == '\0' && other)
         km_audit_field_text(object, other, text, sizeof(text));
+    else if (km_audit_field_is_shortened(object, preferred))
+        snprintf(text + strlen(text), sizeof(text) - strlen(text), "...");
     print_value(out, name, text);
 }
 
@@ -150,39 +148,19 @@ void audit_print(const struct audit_record *record, bool is_json)
     km_print_hanging(stdout, 4, "%s%s\n", text, members ? "" : " malformed");
 }
 
-bool audit_parse_time(const char *name, const char *text, uint64_t *ret_ms)
+void audit_add_number(struct cli_table *table, uint64_t number)
 {
-    struct km_error error = {0};
-    uint64_t age_ms;
-
-    if (!text || km_parse_time(text, ret_ms))
-        return true;
-
-    bool is_yesterday = strcmp(text, "yesterday") == 0;
-    if (is_yesterday || strcmp(text, "today") == 0) {
-        *ret_ms = (km_utc_ms() / DAY_MS - is_yesterday) * DAY_MS;
-        return true;
-    }
-
-    if (km_duration_check_unit(text, AGE_MONTHS_MAX, &error) != KM_OK) {
-        cli_fail_in(CLI_USAGE, &error, "--%s", name);
-        return false;
-    }
-
-    if (km_duration_parse(text, &age_ms)) {
-        *ret_ms = age_ms < km_utc_ms() ? km_utc_ms() - age_ms : 1; /* 0 would mean no limit */
-        return true;
-    }
-
-    return KM_LOG_FAILURE(
-        false, "--%s must be an age such as 30min or 7d, today, yesterday, " KM_TIME_SYNTAX, name);
+    if (number != 0)
+        cli_table_number(table, (json_int_t)number);
+    else
+        cli_table_cell(table, "%s", "");
 }
 
 bool audit_parse_period(const char *since, const char *until, uint64_t *ret_since_ms,
                         uint64_t *ret_until_ms)
 {
-    if (!audit_parse_time("since", since, ret_since_ms) ||
-        !audit_parse_time("until", until, ret_until_ms))
+    if (!cli_parse_time("since", since, ret_since_ms) ||
+        !cli_parse_time("until", until, ret_until_ms))
         return false;
     if (until && *ret_until_ms <= *ret_since_ms)
         return KM_LOG_FAILURE(false, "--until must be later than --since; for one day, use "

@@ -56,14 +56,6 @@ struct verification {
 
 /* --- findings --- */
 
-static void add_number(struct cli_table *table, uint64_t number)
-{
-    if (number != 0)
-        cli_table_number(table, (json_int_t)number);
-    else
-        cli_table_cell(table, "%s", "");
-}
-
 static void add_finding(void *arg, const struct km_audit_finding *finding)
 {
     struct verification *run = arg;
@@ -71,10 +63,10 @@ static void add_finding(void *arg, const struct km_audit_finding *finding)
     if (run->is_muted)
         return;
 
-    add_number(run->table, finding->server);
+    audit_add_number(run->table, finding->server);
     cli_table_cell(run->table, "%s", run->source);
-    add_number(run->table, finding->first);
-    add_number(run->table, finding->last);
+    audit_add_number(run->table, finding->first);
+    audit_add_number(run->table, finding->last);
     cli_table_cell(run->table, "%s", km_finding_name(finding->kind));
     cli_table_cell(run->table, "%s", finding->text);
     run->has_failed |= km_finding_is_failure(finding->kind);
@@ -191,7 +183,8 @@ static enum cli_exit load_checkpoints(struct verification *run)
     KM_TRY(load_ca(run));
 
     strcpy(run->source, "checkpoints");
-    if (!audit_path_read(run->checkpoints, add_checkpoint, run))
+    if (!audit_path_read(run->checkpoints,
+                         &(struct audit_lines){KM_CHECKPOINT_START, add_checkpoint, run}))
         return CLI_FAILED;
     if (run->anchors.n == 0 && !run->has_failed)
         return KM_LOG_FAILURE(CLI_FAILED, "%s has no checkpoint%s; run `keymoot audit checkpoint`",
@@ -217,7 +210,8 @@ static enum cli_exit verify_export(struct verification *run)
     km_audit_anchors_sort(&run->anchors);
 
     struct km_verifier *verifier = new_verifier(run, 0 /* all servers */, false /* is_copy */);
-    bool is_read = audit_path_read(run->export, add_line, verifier);
+    bool is_read =
+        audit_path_read(run->export, &(struct audit_lines){AUDIT_RECORD_START, add_line, verifier});
 
     km_verifier_finish(verifier);
     return is_read ? CLI_OK : CLI_FAILED;
@@ -403,8 +397,8 @@ enum cli_exit cli_audit_verify(void)
         return KM_LOG_FAILURE(CLI_USAGE, "--export, --ca and --until need --checkpoints");
     if (since && !run.export)
         return KM_LOG_FAILURE(CLI_USAGE, "--since needs --export");
-    if (!audit_parse_time("since", since, &run.since_ms) ||
-        !audit_parse_time("until", until, &run.until_ms))
+    if (!cli_parse_time("since", since, &run.since_ms) ||
+        !cli_parse_time("until", until, &run.until_ms))
         return CLI_USAGE;
 
     return run_verification(&run);

@@ -113,6 +113,10 @@ void cli_print_wrapped(int column, const char *line_break, const char *text);
  * unless it is NULL. `example` has the arguments of an example. */
 void cli_parse(const struct km_option *own, const char *text, const char *example);
 
+/* Parses the value of the option --`name` with km_time_parse. NULL leaves `*ret_ms`
+ * unchanged. Logs the error and returns false if it is invalid. */
+bool cli_parse_time(const char *name, const char *text, uint64_t *ret_ms);
+
 /* Calls km_confirm. Returns CLI_PROCEED if the command may proceed, or the exit status. */
 enum cli_exit cli_confirm(const char *question);
 

@@ -6,7 +6,9 @@
 #define CLI_DEFINING_FAIL
 #include "cli/core/cli.h"
 
+#include "common/program/times.h"
 #include "common/util/array.h"
+#include "common/util/clock.h"
 #include "common/util/log.h"
 #include "common/util/sanitize.h"
 
@@ -317,6 +319,17 @@ void cli_exit_on_failure(enum cli_exit code)
 {
     if (code != CLI_OK)
         cli_exit(code);
+}
+
+bool cli_parse_time(const char *name, const char *text, uint64_t *ret_ms)
+{
+    struct km_error error = {0};
+
+    if (!text || km_time_parse(text, km_utc_ms(), ret_ms, &error) == KM_OK)
+        return true;
+
+    cli_fail_in(CLI_USAGE, &error, "--%s", name);
+    return false;
 }
 
 enum cli_exit cli_confirm(const char *question)

@@ -3,7 +3,6 @@
  * keymoot policy apply and rollback. A change names the version that it replaces, so it fails if
  * the policy has changed since its differences were shown. Main thread.
  */
-#include "cli/audit/audit.h"
 #include "cli/core/diff.h"
 #include "cli/governance/policy_base.h"
 #include "cli/governance/policy_usage.h"
@@ -175,7 +174,7 @@ enum cli_exit cli_policy_apply(void)
               "A file that removes or weakens a protection, such as a forbid rule, must come from "
               "a `keymoot policy show` that had this protection. Otherwise it needs --replaces.",
               "policy.yaml --comment 'add the payments team'");
-    if (!audit_parse_time("since", change.since, &change.since_ms))
+    if (!cli_parse_time("since", change.since, &change.since_ms))
         return CLI_USAGE;
 
     KM_CLEANUP(km_freep) uint8_t *data = NULL;
@@ -227,7 +226,7 @@ enum cli_exit cli_policy_rollback(void)
               "checks and approvals as `keymoot policy apply`. `keymoot policy history` lists the "
               "versions.",
               "3");
-    if (!audit_parse_time("since", change.since, &change.since_ms))
+    if (!cli_parse_time("since", change.since, &change.since_ms))
         return CLI_USAGE;
 
     bool has_version = version != POLICY_IN_FORCE;

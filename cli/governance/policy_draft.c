@@ -347,7 +347,7 @@ enum cli_exit cli_policy_draft(void)
               "requires an officer or auditor certificate. The exit status is 3 if records are "
               "missing.",
               "--since 90d >policy.yaml");
-    if (!audit_parse_time("since", since, &usage.since_ms))
+    if (!cli_parse_time("since", since, &usage.since_ms))
         return CLI_USAGE;
 
     ProtobufCBinaryData text = policy_fetch(POLICY_IN_FORCE)->text;

@@ -101,8 +101,8 @@ static enum cli_exit complete_query(struct arguments *arguments)
         query->address = arguments->address;
 
     query->now_ms = km_utc_ms();
-    if (arguments->at && !km_parse_time(arguments->at, &query->now_ms))
-        return KM_LOG_FAILURE(CLI_USAGE, "--at: expected " KM_TIME_SYNTAX);
+    if (!cli_parse_time("at", arguments->at, &query->now_ms))
+        return CLI_USAGE;
 
     if (!arguments->action && (query->token || query->class || query->is_owner || arguments->key))
         return KM_LOG_FAILURE(CLI_USAGE, "--token, --key, --owner and --class need --action");

@@ -310,6 +310,8 @@ enum cli_exit cli_token_delete(void)
     bool cancels = false;
     bool erases = false;
     const char *time = NULL;
+    uint64_t time_ms = 0;
+    char time_text[KM_TIME_SIZE];
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &cli_options.token, "LABEL", .help = "token label",
          .is_required = true},
@@ -336,8 +338,10 @@ enum cli_exit cli_token_delete(void)
         return KM_LOG_FAILURE(CLI_USAGE, TRASH_OPTIONS_CONFLICT);
     if (time && !cancels)
         return KM_LOG_FAILURE(CLI_USAGE, "--destroyed-at needs --cancel");
+    if (!cli_parse_time("destroyed-at", time, &time_ms))
+        return CLI_USAGE;
     if (cancels)
-        return trash_cancel_token(time);
+        return trash_cancel_token(time ? km_format_time(time_ms, time_text) : NULL);
     if (erases)
         return trash_erase_token();
 

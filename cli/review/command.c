@@ -291,7 +291,7 @@ static enum cli_exit check_options(struct job *job, const char *until)
     for (size_t i = 0; i < job->revoked.n; i++)
         if (!km_is_issuer(job->revoked.items[i]))
             KM_TRY(identity_parse(job->revoked.items[i], &identity));
-    return audit_parse_time("until", until, &job->export.until_ms) ? CLI_OK : CLI_USAGE;
+    return cli_parse_time("until", until, &job->export.until_ms) ? CLI_OK : CLI_USAGE;
 }
 
 enum cli_exit cli_cluster_review(void)

@@ -162,7 +162,7 @@ enum cli_exit review_export_read(struct review_export *export, char *const *path
     }
 
     for (size_t i = 0; i < n; i++)
-        if (!audit_path_read(paths[i], add_line, reader))
+        if (!audit_path_read(paths[i], &(struct audit_lines){AUDIT_RECORD_START, add_line, reader}))
             return CLI_FAILED;
 
     for (const struct log *log = reader->logs; log < reader->logs + reader->n_logs; log++)

@@ -18,7 +18,9 @@
 #include <openssl/x509.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
+#define CA_FILE_MAX (1024 * 1024)
 #define FORMAT 1
 #define PURPOSE "keymoot audit checkpoint"
 #define SIGNATURE_MEMBER ",\"signature\":"
@@ -109,8 +111,14 @@ enum km_err km_checkpoint_make(const struct km_tls *tls, uint64_t signer, const 
 
 enum km_err km_checkpoint_load_ca(const char *path, X509_STORE **ret, struct km_error *error)
 {
-    X509_STORE *trusted = X509_STORE_new();
+    struct stat status;
 
+    /* OpenSSL would search all of it for a certificate. */
+    if (stat(path, &status) == 0 && status.st_size > CA_FILE_MAX)
+        return km_fail(error, KM_ERR_CONF, "%s is too large for CA certificates; give ca.crt",
+                       path);
+
+    X509_STORE *trusted = X509_STORE_new();
     if (!trusted || X509_STORE_load_file(trusted, path) != 1) {
         X509_STORE_free(trusted);
         ERR_clear_error();

@@ -4,15 +4,27 @@
  */
 #include "common/audit/fields.h"
 
-#include "common/audit/line.h"
+#include "common/audit/text.h"
+#include "common/util/hex.h"
 #include "common/util/identity.h"
 #include "common/util/sanitize.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 json_t *km_audit_fields_parse(const char *line, size_t len)
 {
-    return json_loadb(line, len, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
+    json_auto_t *record = json_loadb(line, len, JSON_ALLOW_NUL | JSON_DECODE_INT_AS_REAL, NULL);
+
+    /* Without an escape, both formats are the same. */
+    if (memchr(line, '\\', len) && !km_audit_has_format_2(record) && !km_audit_text_convert(record))
+        return NULL;
+    return json_incref(record);
+}
+
+bool km_audit_has_format_2(const json_t *record)
+{
+    return km_audit_field_number(record, "format") >= 2;
 }
 
 /* Clients choose some numbers, which may exceed Jansson's integers. Those that are read are exact
@@ -24,24 +36,28 @@ uint64_t km_audit_field_number(const json_t *object, const char *name)
     return value > 0 && value < 0x1p63 ? (uint64_t)value : 0;
 }
 
-/* The writer escapes each byte as the code point of the same value, and Jansson returns UTF-8. */
 const char *km_audit_field_text(const json_t *object, const char *name, char *ret, size_t size)
 {
     const json_t *string = json_object_get(object, name);
-    const unsigned char *text = (const unsigned char *)json_string_value(string);
-    size_t len = json_string_length(string);
-    size_t n = 0;
+    const json_t *hex =
+        string ? km_audit_text_companion(object, name, KM_AUDIT_BYTES_SUFFIX) : NULL;
+    size_t len = MIN(json_string_length(hex) / 2, size - 1);
 
-    for (size_t i = 0; i < len && n + 1 < size; i++) {
-        unsigned byte = text[i];
-
-        if (byte == 0xc2 || byte == 0xc3) /* U+0080 to U+00FF have two bytes */
-            byte = (byte & 0x03) << 6 | (text[++i] & 0x3f);
-        ret[n++] = byte != 0 ? (char)byte : '?';
+    if (len == 0 || !km_hex_decode(json_string_value(hex), (uint8_t *)ret, len)) {
+        len = MIN(json_string_length(string), size - 1);
+        memcpy(ret, len > 0 ? json_string_value(string) : "", len);
     }
 
-    ret[n] = '\0';
+    for (char *nul = ret; (nul = memchr(nul, '\0', len - (size_t)(nul - ret)));)
+        *nul = '?';
+
+    ret[len] = '\0';
     return ret;
+}
+
+bool km_audit_field_is_shortened(const json_t *object, const char *name)
+{
+    return km_audit_text_companion(object, name, KM_AUDIT_HASH_SUFFIX) != NULL;
 }
 
 const char *km_audit_field_who(const json_t *record, char ret[KM_AUDIT_FIELD_MAX])

@@ -16,7 +16,12 @@
 
 #define KM_AUDIT_HASH_LEN 32
 #define KM_AUDIT_LINE_MAX (64 * 1024) /* bytes, including the newline */
-#define KM_AUDIT_VALUE_MAX 128        /* longer labels and attribute values are truncated */
+#define KM_AUDIT_VALUE_MAX 128        /* longer attribute values are truncated */
+
+/* How a record holds text; docs/formats/audit.md describes both formats. */
+#define KM_AUDIT_UNICODE_LEVEL 4   /* the feature level from which servers write format 2 */
+#define KM_AUDIT_TEXT_MAX 1024     /* bytes of a text that format 2 keeps whole */
+#define KM_AUDIT_OLD_LABEL_MAX 128 /* bytes of a label that format 1 keeps */
 
 /* Bytes of a record without its braces, `seq`, `prev` and `hash`. */
 #define KM_AUDIT_BODY_MAX (63 * 1024)

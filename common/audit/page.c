@@ -3,10 +3,13 @@
  * Reads pages and applies filters. A record's hash is verified whether or not the filter selects
  * it, so that editing a record does not hide it from a search: it leaves a gap.
  */
+#include "config.h"
+
 #include "common/audit/page.h"
 
 #include "common/audit/fields.h"
 #include "common/audit/reader.h"
+#include "common/audit/text.h"
 #include "common/util/clock.h"
 #include "common/util/try.h"
 
@@ -34,11 +37,33 @@ static bool has_value(const json_t *object, const char *name, char *const *value
     return is_one_of(km_audit_field_text(object, name, text, sizeof(text)), values, n);
 }
 
+/* True if the filter has `tag` followed by the first `len_max` bytes of a member. */
+static bool has_tagged_value(const json_t *object, const char *name, size_t len_max,
+                             const char *tag, const Kmw__AuditFilter *filter)
+{
+    const char *value = json_string_value(json_object_get(object, name));
+    size_t len = value ? strnlen(value, len_max) : 0;
+    size_t tag_len = strlen(tag);
+
+    for (char *const *key = filter->keys; len > 0 && key < filter->keys + filter->n_keys; key++)
+        if (strncmp(*key, tag, tag_len) == 0 && strncmp(*key + tag_len, value, len) == 0 &&
+            (*key)[tag_len + len] == '\0')
+            return true;
+    return false;
+}
+
 bool km_audit_has_key(const json_t *object, const Kmw__AuditFilter *filter)
 {
+    const char *label =
+        km_audit_field_is_shortened(object, "label") ? "label" KM_AUDIT_HASH_SUFFIX : "label";
+
     return has_value(object, "id", filter->keys, filter->n_keys) ||
            has_value(object, "fingerprint", filter->keys, filter->n_keys) ||
-           has_value(object, "label", filter->keys, filter->n_keys);
+           has_value(object, label, filter->keys, filter->n_keys) ||
+           has_tagged_value(object, "id", KM_AUDIT_SHORT_ID_DIGITS, KM_AUDIT_TAG_SHORT_ID,
+                            filter) ||
+           has_tagged_value(json_object_get(object, "attributes"), "CKA_ID", KM_AUDIT_TEXT_MAX,
+                            KM_AUDIT_TAG_CKA_ID, filter);
 }
 
 bool km_audit_erases_key(const json_t *record, const Kmw__AuditFilter *filter)
@@ -84,10 +109,26 @@ static bool has_members(const json_t *record, const Kmw__AuditFilter *filter)
     return !filter->is_denied || km_audit_is_denial(record);
 }
 
+/* Rules out most records without parsing them. An identity's name needs no escapes. */
+static bool may_have_identity(const struct km_audit_record *record, const Kmw__AuditFilter *filter)
+{
+    for (size_t i = 0; i < filter->n_identities; i++) {
+        const char *slash = strrchr(filter->identities[i], '/');
+        const char *name = slash ? slash + 1 : filter->identities[i];
+
+        if (memmem(record->line, record->len, name, strlen(name)))
+            return true;
+    }
+
+    return filter->n_identities == 0;
+}
+
 static bool is_selected(const struct km_audit_record *record, uint64_t time_ms,
                         const Kmw__AuditFilter *filter)
 {
     if (time_ms < filter->since_ms || (filter->until_ms != 0 && time_ms >= filter->until_ms))
+        return false;
+    if (!may_have_identity(record, filter))
         return false;
     if (filter->n_identities == 0 && filter->n_keys == 0 && filter->token[0] == '\0' &&
         filter->request[0] == '\0' && filter->workload[0] == '\0' && !filter->is_denied &&

@@ -104,6 +104,7 @@ struct km_audit_event {
     bool has_policy_version;
     uint64_t policy_version;
     const char *reason;
+    uint32_t feature_level; /* of the cluster, which decides the format of text; 0: unknown */
     enum km_audit_budget budget;
     bool may_summarize; /* it is only counted once the identity has used half of its share */
     bool frees_space;   /* files are deleted once it is durable, so it is written on a full disk */

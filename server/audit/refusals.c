@@ -40,7 +40,8 @@ static void describe_key(const struct km_audit_object *key, struct km_audit_refu
     memcpy(ret->key, key->id, sizeof(ret->key));
     COPY_TEXT(ret->key_class, key->class);
 
-    ret->key_label_len = MIN(key->label.len, sizeof(ret->key_label));
+    /* The beginning of a label would pass for another name. */
+    ret->key_label_len = key->label.len <= sizeof(ret->key_label) ? key->label.len : 0;
     if (ret->key_label_len > 0)
         memcpy(ret->key_label, key->label.data, ret->key_label_len);
 }
@@ -62,6 +63,7 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
     ret->is_denied = event->is_denied;
     ret->has_policy_version = event->has_policy_version;
     ret->policy_version = event->policy_version;
+    ret->feature_level = event->feature_level;
     ret->has_token = event->token && event->token_label;
 
     if (event->address)
@@ -70,6 +72,12 @@ static void describe(const struct km_audit_event *event, struct km_audit_refusal
         memcpy(ret->token, event->token, sizeof(ret->token));
     if (event->n_objects > 0 && !event->objects[0].is_unresolved)
         describe_key(&event->objects[0], ret);
+
+    /* The id of a transparently rotated key does not show who still uses an old version. */
+    for (size_t i = 0; i < event->n_args && ret->has_key; i++)
+        if (strcmp(event->args[i].name, "key_version") == 0)
+            ret->key_version =
+                (struct km_audit_arg){.name = "key_version", .number = event->args[i].number};
 }
 
 /* Each group has its own limit, so that a caller cannot displace what officers look for. */
@@ -133,6 +141,7 @@ general_kind_of(struct km_audit_kinds *kinds, const struct km_audit_event *event
         .rule = event->rule,
         .is_denied = event->is_denied,
         .would_deny = event->would_deny,
+        .feature_level = event->feature_level,
     };
 
     struct km_audit_refusal_kind *kind =
@@ -228,6 +237,8 @@ bool km_audit_refusals_next(struct km_audit_kinds *kinds, size_t *i, struct km_a
         .token_label = refusal->token_label,
         .objects = ret_key,
         .n_objects = refusal->has_key,
+        .args = &refusal->key_version,
+        .n_args = refusal->key_version.name != NULL,
         .outcome = refusal->outcome,
         .rv = refusal->rv,
         .rule = refusal->rule,
@@ -235,6 +246,7 @@ bool km_audit_refusals_next(struct km_audit_kinds *kinds, size_t *i, struct km_a
         .would_deny = refusal->would_deny,
         .has_policy_version = refusal->has_policy_version,
         .policy_version = refusal->policy_version,
+        .feature_level = refusal->feature_level,
     };
     *ret_count = kinds->kinds[(*i)++].suppressed;
     return true;

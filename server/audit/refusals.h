@@ -26,8 +26,9 @@ struct km_audit_refusal {
     bool has_key;
     bool is_session_key;
     uint8_t key[KM_AUDIT_ID_LEN];
-    uint8_t key_label[KM_AUDIT_VALUE_MAX];
+    uint8_t key_label[KM_AUDIT_TEXT_MAX];
     size_t key_label_len;
+    struct km_audit_arg key_version; /* the name is NULL if the event has none */
     char key_class[KM_NAME_MAX + 1];
     char outcome[12];
     uint64_t rv;
@@ -36,6 +37,7 @@ struct km_audit_refusal {
     char would_deny[2 * KM_NAME_MAX];
     bool has_policy_version;
     uint64_t policy_version;
+    uint32_t feature_level;
 };
 
 struct km_audit_refusal_kind {

@@ -50,7 +50,7 @@ static void log_alert(const struct km_alert_event *event)
            event->blocks ? "; the identity is blocked" : "");
 }
 
-static void audit_alert(struct km_audit *audit, const struct km_alert_event *event)
+static void audit_alert(const struct km_job_env *env, const struct km_alert_event *event)
 {
     const struct km_audit_arg args[] = {
         {"kind", .text = km_alert_kinds[event->kind]},
@@ -59,7 +59,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
     };
     struct km_audit_object key = {
         .role = "key",
-        .label = {strlen(event->key_label), (uint8_t *)event->key_label},
+        .label = {event->whole_label_len, (uint8_t *)event->whole_label},
     };
     const struct km_audit_event record = {
         .utc_ms = km_utc_ms(),
@@ -77,6 +77,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
         .n_args = KM_COUNT(args),
         .outcome = "proposed",
         .rule = event->rule,
+        .feature_level = km_store_feature_level(env->store),
         .budget = KM_AUDIT_BUDGET_NONE,
         .wait = KM_AUDIT_WAIT_NEVER,
         .priority = KM_AUDIT_ADMINISTRATION,
@@ -85,7 +86,7 @@ static void audit_alert(struct km_audit *audit, const struct km_alert_event *eve
     memcpy(key.id, event->key, sizeof(key.id));
 
     /* An audit log that is full or broken must not suppress the alert. */
-    enum km_err err = km_audit_write(audit, &record);
+    enum km_err err = km_audit_write(env->audit, &record);
     if (err)
         km_log(KM_LOG_ERROR, "alert %s has no audit record: %s", event->rule, km_err_text(err));
 }
@@ -154,7 +155,7 @@ unsigned km_job_commit_alerts(void *arg)
             continue;
 
         log_alert(&state->reports[i].last);
-        audit_alert(env->audit, &state->reports[i].last);
+        audit_alert(env, &state->reports[i].last);
     }
 
     if (propose(state, n))

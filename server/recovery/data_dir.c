@@ -12,6 +12,7 @@
  */
 #include "server/recovery/data_dir.h"
 
+#include "common/audit/fields.h"
 #include "common/audit/line.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
@@ -584,7 +585,7 @@ static enum km_err audit_origin(char *origin, struct km_audit *audit)
 {
     struct km_audit_event event = {
         .utc_ms = km_utc_ms(),
-        .identity = "operator at the server's machine",
+        .identity = KM_AUDIT_ORIGIN_IDENTITY,
         .outcome = "answer",
         .wait = KM_AUDIT_WAIT_ALWAYS,
     };

@@ -348,9 +348,15 @@ static void a_record_of_many_keys_with_long_labels_is_complete(void **state)
         keys[i] = (struct km_audit_object){.role = "key", .label = {sizeof(label), label}};
     event.objects = keys;
     event.n_objects = 128;
+    memset(label, 0xff, sizeof(label));
 
-    size_t len = km_audit_event_json(1, &event, 0, body);
-    assert_non_null(memmem(body, len, "\"rule\":\"serve\"", 14));
+    for (event.feature_level = 1; event.feature_level <= KM_AUDIT_UNICODE_LEVEL;
+         event.feature_level++) {
+        size_t len = km_audit_event_json(1, &event, 0, body);
+
+        assert_in_range(len, 1, sizeof(body) - 1);
+        assert_non_null(memmem(body, len, "\"rule\":\"serve\"", 14));
+    }
 }
 
 static void counted_refusals_keep_identity_token_key_and_rule(void **state)
@@ -361,6 +367,8 @@ static void counted_refusals_keep_identity_token_key_and_rule(void **state)
 
     open_log();
     event.rv = 5;
+    event.args = &(struct km_audit_arg){.name = "key_version", .number = 7};
+    event.n_args = 1;
 
     /* Another identity names more keys than the table holds. */
     struct km_audit_event hostile = event;
@@ -380,6 +388,7 @@ static void counted_refusals_keep_identity_token_key_and_rule(void **state)
     assert_contains(contents.match, "\"address\":\"192.0.2.7\"");
     assert_contains(contents.match, "\"token_label\":\"web\"");
     assert_contains(contents.match, "\"label\":\"web-tls\",\"class\":\"tls\"");
+    assert_contains(contents.match, "\"args\":{\"key_version\":7}");
 }
 
 static void summaries_keep_their_counts_while_the_queue_is_full(void **state)

@@ -207,6 +207,7 @@ static void describe(const struct km_call *call, struct record *ret)
         .n_args = call->audit.n_args,
         .has_policy_version = call->policies != NULL,
         .policy_version = call->policies ? call->policies->version : 0,
+        .feature_level = km_store_feature_level(call->service->store),
         .priority = km_call_audit_priority(call),
     };
     if (!call->row)
@@ -255,6 +256,7 @@ enum km_err km_service_audit_proposal(struct km_service *service, struct km_audi
     event.utc_ms = km_utc_ms();
     event.priority = KM_AUDIT_ADMINISTRATION;
     event.identity = KM_SYSTEM_IDENTITY;
+    event.feature_level = km_store_feature_level(service->store);
     return write_proposal(service, &event);
 }
 
@@ -264,6 +266,7 @@ enum km_err km_service_audit_result(struct km_service *service, struct km_audit_
     event.utc_ms = km_utc_ms();
     event.priority = KM_AUDIT_ADMINISTRATION;
     event.identity = KM_SYSTEM_IDENTITY;
+    event.feature_level = km_store_feature_level(service->store);
     event.outcome = "answer";
     event.rv = result->rv;
     event.reason = result->reason;

@@ -176,6 +176,11 @@ static void describe_key(const Kml__Metadata *key, struct km_alert_event *event)
     if (label_len > 0)
         memcpy(event->key_label, label->data, label_len);
     km_sanitize_bytes(event->key_label, label_len);
+
+    if (label_len > 0 && label->len <= sizeof(event->whole_label)) {
+        memcpy(event->whole_label, label->data, label->len);
+        event->whole_label_len = label->len;
+    }
 }
 
 static struct km_alert_event event_of(const struct km_alert_rule *rule, const struct km_call *call)

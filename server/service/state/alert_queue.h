@@ -7,6 +7,7 @@
 #pragma once
 
 #include "common/policy/policy.h"
+#include "common/audit/line.h"
 #include "server/store/store.h"
 
 #define KM_REPORT_NETWORKS_MAX 8
@@ -27,7 +28,9 @@ struct km_alert_event {
 
     bool has_key;
     uint8_t key[KM_ID_LEN];
-    char key_label[KM_REPORT_LABEL_MAX + 1]; /* printable */
+    char key_label[KM_REPORT_LABEL_MAX + 1]; /* printable, and only for display */
+    uint8_t whole_label[KM_AUDIT_TEXT_MAX];  /* for the audit record; empty if it does not fit */
+    size_t whole_label_len;
 };
 
 struct km_alert_report {

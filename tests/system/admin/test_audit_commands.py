@@ -332,7 +332,7 @@ class Searching(AuditTest):
         self.assertEqual(len(self.uses("--token", "shared", "--since", "1d")), 3 * USES + 2)
         self.assertEqual(len(self.uses("--since", "yesterday")), 3 * USES + 2)
         self.assertEqual(self.uses("--until", "yesterday"), [])
-        for options in (["--token", "none"], ["--until", "1d"], ["--since", "2099-01-01"]):
+        for options in (["--until", "1d"], ["--since", "2099-01-01"]):
             self.assertEqual(self.uses(*options), [])
         self.assertEqual([record["op"] for record in self.auditor.search("--denied")], ["key.wrap"])
 
@@ -344,7 +344,8 @@ class Searching(AuditTest):
         options = ["search", "--key", "card", "--summary"]
         summary = json.loads(self.auditor.run(*options, "--json").stdout)
         columns = ("identity", "key", "operation", "count", "denied")
-        matches, others = ([tuple(map(row.get, columns)) for row in t] for t in summary.values())
+        tables = summary["matches"], summary["others"]
+        matches, others = ([tuple(map(row.get, columns)) for row in table] for table in tables)
         self.assertIn(("client/app", "card", "use.encrypt", 3 * USES, 0), matches)
         self.assertIn(("client/other", "harmless", "use.encrypt", 1, 0), matches)
         self.assertIn(("client/other", "backup key", "key.wrap", 1, 1), others)
@@ -360,7 +361,7 @@ class Searching(AuditTest):
         wait_until(lambda: len(self.auditor.search("--key", "www")) >= 2, "the outcome's record")
 
         text = self.auditor.run("search", "--key", "www", "--summary").stdout
-        counts = [line.split()[5:9] for line in text.splitlines() if " www " in line]
+        counts = [line.split()[-8:-4] for line in text.splitlines() if " www " in line]
         self.assertEqual(counts, [["1", "0", "0", "1"]])
 
     @pytest.mark.regression

@@ -75,7 +75,7 @@ class NewHistory(BootstrapTest):
         """Identical reads are recorded only once, so each one has another filter."""
         ends = {server: self.heads(server).own.sequence + n for server in (self.a, self.b)}
         for _ in range(n):
-            succeeded(self.audit("search", "--identity", f"client/x{time.monotonic_ns()}"))
+            succeeded(self.audit("search", "--request", f"{time.monotonic_ns():016x}"))
 
         wait_until(
             lambda: all(self.heads(server).own.sequence >= end for server, end in ends.items()),

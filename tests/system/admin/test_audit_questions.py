@@ -74,7 +74,7 @@ class Questions(ProductionCase, GuideTest):
         with self.assertRaises(AssertionError):
             self.client("web-1").login().generate_aes()
         self.command_needs_approval("officer/ana", *"key revoke www --token web --yes".split())
-        wait_until(lambda: self.counts("www", "--operation=key.revoke") == [2], "one row has both")
+        wait_until(lambda: sum(self.counts("www", "--operation=revoke")) == 2, "both are counted")
 
         self.save_drill()
         for guide in GUIDES:
@@ -91,7 +91,7 @@ class Questions(ProductionCase, GuideTest):
 
     def check_selections(self):
         # These records do not include the rotation that connects the two versions.
-        self.assertEqual(self.counts("www", "--operation=sign"), [2])
+        self.assertEqual(self.counts("www", "--operation=sign"), [1, 1])
         self.assertEqual(self.counts("www", "--operation=generate-pair"), [1])
 
         self.assertEqual(self.operations("--operation=use,key.rotate"), {"use.sign", "key.rotate"})

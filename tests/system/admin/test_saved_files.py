@@ -14,7 +14,6 @@ from pathlib import Path
 from unittest import mock
 
 from fixture import SO_PIN, USER_PIN, attribute, backup, ck, keyset, master_key, require_ok
-from fixture import wait_until
 from fixture.agent import Agent
 from fixture.bootstrap import BootstrapTest
 from fixture.child import MODULE, Child
@@ -361,18 +360,6 @@ class Ambiguous(SavedFileTest):
                 self.run_offline("policy", "set-keys", policy, "--issuer", "k8s", "--jwks", path),
             ):
                 self.assertRegex(words(process), r"is longer than \d+ KiB")
-
-    def test_the_audit_search_finds_a_name_that_records_shorten(self):
-        self.start()
-        name = 10 * "team/service/" + "password"
-        self.user.generate_aes(LABEL=name.encode(), TOKEN=True)
-
-        def search():
-            process = self.as_officer("audit", "search", "--key", name, "--json")
-            self.assertIn("begin like this one", words(process))
-            return '"key.generate"' in process.stdout
-
-        wait_until(search, "the search finds the key")
 
 
 class EarlierSecrets(SavedFileTest):

@@ -358,8 +358,17 @@ static enum km_flow execute_put(struct km_call *call)
     return km_change_commit(call, &body.base);
 }
 
+/* The audit log keeps the version's number after the version has been destroyed. */
+static enum km_flow reply_put(struct km_call *call, const Kml__Result *result)
+{
+    if (result->n_ids > 0)
+        km_call_audit_number(call, "key_version",
+                             km_store_version_of(call->service->store, result->ids[0].data).number);
+    return km_reply_result(call, result);
+}
+
 KM_DEFINE_OP(km_op_secret_put, effects_of_put, .parse = parse_put, .prepare = prepare_put,
-             .execute = execute_put, .reply = km_reply_result);
+             .execute = execute_put, .reply = reply_put);
 
 /* --- SecretDelete --- */
 
