@@ -147,6 +147,10 @@ bool audit_selection_check(const struct audit_selection *selection);
 const struct audit_record *audit_selection_next(const struct audit_selection *selection,
                                                 struct audit_merge *merge);
 
+/* True if `record` may concern selection->version, which is not 0, of the key of its `object`. */
+bool audit_selection_has_version(const struct audit_selection *selection, const json_t *record,
+                                 const json_t *object);
+
 /* True if `list`, which is like audit_selection.operations, covers the operation of `record`. */
 bool audit_has_operation(const json_t *record, const char *list);
 

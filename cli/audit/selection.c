@@ -149,19 +149,22 @@ static bool has_action(const json_t *record, const char *list)
     return false;
 }
 
+bool audit_selection_has_version(const struct audit_selection *selection, const json_t *record,
+                                 const json_t *object)
+{
+    uint32_t version = audit_version_of(selection->versions, record, object);
+
+    return version == selection->version || (version == 0 && audit_has_operation(record, USES));
+}
+
 static bool has_version(const struct audit_selection *selection, const json_t *record)
 {
     const json_t *objects = json_object_get(record, "objects");
 
-    for (size_t i = 0; i < json_array_size(objects); i++) {
-        const json_t *object = json_array_get(objects, i);
-        uint32_t version = audit_version_of(selection->versions, record, object);
-
-        if ((version == selection->version ||
-             (version == 0 && audit_has_operation(record, USES))) &&
-            km_audit_has_key(object, selection->keys))
+    for (size_t i = 0; i < json_array_size(objects); i++)
+        if (km_audit_has_key(json_array_get(objects, i), selection->keys) &&
+            audit_selection_has_version(selection, record, json_array_get(objects, i)))
             return true;
-    }
 
     return km_audit_erases_key(record, selection->keys);
 }

@@ -298,6 +298,9 @@ static bool is_wanted(const struct summary *summary, const json_t *record, const
     bool is_match =
         km_audit_has_key(object, summary->keys) || km_audit_erases_key(record, summary->keys);
 
+    if (object && summary->selection.version != 0 &&
+        !audit_selection_has_version(&summary->selection, record, object))
+        return false;
     return summary->keys->n_keys == 0 || is_match != summary->is_about_others;
 }
 
