@@ -9,6 +9,7 @@
 
 #include "cli/client/login.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 
@@ -79,7 +80,7 @@ static enum cli_exit add_mount(struct agent_server *server, struct agent_mount *
 
     if (!token || token[0] == '\0')
         return KM_LOG_FAILURE(CLI_USAGE, "--mount %s names no token; write --mount %s=%s", text,
-                              mount->path, cli_options.token);
+                              KM_SHELL_WORD(mount->path), KM_SHELL_WORD(cli_options.token));
     KM_TRY(check_path(server, mount));
 
     mount->agent = find_token(server, token);
@@ -94,7 +95,7 @@ static enum cli_exit add_mount(struct agent_server *server, struct agent_mount *
     /* The default would be the PIN of --token, and a wrong PIN counts toward a lockout. */
     if (!pin_file && server->agents[0].pin_file)
         return KM_LOG_FAILURE(CLI_USAGE, "--mount %s names no PIN file; write --mount %s,FILE",
-                              text, text);
+                              text, KM_SHELL_WORD(text));
 
     return open_token(server, token, pin_file, &mount->agent);
 }

@@ -233,6 +233,8 @@ common_libkmcommon_la_SOURCES = \
 	common/util/identity.h \
 	common/util/log.c \
 	common/util/log.h \
+	common/util/quote.c \
+	common/util/quote.h \
 	common/util/random_id.c \
 	common/util/random_id.h \
 	common/util/sanitize.c \

@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/try.h"
 
 #include <assert.h>
@@ -89,7 +90,7 @@ static enum cli_exit open_conf(const char *config, struct km_client_conf *conf,
 
     if (conf->jwt && km_file_exists(conf->ca))
         km_error_set(&error, "%s; run `keymoot renew --config %s`", error.reason,
-                     cluster_find_config(config));
+                     KM_SHELL_WORD(cluster_find_config(config)));
 
     return cli_fail_in(CLI_CONF, &error, "%s", cluster_find_config(config));
 }

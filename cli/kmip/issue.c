@@ -9,6 +9,7 @@
 #include "cli/pki/pki.h"
 #include "common/policy/syntax.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/random_id.h"
 #include "common/util/sanitize.h"
 
@@ -215,7 +216,7 @@ static enum km_err issue(struct job *job, struct km_error *error)
         km_print(stdout,
                  "An officer admits it with `keymoot identity invite kmip/%s --token LABEL "
                  "--certificate %s/client.crt`.\n",
-                 job->name, job->out);
+                 job->name, KM_SHELL_WORD(job->out));
     return KM_OK;
 }
 

@@ -7,6 +7,7 @@
 #include "cli/core/cli.h"
 #include "cli/pki/identity.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/try.h"
 #include "common/wire/tls_key.h"
 
@@ -121,7 +122,7 @@ static enum km_err open_pem(const char *path, bool is_private, FILE **ret, struc
                            : "");
     if (is_private && (st.st_mode & (S_IRWXG | S_IRWXO)) != 0)
         return km_fail(error, KM_ERR_IO, "cannot use %s: mode %04o is too open; run `chmod 600 %s`",
-                       path, (unsigned)st.st_mode & 0777, path);
+                       path, (unsigned)st.st_mode & 0777, KM_SHELL_WORD(path));
     return KM_OK;
 }
 

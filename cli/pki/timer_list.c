@@ -9,6 +9,7 @@
 
 #include "common/client/client.h"
 #include "common/util/file.h"
+#include "common/util/quote.h"
 #include "common/util/random_id.h"
 #include "common/util/try.h"
 
@@ -223,7 +224,7 @@ static enum km_err check_access(const char *config, uid_t user, struct km_error 
                 error, KM_ERR_DENIED,
                 "the timer would renew %s as user %u, who does not own %s; change that with "
                 "chown, and run `keymoot renew --register --config %s`",
-                config, (unsigned)user, *path, config);
+                config, (unsigned)user, *path, KM_SHELL_WORD(config));
     return KM_OK;
 }
 
@@ -237,7 +238,7 @@ static enum km_err check(const char *config, bool *ret_is_own, struct km_error *
         return km_fail(error, KM_ERR_CLOSED,
                        "this machine has no " TIMER_UNIT "; run an agent for %s, or schedule "
                        "`keymoot renew --config %s` daily",
-                       config, config);
+                       config, KM_SHELL_WORD(config));
     if (is_in_default_directory(config))
         return KM_OK;
 
@@ -246,7 +247,7 @@ static enum km_err check(const char *config, bool *ret_is_own, struct km_error *
     enum km_err err = km_fail(&cause, KM_ERR_NOT_FOUND,
                               TIMER_UNIT " does not cover %s; run `keymoot renew --register "
                                          "--config %s` as root, or as the owner of its directory",
-                              config, config);
+                              config, KM_SHELL_WORD(config));
     for (size_t i = 0; i < list.n && err; i++) {
         const struct timer_entry *entry = &list.entries[i];
         uid_t user;
@@ -291,7 +292,7 @@ enum km_err timer_add(const char *config, struct km_error *error)
         return km_fail(
             error, KM_ERR_IO,
             "cannot add %s to %s: %s; run `keymoot renew --register --config %s` as root", config,
-            list_directory(), strerror(errno), config);
+            list_directory(), strerror(errno), KM_SHELL_WORD(config));
 
     return km_file_sync_parent(link, error);
 }

@@ -10,6 +10,7 @@
 #include "cli/client/context.h"
 #include "common/util/array.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 #include "server/backend/secret_source.h"
@@ -208,7 +209,7 @@ static void print_advice(const struct setup *setup)
         puts("Add two servers with `keymoot cluster invite`.");
     else
         km_print(stdout, "Add two servers with `keymoot cluster invite --config %s`.\n",
-                 config.text);
+                 KM_SHELL_WORD(config.text));
 
     if (pki_key_needs_passphrase(setup_path(setup, "admin/pki/ca.key").text))
         km_print(stdout, "Keep a copy of %s elsewhere. A restore needs it, and its passphrase.\n",
@@ -221,7 +222,7 @@ static void print_advice(const struct setup *setup)
     if (setup->needs_key_set)
         km_print(stdout,
                  "Create the HSM's first key set with `keymoot hsm init --server-config %s`.\n",
-                 setup_path(setup, "server.conf").text);
+                 KM_SHELL_WORD(setup_path(setup, "server.conf").text));
 }
 
 static enum cli_exit create(struct setup *setup)

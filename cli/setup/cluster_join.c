@@ -11,6 +11,7 @@
 #include "cli/setup/setup.h"
 
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "server/backend/keyring.h"
@@ -202,7 +203,7 @@ static void print_manual_addition(const struct join *job)
              " --name %s --zone %s --address %s "
              "--peer %s --certificate %s%s\n",
              self->id, self->name, self->zone, self->address, self->peer_address,
-             setup_path(&job->setup, "server/server.crt").text,
+             KM_SHELL_WORD(setup_path(&job->setup, "server/server.crt").text),
              strcmp(self->role, "standby") == 0 ? " --standby" : "");
 }
 
@@ -245,7 +246,7 @@ static void print_outcome(const struct setup *setup, size_t n_members)
         km_print(stdout,
                  "If its HSM is new, copy the key sets to it with `keymoot hsm join "
                  "--server-config %s`.\n",
-                 setup_path(setup, "server.conf").text);
+                 KM_SHELL_WORD(setup_path(setup, "server.conf").text));
 }
 
 static enum cli_exit join(struct join *job)

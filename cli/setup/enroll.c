@@ -20,6 +20,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 
@@ -443,7 +444,7 @@ static void add_to_timer(const struct enrollment *job)
                  "This machine has no " TIMER_UNIT ". A running agent or KMIP gateway renews the "
                  "certificate. Without one, run `keymoot renew --config %s` daily, as that file's "
                  "owner.\n",
-                 job->paths[CONFIG]);
+                 KM_SHELL_WORD(job->paths[CONFIG]));
     else
         km_log(KM_LOG_WARN, "the certificate will not be renewed: %s", error.reason);
 }

@@ -13,6 +13,7 @@
 #include "common/program/process.h"
 
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 #include "server/backend/master_key_file.h"
@@ -279,7 +280,7 @@ static enum cli_exit check_existing_protection(const struct setup *setup, const 
                           "%s exists already and is %s; to change that, run `keymoot master-key "
                           "protect --protection %s --server-config %s`",
                           path, km_protection_text(storage.protection), setup->options.protection,
-                          setup_path(setup, "server.conf").text);
+                          KM_SHELL_WORD(setup_path(setup, "server.conf").text));
 }
 
 static enum cli_exit check_existing_conf(struct setup *setup)

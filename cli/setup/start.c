@@ -9,6 +9,7 @@
 
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 
 #include <arpa/inet.h>
@@ -197,7 +198,8 @@ enum cli_exit setup_start(struct setup *setup, bool *ret_is_started)
         printf("Start the server with:\n  ");
         if (setup->user)
             printf("runuser -u %s -- ", setup->user);
-        printf("%s --config %s\n", daemon, setup_path(setup, "server.conf").text);
+        printf("%s --config %s\n", KM_SHELL_WORD(daemon),
+               KM_SHELL_WORD(setup_path(setup, "server.conf").text));
         fflush(stdout);
         return CLI_OK;
     }

@@ -20,6 +20,8 @@
 #define ADDRESS_LEN_MAX 255
 #define UTF8_LEN_MAX 4
 #define UNICODE_MAX 0x10ffff
+#define SURROGATE_FIRST 0xd800
+#define SURROGATE_LAST 0xdfff
 
 static const struct {
     unsigned long first;
@@ -31,7 +33,6 @@ static const struct {
     {0x200e, 0x200f}, /* directional marks */
     {0x2028, 0x202e}, /* line and paragraph separators, directional embeddings and overrides */
     {0x2066, 0x2069}, /* directional isolates */
-    {0xd800, 0xdfff}, /* surrogates */
 };
 
 /* --- names and addresses --- */
@@ -111,22 +112,30 @@ static bool is_printable_character(unsigned long code)
     for (size_t i = 0; i < KM_COUNT(unprintable); i++)
         if (code >= unprintable[i].first && code <= unprintable[i].last)
             return false;
-    return code <= UNICODE_MAX;
+    return true;
 }
 
-/* The length in bytes of the printable prefix of `data`. */
-static size_t printable_len(const unsigned char *data, size_t len)
+size_t km_utf8_decode(const void *data, size_t len, unsigned long *ret_code)
+{
+    int used = UTF8_getc(data, len < UTF8_LEN_MAX ? (int)len : UTF8_LEN_MAX, ret_code);
+
+    if (used <= 0 || *ret_code > UNICODE_MAX ||
+        (*ret_code >= SURROGATE_FIRST && *ret_code <= SURROGATE_LAST))
+        return 0;
+    return (size_t)used;
+}
+
+size_t km_printable_len(const void *data, size_t len)
 {
     size_t at = 0;
 
     while (at < len) {
         unsigned long code = 0;
-        int available = len - at < UTF8_LEN_MAX ? (int)(len - at) : UTF8_LEN_MAX;
-        int used = UTF8_getc(data + at, available, &code);
+        size_t used = km_utf8_decode((const char *)data + at, len - at, &code);
 
-        if (used <= 0 || !is_printable_character(code))
+        if (used == 0 || !is_printable_character(code))
             break;
-        at += (size_t)used;
+        at += used;
     }
 
     return at;
@@ -134,7 +143,7 @@ static size_t printable_len(const unsigned char *data, size_t len)
 
 bool km_is_printable(const char *text)
 {
-    return text[printable_len((const unsigned char *)text, strlen(text))] == '\0';
+    return text[km_printable_len(text, strlen(text))] == '\0';
 }
 
 void km_sanitize_bytes(void *data, size_t len)
@@ -142,7 +151,7 @@ void km_sanitize_bytes(void *data, size_t len)
     unsigned char *bytes = data;
 
     for (size_t at = 0; at < len; at++) {
-        at += printable_len(bytes + at, len - at);
+        at += km_printable_len(bytes + at, len - at);
         if (at < len)
             bytes[at] = '?';
     }
@@ -179,11 +188,6 @@ static bool sanitize_value(const ProtobufCFieldDescriptor *field, void *values, 
     if (field->type == PROTOBUF_C_TYPE_MESSAGE) {
         ProtobufCMessage *nested = ((ProtobufCMessage **)values)[i];
         return !nested || km_sanitize_message(nested) == KM_OK;
-    }
-
-    if (field->type == PROTOBUF_C_TYPE_BYTES && strcmp(field->name, "label") == 0) {
-        ProtobufCBinaryData *label = (ProtobufCBinaryData *)values + i;
-        km_sanitize_bytes(label->data, label->len);
     }
 
     return true;

@@ -31,6 +31,13 @@ bool km_is_address(const char *text);
 /* True for a valid address whose host stands for all local addresses, such as 0.0.0.0 or [::]. */
 bool km_is_wildcard_address(const char *text);
 
+/* Decodes the character at the start of `len` bytes. Returns its length, or 0 if it is not UTF-8.
+ */
+size_t km_utf8_decode(const void *data, size_t len, unsigned long *ret_code);
+
+/* Returns the length of the prefix of `len` bytes that km_sanitize_bytes would leave unchanged. */
+size_t km_printable_len(const void *data, size_t len);
+
 /* True if km_sanitize_text would leave `text` unchanged. */
 bool km_is_printable(const char *text);
 
@@ -45,6 +52,7 @@ void km_sanitize_bytes(void *data, size_t len);
 /* Validates an unpacked message and those nested in it, by the names of their fields:
  *   string cluster, name, zone    empty, or km_is_name
  *   string address, *_address     empty, or km_is_address
- *   other strings, bytes label    sanitized in place
+ *   other strings                 sanitized in place
+ * Bytes, such as a key's label, stay as they are; print them with km_label_escape.
  * Errors: KM_ERR_PROTO for an invalid name or address; the caller must then discard the message. */
 enum km_err km_sanitize_message(ProtobufCMessage *message) KM_CHECKED;

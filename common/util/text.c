@@ -4,14 +4,12 @@
  */
 #include "common/util/text.h"
 
+#include "common/util/sanitize.h"
 #include "common/util/try.h"
 
-#include <openssl/asn1.h>
 #include <string.h>
-#include <sys/param.h>
 
 #define BOM "\xef\xbb\xbf"
-#define UTF8_LEN_MAX 4
 
 static size_t bom_len(const uint8_t *text, size_t len)
 {
@@ -24,15 +22,15 @@ enum km_err km_text_check(const char *name, ProtobufCBinaryData text, struct km_
 
     for (size_t at = 0; at < text.len;) {
         unsigned long code = 0;
-        int used = UTF8_getc(text.data + at, (int)MIN(text.len - at, UTF8_LEN_MAX), &code);
+        size_t used = km_utf8_decode(text.data + at, text.len - at, &code);
 
-        if (used <= 0 || code == 0)
+        if (used == 0 || code == 0)
             return km_fail(error, KM_ERR_CONF,
                            "%s:%zu: not text in UTF-8; save it as UTF-8, not as UTF-16 or in "
                            "another encoding",
                            name, line);
         line += code == '\n';
-        at += (size_t)used;
+        at += used;
     }
 
     return KM_OK;
