@@ -58,6 +58,9 @@ static bool build_template(const struct key_selector *selector, struct key_templ
         key_template_add(template, CKA_ID, id, len);
     if (selector->label)
         key_template_add(template, CKA_LABEL, selector->label, strlen(selector->label));
+    if (selector->label_bytes.len > 0)
+        key_template_add(template, CKA_LABEL, selector->label_bytes.data,
+                         selector->label_bytes.len);
     if (selector->object)
         key_template_add(template, CKA_UNIQUE_ID, selector->object, strlen(selector->object));
     if (selector->wants_certificates)

@@ -19,9 +19,11 @@ struct key_selector {
     bool wants_secrets;      /* instead of keys */
     bool needs_private_keys; /* as in kmw.Request */
     bool prefers_waiting;    /* key_resolve prefers a key that waits to be erased */
-    bool skips_fingerprints; /* in key_match, because finding one lists the whole token */
+    bool skips_fingerprints; /* and cut labels, for which key_match lists the whole token */
+    bool has_id_in_uri;      /* set by key_match */
 
-    ProtobufCBinaryData series; /* as in kmw.KeyList */
+    ProtobufCBinaryData series;      /* as in kmw.KeyList */
+    ProtobufCBinaryData label_bytes; /* CKA_LABEL, instead of `label` */
 };
 
 struct key_list {
@@ -52,6 +54,7 @@ struct key_source {
     call_fn call;
     struct km_client *client;
     ProtobufCBinaryData token;
+    const char *token_label; /* without a login, for key_match */
 };
 
 /* As key_try_find, from any source. */

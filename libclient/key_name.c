@@ -5,13 +5,14 @@
 #include "libclient/key_name.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/util/hex.h"
 #include "common/util/try.h"
 
-#define FINGERPRINT_LEN 16
+#define OBJECT_ID_LEN 16 /* and that of a fingerprint */
 
 bool key_selects_version(const struct key_selector *selector)
 {
-    return selector->id || selector->object || selector->fingerprint;
+    return selector->id || selector->object || selector->fingerprint || selector->has_id_in_uri;
 }
 
 /* --- matching --- */
@@ -43,6 +44,7 @@ static enum cli_exit add_key_of(const struct key_source *source, struct key_sele
         return CLI_OK;
 
     selector.label = NULL;
+    selector.label_bytes = (ProtobufCBinaryData){0};
     selector.series = certificate->series;
     return key_try_find_at(source, &selector, list, error);
 }
@@ -53,7 +55,8 @@ static enum cli_exit match_certificates(const struct key_source *source,
                                         const struct key_selector *selector, struct key_list *list,
                                         struct km_error *error)
 {
-    const struct key_selector by_label = {.label = selector->label, .wants_certificates = true};
+    const struct key_selector by_label = {
+        .label = selector->label, .label_bytes = selector->label_bytes, .wants_certificates = true};
     KM_CLEANUP(key_list_free) struct key_list certificates = {0};
 
     KM_TRY(key_try_find_at(source, &by_label, &certificates, error));
@@ -73,42 +76,97 @@ static enum cli_exit match_certificates(const struct key_source *source,
     return CLI_OK;
 }
 
-static enum cli_exit match_fingerprint(const struct key_source *source,
-                                       struct key_selector selector,
-                                       ProtobufCBinaryData fingerprint, struct key_list *list,
-                                       struct km_error *error)
+static enum cli_exit match_label(const struct key_source *source,
+                                 const struct key_selector *selector, struct key_list *list,
+                                 struct km_error *error)
+{
+    KM_TRY(key_try_find_at(source, selector, list, error));
+    if (selector->wants_secrets || selector->wants_certificates)
+        return CLI_OK;
+
+    /* A client without the PIN can add a certificate, which must not stop the use of a key. */
+    if (selector->needs_private_keys && has_live_key(list))
+        return CLI_OK;
+    return match_certificates(source, selector, list, error);
+}
+
+static enum cli_exit match_escaped(const struct key_source *source, struct key_selector selector,
+                                   struct key_list *list, struct km_error *error)
+{
+    uint8_t label[KM_LISTED_LABEL_MAX];
+
+    selector.label_bytes = km_bytes(label, km_label_unescape(selector.label, label));
+    selector.label = NULL;
+    return selector.label_bytes.len > 0 ? match_label(source, &selector, list, error) : CLI_OK;
+}
+
+static const char *token_of(const struct key_source *source)
+{
+    return source->login ? login_get_token(source->login) : source->token_label;
+}
+
+/* Fills the empty list with those objects that `search` finds and that have the name. */
+static enum cli_exit find_named(const struct key_source *source, struct key_selector search,
+                                const char *name, struct key_list *list, struct km_error *error)
 {
     size_t n = 0;
 
-    selector.is_by_key = false;
-    KM_TRY(key_try_find_at(source, &selector, list, error));
+    search.label = NULL;
+    KM_TRY(key_try_find_at(source, &search, list, error));
 
     for (size_t i = 0; i < list->n; i++)
-        if (km_bytes_equal(list->keys[i]->fingerprint, fingerprint))
+        if (key_has_name(list->keys[i], token_of(source), name))
             list->keys[n++] = list->keys[i];
 
     list->n = n;
     return CLI_OK;
 }
 
+static enum cli_exit match_uri(const struct key_source *source, struct key_selector *selector,
+                               struct key_list *list, struct km_error *error)
+{
+    struct key_selector search = *selector;
+    char id[KM_HEX_SIZE(KEY_ID_MAX)];
+    struct key_uri uri;
+
+    if (!key_uri_parse(selector->label, &uri))
+        return CLI_OK;
+
+    search.label_bytes = km_bytes(uri.label, uri.label_len);
+    if (uri.id_len > 0 && !search.id)
+        search.id = km_hex_encode(uri.id, uri.id_len, id, sizeof(id));
+
+    KM_TRY(find_named(source, search, selector->label, list, error));
+    selector->has_id_in_uri = list->n > 0 && uri.id_len > 0;
+    return CLI_OK;
+}
+
 static enum cli_exit match_hex(const struct key_source *source, struct key_selector *selector,
                                struct key_list *list, struct km_error *error)
 {
+    const char *name = selector->label;
     struct key_selector other = *selector;
     uint8_t value[KEY_ID_MAX];
     size_t len = 0;
 
-    if (!key_read_hex(selector->label, value, sizeof(value), &len) || len < KEY_NAME_ID_LEN_MIN)
+    if (!key_read_hex(name, value, sizeof(value), &len))
         return CLI_OK;
 
     other.label = NULL;
-    other.id = selector->label;
-    KM_TRY(key_try_find_at(source, &other, list, error));
+    other.id = name;
+    KM_TRY(find_named(source, other, name, list, error));
 
-    if (list->n == 0 && len == FINGERPRINT_LEN && !selector->skips_fingerprints) {
+    if (list->n == 0 && len == OBJECT_ID_LEN) {
         other.id = NULL;
-        other.fingerprint = selector->label;
-        KM_TRY(match_fingerprint(source, other, km_bytes(value, len), list, error));
+        other.object = name;
+        other.is_by_key = false;
+        KM_TRY(key_try_find_at(source, &other, list, error));
+    }
+
+    if (list->n == 0 && len == OBJECT_ID_LEN && !selector->skips_fingerprints) {
+        other.object = NULL;
+        other.fingerprint = name;
+        KM_TRY(find_named(source, other, name, list, error));
     }
 
     if (list->n > 0)
@@ -116,21 +174,69 @@ static enum cli_exit match_hex(const struct key_source *source, struct key_selec
     return CLI_OK;
 }
 
+/* A key's name also selects its certificates. */
+static enum cli_exit match_through_key(const struct key_source *source,
+                                       struct key_selector selector, struct key_list *list,
+                                       struct km_error *error)
+{
+    KM_CLEANUP(key_list_free) struct key_list keys = {0};
+
+    selector.wants_certificates = false;
+    KM_TRY(key_match(source, &selector, &keys, error));
+
+    for (size_t i = 0; i < keys.n; i++) {
+        const struct key_selector own = {.series = keys.keys[i]->series,
+                                         .wants_certificates = true};
+        bool is_listed = false;
+
+        for (size_t j = 0; j < list->n; j++)
+            is_listed |= km_bytes_equal(list->keys[j]->series, own.series);
+        if (!is_listed)
+            KM_TRY(key_try_find_at(source, &own, list, error));
+    }
+
+    return CLI_OK;
+}
+
 enum cli_exit key_match(const struct key_source *source, struct key_selector *selector,
                         struct key_list *ret, struct km_error *error)
 {
-    KM_TRY(key_try_find_at(source, selector, ret, error));
-    if (!selector->label || selector->wants_secrets || selector->wants_certificates)
+    if (!selector->label)
+        return key_try_find_at(source, selector, ret, error);
+
+    /* Any client can give a public key another key's URI as its label, so the URI comes first. */
+    KM_TRY(match_uri(source, selector, ret, error));
+    if (ret->n > 0)
         return CLI_OK;
 
-    /* A client without the PIN can add a certificate, which must not stop the use of a key. */
-    if (selector->needs_private_keys && has_live_key(ret))
-        return CLI_OK;
+    /* A label that reads like the cut form of others is only one of the matches. */
+    if (key_name_is_cut(selector->label) && !selector->skips_fingerprints)
+        KM_TRY(find_named(source, *selector, selector->label, ret, error));
+    if (ret->n == 0) {
+        KM_TRY(match_label(source, selector, ret, error));
+        KM_TRY(match_escaped(source, *selector, ret, error));
+    }
 
-    KM_TRY(match_certificates(source, selector, ret, error));
-    if (ret->n > 0 || key_selects_version(selector))
-        return CLI_OK;
-    return match_hex(source, selector, ret, error);
+    if (ret->n == 0 && !key_selects_version(selector))
+        KM_TRY(match_hex(source, selector, ret, error));
+    if (ret->n == 0 && selector->wants_certificates)
+        KM_TRY(match_through_key(source, *selector, ret, error));
+    return CLI_OK;
+}
+
+const char *key_explain_no_match(const struct key_selector *selector, const char *token)
+{
+    const char *name = selector->label ? selector->label : "";
+    struct key_uri uri;
+    uint8_t id[KEY_NAME_ID_LEN_MIN - 1];
+    size_t len = 0;
+
+    if (key_uri_parse(name, &uri) && !key_uri_fits_token(&uri, token))
+        return "the URI names another token, so give that as --token";
+    if (key_read_hex(name, id, sizeof(id), &len))
+        return "give a short id with --id or in a URI such as pkcs11:id=%01, or see `keymoot key "
+               "list`";
+    return "see `keymoot key list`";
 }
 
 /* --- narrowing --- */
@@ -185,9 +291,9 @@ enum cli_exit key_resolve(struct login *login, struct key_selector *selector, st
 
     if (ret->n == 0) {
         km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,
-                   "the token has no such key, or the policy hides it from this identity%s; see "
-                   "`keymoot key list`",
-                   selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : "");
+                   "the token has no such key, or the policy hides it from this identity%s; %s",
+                   selector->needs_private_keys ? ", or it lacks CKA_PRIVATE" : "",
+                   key_explain_no_match(selector, login_get_token(login)));
         return CLI_NOT_FOUND;
     }
 
@@ -201,6 +307,26 @@ enum cli_exit key_resolve(struct login *login, struct key_selector *selector, st
                "this names more than one key; select one with --object, as `keymoot key list "
                "--json` shows it");
     return CLI_REFUSED;
+}
+
+/* The search is by label and CKA_ID, which another key may have while `key` is not current. */
+static enum cli_exit find_object_of(struct login *login, const Kmw__KeyInfo *key, const char *name,
+                                    Kmw__Reply **ret_reply, Kmw__Object **ret,
+                                    struct km_error *error)
+{
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
+    Kmw__Object *object = NULL;
+
+    KM_TRY(login_try_find_key(login, key, name, &reply, &object, error));
+    if (!km_bytes_equal(object->series, key->series)) {
+        km_fail_rv(error, CKR_TEMPLATE_INCOMPLETE,
+                   "another key has the label and id of '%s'; rename one of them", name);
+        return CLI_REFUSED;
+    }
+
+    *ret_reply = KM_TAKE(reply);
+    *ret = object;
+    return CLI_OK;
 }
 
 enum cli_exit key_resolve_object(struct login *login, struct key_selector selector,
@@ -227,9 +353,8 @@ enum cli_exit key_resolve_object(struct login *login, struct key_selector select
     }
 
     for (size_t i = 0; code == CLI_OK && i < n; i++)
-        if (list.keys[0]->class_ == classes[i] && list.keys[0]->erase_ms == 0 &&
-            list.keys[0]->cka_id.len > 0)
-            return login_try_find_key(login, list.keys[0], name, ret_reply, ret, error);
+        if (list.keys[0]->class_ == classes[i] && list.keys[0]->erase_ms == 0)
+            return find_object_of(login, list.keys[0], name, ret_reply, ret, error);
 
     return CLI_NOT_FOUND;
 }

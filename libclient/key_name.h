@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Resolves the name of a key, for the command line and the agent alike. A name is
- * key_selector.label and can be a key's label, the label of its certificate, or in hexadecimal its
- * CKA_ID or its fingerprint. The errors are those of key_try_find. Any thread.
+ * key_selector.label and can be a key's label or that of its certificate, also escaped or cut; its
+ * PKCS#11 URI; or in hexadecimal its CKA_ID, its object id or its fingerprint. The errors are those
+ * of key_try_find. Any thread.
  */
 #pragma once
 
-#include "libclient/key_list.h"
-
-/* A shorter id needs --id, so that a label such as 2024 never falls through to another key. */
-#define KEY_NAME_ID_LEN_MIN 8
+#include "libclient/name_form.h"
 
 /* Fills the empty list `ret` with the objects of all keys that `selector` names. If the name turns
  * out to be an id or a fingerprint, it moves to that member of `selector`. */
@@ -27,6 +25,9 @@ enum cli_exit key_resolve(struct login *login, struct key_selector *selector, st
 enum cli_exit key_resolve_object(struct login *login, struct key_selector selector,
                                  const uint64_t *classes, size_t n, Kmw__Reply **ret_reply,
                                  Kmw__Object **ret, struct km_error *error);
+
+/* Returns the remedy for a selector that matches nothing in the token `token` (static). */
+const char *key_explain_no_match(const struct key_selector *selector, const char *token);
 
 /* True if `selector` names one version of a key, and not whichever is current. */
 bool key_selects_version(const struct key_selector *selector);

@@ -17,6 +17,8 @@ libclient_libkmclient_a_SOURCES = \
 	libclient/kmip_client.h \
 	libclient/login.c \
 	libclient/login.h \
+	libclient/name_form.c \
+	libclient/name_form.h \
 	libclient/secret.c \
 	libclient/secret.h \
 	libclient/signer.c \

@@ -176,8 +176,8 @@ enum km_err transit_key_list(struct agent *agent, const struct agent_request *re
         if (!is_usable(key))
             continue;
 
-        /* No path can name a label that is empty or not UTF-8, so such keys are left out. */
-        json_auto_t *name = json_stringn((const char *)key_name_of(key).data, key_name_of(key).len);
+        /* A path must be printable, and cannot name an empty label. */
+        json_auto_t *name = json_string(KM_LABEL_TEXT(key_name_of(key)));
         if (json_string_length(name) > 0 && key->class_ != CKO_PUBLIC_KEY)
             km_check_allocation(json_array_append(names, name) == 0);
     }

@@ -43,6 +43,7 @@ static const struct cli_column columns[] = {
     {NULL, "extractable"},
     {NULL, "trusted"},
     {NULL, "alias"},
+    {NULL, "is_last_use_exact"},
     {0},
 };
 
@@ -289,6 +290,7 @@ void key_table_add(struct cli_table *table, const char *token, const Kmw__KeyInf
     cli_table_bool(table, key->is_extractable);
     cli_table_bool(table, key->is_trusted);
     cli_table_label(table, key->alias.data, key->alias.len);
+    cli_table_bool(table, false); /* only last_use_fetch asks all servers */
 }
 
 void key_print(Kmw__KeyInfo *const *keys, size_t n, bool is_json)
@@ -429,6 +431,15 @@ enum cli_exit key_refuse_other_version(uint32_t named, uint32_t wanted)
                           "the id or fingerprint names version %u, but --version is %u, so nothing "
                           "was changed; correct one of them, or give the key's label",
                           named, wanted);
+}
+
+void key_require_one_label(const char *name, ProtobufCBinaryData a, ProtobufCBinaryData b)
+{
+    if (name && key_name_is_label(name, a) && key_name_is_label(name, b) && !km_bytes_equal(a, b))
+        cli_exit(KM_LOG_FAILURE(CLI_REFUSED,
+                                "this names more than one key, so nothing was changed; give the "
+                                "whole label, such as %s",
+                                KM_SHELL_WORD(KM_LABEL_TEXT(a))));
 }
 
 bool key_singles_out_version(const struct key_selector *selector, const Kmw__KeyShowReply *show)

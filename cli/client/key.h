@@ -9,7 +9,7 @@
 #include "libclient/key_name.h"
 #include "libclient/key_template.h"
 
-#define KEY_NAME_HELP "the key's label, or its alias, id or fingerprint"
+#define KEY_NAME_HELP "the key's label, or its alias, id, object, fingerprint or URI"
 
 /* clang-format off */
 #define KEY_NAME_OPTIONS(selector) \
@@ -137,6 +137,9 @@ enum cli_exit key_refuse_one_version(uint32_t number);
 /* Logs that an id or a fingerprint names version `named`, and --version another one. Returns
  * CLI_REFUSED. */
 enum cli_exit key_refuse_other_version(uint32_t named, uint32_t wanted);
+
+/* Exits if `name` is the cut form of both labels, and they differ. `name` may be NULL. */
+void key_require_one_label(const char *name, ProtobufCBinaryData a, ProtobufCBinaryData b);
 
 /* True if `selector` singles out one of the versions in `show`. A transparent key's share an id. */
 bool key_singles_out_version(const struct key_selector *selector, const Kmw__KeyShowReply *show);

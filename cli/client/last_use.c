@@ -136,5 +136,5 @@ void last_use_print(FILE *out, const struct last_use *use)
         km_print(out, "Last use on any server: %s.\n", use->time_ms > 0 ? time : "never");
     else
         km_print(out, "Last known use: %s. This is not exact: %s.\n",
-                 use->time_ms > 0 ? time : "none", use->doubt);
+                 use->time_ms > 0 ? time : "unknown", use->doubt);
 }

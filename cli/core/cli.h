@@ -165,7 +165,8 @@ struct cli_table *cli_table_new(const char *name, const struct cli_column *colum
 void cli_table_cell(struct cli_table *table, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
-/* Adds a text cell from `len` arbitrary bytes, truncating a long label. */
+/* Adds a cell with a label of `len` arbitrary bytes: as km_label_escape writes it or, in JSON, as
+ * km_result_label does. A terminal may get only the start of a long label. */
 void cli_table_label(struct cli_table *table, const void *data, size_t len);
 
 /* Adds a text cell with `n` items and `separator` between them. */

@@ -7,6 +7,8 @@
 
 #include "cli/core/cli.h"
 
+#include "common/util/hex.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 
@@ -21,7 +23,6 @@
 #include <wchar.h>
 
 #define COLUMNS_MAX 40 /* of a text table; one has a column for each server */
-#define LABEL_SIZE 128
 #define LABEL_WIDTH_MIN 16
 
 struct cli_table {
@@ -34,6 +35,7 @@ struct cli_table {
     struct libscols_table *text;
     struct libscols_line *line;
     const char *optional;       /* may be NULL */
+    size_t label_column;        /* of cli_table_label, or COLUMNS_MAX */
     size_t widths[COLUMNS_MAX]; /* of the widest cells, without the headings */
 
     /* For JSON; NULL for text, unless the command has --json. */
@@ -53,6 +55,7 @@ struct cli_table *cli_table_new(const char *name, const struct cli_column *colum
 
     table->name = name;
     table->columns = columns;
+    table->label_column = COLUMNS_MAX;
 
     if (is_json || cli_options.is_json)
         table->rows = json_array();
@@ -100,10 +103,9 @@ static size_t width_of(const char *text)
     while (*text != '\0') {
         wchar_t character;
         int len = mbtowc(&character, text, strlen(text));
-        bool is_escaped = len < 0 || wcwidth(character) < 0 || strncmp(text, "\\x", 2) == 0;
 
-        width += is_escaped ? strlen("\\xff") : (size_t)wcwidth(character);
-        text += is_escaped ? 1 : len;
+        width += len > 0 ? (size_t)MAX(wcwidth(character), 0) : 0;
+        text += MAX(len, 1);
     }
 
     return width;
@@ -148,15 +150,23 @@ void cli_table_cell(struct cli_table *table, const char *format, ...)
 
 void cli_table_label(struct cli_table *table, const void *data, size_t len)
 {
-    if (!table->rows)
-        len = MIN(len, LABEL_SIZE - 1);
+    const ProtobufCBinaryData label = {len, (uint8_t *)data};
+    const struct cli_column *column = &table->columns[table->next_column];
+    json_auto_t *value = km_result_label(label);
+    char name[64];
 
-    KM_CLEANUP(km_freep) char *text = km_calloc(len + 1, 1);
-    if (len > 0)
-        memcpy(text, data, len);
+    if (column->heading)
+        table->label_column = table->next_column;
+    add_cell(table, KM_LABEL_TEXT(label), json_incref(value));
+    if (!table->rows || json_string_length(value) == len)
+        return;
 
-    km_sanitize_bytes(text, len);
-    cli_table_cell(table, "%s", text);
+    /* JSON cannot hold these bytes, so the string has them escaped. */
+    KM_CLEANUP(km_freep) char *hex = km_calloc(KM_HEX_SIZE(len), 1);
+
+    snprintf(name, sizeof(name), "%s_hex", column->json_name);
+    km_hex_encode(data, len, hex, KM_HEX_SIZE(len));
+    km_check_allocation(json_object_set_new(table->row, name, json_string(hex)) == 0);
 }
 
 void cli_table_list(struct cli_table *table, const char *separator, char *const *items, size_t n)
@@ -253,20 +263,23 @@ static bool narrow(const struct cli_table *table, size_t limit)
  * if the labels cannot give up `excess` columns. */
 static bool cut_labels(const struct cli_table *table, size_t excess)
 {
-    const size_t i = find_column(table, "LABEL", strlen("LABEL"));
+    const size_t i = table->label_column;
 
-    if (i == COLUMNS_MAX || table->widths[i] < excess + LABEL_WIDTH_MIN)
+    if (i == COLUMNS_MAX || scols_column_is_hidden(scols_table_get_column(table->text, i)) ||
+        table->widths[i] < excess + LABEL_WIDTH_MIN)
         return false;
 
     struct libscols_iter *lines = scols_new_iter(SCOLS_ITER_FORWARD);
     km_check_allocation(lines != NULL);
     for (struct libscols_line *line; scols_table_next_line(table->text, lines, &line) == 0;) {
         const char *label = scols_cell_get_data(scols_line_get_cell(line, i));
-        char text[LABEL_SIZE + sizeof("...")];
+        char text[KM_QUOTED_SIZE + sizeof(KM_CUT_MARK)];
 
-        snprintf(text, LABEL_SIZE, "%s", label ? label : "");
-        for (size_t len = strlen(text); width_of(text) > table->widths[i] - excess;)
-            memcpy(&text[--len], "...", sizeof("..."));
+        snprintf(text, KM_QUOTED_SIZE, "%s", label ? label : "");
+        for (size_t len = strlen(text); width_of(text) > table->widths[i] - excess;) {
+            len = km_printable_len(text, len - 1); /* ends before a character, not within one */
+            strcpy(&text[len], KM_CUT_MARK);
+        }
         km_check_allocation(scols_line_set_data(line, i, text) == 0);
     }
 
@@ -290,9 +303,9 @@ static void print_as_lists(const struct cli_table *table, size_t limit)
             if (!text || text[0] == '\0')
                 continue;
 
-            /* Wrap only where necessary, because that merges runs of spaces. */
+            /* Wrapping merges runs of spaces, so do it only where necessary, and not in a label. */
             int column = printf("%-15s", table->columns[i].heading);
-            if ((size_t)column + width_of(text) < limit)
+            if ((size_t)column + width_of(text) < limit || i == table->label_column)
                 printf(" %s\n", text);
             else
                 cli_print_wrapped(column, "\n                ", text);
@@ -320,6 +333,7 @@ void cli_table_print(const struct cli_table *table)
 
     /* Keep libsmartcols from fitting the table again, which would break cells across lines. */
     scols_table_set_termforce(table->text, SCOLS_TERMFORCE_NEVER);
+    scols_table_enable_noencoding(table->text, true); /* it would change backslashes in names */
     scols_table_enable_colors(table->text, km_terminal_has_color(stdout));
     km_check_allocation(scols_print_table(table->text) == 0);
     if (has_omitted || width > limit)
@@ -342,8 +356,10 @@ void cli_table_print_part(const struct cli_table *table, bool is_first)
 void cli_table_print_lines(const struct cli_table *table)
 {
     for (size_t i = 0; i < json_array_size(table->rows); i++) {
-        json_dumpf(json_array_get(table->rows, i), km_result_stream(), JSON_COMPACT);
-        fputc('\n', km_result_stream());
+        KM_CLEANUP(km_freep)
+        char *line = km_result_format(json_array_get(table->rows, i), JSON_COMPACT);
+
+        fprintf(km_result_stream(), "%s\n", line);
     }
 }
 

@@ -11,6 +11,7 @@
 #include "cli/envelope/key.h"
 
 #include "common/util/hex.h"
+#include "common/util/sanitize.h"
 #include "common/util/try.h"
 
 #include <stdlib.h>
@@ -83,8 +84,8 @@ enum cli_exit cli_encrypt(void)
 {
     struct arguments arguments = {.io.writes_ciphertext = true};
     const struct km_option options[] = {
-        {"key", KM_OPT_TEXT, &arguments.key, "LABEL", .help = "label of an AES key",
-         .is_required = true},
+        {"key", KM_OPT_TEXT, &arguments.key, "LABEL",
+         .help = "the label or another name of an AES key", .is_required = true},
         {"associated-data", KM_OPT_TEXT, &arguments.aad, "TEXT",
          .help = "text that `keymoot decrypt` must be given too; it is not stored"},
         ENVELOPE_IO_OPTIONS(&arguments.io),
@@ -172,6 +173,23 @@ static const struct cli_column columns[] = {
     {"AAD", "has_aad"}, {"OBJECT", "object"}, {"CLUSTER", "cluster"}, {0},
 };
 
+/* A label that fills its field may have been cut there, even within a character. */
+static void add_label(struct cli_table *table, const struct envelope_header *header)
+{
+    char label[sizeof(header->label) + sizeof(KM_CUT_MARK)];
+    size_t len = strnlen((const char *)header->label, sizeof(header->label));
+
+    memcpy(label, header->label, len);
+    if (len == sizeof(header->label)) {
+        size_t whole_len = km_printable_len(label, len);
+
+        len = len - whole_len < MB_CUR_MAX ? whole_len : len;
+        len = (size_t)(stpcpy(&label[len], KM_CUT_MARK) - label);
+    }
+
+    cli_table_label(table, label, len);
+}
+
 static void add_row(struct cli_table *table, const char *path, const struct envelope_header *header)
 {
     struct envelope_key key = envelope_get_key(header);
@@ -179,7 +197,7 @@ static void add_row(struct cli_table *table, const char *path, const struct enve
 
     cli_table_cell(table, "%s", path);
     cli_table_cell(table, "%s", key.token);
-    cli_table_cell(table, "%s", key.label);
+    add_label(table, header);
     cli_table_number(table, key.version);
     cli_table_bool(table, header->has_aad);
     cli_table_cell(table, "%s", km_hex_encode(key.series, sizeof(key.series), id, sizeof(id)));
@@ -211,7 +229,8 @@ enum cli_exit cli_inspect(void)
     };
 
     cli_parse(options,
-              "KEY is the label that the key had when the header was written. OBJECT identifies "
+              "KEY is the label that the key had when the header was written; a long one ends in "
+              "`...`. OBJECT identifies "
               "the key whatever its label: it is the object id of its first version. Nothing is "
               "authenticated, so a forged file can show anything.",
               "/srv/backups/*.enc");

@@ -10,6 +10,7 @@
 #include "cli/core/progress.h"
 
 #include "common/util/identity.h"
+#include "common/util/quote.h"
 #include "common/util/secret.h"
 
 #include <sodium.h>
@@ -40,11 +41,11 @@ struct envelope_header {
 /* The length of the part of the header that is associated data of the wrapped key. */
 #define ENVELOPE_ASSOCIATED_LEN offsetof(struct envelope_header, wrapped_key)
 
-/* One version of a cluster key. The labels are printable. */
+/* One version of a cluster key. Labels from a header are printable, but may be cut. */
 struct envelope_key {
     char cluster[KM_NAME_MAX + 1]; /* only for messages; the key may have been imported elsewhere */
     char token[ENVELOPE_TOKEN_LEN + 1];
-    char label[ENVELOPE_LABEL_LEN + 1]; /* only for messages; may be truncated or out of date */
+    char label[KM_LISTED_LABEL_MAX + 1]; /* may be out of date */
     uint8_t series[ENVELOPE_SERIES_LEN];
     uint32_t version;
     bool is_current;    /* false for a key from a header, or if the current version was destroyed */

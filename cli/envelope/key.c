@@ -148,7 +148,11 @@ enum cli_exit envelope_choose_key(const struct envelope_header *header, const ch
         return CLI_OK;
     }
 
-    if (strcmp(named.label, required->label) == 0) {
+    /* A header has only the start of a long label, so compare the labels in that form. */
+    struct envelope_header with_required = *header;
+
+    envelope_set_key(&with_required, required);
+    if (strcmp(named.label, envelope_get_key(&with_required).label) == 0) {
         *ret = *required;
         ret->version = 1; /* a key that was imported again begins with this version */
         return CLI_OK;

@@ -205,7 +205,7 @@ static void print_result(const char *path, const struct move *move)
     km_sanitize_text(name);
 
     printf("%s: %s version %u of key '%s'\n", name, is_up_to_date(move) ? "already at" : "moved to",
-           move->new_key.version, move->new_key.label);
+           move->new_key.version, KM_LABEL_TEXT(km_text_bytes(move->new_key.label)));
     fflush(stdout);
 }
 

@@ -83,6 +83,9 @@ static enum cli_exit find_version(struct job *job)
         job->version = key;
     }
 
+    if (job->keys.n == 0 && (job->selector.label || key_selects_version(&job->selector)))
+        return KM_LOG_FAILURE(CLI_NOT_FOUND, "token '%s' has no such key; %s", cli_options.token,
+                              key_explain_no_match(&job->selector, cli_options.token));
     if (!job->version)
         return explain_missing_key(job);
 
@@ -198,7 +201,6 @@ static enum cli_exit store(struct job *job)
 {
     const Kmw__KeyInfo *version = job->version;
     const ProtobufCBinaryData name = name_of(job);
-    char label[CERTIFICATE_NAME_SIZE];
     char expiry[KM_TIME_SIZE];
     bool is_changed = false;
 
@@ -206,15 +208,14 @@ static enum cli_exit store(struct job *job)
 
     unsigned n_issuers = (unsigned)sk_X509_num(job->chain) - 1;
 
-    snprintf(label, sizeof(label), "%.*s", (int)name.len,
-             name.len > 0 ? (const char *)name.data : "");
     km_format_time(certificate_chain_end_ms(job->chain), expiry);
 
-    km_result_set("label=%s version=%u issuers=%u expires=%s changed=%d is_current=%d", label,
-                  version->key_version, n_issuers, expiry, is_changed, version->is_current);
+    cli_json_print(json_pack("{s:o}", "label", km_result_label(name)));
+    km_result_set("version=%u issuers=%u expires=%s changed=%d is_current=%d", version->key_version,
+                  n_issuers, expiry, is_changed, version->is_current);
     km_print(stdout,
              "Version %u of key '%s' %s has this certificate, with %u issuer%s, until %s.\n",
-             version->key_version, label, is_changed ? "now" : "already", n_issuers,
+             version->key_version, KM_LABEL_TEXT(name), is_changed ? "now" : "already", n_issuers,
              n_issuers == 1 ? "" : "s", expiry);
     return CLI_OK;
 }

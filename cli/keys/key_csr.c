@@ -200,8 +200,11 @@ static enum cli_exit inherit_names(const struct csr_options *opt, struct login *
         }
     }
 
-    if (opt->is_self_signed && opt->selector.label &&
-        add_name_entry(names->subject, "CN", opt->selector.label))
+    /* The user may have named the key by its id or URI. An escaped label is no name either. */
+    const char *label = KM_LABEL_TEXT(show->key->label);
+
+    if (opt->is_self_signed && label[0] != '\0' && strlen(label) == show->key->label.len &&
+        add_name_entry(names->subject, "CN", label))
         return CLI_OK;
     return KM_LOG_FAILURE(CLI_USAGE, "the request needs a subject, and the key has no "
                                      "certificate to take it from; give --subject or --san");

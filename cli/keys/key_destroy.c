@@ -12,13 +12,12 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
-#include "common/util/sanitize.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
 
 #include <string.h>
 
-#define NAME_SIZE 160
+#define NAME_SIZE (KM_QUOTED_SIZE + 64)
 
 struct options {
     struct key_selector selector;
@@ -39,16 +38,13 @@ struct target {
 static void name_target(const struct options *opt, struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;
-    const ProtobufCBinaryData name = key_name_of(key);
     char version[32] = "";
 
     if (opt->version > 0)
         snprintf(version, sizeof(version), "version %u of ", opt->version);
 
-    snprintf(target->name, sizeof(target->name), "%s%s '%.*s'", version,
-             key->class_ == CKO_PUBLIC_KEY ? "public key" : "key",
-             (int)(name.len < 100 ? name.len : 100), name.len > 0 ? (const char *)name.data : "");
-    km_sanitize_text(target->name);
+    snprintf(target->name, sizeof(target->name), "%s%s '%s'", version,
+             key->class_ == CKO_PUBLIC_KEY ? "public key" : "key", KM_LABEL_TEXT(key_name_of(key)));
 }
 
 static bool is_selected(const struct options *opt, const Kmw__KeyInfo *version)
@@ -318,12 +314,10 @@ static void confirm_label(struct login *login, const struct target *target)
 {
     const Kmw__KeyInfo *key = target->listed;
     KM_CLEANUP(key_list_free) struct key_list list = {0};
-    KM_CLEANUP(km_freep)
-    char *label = strndup(key->label.len > 0 ? (const char *)key->label.data : "", key->label.len);
-    const struct key_selector selector = {.label = label, .is_by_key = true};
+    const struct key_selector selector = {
+        .label = key->label.len == 0 ? "" : NULL, .label_bytes = key->label, .is_by_key = true};
     size_t n = 0;
 
-    km_check_allocation(label != NULL);
     cli_exit_on_failure(key_find_with_login(login, &selector, &list));
 
     for (size_t i = 0; i < list.n; i++) {

@@ -150,6 +150,13 @@ static bool has_value(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type, con
                       &(ProtobufCBinaryData){len, (uint8_t *)data});
 }
 
+static ProtobufCBinaryData value_of(const Kml__Metadata *metadata, CK_ATTRIBUTE_TYPE type)
+{
+    const ProtobufCBinaryData *value = km_metadata_value(metadata, type);
+
+    return value ? *value : (ProtobufCBinaryData){0};
+}
+
 /* True if `key` is part of a pair whose current version has a certificate with the label `name`. */
 static bool has_alias(const struct job *job, const Kml__Metadata *key, const char *name)
 {
@@ -180,24 +187,21 @@ static bool has_alias(const struct job *job, const Kml__Metadata *key, const cha
     km_object_unref(certificate);
     km_object_unref(current);
     km_object_unref(own);
-    return metadata && has_value(metadata, CKA_LABEL, name, strlen(name));
+    return metadata && key_name_is_label(name, value_of(metadata, CKA_LABEL));
 }
 
 /* Accepts the names of libclient/key_name.h, which cannot search a backup. */
 static bool has_name(const struct job *job, const Kml__Metadata *metadata, const char *name)
 {
-    uint8_t value[KEY_ID_MAX];
-    size_t len = 0;
-
-    if (has_value(metadata, CKA_LABEL, name, strlen(name)) || has_alias(job, metadata, name))
-        return true;
-    if (job->secret || !key_read_hex(name, value, sizeof(value), &len) || len < KEY_NAME_ID_LEN_MIN)
-        return false;
-
     const struct km_fingerprint fingerprint = km_fingerprint_of_metadata(metadata);
+    Kmw__KeyInfo names = KMW__KEY_INFO__INIT;
 
-    return has_value(metadata, CKA_ID, value, len) ||
-           km_bytes_equal(km_bytes(fingerprint.data, fingerprint.len), km_bytes(value, len));
+    names.id = metadata->id;
+    names.class_ = metadata->class_;
+    names.label = value_of(metadata, CKA_LABEL);
+    names.cka_id = value_of(metadata, CKA_ID);
+    names.fingerprint = km_bytes(fingerprint.data, fingerprint.len);
+    return key_has_name(&names, cli_options.token, name) || has_alias(job, metadata, name);
 }
 
 static bool is_selected(const struct job *job, const Kml__Metadata *metadata, uint32_t number)
@@ -333,6 +337,13 @@ static void sort_objects(struct job *job)
     qsort(job->objects, job->n, sizeof(*job->objects), compare_objects);
 }
 
+static void require_one_label(const struct job *job)
+{
+    for (size_t i = 1; i < job->n; i++)
+        key_require_one_label(job->secret ? job->secret : job->selector.label,
+                              job->objects[i - 1].key_label, job->objects[i].key_label);
+}
+
 static enum km_err select_objects(struct job *job, const struct km_backup_payload *payload)
 {
     enum km_err err = KM_OK;
@@ -347,13 +358,9 @@ static enum km_err select_objects(struct job *job, const struct km_backup_payloa
     if (err)
         return KM_LOG_FAILURE(err, "cannot open the objects in %s: %s; run `keymoot backup verify`",
                               job->from, km_err_text(err));
-    if (job->n == 0)
-        return KM_LOG_FAILURE(KM_ERR_NOT_FOUND,
-                              "%s has no such object in token '%s'; --all --dry-run lists what it "
-                              "can restore",
-                              job->from, cli_options.token);
 
-    sort_objects(job);
+    if (job->n > 0)
+        sort_objects(job);
     return KM_OK;
 }
 
@@ -563,11 +570,10 @@ static void print_missing(const struct job *job)
 static void print_obstacles(const struct key_list *list, const Kmw__KeyInfo *key, bool was_current)
 {
     uint32_t current = 0;
-    const ProtobufCBinaryData label = key_name_of(key);
-    char name[128];
+    char name[KM_QUOTED_SIZE + 32];
 
-    snprintf(name, sizeof(name), "version %u of '%.*s'", key->key_version, (int)label.len,
-             label.len > 0 ? (const char *)label.data : "");
+    snprintf(name, sizeof(name), "version %u of '%s'", key->key_version,
+             KM_LABEL_TEXT(key_name_of(key)));
     if (key->erase_ms != 0)
         km_log(KM_LOG_WARN, "%s waits to be erased; `keymoot %s --cancel` ends that", name,
                key->class_ == CKO_DATA ? "secret destroy" : "key destroy");
@@ -676,6 +682,13 @@ static enum cli_exit run(struct job *job)
         return KM_LOG_FAILURE(CLI_DENIED, "restoring a key needs the role officer; check --config");
     if (read_backup(job) != KM_OK)
         return CLI_FAILED;
+    if (job->n == 0)
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "%s has no such object in token '%s'; --all --dry-run lists what it "
+                              "can restore",
+                              job->from, cli_options.token);
+
+    require_one_label(job);
 
     enum cli_exit code = restore_missing(job);
     if (code == CLI_OK || cli_is_refusal(code))

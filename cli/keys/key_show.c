@@ -213,11 +213,9 @@ void key_print_properties(const struct cli_column *columns, const json_t *row)
 
         if (json_is_boolean(value))
             text = json_is_true(value) ? "yes" : "no";
-        if (!text && strcmp(property->json_name, "last_use") == 0)
-            text = "none recorded";
         if (text)
             printf("%s:%*s%s\n", property->heading, width - (int)strlen(property->heading), "",
-                   text);
+                   KM_LABEL_TEXT(km_text_bytes(text)));
     }
 }
 
@@ -240,6 +238,11 @@ static void print_key(const Kmw__KeyShowReply *show, const STACK_OF(X509) * chai
         km_check_allocation(json_object_set(key, "is_last_use_exact", json_boolean(is_exact)) == 0);
         cli_json_print(json_incref(key));
     } else {
+        if (last_use_ms(show) == 0)
+            km_check_allocation(
+                json_object_set_new(key, "last_use", json_string(is_exact ? "never" : "unknown")) ==
+                0);
+
         key_print_properties(properties.names, key);
         putchar('\n');
         cli_table_print(versions);

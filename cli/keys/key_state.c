@@ -102,11 +102,10 @@ static enum cli_exit check_selection(const struct key_selector *selector, struct
                               "token '%s' has no such secret; see `keymoot secret list`",
                               cli_options.token);
     if (list->n == 0)
-        return KM_LOG_FAILURE(
-            CLI_NOT_FOUND,
-            "token '%s' has no such key; see `keymoot key list`, or use --fingerprint if the "
-            "key's objects may have been renamed or destroyed",
-            cli_options.token);
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "token '%s' has no such key; %s, or use --fingerprint if the "
+                              "key's objects may have been renamed or destroyed",
+                              cli_options.token, key_explain_no_match(selector, cli_options.token));
 
     if (!selector->object && list->n == 1 && has_only_public_keys(list) &&
         list->keys[0]->is_trusted)
@@ -168,8 +167,10 @@ static const Kmw__KeyInfo *find_named(const struct key_list *list, const Kmw__Ke
 
 static struct key_source source_of(const Kmw__TokenInfo *token)
 {
-    return (struct key_source){
-        .call = cluster_try_call, .client = cluster_connect(), .token = token->id};
+    return (struct key_source){.call = cluster_try_call,
+                               .client = cluster_connect(),
+                               .token = token->id,
+                               .token_label = token->label};
 }
 
 /* Adds the copies of the destroyed versions of `key` to the first `n` objects of the list. Returns

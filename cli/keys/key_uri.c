@@ -44,6 +44,12 @@ static void put_text(FILE *uri, const void *data, size_t len, const char *plain)
             fprintf(uri, "%%%02X", *c);
 }
 
+/* A listed label of the greatest length may have been cut. */
+static bool has_whole_label(const Kmw__KeyInfo *key)
+{
+    return key->label.len > 0 && key->label.len < KM_LISTED_LABEL_MAX;
+}
+
 /* A label alone follows the current version, and a CKA_ID stays with one. `pin_path` may be empty.
  * The caller frees the result. */
 static char *format_uri(const char *token, const Kmw__KeyInfo *key, bool has_id,
@@ -57,7 +63,7 @@ static char *format_uri(const char *token, const Kmw__KeyInfo *key, bool has_id,
     fputs("pkcs11:token=", uri);
     put_text(uri, token, strlen(token), UNRESERVED);
 
-    if (key->label.len > 0) {
+    if (has_whole_label(key)) {
         fputs(";object=", uri);
         put_text(uri, key->label.data, key->label.len, UNRESERVED);
     }
@@ -115,7 +121,7 @@ static enum cli_exit print_uri(const struct uri_options *opt, const Kmw__KeyInfo
                                const char *pin_path)
 {
     /* Without a label, only the id sets the key apart from the others. */
-    bool has_id = opt->version != 0 || key_selects_version(&opt->selector) || key->label.len == 0;
+    bool has_id = opt->version != 0 || key_selects_version(&opt->selector) || !has_whole_label(key);
 
     if (has_id && key->cka_id.len == 0)
         return KM_LOG_FAILURE(CLI_REFUSED,

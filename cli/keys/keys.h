@@ -134,6 +134,9 @@ Kmw__KeyInfo *key_sorter_take(struct key_sorter *sorter);
 /* Logs the failure of a secret_* function, and returns the exit status. `name` may be NULL. */
 enum cli_exit secret_log_failure(const char *name, enum km_err err, const struct km_error *error);
 
+/* Logs that no secret's name begins with `prefix`, and returns CLI_NOT_FOUND. */
+enum cli_exit secret_refuse_prefix(const char *prefix);
+
 /* Copies `field` of the secret `name` to `ret`: a string as it is, and anything else as JSON. A NUL
  * follows, which `len` does not count. The caller frees `ret`. Logs errors. */
 bool secret_copy_field(const char *name, const struct secret_value *value, const char *field,

@@ -215,6 +215,14 @@ static void status_cell(struct cli_table *table, const struct secret_entry *entr
         cli_table_cell(table, "%s", status_of(entry));
 }
 
+enum cli_exit secret_refuse_prefix(const char *prefix)
+{
+    return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                          "no secret that this identity can see begins with '%s'; see `keymoot "
+                          "secret list`",
+                          prefix);
+}
+
 static enum cli_exit print_list(struct login *login, const char *prefix, bool is_json)
 {
     struct km_error error = {0};
@@ -223,6 +231,8 @@ static enum cli_exit print_list(struct login *login, const char *prefix, bool is
     enum km_err err = secret_list(login, prefix, &list, &error);
     if (err)
         return secret_log_failure(NULL, err, &error);
+    if (list.n == 0 && prefix[0] != '\0')
+        return secret_refuse_prefix(prefix);
 
     struct cli_table *table = cli_table_new("secrets", list_columns, is_json);
 

@@ -58,7 +58,8 @@ static enum cli_exit find_waiting(const struct key_selector *selector, unsigned 
 {
     KM_CLEANUP(cluster_free_reply) Kmw__Reply *reply = NULL;
     KM_CLEANUP(key_list_free) struct key_list list = {0};
-    struct key_source source = {.call = cluster_try_call, .client = cluster_connect()};
+    struct key_source source = {
+        .call = cluster_try_call, .client = cluster_connect(), .token_label = cli_options.token};
     struct key_selector names = *selector;
     struct km_error error = {0};
 
@@ -152,19 +153,17 @@ static Kmw__KeyRestore restore_request(const struct cancellation *job, size_t at
 /* Says why applications will not get an object as it was. `then` is how the token would list it. */
 static void print_obstacle(const struct trash_object *object, const Kmw__KeyInfo *then)
 {
-    const ProtobufCBinaryData name = then->label.len > 0 ? then->label : object->alias;
-    int len = (int)name.len;
-    const char *label = len > 0 ? (const char *)name.data : "";
+    const char *label = KM_LABEL_TEXT(then->label.len > 0 ? then->label : object->alias);
 
     if (then->class_ == CKO_PUBLIC_KEY)
         return;
 
     if (then->state != KMW__KEY_STATE__KEY_ACTIVE)
-        km_log(KM_LOG_WARN, "version %u of '%.*s' returns in the state %s", then->key_version, len,
-               label, key_state_name(then->state));
+        km_log(KM_LOG_WARN, "version %u of '%s' returns in the state %s", then->key_version, label,
+               key_state_name(then->state));
     else if (object->info->is_current && !then->is_current)
-        km_log(KM_LOG_WARN, "version %u of '%.*s' returns as an earlier one, as a newer one exists",
-               then->key_version, len, label);
+        km_log(KM_LOG_WARN, "version %u of '%s' returns as an earlier one, as a newer one exists",
+               then->key_version, label);
 }
 
 static enum cli_exit try_request(const struct cancellation *job, size_t at, size_t n,
@@ -418,8 +417,8 @@ static enum cli_exit check_whole_key(const struct trash_list *list,
 
     for (const struct trash_object *each = list->objects; each < list->objects + list->n; each++) {
         if (each->is_named && !key_selects_version(selector) &&
-            (km_bytes_equal(each->info->label, km_text_bytes(selector->label)) ||
-             km_bytes_equal(each->alias, km_text_bytes(selector->label))))
+            (key_name_is_label(selector->label, each->info->label) ||
+             key_name_is_label(selector->label, each->alias)))
             return CLI_OK;
         if (each->is_named)
             named = each->info;

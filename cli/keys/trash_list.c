@@ -132,16 +132,6 @@ static bool is_hex_of(const char *text, ProtobufCBinaryData value)
            km_bytes_equal(value, km_bytes(bytes, len));
 }
 
-/* A name means what it did before the destruction; see libclient/key_name.h. */
-static bool has_name(const struct trash_object *object, const char *name)
-{
-    const Kmw__KeyInfo *info = object->info;
-
-    return km_bytes_equal(info->label, km_text_bytes(name)) ||
-           (strlen(name) >= 2 * KEY_NAME_ID_LEN_MIN &&
-            (is_hex_of(name, info->cka_id) || is_hex_of(name, info->fingerprint)));
-}
-
 bool trash_is_same_pair(const Kmw__KeyInfo *a, const Kmw__KeyInfo *b)
 {
     return a->fingerprint.len > 0 && km_bytes_equal(a->fingerprint, b->fingerprint);
@@ -160,7 +150,7 @@ static void mark_named(struct trash_list *list, const struct key_selector *selec
 
     for (struct trash_object *each = list->objects; each < end; each++)
         each->is_named =
-            (!selector->label || has_name(each, selector->label)) &&
+            (!selector->label || key_has_name(each->info, each->listed->token, selector->label)) &&
             (!selector->id || km_bytes_equal(each->info->cka_id, km_bytes(id, id_len))) &&
             (!selector->object || is_hex_of(selector->object, each->info->id));
 
@@ -233,6 +223,7 @@ size_t trash_keep_key(struct trash_list *list, const struct key_selector *select
 {
     struct trash_object *end = list->objects + list->n;
     size_t n_keys = 0;
+    const Kmw__KeyInfo *first = NULL;
     int best = 1;
 
     mark_named(list, selector);
@@ -242,6 +233,9 @@ size_t trash_keep_key(struct trash_list *list, const struct key_selector *select
     for (struct trash_object *each = list->objects; each < end; each++) {
         if (each->is_selected || rank_of(each, selector) != best)
             continue;
+
+        first = first ? first : each->info;
+        key_require_one_label(selector->label, first->label, each->info->label);
 
         /* A version's id names the whole key. Count the key at one of its selected versions. */
         select_versions(list, each->info, version);
@@ -275,6 +269,7 @@ static struct cli_table *new_table(const struct trash_list *list, size_t n, bool
         {NULL, "last_use"},
         {NULL, "with_token"},
         {NULL, "alias"},
+        {NULL, "is_last_use_exact"},
         {0},
     };
     struct cli_table *table = cli_table_new("destroyed", columns, is_json);
@@ -297,6 +292,7 @@ static struct cli_table *new_table(const struct trash_list *list, size_t n, bool
         cli_table_time(table, info->last_use_ms);
         cli_table_bool(table, each->listed->is_with_token);
         cli_table_label(table, each->alias.data, each->alias.len);
+        cli_table_bool(table, false); /* uses are recorded only once an hour */
     }
 
     return table;
@@ -334,6 +330,9 @@ enum cli_exit trash_list_command(const struct key_selector *selector, bool is_js
     /* A mistyped token must not read as one that has nothing. */
     if (list.n == 0 && cli_options.token)
         cluster_require_token(cluster_connect(), cli_options.token);
+    if (list.n == 0 && (selector->label || key_selects_version(selector)))
+        return KM_LOG_FAILURE(CLI_NOT_FOUND, "no destroyed object that this identity can see "
+                                             "matches; see `keymoot key list --destroyed`");
 
     struct cli_table *table = new_table(&list, list.n, cli_options.is_json || is_json_lines);
 
@@ -343,7 +342,7 @@ enum cli_exit trash_list_command(const struct key_selector *selector, bool is_js
     else if (list.n > 0 || cli_options.is_json)
         cli_table_print(table);
     else
-        puts("no destroyed object that this identity can see matches");
+        puts("no destroyed objects that this identity can see");
 
     cli_table_free(table);
     return CLI_OK;

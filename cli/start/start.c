@@ -31,8 +31,8 @@ enum cli_exit cli_start(void)
     if (!km_file_reserve_standard_fds())
         return CLI_FAILED;
 
-    /* In the C locale, libsmartcols would escape non-ASCII characters. */
-    setlocale(LC_CTYPE, "");
+    /* All output is UTF-8, and tables need the widths of its characters. */
+    setlocale(LC_CTYPE, "C.UTF-8");
 
     km_terminal_open();
     if (km_log_open("keymoot", "stderr", KM_LOG_WARN) != KM_OK)

@@ -7,6 +7,7 @@
 
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 
 #include <assert.h>
@@ -58,6 +59,54 @@ static json_t *text_value(const char *text)
     return value;
 }
 
+json_t *km_result_label(ProtobufCBinaryData label)
+{
+    if (label.len == 0)
+        return json_null();
+
+    /* Many readers of JSON refuse a zero byte, or end the string at it. */
+    json_t *exact =
+        memchr(label.data, '\0', label.len) ? NULL : json_stringn((char *)label.data, label.len);
+
+    return exact ? exact : json_string(KM_LABEL_TEXT(label));
+}
+
+char *km_result_format(const json_t *value, size_t flags)
+{
+    char *raw = json_dumps(value, flags);
+    char *text = NULL;
+    size_t text_len = 0;
+    FILE *out = open_memstream(&text, &text_len);
+
+    require(raw && out);
+
+    /* Jansson escapes only the C0 controls. The other unprintable characters are below U+10000. */
+    for (const char *at = raw, *end = raw + strlen(raw); at < end;) {
+        unsigned long code = 0;
+
+        at += fwrite(at, 1, km_printable_len(at, (size_t)(end - at)), out);
+        require(!ferror(out));
+        if (at == end)
+            break;
+
+        at += km_utf8_decode(at, (size_t)(end - at), &code);
+        if (code == '\n')
+            fputc('\n', out);
+        else
+            fprintf(out, "\\u%04lX", code);
+    }
+
+    free(raw);
+    require(fclose(out) == 0);
+    return text;
+}
+
+static json_t *name_value(const char *text)
+{
+    return text ? km_result_label((ProtobufCBinaryData){strlen(text), (uint8_t *)text})
+                : json_null();
+}
+
 /* `format` is a list such as "name=%s count=%u". %d stands for a boolean. */
 static json_t *format_fields(const char *format, va_list args)
 {
@@ -69,7 +118,7 @@ static json_t *format_fields(const char *format, va_list args)
         json_t *value = NULL;
 
         if (strcmp(type, "s") == 0)
-            value = text_value(va_arg(args, const char *));
+            value = name_value(va_arg(args, const char *));
         else if (strcmp(type, "d") == 0)
             value = json_boolean(va_arg(args, int));
         else if (strcmp(type, "u") == 0)
@@ -139,10 +188,9 @@ bool km_result_write_secret(const char *name, const void *text, size_t len)
 void km_result_write_item(const char *list, const json_t *item)
 {
     FILE *out = km_result_stream();
-    char *text = json_dumps(item, JSON_INDENT(2));
+    char *text = km_result_format(item, JSON_INDENT(2));
 
     assert(!has_secrets);
-    require(text != NULL);
     if (has_items)
         fputc(',', out);
     else
@@ -203,9 +251,10 @@ bool km_result_close(int exit_status, const char *error_code)
     if (has_items)
         fputs(json_object_size(result) > 0 ? "\n  ]" : "\n  ]\n}\n", out);
     if (json_object_size(result) > 0) {
-        fputc(has_secrets || has_items ? ',' : '{', out);
-        json_dumpf(result, out, JSON_EMBED | JSON_INDENT(2) | precision);
-        fputs("}\n", out);
+        char *text = km_result_format(result, JSON_EMBED | JSON_INDENT(2) | precision);
+
+        fprintf(out, "%c%s}\n", has_secrets || has_items ? ',' : '{', text);
+        free(text);
     }
 
     json_decref(first_error);

@@ -9,6 +9,7 @@
 #include "common/util/error.h"
 
 #include <jansson.h>
+#include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
 #include <stdio.h>
 
@@ -22,13 +23,21 @@ void km_result_open(void);
 /* Returns the original standard output, for JSON lines. */
 FILE *km_result_stream(void);
 
-/* Sets fields, as in "name=%s id=%u is_new=%d". %s is sanitized text, or null if it is empty or
+/* Sets fields, as in "name=%s id=%u is_new=%d". %s is text as for km_result_label, or
  * NULL; %d is a boolean; %u, %zu and PRIu64 are numbers. */
 void km_result_set(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* Appends an object with such fields to the array in the field `list`. */
 void km_result_append(const char *list, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+
+/* Returns a new string that is exactly `label`, or null if that is empty. A label that is not UTF-8
+ * or has a zero byte is written by km_label_escape. */
+json_t *km_result_label(ProtobufCBinaryData label);
+
+/* As json_dumps, but escapes all characters that a terminal would interpret. The caller frees the
+ * text. */
+char *km_result_format(const json_t *value, size_t flags);
 
 /* Sets all fields of the object `fields`, and releases it. */
 void km_result_merge(json_t *fields);

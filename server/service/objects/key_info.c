@@ -8,6 +8,7 @@
 #include "common/pkcs11/attr.h"
 #include "common/pkcs11/secret_object.h"
 #include "common/util/array.h"
+#include "common/util/quote.h"
 #include "common/wire/message.h"
 #include "server/backend/hsm_record.h"
 #include "server/object/metadata.h"
@@ -28,7 +29,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define LABEL_MAX 512
 #define CKA_ID_MAX 256
 #define VIOLATIONS_MAX 2 /* the algorithm and the rotation */
 
@@ -51,6 +51,19 @@ static enum km_flow copy_attr(struct km_call *call, const Kml__Metadata *metadat
     const ProtobufCBinaryData *value = km_metadata_value(metadata, type);
 
     return value ? copy_bytes(call, value->data, MIN(value->len, len_max), ret) : KM_FLOW_CONTINUE;
+}
+
+/* A label that is cut says so, because it must not pass for the whole one. */
+static enum km_flow copy_label(struct km_call *call, const Kml__Metadata *metadata,
+                               ProtobufCBinaryData *ret)
+{
+    const ProtobufCBinaryData *label = km_metadata_value(metadata, CKA_LABEL);
+    const size_t mark_len = strlen(KM_CUT_MARK);
+
+    KM_STEP(copy_attr(call, metadata, CKA_LABEL, KM_LISTED_LABEL_MAX, ret));
+    if (label && label->len > ret->len)
+        memcpy(ret->data + ret->len - mark_len, KM_CUT_MARK, mark_len);
+    return KM_FLOW_CONTINUE;
 }
 
 /* --- compliance --- */
@@ -182,7 +195,7 @@ static enum km_flow put_names(struct km_call *call, const struct km_object *obje
     KM_STEP(copy_bytes(call, object->id, KM_ID_LEN, &info->id));
     KM_STEP(
         copy_bytes(call, object->fingerprint.data, object->fingerprint.len, &info->fingerprint));
-    KM_STEP(copy_attr(call, metadata, CKA_LABEL, LABEL_MAX, &info->label));
+    KM_STEP(copy_label(call, metadata, &info->label));
     info->has_other_class = km_class_of(call->policy, &call->resolved.token, metadata) !=
                             km_policy_classify(call->policy, call->resolved.token.label,
                                                info->label.data, info->label.len);
@@ -211,6 +224,7 @@ static enum km_flow put_state(struct km_call *call, const struct km_policy_objec
                               Kmw__KeyInfo *info)
 {
     const Kml__Metadata *metadata = key->metadata;
+    const bool is_sensitive = km_metadata_bool(metadata, CKA_SENSITIVE, false);
     unsigned restrictions = 0;
 
     KM_STEP(read_restrictions(call, *key, &restrictions));
@@ -218,6 +232,8 @@ static enum km_flow put_state(struct km_call *call, const struct km_policy_objec
     info->state = km_listed_state(restrictions);
     info->may_process = restrictions != 0 && km_use_is_allowed(restrictions, KM_USE_PROCESS);
     info->may_verify = km_use_is_allowed(restrictions, KM_USE_VERIFY);
+    info->may_export =
+        km_use_is_allowed(restrictions, is_sensitive ? KM_USE_BE_WRAPPED : KM_USE_READ);
     info->erase_ms = key->erase_ms;
     info->deleted_ms = km_metadata_deleted_ms(metadata);
 
@@ -273,7 +289,7 @@ static enum km_flow put_alias(struct km_call *call, const struct km_object *key,
     const struct km_policy_object facts = km_policy_object_of(call, certificate, metadata);
     if (!km_call_may(call, KM_OPERATION_OBJECT_SEE, &facts))
         return KM_FLOW_CONTINUE;
-    return copy_attr(call, metadata, CKA_LABEL, LABEL_MAX, &info->alias);
+    return copy_label(call, metadata, &info->alias);
 }
 
 static enum km_flow put_history(struct km_call *call, const struct km_object *object,

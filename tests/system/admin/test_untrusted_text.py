@@ -105,14 +105,16 @@ class HonestServer(ClusterTest):
             reply = operator.call_once(cluster_add={"server": member(2, role=role)})
             self.assert_refused(reply, "ARGUMENTS_BAD", "voter or standby")
 
-    def test_labels_keep_only_printable_utf8(self):
+    def test_labels_are_printed_without_control_characters(self):
         cluster = self.start_cluster()
         user = cluster.new_token()
         nul_overlong_surrogate_truncated = b"\0" b"\xc0\x9b" b"\xed\xa0\x80" b"\xe2\x80"
         user.generate_aes(LABEL=f'"é{HOSTILE}'.encode() + nul_overlong_surrogate_truncated)
 
         (key,) = json.loads(cluster.run("key", "list", "--token", "shared", "--json"))["keys"]
-        self.assertEqual(key["label"], f'"é{SANITIZED}????????')
+        escaped = r'"éx\x1b[2J\x0a\xc2\x9b\xe2\x80\xaey\x00\xc0\x9b\xed\xa0\x80\xe2\x80'
+        self.assertEqual(key["label"], escaped)
+        self.assertIn(escaped, cluster.run("key", "list", "--token", "shared"))
 
         self.assert_refused(user.init_token("a\u202eb"), "ARGUMENTS_BAD", "control characters")
         self.assert_ok(user.init_token("aéb"))

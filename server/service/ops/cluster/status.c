@@ -256,6 +256,7 @@ static bool put_own_state(struct km_call *call, Kmw__ServerListReply *out)
 
     out->time_ms = km_utc_ms();
     out->release = (char *)PACKAGE_VERSION;
+    out->certificate_end_s = (uint64_t)km_service_certificate(call->service).end_s;
     out->is_serving = km_service_is_healthy(call->service, problem);
     if (call->identity->role == KM_ROLE_SERVER) {
         out->problem = problem->reason;
