@@ -64,6 +64,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/client/context.c \
 	cli/client/context.h \
 	cli/client/defaults.c \
+	cli/client/identity_list.c \
+	cli/client/identity_list.h \
 	cli/client/key.c \
 	cli/client/key.h \
 	cli/client/last_use.c \
@@ -186,6 +188,8 @@ cli_libkmcli_a_SOURCES = \
 	cli/keys/certificate_show.c \
 	cli/keys/exec.c \
 	cli/keys/exec_files.c \
+	cli/keys/expiry_list.c \
+	cli/keys/expiry_list.h \
 	cli/keys/key_bundle.c \
 	cli/keys/key_bundle.h \
 	cli/keys/key_bundle_encrypted.c \

@@ -6,6 +6,7 @@
 
 #include "cli/pki/identity.h"
 
+#include "cli/client/identity_list.h"
 #include "common/policy/syntax.h"
 #include "common/util/hex.h"
 #include "common/util/log.h"
@@ -13,9 +14,6 @@
 
 #include <stdlib.h>
 #include <string.h>
-
-#define ENTRIES_MAX 1000000 /* more than a cluster can have */
-#define SHORT_KEY_LEN 8     /* bytes of a fingerprint that a text table shows */
 
 static const struct cli_column columns[] = {
     {"IDENTITY", "identity"},
@@ -32,53 +30,6 @@ static const struct cli_column columns[] = {
     {NULL, "serial"},
     {0},
 };
-
-/* The entries of all pages. They borrow from the replies. */
-struct listing {
-    Kmw__Reply **pages;
-    size_t n_pages;
-    const Kmw__IdentityInfo **entries;
-    size_t n;
-};
-
-static void listing_fini(struct listing *listing)
-{
-    for (size_t i = 0; i < listing->n_pages; i++)
-        kmw__reply__free_unpacked(listing->pages[i], NULL);
-    free(listing->pages);
-    free(listing->entries);
-}
-
-static enum cli_exit fetch(const char *only, struct listing *listing)
-{
-    Kmw__IdentityList body = KMW__IDENTITY_LIST__INIT;
-    Kmw__Request request = km_request_of(&body.base);
-
-    body.only = (char *)(only ? only : "");
-
-    for (;;) {
-        Kmw__Reply *reply = NULL;
-        KM_TRY(cluster_call(cluster_connect(), &request, &reply));
-
-        listing->pages = reallocarray(listing->pages, listing->n_pages + 1, sizeof(reply));
-        km_check_allocation(listing->pages != NULL);
-        listing->pages[listing->n_pages++] = reply;
-
-        const Kmw__IdentityListReply *page = reply->identity_list;
-        if (listing->n > ENTRIES_MAX)
-            return KM_LOG_FAILURE(CLI_FAILED, CLUSTER_MALFORMED_REPLY);
-
-        listing->entries =
-            reallocarray(listing->entries, listing->n + page->n_entries + 1, sizeof(void *));
-        km_check_allocation(listing->entries != NULL);
-        for (size_t i = 0; i < page->n_entries; i++)
-            listing->entries[listing->n++] = page->entries[i];
-
-        if (!page->has_more || page->n_entries == 0)
-            return CLI_OK;
-        body.after = page->entries[page->n_entries - 1]->who;
-    }
-}
 
 static int compare_entries(const void *left, const void *right)
 {
@@ -98,18 +49,22 @@ static const char *issuer_of(const Kmw__IdentityInfo *info)
     return info->is_enrolled || km_is_issuer(info->who) ? "cluster" : "ca";
 }
 
+static bool covers_all_keys(const Kmw__IdentityInfo *info)
+{
+    return info->key.len == 0 && !info->is_enrolled;
+}
+
 static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool is_json)
 {
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
-    bool covers_all_keys = info->key.len == 0 && !info->is_enrolled;
 
     km_hex_encode(info->key.data, info->key.len, key,
-                  is_json ? sizeof(key) : KM_HEX_SIZE(SHORT_KEY_LEN));
+                  is_json ? sizeof(key) : KM_HEX_SIZE(IDENTITY_SHORT_KEY_LEN));
 
     cli_table_cell(table, "%s", info->who);
     cli_table_cell(table, "%s", info->state);
     cli_table_cell(table, "%s", issuer_of(info));
-    cli_table_cell(table, "%s", covers_all_keys ? "all" : key);
+    cli_table_cell(table, "%s", covers_all_keys(info) ? "all" : key);
     cli_table_time(table, info->expires_s * 1000);
     cli_table_cell(table, "%s", info->token);
     cli_table_cell(table, "%s", info->key_namespace);
@@ -120,11 +75,38 @@ static void add_row(struct cli_table *table, const Kmw__IdentityInfo *info, bool
     cli_table_cell(table, "%s", info->serial);
 }
 
+/* The servers report a suspension or revocation both for the name and for each of its keys. The
+ * rows of a suspended identity's keys remain, because one of them may have to be revoked. */
+static bool repeats(const Kmw__IdentityInfo *entry, const Kmw__IdentityInfo *other)
+{
+    if (strcmp(entry->state, other->state) != 0 || entry->revoked_s != other->revoked_s)
+        return false;
+    if (strcmp(entry->state, "suspended") == 0)
+        return covers_all_keys(entry) && !covers_all_keys(other);
+    return strcmp(entry->state, "revoked") == 0 && covers_all_keys(other) &&
+           !covers_all_keys(entry);
+}
+
+/* The listing must be sorted. */
+static bool is_repetition(const struct identity_list *listing, size_t at)
+{
+    const Kmw__IdentityInfo *entry = listing->entries[at];
+    size_t first = at;
+
+    while (first > 0 && strcmp(listing->entries[first - 1]->who, entry->who) == 0)
+        first--;
+
+    for (size_t i = first; i < listing->n && strcmp(listing->entries[i]->who, entry->who) == 0; i++)
+        if (repeats(entry, listing->entries[i]))
+            return true;
+    return false;
+}
+
 enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
 {
-    KM_CLEANUP(listing_fini) struct listing listing = {0};
+    KM_CLEANUP(identity_list_fini) struct identity_list listing = {0};
 
-    KM_TRY(fetch(only, &listing));
+    KM_TRY(identity_list_fetch(only, &listing));
     *ret_n = listing.n;
     if (listing.n == 0 && !is_json)
         return CLI_OK;
@@ -134,7 +116,8 @@ enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
     cli_table_set_optional(table, "TOKEN,INVITED BY,ISSUER,NAMESPACE,REASON,REVOKED BY");
     qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
     for (size_t i = 0; i < listing.n; i++)
-        add_row(table, listing.entries[i], is_json);
+        if (!is_repetition(&listing, i))
+            add_row(table, listing.entries[i], is_json);
 
     cli_table_print(table);
     cli_table_free(table);
@@ -143,8 +126,8 @@ enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
 
 enum cli_exit identity_list_names(json_t *names)
 {
-    KM_CLEANUP(listing_fini) struct listing listing = {0};
-    enum cli_exit code = fetch(NULL /* only */, &listing);
+    KM_CLEANUP(identity_list_fini) struct identity_list listing = {0};
+    enum cli_exit code = identity_list_fetch(NULL /* only */, &listing);
     enum km_role role;
 
     for (size_t i = 0; i < listing.n; i++) {
@@ -159,7 +142,7 @@ enum cli_exit identity_list_names(json_t *names)
     return code;
 }
 
-static bool has_state(const struct listing *listing, const char *state)
+static bool has_state(const struct identity_list *listing, const char *state)
 {
     for (size_t i = 0; i < listing->n; i++)
         if (strcmp(listing->entries[i]->state, state) == 0)
@@ -169,9 +152,9 @@ static bool has_state(const struct listing *listing, const char *state)
 
 const char *identity_fetch_state(const char *who)
 {
-    KM_CLEANUP(listing_fini) struct listing listing = {0};
+    KM_CLEANUP(identity_list_fini) struct identity_list listing = {0};
 
-    cli_exit_on_failure(fetch(who, &listing));
+    cli_exit_on_failure(identity_list_fetch(who, &listing));
 
     if (has_state(&listing, "suspended"))
         return "suspended";
@@ -182,11 +165,11 @@ const char *identity_fetch_state(const char *who)
 
 enum cli_exit identity_print_active_keys(const char *who)
 {
-    KM_CLEANUP(listing_fini) struct listing listing = {0};
+    KM_CLEANUP(identity_list_fini) struct identity_list listing = {0};
     char key[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
     size_t n = 0;
 
-    KM_TRY(fetch(who, &listing));
+    KM_TRY(identity_list_fetch(who, &listing));
 
     for (size_t i = 0; i < listing.n; i++) {
         const Kmw__IdentityInfo *info = listing.entries[i];
@@ -213,20 +196,24 @@ enum cli_exit cli_identity_list(void)
     struct km_identity identity;
     size_t n = 0;
 
-    cli_parse(options,
-              "Each line is a certificate key, an invitation or a revoked name. A certificate of "
-              "the offline CA appears about a second after its first use. KEY is the start of the "
-              "key's fingerprint; --json has all of it, and the serial number. `keymoot cluster "
-              "status` lists the servers. Workloads and their issuers appear only if they are "
-              "revoked or given as ROLE/NAME.",
-              "--context prod-officer");
+    cli_parse(
+        options,
+        "Each line is a certificate key, an invitation or a revoked name. A certificate of "
+        "the offline CA appears about a second after its first use. KEY is the start of the "
+        "key's fingerprint; --json has all of it, and the serial number. `keymoot cluster "
+        "status` lists the servers. Workloads and their issuers appear only if they are "
+        "revoked or given as ROLE/NAME. `keymoot certificate list --expiring` sorts by expiry.",
+        "--context prod-officer");
 
     if (only && !km_is_issuer(only))
         KM_TRY(identity_parse(only, &identity));
 
     KM_TRY(identity_print(only, cli_options.is_json, &n));
+    if (n == 0 && only)
+        return KM_LOG_FAILURE(CLI_NOT_FOUND,
+                              "the cluster has not seen %s; see `keymoot identity list`", only);
     if (n == 0 && !cli_options.is_json)
-        printf("the cluster has not seen %s\n", only ? only : "any identity");
+        puts("the cluster has not seen any identity");
 
     return CLI_OK;
 }

@@ -4,6 +4,7 @@
  * certificate also admits it to Raft, so a server is revoked by removing it. Main thread.
  */
 #include "cli/cluster/remove.h"
+#include "cli/client/identity_list.h"
 #include "cli/pki/identity.h"
 
 #include "common/util/hex.h"
@@ -97,20 +98,48 @@ static enum cli_exit send_change(Kmw__IdentityRevoke *body, const char *state)
     return code;
 }
 
+/* Completes the start of a fingerprint, as `keymoot identity list` shows it. */
+static enum cli_exit complete_fingerprint(const char *who, const char *start,
+                                          char ret[KM_HEX_SIZE(KM_TLS_KEY_LEN)])
+{
+    KM_CLEANUP(identity_list_fini) struct identity_list list = {0};
+    char hex[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
+    size_t n = 0;
+
+    KM_TRY(identity_list_fetch(who, &list));
+    for (size_t i = 0; i < list.n; i++) {
+        km_hex_encode(list.entries[i]->key.data, list.entries[i]->key.len, hex, sizeof(hex));
+        if (strncasecmp(hex, start, strlen(start)) == 0 && n++ == 0)
+            strcpy(ret, hex);
+    }
+
+    if (n == 1)
+        return CLI_OK;
+    return KM_LOG_FAILURE(n == 0 ? CLI_NOT_FOUND : CLI_REFUSED,
+                          "%s has %s key that begins with %s; see `keymoot identity list --json`",
+                          who, n == 0 ? "no" : "more than one", start);
+}
+
 static enum cli_exit revoke_identity(const struct revoke_options *opt)
 {
     Kmw__IdentityRevoke body = KMW__IDENTITY_REVOKE__INIT;
     uint8_t key[KM_TLS_KEY_LEN];
+    char whole[KM_HEX_SIZE(KM_TLS_KEY_LEN)];
 
     /* The policy writes fingerprints with this prefix. */
     const char *hex = opt->key;
     if (hex && strncmp(hex, "sha256:", strlen("sha256:")) == 0)
         hex += strlen("sha256:");
 
+    if (hex && strlen(hex) == 2 * IDENTITY_SHORT_KEY_LEN) {
+        KM_TRY(complete_fingerprint(opt->who, hex, whole));
+        hex = whole;
+    }
+
     if (hex && (strlen(hex) != 2 * sizeof(key) || !km_hex_decode(hex, key, sizeof(key))))
         return KM_LOG_FAILURE(
-            CLI_USAGE, "--fingerprint takes 64 hexadecimal digits, as `keymoot pki show` and "
-                       "`keymoot identity list --json` print them");
+            CLI_USAGE, "--fingerprint takes 64 hexadecimal digits, as `keymoot pki show` prints "
+                       "them, or the 16 of `keymoot identity list`");
 
     body.who = (char *)opt->who;
     body.key = km_bytes(key, opt->key ? sizeof(key) : 0);

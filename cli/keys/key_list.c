@@ -3,10 +3,14 @@
  * keymoot key list, certificate list and secret list --long: print the objects of one token or of
  * all, or those that do not comply with the policy. The servers decide on compliance. Main thread.
  */
+#include "cli/keys/expiry_list.h"
 #include "cli/keys/keys.h"
 #include "cli/keys/trash.h"
 
 #include "common/pkcs11/cryptoki.h"
+#include "common/policy/syntax.h"
+#include "common/util/clock.h"
+#include "common/util/duration.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -14,6 +18,7 @@
 #include <string.h>
 
 #define PART_ROWS 4096 /* a longer table is printed in parts */
+#define MONTHS_MAX 120 /* a greater number before the unit m means minutes */
 
 #define ROLE_TEXT \
     "A client needs the user PIN of each token. Operators, officers and auditors need none."
@@ -62,6 +67,7 @@ struct listing {
     bool is_noncompliant;
     bool shows_rotation;
     bool is_json_lines;
+    struct expiry_list *expiring; /* if set, it gets the certificates instead of `table` */
 
     const char *token; /* the label of the one that is being listed */
     struct key_sorter sorter;
@@ -181,15 +187,17 @@ static void take_page(void *arg, Kmw__KeyInfo *const *keys, size_t n)
         if (listing->prefix && !has_prefix(keys[i], listing->prefix))
             continue;
 
-        if (listing->is_json_lines)
+        if (listing->expiring)
+            expiry_list_add_certificate(listing->expiring, listing->token, keys[i]);
+        else if (listing->is_json_lines)
             add_row(listing, keys[i]);
         else
             key_sorter_add(&listing->sorter, keys[i]);
     }
 }
 
-/* Adds the token's rows, unless fetching them has failed with `code`. Frees `list`. */
-static void end_token(struct listing *listing, struct key_list *list, enum cli_exit code)
+/* Adds the token's rows, unless fetching them has failed with `code`. */
+static void end_token(struct listing *listing, enum cli_exit code)
 {
     bool joins_pairs = !cli_options.is_json && !listing->is_noncompliant;
     Kmw__KeyInfo *previous = NULL;
@@ -202,26 +210,30 @@ static void end_token(struct listing *listing, struct key_list *list, enum cli_e
     }
 
     kmw__key_info__free_unpacked(previous, NULL);
-    key_list_free(list);
+}
+
+static enum cli_exit match_into(struct listing *listing, const struct key_source *source,
+                                struct key_selector selector)
+{
+    /* Resolving a name needs all its matches at once. A whole token is taken page by page. */
+    KM_CLEANUP(key_list_free)
+    struct key_list list = {.consume = selector.label ? NULL : take_page, .arg = listing};
+
+    KM_TRY(key_match_at(source, &selector, &list));
+    take_page(listing, list.keys, list.n);
+    return CLI_OK;
 }
 
 static enum cli_exit list_keys(struct listing *listing, const struct key_source *source,
                                const char *token)
 {
-    struct key_list list = {.consume = take_page, .arg = listing};
-    KM_CLEANUP(key_list_free) struct key_list named = {0};
-    struct key_selector selector = listing->selector;
-    struct key_selector secrets = listing->secrets;
-
     listing->token = token;
 
-    /* Resolving a name needs all its matches at once. A whole token is taken page by page. */
-    enum cli_exit code = key_match_at(source, &selector, selector.label ? &named : &list);
-    take_page(listing, named.keys, named.n);
+    enum cli_exit code = match_into(listing, source, listing->selector);
     if (code == CLI_OK && listing->is_noncompliant)
-        code = key_match_at(source, &secrets, &list);
+        code = match_into(listing, source, listing->secrets);
 
-    end_token(listing, &list, code);
+    end_token(listing, code);
     return code;
 }
 
@@ -236,8 +248,10 @@ static enum cli_exit list_with_login(struct listing *listing, const char *token)
 static enum cli_exit list_token(struct listing *listing, struct km_client *client,
                                 const Kmw__TokenInfo *token)
 {
-    const struct key_source source = {
-        .call = cluster_try_call, .client = client, .token = token->id};
+    const struct key_source source = {.call = cluster_try_call,
+                                      .client = client,
+                                      .token = token->id,
+                                      .token_label = token->label};
 
     if (token->objects == 0)
         return CLI_OK;
@@ -268,6 +282,9 @@ static enum cli_exit list_all_tokens(struct listing *listing)
         if (!cli_is_refusal(code))
             return code;
 
+        if (listing->expiring)
+            expiry_list_add_gap(listing->expiring, "token '%s', which has refused the request",
+                                tokens->tokens[i]->label);
         result =
             KM_LOG_FAILURE(code, "the keys of token '%s' are not listed", tokens->tokens[i]->label);
     }
@@ -318,10 +335,12 @@ static enum cli_exit run(struct listing *listing)
         code = KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "no %s that this identity can see matches; see `keymoot %s list`",
                               listing->is_noncompliant ? "key or secret" : kind, kind);
+    if (code == CLI_OK && listing->prefix && listing->n_rows == 0)
+        code = secret_refuse_prefix(listing->prefix);
 
     if (!listing->is_json_lines && listing->n_rows > 0)
         print_rows(listing);
-    else if (!listing->is_json_lines && code == CLI_OK)
+    else if (!listing->is_json_lines && !listing->expiring && code == CLI_OK)
         print_empty(listing);
 
     cli_table_free(listing->table);
@@ -357,21 +376,79 @@ enum cli_exit cli_key_list(void)
     return run(&listing);
 }
 
+static enum cli_exit read_deadline(const char *text, uint64_t *ret_ms)
+{
+    struct km_error error = {0};
+
+    if (km_parse_time(text, ret_ms)) {
+        *ret_ms += *ret_ms == 0; /* 0 would mean no limit */
+        return CLI_OK;
+    }
+
+    if (km_duration_check_unit(text, MONTHS_MAX, &error) != KM_OK)
+        return cli_fail_in(CLI_USAGE, &error, "--before");
+    if (!km_duration_parse(text, ret_ms))
+        return KM_LOG_FAILURE(CLI_USAGE, "--before must be a period such as 30d, " KM_TIME_SYNTAX);
+
+    *ret_ms += km_utc_ms();
+    return CLI_OK;
+}
+
+/* What one token or server refuses does not keep the rest from being listed. */
+static enum cli_exit list_expiring(struct listing *listing, const char *before)
+{
+    KM_CLEANUP(expiry_list_fini) struct expiry_list list = {0};
+    const bool is_named = listing->selector.label || key_selects_version(&listing->selector);
+
+    if (listing->is_json_lines)
+        return KM_LOG_FAILURE(CLI_USAGE, "--json-lines is unsorted; use --expiring with --json");
+    if (before)
+        KM_TRY(read_deadline(before, &list.before_ms));
+
+    listing->expiring = &list;
+
+    /* Without a gap, a failure means that the tokens could not be listed at all. */
+    enum cli_exit code = run(listing);
+    if (code != CLI_OK && (list.n_gaps == 0 || !cli_is_refusal(code)))
+        return code;
+
+    if (!is_named && cli_options.token)
+        expiry_list_add_gap(&list, "tokens other than '%s'", cli_options.token);
+    else if (!is_named && cluster_has_role(cluster_connect(), KM_ROLE_CLIENT))
+        expiry_list_add_gap(&list, "tokens that the policy hides from this identity");
+
+    enum cli_exit cluster_code = is_named ? CLI_OK : expiry_list_add_cluster(&list);
+
+    expiry_list_print(&list);
+    if (code == CLI_OK && cluster_code != CLI_OK)
+        return KM_LOG_FAILURE(cluster_code, "the list is incomplete; see `keymoot doctor`");
+    return code;
+}
+
 enum cli_exit cli_certificate_list(void)
 {
     struct listing listing = {.selector.wants_certificates = true};
+    const char *before = NULL;
+    bool is_expiring = false;
     const struct km_option options[] = {
         TOKEN_OPTION,
         KEY_FILTER_OPTIONS(&listing.selector, NULL /* the label is optional */),
+        {"expiring", KM_OPT_FLAG, &is_expiring, NULL,
+         .help = "sort by expiry, and add issuers, identities, servers and CAs"},
+        {"before", KM_OPT_TEXT, &before, "TIME",
+         .help = "as --expiring, but only what expires before this time or within a period such as "
+                 "30d"},
         KEY_LIST_JSON_LINES_OPTION(&listing.is_json_lines),
         {0},
     };
 
     cli_parse(options,
               "The list has the X.509 certificates of all key versions, and those without a key. "
-              "`keymoot certificate show` has their issuers.\n" ROLE_TEXT,
-              "--token web");
-    return run(&listing);
+              "`keymoot certificate show` has their issuers.\n"
+              "With --expiring, what has expired comes first, and the last lines say what the list "
+              "does not cover.\n" ROLE_TEXT,
+              "--before 30d --context prod-auditor");
+    return is_expiring || before ? list_expiring(&listing, before) : run(&listing);
 }
 
 enum cli_exit key_list_print_secrets(const char *prefix, bool is_json_lines)
