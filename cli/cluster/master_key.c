@@ -215,9 +215,10 @@ static void print_status(const struct survey *survey)
         km_log(KM_LOG_WARN, "no server has a lease, so this may be out of date");
 
     if (cli_options.is_json) {
-        km_result_set("master_key=%s resealing=%d records_left=%" PRIu64 " old_keys=%zu",
+        km_result_set("master_key=%s resealing=%d records_left=%" PRIu64 " old_keys=%zu"
+                      " lease_valid=%d",
                       format_check(state->check).text, state->is_resealing, state->records_left,
-                      state->n_old_keys);
+                      state->n_old_keys, state->lease_valid);
     } else {
         printf("Master key: %s\n", format_check(state->check).text);
         print_old_keys(state);

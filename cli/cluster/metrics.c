@@ -5,6 +5,8 @@
  */
 #include "cli/client/cluster.h"
 
+#include "common/util/log.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -17,6 +19,7 @@ struct metrics_listing {
 
     struct cli_table *table; /* for text */
     json_t *servers;         /* for JSON */
+    json_t *found;           /* its keys are the names of the metrics that some server has */
 };
 
 static bool is_wanted(const struct km_option_list *names, const Kmw__MetricFamily *family)
@@ -69,11 +72,20 @@ static enum cli_exit add_server(const struct metrics_listing *listing, const Kmw
     for (size_t i = 0; i < reply->metrics->n_families; i++) {
         const Kmw__MetricFamily *family = reply->metrics->families[i];
 
+        km_check_allocation(json_object_set(listing->found, family->name, json_true()) == 0);
         for (size_t k = 0; k < family->n_samples && is_wanted(&listing->names, family); k++)
             add_sample(listing, server->name, family->samples[k], samples);
     }
 
-    json_t *entry = json_pack("{s:s, s:o}", "name", server->name, "samples", samples);
+    KM_CLEANUP(cluster_free_reply) Kmw__Reply *status = cluster_fetch_server_status(server);
+    bool has_lease = status && status->cluster_status->lease_valid;
+
+    if (!has_lease)
+        km_log(KM_LOG_WARN, "server %s has no lease, so its view of the cluster may be out of date",
+               server->name);
+
+    json_t *entry = json_pack("{s:s, s:b, s:o}", "name", server->name, "lease_valid", has_lease,
+                              "samples", samples);
     km_check_allocation(json_array_append_new(listing->servers, entry) == 0);
     return CLI_OK;
 }
@@ -86,6 +98,7 @@ static enum cli_exit print_all(struct metrics_listing *listing,
 
     listing->table = cli_table_new("", columns, false /* is_json */);
     listing->servers = json_array();
+    listing->found = json_object();
 
     for (size_t i = 0; i < status->n_servers; i++) {
         enum cli_exit code = add_server(listing, status->servers[i]);
@@ -94,11 +107,18 @@ static enum cli_exit print_all(struct metrics_listing *listing,
             result = code;
     }
 
+    for (size_t i = 0; result == CLI_OK && i < listing->names.n; i++)
+        if (!json_object_get(listing->found, listing->names.items[i]))
+            result = KM_LOG_FAILURE(CLI_NOT_FOUND,
+                                    "no server has the metric %s; see `keymoot cluster metrics`",
+                                    listing->names.items[i]);
+
     if (cli_options.is_json)
         cli_json_print(json_pack("{s:O}", "servers", listing->servers));
     else
         cli_table_print(listing->table);
 
+    json_decref(listing->found);
     json_decref(listing->servers);
     cli_table_free(listing->table);
     return result;

@@ -33,12 +33,14 @@ struct arguments {
     const char *key;
 
     struct km_query query;
+    const Kmw__KeyInfo *found_key; /* for `key`, or NULL */
     uint8_t address[KM_ADDRESS_LEN];
 };
 
 struct explanation {
     struct km_verdict verdict;
     const char *hidden_by; /* the rule for which the servers do not find the token or key */
+    const char *key_state; /* NULL without --key */
     bool depends_on_source;
     json_t *near;    /* the rules that do not decide, although one might expect them to */
     json_t *further; /* the effects of some such requests that change the decision */
@@ -53,10 +55,10 @@ static const Kmw__TokenListReply *fetch_tokens(void)
     return cluster_call_or_exit(&body.base)->token_list;
 }
 
-/* The token may be one that is only planned, so it need not exist. */
+/* Exits if there is no such token. One that is only planned needs --owner or --file. */
 static void look_up_owner(struct km_query *query)
 {
-    const char *owner = policy_find_owner(fetch_tokens(), query->token);
+    const char *owner = cluster_require_token(cluster_connect(), query->token)->owner;
 
     if (owner[0] == '\0')
         km_log(KM_LOG_WARN, "found no owner of token '%s'; if it is %s, add --owner", query->token,
@@ -64,7 +66,7 @@ static void look_up_owner(struct km_query *query)
     query->is_owner = strcmp(owner, query->who) == 0;
 }
 
-/* Asks the cluster for the class of --key. */
+/* Asks the cluster for the class and state of --key. */
 static enum cli_exit look_up_key(struct arguments *arguments)
 {
     struct key_selector selector = {.label = arguments->key};
@@ -75,7 +77,8 @@ static enum cli_exit look_up_key(struct arguments *arguments)
 
     context_require_token();
     query->token = cli_options.token;
-    query->class = key_require_one(login_connect(), &selector)->key_class;
+    arguments->found_key = key_require_one(login_connect(), &selector);
+    query->class = arguments->found_key->key_class;
     return CLI_OK;
 }
 
@@ -314,6 +317,41 @@ static void explain(const struct km_policy *policy, const struct km_query *query
         add_near_rules(policy, query, false /* names_caller */, explanation);
 }
 
+/* The servers have decided what the key's state leaves, as they do for a request. */
+static bool state_allows(const Kmw__KeyInfo *key, enum km_action action)
+{
+    if (key->state == KMW__KEY_STATE__KEY_ACTIVE)
+        return true;
+    if (action == KM_ACTION_EXPORT)
+        return key->may_export;
+    if (action == KM_ACTION_VERIFY)
+        return key->may_verify;
+    if (KM_ACTIONS_USE & KM_ACTION_BIT(action))
+        return key->may_process && !km_action_protects(action);
+    return true;
+}
+
+static void apply_key_state(const Kmw__KeyInfo *key, enum km_action action,
+                            struct explanation *explanation)
+{
+    explanation->key_state = key_state_name(key->state);
+    if (state_allows(key, action))
+        return;
+
+    /* No rule, approval or address would let the request succeed. */
+    explanation->depends_on_source = false;
+    json_array_clear(explanation->further);
+    if (explanation->verdict.outcome == KM_VERDICT_DENY)
+        return;
+
+    json_array_clear(explanation->near);
+    explanation->verdict = (struct km_verdict){
+        .outcome = KM_VERDICT_DENY,
+        .rule_id = "key-state",
+        .cause = "the key's state forbids this, whatever the policy allows; see `keymoot key show`",
+    };
+}
+
 /* --- output; the parser has refused all text that is not printable --- */
 
 static void print_approval(const struct km_policy *policy, const struct km_approval_rule *rule)
@@ -350,6 +388,8 @@ static void print_text(const struct km_policy *policy, const char *source,
     char actions[KM_ACTIONS_TEXT_SIZE];
 
     printf("Policy:    %s\n", source);
+    if (explanation->key_state)
+        printf("Key state: %s\n", explanation->key_state);
     if (strchr(km_actions_text(verdict->actions, actions), ' '))
         printf("Counts as: %s\n", actions);
     printf("Decision:  %s%s\n",
@@ -390,12 +430,13 @@ static void print_json(const struct explanation *explanation)
     const struct km_verdict *verdict = &explanation->verdict;
 
     /* clang-format off */
-    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:O, s:O}",
+    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:s?, s:O, s:O}",
         "decision", km_verdict_names[verdict->outcome],
         "depends_on_source", explanation->depends_on_source,
         "rule", verdict->rule_id,
         "cause", verdict->cause,
         "hidden_by", explanation->hidden_by,
+        "key_state", explanation->key_state,
         "approval", verdict->approval ? verdict->approval->id : NULL,
         "near_rules", explanation->near,
         "further_actions", explanation->further));
@@ -428,6 +469,8 @@ static enum cli_exit run(const struct arguments *arguments)
     warn_of_unknown_class(policy, arguments->query.class);
     if (!explanation.verdict.rule_id) /* the caller is not shut out */
         explain(policy, &arguments->query, &explanation);
+    if (arguments->found_key)
+        apply_key_state(arguments->found_key, arguments->query.action, &explanation);
 
     if (cli_options.is_json)
         print_json(&explanation);
@@ -447,7 +490,7 @@ enum cli_exit cli_policy_explain(void)
         {"token", KM_OPT_TEXT, &cli_options.token, "LABEL",
          .help = "the token; required for actions on tokens and keys"},
         {"key", KM_OPT_TEXT, &arguments.key, "LABEL",
-         .help = "take --class from this key in the cluster"},
+         .help = "use the class and the present state of this key in the cluster"},
         {"owner", KM_OPT_FLAG, &query->is_owner, NULL,
          .help = "assume that the caller owns the token (default: ask the cluster, unless --file)"},
         {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
@@ -464,7 +507,7 @@ enum cli_exit cli_policy_explain(void)
               "further actions that such a request can count as, and why similar rules do not "
               "match. It covers roles, rules, waiting periods, approvals and, without --file, "
               "identities that are shut out, but not algorithms, limits, PINs, or the attributes "
-              "and states of keys. It assumes that a token holds keys of each of its classes. The "
+              "of keys. It assumes that a token holds keys of each of its classes. The "
               "exit status is 0 for any decision.\n"
               "Without --action, it lists the rules that name the caller, and what they allow in "
               "each token of the cluster that the caller owns or sees.",
