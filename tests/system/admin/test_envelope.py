@@ -291,7 +291,7 @@ class HostileFiles(EnvelopeCase):
 
         self.refuse("token '?]0;title?xx", "decrypt", stdin=forged)
         output = subprocess.check_output([BUILD / "keymoot", "inspect", "-"], input=forged)
-        self.assertIn(b"?[2J??xx", output)
+        self.assertIn(rb"\x1b[2J\x0d\xffxx", output)
         self.assertNotIn(b"\x1b", output)
 
 

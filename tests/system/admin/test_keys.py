@@ -557,7 +557,7 @@ class LastUse(KeyTest):
         for server in self.cluster.servers:
             self.assertEqual(self.last_uses(server), before)
         self.assertIsNotNone(self.show("a")["last_use"])
-        self.assertRegex(self.ok("show", "--label", "unused"), "Last use: +never")
+        self.assertRegex(self.ok("show", "--label", "unused"), "Last use: +unknown")
 
     def test_reading_a_secret_is_a_use_of_that_version(self):
         self.start()
