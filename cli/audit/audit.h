@@ -209,6 +209,9 @@ uint32_t audit_version_of(const json_t *versions, const json_t *record, const js
 /* Prints a record as one line: as it is, or as sanitized text. */
 void audit_print(const struct audit_record *record, bool is_json);
 
+/* As km_audit_field_text for KM_AUDIT_FIELD_MAX bytes, but marks a shortened text. */
+void audit_name_text(const json_t *object, const char *name, char *ret);
+
 /* Adds a cell with a number, which is empty for 0. */
 void audit_add_number(struct cli_table *table, uint64_t number);
 

@@ -15,9 +15,8 @@
 
 #include <string.h>
 
-#define ROUNDS_MAX 8            /* of reading the log for further versions and copies */
-#define SHOWN_MAX 32            /* objects whose versions are looked up */
-#define UNIQUE_ID_DIGITS_MIN 16 /* many keys have the same short CKA_ID, such as 01 */
+#define ROUNDS_MAX 8 /* of reading the log for further versions and copies */
+#define SHOWN_MAX 32 /* objects whose versions are looked up */
 #define OBJECTS_MAX 100000
 #define HEX_SIZE KM_HEX_SIZE(KEY_ID_MAX)
 
@@ -107,7 +106,7 @@ static void follow_certificate(struct search *search, const json_t *attributes)
 
     snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", id);
     if (km_audit_field_number(attributes, "CKA_CLASS") == CKO_CERTIFICATE &&
-        strlen(id) >= UNIQUE_ID_DIGITS_MIN)
+        strlen(id) >= 2 * KEY_NAME_ID_LEN_MIN)
         add(search->names, name);
 }
 
@@ -188,8 +187,10 @@ static void add_listed(struct search *search, const Kmw__KeyInfo *key, const cha
 
 static void match(struct search *search, const Kmw__TokenInfo *token, struct key_selector selector)
 {
-    const struct key_source source = {
-        .call = audit_look_up, .client = cluster_connect(), .token = token->id};
+    const struct key_source source = {.call = audit_look_up,
+                                      .client = cluster_connect(),
+                                      .token = token->id,
+                                      .token_label = token->label};
     KM_CLEANUP(key_list_free) struct key_list list = {0};
     char id[AUDIT_ID_SIZE];
 
@@ -274,9 +275,15 @@ static void add_names(struct search *search)
     const size_t len = strlen(search->name);
     uint8_t bytes[KEY_ID_MAX];
     char text[KM_AUDIT_OLD_LABEL_MAX + 1];
+    char unescaped[KM_LISTED_LABEL_MAX + 1] = "";
     size_t n_bytes = 0;
 
     add(search->names, search->name);
+
+    size_t unescaped_len = km_label_unescape(search->name, (uint8_t *)unescaped);
+    if (unescaped_len == strlen(unescaped))
+        add(search->names, unescaped);
+
     if (key_read_hex(search->name, bytes, sizeof(bytes), &n_bytes))
         km_hex_encode(bytes, n_bytes, search->hex, sizeof(search->hex));
     if (n_bytes == AUDIT_ID_LEN)

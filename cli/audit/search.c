@@ -10,11 +10,10 @@
 #include "common/policy/syntax.h"
 #include "common/util/log.h"
 #include "common/util/try.h"
+#include "libclient/name_form.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-#define URI_SCHEME "pkcs11:"
 
 struct question {
     struct audit_cluster cluster;
@@ -22,6 +21,9 @@ struct question {
     struct audit_selection selection;
     const char *key;
     bool is_summary;
+
+    char uri_name[KM_QUOTED_SIZE];
+    char uri_token[KM_LISTED_LABEL_MAX + 1];
 };
 
 /* --- answering --- */
@@ -95,50 +97,22 @@ static enum cli_exit answer(struct question *question)
 
 /* --- options --- */
 
-/* Copies the value of the path attribute `name` in a PKCS#11 URI (RFC 7512), or else leaves `ret`
- * empty. Bytes are percent-decoded, and with `is_hex` written in hexadecimal. `ret` has twice the
- * URI's size. */
-static void read_uri_attribute(const char *uri, const char *name, bool is_hex, char *ret)
+/* Replaces a URI in question->key with the key's label or id, and takes the token from it. */
+static void read_uri(struct question *question)
 {
-    const char *at = uri + strlen(URI_SCHEME);
+    struct key_uri uri;
 
-    while (strncmp(at, name, strlen(name)) != 0 && at[strcspn(at, ";?")] == ';')
-        at += strcspn(at, ";") + 1;
-    if (strncmp(at, name, strlen(name)) != 0)
+    if (!question->key || !key_uri_parse(question->key, &uri))
         return;
 
-    for (at += strlen(name); !strchr(";?", *at); at++) {
-        uint8_t byte = (uint8_t)*at;
+    if (uri.label_len > 0)
+        question->key = km_label_escape(km_bytes(uri.label, uri.label_len), question->uri_name);
+    else
+        question->key =
+            km_hex_encode(uri.id, uri.id_len, question->uri_name, sizeof(question->uri_name));
 
-        if (*at == '%' && km_hex_decode(at + 1, &byte, 1))
-            at += 2;
-        else
-            byte = (uint8_t)*at;
-        ret += sprintf(ret, is_hex ? "%02x" : "%c", byte);
-    }
-}
-
-/* Replaces a URI in question->key with the names in it. The caller frees the result, which holds
- * them. */
-static char *read_uri(struct question *question)
-{
-    if (!question->key || strncmp(question->key, URI_SCHEME, strlen(URI_SCHEME)) != 0)
-        return NULL;
-
-    const size_t size = 2 * strlen(question->key);
-    char *name = km_calloc(2, size);
-    char *token = name + size;
-
-    read_uri_attribute(question->key, "token=", false /* is_hex */, token);
-    read_uri_attribute(question->key, "object=", false /* is_hex */, name);
-    if (name[0] == '\0')
-        read_uri_attribute(question->key, "id=", true /* is_hex */, name);
-
-    if (name[0] != '\0')
-        question->key = name;
     if (question->filter.token[0] == '\0')
-        question->filter.token = token;
-    return name;
+        question->filter.token = memcpy(question->uri_token, uri.token, uri.token_len);
 }
 
 /* Returns false unless `list` has ids that fit into the filter. */
@@ -241,7 +215,7 @@ enum cli_exit cli_audit_search(void)
                                 "excludes --key",
                                 KM_AUDIT_FILTER_VALUES_MAX));
 
-    KM_CLEANUP(km_freep) char *uri_names = read_uri(&question);
+    read_uri(&question);
     enum cli_exit code = answer(&question);
 
     /* A summary is one document, in which an error has a place. */

@@ -208,6 +208,7 @@ static void learn_keys(struct known_keys *keys, json_t *record)
         if (is_implied) {
             json_object_set(object, "label", json_object_get(first, "label"));
             json_object_set(object, "label_hex", json_object_get(first, "label_hex"));
+            json_object_set(object, "label_sha256", json_object_get(first, "label_sha256"));
         }
     }
 }
@@ -234,7 +235,7 @@ static struct row *row_of(struct summary *summary, const json_t *record,
     km_audit_field_text(record, "program", key.program, sizeof(key.program));
     km_audit_field_text(record, "address", key.address, sizeof(key.address));
     km_audit_field_text(record, "op", key.operation, sizeof(key.operation));
-    km_audit_field_text(object, "label", key.label, sizeof(key.label));
+    audit_name_text(object, "label", key.label);
     if (km_audit_field_text(record, "token_label", key.token, sizeof(key.token))[0] == '\0')
         km_audit_field_text(record, "token", key.token, sizeof(key.token));
 
@@ -394,13 +395,13 @@ static void merge_rows(struct row *sum, const struct row *row)
 static void add_row(struct cli_table *table, const struct row *row)
 {
     const struct row_key *key = &row->key;
+    const char *label = key->label[0] != '\0' || cli_options.is_json ? key->label : key->id;
 
     cli_table_cell(table, "%s", key->who);
     cli_table_cell(table, "%s", key->program);
     cli_table_cell(table, "%s", key->address);
     cli_table_cell(table, "%s", key->token);
-    cli_table_cell(table, "%s",
-                   key->label[0] != '\0' || cli_options.is_json ? key->label : key->id);
+    cli_table_label(table, label, strlen(label));
     audit_add_number(table, ntohl(key->version));
     cli_table_cell(table, "%s", key->operation);
     cli_table_number(table, key->is_event ? 0 : (json_int_t)row->count);

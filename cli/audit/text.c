@@ -9,6 +9,7 @@
 #include "common/pkcs11/error_rv.h"
 #include "common/util/clock.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/util/try.h"
 
@@ -17,24 +18,31 @@
 
 #define OBJECTS_MAX 4 /* that are printed */
 
+void audit_name_text(const json_t *object, const char *name, char *ret)
+{
+    size_t len = strlen(km_audit_field_text(object, name, ret, KM_AUDIT_FIELD_MAX));
+
+    if (km_audit_field_is_shortened(object, name))
+        snprintf(ret + len, KM_AUDIT_FIELD_MAX - len, KM_CUT_MARK);
+}
+
 /* Prints " NAME=VALUE", or " VALUE" if `name` is empty. */
 static void print_value(FILE *out, const char *name, const char *value)
 {
-    char text[2 * KM_AUDIT_FIELD_MAX];
-    bool needs_quotes = strpbrk(value, " =\"") != NULL;
+    const char *shown = km_is_printable(value) ? value : KM_LABEL_TEXT(km_text_bytes(value));
+    const char *quote = strpbrk(shown, " =") ? "\"" : "";
+    char quoted[KM_QUOTED_SIZE];
 
     if (value[0] == '\0')
         return;
 
-    snprintf(text, sizeof(text), needs_quotes ? "%.32s%s\"%s\"" : "%.32s%s%s", name,
-             name[0] != '\0' ? "=" : "", value);
+    if (strchr(shown, '"')) {
+        shown = km_shell_quote(shown, quoted);
+        quote = "";
+    }
 
-    /* Replace the quotation marks between the outer two. */
-    for (char *quote = strchr(text, '"'); quote && (quote = strchr(quote + 1, '"')) && quote[1];)
-        *quote = '\'';
-
-    km_sanitize_text(text);
-    fprintf(out, " %s", text);
+    fprintf(out, " %.32s%s%s%s%s", KM_LABEL_TEXT(km_text_bytes(name)), name[0] != '\0' ? "=" : "",
+            quote, shown, quote);
 }
 
 /* Prints the member `preferred` of `object` as `name`, or else the member `other`. */
@@ -43,11 +51,9 @@ static void print_member(FILE *out, const char *name, const json_t *object, cons
 {
     char text[KM_AUDIT_FIELD_MAX];
 
-    km_audit_field_text(object, preferred, text, sizeof(text));
+    audit_name_text(object, preferred, text);
     if (text[0] == '\0' && other)
         km_audit_field_text(object, other, text, sizeof(text));
-    else if (km_audit_field_is_shortened(object, preferred))
-        snprintf(text + strlen(text), sizeof(text) - strlen(text), "...");
     print_value(out, name, text);
 }
 

@@ -6,6 +6,7 @@
 #include "common/audit/text.h"
 
 #include "common/util/hex.h"
+#include "common/util/sanitize.h"
 #include "common/util/try.h"
 
 #include <openssl/asn1.h>
@@ -22,11 +23,10 @@
 size_t km_audit_text_next(const char *bytes, size_t len, uint32_t *ret_code)
 {
     unsigned long code = 0;
-    int n = UTF8_getc((const uint8_t *)bytes, (int)MIN(len, UTF8_LEN_MAX), &code);
-    bool is_valid = n > 0 && code <= 0x10ffff && (code < 0xd800 || code > 0xdfff);
+    size_t n = km_utf8_decode(bytes, len, &code);
 
-    *ret_code = is_valid ? (uint32_t)code : REPLACEMENT;
-    return is_valid ? (size_t)n : 1;
+    *ret_code = n > 0 ? (uint32_t)code : REPLACEMENT;
+    return MAX(n, 1);
 }
 
 const json_t *km_audit_text_companion(const json_t *object, const char *name, const char *suffix)

@@ -84,8 +84,13 @@ class Text(SearchTest):
                 found = self.auditor.search("--key", label, "--token=jetón", "--operation=encrypt")
                 self.assertEqual([row["objects"][0]["id"] for row in found], [key.id.hex()])
 
-        self.assertIn('token=jetón key="鍵 🔑"', self.auditor.run("search").stdout)
+        shown = self.auditor.run("search").stdout
+        for name in '"鍵 🔑"', r"cl\xe9", r"two\x0alines", r"""'a"b\c'""", 64 * "x" + "...":
+            self.assertIn(f"token=jetón key={name} ", shown)
         self.assertEqual(self.counts("use.encrypt", "--key", WHOLE[-1], by="key"), [(WHOLE[-1], 1)])
+
+        self.officer("token", "destroy", "jetón", "--yes")
+        self.assertEqual(self.counts("use.encrypt", r"--key=cl\xe9", by="key_hex"), [("636ce9", 1)])
 
     def test_alerts_and_counted_refusals_have_the_label_and_an_alert_is_no_request(self):
         self.start()
