@@ -8,7 +8,6 @@
 #include "cli/keys/trash.h"
 
 #include "common/pkcs11/cryptoki.h"
-#include "common/policy/syntax.h"
 #include "common/util/clock.h"
 #include "common/util/duration.h"
 #include "common/util/log.h"
@@ -18,7 +17,6 @@
 #include <string.h>
 
 #define PART_ROWS 4096 /* a longer table is printed in parts */
-#define MONTHS_MAX 120 /* a greater number before the unit m means minutes */
 
 #define ROLE_TEXT \
     "A client needs the user PIN of each token. Operators, officers and auditors need none."
@@ -376,22 +374,16 @@ enum cli_exit cli_key_list(void)
     return run(&listing);
 }
 
-static enum cli_exit read_deadline(const char *text, uint64_t *ret_ms)
+/* Other options read a period as an age, but this one looks ahead. */
+static bool read_deadline(const char *text, uint64_t *ret_ms)
 {
-    struct km_error error = {0};
+    uint64_t period_ms = 0;
 
-    if (km_parse_time(text, ret_ms)) {
-        *ret_ms += *ret_ms == 0; /* 0 would mean no limit */
-        return CLI_OK;
-    }
-
-    if (km_duration_check_unit(text, MONTHS_MAX, &error) != KM_OK)
-        return cli_fail_in(CLI_USAGE, &error, "--before");
-    if (!km_duration_parse(text, ret_ms))
-        return KM_LOG_FAILURE(CLI_USAGE, "--before must be a period such as 30d, " KM_TIME_SYNTAX);
-
-    *ret_ms += km_utc_ms();
-    return CLI_OK;
+    if (!cli_parse_time("before", text, ret_ms))
+        return false;
+    if (text && km_duration_parse(text, &period_ms))
+        *ret_ms = km_utc_ms() + period_ms;
+    return true;
 }
 
 /* What one token or server refuses does not keep the rest from being listed. */
@@ -402,8 +394,8 @@ static enum cli_exit list_expiring(struct listing *listing, const char *before)
 
     if (listing->is_json_lines)
         return KM_LOG_FAILURE(CLI_USAGE, "--json-lines is unsorted; use --expiring with --json");
-    if (before)
-        KM_TRY(read_deadline(before, &list.before_ms));
+    if (!read_deadline(before, &list.before_ms))
+        return CLI_USAGE;
 
     listing->expiring = &list;
 

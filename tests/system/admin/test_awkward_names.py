@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
-from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, ck, made
+from fixture import BUILD, SO_PIN, USER_PIN, ClusterTest, ck, made, wait_until
 from fixture.agent import Agent, encode, write_private
 from fixture.backup import take_backup
 from fixture.child import MODULE
@@ -112,6 +112,8 @@ class AwkwardNames(Case):
             with self.subTest(key=label):
                 self.check_key(keys[label], label, shown)
 
+        self.check_audit(keys)
+
         self.client = self.connect_to_gateway()
         for name in PRINTABLE:
             for check in self.check_secret, self.check_token, self.check_kmip:
@@ -147,6 +149,23 @@ class AwkwardNames(Case):
         public = self.agent.data("GET", f"web/keys/{quote(shown)}")["keys"]["1"]["public_key"]
         self.assertEqual(public, self.keymoot("key public", shown))
         self.agent.data("POST", f"web/sign/{quote(shown)}", {"input": encode(b"x")})
+
+    def check_audit(self, keys):
+        def recorded(line, *names):
+            """The labels of the keys that have signed, by their ids."""
+            output = self.execute("keymoot", *line.split(), *names, who=OFFICER)
+            self.assertNotRegex(output, TERMINAL_CONTROLS)
+            records = [each for each in map(json.loads, output.splitlines()) if "op" in each]
+            used = [each["objects"][0] for each in records if each["op"] == "use.sign"]
+            return {each["id"]: bytes_in(each, "label") for each in used}
+
+        labels = {key.id.hex(): label for label, key in keys.items()}
+        wait_until(lambda: len(recorded("audit export")) == len(labels), "the uses are recorded")
+        self.assertEqual(recorded("audit export"), labels)
+
+        for object_id, label in labels.items():
+            found = recorded("audit search --json --key", LABELS[label])
+            self.assertEqual(found, {object_id: label})
 
     def check_secret(self, name):
         self.assertEqual(self.keymoot("secret put --json", name, stdin=name.encode())["name"], name)
@@ -242,6 +261,7 @@ COMMANDS = [
     ("pair", "client/app", "sign pin --key {} --out signature --force"),
     ("pair", "client/app", "verify pin --key {} --signature signature"),
     ("pair", OFFICER, "policy explain client/app --action sign --key {}"),
+    ("pair", OFFICER, "audit search --summary --key {}"),
     ("aes", "client/app", "encrypt pin --key {} --out file --force"),
     ("aes", "client/app", "decrypt file --key {}"),
     ("aes", "client/app", "rewrap file --key {}"),

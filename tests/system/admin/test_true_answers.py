@@ -94,7 +94,7 @@ class Expiry(Case):
         self.assertEqual([kinds.count(kind) for kind in ("server", "ca", "issuer")], [3, 1, 2])
 
         in_a_week = datetime.now(timezone.utc) + timedelta(7)
-        for limit in "7d", f"{in_a_week:%F}", f"{in_a_week:%FT%TZ}":
+        for limit in "7d", f"{in_a_week:%F}", f"{in_a_week:%FT%TZ}", f"{in_a_week:%FT%R}+01:00":
             answer = self.as_officer(f"certificate list --before {limit} --json")
             self.assertEqual(self.rows(answer), [("certificate", "www")])
         self.assertIn("nothing", self.as_officer("certificate list --before 1d"))
