@@ -179,7 +179,7 @@ class Formats(TransferTest):
         self.assertIn("are not imported: kid\n", process.stderr)
         self.assert_value(self.find("mac"), seed)
 
-        self.ok(*self.importing("mail", rsa, "--usage", "sign,decrypt"))
+        self.ok(*self.importing("mail", rsa, "--usage", "sign, decrypt"))
         self.assertCountEqual(self.show("mail")["usage"].split(", "), ["sign", "decrypt"])
 
     @pytest.mark.program("ssh-keygen")

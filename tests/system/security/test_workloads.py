@@ -50,8 +50,11 @@ class WorkloadCase(ClusterTest):
         self.assert_refused(client.clone().call(token_list={}), REJECTED, reason)
 
     def search(self, *options):
+        """A workload is unknown until its first record is on disk, which gives no output."""
         config = self.cluster.config("auditor/auditor")
-        return self.cluster.run("audit", "search", *options, config=config)
+        process = self.cluster.keymoot("audit", "search", *options, config=config)
+        self.assertIn(process.returncode, (0, 9), process.stderr)
+        return process.stdout
 
 
 class Governance(WorkloadCase):
@@ -128,7 +131,7 @@ class Certificates(WorkloadCase):
 
         # Certificates are noted in order, so the replicas' would be listed before this one.
         self.cluster.connect("client/last").list_tokens()
-        wait_until(lambda: entries(self.cluster, "client/last"), "a later client is listed")
+        wait_until(lambda: "client/last" in str(entries(self.cluster)), "a later client is listed")
         states = [row["state"] for row in entries(self.cluster, "client/rival")]
         self.assertEqual(states, ["active", "workload"])
 
