@@ -87,19 +87,44 @@ static bool repeats(const Kmw__IdentityInfo *entry, const Kmw__IdentityInfo *oth
            !covers_all_keys(entry);
 }
 
-/* The listing must be sorted. */
-static bool is_repetition(const struct identity_list *listing, size_t at)
+static bool has_entry_of(const struct identity_list *listing, size_t at, const char *who)
+{
+    return at < listing->n && strcmp(listing->entries[at]->who, who) == 0;
+}
+
+/* Returns the position of the first entry of the same identity. The listing must be sorted. */
+static size_t first_of(const struct identity_list *listing, size_t at)
+{
+    while (at > 0 && has_entry_of(listing, at - 1, listing->entries[at]->who))
+        at--;
+    return at;
+}
+
+/* Returns the position of the entry that the one at `at` repeats, or else `at`. */
+static size_t find_original(const struct identity_list *listing, size_t at)
 {
     const Kmw__IdentityInfo *entry = listing->entries[at];
-    size_t first = at;
 
-    while (first > 0 && strcmp(listing->entries[first - 1]->who, entry->who) == 0)
-        first--;
-
-    for (size_t i = first; i < listing->n && strcmp(listing->entries[i]->who, entry->who) == 0; i++)
+    for (size_t i = first_of(listing, at); has_entry_of(listing, i, entry->who); i++)
         if (repeats(entry, listing->entries[i]))
-            return true;
-    return false;
+            return i;
+    return at;
+}
+
+/* A repetition has no row, but JSON keeps its fingerprint and serial number in that of `at`. */
+static void add_covered(json_t *rows, const struct identity_list *listing, size_t at)
+{
+    struct cli_table *covered = cli_table_new("", columns, true /* is_json */);
+    const Kmw__IdentityInfo *entry = listing->entries[at];
+
+    for (size_t i = first_of(listing, at); has_entry_of(listing, i, entry->who); i++)
+        if (i != at && find_original(listing, i) == at)
+            add_row(covered, listing->entries[i], true /* is_json */);
+
+    json_t *row = json_array_get(rows, json_array_size(rows) - 1);
+
+    km_check_allocation(json_object_set(row, "covers", cli_table_get_json(covered)) == 0);
+    cli_table_free(covered);
 }
 
 enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
@@ -115,9 +140,14 @@ enum cli_exit identity_print(const char *only, bool is_json, size_t *ret_n)
 
     cli_table_set_optional(table, "TOKEN,INVITED BY,ISSUER,NAMESPACE,REASON,REVOKED BY");
     qsort(listing.entries, listing.n, sizeof(listing.entries[0]), compare_entries);
-    for (size_t i = 0; i < listing.n; i++)
-        if (!is_repetition(&listing, i))
-            add_row(table, listing.entries[i], is_json);
+    for (size_t i = 0; i < listing.n; i++) {
+        if (find_original(&listing, i) != i)
+            continue;
+
+        add_row(table, listing.entries[i], is_json);
+        if (is_json)
+            add_covered(cli_table_get_json(table), &listing, i);
+    }
 
     cli_table_print(table);
     cli_table_free(table);

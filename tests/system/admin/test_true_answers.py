@@ -68,6 +68,8 @@ class Answers(Case):
         self.assertEqual(states("client/app"), ["suspended"])
         self.as_officer("identity revoke client/app --yes")
         self.assertEqual(states("client/app"), ["revoked"])
+        (row,) = self.as_officer("identity list client/app --json")["identities"]
+        self.assertEqual([len(key["key"]) for key in row["covers"]], [64])
 
         short = re.search(r" ([0-9a-f]{16}) ", self.as_officer("identity list client/other"))[1]
         self.as_officer(f"identity revoke client/other --yes --fingerprint {short}")

@@ -251,6 +251,7 @@ def _use_keys(cluster, part):
 def _list(cluster, command, member, fields):
     """One line for each entry. Leaving out the names lets the JSON output of commands change."""
     entries = cluster.officer_json(*command.split())[member]
+    entries += [covered for entry in entries for covered in entry.get("covers", [])]
     return sorted(" | ".join(str(entry[name]) for name in fields.split()) for entry in entries)
 
 
