@@ -382,7 +382,7 @@ class Sidecar(ClientTest):
         self.cluster.run("identity", "resume", "client/web", config=officer)
 
         (issuer,) = yaml.safe_load(self.cluster.run("policy", "show"))["issuers"]
-        explain = "policy", "explain", "client/web", "--action", "sign", "--token", "shared"
+        explain = "policy explain client/web --action sign --token shared --owner".split()
         for change in "suspend", "resume":
             self.cluster.run("identity", change, f"issuer/{issuer}", config=officer)
             self.assertEqual("suspended" in self.cluster.run(*explain), change == "suspend")

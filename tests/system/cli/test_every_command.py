@@ -140,7 +140,7 @@ class Walk:
         self.step("pki init other --ca-dir ca --force", "declined=true", status=1)
         self.step("pki issue custodian/kim --ca-dir pki", 'key="pki/kim.key" expires')
         self.step("pki renew pki/kim.crt --ca-dir pki", 'identity="custodian/kim"')
-        self.step("pki master-key --out k\udcff", 'file="k\\xff"')
+        self.step("pki master-key --out k\udcff", r'file="k\\xff"')
         self.step("pki request officer/ana --cluster quickstart --dir ana", "request fingerprint")
         self.step("pki issue officer/ana --ca-dir pki --csr ana/ana.csr", "key=null")
         trust = "--ca pki/ca.crt --server a=%s:%d" % self.cluster.servers[0].address
