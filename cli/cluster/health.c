@@ -146,6 +146,13 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
     bool is_needed;
     json_t *message;
 
+    if (!status->lease_valid) {
+        add(results, "backup", "skipped",
+            json_string("the last backup is unknown, because no server that answers has a lease"),
+            NULL);
+        return;
+    }
+
     /* Give the servers' remedy, because another backup of the same kind would not help. */
     for (size_t i = 0; i < status->n_warnings; i++) {
         const Kmw__Warning *warning = status->warnings[i];

@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * keymoot cluster status: prints the leader's view of the cluster, and what each server reports
- * about its own health, HSM and round trips. Main thread.
+ * about its own health, HSM and round trips.
+ *
+ * A server without a lease may lack any part of the log, and after a restart it applies none until
+ * there is a leader. So what it has found is shown as possibly stale, and what it has not found is
+ * unknown. Main thread.
  */
 #include "cli/cluster/status.h"
 
@@ -21,6 +25,8 @@
 #define ELECTION_STEP_MS 300 /* for its multiples, the recommended lease is whole seconds */
 
 #define WARNINGS_MAX 32 /* from one server */
+
+#define STALE_NOTE " (may be out of date)"
 
 static const struct cli_column columns[] = {
     {"ID", "id"},
@@ -79,12 +85,22 @@ static void add_hsm(struct cli_table *table, const Kmw__ClusterStatusReply *own)
 static void add_lag(struct cli_table *table, const Kmw__ClusterStatusReply *status,
                     const Kmw__Server *server)
 {
-    if (!server->is_up && server->applied == 0) /* it has not reported an index */
+    bool has_reported = server->is_up || server->applied != 0;
+
+    if (!has_reported || !status->lease_valid)
         cli_table_cell(table, "%s", "");
     else if (server->applied < status->commit_index)
         cli_table_number(table, (json_int_t)(status->commit_index - server->applied));
     else
         cli_table_number(table, 0);
+}
+
+static void add_level(struct cli_table *table, const Kmw__Server *server)
+{
+    if (server->feature_level == 0) /* it has not reported one */
+        cli_table_cell(table, "%s", "");
+    else
+        cli_table_number(table, server->feature_level);
 }
 
 static bool admits_any_key(const Kmw__Server *server)
@@ -117,7 +133,7 @@ static void add_row(struct cli_table *table, const struct cluster_report *report
     cli_table_bool(table, server->is_up);
     cli_table_bool(table, problem[0] == '\0');
     add_lag(table, report->status, server);
-    cli_table_number(table, server->feature_level);
+    add_level(table, server);
     add_hsm(table, own);
     cli_table_cell(table, "%s", own ? own->release : "");
     cli_table_cell(table, "%s", server->address);
@@ -287,9 +303,13 @@ static void add_warning(json_t *warnings, const char *topic, const char *message
 
 static void add_warnings_of(json_t *warnings, const Kmw__ClusterStatusReply *status)
 {
-    for (size_t i = 0; status && i < MIN(status->n_warnings, WARNINGS_MAX); i++)
-        add_warning(warnings, status->warnings[i]->topic, status->warnings[i]->message,
-                    status->warnings[i]->remedy);
+    for (size_t i = 0; status && i < MIN(status->n_warnings, WARNINGS_MAX); i++) {
+        const Kmw__Warning *warning = status->warnings[i];
+
+        /* These say that there is no usable backup. */
+        if (status->lease_valid || !cluster_is_backup_topic(warning->topic))
+            add_warning(warnings, warning->topic, warning->message, warning->remedy);
+    }
 }
 
 json_t *cluster_warnings(const struct cluster_report *report)
@@ -314,6 +334,11 @@ static void print_warnings(const json_t *warnings)
 
 /* --- the whole report --- */
 
+bool cluster_can_upgrade(const Kmw__ClusterStatusReply *status)
+{
+    return status->lease_valid && cluster_common_level(status) > status->feature_level;
+}
+
 uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
 {
     uint64_t now_ms = (uint64_t)km_utc_ms();
@@ -321,8 +346,17 @@ uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
     return now_ms > status->backup_time_ms ? (now_ms - status->backup_time_ms) / 1000 : 0;
 }
 
+/* Returns null if the count is unknown. */
+static json_t *count_json(const Kmw__ClusterStatusReply *status, uint64_t n)
+{
+    return n > 0 || status->lease_valid ? json_integer((json_int_t)n) : json_null();
+}
+
+/* Null means that there is no backup, so one that is unknown has null members. */
 static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
 {
+    if (status->backup_index == 0 && !status->lease_valid)
+        return json_pack("{s:n, s:n, s:n}", "index", "time_ms", "age_s");
     if (status->backup_index == 0)
         return json_null();
 
@@ -334,29 +368,42 @@ static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
     /* clang-format on */
 }
 
+static void print_count(const Kmw__ClusterStatusReply *status, const char *name, uint64_t n)
+{
+    if (status->lease_valid)
+        printf("%s: %" PRIu64, name, n);
+    else if (n > 0)
+        printf("%s: %" PRIu64 STALE_NOTE, name, n);
+    else
+        printf("%s: unknown", name);
+}
+
 static void print_backup(const Kmw__ClusterStatusReply *status)
 {
     char age[KM_TIME_SIZE];
 
-    if (status->backup_index == 0) {
-        printf("last backup: none; keys without a backup: %" PRIu64 "\n",
-               status->keys_since_backup);
-        return;
-    }
+    if (status->backup_index == 0)
+        printf("last backup: %s; ", status->lease_valid ? "none" : "unknown");
+    else
+        printf("last backup: %s ago (index %" PRIu64 ")%s",
+               km_format_age(cluster_backup_age_s(status) * 1000, age), status->backup_index,
+               status->lease_valid ? "; " : ", or later\n");
 
-    printf("last backup: %s ago (index %" PRIu64 "); newer keys: %" PRIu64 "\n",
-           km_format_age(cluster_backup_age_s(status) * 1000, age), status->backup_index,
-           status->keys_since_backup);
+    print_count(status, status->backup_index == 0 ? "keys without a backup" : "newer keys",
+                status->keys_since_backup);
+    putchar('\n');
 }
 
 static void print_alerts(const Kmw__ClusterStatusReply *status)
 {
-    if (status->open_alerts == 0)
-        puts("open alerts: none");
-    else
-        printf("open alerts: %" PRIu64 "; blocked identities: %" PRIu64
-               "; see `keymoot alerts list`\n",
-               status->open_alerts, status->blocked_identities);
+    if (status->open_alerts == 0) {
+        printf("open alerts: %s\n", status->lease_valid ? "none" : "unknown");
+        return;
+    }
+
+    print_count(status, "open alerts", status->open_alerts);
+    print_count(status, "; blocked identities", status->blocked_identities);
+    puts(status->lease_valid ? "; see `keymoot alerts list`" : "");
 }
 
 static void print_history(const Kmw__ClusterStatusReply *status)
@@ -412,8 +459,8 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
 
     /* clang-format off */
     cli_json_print(json_pack(
-        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:I, "
-        "s:I, s:I, s:O, s:o, s:O}",
+        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:o, "
+        "s:o, s:o, s:O, s:o, s:O}",
         "cluster", status->cluster,
         "term", (json_int_t)status->term,
         "commit_index", (json_int_t)status->commit_index,
@@ -428,9 +475,9 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
         "settings", settings_json(status->settings),
         "timers_remedy", cluster_timers_are_too_short(report, &remedy) ? remedy.reason : NULL,
         "last_backup", last_backup_json(status),
-        "keys_since_backup", (json_int_t)status->keys_since_backup,
-        "open_alerts", (json_int_t)status->open_alerts,
-        "blocked_identities", (json_int_t)status->blocked_identities,
+        "keys_since_backup", count_json(status, status->keys_since_backup),
+        "open_alerts", count_json(status, status->open_alerts),
+        "blocked_identities", count_json(status, status->blocked_identities),
         "warnings", warnings,
         "health", cluster_health(report, "OPERATOR.CONF"),
         "servers", cli_table_get_json(table)));
@@ -443,7 +490,9 @@ static const char *name_of(const Kmw__ClusterStatusReply *status, uint64_t id)
 
     if (server)
         return server->name;
-    return id == 0 ? "none" : "(not a member)";
+    if (id != 0)
+        return "(not a member)";
+    return status->lease_valid ? "none" : "unknown";
 }
 
 /* Prints each server that is down with the reason, and whether the quorum is lost. */
@@ -480,11 +529,13 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
     const Kmw__ClusterStatusReply *status = report->status;
     bool has_reasons = false;
 
-    km_print(stdout,
-             "cluster %s, leader %s, term %" PRIu64 ", commit index %" PRIu64
-             ", feature level %u\n",
-             status->cluster, name_of(status, status->leader), status->term, status->commit_index,
-             status->feature_level);
+    km_print(stdout, "cluster %s, leader %s, term %" PRIu64, status->cluster,
+             name_of(status, status->leader), status->term);
+    if (status->lease_valid)
+        printf(", commit index %" PRIu64 ", feature level %u", status->commit_index,
+               status->feature_level);
+    putchar('\n');
+
     if (status->settings)
         cluster_print_settings(status->settings);
     print_backup(status);
@@ -507,7 +558,7 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
 
     cli_table_print(table);
     print_round_trips(report);
-    if (cluster_common_level(status) > status->feature_level)
+    if (cluster_can_upgrade(status))
         km_print(
             stdout,
             "\nall servers support feature level %u; run `keymoot cluster upgrade` to enable it\n",
@@ -553,7 +604,9 @@ enum cli_exit cli_cluster_status(void)
               "UP: the reporting server is in contact with this one. SERVING: it accepts key "
               "operations. LAG: the committed log entries that it has not applied. LEVEL: the "
               "highest feature level that it supports. ROUND TRIP: the shortest of the last few "
-              "seconds.",
+              "seconds.\n"
+              "A server without a lease may be out of date. Where it would report none or 0, the "
+              "text says \"unknown\" and JSON has null.",
               "--context prod-operator");
     print_report(cluster_require_status(), cli_options.is_json);
     return CLI_OK;

@@ -22,6 +22,9 @@ unsigned cluster_longest_round_trip_ms(const struct cluster_report *report);
  * that sets suitable timers. */
 bool cluster_timers_are_too_short(const struct cluster_report *report, struct km_error *remedy);
 
+/* True if all servers are known to support a higher feature level than the one in use. */
+bool cluster_can_upgrade(const Kmw__ClusterStatusReply *status);
+
 /* Returns the age of the last backup by this machine's clock. There must be a backup. */
 uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status);
 

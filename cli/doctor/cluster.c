@@ -252,7 +252,10 @@ void doctor_check_warnings(struct doctor *doctor)
                               "report-only mode, and runs `keymoot policy apply`");
     }
 
-    if (doctor->worst == DOCTOR_OK)
+    if (!doctor->report.status->lease_valid)
+        doctor_add(doctor, DOCTOR_SKIPPED,
+                   "warnings may be missing or out of date: no server that answers has a lease");
+    else if (doctor->worst == DOCTOR_OK)
         doctor_add(doctor, DOCTOR_OK, "the servers report no warnings, backups aside");
 }
 
@@ -390,7 +393,8 @@ void doctor_check_round_trips(struct doctor *doctor)
     unsigned longest_ms = cluster_longest_round_trip_ms(&doctor->report);
 
     if (!settings) {
-        doctor_add(doctor, DOCTOR_SKIPPED, "the cluster has no timers before its first election");
+        doctor_add(doctor, DOCTOR_SKIPPED,
+                   "the cluster's timers are unknown until it has a leader");
     } else if (cluster_timers_are_too_short(&doctor->report, &remedy)) {
         doctor_add(doctor, DOCTOR_WARNING,
                    "%u ms between servers is too long for the election timeout of %u ms",
@@ -422,7 +426,7 @@ void doctor_check_versions(struct doctor *doctor)
                               "with `systemctl restart keymootd` (docs/guides/upgrade.md)");
     }
 
-    if (status && cluster_common_level(status) > status->feature_level) {
+    if (status && cluster_can_upgrade(status)) {
         doctor_add(doctor, DOCTOR_WARNING, "all servers support feature level %u, but %u is in use",
                    cluster_common_level(status), status->feature_level);
         doctor_remedy(doctor, "keymoot cluster upgrade --config %s", operator_config(doctor));

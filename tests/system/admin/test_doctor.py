@@ -453,7 +453,7 @@ class Servers(DoctorTest):
         impostor = self.enterContext(contextlib.closing(Impostor(self.cluster, server)))
         member = {"id": 1, "name": "a", "zone": "a", "role": "voter", "feature_level": 9}
         hostile = "x\x1b[2J\n\u202ey"
-        status = {"servers": [member], "feature_level": 8, "problem": hostile}
+        status = {"servers": [member], "feature_level": 8, "lease_valid": True, "problem": hostile}
 
         def answer(request):
             if request.HasField("cluster_status"):
@@ -470,7 +470,7 @@ class Servers(DoctorTest):
         (server,) = self.start()
         impostor = self.enterContext(contextlib.closing(Impostor(self.cluster, server)))
         member = {"id": 1, "name": "a", "zone": "a", "role": "voter", "feature_level": 2}
-        status = {"servers": [member], "feature_level": 1}
+        status = {"servers": [member], "feature_level": 1, "lease_valid": True}
 
         def answer(request):
             if request.HasField("cluster_upgrade"):

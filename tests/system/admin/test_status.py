@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The output of `keymoot cluster status`: round trips, lag, and why a server does not serve."""
 
+import json
+
 from fixture import ClusterTest, wait_until
+from fixture.backup import take_backup
 
 
 class Status(ClusterTest):
@@ -16,6 +19,46 @@ class Status(ClusterTest):
         self.assertTrue(cluster.member_status(a)["up"])
         self.assertFalse(cluster.member_status(a)["serving"])
         self.assertIn("not serving: a: ", cluster.run("cluster", "status"))
+
+    def test_a_server_without_a_lease_does_not_say_none_for_unknown(self):
+        cluster = self.start_cluster(2)
+        a, b = cluster.servers
+        user = cluster.new_token()
+        take_backup(cluster)
+        user.generate_aes()
+
+        def status():
+            return json.loads(cluster.run("cluster", "status", "--json"))
+
+        wait_until(lambda: cluster.status(a).keys_since_backup == 1, "a knows the key")
+        b.kill()
+        wait_until(lambda: not status()["lease_valid"], "the lease has expired")
+        self.assertRegex(
+            cluster.run("cluster", "status"),
+            r"last backup: .* ago \(index \d+\), or later\n"
+            r"newer keys: 1 \(may be out of date\)\nopen alerts: unknown\n",
+        )
+        self.assertEqual(status()["keys_since_backup"], 1)
+
+        # After a restart, it does not know which of its entries are committed.
+        a.stop()
+        a.start()
+        wait_until(lambda: cluster.keymoot("cluster", "status").returncode == 0, "a answers")
+        text = cluster.run("cluster", "status")
+        self.assertIn("last backup: unknown; keys without a backup: unknown\n", text)
+        self.assertNotRegex(text.partition("\n\n")[0], "none|: 0")
+        self.assertNotIn("cluster upgrade", text)
+
+        report = status()
+        self.assertEqual(report["last_backup"], dict.fromkeys(["index", "time_ms", "age_s"]))
+        for name in "keys_since_backup", "open_alerts", "blocked_identities":
+            self.assertIsNone(report[name], name)
+        self.assertEqual([server["lag"] for server in report["servers"]], [None, None])
+
+        doctor = cluster.keymoot("doctor", "--json", "--dir", cluster.directory / "none")
+        results = {(r["check"], r["status"]): r for r in json.loads(doctor.stdout)["results"]}
+        self.assertIn("the last backup is unknown", results["backup", "skipped"]["message"])
+        self.assertFalse(results.keys() & {("backup", "ok"), ("warnings", "ok")})
 
     def test_every_server_reports_its_round_trips_and_a_lost_one_lags(self):
         cluster = self.start_cluster(3)
