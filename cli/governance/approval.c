@@ -102,6 +102,11 @@ static bool is_open(const Kmw__ApprovalInfo *approval)
     return approval->n_quorums > 0;
 }
 
+static bool waits_for_requester(const Kmw__ApprovalInfo *approval)
+{
+    return is_open(approval) && approval_votes_missing(approval) == 0;
+}
+
 static struct cli_table *table_of(Kmw__ApprovalInfo *const *approvals, size_t n, bool is_json)
 {
     static const struct cli_column columns[] = {
@@ -193,6 +198,8 @@ static enum cli_exit print_text(const Kmw__ApprovalInfo *approval)
            approval->rejected_by[0] != '\0' ? "; rejected by " : "", approval->rejected_by);
     printf("requester   %s, from %s\n", approval->requester, approval->source);
     printf("requested   %s\n", km_format_time(approval->created_ms, time));
+    if (waits_for_requester(approval))
+        printf("next step   the requester repeats the command or call\n");
     if (is_open(approval))
         printf("expires     %s\n", km_format_time(approval->expires_ms, time));
     else
@@ -247,10 +254,13 @@ enum cli_exit cli_approval_list(void)
     KM_CLEANUP(km_freep)
     Kmw__ApprovalInfo **shown = km_calloc(list->n_approvals + 1, sizeof(*shown));
     size_t n = 0;
+    bool has_approved = false;
 
-    for (size_t i = 0; i < list->n_approvals; i++)
+    for (size_t i = 0; i < list->n_approvals; i++) {
+        has_approved |= waits_for_requester(list->approvals[i]);
         if (shows_all || is_open(list->approvals[i]))
             shown[n++] = list->approvals[i];
+    }
     qsort(shown, n, sizeof(*shown), compare_age);
 
     struct cli_table *table = table_of(shown, n, cli_options.is_json);
@@ -259,6 +269,9 @@ enum cli_exit cli_approval_list(void)
     else
         printf("no %sapproval is visible to this identity; see `keymoot status`\n",
                shows_all ? "" : "pending ");
+
+    if (has_approved && !cli_options.is_json)
+        puts("\nAn approved change is made when its requester repeats the command or call.");
 
     cli_table_free(table);
     return CLI_OK;

@@ -378,29 +378,55 @@ bool km_subject_list_object(struct km_subject *subject, const struct km_object *
     return list_object(subject, "", object, must_show);
 }
 
-/* Returns the log index at which the oldest secret copy was created, or UINT64_MAX. */
-static uint64_t find_original(const struct km_call *call, struct km_fingerprint fingerprint)
+/* Returns the oldest secret copy, which the caller releases, or NULL. */
+static const struct km_object *find_original(const struct km_call *call,
+                                             struct km_fingerprint fingerprint)
 {
     struct km_copy_cursor cursor = {.skips_public_keys = true};
+    const struct km_object *original = NULL;
     const struct km_object *copy;
-    uint64_t index = UINT64_MAX;
 
     while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
                                       &cursor))) {
-        if (km_object_created_index(copy) < index)
-            index = km_object_created_index(copy);
-        km_object_unref(copy);
+        if (original && km_object_created_index(original) <= km_object_created_index(copy)) {
+            km_object_unref(copy);
+            continue;
+        }
+
+        km_object_unref(original);
+        original = copy;
     }
 
-    return index;
+    return original;
+}
+
+const char *km_subject_key_name(struct km_subject *subject, struct km_fingerprint fingerprint,
+                                const struct km_object *object, char ret[KM_SUBJECT_NAME_SIZE])
+{
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *original =
+        fingerprint.len > 0 ? find_original(subject->call, fingerprint) : NULL;
+    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
+
+    snprintf(ret, KM_SUBJECT_NAME_SIZE, "key %s",
+             km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex)));
+    if (!original && !object)
+        return ret;
+
+    KM_CLEANUP(km_message_freep)
+    Kml__Metadata *metadata = km_stored_metadata(original ? original : object);
+
+    subject->has_failed |= !metadata;
+    return metadata ? km_subject_object_alias(metadata, ret) : ret;
 }
 
 bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fingerprint,
                             const uint8_t *shown_id)
 {
     const struct km_call *call = subject->call;
-    uint64_t original = find_original(call, fingerprint);
-    struct km_copy_cursor cursor = {.skips_public_keys = original < UINT64_MAX};
+    KM_CLEANUP(km_object_unrefp)
+    const struct km_object *original = find_original(call, fingerprint);
+    struct km_copy_cursor cursor = {.skips_public_keys = original != NULL};
     const char *role = shown_id ? "this also affects " : "";
     const struct km_object *copy;
     bool has_shown = false;
@@ -408,9 +434,7 @@ bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fi
     while ((copy = km_store_next_copy(call->service->store, call->resolved.token.id, fingerprint,
                                       &cursor))) {
         /* Always show the original, so that a client cannot hide it among harmless labels. */
-        bool is_original = km_object_created_index(copy) == original;
-        if (is_original)
-            original = UINT64_MAX; /* one entry can create several equal keys */
+        bool is_original = original && memcmp(copy->id, original->id, KM_ID_LEN) == 0;
 
         if (!shown_id || memcmp(copy->id, shown_id, KM_ID_LEN) != 0)
             has_shown |= list_object(subject, role, copy, is_original);

@@ -80,7 +80,7 @@ void km_subject_describe_arguments(struct km_subject *subject);
 const char *km_subject_object_name(const Kml__Metadata *object, char ret[KM_SUBJECT_NAME_SIZE]);
 
 /* Likewise, but names an object without a label by its CKA_ID, which for Java is the alias. It is
- * for refusals, because all releases must compute the same digest of a description. */
+ * for refusals and comments, because all releases must compute the same digest of a description. */
 const char *km_subject_object_alias(const Kml__Metadata *object, char ret[KM_SUBJECT_NAME_SIZE]);
 
 /* Makes the digest cover the id, the version and the state of `object`. */
@@ -107,6 +107,11 @@ bool km_subject_list_object(struct km_subject *subject, const struct km_object *
  * Leaves out the object `shown_id` (NULL: none). Returns true if it has shown one. */
 bool km_subject_list_copies(struct km_subject *subject, struct km_fingerprint fingerprint,
                             const uint8_t *shown_id);
+
+/* Names a key for a comment. Any client can give a copy a harmless label, so the name is that of
+ * the oldest secret copy, or else of `object` (may be NULL), or else the fingerprint. */
+const char *km_subject_key_name(struct km_subject *subject, struct km_fingerprint fingerprint,
+                                const struct km_object *object, char ret[KM_SUBJECT_NAME_SIZE]);
 
 /* Says how many objects were only counted, if any. `what` names them, in the plural. */
 void km_subject_end_list(struct km_subject *subject, const char *what);

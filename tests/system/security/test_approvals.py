@@ -825,6 +825,22 @@ class Coverage(ApprovalTest):
 
 
 class Versions(ApprovalTest):
+    def test_the_list_names_the_original_key_and_says_who_acts_next(self):
+        self.start(entry("revoke"))
+        for label in b"payments", b"harmless":
+            self.user.import_secret(bytes(range(32)), LABEL=label)
+
+        revoke = ["key", "revoke", "harmless", "--token", "shared", "--yes"]
+        approval = id_in(self.keymoot("officer/chi", *revoke).stderr)
+        summary = "permanently revoke secret key 'payments' in token 'shared'"
+        self.assertEqual(self.show(approval)["change"], summary)
+
+        for command in ["list"], ["show", approval]:
+            self.assertNotIn("repeats", self.succeeds("officer/chi", "approval", *command))
+        self.approve(approval)
+        for command in ["list"], ["show", approval]:
+            self.assertIn("requester repeats", self.succeeds("officer/chi", "approval", *command))
+
     def test_retiring_and_replacing_a_version_count_as_revoking_and_destroying(self):
         for action in ("revoke", "destroy"):
             self.start(entry(action, "class: cardholder"))

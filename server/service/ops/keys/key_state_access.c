@@ -237,20 +237,35 @@ static void describe_all_versions(struct km_subject *subject)
     }
 }
 
+/* Lists of approvals show only this line. */
+static void summarize(struct km_subject *subject)
+{
+    const struct km_state_plan *plan = subject->call->prepared.extra;
+    const struct km_call *call = subject->call;
+    char name[KM_SUBJECT_NAME_SIZE];
+    bool has_others = false;
+
+    if (km_state_names_one_value(plan)) {
+        km_subject_key_name(subject, km_state_name_fingerprint(plan->keys[0].name),
+                            plan->keys[0].object, name);
+        has_others = plan->n_keys > 1;
+    } else {
+        const struct km_object *newest = call->resolved.listed[call->parsed.n_listed - 1].stored;
+
+        km_subject_key_name(subject, newest->fingerprint, newest, name);
+    }
+
+    km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call), name,
+                   has_others ? " and other keys" : "", call->resolved.token.label);
+}
+
 void km_state_describe(struct km_subject *subject)
 {
     const struct km_state_plan *plan = subject->call->prepared.extra;
     const struct km_call *call = subject->call;
-    struct km_fingerprint fingerprint = {0};
-    char hex[KM_HEX_SIZE(KM_FINGERPRINT_LEN)];
-
-    if (km_state_names_one_value(plan) && call->in->key_state->fingerprint.len > 0)
-        fingerprint = km_state_name_fingerprint(plan->keys[0].name);
 
     subject->is_commenting = true;
-    km_hex_encode(fingerprint.data, fingerprint.len, hex, sizeof(hex));
-    km_subject_say(subject, "%s %s%s in token '%s'", verb_of_state_change(call),
-                   *hex ? "key " : "keys", hex, call->resolved.token.label);
+    summarize(subject);
 
     if (km_state_wanted(call).may_process)
         km_subject_say(subject, "the key may then %s",
