@@ -173,6 +173,12 @@ static bool print_reasons(const struct cluster_report *report, size_t i)
     return len > 0;
 }
 
+/* Returns null if the count is unknown. */
+static json_t *count_json(const Kmw__ClusterStatusReply *status, uint64_t n)
+{
+    return n > 0 || status->lease_valid ? json_integer((json_int_t)n) : json_null();
+}
+
 static json_t *audit_json(const Kmw__ClusterStatusReply *own)
 {
     if (!own || !own->audit)
@@ -184,9 +190,9 @@ static json_t *audit_json(const Kmw__ClusterStatusReply *own)
         json_array_append_new(warnings, json_string(audit->warnings[i]));
 
     /* clang-format off */
-    return json_pack("{s:I, s:I, s:I, s:I, s:o, s:o}",
+    return json_pack("{s:I, s:o, s:I, s:I, s:o, s:o}",
         "bytes", (json_int_t)audit->bytes,
-        "limit_bytes", (json_int_t)audit->limit_bytes,
+        "limit_bytes", count_json(own, audit->limit_bytes),
         "copy_bytes", (json_int_t)audit->copy_bytes,
         "disk_free_bytes", (json_int_t)audit->free_bytes,
         "damage_ms", audit->damage_ms ? json_integer((json_int_t)audit->damage_ms) : json_null(),
@@ -346,12 +352,6 @@ uint64_t cluster_backup_age_s(const Kmw__ClusterStatusReply *status)
     return now_ms > status->backup_time_ms ? (now_ms - status->backup_time_ms) / 1000 : 0;
 }
 
-/* Returns null if the count is unknown. */
-static json_t *count_json(const Kmw__ClusterStatusReply *status, uint64_t n)
-{
-    return n > 0 || status->lease_valid ? json_integer((json_int_t)n) : json_null();
-}
-
 /* Null means that there is no backup, so one that is unknown has null members. */
 static json_t *last_backup_json(const Kmw__ClusterStatusReply *status)
 {
@@ -459,11 +459,11 @@ static void print_json(const struct cluster_report *report, struct cli_table *ta
 
     /* clang-format off */
     cli_json_print(json_pack(
-        "{s:s, s:I, s:I, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:o, "
+        "{s:s, s:o, s:o, s:o, s:I, s:b, s:I, s:s, s:s, s:I, s:I, s:o, s:s?, s:o, s:o, "
         "s:o, s:o, s:O, s:o, s:O}",
         "cluster", status->cluster,
-        "term", (json_int_t)status->term,
-        "commit_index", (json_int_t)status->commit_index,
+        "term", count_json(status, status->term),
+        "commit_index", count_json(status, status->commit_index),
         "leader_id", leader,
         "reported_by", (json_int_t)status->answered_by,
         "lease_valid", status->lease_valid,
@@ -529,8 +529,9 @@ static void print_text(const struct cluster_report *report, struct cli_table *ta
     const Kmw__ClusterStatusReply *status = report->status;
     bool has_reasons = false;
 
-    km_print(stdout, "cluster %s, leader %s, term %" PRIu64, status->cluster,
-             name_of(status, status->leader), status->term);
+    km_print(stdout, "cluster %s, leader %s", status->cluster, name_of(status, status->leader));
+    if (status->term > 0)
+        printf(", term %" PRIu64, status->term);
     if (status->lease_valid)
         printf(", commit index %" PRIu64 ", feature level %u", status->commit_index,
                status->feature_level);

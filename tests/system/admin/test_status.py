@@ -46,7 +46,7 @@ class Status(ClusterTest):
         wait_until(lambda: cluster.keymoot("cluster", "status").returncode == 0, "a answers")
         text = cluster.run("cluster", "status")
         self.assertIn("last backup: unknown; keys without a backup: unknown\n", text)
-        self.assertNotRegex(text.partition("\n\n")[0], "none|: 0")
+        self.assertNotRegex(text.partition("\n\n")[0], r"none|\b0\b")
         self.assertNotIn("cluster upgrade", text)
 
         report = status()
