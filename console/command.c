@@ -192,17 +192,18 @@ struct console_outcome console_run(const struct console *console, const char *co
 
 static const char *state_of(enum cli_exit code)
 {
-    if (cli_is_refusal(code))
-        return "refused";
-
     switch (code) {
     case CLI_OK:
     case CLI_NONCOMPLIANT:
         return "ok";
     case CLI_UNREACHABLE:
         return "unreachable";
+    case CLI_NOT_FOUND:
+        return "missing";
+    case CLI_USAGE:
+        return "invalid";
     default:
-        return "failed";
+        return cli_is_refusal(code) ? "refused" : "failed";
     }
 }
 

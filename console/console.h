@@ -36,7 +36,7 @@ enum km_err console_http_open(struct console *console, const char *address,
 
 /* --- running commands (command.c) --- */
 
-#define CONSOLE_ARGUMENTS_MAX 16
+#define CONSOLE_ARGUMENTS_MAX 20
 
 /* Receives a line of output without its newline. Returning false ends the command. */
 typedef bool console_line_fn(void *arg, const char *line, size_t len);
@@ -52,7 +52,8 @@ struct console_outcome console_run(const struct console *console, const char *co
                                    unsigned limit_s, console_line_fn *on_line, void *arg);
 
 /* Returns {state, message, data}, and takes `data`, which may be NULL. The state is "ok",
- * "refused", "unreachable" or "failed"; only the first implies that the data is complete. */
+ * "invalid", "missing", "refused", "unreachable" or "failed"; only the first implies that the data
+ * is complete. */
 json_t *console_result(const struct console_outcome *outcome, json_t *data);
 
 /* --- the cached results of commands (sources.c) --- */
@@ -72,8 +73,8 @@ void console_sources_open(struct console *console);
 void console_sources_close(struct console *console);
 
 /* Returns a new object with the last result of each source, and starts the commands that are due.
- * `refresh` is NULL, or names a source, or "all", to run before it is due. `shown` is NULL, or
- * names the list that the page shows. Does not block. */
+ * `refresh` names the sources to run before they are due, and `shown` those that the page shows.
+ * Each is NULL, "all", or names with commas between them. Does not block. */
 json_t *console_sources_poll(struct console *console, const char *refresh, const char *shown);
 
 #define CONSOLE_SAMPLE_S 10
@@ -98,13 +99,14 @@ struct console_keys *console_keys_new(void);
 /* A console_line_fn that adds a line of `keymoot key list --json-lines` to the list `keys`. */
 bool console_keys_add(void *keys, const char *line, size_t len);
 
-/* Adds a row of `keymoot identity list --json`, and gives it a label. */
-void console_keys_add_identity(struct console_keys *keys, json_t *identity);
+/* Adds the rows of `keymoot identity list --json`, and gives them labels. */
+void console_keys_add_identities(struct console_keys *keys, const json_t *rows);
 
 /* Sorts the list, and returns a new object with its counts. */
 json_t *console_keys_finish(struct console_keys *keys);
 
-/* Returns a new object with the page that the parameters of `request` select. */
+/* Returns a new object with the page that the parameters of `request` select: `search`, `offset`,
+ * the value of a counted field, and `sort`, which is a field's name after an optional '-'. */
 json_t *console_keys_page(const struct console_keys *keys, struct MHD_Connection *request);
 
 /* Frees the list. NULL is fine. */

@@ -4,7 +4,7 @@ bin_PROGRAMS += keymoot-console
 keymoot_console_CFLAGS = $(cli_flags)
 keymoot_console_LDFLAGS = $(cli_link_flags)
 keymoot_console_LDADD = $(cli_archives) $(tools_libs) $(cli_libs) $(MICROHTTPD_LIBS) \
-	$(GNUTLS_LIBS)
+	$(GNUTLS_LIBS) $(UNISTRING_LIBS)
 
 EXTRA_DIST += console/page
 

@@ -13,6 +13,9 @@ static const struct {
     const char *path;
     const char *content;
 } files[] = {
+    {"/address.js", (const char[]){
+#embed "console/page/address.js"
+    , 0}},
     {"/charts.js", (const char[]){
 #embed "console/page/charts.js"
     , 0}},
@@ -37,8 +40,17 @@ static const struct {
     {"/style.css", (const char[]){
 #embed "console/page/style.css"
     , 0}},
+    {"/table.js", (const char[]){
+#embed "console/page/table.js"
+    , 0}},
+    {"/token.js", (const char[]){
+#embed "console/page/token.js"
+    , 0}},
     {"/traffic.js", (const char[]){
 #embed "console/page/traffic.js"
+    , 0}},
+    {"/view_activity.js", (const char[]){
+#embed "console/page/view_activity.js"
     , 0}},
     {"/view_audit.js", (const char[]){
 #embed "console/page/view_audit.js"

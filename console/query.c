@@ -22,8 +22,8 @@
 
 /* clang-format off */
 #define AUDIT_FILTERS \
-    {"identity=", "role=", "operation=", "key=", "objects=", "token=", "request=", "since=", \
-     "until=", "denied", "would-deny", "changes"}
+    {"identity=", "role=", "operation=", "key=", "version=", "objects=", "token=", "request=", \
+     "since=", "until=", "denied", "would-deny", "changes"}
 /* clang-format on */
 
 enum result_type { DOCUMENT, AUDIT_DOCUMENT, AUDIT_RECORDS };
@@ -41,6 +41,7 @@ static const struct console_query {
     {"tail", AUDIT_RECORDS, {"audit", "tail", "--json", "--lines=10000"}, {NULL}, NULL},
     {"summary", AUDIT_DOCUMENT, {"audit", "search", "--json", "--summary"}, AUDIT_FILTERS, NULL},
     {"key", DOCUMENT, {"key", "show", "--json"}, {"token=", "object=", "id=", "secrets"}, NULL},
+    {"named", DOCUMENT, {"key", "list", "--json"}, {"token=", "label=", "object=", "id="}, NULL},
     {"certificate",
      DOCUMENT,
      {"certificate", "list", "--json"},

@@ -20,6 +20,7 @@
 /* A refusal is recorded in the audit log, and frequent ones can raise an alert. */
 #define REFUSED_INTERVAL_S 600
 #define REFRESH_INTERVAL_S 2 /* the least, for a refresh that the user asks for */
+#define SHOWN_INTERVAL_S 5   /* for a source that a page shows */
 #define SCAN_PAUSE_FACTOR 10 /* after a scan, pause for this many times its duration */
 
 enum {
@@ -31,7 +32,7 @@ enum {
 };
 
 /* Indexes of `rows`. The others run only while STATUS succeeds. METRICS is sampled for charts. */
-enum { STATUS, METRICS };
+enum { STATUS, METRICS, POLICY, VIOLATIONS };
 
 static const struct source_row {
     const char *name;
@@ -49,12 +50,17 @@ static const struct source_row {
                  3,
                  120,
                  0},
+    [POLICY] = {"policy", {"policy", "history", "--json"}, 30, 3, 60, 0},
+    [VIOLATIONS] = {"violations",
+                    {"key", "list", "--noncompliant", "--json-lines"},
+                    300,
+                    10,
+                    900,
+                    SCAN | KEYS},
     {"alerts", {"alerts", "list", "--json"}, 10, 3, 60, 0},
     {"approvals", {"approval", "list", "--json"}, 10, 3, 60, 0},
     {"tokens", {"token", "list", "--json"}, 30, 3, 60, 0},
-    {"policy", {"policy", "history", "--json"}, 30, 3, 60, 0},
     {"keys", {"key", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
-    {"violations", {"key", "list", "--noncompliant", "--json-lines"}, 300, 10, 900, SCAN | KEYS},
     {"verification", {"audit", "verify", "--json"}, 3600, 60, 900, SCAN | AUDIT},
     {"secrets", {"secret", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
     {"certificates", {"certificate", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
@@ -74,15 +80,18 @@ struct source {
     int64_t started_ms; /* of the run that gave the result */
     int64_t finished_ms;
     int64_t due_ms;
+    int64_t shown_due_ms; /* likewise, while a page shows it */
 };
 
 struct console_sources {
     pthread_mutex_t lock; /* protects all members */
     pthread_cond_t has_finished;
     struct source list[N_SOURCES];
-    size_t n_serving;     /* servers, according to the last status */
-    int64_t recovered_ms; /* when that number last rose */
-    json_t *samples;      /* as text, which takes a tenth of the memory */
+    size_t n_serving;          /* servers, according to the last status */
+    int64_t recovered_ms;      /* when that number last rose */
+    json_t *policies;          /* the last history of the policy that could be read */
+    int64_t policy_changed_ms; /* when that was last found to differ */
+    json_t *samples;           /* as text, which takes a tenth of the memory */
 };
 
 /* --- running a command --- */
@@ -137,12 +146,17 @@ json_t *console_fetch_document(const struct console *console, const char *const 
     return document;
 }
 
-static int64_t pause_ms(const struct source_row *row, enum cli_exit code, int64_t duration_ms)
+static int64_t pause_ms(const struct source_row *row, enum cli_exit code, int64_t duration_ms,
+                        bool is_shown)
 {
     int64_t pause_s = row->retry_s;
 
+    /* Reading the audit log adds records to it. */
+    if (row->flags & AUDIT)
+        is_shown = false;
+
     if (code == CLI_OK || code == CLI_NONCOMPLIANT)
-        pause_s = row->interval_s;
+        pause_s = is_shown ? MIN(row->interval_s, SHOWN_INTERVAL_S) : row->interval_s;
     else if (cli_is_refusal(code))
         pause_s = REFUSED_INTERVAL_S;
 
@@ -161,6 +175,20 @@ static void detect_recovery(struct console_sources *sources, const json_t *statu
     if (n_serving > sources->n_serving)
         sources->recovered_ms = km_boot_ms();
     sources->n_serving = n_serving;
+}
+
+/* `history` is the result of `policy history`, or NULL. The caller holds the lock. */
+static void detect_new_policy(struct console_sources *sources, const json_t *history)
+{
+    json_t *policies = json_object_get(history, "policies");
+
+    if (!policies)
+        return;
+    if (sources->policies && !json_equal(policies, sources->policies))
+        sources->policy_changed_ms = km_boot_ms();
+
+    json_decref(sources->policies);
+    sources->policies = json_incref(policies);
 }
 
 static void *run_source(void *arg)
@@ -182,11 +210,9 @@ static void *run_source(void *arg)
     } else if (row->flags & IDENTITIES) {
         json_t *all =
             console_fetch_document(source->console, row->arguments, row->limit_s, &outcome);
-        const json_t *list = json_object_get(all, "identities");
 
         keys = console_keys_new();
-        for (size_t i = 0; i < json_array_size(list); i++)
-            console_keys_add_identity(keys, json_array_get(list, i));
+        console_keys_add_identities(keys, json_object_get(all, "identities"));
         data = console_keys_finish(keys);
         json_decref(all);
     } else if (!(row->flags & AUDIT) || !console_audit_is_forbidden(source->console, &outcome)) {
@@ -194,19 +220,24 @@ static void *run_source(void *arg)
         console_limit_rows(data, ROWS_MAX);
     }
 
+    int64_t duration_ms = km_now_ms() - awake_ms;
+
     pthread_mutex_lock(&sources->lock);
     json_decref(source->result);
     console_keys_free(source->keys);
 
     if (source == &sources->list[STATUS])
         detect_recovery(sources, data);
+    if (source == &sources->list[POLICY])
+        detect_new_policy(sources, data);
 
     source->result = console_result(&outcome, data);
     source->keys = keys;
     source->code = outcome.code;
     source->started_ms = started_ms;
     source->finished_ms = km_boot_ms();
-    source->due_ms = source->finished_ms + pause_ms(row, outcome.code, km_now_ms() - awake_ms);
+    source->due_ms = source->finished_ms + pause_ms(row, outcome.code, duration_ms, false);
+    source->shown_due_ms = source->finished_ms + pause_ms(row, outcome.code, duration_ms, true);
     source->is_running = false;
 
     pthread_cond_broadcast(&sources->has_finished);
@@ -216,23 +247,37 @@ static void *run_source(void *arg)
 
 /* --- requests; the caller of a static function holds the lock --- */
 
-/* Returns true if the result lacks a server that may have recovered since. */
+/* Returns true if the result is for an earlier policy, or lacks a server that may have recovered.
+ */
 static bool is_outdated(const struct source *source)
 {
     const struct console_sources *sources = source->console->sources;
+
+    if (source == &sources->list[VIOLATIONS] && source->started_ms < sources->policy_changed_ms)
+        return true;
 
     return source != &sources->list[STATUS] && source->code == CLI_UNREACHABLE &&
            source->started_ms < sources->recovered_ms;
 }
 
-static void start_if_due(struct source *source, const char *refresh)
+/* `list` is as for console_sources_poll. */
+static bool is_named(const char *list, const char *name)
+{
+    while (list) {
+        size_t len = strcspn(list, ",");
+
+        if (strcmp(list, "all") == 0 || (len == strlen(name) && memcmp(list, name, len) == 0))
+            return true;
+        list = list[len] == ',' ? list + len + 1 : NULL;
+    }
+
+    return false;
+}
+
+static void start_if_due(struct source *source)
 {
     const struct source *status = &source->console->sources->list[STATUS];
     pthread_t thread;
-
-    if (refresh && !source->is_running &&
-        (strcmp(refresh, "all") == 0 || strcmp(refresh, source->row->name) == 0))
-        source->due_ms = MIN(source->due_ms, source->finished_ms + REFRESH_INTERVAL_S * 1000);
 
     if (source->is_running || (km_boot_ms() < source->due_ms && !is_outdated(source)))
         return;
@@ -252,10 +297,13 @@ static json_t *describe(const struct source *source)
                                 : json_pack("{s:s, s:n}", "state", "pending", "data");
     int64_t now_ms = km_boot_ms();
 
+    /* The first rows of a scan are as old as its start. */
+    int64_t read_ms = source->row->flags & SCAN ? source->started_ms : source->finished_ms;
+
     /* clang-format off */
     km_check_allocation(json_object_update_new(object, json_pack("{s:I, s:I, s:I, s:b}",
         "finished_ms", (json_int_t)source->finished_ms,
-        "age_ms", (json_int_t)(now_ms - source->finished_ms),
+        "age_ms", (json_int_t)(now_ms - read_ms),
         "overdue_ms", (json_int_t)MAX(now_ms - source->due_ms, 0),
         "running", source->is_running)) == 0);
     /* clang-format on */
@@ -270,9 +318,15 @@ json_t *console_sources_poll(struct console *console, const char *refresh, const
     pthread_mutex_lock(&sources->lock);
     for (size_t i = 0; i < N_SOURCES; i++) {
         struct source *source = &sources->list[i];
+        bool is_shown = is_named(shown, rows[i].name);
 
-        if (!(rows[i].flags & IF_SHOWN) || (shown && strcmp(shown, rows[i].name) == 0))
-            start_if_due(source, refresh);
+        if (is_shown && km_boot_ms() >= source->shown_due_ms)
+            source->due_ms = MIN(source->due_ms, km_boot_ms());
+        if (is_named(refresh, rows[i].name) && !source->is_running)
+            source->due_ms = MIN(source->due_ms, source->finished_ms + REFRESH_INTERVAL_S * 1000);
+
+        if (is_shown || !(rows[i].flags & IF_SHOWN))
+            start_if_due(source);
         km_check_allocation(json_object_set_new(all, rows[i].name, describe(source)) == 0);
     }
 
@@ -294,8 +348,8 @@ void console_sources_sample(struct console *console)
     if (json_array_size(sources->samples) > SAMPLES_MAX)
         json_array_remove(sources->samples, 0);
 
-    start_if_due(&sources->list[STATUS], NULL /* refresh */);
-    start_if_due(metrics, NULL /* refresh */);
+    start_if_due(&sources->list[STATUS]);
+    start_if_due(metrics);
     pthread_mutex_unlock(&sources->lock);
     free(text);
 }
@@ -351,6 +405,7 @@ void console_sources_close(struct console *console)
     }
 
     pthread_mutex_unlock(&sources->lock);
+    json_decref(sources->policies);
     json_decref(sources->samples);
     free(sources);
 }

@@ -3,11 +3,13 @@
 // Builds and updates elements. Clients choose much of the text, so every string goes through
 // element() and becomes a text node. Nothing is ever parsed as HTML.
 
+import { link } from "./address.js";
+
 // Controls, line separators, and format characters, which include the bidirectional controls.
 const INVISIBLE = /[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/gu;
 
 /** Replaces each character that could hide or reorder text with its code, such as <U+202E>. */
-function visible(text) {
+export function visible(text) {
   return String(text).replace(INVISIBLE, (character) => {
     const code = character.codePointAt(0).toString(16).toUpperCase();
     return `<U+${code.padStart(4, "0")}>`;
@@ -76,6 +78,8 @@ export function duration(seconds) {
   return `${Math.floor(seconds)} s`;
 }
 
+export const ago = (ms) => `${duration(Math.max(ms, 0) / 1000)} ago`;
+
 export function bytes(n) {
   const units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
   const power = Math.min(Math.floor(Math.log2(n || 1) / 10), units.length - 1);
@@ -103,7 +107,8 @@ const STATE_TONES = new Map(Object.entries({
 }).flatMap(([tone, states]) => states.map((state) => [state, tone])));
 
 export const badge = (tone, text) => element("span", { class: `badge ${tone}` }, text);
-export const stateBadge = (state) => badge(STATE_TONES.get(state) ?? "neutral", state);
+export const stateBadge = (state) =>
+  badge(STATE_TONES.get(state?.split(",")[0]) ?? "neutral", state);
 export const anchor = (href, text) => element("a", { href }, text);
 export const muted = (text) => element("span", { class: "muted" }, text);
 export const code = (text) => element("code", {}, text);
@@ -138,32 +143,6 @@ export function tabs(choices) {
     element("a", { href, "aria-current": isSelected && "true" }, text)));
 }
 
-/**
- * Each column is [heading, function from a row to its cell, optional classes]. The classes are
- * "text", "number" and, for phones, "wide" (on a line of its own) and "minor" (left out).
- */
-export function table(label, columnList, rows) {
-  const heading = ([title, , kind]) => element("th", { scope: "col", class: kind }, title);
-  const line = (row) => element("tr", {}, columnList.map(([title, cell, kind = ""]) => {
-    const content = cell(row);
-
-    return element("td", { class: content ? kind : `${kind} minor`, "data-label": title },
-      content || muted("–"));
-  }));
-
-  return element("div", { class: "scroll", tabindex: 0, role: "group", "aria-label": label },
-    element("table", {},
-      element("thead", {}, element("tr", {}, columnList.map(heading))),
-      element("tbody", {}, rows.map(line))));
-}
-
-/** Returns the address of a view. Parameters that are null are left out. */
-export function link(view, parameters = {}) {
-  const query = new URLSearchParams(Object.entries(parameters).filter(([, v]) => v !== null));
-
-  return `#${view}?${query}`.replace(/\?$/, "");
-}
-
 export const identityLink = (name) => name && anchor(link("identity", { name }), name);
 
 /** Links to the page of a key, or of any other object whose kind is not known. */
@@ -171,27 +150,17 @@ export function keyLink(token, object, label, view = "key") {
   return token && object ? anchor(link(view, { token, object }), label || object) : label || object;
 }
 
-/** Shows the position in a list that has pages, with links to the adjacent ones. */
-export function pager(view, parameters, page) {
-  const offset = Number(parameters.offset) || 0;
-  const end = offset + page.rows.length;
-  const button = (text, target, isEnabled) => element("a", {
-    class: "button",
-    href: link(view, { ...parameters, offset: isEnabled ? target : offset }),
-    "aria-disabled": !isEnabled && "true",
-  }, text);
-
-  return element("div", { class: "pager" },
-    muted(`${number(Math.min(offset + 1, end))}–${number(end)} of ${number(page.matches)}`),
-    button("Previous", Math.max(offset - page.page_rows, 0), offset > 0),
-    button("Next", end, end < page.matches));
-}
-
 /** Explains why a source has no complete or current data. Returns null if it has. */
 export function sourceNotice(source, what) {
   if (source.state === "pending") return notice("neutral", `Reading ${what}…`, "");
   if (source.state === "refused") {
     return notice("neutral", `This identity may not read ${what}.`, sentence(source.message));
+  }
+  if (source.state === "missing") {
+    return notice("warning", "The name was not found.", sentence(source.message));
+  }
+  if (source.state === "invalid") {
+    return notice("warning", "The search is not valid.", sentence(source.message));
   }
   if (source.state !== "ok") {
     return notice("warning", `Cannot read ${what}.`, sentence(source.message));

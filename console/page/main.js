@@ -3,23 +3,27 @@
 // Polls the console, and shows the view that the address names: #VIEW?PARAMETERS. A timer also
 // draws the page, so that its data goes out of date even if a request hangs.
 
+import { link, parse, unsorted } from "./address.js";
 import {
-  anchor, badge, duration, element, link, muted, number, prose, sentence, total, update,
+  ago, anchor, badge, duration, element, muted, notice, number, prose, sentence, total, update,
+  visible,
 } from "./dom.js";
 import { assess } from "./problems.js";
+import { accessToken, openInNewTab, takePastedToken, takeTokenFromAddress } from "./token.js";
 import { record } from "./traffic.js";
 import { showAudit } from "./view_audit.js";
 import { certificatePage, identityPage, keyPage } from "./view_details.js";
 import {
   approvalPage, policyPage, showAlerts, showApprovals, showPolicy,
 } from "./view_governance.js";
-import { showKeys, showList } from "./view_keys.js";
+import { showExpiry, showKeys, showList } from "./view_keys.js";
 import { showCluster, showOverview } from "./view_overview.js";
 
 const POLL_MS = 1000;
 const SILENCE_MS = 8000; // without a reply, the console counts as unreachable
 const OVERDUE_MS = 15000; // a source whose next result is this late is stale
 const SCAN_OVERDUE_MS = 120000;
+const OLD_MS = 60000; // a view whose data is this old has a notice
 const QUERY_MS = 60000;
 const RETRY_MS = 5000; // of a failed query; it doubles each time
 const LISTS = ["keys", "secrets", "certificates", "identities"];
@@ -27,19 +31,36 @@ const SCANS = new Set([...LISTS, "violations", "verification"]);
 const AUDIT_QUERIES = new Set(["audit", "tail", "summary"]);
 const SYMBOLS = { good: "✓", warning: "!", critical: "!", neutral: "?" };
 
-// Each view has a title, a function, the source that "Check again" reads, and a number for its tab.
-const VIEWS = new Map([
-  ["overview", ["Overview", showOverview, "all"]],
-  ["cluster", ["Cluster", showCluster, "status"]],
-  ["keys", ["Keys", showKeys, "keys"]],
-  ["secrets", ["Secrets", showList, "secrets"]],
-  ["certificates", ["Certificates", showList, "certificates"]],
-  ["identities", ["Identities", showList, "identities"]],
-  ["policy", ["Policy", showPolicy, "all", ({ violations }) => violations.data?.total]],
-  ["approvals", ["Approvals", showApprovals, "approvals", (s) => total(s.approvals, "approvals")]],
-  ["alerts", ["Alerts", showAlerts, "alerts", ({ status }) => status.data.open_alerts]],
-  ["audit", ["Audit", showAudit, "verification"]],
-]);
+// A view's age is that of its oldest source or query. The console reads a view's sources more often
+// while it is shown. "Check again" reads them at once, or else those in `refresh`.
+const VIEWS = new Map(Object.entries({
+  overview: { title: "Overview", show: showOverview, sources: ["status"], refresh: ["all"] },
+  cluster: { title: "Cluster", show: showCluster, sources: ["status"] },
+  keys: { title: "Keys", show: showKeys, sources: ["keys", "tokens"] },
+  secrets: { title: "Secrets", show: showList, sources: ["secrets"] },
+  certificates: { title: "Certificates", show: showList, sources: ["certificates"] },
+  identities: { title: "Identities", show: showList, sources: ["identities"] },
+  expiry: { title: "Expiry", show: showExpiry, sources: ["certificates", "identities"] },
+  policy: {
+    title: "Policy",
+    show: showPolicy,
+    sources: ["policy", "violations"],
+    counter: ({ violations }) => violations.data?.total,
+  },
+  approvals: {
+    title: "Approvals",
+    show: showApprovals,
+    sources: ["approvals"],
+    counter: ({ approvals }) => total(approvals, "approvals"),
+  },
+  alerts: {
+    title: "Alerts",
+    show: showAlerts,
+    sources: ["alerts"],
+    counter: ({ status }) => status.data.open_alerts,
+  },
+  audit: { title: "Audit", show: showAudit, sources: [], refresh: ["verification"] },
+}));
 
 // Pages that are read once, on request. Each has a tab, and a function that returns its content and
 // optionally a title and another tab.
@@ -55,25 +76,18 @@ const PAGES = new Map([
 let state = null; // the last reply to /api/state
 let receivedAt = Date.now();
 let failure = null; // of the last poll
-let page = {}; // of keys: {key, value}
+const pages = new Map(); // of each list: {key, value}
 let hasHistory = false;
-let visit = null; // of the current address: {subject, tab, title, results, startedAt, drawn}
+let visit = null; // of the current address: {hash, tab, title, results, drawn}
 const running = new Set(); // "audit" and "other": the console runs one query of each at a time
 
 // --- requests ---
 
-// Unlike a cookie, sessionStorage is private to this port and this tab.
-function takeToken() {
-  const match = /^#token=([0-9a-f]+)$/.exec(location.hash);
-
-  if (!match) return;
-  sessionStorage.setItem("token", match[1]);
-  history.replaceState(null, "", "#overview");
-}
-
 async function get(name, parameters, timeoutMs) {
+  if (!accessToken()) throw Object.assign(new Error("there is no token"), { status: 401 });
+
   const response = await fetch(`/api/${name}?${new URLSearchParams(parameters)}`, {
-    headers: { Authorization: `Bearer ${sessionStorage.getItem("token")}` },
+    headers: { Authorization: `Bearer ${accessToken()}` },
     signal: AbortSignal.timeout(timeoutMs),
   });
 
@@ -90,15 +104,20 @@ async function loadHistory() {
   hasHistory = true;
 }
 
+function shownSources() {
+  // A certificate's page needs the list for its versions.
+  const view = visit.tab === "certificates" ? visit.tab : route().view;
+
+  return VIEWS.get(view)?.sources ?? [];
+}
+
 async function poll(parameters = {}) {
   const sentAt = Date.now();
 
   try {
     if (!hasHistory) await loadHistory();
 
-    // The pages of a secret and an identity do not need their lists.
-    const shown = visit.tab === "certificates" ? visit.tab : route().view;
-    state = await get("state", { ...parameters, shown }, SILENCE_MS);
+    state = await get("state", { ...parameters, shown: shownSources() }, SILENCE_MS);
     receivedAt = sentAt;
     failure = null;
   } catch (error) {
@@ -118,20 +137,21 @@ async function pollForever() {
 }
 
 /** Returns the page of a list of keys, or null at first. Fetches it if it is not current. */
-function pageOf(name) {
-  const { parameters } = route();
-  const key = JSON.stringify([name, parameters, state.sources[name].finished_ms]);
+function pageOf(name, parameters) {
+  const key = JSON.stringify([parameters, state.sources[name].finished_ms]);
+  const old = pages.get(name);
+  if (old?.key === key) return old.value;
 
-  if (page.key !== key) {
-    const request = { name, key, value: page.name === name ? page.value : null };
+  // Rows that are being read again stay, but not those of another search.
+  const search = link(name, { ...unsorted(parameters), offset: null });
+  const request = { key, search, value: old?.search === search ? old.value : null };
 
-    page = request;
-    get(name, parameters, SILENCE_MS).then((value) => {
-      request.value = value;
-      render();
-    }, () => (request.key = null));
-  }
-  return page.value;
+  pages.set(name, request);
+  get(name, parameters, SILENCE_MS).then((value) => {
+    request.value = value;
+    render();
+  }, () => (request.key = null));
+  return request.value;
 }
 
 /** Returns the result of a query, which is pending at first. Draws the page when it arrives. */
@@ -140,12 +160,13 @@ function query(name, parameters) {
   const kind = AUDIT_QUERIES.has(name) ? "audit" : "other";
   const { results } = visit;
   const old = results.get(key);
+  const sentAt = Date.now();
 
   const keep = (result) => {
-    results.set(key, result);
+    results.set(key, Object.assign(result, { kind, sentAt }));
     if (result.state !== "failed" && result.state !== "unreachable") return;
 
-    result.pauseMs = old ? 2 * old.pauseMs : RETRY_MS;
+    result.pauseMs = old?.pauseMs ? 2 * old.pauseMs : RETRY_MS;
     setTimeout(() => {
       result.isDue = true;
       visit.drawn = null;
@@ -168,13 +189,10 @@ function query(name, parameters) {
 
 // --- drawing ---
 
-function route() {
-  const [, name, search] = /^#?([^?]*)\??(.*)$/.exec(location.hash);
+function route(hash) {
+  const { view, parameters } = parse(hash);
 
-  return {
-    view: VIEWS.has(name) || PAGES.has(name) ? name : "overview",
-    parameters: Object.fromEntries(new URLSearchParams(search)),
-  };
+  return { view: VIEWS.has(view) || PAGES.has(view) ? view : "overview", parameters };
 }
 
 function currentSources() {
@@ -192,7 +210,7 @@ function assessConsole() {
 
   if (failure?.status === 401) {
     return unknown("critical", "This page has no valid token",
-      "Open the whole address that `keymoot console` printed. It changes with each start.");
+      "Paste the address that `keymoot console` printed. It changes with each start.");
   }
   if (failure) {
     return unknown("critical", "The console is not responding",
@@ -214,26 +232,57 @@ function showVerdict({ tone, title, text }, isCompact) {
       !isCompact && element("p", {}, prose(text)))));
 }
 
+/** Returns the age of the oldest data in the view, or -Infinity if it has none yet. */
+function ageOfView(sources) {
+  return Math.max(
+    ...shownSources().map((name) => sources[name]).filter(({ state }) => state !== "pending")
+      .map((source) => source.age_ms),
+    ...[...visit.results.values()].map(({ sentAt }) => Date.now() - sentAt));
+}
+
+function showAge(sources) {
+  const { lease_valid: hasLease, reported_by: id, servers } = sources.status.data;
+  const reporter = servers.find((server) => server.id === id)?.name ?? id;
+  const ageMs = ageOfView(sources);
+
+  update("updated", ageMs === -Infinity ? "Checking…" : `Updated ${ago(ageMs)}`);
+  update("staleness",
+    !hasLease && notice("warning", "This may be out of date.",
+      `Server ${reporter} has no lease, so it may not know the latest changes.`),
+    ageMs > OLD_MS && notice("neutral", `Some of this view is ${duration(ageMs / 1000)} old.`,
+      "Choose “Check again” to read it again."));
+}
+
+/** Tells the entries of the browser's history apart. */
+function titleOf({ view, parameters }) {
+  const { title } = VIEWS.get(visit.tab);
+  const isChoice = ([name]) => VIEWS.has(view) || name === "since" || name === "version";
+  const choices = Object.entries(parameters).filter(isChoice).map((each) => each.join(" "));
+
+  return [visit.title, title, choices.join(", "), state?.cluster ?? "console", "keymoot"]
+    .filter(Boolean).join(" · ");
+}
+
 function showFrame(view, { sources, isKnown, verdict }) {
-  update("navigation", [...VIEWS].map(([name, [title, , , counter]]) => {
+  update("navigation", [...VIEWS].map(([name, { title, counter }]) => {
     const n = isKnown && counter?.(sources);
 
     return element("a", { href: `#${name}`, "aria-current": name === visit.tab && "page" },
       title, n > 0 && badge("neutral", number(n)));
   }));
 
-  const isChecking = isKnown && [...SCANS].some((name) => sources[name].running);
   const isBad = verdict.tone === "critical" || verdict.tone === "warning";
-
-  const [title] = VIEWS.get(visit.tab);
-  const ageMs = VIEWS.has(view) ? sources?.status.age_ms : Date.now() - visit.startedAt;
+  const { title } = VIEWS.get(visit.tab);
 
   update("title", VIEWS.has(view) ? title
     : [anchor(`#${visit.tab}`, title), muted(" / "), visit.title]);
   update("cluster-name", state?.cluster);
   update("identity", state && [state.identity, " ", badge("neutral", "read-only")]);
-  update("updated", isChecking ? "Checking…" : isKnown && `Updated ${duration(ageMs / 1000)} ago`);
-  document.title = `${isBad ? "(!) " : ""}${state?.cluster ?? "console"} · keymoot`;
+  document.title = visible(`${isBad ? "(!) " : ""}${titleOf(route())}`);
+  document.getElementById("token-form").hidden = failure?.status !== 401;
+
+  if (isKnown) showAge(sources);
+  else update("updated");
 
   if (view === "overview" || !isKnown) showVerdict(verdict, false);
   else if (isBad) showVerdict(verdict, true);
@@ -250,7 +299,8 @@ function showFrame(view, { sources, isKnown, verdict }) {
 function showDetails(context) {
   const { alerts, certificates, policy, status } = context.sources;
   const contacts = status.data.servers.map(({ up }) => up);
-  const input = JSON.stringify([alerts.data, certificates.state, policy.data, contacts]);
+  const input = JSON.stringify(
+    [alerts.state, alerts.data, certificates.state, policy.data, contacts]);
 
   if (input === visit.drawn) return;
 
@@ -268,7 +318,7 @@ function render() {
 
     if (assessment.isKnown && PAGES.has(view)) showDetails(context);
     showFrame(view, assessment);
-    if (assessment.isKnown) VIEWS.get(view)?.[1](context);
+    if (assessment.isKnown) VIEWS.get(view)?.show(context);
   } catch (error) {
     showVerdict({ tone: "critical", title: "The page failed", text: sentence(error.message) });
     throw error;
@@ -287,35 +337,64 @@ function fillForm(id, parameters) {
 }
 
 function startVisit() {
-  const { view, parameters } = route();
-  const subject = link(view, { ...parameters, since: null });
+  const { view } = route();
   const tab = PAGES.get(view)?.[0] ?? view;
 
-  visit = { subject, tab, results: new Map(), startedAt: Date.now() };
+  visit = { hash: location.hash, tab, results: new Map() };
   update("details");
   render();
 }
 
+/** Returns the address without its orders, and without what is null in `omitted`. */
+function reduced(hash, omitted = {}) {
+  const { view, parameters } = route(hash);
+
+  return link(view, { ...unsorted(parameters), ...omitted });
+}
+
+const subjectOf = (hash) => reduced(hash, { since: null, version: null });
+
+/** Reads everything again. The properties stay until then, and so does the scroll position. */
+function repeatQueries() {
+  visit.results = new Map([...visit.results].filter(([, { kind }]) => kind !== "audit").map(
+    ([key, result]) => [key, { ...result, isDue: true }]));
+}
+
 function onAddressChange() {
-  takeToken();
+  takeTokenFromAddress(visit?.hash || "#overview");
 
   const { view, parameters } = route();
   if (LISTS.includes(view)) fillForm("key-search", parameters);
   if (view === "audit") fillForm("audit-search", parameters);
 
-  // Keep the rest of a page, and so the scroll position, if only its period changes.
-  const isSame = PAGES.has(view) && visit?.subject === link(view, { ...parameters, since: null });
-  if (isSame) {
-    visit.drawn = null;
-    render();
-  } else {
-    startVisit();
-  }
+  const isSameSearch = visit && reduced(visit.hash) === reduced(location.hash);
+  const isSamePage = visit && !VIEWS.has(view) &&
+    subjectOf(visit.hash) === subjectOf(location.hash);
+  if (!isSameSearch && !isSamePage) return startVisit();
+
+  if (!isSameSearch) repeatQueries();
+  Object.assign(visit, { hash: location.hash, drawn: null });
+  render();
+}
+
+/** Shows the start of what a link leads to. The browser restores the position for Back. */
+function scrollForLink(event) {
+  const anchor = event.target.closest("a[href^='#']");
+  if (!anchor || event.defaultPrevented) return;
+
+  const { view } = route(anchor.hash);
+  const isOtherPage = !VIEWS.has(view) && subjectOf(anchor.hash) !== subjectOf(location.hash);
+  const list = anchor.closest(".card:has(.pager)");
+
+  // After the browser has recorded the position, and scrolled to any element with the view's name.
+  if (anchor.closest(".pager")) setTimeout(() => list.scrollIntoView());
+  else if (view !== route().view || isOtherPage) setTimeout(() => scrollTo(0, 0));
 }
 
 function onSubmit(id, keptParameters) {
   document.getElementById(id).addEventListener("submit", (event) => {
-    const fields = [...new FormData(event.target)].map(([name, text]) => [name, text || null]);
+    const fields = [...new FormData(event.target)].map(
+      ([name, text]) => [name, text.trim() || null]);
     const hash = link(route().view, { ...keptParameters(), ...Object.fromEntries(fields) });
 
     event.preventDefault();
@@ -327,9 +406,27 @@ function onSubmit(id, keptParameters) {
 onSubmit("key-search", () => ({ ...route().parameters, offset: null }));
 onSubmit("audit-search", () => ({}));
 document.getElementById("refresh").addEventListener("click", () => {
+  const refresh = VIEWS.get(route().view)?.refresh ?? ["status", ...shownSources()];
+
   startVisit();
-  poll({ refresh: VIEWS.get(route().view)?.[2] ?? "status" });
+  poll({ refresh });
 });
+document.getElementById("token-form").addEventListener("submit", (event) => {
+  const field = event.target.elements.text;
+
+  event.preventDefault();
+  if (takePastedToken(field.value)) {
+    event.target.reset();
+    poll();
+  } else {
+    field.setCustomValidity("The printed address ends with #token= and hexadecimal digits.");
+    field.reportValidity();
+    field.addEventListener("input", () => field.setCustomValidity(""), { once: true });
+  }
+});
+document.addEventListener("click", openInNewTab);
+document.addEventListener("auxclick", openInNewTab);
+document.addEventListener("click", scrollForLink);
 window.addEventListener("hashchange", onAddressChange);
 document.addEventListener("visibilitychange", render);
 

@@ -13,6 +13,15 @@ const TONES = ["critical", "warning", "info"];
 // The topics of the status's warnings that have another tone than "warning".
 const TOPIC_TONES = new Map([["history", "critical"], ["erasure", "info"]]);
 
+// The views that list all that a warning counts.
+const TOPIC_VIEWS = new Map([
+  ["clients-expiring", "expiry"],
+  ["clients-expired", "identities?expiry=due"],
+  ["connection-expiring", "expiry"],
+  ["key-certificates", "certificates?sort=expires"],
+  ["policy", "policy"],
+]);
+
 const SUBJECTS = {
   metrics: "the metrics",
   alerts: "the alerts",
@@ -108,8 +117,8 @@ function* checkStatus(status) {
   for (const { topic, message, remedy } of status.warnings) {
     if (status.health.some((result) => result.message === message)) continue;
 
-    yield problem(TOPIC_TONES.get(topic) ?? "warning", null, heading(message), "",
-      sentence(remedy));
+    yield problem(TOPIC_TONES.get(topic) ?? "warning", TOPIC_VIEWS.get(topic), heading(message),
+      "", sentence(remedy));
   }
   if (status.timers_remedy) {
     yield problem("warning", "cluster", "The round trips are too long for the election timeout",
@@ -155,7 +164,7 @@ function countDistantRetirements({ counts }) {
     .reduce((sum, [, n]) => sum + n, 0);
 }
 
-function* checkGovernance({ violations, verification, approvals }) {
+function* checkGovernance({ violations, verification }) {
   if (verification.data?.passed === false) {
     yield problem("critical", "audit", "The audit log failed verification",
       "Records were changed, removed or damaged.",
@@ -169,10 +178,21 @@ function* checkGovernance({ violations, verification, approvals }) {
       "The Policy page gives each reason. Rotation keeps a key's algorithm, so replace a key of " +
       "such an algorithm with `keymoot key create`.");
   }
-  if (total(approvals, "approvals") > 0) {
+}
+
+function* checkApprovals({ approvals }) {
+  const approved = approvals.data?.approvals.filter((row) => row.votes_missing === 0).length ?? 0;
+  const waiting = total(approvals, "approvals") - approved;
+
+  if (waiting > 0) {
     yield problem("info", "approvals",
-      `${count(total(approvals, "approvals"), "change waits", "changes wait")} for approval`, "",
+      `${count(waiting, "change waits", "changes wait")} for approval`, "",
       "An approver runs `keymoot approval approve ID`.");
+  }
+  if (approved > 0) {
+    yield problem("info", "approvals",
+      `${count(approved, "change is", "changes are")} approved, but not made yet`, "",
+      "The requester must repeat the command or call.");
   }
 }
 
@@ -184,7 +204,7 @@ function* checkSources(sources) {
     const { state, message, data } = sources[name];
     const isExplained = (state === "unreachable" && isServerDown) || data?.passed === false;
 
-    if ((state === "failed" || state === "unreachable") && !isExplained) {
+    if (!["ok", "pending", "refused"].includes(state) && !isExplained) {
       yield problem("warning", null, `The last check of ${subject} was incomplete`,
         sentence(message), "Choose “Check again”.");
     }
@@ -256,6 +276,7 @@ export function assess(sources) {
     ...checkStatus(status.data),
     ...checkMetrics(sources),
     ...checkGovernance(sources),
+    ...checkApprovals(sources),
     ...checkSources(sources),
   ].sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
 

@@ -3,14 +3,28 @@
 // The view Audit. A compromised server can write any record, so no member is trusted to exist or to
 // have its usual type.
 
+import { unsorted } from "./address.js";
 import {
-  badge, card, count, duration, element, empty, footnote, identityLink, keyLink, muted, notice,
-  number, omissionNote, sentence, sourceNotice, table, time, update,
+  ago, badge, card, count, duration, element, empty, footnote, identityLink, keyLink, muted, notice,
+  number, omissionNote, sentence, sourceNotice, time, update,
 } from "./dom.js";
+import { table } from "./table.js";
 
 const FAILURES = new Set(["changed", "missing", "misplaced", "damaged"]);
 
-let shownResult = null;
+// The options of `keymoot audit search`, and the fields of the form that set them.
+const FIELDS = new Map(Object.entries({
+  "--identity": "Identity",
+  "--role": "Role",
+  "--operation": "Operation",
+  "--key": "Key",
+  "--token": "Token",
+  "--request": "Request id",
+  "--since": "Since",
+  "--until": "Until",
+}));
+
+let shown = {}; // {result, hash}
 
 /** Returns the sentences with which `keymoot audit verify` qualifies its result. */
 function caveats({ shortened_logs: shortened, uncovered_records: uncovered }) {
@@ -25,7 +39,7 @@ function caveats({ shortened_logs: shortened, uncovered_records: uncovered }) {
 
 /** Returns {value, note, tone} for the result of `keymoot audit verify`. */
 export function verificationState({ state, data, age_ms: ageMs }) {
-  const note = `checked ${duration(ageMs / 1000)} ago`;
+  const note = `checked ${ago(ageMs)}`;
 
   if (state === "pending") return { value: "–", note: "verifying…" };
   if (state === "refused") return { value: "–", note: "not permitted" };
@@ -68,16 +82,12 @@ function verificationCard(source) {
       "`keymoot audit verify --checkpoints`."));
 }
 
-/** A record has one character for each byte of UTF-8. */
-function decode(value) {
-  if (typeof value !== "string") return "";
-  return new TextDecoder().decode(Uint8Array.from(value, (character) => character.charCodeAt(0)));
-}
+const textOf = (value) => (typeof value === "string" ? value : "");
 
 function outcomeCell(record) {
   if (record.denied) return badge("critical", "denied");
   if (!record.outcome) return null;
-  if (record.outcome !== "answer") return badge("neutral", decode(record.outcome));
+  if (record.outcome !== "answer") return badge("neutral", textOf(record.outcome));
   if (record.rv) return badge("warning", "failed");
   return record.would_deny ? badge("info", "ok, would be denied") : badge("good", "ok");
 }
@@ -93,21 +103,25 @@ function repeatCell({ record, count: n, first_ms: firstMs }) {
 }
 
 function identityCell({ record }) {
-  const name = decode(record.identity).replace(/^spiffe:\/\/[^/]*\//, "");
-  const gateway = decode(record.gateway);
+  const name = textOf(record.identity).replace(/^spiffe:\/\/[^/]*\//, "");
+  const gateway = textOf(record.gateway);
 
   return name && [identityLink(name), gateway && [" via ", identityLink(gateway)]];
 }
 
 function objectCell({ record }) {
   const objects = Array.isArray(record.objects) ? record.objects : [];
-  const token = decode(record.token_label);
+  const token = textOf(record.token_label);
 
   // Name a pair, or the versions of a key, once.
-  const byName = new Map(objects.map((each) => [decode(each?.label ?? each?.id), each]));
+  const byName = new Map(objects.map((each) => [textOf(each?.label ?? each?.id), each]));
   const links = [...byName].slice(0, 2).map(
-    ([name, object], i) => [i > 0 && ", ", keyLink(token, decode(object?.id), name)]);
+    ([name, object], i) => [i > 0 && ", ", keyLink(token, textOf(object?.id), name)]);
 
+  // The target of other operations is not an identity.
+  const target = /^(identity|kmip)\./.test(textOf(record.op)) && textOf(record.args?.target);
+
+  if (target) return identityLink(target);
   if (links.length === 0) return token && muted(token);
   return [token && muted(`${token} / `), links, byName.size > 2 && ` and ${byName.size - 2} more`];
 }
@@ -116,8 +130,8 @@ function detailsCell({ record }) {
   const lines = JSON.stringify(record, null, 2).split("\n");
 
   return element("details", {},
-    element("summary", {}, decode(record.reason) || muted("Record")),
-    element("pre", {}, lines.map((line) => [decode(line), element("br", {})])));
+    element("summary", {}, textOf(record.reason) || muted("Record")),
+    element("pre", {}, lines.map((line) => [line, element("br", {})])));
 }
 
 /** Missing records must never look as if nothing happened. */
@@ -145,14 +159,18 @@ export function recordTable(result) {
   const groups = withoutProposals(data?.groups ?? []);
 
   if (state !== "ok" && groups.length === 0) return sourceNotice(result, "the records");
-  if (groups.length === 0) return [incompleteNotice(result), empty("No record matches.")];
+  if (groups.length === 0) {
+    const text = result.message ? "No record that was read matches." : "No record matches.";
+
+    return [incompleteNotice(result), empty(text)];
+  }
 
   return [
     incompleteNotice(result),
     table("Audit records", [
       ["Last time (UTC)", ({ record }) => timeOf(record.time_ms)],
       ["Identity", identityCell, "text"],
-      ["Operation", ({ record }) => decode(record.op)],
+      ["Operation", ({ record }) => textOf(record.op)],
       ["Object", objectCell, "text"],
       ["Outcome", ({ record }) => outcomeCell(record)],
       ["Repeated", repeatCell],
@@ -175,11 +193,15 @@ export function showAudit({ sources: { verification }, parameters, query }) {
   document.getElementById("audit-list").hidden = isRefused;
   if (isRefused) return;
 
-  const { outcome, ...filter } = parameters;
-  const name = Object.keys(parameters).length > 0 ? "audit" : "tail";
+  const search = unsorted(parameters);
+  const { outcome, ...filter } = search;
+  const name = Object.keys(search).length > 0 ? "audit" : "tail";
   const result = query(name, outcome ? { ...filter, [outcome]: 1 } : filter);
 
   // The table is too large to build again for each poll.
-  if (result !== shownResult) update("audit-records", recordTable(result));
-  shownResult = result;
+  if (result === shown.result && location.hash === shown.hash) return;
+
+  const message = result.message?.replace(/(?<![\w'-])--[a-z]+\b/g, (o) => FIELDS.get(o) ?? o);
+  update("audit-records", recordTable({ ...result, message }));
+  shown = { result, hash: location.hash };
 }

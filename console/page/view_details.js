@@ -3,95 +3,25 @@
 // The pages of one key, secret, certificate or identity. Objects are found by their ids, because
 // clients choose labels. Each function returns {title, content} for the results that have arrived.
 
+import { link, linkWith } from "./address.js";
 import {
-  anchor, badge, card, code, columns, count, empty, facts, footnote, identityLink, keyLink, link,
-  muted, notice, number, omissionNote, sourceNotice, stateBadge, table, tabs, tile, time,
+  anchor, badge, card, code, columns, count, empty, facts, footnote, identityLink, keyLink, muted,
+  notice, omissionNote, sourceNotice, stateBadge, tabs, tile, time,
 } from "./dom.js";
-import { incompleteNotice, recordTable } from "./view_audit.js";
-
-const PERIODS = [["1h", "1 hour"], ["24h", "24 hours"], ["7d", "7 days"], ["30d", "30 days"]];
-const IDS_MAX = 128; // in one search
-const ROWS_MAX = 200;
+import { table } from "./table.js";
+import { BY_IDENTITY, BY_OBJECT, activity } from "./view_activity.js";
 
 const day = (text) => text?.slice(0, 10);
 const yesOrNo = (value) => value !== null && (value ? "yes" : "no");
 
-// --- who did what, from the audit log ---
+// An object that the policy hides looks like one that does not exist.
+const isAbsent = ({ state }) => state === "missing" || state === "refused";
 
-// Each has a title, the first columns, and what distinguishes its rows.
-const BY_IDENTITY = [
-  "Users", [["Identity", (row) => identityLink(row.identity)]], (row) => row.identity,
-];
-const BY_OBJECT = [
-  "Keys and secrets used",
-  [
-    ["Label", (row) => (row.key_id ? keyLink(row.token, row.key_id, row.key) : muted("no key")),
-      "text"],
-    ["Token", (row) => row.key_id && row.token],
-  ],
-  (row) => row.key_id,
-];
-
-/** Joins the rows of `audit search --summary`, which has one for each operation and address. */
-function usageTable(result, [title, firstColumns, keyOf]) {
-  if (!result.data) return sourceNotice(result, "the audit log");
-
-  const groups = new Map();
-  for (const row of result.data.matches.sort((a, b) => `${b.last}`.localeCompare(a.last))) {
-    if (!groups.has(keyOf(row))) groups.set(keyOf(row), { ...row, rows: [] });
-    groups.get(keyOf(row)).rows.push(row);
-  }
-
-  const sum = ({ rows }, valueOf) => rows.reduce((n, row) => n + valueOf(row), 0);
-  const distinct = ({ rows }, name) =>
-    [...new Set(rows.map((row) => row[name]))].filter(Boolean).join(", ");
-  const flagged = (tone, n) => n > 0 && badge(tone, number(n));
-
-  return [
-    incompleteNotice(result),
-    groups.size === 0 && result.state === "ok" && empty("No record of this period was found."),
-    groups.size > 0 && table(title, [
-      ...firstColumns,
-      ["Operations", (group) => distinct(group, "operation"), "text"],
-      ["From", (group) => distinct(group, "address"), "text"],
-      // A change that a server makes by itself is only proposed.
-      ["Requests", (group) => number(sum(group, (row) => row.count || row.proposed)), "number"],
-      ["Denied", (group) => flagged("critical", sum(group, (row) => row.denied)), "number"],
-      ["Failed", (group) => flagged("warning", sum(group, (row) => row.failed)), "number"],
-      ["Last (UTC)", (group) => time(group.last)],
-    ], [...groups.values()].slice(0, ROWS_MAX)),
-    groups.size > ROWS_MAX && footnote(`The latest ${ROWS_MAX} of ${number(groups.size)}.`),
-    omissionNote(result, "matches", "audit search --summary"),
-    footnote("The servers may lack records from before a restore, or past their retention."),
-  ];
-}
-
-function activity({ view, parameters, query, sources }, filter, grouping) {
-  const since = parameters.since ?? "24h";
-  const summary = query("summary", { ...filter, since });
-  const isUsual = PERIODS.some(([value]) => value === since);
-  const periods = tabs((isUsual ? PERIODS : [[since, `since ${time(since)}`], ...PERIODS]).map(
-    ([value, text]) => [text, link(view, { ...parameters, since: value }), value === since]));
-
-  if (summary.state === "refused") return sourceNotice(summary, "the audit log");
-  return [
-    sources.status.data.servers.map(({ name, up }) => !up && notice("neutral",
-      `The last records of server ${name} may be missing.`, "It is down, so a copy is read.")),
-    card([grouping[0], periods], usageTable(summary, grouping)),
-    card("Recent activity", recordTable(query("audit", { ...filter, since }))),
-  ];
-}
-
-/** Fingerprints also find public keys and copies. `objects` has the most important one first. */
+/** Fingerprints also find public keys and copies. */
 function objectActivity(context, objects) {
-  const ids = [...new Set(objects.flatMap((each) => [each.object, each.fingerprint]))]
-    .filter(Boolean);
+  const ids = objects.flatMap((each) => [each.object, each.fingerprint]).filter(Boolean);
 
-  return [
-    ids.length > IDS_MAX && notice("warning", "The oldest versions are not searched.",
-      "Search for the label in Audit."),
-    ids.length > 0 && activity(context, { objects: ids.slice(0, IDS_MAX).join() }, BY_IDENTITY),
-  ];
+  return ids.length > 0 && activity(context, { objects: ids.join() }, BY_IDENTITY);
 }
 
 // --- keys and secrets ---
@@ -116,7 +46,37 @@ function keyFacts(key, isSecret, current) {
   }, "paired");
 }
 
+const stateOf = ({ state, may_process: mayProcess }) =>
+  (mayProcess ? `${state}, may process` : state);
+
+function lastUseTile({ last_use: lastUse, is_last_use_exact: isExact }) {
+  return tile({
+    label: "Last use",
+    value: day(lastUse) ?? (isExact ? "None recorded" : "Unknown"),
+    note: [lastUse && `${time(lastUse).slice(11)} UTC`, isExact ? "on any server" : "not exact"]
+      .filter(Boolean).join(", "),
+  });
+}
+
+function versionCard(versions, selected) {
+  const choice = ({ version }) => (String(version) === selected ? badge("info", "shown below")
+    : anchor(linkWith({ version }), "Show users"));
+
+  return card(["Versions", selected && tabs([["Show all users", linkWith({ version: null })]])],
+    table("Versions", [
+      ["Version", (version) => [version.version, " ", muted(version.position)]],
+      ["State", (version) => stateBadge(stateOf(version))],
+      ["Created (UTC)", (version) => time(version.created)],
+      ["By", (version) => identityLink(version.creator)],
+      ["Origin", (version) => version.origin],
+      ["Last use (UTC)", (version) => time(version.last_use)],
+      ["Object id", (version) => version.object && code(version.object), "minor"],
+      ["Users", choice],
+    ], versions));
+}
+
 function describeKey(context, key, isSecret) {
+  const { token, object, version } = context.parameters;
   const versions = [...key.versions].reverse();
   const current = versions.find(({ position }) => position === "current") ?? versions[0];
 
@@ -124,14 +84,12 @@ function describeKey(context, key, isSecret) {
     key.noncompliant && notice("warning", "It violates the policy:", key.noncompliant),
     key.rotation_problem && notice("warning", "It is not rotating:", key.rotation_problem),
     key.destruction && notice("warning", "Destruction:", key.destruction),
+    current.may_process && notice("warning", `It is ${current.state}, but may process data.`,
+      "It can still decrypt, verify and unwrap."),
     columns("narrow",
-      tile({ label: "State", value: current.state, note: `version ${current.version}` }),
+      tile({ label: "State", value: stateOf(current), note: `version ${current.version}` }),
       tile({ label: "Created", value: day(key.created) ?? "–", note: identityLink(key.creator) }),
-      tile({
-        label: "Last use",
-        value: day(key.last_use) ?? "–",
-        note: key.is_last_use_exact ? "on any server" : "not exact",
-      }),
+      lastUseTile(key),
       tile({
         label: "Next rotation",
         value: day(key.next_rotation) ?? "–",
@@ -139,19 +97,12 @@ function describeKey(context, key, isSecret) {
       })),
     card(["Properties", isSecret && muted("The console cannot read a secret's value.")],
       keyFacts(key, isSecret, current)),
-    card("Versions", table("Versions", [
-      ["Version", (version) => [version.version, " ", muted(version.position)]],
-      ["State", (version) => stateBadge(version.state)],
-      ["Created (UTC)", (version) => time(version.created)],
-      ["By", (version) => identityLink(version.creator)],
-      ["Origin", (version) => version.origin],
-      ["Last use (UTC)", (version) => time(version.last_use)],
-      ["Object id", (version) => code(version.object), "minor"],
-    ], versions)),
-    objectActivity(context, [current, ...versions]),
+    versionCard(versions, version),
+    activity(context, { key: object, token, ...(version && { version }) }, BY_IDENTITY),
   ];
 
-  return { tab: isSecret ? "secrets" : "keys", title: key.label ?? "No label", content };
+  const title = key.label ?? key.alias ?? "No label";
+  return { tab: isSecret ? "secrets" : "keys", title, content };
 }
 
 /** A record can name a pair by its public key, whose properties say little. */
@@ -173,7 +124,7 @@ export function keyPage(context) {
 
     if (result.data?.class === "public") return describePublicKey(context, result.data);
     if (result.state === "ok") return describeKey(context, result.data, isSecret);
-    if (result.state !== "refused") return { content: sourceNotice(result, "the object") };
+    if (!isAbsent(result)) return { content: sourceNotice(result, "the object") };
   }
   return certificatePage(context);
 }
@@ -226,7 +177,7 @@ export function certificatePage(context) {
   const { parameters: { token, object = "", id = "" }, query } = context;
   const result = query("certificate", { token, object, id });
 
-  if (result.state !== "ok" && result.state !== "refused") {
+  if (result.state !== "ok" && !isAbsent(result)) {
     return { content: sourceNotice(result, "the object") };
   }
 
@@ -285,7 +236,7 @@ function credentialTable(result) {
   if (result.data.identities.length === 0) return empty("The cluster knows no certificate of it.");
 
   return table("Certificates and invitations", [
-    ["Key", (row) => row.key && code(row.key.slice(0, 16))],
+    ["Key", ({ key }) => (key === "all" ? muted("any other") : key && code(key.slice(0, 16)))],
     ["State", (row) => stateBadge(row.state)],
     ["Expires (UTC)", (row) => time(row.expires)],
     ["Issuer", (row) => (row.issuer === "ca" ? "offline CA" : row.issuer)],
@@ -335,6 +286,7 @@ export function identityPage(context) {
   const alerts = sources.alerts.data?.alerts.filter(({ identity }) => identity === name) ?? [];
 
   const content = [
+    sources.alerts.state !== "ok" && sourceNotice(sources.alerts, "its alerts"),
     alerts.map(({ id, rule, blocked }) => notice(blocked ? "critical" : "warning",
       anchor("#alerts", `Alert ${id} is open.`),
       `Its rule is \`${rule}\`.${blocked ? " It blocks this identity." : ""}`)),

@@ -2,11 +2,13 @@
 //
 // The views Policy, Approvals and Alerts.
 
+import { link } from "./address.js";
 import { diff, listing } from "./diff.js";
 import {
-  anchor, badge, card, code, count, element, empty, facts, footnote, identityLink, keyLink, link,
-  muted, number, omissionNote, pager, sourceNotice, stateBadge, table, tabs, time, update,
+  anchor, badge, card, code, count, element, empty, facts, footnote, identityLink, keyLink, muted,
+  notice, number, omissionNote, sourceNotice, stateBadge, tabs, time, update,
 } from "./dom.js";
+import { pagedTable, table } from "./table.js";
 import { rotationCell, scanNote } from "./view_keys.js";
 
 // The policy in report-only mode has no number.
@@ -24,20 +26,17 @@ function versionTable(policies) {
   ], [...policies].reverse());
 }
 
-function violationTable(page, parameters) {
+function violationTable(page) {
   if (!page) return empty("Loading…");
 
-  return [
-    table("Violations", [
-      ["Label", (key) => keyLink(key.token, key.object, key.label), "text"],
-      ["Token", (key) => key.token],
-      ["Class", (key) => key.policy_class],
-      ["Algorithm", (key) => key.algorithm],
-      ["Rotation due (UTC)", rotationCell],
-      ["Reason", (key) => key.reason, "text wide"],
-    ], page.rows),
-    pager("policy", parameters, page),
-  ];
+  return pagedTable("Violations", {
+    label: ["Label", (key) => keyLink(key.token, key.object, key.label), "text"],
+    token: ["Token", (key) => key.token],
+    policy_class: ["Class", (key) => key.policy_class],
+    algorithm: ["Algorithm", (key) => key.algorithm],
+    next_rotation: ["Rotation due (UTC)", rotationCell],
+    reason: ["Reason", (key) => key.reason, "text wide"],
+  }, page);
 }
 
 export function showPolicy({ sources: { policy, violations }, parameters, pageOf }) {
@@ -46,7 +45,7 @@ export function showPolicy({ sources: { policy, violations }, parameters, pageOf
   update("policy",
     card(["Violations", n > 0 && muted(`${count(n, "key")}. ${scanNote(violations)}`)],
       sourceNotice(violations, "the policy violations"),
-      n > 0 && violationTable(pageOf("violations"), parameters),
+      n > 0 && violationTable(pageOf("violations", parameters)),
       n === 0 && violations.state === "ok" && empty("No key violates the policy.")),
     card("History",
       sourceNotice(policy, "the policy"),
@@ -83,14 +82,16 @@ export function policyPage({ sources, parameters, query }) {
 
 export function approvalPage({ parameters: { id }, query }) {
   const result = query("approval", { id });
-  if (result.state === "refused") return { title: id, content: empty(result.message) };
   if (result.state !== "ok") return { title: id, content: sourceNotice(result, "the approval") };
 
   const approval = result.data;
   const names = (list) =>
     list.length > 0 && list.map((name, i) => [i > 0 && ", ", identityLink(name)]);
+  const isApproved = approval.state === "approved";
 
   const content = [
+    isApproved && notice("info", "It has all its votes, but the change is not made yet.",
+      `${approval.requester} must repeat the command or call before the approval expires.`),
     card("Request", facts({
       "Change": approval.description.map((line) => element("p", {}, line)),
       "State": stateBadge(approval.state),
@@ -109,7 +110,7 @@ export function approvalPage({ parameters: { id }, query }) {
         ["Approved by", (quorum) => names(quorum.approved_by), "text"],
         ["May approve", (quorum) => names(quorum.may_approve), "text wide"],
       ], approval.quorums),
-      footnote(`To vote, run \`keymoot approval approve ${approval.id}\`.`)),
+      !isApproved && footnote(`To vote, run \`keymoot approval approve ${approval.id}\`.`)),
   ];
 
   return { title: approval.id, content };
@@ -118,7 +119,8 @@ export function approvalPage({ parameters: { id }, query }) {
 export function showApprovals({ sources: { approvals } }) {
   const rows = approvals.data?.approvals;
   const state = ({ votes_missing: n }) =>
-    (n > 0 ? badge("info", `${count(n, "vote")} missing`) : badge("good", "approved"));
+    (n > 0 ? badge("info", `${count(n, "vote")} missing`)
+      : [badge("good", "approved"), muted(" The requester must repeat the command.")]);
 
   update("approvals", card("Pending changes",
     sourceNotice(approvals, "the approvals"),
@@ -127,7 +129,7 @@ export function showApprovals({ sources: { approvals } }) {
       table("Approvals", [
         ["Id", (approval) => anchor(link("approval", { id: approval.id }), code(approval.id))],
         ["Change", (approval) => approval.change, "text wide"],
-        ["State", state],
+        ["State", state, "text"],
         ["Requester", (approval) => identityLink(approval.requester)],
         ["Requested (UTC)", (approval) => time(approval.requested)],
         ["Expires (UTC)", (approval) => time(approval.expires)],

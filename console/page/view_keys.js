@@ -1,12 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //
-// The lists of keys, secrets, certificates and identities. The console counts, filters and pages;
-// the browser never has more than one page.
+// The lists of keys, secrets, certificates and identities, and what expires next. The console
+// counts, filters, sorts and pages; the browser never has more than one page of a list.
 
+import { link, linkWith, unsorted } from "./address.js";
 import {
-  badge, card, columns, count, duration, element, empty, footnote, identityLink, keyLink, link,
-  muted, number, omissionNote, pager, sourceNotice, stateBadge, table, time, update,
+  ago, anchor, badge, card, code, columns, count, element, empty, footnote, identityLink, keyLink,
+  muted, number, omissionNote, sourceNotice, stateBadge, tabs, time, update,
 } from "./dom.js";
+import { pagedTable, table } from "./table.js";
+
+const EXPIRY_ROWS = 15;
 
 const GROUPS = {
   policy_class: "Class",
@@ -24,43 +28,46 @@ const PERIODS = new Map([
   ["", "Not scheduled"],
 ]);
 
-const labelColumn = (view) =>
-  ["Label", (row) => keyLink(row.token, row.object, row.label, view), "text"];
+const EXPIRIES = [["due", "Expired"], ...[...PERIODS].slice(1, -1)];
 
-// Each list has the name of one row, and its columns.
+const labelColumn = (view) =>
+  ["Label", (row) => keyLink(row.token, row.object, row.label || row.alias, view), "text"];
+
+// Each list has the name of one row, and its columns for pagedTable.
 const LISTS = {
-  keys: ["key", [
-    labelColumn("key"),
-    ["State", stateCell],
-    ["Token", (key) => key.token],
-    ["Class", (key) => key.policy_class],
-    ["Algorithm", (key) => key.algorithm],
-    ["Version", (key) => key.version, "number minor"],
-    ["Last use (UTC)", (key) => time(key.last_use)],
-    ["Rotation due (UTC)", rotationCell],
-  ]],
-  secrets: ["secret", [
-    labelColumn("secret"),
-    ["State", stateCell],
-    ["Token", (secret) => secret.token],
-    ["Class", (secret) => secret.policy_class],
-    ["Version", (secret) => secret.version],
-    ["Rotation due (UTC)", rotationCell],
-  ]],
-  certificates: ["certificate", [
-    labelColumn("certificate"),
-    ["Status", (row) => stateBadge(row.status)],
-    ["Token", (row) => row.token],
-    ["Key version", (row) => Number(row.version)],
-    ["Expires (UTC)", (row) => time(row.expires)],
-    ["Subject", (row) => row.subject, "text wide"],
-  ]],
-  identities: ["identity", [
-    ["Identity", (row) => identityLink(row.label), "text"],
-    ["State", stateCell],
-    ["Expires (UTC)", (row) => time(row.expires)],
-    ["Reason for revocation", (row) => row.reason, "text wide"],
-  ]],
+  keys: ["key", {
+    label: labelColumn("key"),
+    state: ["State", stateCell],
+    token: ["Token", (key) => key.token],
+    policy_class: ["Class", (key) => key.policy_class],
+    algorithm: ["Algorithm", (key) => key.algorithm],
+    version: ["Version", (key) => key.version, "number minor"],
+    last_use: ["Last use (UTC)", (key) => time(key.last_use)],
+    next_rotation: ["Rotation due (UTC)", rotationCell],
+  }],
+  secrets: ["secret", {
+    label: labelColumn("secret"),
+    state: ["State", stateCell],
+    token: ["Token", (secret) => secret.token],
+    policy_class: ["Class", (secret) => secret.policy_class],
+    version: ["Version", (secret) => secret.version],
+    next_rotation: ["Rotation due (UTC)", rotationCell],
+  }],
+  certificates: ["certificate", {
+    label: labelColumn("certificate"),
+    status: ["Status", (row) => stateBadge(row.status)],
+    token: ["Token", (row) => row.token],
+    version: ["Key version", (row) => [Number(row.version) || "", " ", muted(row.position)]],
+    expires: ["Expires (UTC)", (row) => time(row.expires)],
+    subject: ["Subject", (row) => row.subject, "text wide"],
+  }],
+  identities: ["identity", {
+    label: ["Identity", (row) => identityLink(row.label), "text"],
+    state: ["State", stateCell],
+    key: ["Key", (row) => row.key && code(row.key.slice(0, 16)), "minor"],
+    expires: ["Expires (UTC)", (row) => time(row.expires)],
+    reason: ["Reason for revocation", (row) => row.reason, "text wide"],
+  }],
 };
 
 function nameOf(group, value) {
@@ -76,7 +83,7 @@ function countsCard(group, summary, parameters) {
 
   const item = ([value, n]) => {
     const isSelected = parameters[group] === value;
-    const href = link("keys", { ...parameters, [group]: isSelected ? null : value, offset: null });
+    const href = linkWith({ [group]: isSelected ? null : value, offset: null });
 
     return element("li", {}, element("a", { href, "aria-current": isSelected && "true" },
       element("span", {}, nameOf(group, value)),
@@ -89,20 +96,34 @@ function countsCard(group, summary, parameters) {
     others > 0 && footnote(`${number(others)} in others`));
 }
 
-function filterLinks(view, parameters) {
+function filterLinks(parameters) {
   return Object.keys(GROUPS).filter((group) => group in parameters).map((group) =>
     element("a", {
       class: "badge info",
-      href: link(view, { ...parameters, [group]: null, offset: null }),
+      href: linkWith({ [group]: null, offset: null }),
       title: "Remove this filter",
     }, `${GROUPS[group]}: ${nameOf(group, parameters[group])} ×`));
 }
 
-function stateCell(key) {
-  return [
-    stateBadge(key.state),
-    key.erase_at && muted(` erased on ${key.erase_at.slice(0, 10)}`),
+/** Links to the list's rows of each period. `parameters` is null outside that list. */
+function expiryTabs(view, { counts, total }, parameters) {
+  const tab = (expiry, text, n) => [
+    `${text} (${number(n)})`,
+    link(view, { ...parameters, expiry, offset: null }),
+    parameters !== null && (parameters.expiry ?? null) === expiry,
   ];
+
+  return tabs([
+    tab(null, "All", total),
+    ...EXPIRIES.map(([expiry, text]) => tab(expiry, text, counts.expiry[expiry] ?? 0)),
+  ]);
+}
+
+/** Details follow the state after commas: "suspended, may process, to be erased at TIME". */
+function stateCell({ state, full_state: full = state }) {
+  const details = full.split(", ").filter((part) => !state.split(", ").includes(part));
+
+  return [stateBadge(state), details.map((part) => muted(` ${part}`))];
 }
 
 export function rotationCell(key) {
@@ -110,20 +131,49 @@ export function rotationCell(key) {
     : time(key.next_rotation);
 }
 
-function listTable(view, page, parameters) {
-  const [noun, columnList] = LISTS[view];
-
-  if (!page) return empty("Loading…");
-  if (page.matches === 0) return empty(`No ${noun} matches.`);
-  return [table(view, columnList, page.rows), pager(view, parameters, page)];
+/** Returns the options of `keymoot key list` that a search may stand for, the likeliest first. */
+function selectorsOf(search) {
+  return [{ label: search }, ...(/^[0-9a-f]{32}$/i.test(search) ? [{ object: search }] : [])];
 }
 
-function showRows({ view, sources, parameters, pageOf }) {
-  const hasRows = sources[view].data?.total > 0;
+/** The list has only current versions, so the cluster is asked for any other name of a key. */
+function namedKeys(query, search) {
+  for (const selector of selectorsOf(search)) {
+    const result = query("named", selector);
+
+    if (result.data?.keys?.length > 0) {
+      return table("Keys with this name", Object.values(LISTS.keys[1]), result.data.keys);
+    }
+    if (result.state !== "missing") return sourceNotice(result, "the other names of keys");
+  }
+  return empty("No key matches.");
+}
+
+function listTable({ view, sources, parameters, pageOf, query }) {
+  const [noun, columnsByField] = LISTS[view];
+  const { search, ...filters } = unsorted(parameters);
+  const page = pageOf(view, parameters);
+
+  if (!page) return empty("Loading…");
+  if (page.matches > 0) return pagedTable(view, columnsByField, page);
+  if (view === "keys" && search && Object.keys(filters).length === 0) {
+    return namedKeys(query, search);
+  }
+
+  const { state, data: { kept, total } } = sources[view];
+  return empty(`No ${noun} ${state === "ok" && kept === total ? "" : "that was read "}matches.`);
+}
+
+function showRows(context) {
+  const { view, sources: { [view]: { data } }, parameters } = context;
+  const hasRows = data?.total > 0;
 
   document.getElementById("key-list").hidden = !hasRows;
-  update("key-filters", filterLinks(view, parameters));
-  update("key-page", hasRows && listTable(view, pageOf(view), parameters));
+  update("key-filters", filterLinks(parameters),
+    hasRows && LISTS[view][1].expires && expiryTabs(view, data, parameters));
+  update("key-page", hasRows && listTable(context),
+    view === "keys" && footnote("The last use may be later than this list knows. A key's page " +
+      "asks all servers."));
 }
 
 function tokenTable(source) {
@@ -151,7 +201,7 @@ function tokenTable(source) {
 export function scanNote(source) {
   const { total, kept } = source.data;
 
-  return `Read ${duration(source.age_ms / 1000)} ago.` +
+  return `Read ${ago(source.age_ms)}.` +
     (kept < total ? ` Only ${number(kept)} of them can be listed here.` : "");
 }
 
@@ -163,6 +213,28 @@ export function showList(context) {
       element("section", { class: "card" }, empty(`There are no ${view}.`)));
   showRows(context);
   update("tokens", source.data?.total > 0 && footnote(scanNote(source)));
+}
+
+function expiryCard({ sources, pageOf }, view, title) {
+  const source = sources[view];
+  if (!source.data) return card(title, sourceNotice(source, `the ${view}`));
+
+  // By default, a list begins with what expires next.
+  const rows = pageOf(view, {})?.rows.filter(({ expiry }) => expiry && expiry !== "due");
+
+  return card([title, expiryTabs(view, source.data, null)],
+    sourceNotice(source, `all ${view}`),
+    !rows && empty("Loading…"),
+    rows?.length === 0 && source.state === "ok" && empty("None is going to expire."),
+    rows?.length > 0 && table(title, Object.values(LISTS[view][1]), rows.slice(0, EXPIRY_ROWS)),
+    rows?.length > EXPIRY_ROWS && element("p", { class: "footnote" },
+      `These ${EXPIRY_ROWS} expire next. `, anchor(`#${view}`, `Show all ${view}`)));
+}
+
+export function showExpiry(context) {
+  update("expiry",
+    expiryCard(context, "certificates", "Certificates in tokens"),
+    expiryCard(context, "identities", "Identities"));
 }
 
 export function showKeys(context) {

@@ -4,13 +4,16 @@
 
 import { drawCharts } from "./charts.js";
 import {
-  badge, bytes, card, columns, count, duration, element, muted, number, prose, sentence, table,
-  tile, total, update,
+  ago, badge, bytes, card, columns, count, element, muted, number, prose, sentence, tile, total,
+  update,
 } from "./dom.js";
+import { table } from "./table.js";
 import { current, rounded } from "./traffic.js";
 import { verificationState } from "./view_audit.js";
 
 const SEVERITIES = { critical: "Critical", warning: "Warning", info: "Pending" };
+const UNKNOWN = { value: "Unknown", note: "no server that answers has a lease" };
+const RECENT_MS = 10000;
 const ABSENCES = { pending: "reading…", refused: "not permitted" };
 
 function problemItem({ tone, view, title, cause, remedy }) {
@@ -20,15 +23,22 @@ function problemItem({ tone, view, title, cause, remedy }) {
       element("h3", {}, title),
       cause && element("p", { class: "muted" }, cause),
       element("p", {}, prose(remedy))),
-    view && element("a", { href: `#${view}`, "aria-label": `Details in ${view}` }, "Details"));
+    view && element("a", { href: `#${view}`, "aria-label": `Details: ${title}` }, "Details"));
 }
 
-/** A tile that `describe` fills from the source's data, if that is complete. */
-function sourceTile(label, view, source, describe) {
-  const content = source.state === "ok" ? describe(source.data)
-    : { value: "–", note: ABSENCES[source.state] ?? "unavailable" };
+/** Follows a tile's note if its value is older than the rest of the overview. */
+const ageNote = ({ age_ms: ageMs }) => (ageMs > RECENT_MS ? `; read ${ago(ageMs)}` : "");
 
-  return tile({ label, href: `#${view}`, ...content });
+/** A tile that `describe` fills from the source's data, if that is complete. */
+function sourceTile(label, view, source, describe, oldest = source) {
+  const href = `#${view}`;
+
+  if (source.state !== "ok") {
+    return tile({ label, href, value: "–", note: ABSENCES[source.state] ?? "unavailable" });
+  }
+
+  const content = describe(source.data);
+  return tile({ label, href, ...content, note: content.note + ageNote(oldest) });
 }
 
 function tiles({ keys, policy, violations, approvals, status, verification }) {
@@ -45,13 +55,12 @@ function tiles({ keys, policy, violations, approvals, status, verification }) {
         value: version === 0 ? "Starter" : `Version ${version}`,
         note: noncompliant === null ? "violations not known" : count(noncompliant, "violation"),
       };
-    }),
+    }, noncompliant !== null && violations.age_ms > policy.age_ms ? violations : policy),
     sourceTile("Approvals", "approvals", approvals, () => ({
       value: number(total(approvals, "approvals")), note: "pending",
     })),
-    sourceTile("Alerts", "alerts", status, (data) => ({
-      value: number(data.open_alerts), note: "open", tone: data.open_alerts > 0 && "warning",
-    })),
+    sourceTile("Alerts", "alerts", status, ({ open_alerts: n }) =>
+      (n === null ? UNKNOWN : { value: number(n), note: "open", tone: n > 0 && "warning" })),
     tile({ label: "Audit log", href: "#audit", ...verificationState(verification) }));
 }
 
@@ -74,10 +83,11 @@ function serverDetails(server) {
   const facts = {
     "Address": server.address,
     "Id": server.id,
-    "Lag": server.up && count(server.lag, "entry", "entries"),
+    "Lag": server.up && server.lag !== null && count(server.lag, "entry", "entries"),
     "Feature level": server.feature_level,
     "HSM": server.hsm !== "?" && [server.hsm, server.hsm_reason].filter(Boolean).join(": "),
-    "Audit log": audit && `${bytes(audit.bytes)} of ${bytes(audit.limit_bytes)}`,
+    "Audit log": audit &&
+      [bytes(audit.bytes), audit.limit_bytes > 0 && ` of ${bytes(audit.limit_bytes)}`],
     "Free disk": audit && bytes(audit.disk_free_bytes),
   };
 
@@ -120,17 +130,26 @@ export function showOverview({ sources, problems }) {
   drawCharts(sources.metrics);
 }
 
+function describeBackup({ last_backup: backup, keys_since_backup: n, lease_valid: hasLease }) {
+  if (backup?.age_s === null) return UNKNOWN;
+
+  const value = backup ? ago(backup.age_s * 1000) : "None";
+  if (!hasLease) return { value, note: "or later; this may be out of date" };
+  return { value, note: `${count(n, "key")} without a backup` };
+}
+
 export function showCluster({ sources }) {
   const status = sources.status.data;
-  const { servers, settings, last_backup: backup } = status;
+  const { servers, settings, lease_valid: hasLease } = status;
   const voters = servers.filter((server) => server.role === "voter");
 
   update("cluster",
     columns("narrow",
       tile({
         label: "Leader",
-        value: servers.find((server) => server.leader)?.name ?? "None",
-        note: `term ${number(status.term)}, index ${number(status.commit_index)}`,
+        value: servers.find((server) => server.leader)?.name ?? (hasLease ? "None" : "Unknown"),
+        note: hasLease ? `term ${number(status.term)}, index ${number(status.commit_index)}`
+          : UNKNOWN.note,
       }),
       tile({
         label: "Voters in contact",
@@ -142,11 +161,7 @@ export function showCluster({ sources }) {
         value: `${number(settings.election_ms)} ms`,
         note: `lease ${number(settings.lease_ms)} ms`,
       }),
-      tile({
-        label: "Last backup",
-        value: backup ? `${duration(backup.age_s)} ago` : "None",
-        note: `${count(status.keys_since_backup, "key")} without a backup`,
-      })),
+      tile({ label: "Last backup", ...describeBackup(status) })),
     zones(servers, true));
   update("servers", servers.length > 1 && roundTrips(servers));
   drawCharts(sources.metrics);

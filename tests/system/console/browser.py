@@ -8,7 +8,7 @@ import time
 from fixture import wait_until
 from fixture.environment import TIMEOUT_S
 
-VIEWS = ["overview", "cluster", "keys", "policy", "approvals", "alerts", "audit"]
+VIEWS = ["overview", "cluster", "keys", "expiry", "policy", "approvals", "alerts", "audit"]
 WIDE, NARROW = 1280, 390
 PAUSE_S = 0.2  # before each script, so that polling leaves the browser time to work
 
@@ -30,6 +30,12 @@ const link = [...document.querySelectorAll(arguments[0])]
   .find((each) => each.offsetParent && each.innerText.includes(arguments[1]));
 link?.click();
 return Boolean(link);
+"""
+
+COLUMN = """
+const table = [...document.querySelectorAll(`[aria-label="${arguments[0]}"]`)]
+  .find((each) => each.offsetParent);
+return [...table?.querySelectorAll(`[data-label="${arguments[1]}"]`) ?? []].map((e) => e.innerText);
 """
 
 HAS_CUT_TABLE = """
@@ -92,6 +98,10 @@ class Browser:
         """The text that is displayed in an element."""
         return self.run("return document.querySelector(arguments[0]).innerText", selector)
 
+    def column(self, table, heading):
+        """The texts in a column of the table with this label."""
+        return self.run(COLUMN, table, heading)
+
     def wait_for(self, *parts, within="main"):
         try:
             wait_until(lambda: all(part in self.text(within) for part in parts), "it is shown")
@@ -103,6 +113,11 @@ class Browser:
         self.click(f"nav a[href='#{view}']")
         self.wait_for(view.capitalize(), within="h1")
         self.wait_for(*parts)
+
+    def go(self, address, *parts):
+        """Opens the part of an address that follows "#"."""
+        self.run("location.hash = arguments[0]", address)
+        self.wait_for("Updated", *parts)
 
     def follow(self, text, *parts):
         """Selects the first link that has `text`, and waits until its page is complete."""

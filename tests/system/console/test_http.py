@@ -112,11 +112,11 @@ class Http(ClusterTest):
         self.assertGreater(search(key="card-1")["data"]["matches"], 0)
         for value in "--help", "x --summary", f"$(touch {marker})", f"';touch {marker};'", "a\0\nb":
             result = search(key=value, config="/none", out=marker, summary=1)
-            self.assertEqual((result["state"], result["data"]["matches"]), ("ok", 0), value)
+            self.assertEqual((result["state"], result["data"]["matches"]), ("missing", 0), value)
 
         self.assertFalse(marker.exists())
         self.assertIn("too long", search(key="x" * 5000)["message"])
-        self.assertRegex(search(since=b"\xff")["message"], "^--since must be")
+        self.assertRegex(search(since=b"\xff")["message"], "^--since: ")
         self.assertIn("ROLE/NAME", search(identity="nobody")["message"])
         for query in "identity?name=--help", "approval?id=--config=/none", "approval":
             self.assertIn("invalid", console.get(query)["message"])
@@ -176,10 +176,11 @@ class Http(ClusterTest):
 
         console = Console(self, self.cluster)
         query = f"objects={key.id.hex()}&operation=encrypt"
-        wait_until(
-            lambda: console.get(f"summary?{query}")["data"]["matches"][0]["count"] == 2100,
-            "all uses are counted",
-        )
+
+        def count_uses():
+            return sum(row["count"] for row in console.get(f"summary?{query}")["data"]["matches"])
+
+        wait_until(lambda: count_uses() == 2100, "all uses are counted")
         data = console.get(f"audit?{query}")["data"]
         programs = [int(group["record"]["program"]) for group in data["groups"]]
         self.assertEqual(programs, list(range(2099, 1999, -1)))

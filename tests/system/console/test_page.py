@@ -228,7 +228,7 @@ alerts: [{{id: leak, when: export}}]
         wait_until(lambda: "gnp.exe" not in page.text(), "other keys are not listed")
         page.wait_for("key.generate", "<img src=x onerror=alert(1)>", within="#audit-records")
         page.submit("audit-search", key="none")
-        page.wait_for("No record matches")
+        page.wait_for("The name was not found")
 
         self.check_all_views("hostile")
         self.assertEqual(page.count("main :is(img, script, b, i, [onfocus], [href^=java])"), 0)
@@ -307,6 +307,8 @@ alerts: [{{id: leak, when: export}}]
         self.page.wait_for("The certificate of client/soon expires on")
         self.page.wait_for("The certificate of client/late expired on")
         self.page.check_layout("certificates-overview")
+        self.page.click(".problems a[href='#expiry']")
+        self.page.wait_for("client/soon", "client/distant", within="#expiry")
 
     def test_without_permission_charts_or_token(self):
         self.cluster = self.start_cluster()
