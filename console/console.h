@@ -99,8 +99,8 @@ struct console_keys *console_keys_new(void);
 /* A console_line_fn that adds a line of `keymoot key list --json-lines` to the list `keys`. */
 bool console_keys_add(void *keys, const char *line, size_t len);
 
-/* Adds the rows of `keymoot identity list --json`, and gives them labels. */
-void console_keys_add_identities(struct console_keys *keys, const json_t *rows);
+/* Adds a row of `keymoot identity list --json`, and gives it a label. */
+void console_keys_add_identity(struct console_keys *keys, json_t *identity);
 
 /* Sorts the list, and returns a new object with its counts. */
 json_t *console_keys_finish(struct console_keys *keys);

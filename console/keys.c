@@ -235,43 +235,10 @@ bool console_keys_add(void *keys, const char *line, size_t len)
     return true;
 }
 
-/* Returns a new string that the rows of one identity in one state share. */
-static json_t *standing_of(const json_t *row)
+void console_keys_add_identity(struct console_keys *keys, json_t *identity)
 {
-    json_t *text = json_sprintf("%s %s", km_json_text(row, "identity"), km_json_text(row, "state"));
-
-    km_check_allocation(text != NULL);
-    return text;
-}
-
-static bool is_for_all_keys(const json_t *row)
-{
-    return strcmp(km_json_text(row, "key"), "all") == 0;
-}
-
-/* A suspended or revoked name has a row of its own, which repeats those of its keys. */
-void console_keys_add_identities(struct console_keys *keys, const json_t *rows)
-{
-    json_auto_t *with_key = json_object();
-    size_t i;
-    json_t *row;
-
-    json_array_foreach(rows, i, row)
-    {
-        json_auto_t *standing = standing_of(row);
-
-        if (!is_for_all_keys(row))
-            json_object_set_new(with_key, json_string_value(standing), json_true());
-    }
-
-    json_array_foreach(rows, i, row)
-    {
-        json_auto_t *standing = standing_of(row);
-
-        json_object_set(row, "label", json_object_get(row, "identity"));
-        if (!is_for_all_keys(row) || !json_object_get(with_key, json_string_value(standing)))
-            add_key(keys, row);
-    }
+    json_object_set(identity, "label", json_object_get(identity, "identity"));
+    add_key(keys, identity);
 }
 
 /* --- sorting --- */

@@ -41,7 +41,7 @@ static const struct console_query {
     {"tail", AUDIT_RECORDS, {"audit", "tail", "--json", "--lines=10000"}, {NULL}, NULL},
     {"summary", AUDIT_DOCUMENT, {"audit", "search", "--json", "--summary"}, AUDIT_FILTERS, NULL},
     {"key", DOCUMENT, {"key", "show", "--json"}, {"token=", "object=", "id=", "secrets"}, NULL},
-    {"named", DOCUMENT, {"key", "list", "--json"}, {"token=", "label=", "object=", "id="}, NULL},
+    {"named", DOCUMENT, {"key", "list", "--json"}, {"label="}, NULL},
     {"certificate",
      DOCUMENT,
      {"certificate", "list", "--json"},

@@ -210,9 +210,11 @@ static void *run_source(void *arg)
     } else if (row->flags & IDENTITIES) {
         json_t *all =
             console_fetch_document(source->console, row->arguments, row->limit_s, &outcome);
+        const json_t *list = json_object_get(all, "identities");
 
         keys = console_keys_new();
-        console_keys_add_identities(keys, json_object_get(all, "identities"));
+        for (size_t i = 0; i < json_array_size(list); i++)
+            console_keys_add_identity(keys, json_array_get(list, i));
         data = console_keys_finish(keys);
         json_decref(all);
     } else if (!(row->flags & AUDIT) || !console_audit_is_forbidden(source->console, &outcome)) {

@@ -70,8 +70,11 @@ function usageTable(result, [title, firstColumns, keyOf]) {
   ];
 }
 
-/** `filter` has options of `keymoot audit search`, and `grouping` is BY_IDENTITY or BY_OBJECT. */
-export function activity({ parameters, query, sources }, filter, grouping) {
+/**
+ * `filter` has options of `keymoot audit search`, and `grouping` is BY_IDENTITY or BY_OBJECT.
+ * Returns `whenMissing()` if the search does not know a name in the filter.
+ */
+export function activity({ parameters, query, sources }, filter, grouping, whenMissing) {
   const since = parameters.since ?? "24h";
   const summary = query("summary", { ...filter, since });
   const isUsual = PERIODS.some(([value]) => value === since);
@@ -79,6 +82,7 @@ export function activity({ parameters, query, sources }, filter, grouping) {
     ([value, text]) => [text, linkWith({ since: value }), value === since]));
   const title = filter.version ? `${grouping[0]} of version ${filter.version}` : grouping[0];
 
+  if (summary.state === "missing" && whenMissing) return whenMissing();
   if (["refused", "missing"].includes(summary.state)) return sourceNotice(summary, "the audit log");
   return [
     sources.status.data.servers.map(({ name, up }) => !up && notice("neutral",

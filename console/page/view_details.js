@@ -17,11 +17,14 @@ const yesOrNo = (value) => value !== null && (value ? "yes" : "no");
 // An object that the policy hides looks like one that does not exist.
 const isAbsent = ({ state }) => state === "missing" || state === "refused";
 
-/** Fingerprints also find public keys and copies. */
+/** Fingerprints also find public keys and copies. The search knows the id of a certificate only
+ * from its records, which a restore may have lost, so the first object may have to be left out. */
 function objectActivity(context, objects) {
   const ids = objects.flatMap((each) => [each.object, each.fingerprint]).filter(Boolean);
 
-  return ids.length > 0 && activity(context, { objects: ids.join() }, BY_IDENTITY);
+  if (ids.length === 0) return card("Users", empty("No stored record names this object."));
+  return activity(context, { objects: ids.join() }, BY_IDENTITY,
+    () => objectActivity(context, objects.slice(1)));
 }
 
 // --- keys and secrets ---
@@ -232,11 +235,11 @@ export function certificatePage(context) {
 // --- identities ---
 
 function credentialTable(result) {
+  if (result.state === "missing") return empty("The cluster knows no certificate of it.");
   if (result.state !== "ok") return sourceNotice(result, "the identity");
-  if (result.data.identities.length === 0) return empty("The cluster knows no certificate of it.");
 
   return table("Certificates and invitations", [
-    ["Key", ({ key }) => (key === "all" ? muted("any other") : key && code(key.slice(0, 16)))],
+    ["Key", (row) => row.key && code(row.key.slice(0, 16))],
     ["State", (row) => stateBadge(row.state)],
     ["Expires (UTC)", (row) => time(row.expires)],
     ["Issuer", (row) => (row.issuer === "ca" ? "offline CA" : row.issuer)],

@@ -131,22 +131,14 @@ export function rotationCell(key) {
     : time(key.next_rotation);
 }
 
-/** Returns the options of `keymoot key list` that a search may stand for, the likeliest first. */
-function selectorsOf(search) {
-  return [{ label: search }, ...(/^[0-9a-f]{32}$/i.test(search) ? [{ object: search }] : [])];
-}
-
 /** The list has only current versions, so the cluster is asked for any other name of a key. */
 function namedKeys(query, search) {
-  for (const selector of selectorsOf(search)) {
-    const result = query("named", selector);
+  const result = query("named", { label: search });
+  const keys = result.data?.keys ?? [];
 
-    if (result.data?.keys?.length > 0) {
-      return table("Keys with this name", Object.values(LISTS.keys[1]), result.data.keys);
-    }
-    if (result.state !== "missing") return sourceNotice(result, "the other names of keys");
-  }
-  return empty("No key matches.");
+  if (keys.length > 0) return table("Keys with this name", Object.values(LISTS.keys[1]), keys);
+  return result.state === "missing" ? empty("No key matches.")
+    : sourceNotice(result, "the other names of keys");
 }
 
 function listTable({ view, sources, parameters, pageOf, query }) {

@@ -230,6 +230,7 @@ class Answers(Steps, ApprovalTest):
         self.cli("key promote Émile")
         versions = self.cli("key show Émile --json")["versions"]
         names = ["émile", "E\u0301MILE ", created["id"], versions[1]["object"][:8]]
+        names += [self.cli("key uri Émile").split()[0]]
         names += [each[name] for each in versions for name in ("id", "object", "fingerprint")]
 
         self.page.go("keys")

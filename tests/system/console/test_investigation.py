@@ -187,7 +187,8 @@ class Investigation(Steps, ProductionCase):
 
         page.open("certificates")
         page.follow("www", "Issuers", "CN=root", "Users")
-        self.assertIn("before a restore", page.text())
+        page.wait_for("The log does not cover this period", "restore")
+        page.check_layout("restored-certificate")
 
         page.run("location.hash = 'identity?name=client/app'")
         page.wait_for("Keys and secrets used", "Repeated ones")

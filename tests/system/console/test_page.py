@@ -38,17 +38,19 @@ classes:
   cardholder: {label: card-*, rotation: {mode: staged, every: 365d}}
 """
 
+ESCAPED_LABEL = r"a\x1b[2J\x0a\x00\xffb"
+
 # A label, and how the page shows it in the list of keys.
 HOSTILE_LABELS = {
     b"<img src=x onerror=alert(1)>": "<img src=x onerror=alert(1)>",
     b"</td><script>alert(1)</script>": "</td><script>alert(1)</script>",
     b"\"' onfocus=alert(1) `${x}`": "\"' onfocus=alert(1) `${x}`",
     b"javascript:alert(1)": "javascript:alert(1)",
-    "evil\u202egnp.exe".encode(): "evil???gnp.exe",
+    "evil\u202egnp.exe".encode(): "evil<U+202E>gnp.exe",
     "zero\u200bwidth".encode(): "zero<U+200B>width",
-    b"a\x1b[2J\n\x00\xffb": "a?[2J???b",
+    b"a\x1b[2J\n\x00\xffb": ESCAPED_LABEL,
     "ключ-鍵".encode(): "ключ-鍵",
-    b"W" * 300: "W" * 127,
+    b"W" * 300: "W" * 300,
 }
 
 
@@ -216,8 +218,8 @@ alerts: [{{id: leak, when: export}}]
         page.click("#key-summary a[href*='__proto__']")
         page.wait_for("1–1 of 1")
         page.open("keys")
-        page.follow("a?[2J???b", "Keys / a?[2J???b", "key.generate", "client/app")
-        page.follow("client/app", "is open", "evil???gnp.exe", "<img src=x onerror=alert(1)>")
+        page.follow(ESCAPED_LABEL, f"Keys / {ESCAPED_LABEL}", "key.generate", "client/app")
+        page.follow("client/app", "is open", "evil<U+202E>gnp", "<img src=x onerror=alert(1)>")
         page.check_layout("hostile-identity")
         page.open("policy", "<i>old</i>", "aes-128", "retires-much-later", "in force")
         page.open("approvals", "1 vote missing", "client/app")
