@@ -20,6 +20,7 @@
 #define IV_LEN 12
 #define TAG_LEN 16
 #define FORMAT_LEN 6 /* a name, and one character for its version */
+#define UNRELEASED_VERSION '1'
 #define SERIES_LEN 16
 #define OVERHEAD (sizeof(struct header) + TAG_LEN)
 
@@ -183,6 +184,8 @@ enum km_err agent_decrypt(const struct agent_cipher *cipher, ProtobufCBinaryData
 
     if (!agent_has_format(cipher, ciphertext))
         return km_fail(error, KM_ERR_ARG, "the ciphertext is not from keymoot");
+    if (ciphertext.data[FORMAT_LEN - 1] == UNRELEASED_VERSION)
+        return km_fail(error, KM_ERR_ARG, "the ciphertext was %s", km_err_text(KM_ERR_TOO_OLD));
     if (memcmp(ciphertext.data, formats[cipher->format], FORMAT_LEN) != 0)
         return km_fail(error, KM_ERR_ARG,
                        "the ciphertext has an unknown format; it is damaged or needs a newer "

@@ -311,8 +311,9 @@ class Transit(ProductionCase):
 
     def test_earlier_formats_are_refused_and_another_key_is_named(self):
         self.set_up_imported_key()
-        for text in UNBOUND, UNBOUND.replace("v1:", "v1:" + encode(b"KMTRN1")):
-            self.post("decrypt/old", 400, ciphertext=text)
+        self.post("decrypt/old", 400, ciphertext=UNBOUND)
+        older = UNBOUND.replace("v1:", "v1:" + encode(b"KMTRN1"))
+        self.assertIn("older than 0.1.0-rc1", *self.post("decrypt/old", 400, ciphertext=older))
 
         newer = "vault:v1:" + encode(b"KMTRN9" + bytes(100))
         self.assertIn("newer release", *self.post("decrypt/old", 400, ciphertext=newer))
