@@ -8,6 +8,7 @@
 #include "cli/core/pin.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
+#include "common/util/quote.h"
 #include "common/util/try.h"
 
 #include <pthread.h>
@@ -60,7 +61,7 @@ static enum km_err refresh(struct agent_bearer *bearer, struct km_error *error)
         return km_fail(error, KM_ERR_DENIED,
                        "every user can change the bearer token in %s; run chmod o= %s, and replace "
                        "the token",
-                       file, file);
+                       file, KM_SHELL_WORD(file));
 
     KM_TRY(pin_read_text(NAME, file, &bearer->token, error));
     KM_TRY(check_format(file, &bearer->token, error));

@@ -7,6 +7,7 @@
 #include "agent/kmip/tls.h"
 
 #include "common/util/file.h"
+#include "common/util/quote.h"
 #include "common/wire/handshake.h"
 
 #include <errno.h>
@@ -60,7 +61,7 @@ enum km_err kmip_tls_load(const char *path, SSL_CTX **ret, struct km_error *erro
                        "cannot read %s: %s; `keymoot kmip issue --host` writes it", path,
                        strerror(errno));
     if (km_file_is_exposed(path))
-        return km_fail(error, KM_ERR_TLS, KM_FILE_EXPOSED, path, path);
+        return km_fail(error, KM_ERR_TLS, KM_FILE_EXPOSED, path, KM_SHELL_WORD(path));
 
     SSL_CTX *ctx = km_handshake_context_new(TLS_server_method());
     bool is_loaded = ctx && configure(ctx) && use_file(ctx, path);

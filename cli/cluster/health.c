@@ -6,6 +6,7 @@
  */
 #include "cli/cluster/status.h"
 
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/wire/hsm_count.h"
 
@@ -182,7 +183,7 @@ static void check_backup(json_t *results, const Kmw__ClusterStatusReply *status,
         "run `systemctl start keymoot-backup` where the timer is set up "
         "(docs/guides/back-up.md), or on a server `keymoot backup create --out FILE --quorum 2 "
         "--custodians CERTIFICATES --config %s`",
-        operator_config);
+        KM_SHELL_WORD(operator_config));
     km_sanitize_text(remedy.reason);
     add(results, "backup", "warning", message, remedy.reason);
 }

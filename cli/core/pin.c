@@ -13,6 +13,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/prompt.h"
+#include "common/util/quote.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -172,7 +173,7 @@ static enum km_err read_path(const char *name, const char *path, struct km_secre
     }
 
     if (inherited < 0 && km_file_is_exposed(path))
-        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
+        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, KM_SHELL_WORD(path));
 
     /* A terminal would show what is typed, so it counts as empty. */
     ssize_t len = isatty(fd) ? 0 : km_file_read_all(fd, text->data, text->len);
@@ -338,7 +339,7 @@ static enum km_err read_file(const char *name, const char *path, bool generates,
     if (km_file_is_world_writable(path))
         return km_fail(error, KM_ERR_DENIED,
                        "every user can change the %s in %s; check it, and run chmod o= %s", name,
-                       path, path);
+                       path, KM_SHELL_WORD(path));
 
     if (!km_file_exists(path)) {
         if (!generates)

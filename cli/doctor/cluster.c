@@ -9,6 +9,7 @@
 #include "cli/setup/setup.h"
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/clock.h"
+#include "common/util/quote.h"
 #include "common/util/sanitize.h"
 #include "common/wire/hsm_count.h"
 
@@ -270,7 +271,7 @@ static void report_lockout(struct doctor *doctor, enum doctor_status status, con
     doctor_remedy(doctor,
                   "find the source of the wrong PINs in the audit log; an officer then runs "
                   "`keymoot token unlock %s --identity %s`",
-                  km_is_name(label) ? label : "LABEL", who);
+                  KM_SHELL_WORD(label), who);
 }
 
 static void check_lockouts(struct doctor *doctor, const Kmw__TokenInfo *token, const char *self)
@@ -399,7 +400,8 @@ void doctor_check_round_trips(struct doctor *doctor)
         doctor_add(doctor, DOCTOR_WARNING,
                    "%u ms between servers is too long for the election timeout of %u ms",
                    longest_ms, settings->election_ms);
-        doctor_remedy(doctor, "%s --config %s", remedy.reason, operator_config(doctor));
+        doctor_remedy(doctor, "%s --config %s", remedy.reason,
+                      KM_SHELL_WORD(operator_config(doctor)));
     } else {
         doctor_add(doctor, DOCTOR_OK, "under %u ms between servers; the election timeout is %u ms",
                    longest_ms + 1, settings->election_ms);
@@ -429,7 +431,8 @@ void doctor_check_versions(struct doctor *doctor)
     if (status && cluster_can_upgrade(status)) {
         doctor_add(doctor, DOCTOR_WARNING, "all servers support feature level %u, but %u is in use",
                    cluster_common_level(status), status->feature_level);
-        doctor_remedy(doctor, "keymoot cluster upgrade --config %s", operator_config(doctor));
+        doctor_remedy(doctor, "keymoot cluster upgrade --config %s",
+                      KM_SHELL_WORD(operator_config(doctor)));
     }
 
     if (doctor->worst == DOCTOR_OK)

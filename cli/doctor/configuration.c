@@ -9,6 +9,7 @@
 #include "common/util/clock.h"
 #include "common/util/file.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/quote.h"
 #include "server/backend/secret_source.h"
 
 #include <errno.h>
@@ -61,7 +62,7 @@ static void check_not_writable(struct doctor *doctor, const char *path)
 
     if (stat(path, &st) == 0 && (st.st_mode & S_IWOTH)) {
         doctor_add(doctor, DOCTOR_ERROR, "every user can change %s", path);
-        doctor_remedy(doctor, "chmod o-w %s", path);
+        doctor_remedy(doctor, "chmod o-w %s", KM_SHELL_WORD(path));
     }
 
     if (!km_path_absolute(path, copy))
@@ -71,7 +72,7 @@ static void check_not_writable(struct doctor *doctor, const char *path)
         parent = dirname(parent);
         if (stat(parent, &st) == 0 && (st.st_mode & S_IWOTH) && !(st.st_mode & S_ISVTX)) {
             doctor_add(doctor, DOCTOR_ERROR, "every user can replace the files in %s", parent);
-            doctor_remedy(doctor, "chmod o-w %s", parent);
+            doctor_remedy(doctor, "chmod o-w %s", KM_SHELL_WORD(parent));
         }
     }
 }
@@ -114,16 +115,16 @@ static void check_view_permissions(struct doctor *doctor, const struct doctor_vi
     if (is_server_view(doctor, view)) {
         if (is_open_to_others(view->data_dir) && holds_server_data(view->data_dir)) {
             doctor_add(doctor, DOCTOR_WARNING, "%s is open to every user", view->data_dir);
-            doctor_remedy(doctor, "chmod 700 %s", view->data_dir);
+            doctor_remedy(doctor, "chmod 700 %s", KM_SHELL_WORD(view->data_dir));
         }
     } else if (path) {
         doctor_add(doctor, DOCTOR_ERROR, "this user cannot read %s", path);
         doctor_remedy(doctor, "if the file belongs to keymoot and this user needs it: chown %u %s",
-                      geteuid(), path);
+                      geteuid(), KM_SHELL_WORD(path));
     } else if (km_file_is_exposed(view->conf.key)) {
         doctor_add(doctor, DOCTOR_ERROR, "the private key %s is open to every user",
                    view->conf.key);
-        doctor_remedy(doctor, "chmod o= %s", view->conf.key);
+        doctor_remedy(doctor, "chmod o= %s", KM_SHELL_WORD(view->conf.key));
     }
 }
 
@@ -209,13 +210,13 @@ static void check_own_certificate(struct doctor *doctor, const struct doctor_vie
     if (self->not_after >= km_tls_ca_validity(view->tls).end_s && time(NULL) >= self->not_before)
         doctor_remedy(doctor, NEW_CA_REMEDY);
     else if (self->is_workload)
-        doctor_remedy(doctor, "keymoot renew --config %s", view->path);
+        doctor_remedy(doctor, "keymoot renew --config %s", KM_SHELL_WORD(view->path));
     else if (!self->is_enrolled)
-        doctor_remedy(doctor, RENEW_REMEDY, path);
+        doctor_remedy(doctor, RENEW_REMEDY, KM_SHELL_WORD(path));
     else if (self->not_after > time(NULL))
         doctor_remedy(doctor,
                       "keymoot renew --config %s; systemctl enable --now keymoot-renew.timer",
-                      view->path);
+                      KM_SHELL_WORD(view->path));
     else
         doctor_remedy(doctor,
                       "have an officer run `keymoot identity invite %s`, then run `keymoot enroll "
@@ -257,7 +258,7 @@ static void report_unusable(struct doctor *doctor, const struct doctor_view *vie
         doctor_remedy(doctor, "repair the HSM or TPM; " KM_LOST_TLS_KEY_ADVICE);
     } else if (view->conf.jwt) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
-        doctor_remedy(doctor, "keymoot renew --config %s", view->path);
+        doctor_remedy(doctor, "keymoot renew --config %s", KM_SHELL_WORD(view->path));
     } else if (!is_server_view(doctor, view)) {
         doctor_add(doctor, DOCTOR_ERROR, "%s", view->error.reason);
         doctor_remedy(

@@ -12,6 +12,7 @@
 #include "cli/pki/pki.h"
 #include "common/util/conf.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/wire/handshake.h"
 
 #include <openssl/err.h>
@@ -181,7 +182,7 @@ void doctor_check_kmip(struct doctor *doctor)
     /* The gateway's user could link its files to any secret of root. */
     if (stat(dir, &st) != 0 || st.st_uid != geteuid()) {
         doctor_add(doctor, DOCTOR_SKIPPED, "only the owner of %s can check the gateway", dir);
-        doctor_remedy(doctor, KMIP_DOCTOR_REMEDY, dir);
+        doctor_remedy(doctor, KMIP_DOCTOR_REMEDY, KM_SHELL_WORD(dir));
         return;
     }
 

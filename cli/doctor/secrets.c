@@ -7,6 +7,7 @@
 #include "cli/pki/invitation.h"
 #include "common/util/file.h"
 #include "common/util/openssl_cleanup.h"
+#include "common/util/quote.h"
 
 #include <errno.h>
 #include <fnmatch.h>
@@ -141,7 +142,7 @@ static void check_operator_key(struct doctor *doctor, const char *who, const cha
     doctor_remedy(doctor,
                   "for a key in admin/, run `keymoot master-key protect --server-config %s`; move "
                   "any other key elsewhere",
-                  server->path);
+                  KM_SHELL_WORD(server->path));
 }
 
 /* A certificate among `files` tells whose key is in `path`. */

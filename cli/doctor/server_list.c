@@ -5,6 +5,8 @@
  */
 #include "cli/doctor/doctor.h"
 
+#include "common/util/quote.h"
+
 #include <string.h>
 
 #define UPDATE_REMEDY "keymoot renew --if-enrolled --config %s"
@@ -48,7 +50,7 @@ static void check_list(struct doctor *doctor, const struct doctor_view *view)
     doctor_add(doctor, DOCTOR_WARNING, "without zone %s, %s lists no working server", zone,
                view->path);
     if (other)
-        doctor_remedy(doctor, UPDATE_REMEDY, view->path);
+        doctor_remedy(doctor, UPDATE_REMEDY, KM_SHELL_WORD(view->path));
     else
         doctor_remedy(doctor, "start or add a server in another zone, and list it under [servers]");
 }

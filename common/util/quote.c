@@ -12,6 +12,7 @@
 #include <sys/param.h>
 
 #define ESCAPE_LEN (sizeof("\\xff") - 1)
+#define QUOTED_APOSTROPHE "'\\''"
 #define SHELL_PLAIN "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789%+,-./:=@_"
 
 /* Writes `data` with \xNN for unprintable bytes and for those in `special`, as far as `size` bytes
@@ -78,11 +79,19 @@ const char *km_shell_quote(const char *text, char ret[KM_QUOTED_SIZE])
         return ret;
     }
 
-    /* Messages put commands between backticks, so a word must not have one. */
-    bool needs_escapes = !km_is_printable(text) || strpbrk(text, "'`");
-    char *end = stpcpy(ret, needs_escapes ? "$'" : "'");
+    /* Not every shell knows $'...', so it is the last resort. Messages put commands between
+     * backticks, so a word must not have one. */
+    if (!km_is_printable(text) || strchr(text, '`')) {
+        strcpy(put_escaped(stpcpy(ret, "$'"), KM_QUOTED_SIZE - strlen("$''"), bytes, "'`\\"), "'");
+        return ret;
+    }
 
-    end = put_escaped(end, KM_QUOTED_SIZE - strlen("$''"), bytes, needs_escapes ? "'`\\" : "");
+    const char *limit = ret + KM_QUOTED_SIZE - sizeof(QUOTED_APOSTROPHE "'");
+    char *end = stpcpy(ret, "'");
+
+    for (const char *at = text; *at != '\0' && end <= limit; at++)
+        end = stpcpy(end, *at == '\'' ? QUOTED_APOSTROPHE : (char[]){*at, '\0'});
+
     strcpy(end, "'");
     return ret;
 }

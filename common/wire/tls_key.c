@@ -10,6 +10,7 @@
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/try.h"
 
 #include <errno.h>
@@ -43,13 +44,13 @@ static enum km_err read_secret(const char *path, enum km_role role, struct km_se
         return km_fail(error, KM_ERR_IO, "%s: not a file of 1 to %d bytes", path, KEY_FILE_MAX);
     if (role == KM_ROLE_SERVER && (st.st_mode & S_IRWXO))
         return km_fail(error, KM_ERR_IO, "%s: mode %04o is too open; run chmod o= %s", path,
-                       st.st_mode & 07777u, path);
+                       st.st_mode & 07777u, KM_SHELL_WORD(path));
 
     /* A client may have no control over the mode, so it only gets a warning. That is logged once,
      * because a command loads its key for each server. */
     static atomic_bool has_warned;
     if (km_file_is_exposed(path) && !atomic_exchange(&has_warned, true))
-        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, path);
+        km_log(KM_LOG_WARN, KM_FILE_EXPOSED, path, KM_SHELL_WORD(path));
 
     if (km_secret_new(ret, (size_t)st.st_size) != KM_OK)
         return km_fail(error, KM_ERR_NOMEM, "%s: no locked memory for the key (see ulimit -l)",

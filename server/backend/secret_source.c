@@ -11,6 +11,7 @@
 #include "common/util/hex.h"
 #include "common/util/log.h"
 #include "common/util/prompt.h"
+#include "common/util/quote.h"
 #include "common/util/text.h"
 #include "common/util/try.h"
 #include "common/wire/message.h"
@@ -65,7 +66,7 @@ static enum km_err read_raw(const char *path, mode_t forbidden, struct km_secret
     if ((st.st_mode & forbidden) != 0)
         return km_fail(error, KM_ERR_CONF,
                        "cannot read %s: mode %04o is too open; run chmod 600 %s", path,
-                       (unsigned)st.st_mode & 0777, path);
+                       (unsigned)st.st_mode & 0777, KM_SHELL_WORD(path));
 
     ssize_t len = km_file_read_all(fd, content.data, content.len);
     if (len < 0)

@@ -6,6 +6,7 @@
 #include "server/preflight/preflight.h"
 
 #include "common/util/file.h"
+#include "common/util/quote.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -82,7 +83,7 @@ static enum km_err explain_denial(const char *tree, const char *path, int mode,
                        user, verb, path, nearest, user);
     if (st.st_uid == geteuid())
         return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chmod u+rwX %s", user, verb,
-                       path, path);
+                       path, KM_SHELL_WORD(path));
     if (!belongs_to_server(path))
         return km_fail(error, KM_ERR_DENIED,
                        "user %s cannot %s %s; correct the path or, if it is meant for this server, "
@@ -93,7 +94,8 @@ static enum km_err explain_denial(const char *tree, const char *path, int mode,
     const char *target = tree && is_own_directory(tree) ? tree : path;
 
     return km_fail(error, KM_ERR_DENIED, "user %s cannot %s %s; run chown %s%s %s", user, verb,
-                   path, target == tree || S_ISDIR(st.st_mode) ? "-R " : "", user, target);
+                   path, target == tree || S_ISDIR(st.st_mode) ? "-R " : "", user,
+                   KM_SHELL_WORD(target));
 }
 
 enum km_err km_preflight_access_in(const char *tree, const char *path, int mode,

@@ -7,6 +7,7 @@
 #include "server/preflight/preflight.h"
 
 #include "common/policy/libjose.h"
+#include "common/util/quote.h"
 #include "common/util/try.h"
 #include "common/wire/tls_key.h"
 #include "server/backend/builtin/key_backend.h"
@@ -209,7 +210,7 @@ static enum km_err check_protection(struct km_preflight *preflight, struct km_er
             return km_fail(error, KM_ERR_CONF,
                            "%s is a plain file, although it could be %s; keymoot master-key "
                            "protect --server-config %s",
-                           path, km_protection_text(best), conf->path);
+                           path, km_protection_text(best), KM_SHELL_WORD(conf->path));
     }
 
     enum km_protection of_tls_key = km_tls_key_protection(conf->key, NULL);
@@ -217,7 +218,7 @@ static enum km_err check_protection(struct km_preflight *preflight, struct km_er
         return km_fail(error, KM_ERR_CONF,
                        "%s is %s, unlike the master key; keymoot master-key protect "
                        "--server-config %s",
-                       conf->key, km_protection_text(of_tls_key), conf->path);
+                       conf->key, km_protection_text(of_tls_key), KM_SHELL_WORD(conf->path));
 
     return KM_OK;
 }

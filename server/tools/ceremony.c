@@ -9,6 +9,7 @@
 #include "common/client/client.h"
 #include "common/util/file.h"
 #include "common/util/log.h"
+#include "common/util/quote.h"
 #include "common/util/result.h"
 #include "common/util/terminal.h"
 #include "common/util/try.h"
@@ -170,7 +171,7 @@ static int request(struct work *w)
            "   When prompted, type the fingerprint shown here, not one sent with the file.\n"
            "2. Copy the resulting grant back, and run here:\n"
            "       keymoot hsm join --server-config %s %s.grant\n",
-           path, fingerprint, path, w->options->config, w->conf.name);
+           path, fingerprint, KM_SHELL_WORD(path), KM_SHELL_WORD(w->options->config), w->conf.name);
     km_result_set("request=%s fingerprint=%s", path, fingerprint);
     return EXIT_SUCCESS;
 }

@@ -206,7 +206,12 @@ class Machines(DoctorTest):
 
     def test_permissions(self):
         (server,) = self.start()
+        awkward = self.directory / "Ana's files"
+        awkward.mkdir()
+        (awkward / "client.conf").write_text((self.directory / "client.conf").read_text())
+
         for path, mode, status, text, directory in [
+            (awkward / "client.conf", 0o666, "error", "can change", awkward),
             (self.pki / "app.key", 0o644, "error", "open to every user", self.directory),
             (self.directory / "client.conf", 0o666, "error", "can change", self.directory),
             (self.pki, 0o777, "error", "can replace", self.directory),
