@@ -644,6 +644,8 @@ def main():
     if target.exists():
         raise SystemExit(f"{target} exists, and a release's sample is never replaced")
 
+    # The sample's clients must not become this user's contexts, nor reach this machine's timer.
+    os.environ.update(KEYMOOT_CONTEXT_DIR="", KEYMOOT_RENEW_DIR="")
     write_sample(target)
     write_sites(target / "sites")
     print(f"wrote {target}")
