@@ -9,11 +9,11 @@
 
 #include <string.h>
 
-#define BOM "\xef\xbb\xbf"
-
 static size_t bom_len(const uint8_t *text, size_t len)
 {
-    return len >= strlen(BOM) && memcmp(text, BOM, strlen(BOM)) == 0 ? strlen(BOM) : 0;
+    return len >= strlen(KM_TEXT_BOM) && memcmp(text, KM_TEXT_BOM, strlen(KM_TEXT_BOM)) == 0
+               ? strlen(KM_TEXT_BOM)
+               : 0;
 }
 
 enum km_err km_text_check(const char *name, ProtobufCBinaryData text, struct km_error *error)

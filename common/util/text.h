@@ -10,6 +10,8 @@
 
 #include <protobuf-c/protobuf-c.h>
 
+#define KM_TEXT_BOM "\xef\xbb\xbf" /* the byte order mark */
+
 /* Checks that `text` is UTF-8 without zero bytes. The error has `name` and a line's number, but
  * nothing of the content. Errors: KM_ERR_CONF. */
 enum km_err km_text_check(const char *name, ProtobufCBinaryData text,

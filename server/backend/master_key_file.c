@@ -103,7 +103,8 @@ static enum km_err check_master_key(const char *path, const struct km_secret *co
 {
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    return km_master_key_file_decode(path, content->data, content->len, NULL, &key, error);
+    return km_master_key_file_decode(path, content->data, content->len, NULL,
+                                     (ProtobufCBinaryData){0}, &key, error);
 }
 
 static enum km_err check_tls_key(const char *path, const struct km_secret *content,

@@ -6,6 +6,7 @@
  */
 #include "server/backend/secret_source.h"
 
+#include "common/util/array.h"
 #include "common/util/broker.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -16,6 +17,7 @@
 #include "common/util/try.h"
 #include "common/wire/message.h"
 #include "common/wire/tls_key.h"
+#include "server/backend/keyring.h"
 
 #include <openssl/crypto.h>
 #include <openssl/err.h>
@@ -186,6 +188,44 @@ static bool mac_passphrase(const struct km_secret *key, const struct km_secret *
                      phrase->len, ret, 32, NULL) != NULL;
 }
 
+static bool is_wanted(const struct km_secret *key, ProtobufCBinaryData wanted)
+{
+    return km_master_key_matches(key, &(Kml__MasterKeyState){.check = wanted});
+}
+
+/* Overwrites `key` if the passphrase, saved in another way, gives the wanted one. */
+static enum km_err try_other_forms(const struct km_secret *phrase, const char *cluster,
+                                   ProtobufCBinaryData wanted, struct km_secret *key,
+                                   struct km_error *error)
+{
+    static const struct {
+        const char *before;
+        const char *after;
+    } forms[] = {{"", ""}, {"", "\r"}, {KM_TEXT_BOM, "\r"}, {KM_TEXT_BOM, ""}};
+    const ProtobufCBinaryData line = km_text_line(km_bytes(phrase->data, phrase->len));
+
+    for (size_t i = 0; i < KM_COUNT(forms) && !is_wanted(key, wanted); i++) {
+        KM_CLEANUP(km_secret_free) struct km_secret form = KM_SECRET_EMPTY;
+        KM_CLEANUP(km_secret_free) struct km_secret other = KM_SECRET_EMPTY;
+        size_t n_before = strlen(forms[i].before);
+        size_t n_after = strlen(forms[i].after);
+
+        KM_TRY(allocate("the passphrase", n_before + line.len + n_after, &form, error));
+        memcpy(form.data, forms[i].before, n_before);
+        memcpy(form.data + n_before, line.data, line.len);
+        memcpy(form.data + n_before + line.len, forms[i].after, n_after);
+        if (km_secret_equal(&form, phrase))
+            continue;
+
+        KM_TRY(allocate("the passphrase", KEY_LEN, &other, error));
+        KM_TRY(run_scrypt(&form, cluster, &other, error));
+        if (is_wanted(&other, wanted))
+            memcpy(key->data, other.data, KEY_LEN);
+    }
+
+    return KM_OK;
+}
+
 /* Fills `ret`, which the caller has allocated. */
 static enum km_err derive_key(const struct km_secret *phrase, const char *cluster,
                               struct km_known_master_key *known, struct km_secret *ret,
@@ -200,6 +240,8 @@ static enum km_err derive_key(const struct km_secret *phrase, const char *cluste
     }
 
     KM_TRY(run_scrypt(phrase, cluster, ret, error));
+    if (known->wanted.len > 0)
+        KM_TRY(try_other_forms(phrase, cluster, known->wanted, ret, error));
     if (!mac_passphrase(ret, phrase, known->passphrase_mac))
         return km_fail(error, KM_ERR_CRYPTO, "HMAC-SHA-256 failed");
     return KM_OK;
@@ -211,7 +253,7 @@ static enum km_err decode_passphrase(const char *path, const struct km_secret *p
 {
     KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
 
-    if (phrase->len < PASSPHRASE_MIN)
+    if (phrase->len < PASSPHRASE_MIN || km_text_line(km_bytes(phrase->data, phrase->len)).len == 0)
         return km_fail(error, KM_ERR_CONF, "%s: the passphrase is shorter than %d bytes", path,
                        PASSPHRASE_MIN);
 
@@ -237,12 +279,6 @@ static enum km_err read_passphrase(const char *path, const char *cluster,
 
     KM_TRY(read_private(path, OTHERS, &phrase, error));
     known->has_hidden_bytes = has_hidden_bytes(&phrase);
-    if (known->has_hidden_bytes && !(known->key && known->key->len > 0))
-        km_log(
-            KM_LOG_WARN,
-            "%s has " KM_HIDDEN_BYTES
-            ", which count as part of the passphrase; remove them only if the master key is wrong",
-            path);
     return decode_passphrase(path, &phrase, cluster, known, ret, error);
 }
 
@@ -297,8 +333,8 @@ enum km_protection km_source_protection(const char *source)
 }
 
 enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, size_t len,
-                                      const char *cluster, struct km_secret *ret,
-                                      struct km_error *error)
+                                      const char *cluster, ProtobufCBinaryData wanted,
+                                      struct km_secret *ret, struct km_error *error)
 {
     KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
 
@@ -311,7 +347,8 @@ enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, 
     if (!cluster)
         return decode_hex(path, &text, ret, error);
 
-    return decode_passphrase(path, &text, cluster, &(struct km_known_master_key){0}, ret, error);
+    return decode_passphrase(path, &text, cluster, &(struct km_known_master_key){.wanted = wanted},
+                             ret, error);
 }
 
 static bool has_prefix(const char *source, const char *prefix)
@@ -394,7 +431,15 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret, struct km_err
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
                                struct km_error *error)
 {
-    return km_master_key_reread(source, cluster, &(struct km_known_master_key){0}, ret, error);
+    return km_master_key_find(source, cluster, (ProtobufCBinaryData){0}, ret, error);
+}
+
+enum km_err km_master_key_find(const char *source, const char *cluster, ProtobufCBinaryData wanted,
+                               struct km_secret *ret, struct km_error *error)
+{
+    struct km_known_master_key known = {.wanted = wanted};
+
+    return km_master_key_reread(source, cluster, &known, ret, error);
 }
 
 enum km_err km_master_key_read_either(const char *source, const char *next_source,

@@ -9,6 +9,7 @@
 #include "common/util/secret.h"
 #include "server/backend/storage_key.h"
 
+#include <protobuf-c/protobuf-c.h>
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -23,6 +24,12 @@
 enum km_err km_master_key_read(const char *source, const char *cluster, struct km_secret *ret,
                                struct km_error *error) KM_CHECKED;
 
+/* Like km_master_key_read, for the key with the check value `wanted`. A passphrase's key depends on
+ * a byte order mark and a CR in its file, so if it is another key, this tries the passphrase with
+ * and without them. If none fits, or `wanted` is empty, it returns the key of the file as it is. */
+enum km_err km_master_key_find(const char *source, const char *cluster, ProtobufCBinaryData wanted,
+                               struct km_secret *ret, struct km_error *error) KM_CHECKED;
+
 /* Reads `source` or, if that fails, `next_source`, which may be the only one around a rotation.
  * `*ret_is_next` tells which. Errors: those of km_master_key_read for `source`. */
 enum km_err km_master_key_read_either(const char *source, const char *next_source,
@@ -31,6 +38,7 @@ enum km_err km_master_key_read_either(const char *source, const char *next_sourc
 
 /* The result of reading a source before. Initialize it with {0}. */
 struct km_known_master_key {
+    ProtobufCBinaryData wanted;  /* borrowed; as for km_master_key_find */
     const struct km_secret *key; /* borrowed; NULL or empty if there was none */
     uint8_t passphrase_mac[32];  /* under `key`, so it is useless without the key */
     bool has_hidden_bytes;       /* as km_source_has_hidden_bytes, at the last read */
@@ -67,11 +75,11 @@ enum km_err km_tls_key_file_read(const char *path, struct km_secret *ret,
 enum km_protection km_source_protection(const char *source);
 
 /* Derives the key from the `len` bytes of such a file: as a passphrase for `cluster`, or as
- * hexadecimal digits if that is NULL. `path` is only for messages. The caller frees `ret`. Errors:
- * KM_ERR_CONF, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
+ * hexadecimal digits if that is NULL. `wanted` is as for km_master_key_find, and `path` is only for
+ * messages. The caller frees `ret`. Errors: KM_ERR_CONF, KM_ERR_NOMEM, KM_ERR_CRYPTO. */
 enum km_err km_master_key_file_decode(const char *path, const uint8_t *content, size_t len,
-                                      const char *cluster, struct km_secret *ret,
-                                      struct km_error *error) KM_CHECKED;
+                                      const char *cluster, ProtobufCBinaryData wanted,
+                                      struct km_secret *ret, struct km_error *error) KM_CHECKED;
 
 /* Reads an HSM's PIN into `ret`, which the caller frees. `source` is "file:PATH", "credential:NAME"
  * or "terminal:PROMPT". Errors: KM_ERR_CONF, KM_ERR_IO, KM_ERR_NOMEM. */
@@ -82,8 +90,8 @@ enum km_err km_pin_read(const char *source, struct km_secret *ret,
  * names no file. */
 bool km_source_path(const char *source, char *ret);
 
-/* True for a passphrase with such bytes. They remain part of an existing master key, so a new one
- * must not have them. */
+/* True for a passphrase with such bytes. They would become part of a new master key, so it must
+ * not have them. */
 bool km_source_has_hidden_bytes(const char *source);
 #define KM_HIDDEN_BYTES "a byte order mark, CRLF, empty lines or bytes that are not UTF-8"
 

@@ -7,6 +7,7 @@
 #include "server/preflight/preflight.h"
 
 #include "common/policy/libjose.h"
+#include "common/util/array.h"
 #include "common/util/quote.h"
 #include "common/util/try.h"
 #include "common/wire/tls_key.h"
@@ -266,7 +267,6 @@ static enum km_err check_separation(struct km_preflight *preflight, struct km_er
 static enum km_err compare_master_key(struct km_preflight *preflight, struct km_error *error)
 {
     const struct km_server_conf *conf = preflight->conf;
-    struct km_secret next = KM_SECRET_EMPTY;
 
     if (!preflight->cluster || preflight->master_key.len == 0 ||
         km_source_protection(conf->master_key) != KM_PROTECTION_NONE)
@@ -278,10 +278,16 @@ static enum km_err compare_master_key(struct km_preflight *preflight, struct km_
                        "the master key cannot be compared with the cluster's before the server "
                        "has joined it");
 
+    const char *const sources[] = {conf->next_master_key, conf->master_key};
     bool is_right = km_master_key_matches(&preflight->master_key, state);
-    if (!is_right && km_master_key_read(conf->next_master_key, conf->cluster, &next, NULL) == KM_OK)
-        is_right = km_master_key_matches(&next, state);
-    km_secret_free(&next);
+
+    for (size_t i = 0; i < KM_COUNT(sources) && !is_right; i++) {
+        KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
+
+        is_right =
+            km_master_key_find(sources[i], conf->cluster, state->check, &key, NULL) == KM_OK &&
+            km_master_key_matches(&key, state);
+    }
 
     if (!is_right)
         return km_fail(error, KM_ERR_CONF, "%s is not the master key of the data in %s",

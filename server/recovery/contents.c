@@ -247,18 +247,15 @@ enum km_err km_contents_decode_master_key(const Kmw__BackupHeader *header, const
                                           ProtobufCBinaryData content, struct km_secret *ret,
                                           struct km_error *error)
 {
-    const struct km_text_forms forms = km_text_forms_of(content);
+    const char *const clusters[] = {NULL /* hexadecimal digits */, header->cluster};
     char check[KM_HEX_SIZE(KM_MASTER_CHECK_LEN)];
     enum km_err err = KM_OK;
 
-    /* First as hexadecimal digits, then each form as a passphrase, ending with the longest. */
-    for (size_t i = forms.n + 1; i-- > 0;) {
+    for (size_t i = 0; i < KM_COUNT(clusters); i++) {
         KM_CLEANUP(km_secret_free) struct km_secret key = KM_SECRET_EMPTY;
-        bool is_hex = i == forms.n;
-        const ProtobufCBinaryData text = is_hex ? content : forms.items[i];
 
-        err = km_master_key_file_decode(path, text.data, text.len, is_hex ? NULL : header->cluster,
-                                        &key, error);
+        err = km_master_key_file_decode(path, content.data, content.len, clusters[i],
+                                        header->master_key_check, &key, error);
         if (!err && km_contents_needs_master_key(header, &key)) {
             *ret = km_secret_take(&key);
             return KM_OK;

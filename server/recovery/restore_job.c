@@ -163,7 +163,8 @@ static enum km_err read_configured_key(const struct km_restore_job *job, struct 
 
     for (size_t i = 0; i < KM_COUNT(sources); i++) {
         km_secret_free(ret);
-        err = km_master_key_read(sources[i], job->conf->cluster, ret, error);
+        err = km_master_key_find(sources[i], job->conf->cluster,
+                                 job->backup.header->master_key_check, ret, error);
         if (!err && km_contents_needs_master_key(job->backup.header, ret))
             return KM_OK;
     }

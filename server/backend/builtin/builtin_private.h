@@ -13,10 +13,12 @@ struct km_key_files {
     const char *cluster;
     char *sources[KM_KEY_FILES]; /* borrowed; NULL: no file */
 
-    /* One reader at a time: a passphrase costs 64 MiB. Protects `known`, and only its holder
-     * changes `keys`. */
+    /* One reader at a time: a passphrase costs 64 MiB. Protects `known` and `wanted`, and only
+     * its holder changes `keys`. */
     pthread_mutex_t read_lock;
     struct km_known_master_key known[KM_KEY_FILES];
+    uint8_t wanted[KM_MASTER_CHECK_LEN]; /* of the last state that was to be loaded */
+    size_t wanted_len;                   /* 0 before the first */
 
     pthread_mutex_t lock; /* protects all below; never held during I/O */
     struct km_secret keys[KM_KEY_FILES];

@@ -19,7 +19,7 @@ static bool is_missing(const char *source)
     return !source || (km_source_path(source, path) && access(path, F_OK) != 0 && errno == ENOENT);
 }
 
-/* Requires the lock. */
+/* Requires either lock. */
 static const struct km_secret *find_key(const struct km_key_files *files, ProtobufCBinaryData check)
 {
     const Kml__MasterKeyState wanted = {.check = check};
@@ -43,6 +43,16 @@ static void note_origin(struct km_backend *backend)
         files->uses_next = key == &files->keys[KM_KEY_FILE_NEXT];
 }
 
+/* Returns the check value that a passphrase in file `i` should give. Trying its other forms takes
+ * time, so there is none while the other file has that key. Requires read_lock. */
+static ProtobufCBinaryData wanted_from(const struct km_key_files *files, size_t i)
+{
+    const ProtobufCBinaryData wanted = km_bytes(files->wanted, files->wanted_len);
+    const struct km_secret *holder = find_key(files, wanted);
+
+    return !holder || holder == &files->keys[i] ? wanted : (ProtobufCBinaryData){0};
+}
+
 static bool read_files(struct km_backend *backend, bool must_sync,
                        struct km_key_file ret[KM_KEY_FILES])
 {
@@ -58,6 +68,7 @@ static bool read_files(struct km_backend *backend, bool must_sync,
         struct km_key_file *file = &ret[i];
 
         files->known[i].key = &files->keys[i];
+        files->known[i].wanted = wanted_from(files, i);
         enum km_err err = KM_ERR_NOT_FOUND;
         if (!is_missing(files->sources[i]))
             err = km_master_key_reread(files->sources[i], files->cluster, &files->known[i],
@@ -92,6 +103,29 @@ static bool is_step_back(const struct km_key_files *files, const struct km_secre
     return files->uses_next && target == &files->keys[KM_KEY_FILE_CURRENT];
 }
 
+/* From now on, a passphrase stands for the key with this check value if it can; see
+ * km_master_key_find. Reads the files again if they lack that key. */
+static void want_key(struct km_backend *backend, ProtobufCBinaryData check)
+{
+    struct km_key_files *files = &km_builtin_of(backend)->files;
+    struct km_key_file unused[KM_KEY_FILES];
+
+    if (check.len != sizeof(files->wanted))
+        return;
+
+    pthread_mutex_lock(&files->read_lock);
+    bool must_read = !km_master_check_is(check, files->wanted) && !find_key(files, check);
+
+    memcpy(files->wanted, check.data, check.len);
+    files->wanted_len = check.len;
+    if (must_read)
+        memset(files->known, 0, sizeof(files->known));
+    pthread_mutex_unlock(&files->read_lock);
+
+    if (must_read)
+        read_files(backend, false /* must_sync */, unused);
+}
+
 static enum km_err load(struct km_backend *backend, ProtobufCBinaryData packed,
                         uint8_t ret_check[KM_MASTER_CHECK_LEN])
 {
@@ -99,6 +133,9 @@ static enum km_err load(struct km_backend *backend, ProtobufCBinaryData packed,
     KM_CLEANUP(km_message_freep)
     Kml__MasterKeyState *state = kml__master_key_state__unpack(NULL, packed.len, packed.data);
     enum km_err err;
+
+    if (state)
+        want_key(backend, state->check);
 
     pthread_mutex_lock(&files->lock);
     const struct km_secret *key = state ? find_key(files, state->check) : NULL;

@@ -396,7 +396,7 @@ class EarlierSecrets(SavedFileTest):
                 self.cluster.run("status", config=config)
             tls_key.write_bytes(plain)
 
-    def test_a_master_key_keeps_its_bytes_and_a_new_one_gets_none(self):
+    def test_a_passphrase_gives_the_master_key_however_it_is_saved(self):
         self.start()
         server = self.cluster.servers[0]
         name = re.search(r"(?m)^cluster = (.*)", server.config.read_text())[1]
@@ -407,6 +407,8 @@ class EarlierSecrets(SavedFileTest):
             server.stop()
             master_key.use_own_file(server, "0", "passphrase-file")
             (server.directory / "master.key").write_bytes(phrase)
+            check = [BUILD / "keymootd", "--config", server.config, "--check"]
+            succeeded(subprocess.run(check, capture_output=True, text=True))
             server.start()
             self.cluster.connect(token=self.user.token).login()
 
@@ -415,7 +417,7 @@ class EarlierSecrets(SavedFileTest):
         self.cluster.run("master-key", "rotate")
         master_key.replace_old([server])
         restart_with(f"{PHRASE}\r\n".encode())
-        self.assertIn("count as part of the passphrase", server.log())
+        restart_with(f"{PHRASE}\n".encode())
 
         next_file = server.directory / "master.key.next"
         master_key.write_key(next_file, "another passphrase\r\n")
@@ -426,6 +428,9 @@ class EarlierSecrets(SavedFileTest):
         saved = backup.take_backup(self.cluster, "--no-master-key")
         retyped = self.file("saved", BOM + b"another passphrase\r\n")
         succeeded(backup.verify(self.cluster, saved, "--master-key", retyped))
+
+        master_key.replace_old([server])
+        restart_with(retyped.read_bytes())
 
 
 class NewCluster(BootstrapTest):
