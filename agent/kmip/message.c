@@ -149,9 +149,15 @@ static enum kmip_result check_once(struct kmip_call *call, struct ttlv parent, u
 static enum kmip_result check_payload_once(struct kmip_call *call, uint32_t repeatable)
 {
     const struct ttlv payload = call->payload;
+    const struct ttlv key = ttlv_find(payload, TAG_SYMMETRIC_KEY);
+    const struct ttlv object = key.tag ? key : ttlv_find(payload, TAG_SECRET_DATA);
+    const struct ttlv block = ttlv_find(object, TAG_KEY_BLOCK);
+    const struct ttlv nested[] = {ttlv_find(payload, TAG_CRYPTOGRAPHIC_PARAMETERS),
+                                  ttlv_find(payload, TAG_REVOCATION_REASON), object, block,
+                                  ttlv_find(block, TAG_KEY_VALUE)};
 
-    KM_TRY(check_once(call, ttlv_find(payload, TAG_CRYPTOGRAPHIC_PARAMETERS), 0 /* repeatable */));
-    KM_TRY(check_once(call, ttlv_find(payload, TAG_REVOCATION_REASON), 0 /* repeatable */));
+    for (size_t i = 0; i < KM_COUNT(nested); i++)
+        KM_TRY(check_once(call, nested[i], TAG_ATTRIBUTE));
     return check_once(call, payload, repeatable);
 }
 

@@ -252,24 +252,33 @@ enum kmip_result kmip_register(struct kmip_call *call)
 
 /* --- reading --- */
 
-/* Clients know no versions, so give the key a CKA_KEYMOOT_KMIP, which ends its rotation, before its
- * value leaves the cluster. A key that only encrypts in the cluster can still be rotated.
- * Likewise, a key stops being fresh first, so that it is never fresh once it has been served. */
-static enum kmip_result prepare_export(struct kmip_call *call)
+static enum kmip_result mark_served(struct kmip_call *call)
 {
-    const struct kmip_object *object = &call->object;
     struct kmip_draft draft;
 
-    if (!kmip_is_readable(object) || (object->stored.tag && !kmip_is_fresh(object)))
-        return KMIP_OK;
-
-    kmip_draft_served(object, &draft);
+    kmip_draft_served(&call->object, &draft);
 
     enum kmip_result result = kmip_store_update(call, &draft);
     if (result != KMIP_OK)
         return KMIP_FAIL(call, result, "cannot mark the key as fetched through KMIP: %s",
                          call->error.reason);
     return KMIP_OK;
+}
+
+/* Writes the key's value to the response, which a failure discards.
+ *
+ * Clients know no versions, so the key first gets a CKA_KEYMOOT_KMIP, which ends its rotation. A
+ * key that only encrypts in the cluster can still be rotated. A key stops being fresh only once the
+ * servers have allowed its export. */
+static enum kmip_result serve_value(struct kmip_call *call)
+{
+    const bool is_fresh = kmip_is_fresh(&call->object);
+
+    if (kmip_is_readable(&call->object) && !call->object.stored.tag)
+        KM_TRY(mark_served(call));
+
+    KM_TRY(kmip_store_export(call));
+    return is_fresh ? mark_served(call) : KMIP_OK;
 }
 
 static int64_t format_of(const struct kmip_object *object)
@@ -290,7 +299,6 @@ enum kmip_result kmip_get(struct kmip_call *call)
                          "key compression is not supported");
 
     KM_TRY(check_format(call, format));
-    KM_TRY(prepare_export(call));
 
     size_t start = ttlv_begin(out, tag_of(object->type));
     if (object->type == KMIP_SECRET_DATA)
@@ -301,7 +309,7 @@ enum kmip_result kmip_get(struct kmip_call *call)
     ttlv_put_number(out, TAG_KEY_FORMAT_TYPE, format);
 
     size_t value = ttlv_begin(out, TAG_KEY_VALUE);
-    KM_TRY(kmip_store_export(call));
+    KM_TRY(serve_value(call));
     ttlv_end(out, value);
 
     if (object->type == KMIP_SYMMETRIC_KEY) {

@@ -230,6 +230,12 @@ class Objects(SharedGatewayTest, ApprovalTest):
         uid = client.create("fresh", {"x-note": "a"})
         self.assertEqual(client.attributes(uid, "Fresh"), {"Fresh": [True]})
 
+        no_export = "  - {id: no, who: kmip/reader, forbid: [export]}\n"
+        with self.policy_with("rules:\n", "rules:\n" + no_export):
+            with self.fails("PERMISSION_DENIED"):
+                client.get(uid)
+        self.assertEqual(client.attributes(uid, "Fresh"), {"Fresh": [True]})
+
         limit = "rate_limits: [{id: once, who: kmip/reader, action: [export], rate: 1/d}]\n"
         rule = "  - {id: no, who: kmip/reader, forbid: [modify]}\n"
         with self.policy_with("rules:\n", limit + "rules:\n" + rule):

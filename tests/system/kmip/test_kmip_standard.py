@@ -8,7 +8,7 @@ from fixture import wait_until
 from fixture.kmip import Gateway
 from fixture.kmip_case import GCM, PASSWORD, SharedGatewayTest, decrypt, encrypt
 from fixture.ttlv import AES, SECRET_DATA, SYMMETRIC_KEY, attributes, creation, date, enums
-from fixture.ttlv import Raw, operation, result
+from fixture.ttlv import Raw, operation, registration, result
 
 USAGE = {"Cryptographic Usage Mask": 12}
 NEVER = date(2**63 - 1)
@@ -263,6 +263,7 @@ class Standard(SharedGatewayTest):
         unknown_reason = {"REVOCATION_REASON_CODE": Raw(5, (8).to_bytes(4))}
         misspelled = attributes({"Object group": "pool"})
         two = attributes({"x-a": "a", "x-b": "b"})
+        two_values = {"KEY_MATERIAL": [bytes(16), b"k" * 16]}
         two_tags = GCM | {"TAG_LENGTH": [12, 16]}
 
         def change(verb, values, **fields):
@@ -292,6 +293,7 @@ class Standard(SharedGatewayTest):
             ("INVALID_FIELD", change("ADD", {"x-new": "value"}, ATTRIBUTE_INDEX=5)),
             ("INVALID_FIELD", change("ADD", {"x-new": "value"}, ATTRIBUTE_VALUE=["a", "b"])),
             ("INVALID_MESSAGE", operation("GET_ATTRIBUTES", [uid, "other"])),
+            ("INVALID_MESSAGE", registration(bytes(16), KEY_VALUE=two_values)),
             ("INVALID_MESSAGE", operation("ADD_ATTRIBUTE", uid, ATTRIBUTE=two)),
             ("INVALID_MESSAGE", operation("DELETE_ATTRIBUTE", uid, ATTRIBUTE_NAME=["x-a", "x-b"])),
             ("INVALID_MESSAGE", operation("ENCRYPT", uid, CRYPTOGRAPHIC_PARAMETERS=two_tags)),

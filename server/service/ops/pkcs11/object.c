@@ -304,7 +304,7 @@ static void effects_of_set(struct km_call *call, struct km_effects *effects)
     if (object->metadata->is_session)
         return;
 
-    /* This precedes a key's first Get, which must need nothing but the action of every Get. */
+    /* This is part of a key's first Get, which must need nothing but the action of every Get. */
     if (km_kmip_only_ends_freshness(call, object->metadata)) {
         km_effects_add(effects, (struct km_effect){.action = KM_ACTION_NONE, .object = object});
         return;
