@@ -106,7 +106,8 @@ static size_t read_line(FILE *file, char ret[KM_AUDIT_LINE_MAX], size_t *n_bytes
 
 static bool fail_as_foreign(const char *path, const char *start, uint64_t last_number)
 {
-    const char *command = strcmp(start, AUDIT_RECORD_START) == 0 ? "export" : "checkpoint";
+    const char *command = strcmp(start, AUDIT_RECORD_START) == 0 ? "`keymoot audit export`"
+                                                                 : "`keymoot audit checkpoint`";
 
     if (last_number > 0)
         return KM_LOG_FAILURE(false,
@@ -114,7 +115,7 @@ static bool fail_as_foreign(const char *path, const char *start, uint64_t last_n
                               "damaged; use another copy",
                               path, last_number);
     return KM_LOG_FAILURE(false,
-                          "%s is not the output of the command `audit %s`; give that file, and "
+                          "%s is not the output of %s; give that file, and "
                           "decompress it first if necessary",
                           path, command);
 }

@@ -435,9 +435,11 @@ static bool is_repetition(struct import *import, const Kmw__KeyInfo *candidate, 
                           const struct km_error *refusal)
 {
     struct km_error error = *refusal;
+    bool is_for_lack_of_rights =
+        code == CLI_PENDING ||
+        (code == CLI_DENIED && strcmp(refusal->request.rule, "rotation") != 0);
 
-    if (import->predecessor &&
-        (code == CLI_REFUSED || strcmp(refusal->request.rule, "rotation") == 0))
+    if (import->predecessor && cli_is_refusal(code) && !is_for_lack_of_rights)
         code = create_key(import, &error);
 
     return code == CLI_CONFLICT &&

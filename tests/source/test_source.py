@@ -71,6 +71,7 @@ def test_certificates_and_keys_from_outside_are_decoded_in_one_place():
         "cli/doctor/configuration.c",
         "cli/doctor/secrets.c",
         "cli/keys/key_bundle.c",
+        "cli/keys/key_bundle_encrypted.c",
         "cli/keys/key_bundle_parts.c",
         "cli/keys/key_export.c",
         "common/wire/tls.c",

@@ -414,7 +414,7 @@ class Searching(AuditTest):
         a, _, c = self.cluster.servers
         self.user.generate_aes(LABEL='é\x1b[2J\n" ok'.encode())
         self.auditor.wait_for_record(a, "key.generate", 4)
-        self.assertIn(''' new="é?[2J?' ok"''', self.auditor.run("tail").stdout)
+        self.assertIn(r""" new='é\x1b[2J\x0a" ok' """, self.auditor.run("tail").stdout)
 
         self.auditor.wait_for_copies()
         heads = self.cluster.auditor(server=c).call(audit_heads={}).audit_heads

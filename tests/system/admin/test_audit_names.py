@@ -131,12 +131,12 @@ class Text(SearchTest):
 
         export, checkpoints = self.auditor.export_file, self.auditor.checkpoint_file
         for options, status, reason in [
-            (["--export", huge], 1, "is not the output of the command `audit export`"),
-            (["--export", text], 1, "is not the output of the command `audit export`"),
-            (["--export", checkpoints], 1, "is not the output of the command `audit export`"),
+            (["--export", huge], 1, "is not the output of `keymoot audit export`"),
+            (["--export", text], 1, "is not the output of `keymoot audit export`"),
+            (["--export", checkpoints], 1, "is not the output of `keymoot audit export`"),
             (["--export", endless], 1, "has other data after line"),
-            (["--checkpoints", huge], 1, "is not the output of the command `audit checkpoint`"),
-            (["--checkpoints", export], 1, "is not the output of the command `audit checkpoint`"),
+            (["--checkpoints", huge], 1, "is not the output of `keymoot audit checkpoint`"),
+            (["--checkpoints", export], 1, "is not the output of `keymoot audit checkpoint`"),
             (["--ca", huge], 5, "too large"),
             (["--report", huge], 1, "does not begin like a report"),
         ]:

@@ -247,6 +247,9 @@ class SecretCommand(Secret, Command):
         self.run("secret", "destroy", self.label, "--yes")
 
     def listed_state(self):
+        if self.attempt("secret", "list", self.label).returncode == NOT_FOUND_STATUS:
+            return None
+
         rows = json.loads(self.run("secret", "list", self.label, "--json"))["secrets"]
         return next((row["status"] for row in rows if "erased" not in row["status"]), None)
 
