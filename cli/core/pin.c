@@ -8,6 +8,7 @@
 
 #include "cli/core/pin.h"
 
+#include "common/policy/spelling.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"
@@ -263,6 +264,10 @@ void pin_warn_of_form(const char *name, const char *source, const struct km_secr
             KM_LOG_WARN,
             "if the %s is refused, the cause may be a blank at the start or end of %s; remove it",
             name, pin_source_name(source));
+    else if (km_find_invisible_character(line.data, line.len) != 0)
+        km_log(KM_LOG_WARN,
+               "if the %s is refused, the cause may be an invisible character in %s; retype it",
+               name, pin_source_name(source));
 }
 
 enum km_err pin_read_text(const char *name, const char *source, struct km_secret *ret,
@@ -302,6 +307,13 @@ enum km_err pin_make_new(const char *name, const char *source, struct km_secret 
 {
     KM_TRY(make_text(name, source, pin, error));
 
+    const char *shown = source ? pin_source_name(source) : "the terminal";
+    unsigned invisible = km_find_invisible_character(pin->data, pin->len);
+    if (invisible != 0)
+        return km_fail(error, KM_ERR_CONF,
+                       "the new %s from %s has the invisible character U+%04X; retype it", name,
+                       shown, invisible);
+
     bool is_visible = pin->data[0] != ' ' && pin->data[pin->len - 1] != ' ';
     for (size_t i = 0; i < pin->len; i++)
         is_visible &= !iscntrl(pin->data[i]);
@@ -310,7 +322,7 @@ enum km_err pin_make_new(const char *name, const char *source, struct km_secret 
         return km_fail(error, KM_ERR_CONF,
                        "the new %s from %s has several lines, a control character, or a blank at "
                        "its start or end; remove that",
-                       name, source ? pin_source_name(source) : "the terminal");
+                       name, shown);
     return KM_OK;
 }
 
