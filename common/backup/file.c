@@ -587,6 +587,8 @@ enum km_err km_backup_read(const char *path, struct km_backup *ret)
                path, backup.header->version, KM_BACKUP_VERSION);
     else if (predates_first_release(&backup))
         err = KM_LOG_FAILURE(KM_ERR_TOO_OLD, "%s was %s", path, km_err_text(KM_ERR_TOO_OLD));
+    else if (!backup.header && !can_have_magic(&backup))
+        km_log(KM_LOG_ERROR, "%s is not a keymoot backup; check the path", path);
     else
         km_log(KM_LOG_ERROR, "%s is not a keymoot backup, or was changed after it was signed",
                path);

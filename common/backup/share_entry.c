@@ -20,64 +20,70 @@
 #define ID_DIGITS (2 * KM_BACKUP_ID_LEN)
 #define CHECKSUM_DIGITS (2 * KM_SHARE_CHECKSUM_LEN)
 #define NUMBER_DIGITS_MAX 2
+#define INCOMPLETE "incomplete or mistyped"
 
 struct entry {
-    char line[4 * KM_SHARE_TEXT_SIZE];
     char digits[KM_SHARE_TEXT_SIZE]; /* all bytes after the last digit are zero */
     size_t n_digits;
     bool has_begun;
+    char stray; /* the first letter among the digits that is not one; or 0 */
 };
 
-/* Reads the next line that is not empty. Returns its length, or 0 at the end of the input. */
-static size_t read_hidden_line(char *ret, size_t size)
+/* Reads the next line that is not empty. Returns false if the input ends or is too long. */
+static bool read_hidden_line(struct km_share_input *input)
 {
     struct termios saved;
-    bool is_terminal = tcgetattr(STDIN_FILENO, &saved) == 0;
+    char *line = input->line;
     size_t len = 0;
 
-    if (is_terminal) {
+    if (input->is_terminal && tcgetattr(STDIN_FILENO, &saved) == 0) {
         struct termios hidden = saved;
 
         hidden.c_lflag &= ~(tcflag_t)ECHO;
         tcsetattr(STDIN_FILENO, TCSANOW, &hidden);
+    } else {
+        input->is_terminal = false;
     }
 
     /* The buffer of stdin would keep a copy. */
-    while (len + 1 < size && read(STDIN_FILENO, &ret[len], 1) == 1) {
-        if (ret[len] != '\n' && ret[len] != '\r')
+    while (len + 1 < sizeof(input->line) && read(STDIN_FILENO, &line[len], 1) == 1 &&
+           ++input->n_bytes <= KM_SHARE_INPUT_MAX) {
+        if (line[len] != '\n' && line[len] != '\r')
             len++;
         else if (len > 0)
             break;
     }
-    ret[len] = '\0';
+    line[len] = '\0';
+    input->len = len;
+    input->n_used = 0;
 
-    if (is_terminal)
+    if (input->is_terminal)
         tcsetattr(STDIN_FILENO, TCSANOW, &saved);
-    fputs(len > 0 && !is_terminal ? "read from standard input\n" : "\n", stderr);
-    return len;
+    return len > 0 && input->n_bytes <= KM_SHARE_INPUT_MAX;
 }
 
-static void forget_digits(struct entry *entry)
+/* Takes the line up to its second prefix. A prefix begins a new share, and any other line continues
+ * the last one. */
+static void add_digits(struct entry *entry, struct km_share_input *input, size_t digits_max)
 {
-    km_wipe(entry->digits, sizeof(entry->digits));
-    entry->n_digits = 0;
-    entry->has_begun = false;
-}
-
-/* A prefix begins a new share. Any other line continues the last one. */
-static void add_digits(struct entry *entry)
-{
-    const char *start = strcasestr(entry->line, KM_SHARE_PREFIX);
+    const char *at = input->line + input->n_used;
+    const char *start = strcasestr(at, KM_SHARE_PREFIX);
 
     if (start) {
-        forget_digits(entry);
+        km_wipe(entry, sizeof(*entry));
         entry->has_begun = true;
+        at = start + strlen(KM_SHARE_PREFIX);
     }
 
-    const char *at = start ? start + strlen(KM_SHARE_PREFIX) : entry->line;
-    for (; entry->has_begun && *at && entry->n_digits + 1 < sizeof(entry->digits); at++)
+    const char *next = strcasestr(at, KM_SHARE_PREFIX);
+    input->n_used = next ? (size_t)(next - input->line) : input->len;
+
+    for (; entry->has_begun && *at && at != next && entry->n_digits < digits_max; at++) {
         if (isxdigit((unsigned char)*at))
             entry->digits[entry->n_digits++] = *at;
+        else if (isalpha((unsigned char)*at) && !entry->stray && entry->n_digits + 1 < digits_max)
+            entry->stray = *at;
+    }
 }
 
 /* Puts the hyphens back between the digits, and parses the result. The share's number has one or
@@ -102,35 +108,72 @@ static enum km_err parse(const struct entry *entry, const uint8_t backup_id[KM_B
     return err;
 }
 
-bool km_share_enter(const char *prompt, const uint8_t backup_id[KM_BACKUP_ID_LEN], unsigned len,
-                    unsigned *ret_number, uint8_t *ret_share)
+static void explain(const struct entry *entry, const struct km_share_input *input, enum km_err err,
+                    const uint8_t backup_id[KM_BACKUP_ID_LEN], struct km_error *ret)
 {
-    const size_t digits_max = ID_DIGITS + NUMBER_DIGITS_MAX + 2 * len + CHECKSUM_DIGITS;
     char id[KM_HEX_SIZE(KM_BACKUP_ID_LEN)];
-    struct entry entry = {0};
-    enum km_err err = KM_ERR_CORRUPT;
+
+    if (km_text_check("standard input", km_bytes(input->line, input->len), ret) != KM_OK)
+        return;
 
     km_hex_encode(backup_id, KM_BACKUP_ID_LEN, id, sizeof(id));
-    while (err) {
-        struct km_error error = {0};
+    if (entry->stray)
+        km_error_set(ret, "mistyped: the letter '%c' is no digit of a share; use 0-9 and a-f",
+                     entry->stray);
+    else
+        km_error_set(ret, "%s, or mistyped; expected " KM_SHARE_PREFIX "-%s-...",
+                     err == KM_ERR_IDENTITY ? "a share of another backup" : "not a share", id);
+}
 
-        fputs(entry.has_begun ? "incomplete or mistyped; enter the rest, or all again: " : prompt,
-              stderr);
-        size_t line_len = read_hidden_line(entry.line, sizeof(entry.line));
-        if (line_len == 0)
+bool km_share_enter(struct km_share_input *input, const char *prompt,
+                    const uint8_t backup_id[KM_BACKUP_ID_LEN], unsigned len, unsigned *ret_number,
+                    uint8_t *ret_share)
+{
+    const size_t digits_max = ID_DIGITS + NUMBER_DIGITS_MAX + 2 * len + CHECKSUM_DIGITS;
+    struct entry entry = {0};
+    struct km_error rejection = {0};
+    bool has_rejection = false;
+    bool has_rejected_share = false;
+    enum km_err err = KM_ERR_CORRUPT;
+
+    input->is_terminal = isatty(STDIN_FILENO);
+    if (!input->is_terminal)
+        fputs(prompt, stderr);
+
+    while (err) {
+        if (input->is_terminal)
+            fputs(entry.has_begun ? INCOMPLETE "; enter the rest, or all again: " : prompt, stderr);
+        bool has_text = input->n_used < input->len || read_hidden_line(input);
+        if (input->is_terminal)
+            fputc('\n', stderr);
+        if (!has_text)
             break;
 
-        add_digits(&entry);
+        add_digits(&entry, input, digits_max);
         err = parse(&entry, backup_id, len, ret_number, ret_share);
-        if (!err || (err == KM_ERR_CORRUPT && entry.has_begun && entry.n_digits < digits_max))
+
+        bool is_share = entry.n_digits >= ID_DIGITS;
+        if (!err || (err == KM_ERR_CORRUPT && entry.has_begun && entry.n_digits < digits_max &&
+                     !(is_share && entry.stray)))
             continue;
 
-        forget_digits(&entry);
-        if (km_text_check("standard input", km_bytes(entry.line, line_len), &error) != KM_OK)
-            fprintf(stderr, "%s\n", error.reason);
-        else
-            fprintf(stderr, "%s, or mistyped; expected " KM_SHARE_PREFIX "-%s-...\n",
-                    err == KM_ERR_IDENTITY ? "a share of another backup" : "not a share", id);
+        /* A file gets one explanation, preferably about a share and not the text around it. */
+        if (input->is_terminal || !has_rejection || (is_share && !has_rejected_share))
+            explain(&entry, input, err, backup_id, &rejection);
+        if (input->is_terminal)
+            fprintf(stderr, "%s\n", rejection.reason);
+
+        has_rejection = true;
+        has_rejected_share |= is_share;
+        km_wipe(&entry, sizeof(entry));
+    }
+
+    if (!input->is_terminal) {
+        fputs(input->n_bytes > 0 ? "read from standard input\n" : "\n", stderr);
+        if (err && entry.has_begun && !has_rejected_share)
+            fputs("the share is " INCOMPLETE "\n", stderr);
+        else if (has_rejected_share || (err && has_rejection))
+            fprintf(stderr, "%s\n", rejection.reason);
     }
 
     km_wipe(&entry, sizeof(entry));

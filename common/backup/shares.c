@@ -23,6 +23,7 @@
 #include <string.h>
 
 #define PREFIX KM_SHARE_PREFIX "-"
+#define REPEATS_MAX 100 /* of shares in a file; replies to mail quote them */
 
 /* libgfshare has no way to report a failure here. */
 static void fill_random(unsigned char *bytes, unsigned len)
@@ -172,6 +173,8 @@ enum km_err km_shares_ask(const Kmw__BackupHeader *header, unsigned len, struct 
     const unsigned quorum = header->quorum;
     KM_CLEANUP(km_secret_free) struct km_secret shares = KM_SECRET_EMPTY;
     uint8_t numbers[KM_SHARES_MAX] = {0};
+    struct km_share_input input = {0};
+    unsigned n_repeated = 0;
     unsigned n = 0;
 
     if (km_secret_new(&shares, quorum * len) != KM_OK)
@@ -182,15 +185,26 @@ enum km_err km_shares_ask(const Kmw__BackupHeader *header, unsigned len, struct 
         unsigned number;
 
         snprintf(prompt, sizeof(prompt), "share %u of %u: ", n + 1, quorum);
-        if (!km_share_enter(prompt, header->id.data, len, &number, shares.data + n * len))
+        if (!km_share_enter(&input, prompt, header->id.data, len, &number, shares.data + n * len))
             break;
 
-        if (memchr(numbers, (int)number, n))
-            fprintf(stderr, "share %u was given already\n", number);
-        else
+        if (!memchr(numbers, (int)number, n)) {
             numbers[n++] = (uint8_t)number;
+            continue;
+        }
+
+        fprintf(stderr, "share %u was given already\n", number);
+        if (!input.is_terminal && ++n_repeated > REPEATS_MAX)
+            break;
     }
 
+    bool is_too_long = input.n_bytes > KM_SHARE_INPUT_MAX;
+    km_wipe(&input, sizeof(input));
+
+    if (is_too_long)
+        return KM_LOG_FAILURE(KM_ERR_DENIED,
+                              "standard input is longer than %d KiB; give only the shares",
+                              KM_SHARE_INPUT_MAX / 1024);
     if (n < quorum)
         return KM_LOG_FAILURE(KM_ERR_DENIED, "too few shares: %u given, %u needed", n, quorum);
     return combine(numbers, shares.data, n, len, ret_key);
