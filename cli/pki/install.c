@@ -7,6 +7,7 @@
 #include "config.h"
 
 #include "cli/client/server_list.h"
+#include "cli/core/input.h"
 #include "cli/pki/credentials.h"
 #include "cli/pki/invitation.h"
 
@@ -54,13 +55,16 @@ static enum cli_exit read_answers(struct job *job)
 
     assert(job->source); /* the operand is required */
     km_check_allocation((job->answers = sk_X509_new_null()) != NULL);
-    if (strcmp(job->source, "-") == 0)
-        return add_answers(job, BIO_new_fp(stdin, BIO_NOCLOSE), "standard input");
-
-    if (!pki_list_files(job->source, "*", &paths))
+    if (strcmp(job->source, "-") != 0 && !pki_list_files(job->source, "*", &paths))
         return CLI_FAILED;
-    if (paths.gl_pathc == 0) /* not a directory with files */
-        return add_answers(job, BIO_new_file(job->source, "re"), job->source);
+
+    if (paths.gl_pathc == 0) { /* not a directory with files */
+        KM_CLEANUP(km_secret_free) struct km_secret text = KM_SECRET_EMPTY;
+
+        KM_TRY(cli_input_read(job->source, CLI_PEM_FILE_MAX, &text));
+        return add_answers(job, BIO_new_mem_buf(text.data, (int)text.len),
+                           cli_input_name(job->source));
+    }
 
     for (size_t i = 0; i < paths.gl_pathc; i++)
         KM_TRY(add_answers(job, BIO_new_file(paths.gl_pathv[i], "re"), paths.gl_pathv[i]));

@@ -60,6 +60,8 @@ class People(RequestTest):
             succeeded(self.keymoot(*command, "--config", f"{name}/{name}.conf"))
 
         self.assert_fails(self.pki("install", "otto.crt", "--dir", "dora"), "key is not in dora")
+        self.path("long").write_bytes(bytes(2 << 20))
+        self.assert_fails(self.pki("install", "long", "--dir", "dora"), "is longer than")
 
         for name in ("cara", "carl"):
             self.certify("custodian", name)
