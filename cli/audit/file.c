@@ -10,6 +10,7 @@
 #include "common/util/file.h"
 #include "common/util/log.h"
 #include "common/util/result.h"
+#include "common/util/text.h"
 #include "common/util/try.h"
 
 #include <dirent.h>
@@ -27,14 +28,17 @@
  * beyond which verification goes on. */
 #define FOREIGN_BYTES_MAX (1024 * 1024)
 
+#define LINE_SIZE (KM_AUDIT_LINE_MAX + 3) /* with a byte order mark */
+
 /* --- appending --- */
 
 static bool begins_with(int fd, const char *start)
 {
-    char bytes[32];
-    ssize_t n = pread(fd, bytes, MIN(strlen(start), sizeof(bytes)), 0);
+    uint8_t bytes[32];
+    ssize_t n = pread(fd, bytes, sizeof(bytes), 0);
 
-    return n >= 0 && memcmp(bytes, start, (size_t)n) == 0;
+    return n >= 0 &&
+           memcmp(bytes, start, MIN(strlen(start), km_text_normalize(bytes, (size_t)n))) == 0;
 }
 
 /* Returns false with errno set. */
@@ -49,6 +53,8 @@ static bool remove_incomplete_line(int fd)
         return false;
 
     const char *newline = memrchr(tail, '\n', (size_t)n);
+    if (!newline)
+        newline = memrchr(tail, '\r', (size_t)n);
     if (!newline && start > 0) {
         errno = EBADMSG;
         return false;
@@ -91,17 +97,25 @@ bool audit_file_sync(FILE *file, const char *path)
 
 /* --- reading --- */
 
-/* Returns the length of the next line, or 0 at the end. It adds all bytes that it reads to
- * `*n_bytes`, and stops once they exceed FOREIGN_BYTES_MAX. */
-static size_t read_line(FILE *file, char ret[KM_AUDIT_LINE_MAX], size_t *n_bytes)
+/* Returns the length of the next line, or 0 at the end. The line has no byte order mark, and any
+ * line end becomes a newline. It adds the bytes that it reads to `*n_bytes`, and stops once they
+ * exceed FOREIGN_BYTES_MAX. */
+static size_t read_line(FILE *file, char ret[LINE_SIZE], size_t *n_bytes)
 {
     size_t len = 0;
+    int c = 0;
 
-    for (int c = 0; c != '\n' && *n_bytes <= FOREIGN_BYTES_MAX && (c = getc_unlocked(file)) != EOF;
+    for (; c != '\n' && c != '\r' && *n_bytes <= FOREIGN_BYTES_MAX &&
+           (c = getc_unlocked(file)) != EOF;
          ++*n_bytes)
-        if (len < KM_AUDIT_LINE_MAX)
+        if (len < LINE_SIZE)
             ret[len++] = (char)c;
-    return len;
+
+    if (c == '\r' && (c = getc_unlocked(file)) != '\n')
+        ungetc(c, file);
+
+    len = km_text_normalize((uint8_t *)ret, len);
+    return MIN(len, KM_AUDIT_LINE_MAX);
 }
 
 static bool fail_as_foreign(const char *path, const char *start, uint64_t last_number)
@@ -122,7 +136,7 @@ static bool fail_as_foreign(const char *path, const char *start, uint64_t last_n
 
 bool audit_file_read(FILE *file, const char *path, const struct audit_lines *lines)
 {
-    char line[KM_AUDIT_LINE_MAX];
+    char line[LINE_SIZE];
     uint64_t number = 0;
     uint64_t last_number = 0; /* of the last line that began as expected */
     size_t n_bytes = 0;       /* since that line */
@@ -130,7 +144,11 @@ bool audit_file_read(FILE *file, const char *path, const struct audit_lines *lin
     for (size_t len; (len = read_line(file, line, &n_bytes)) > 0;) {
         if (n_bytes > FOREIGN_BYTES_MAX)
             return fail_as_foreign(path, lines->start, last_number);
-        if (!lines->receive(lines->arg, line, len, path, ++number))
+
+        number++;
+        if (line[0] == '\n')
+            continue;
+        if (!lines->receive(lines->arg, line, len, path, number))
             return false;
 
         if (memcmp(line, lines->start, MIN(len, strlen(lines->start))) == 0) {
