@@ -85,6 +85,17 @@ static enum km_err fail_unknown(const char *field, unsigned value, struct km_err
                    field, value);
 }
 
+/* The earliest builds also wrote format 1, with another layout. The padding of their label covers
+ * the end of `writer`, and their first chunk lies in `spare`. */
+static bool predates_first_release(const struct envelope_header *header)
+{
+    const size_t n = 8; /* too many for a public key to end with zeros by chance */
+
+    return IS_UNRELEASED(header->format) ||
+           (header->format == 1 && sodium_is_zero(header->writer + sizeof(header->writer) - n, n) &&
+            !sodium_is_zero(header->spare, sizeof(header->spare)));
+}
+
 enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_error *error)
 {
     struct envelope_header header = {0};
@@ -96,7 +107,7 @@ enum km_err envelope_read_header(int fd, struct envelope_header *ret, struct km_
         return km_fail(error, KM_ERR_CORRUPT, "it is empty");
     if (memcmp(header.magic, MAGIC, sizeof(header.magic)) != 0)
         return km_fail(error, KM_ERR_CORRUPT, "it was not written by `keymoot encrypt`");
-    if (IS_UNRELEASED(header.format))
+    if (predates_first_release(&header))
         return km_fail(error, KM_ERR_TOO_OLD, "it was %s", km_err_text(KM_ERR_TOO_OLD));
     if (len > (ssize_t)sizeof(header.magic) && header.format != FORMAT)
         return fail_unknown("format", header.format, error);

@@ -91,6 +91,13 @@ def test_a_backup_is_refused(old, cluster):
         assert_refused(cluster.keymoot(*command, old / "backup.kmb", **options))
 
 
+@pytest.mark.parametrize("commit", ["a54dbd0e", "a6e7d421", "0e4f7956"])
+def test_an_earlier_layout_of_format_1_is_refused(commit, tmp_path):
+    command = ["git", "-C", SOURCE, "show", f"{commit}:tests/system/formats/sample/file.enc"]
+    (tmp_path / "file.enc").write_bytes(subprocess.check_output(command))
+    assert_refused(sample.keymoot("inspect", tmp_path / "file.enc"))
+
+
 def test_an_encrypted_file_is_refused(old, tmp_path):
     assert_refused(sample.keymoot("inspect", old / "file.enc"))
 
