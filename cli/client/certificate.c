@@ -383,7 +383,7 @@ static bool is_better_own(X509 *a, X509 *b)
 
 /* One warning is enough, because a key store may also hold every root that its program trusts. */
 static void warn_of_others(const STACK_OF(X509) * all, const STACK_OF(X509) * chain,
-                           const char *source)
+                           bool has_other_keys, const char *source)
 {
     const X509 *own = sk_X509_value(chain, 0);
     const X509 *first = NULL;
@@ -408,7 +408,7 @@ static void warn_of_others(const STACK_OF(X509) * all, const STACK_OF(X509) * ch
                km_format_time((uint64_t)km_validity_of(own).end_s * 1000, end));
     if (n > 1)
         snprintf(more, sizeof(more), " and %d more", n - 1);
-    if (first)
+    if (first && !has_other_keys)
         km_log(KM_LOG_WARN,
                "leaving out '%s'%s of %s, which %s not in the key's chain; check whether an "
                "intermediate certificate is missing",
@@ -417,7 +417,7 @@ static void warn_of_others(const STACK_OF(X509) * all, const STACK_OF(X509) * ch
 }
 
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
-                                      const char *source)
+                                      bool has_other_keys, const char *source)
 {
     KM_CLEANUP(certificate_chain_freep) STACK_OF(X509) *chain = new_list();
     X509 *own = NULL;
@@ -435,7 +435,7 @@ enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_P
 
     add_once(chain, own);
     extend_chain(chain, certificates);
-    warn_of_others(certificates, chain, source);
+    warn_of_others(certificates, chain, has_other_keys, source);
 
     while (sk_X509_num(certificates) > 0)
         X509_free(sk_X509_pop(certificates));

@@ -39,9 +39,9 @@ const Kmw__KeyInfo *certificate_find_key(const X509 *certificate, const struct k
 /* Turns `certificates` into the chain of `key`, a public or private key. Fails if none of them is
  * for that key. Of several, it prefers one that is valid, then one from a CA, then the last to
  * expire. Removes duplicates and, with a warning, certificates that are not part of the chain.
- * `source` names their file in messages. */
+ * `source` names their file in messages. If it `has_other_keys`, such certificates are expected. */
 enum cli_exit certificate_chain_order(STACK_OF(X509) * certificates, const EVP_PKEY *key,
-                                      const char *source);
+                                      bool has_other_keys, const char *source);
 
 /* Stores `chain` for the private key `version`, and removes that version's other certificates. This
  * needs a client's login. It can be repeated after an interruption. `ret_is_changed` may be NULL;

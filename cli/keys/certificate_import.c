@@ -103,7 +103,7 @@ static enum cli_exit find_version(struct job *job)
             "%s has several certificates for this key that are valid; remove all but one",
             job->file);
 
-    KM_TRY(certificate_chain_order(job->chain, public_key, job->file));
+    KM_TRY(certificate_chain_order(job->chain, public_key, false /* has_other_keys */, job->file));
     if (certificate_find(job->chain, job->version) != sk_X509_value(job->chain, 0))
         return explain_missing_key(job);
     return CLI_OK;

@@ -24,6 +24,7 @@
 #define PEM_BEGIN "-----BEGIN "
 #define PEM_NAME "friendlyName: " /* as `openssl pkcs12` prints it before a block */
 #define NAME_SIZE 256
+#define COPIES_MAX 16 /* of one key in a file; comparing each takes a pass */
 #define PKCS_OID "\x2a\x86\x48\x86\xf7\x0d\x01" /* 1.2.840.113549.1 */
 
 #define NO_KEY "it has no private key, but perhaps a public key or certificate; name the key's file"
@@ -359,6 +360,10 @@ static bool read_block(struct key_bundle *bundle, const uint8_t *previous, const
         name[strcspn(name, "\n")] = '\0';
     }
 
+    const uint8_t *newline = find_text(start, end, "\n");
+    if (find_text(start, newline ? newline : end, "-----END "))
+        return key_bundle_fail(bundle, "it has a PEM block on one line; restore its line breaks, "
+                                       "and put quotes around a shell variable that holds it");
     if (start > previous && strchr(" \t>#", start[-1]))
         return key_bundle_fail(bundle, "it has an indented or quoted PEM block; remove what "
                                        "precedes its lines");
@@ -483,15 +488,54 @@ enum km_err key_bundle_list(struct key_bundle *bundle, const uint8_t *data, size
     return err == KM_ERR_NOT_FOUND && has_ssh_key ? KM_OK : err;
 }
 
+static bool has_same_key(const struct key_bundle *a, const struct key_bundle *b)
+{
+    if (a->purposes != b->purposes || a->mechanisms != b->mechanisms ||
+        strcmp(a->algorithm, b->algorithm) != 0)
+        return false;
+    if (a->pkey || b->pkey)
+        return a->pkey && b->pkey && EVP_PKEY_eq(a->pkey, b->pkey) == 1;
+    return a->secret.len > 0 && km_secret_equal(&a->secret, &b->secret);
+}
+
+/* True if all entries can be decoded, and are one key for the same purposes. */
+static bool has_only_copies(const struct key_bundle *bundle, const uint8_t *data, size_t len)
+{
+    const struct key_bundle blank = {.get_passphrase = bundle->get_passphrase,
+                                     .arg = bundle->arg,
+                                     .passphrase_form = bundle->passphrase_form,
+                                     .chosen = 1};
+    KM_CLEANUP(key_bundle_fini) struct key_bundle first = blank;
+
+    if (bundle->n_visited > COPIES_MAX || visit_all(&first, data, len) != KM_OK)
+        return false;
+
+    for (int i = 2; i <= bundle->n_visited; i++) {
+        KM_CLEANUP(key_bundle_fini) struct key_bundle other = blank;
+
+        other.chosen = i;
+        if (visit_all(&other, data, len) != KM_OK || !has_same_key(&first, &other))
+            return false;
+    }
+
+    return true;
+}
+
 static bool decode_wanted(struct key_bundle *bundle, const uint8_t *data, size_t len)
 {
     if (bundle->n_visited == 0)
         return key_bundle_fail(bundle, NO_KEY);
 
     bundle->chosen = choose_entry(bundle);
+    bundle->has_one_value = bundle->n_visited == 1;
+    if (bundle->chosen == 0 && !bundle->entry && has_only_copies(bundle, data, len)) {
+        bundle->chosen = 1;
+        bundle->has_one_value = true;
+    }
+
     if (bundle->chosen == 0)
         return fail_choice(bundle);
-    if (bundle->n_visited > 1)
+    if (!bundle->has_one_value)
         key_bundle_skip(bundle, "its other keys");
 
     return visit_all(bundle, data, len) == KM_OK &&

@@ -35,12 +35,14 @@ struct key_bundle {
 
     EVP_PKEY *pkey; /* NULL for a secret key */
     struct km_secret secret;
+    char algorithm[16];            /* that the file states for `secret`, as --algorithm; or "" */
     STACK_OF(X509) * certificates; /* NULL if there are none */
     unsigned purposes;             /* of a JWK, as enum key_stated_purpose; 0: it states none */
     const char *mechanisms;        /* for the cipher of a JWK, as --mechanisms (static); or NULL */
     char skipped[256];             /* names the file's other parts */
     struct km_error error;         /* the cause and remedy of a failure; "it" is the file */
     STACK_OF(OPENSSL_STRING) * names; /* of the entries; "" for one without */
+    bool has_one_value;               /* all entries are known to be the same key */
 
     /* Between the decoders: */
     int chosen;             /* the number of the entry to decode; 0 in the first pass */

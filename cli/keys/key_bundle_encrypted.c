@@ -233,6 +233,22 @@ bool key_bundle_decrypt_pem(struct key_bundle *bundle, char *header, const uint8
 
 /* --- PKCS#12 --- */
 
+#define AES_OID "2.16.840.1.101.3.4.1" /* Java names the arc, and no mode in it */
+
+/* A stored password, and a key of any other type, leaves the choice to the user. */
+static void note_algorithm(struct key_bundle *bundle, const ASN1_OBJECT *algorithm, int key_len)
+{
+    char oid[64] = "";
+    char name[64] = "";
+
+    OBJ_obj2txt(oid, sizeof(oid), algorithm, 1 /* no_name */);
+    OBJ_obj2txt(name, sizeof(name), algorithm, 0 /* no_name */);
+    if (strcmp(oid, AES_OID) == 0 || strstr(oid, AES_OID ".") == oid)
+        snprintf(bundle->algorithm, sizeof(bundle->algorithm), "aes-%d", 8 * key_len);
+    else if (strstr(name, "hmac") == name)
+        snprintf(bundle->algorithm, sizeof(bundle->algorithm), "generic-secret");
+}
+
 /* Java encrypts a secret key like a private one, with the raw bytes in the place of the key. */
 static bool decode_java_secret(struct key_bundle *bundle, const PKCS12_SAFEBAG *bag)
 {
@@ -245,14 +261,17 @@ static bool decode_java_secret(struct key_bundle *bundle, const PKCS12_SAFEBAG *
     KM_CLEANUP(pkcs8_fini) struct pkcs8 key = {0};
     bool is_ok = encrypted ? unlock_pkcs8(bundle, encrypted, &key)
                            : key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);
+    const ASN1_OBJECT *algorithm;
     const uint8_t *secret;
     int len;
 
     X509_SIG_free(encrypted);
     if (!is_ok)
         return false;
-    if (!key.info || PKCS8_pkey_get0(NULL, &secret, &len, NULL, key.info) != 1)
+    if (!key.info || PKCS8_pkey_get0(&algorithm, &secret, &len, NULL, key.info) != 1)
         return key_bundle_fail(bundle, KEY_BUNDLE_DAMAGED);
+
+    note_algorithm(bundle, algorithm, len);
     return km_secret_new_from(&bundle->secret, secret, (size_t)len) == KM_OK ||
            key_bundle_fail(bundle, "out of memory");
 }

@@ -64,13 +64,16 @@ static EVP_PKEY *build_rsa_key(const struct part parts[RSA_PARTS])
     BN_CTX_start(ctx);
     for (size_t i = 0; is_ok && i < RSA_NUMBERS; i++) {
         numbers[i] = BN_CTX_get(ctx);
-        if (i < RSA_PARTS)
-            is_ok = read_number(parts[i], numbers[i]);
-        else
+        if (i >= RSA_PARTS)
             is_ok = reduce_exponent(numbers[RSA_D], numbers[RSA_P + i - RSA_DP], ctx, numbers[i]);
-
-        is_ok = is_ok && OSSL_PARAM_BLD_push_BN(builder, names[i], numbers[i]);
+        else if (i != RSA_QINV || parts[i].len > 0)
+            is_ok = read_number(parts[i], numbers[i]);
     }
+
+    if (is_ok && parts[RSA_QINV].len == 0)
+        is_ok = BN_mod_inverse(numbers[RSA_QINV], numbers[RSA_Q], numbers[RSA_P], ctx) != NULL;
+    for (size_t i = 0; is_ok && i < RSA_NUMBERS; i++)
+        is_ok = OSSL_PARAM_BLD_push_BN(builder, names[i], numbers[i]);
 
     EVP_PKEY *pkey = is_ok ? km_pkey_from(NULL, "RSA", EVP_PKEY_KEYPAIR, builder) : NULL;
 
@@ -213,8 +216,11 @@ static struct part decode_base64(struct jwk *jwk, const json_t *text, int varian
 
 static struct part take_member(struct jwk *jwk, const char *name)
 {
-    struct part part = decode_base64(jwk, json_object_get(jwk->members, name),
-                                     sodium_base64_VARIANT_URLSAFE_NO_PADDING);
+    const json_t *text = json_object_get(jwk->members, name);
+    struct part part = decode_base64(jwk, text, sodium_base64_VARIANT_URLSAFE_NO_PADDING);
+
+    if (part.len == 0) /* some writers use the standard alphabet */
+        part = decode_base64(jwk, text, sodium_base64_VARIANT_ORIGINAL_NO_PADDING);
 
     json_object_del(jwk->members, name);
     return part;

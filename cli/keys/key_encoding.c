@@ -32,6 +32,26 @@ static bool has_zero_in_each_pair(const struct km_secret *content)
     return content->len % 2 == 0;
 }
 
+/* True for one line in a code page such as Latin-1 or CP1251, if fewer than one in a million random
+ * keys of its length are such a line. */
+static bool is_line_in_code_page(const struct km_secret *content)
+{
+    const uint8_t *data = content->data;
+    size_t len = content->len;
+    double chance = 1;
+
+    for (const char *end = "\n\r"; *end && len > 0 && data[len - 1] == *end; end++, len--)
+        chance /= 256;
+
+    for (size_t i = 0; i < len; i++) {
+        if (data[i] < ' ' || (data[i] >= 0x7f && data[i] < 0xa0))
+            return false;
+        chance *= 191.0 / 256; /* the share of the printable bytes */
+    }
+
+    return chance < 1e-6;
+}
+
 /* Fewer than one in 10,000 random keys of 16 bytes do, and almost no longer ones. */
 static bool looks_like_text(const struct km_secret *content)
 {
@@ -39,7 +59,7 @@ static bool looks_like_text(const struct km_secret *content)
     bool has_utf16_mark =
         content->len > 2 && (memcmp(data, "\xff\xfe", 2) == 0 || memcmp(data, "\xfe\xff", 2) == 0);
 
-    if (has_zero_in_each_pair(content))
+    if (has_zero_in_each_pair(content) || is_line_in_code_page(content))
         return true;
 
     for (size_t i = 0; i < content->len; i++)

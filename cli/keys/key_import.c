@@ -91,6 +91,32 @@ static enum cli_exit check_secret(const struct import *import)
     return CLI_OK;
 }
 
+/* The algorithm that a Java store states is the default, and --algorithm must agree with it. */
+static enum cli_exit adopt_algorithm(struct import *import)
+{
+    const char *name = import->bundle.algorithm;
+    struct km_error error = {0};
+
+    if (name[0] == '\0')
+        return CLI_OK;
+    if (import->certificate_file)
+        return KM_LOG_FAILURE(CLI_USAGE, "the input is a secret key; leave out --certificate");
+
+    const struct key_algorithm *stated = key_algorithm_find(name, &error);
+    if (!stated)
+        return cli_fail(CLI_FAILED, &error);
+
+    if (!import->algorithm) {
+        import->algorithm = stated;
+        import->options.algorithm = name;
+    } else if ((stated->key_type == CKK_AES) != (import->algorithm->key_type == CKK_AES)) {
+        return KM_LOG_FAILURE(CLI_USAGE, "the store has this key as %s; leave out --algorithm",
+                              name);
+    }
+
+    return CLI_OK;
+}
+
 static enum cli_exit describe_pair(struct import *import)
 {
     KM_CLEANUP(km_secret_free) struct km_secret packed = KM_SECRET_EMPTY;
@@ -118,7 +144,7 @@ static enum cli_exit describe_pair(struct import *import)
 /* In a file with several keys, the certificates may all belong to the others. */
 static void drop_foreign_certificates(struct key_bundle *bundle)
 {
-    if (sk_OPENSSL_STRING_num(bundle->names) == 1 && bundle->pkey)
+    if (bundle->has_one_value && bundle->pkey)
         return;
 
     for (int i = 0; bundle->pkey && i < sk_X509_num(bundle->certificates); i++)
@@ -144,7 +170,10 @@ static enum cli_exit read_chain(struct import *import)
         bundle->certificates = all;
     }
 
-    return source ? certificate_chain_order(bundle->certificates, bundle->pkey, source) : CLI_OK;
+    bool has_other_keys = !all && !bundle->has_one_value;
+    return source
+               ? certificate_chain_order(bundle->certificates, bundle->pkey, has_other_keys, source)
+               : CLI_OK;
 }
 
 static enum cli_exit read_input(struct import *import)
@@ -159,6 +188,7 @@ static enum cli_exit read_input(struct import *import)
     import->bundle.wants_secret = import->algorithm != NULL;
     KM_TRY(key_file_decode(import->file, import->passphrase_file, &import->bundle));
     drop_foreign_certificates(&import->bundle);
+    KM_TRY(adopt_algorithm(import));
     if (!import->bundle.pkey)
         return check_secret(import);
 

@@ -70,13 +70,25 @@ class Stores(FileTest):
         self.assert_fails(1, "several keys (1 'web', 2 'hooks', 3 'cl", *command, "x")
         self.assert_fails(1, "--entry does not select", *command, "web", "--entry", "4")
 
-        self.ok(*command, "Web")
+        with self.subTest("the certificates of other entries"):
+            process = self.key(*command, "Web")
+            self.assertEqual(process.returncode, 0, process.stderr)
+            self.assertNotIn("intermediate", process.stderr)
         self.assertEqual(self.certificate_of("Web"), keytool("-exportcert", "web"))
         self.assertEqual(self.certificate_of("only"), self.certificate_of("Web"))
         self.assertIn("ed25519", self.ok(*command, "web", "--entry", "3"))
         self.ok(*command, "mac", "--entry", "hooks", *MAC)
         self.assert_value(self.find("mac"), secret.encode())
         self.assertEqual(self.count_certificates(), 3)
+
+        for java, stated, other in (
+            ("AES", "aes-256", "generic-secret"),
+            ("HmacSHA256", "generic-secret", "aes-256"),
+        ):
+            with self.subTest(java):
+                keytool("-genseckey", java, "-keyalg", java, "-keysize", "256")
+                self.assert_fails(2, f"this key as {stated}", *command, java, "--algorithm", other)
+                self.assertIn(stated, self.ok(*command, java))
 
         # OpenSSL prints the names before the blocks.
         pem = openssl("pkcs12", "-in", store, "-passin", "pass:sesame", "-noenc")
@@ -234,6 +246,27 @@ class Encodings(FileTest):
 
         self.ok(*self.importing("k", jwk(kty="EC", crv="P-521", x=x[1:], y=b"\0" + y, d=scalar)))
         self.assert_pair("k", pem)
+
+    def test_other_forms_of_one_key(self):
+        self.start()
+        pem = generate("RSA")
+        numbers = numbers_of(pem)
+        names = {"n": "modulus", "d": "privateExponent", "p": "prime1", "q": "prime2"}
+        members = {member: numbers[name] for member, name in names.items()}
+        standard = {member: base64.b64encode(value).decode() for member, value in members.items()}
+        standard["qi"] = base64.b64encode(numbers["coefficient"]).decode()
+
+        for label, content in {
+            "twice": pem + pem,
+            "two encodings": pem + openssl("pkey", "-traditional", data=pem),
+            "only the primes": jwk(kty="RSA", e="AQAB", **members),
+            "standard base64": jwk(kty="RSA", e="AQAB", **standard),
+        }.items():
+            with self.subTest(label):
+                self.ok(*self.importing(label, content))
+                self.assert_pair(label, pem)
+
+        self.assert_fails(1, "on one line", *self.importing("x", pem.replace(b"\n", b" ")))
 
     def test_a_certificate_with_another_encoding_of_the_key(self):
         self.start()

@@ -208,7 +208,7 @@ class Formats(TransferTest):
             (EXIT_USAGE, "leave out --algorithm", pem),
             (EXIT_USAGE, "leave out --algorithm", pkcs8_of(pem) + b"\n"),
             (1, "no intact private key", public_of(pem)),
-            (1, "several keys", pem + pem),
+            (1, "several keys", pem + generate("ED25519")),
             (1, "several keys", jwk(keys=[{}, {}])),
             (1, "without the primes", jwk(kty="RSA", n="AQAB", e="AQAB", d="AQAB")),
             (1, "damaged", pem + pem[:60]),
