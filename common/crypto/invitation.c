@@ -18,7 +18,7 @@
 
 #define PEM_NAME "KEYMOOT INVITATION"
 #define PEM_BEGIN "BEGIN " PEM_NAME
-#define PEM_END "--END"
+#define PEM_END "END"
 #define SERVERS_MAX 32
 #define LABEL_MAX 32
 
@@ -70,24 +70,43 @@ static bool is_valid(const Kmw__InvitationFile *invitation)
     return invitation->ca.len > 0 && invitation->certificate.len > 0 && invitation->key.len > 0;
 }
 
-/* Mail indents, quotes and wraps text, so everything that is no digit of base64 is skipped. Returns
- * the number of bytes in `ret`, which has room for `len`, or -1. */
+/* Returns the first PEM_END after a hyphen, or after one of the dashes U+2010 to U+2015 that word
+ * processors put in its place; or NULL. `at` is at least three bytes into the text. */
+static const uint8_t *find_end(const uint8_t *at, const uint8_t *end)
+{
+    for (; (at = memmem(at, (size_t)(end - at), PEM_END, strlen(PEM_END))); at++)
+        if (at[-1] == '-' || (at[-3] == 0xe2 && at[-2] == 0x80 && at[-1] >= 0x90 && at[-1] <= 0x95))
+            return at;
+    return NULL;
+}
+
+/* Mail indents, quotes and wraps text, so everything that is no digit of base64 is skipped. That
+ * includes the padding, and escapes of quoted-printable such as =3D. Returns the number of bytes in
+ * `ret`, which has room for `len`, or -1. */
 static int decode_block(const uint8_t *text, size_t len, uint8_t *ret)
 {
     const uint8_t *begin = memmem(text, len, PEM_BEGIN, strlen(PEM_BEGIN));
-    const uint8_t *end =
-        begin ? memmem(begin, len - (size_t)(begin - text), PEM_END, strlen(PEM_END)) : NULL;
+    const uint8_t *end = begin ? find_end(begin + strlen(PEM_BEGIN), text + len) : NULL;
     EVP_ENCODE_CTX *ctx = EVP_ENCODE_CTX_new();
     bool is_ok = ctx && end;
+    size_t n_digits = 0;
     int used = 0;
     int n = 0;
 
     if (is_ok)
         EVP_DecodeInit(ctx);
     for (size_t i = strlen(PEM_BEGIN); is_ok && begin + i < end; i++) {
-        if (!isalnum(begin[i]) && begin[i] != '+' && begin[i] != '/' && begin[i] != '=')
-            continue;
-        is_ok = EVP_DecodeUpdate(ctx, ret + used, &n, begin + i, 1) >= 0;
+        if (begin[i] == '=' && isxdigit(begin[i + 1]) && isxdigit(begin[i + 2])) {
+            i += 2;
+        } else if (isalnum(begin[i]) || begin[i] == '+' || begin[i] == '/') {
+            is_ok = EVP_DecodeUpdate(ctx, ret + used, &n, begin + i, 1) >= 0;
+            used += n;
+            n_digits++;
+        }
+    }
+
+    for (; is_ok && n_digits % 4 != 0; n_digits++) {
+        is_ok = EVP_DecodeUpdate(ctx, ret + used, &n, (const uint8_t *)"=", 1) >= 0;
         used += n;
     }
 

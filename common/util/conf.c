@@ -63,6 +63,16 @@ enum km_err km_conf_expected(struct km_error *error, const char *what)
     return km_fail(error, KM_ERR_CONF, "expected %s", error->reason);
 }
 
+/* Returns a remark on a character of `text` that a message cannot show, or "". */
+static const char *name_invisible(const char *text)
+{
+    if (strstr(text, "\u00a0") || strstr(text, "\u202f"))
+        return " (with a no-break space)";
+    if (strstr(text, "\u200b") || strstr(text, "\ufeff"))
+        return " (with a zero-width space)";
+    return "";
+}
+
 /* Prefixes the reason with the location and the offending text. Returns KM_ERR_CONF. */
 static enum km_err locate(struct reader *r, unsigned line, const char *section, const char *key,
                           const char *found)
@@ -72,8 +82,8 @@ static enum km_err locate(struct reader *r, unsigned line, const char *section, 
     snprintf(shown, sizeof(shown), "%.*s%s", FOUND_MAX, found,
              strlen(found) > FOUND_MAX ? "..." : "");
     km_sanitize_text(shown);
-    km_error_set(r->error, "%s:%u: [%s]%s%s: found %s, %s", r->path, line, section,
-                 key[0] != '\0' ? " " : "", key, shown, r->error->reason);
+    km_error_set(r->error, "%s:%u: [%s]%s%s: found %s%s, %s", r->path, line, section,
+                 key[0] != '\0' ? " " : "", key, shown, name_invisible(found), r->error->reason);
     return KM_ERR_CONF;
 }
 

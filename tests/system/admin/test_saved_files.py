@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import json
 import os
+import quopri
 import re
 import subprocess
 import textwrap
@@ -15,6 +16,7 @@ from unittest import mock
 
 from fixture import SO_PIN, USER_PIN, attribute, backup, ck, keyset, master_key, require_ok
 from fixture.agent import Agent
+from fixture.audit import Auditor
 from fixture.bootstrap import BootstrapTest
 from fixture.child import MODULE, Child
 from fixture.cryptoki import UserSession
@@ -199,6 +201,25 @@ class Forms(SavedFileTest):
             with self.subTest(name):
                 self.check_forms(*row)
 
+    def test_audit_files_are_read_in_each_form(self):
+        self.start()
+        auditor = Auditor(self.cluster)
+        auditor.checkpoint()
+        auditor.export()
+        expected = auditor.verify_offline()
+        texts = {path: path.read_text() for path in (auditor.checkpoint_file, auditor.export_file)}
+
+        for name in FORMS.keys() - {"no final newline"}:  # which is how a cut line looks
+            with self.subTest(name):
+                for path, text in texts.items():
+                    path.write_bytes(FORMS[name](text))
+                self.assertEqual(auditor.verify_offline(), expected)
+
+                auditor.run("export", "--out", auditor.export_file)
+                saved = FORMS[name](texts[auditor.export_file])
+                self.assertTrue(auditor.export_file.read_bytes().startswith(saved))
+                auditor.verify_offline()
+
     def log_in(self, pin_file):
         process = self.list_keys("pay", pin_file)
         self.user.login()  # so that wrong PINs do not add up
@@ -232,6 +253,16 @@ class Forms(SavedFileTest):
             self.assertNotEqual(process.returncode, 0)
             self.assertRegex(process.stderr, "(?s)mistyped.*too few shares")
 
+        with self.subTest("a letter for a digit"):
+            self.assertIn("the letter 'O'", verify(f"{share[:40]}O{share[41:]}".encode()).stderr)
+        with self.subTest("two on one line"):
+            succeeded(verify(f"{mistyped} {share}".encode()))
+        for number, text in enumerate([b"a = b\n" * 50_000, b"\n" * 300_000, bytes(300_000)]):
+            with self.subTest("too long", number=number):
+                process = verify(text)
+                self.assertLess(process.stderr.count("\n"), 10)
+                self.assertIn("longer than 128 KiB", words(process))
+
     def test_invitations_survive_mail(self):
         self.start()
 
@@ -247,8 +278,11 @@ class Forms(SavedFileTest):
             lambda text: textwrap.indent(text, "\u00a0   ").encode(),
             lambda text: f"You wrote:\n{textwrap.indent(text, '> ')}Thanks".encode(),
             rewrap,
+            lambda text: quopri.encodestring(text.replace("\n-----END", "= \n-----END").encode()),
+            lambda text: text.replace("-----", "\u2014\u2013").encode(),
         ):
-            succeeded(enroll(save))
+            with self.subTest(line=save.__code__.co_firstlineno):
+                succeeded(enroll(save))
 
         self.assertIn("not a complete", words(enroll(lambda text: text[:-200].encode())))
 
@@ -297,6 +331,17 @@ class Ambiguous(SavedFileTest):
             self.assertIn("a blank at its start or end", words(process))
             self.assertNotIn(PIN, process.stderr)
 
+        for text, code in (
+            (f"{PIN}\u00a0\n", "00A0"),
+            (f"{PIN}\u200b", "200B"),
+            (f"{PIN}\u2028", "2028"),
+            (f"\ufeff\ufeff{PIN}", "FEFF"),
+            (PIN.replace(" ", "\u202f"), "202F"),
+        ):
+            with self.subTest(code):
+                _, process = self.create_token(self.file("saved", text.encode()))
+                self.assertIn(f"invisible character U+{code}", words(process))
+
     def test_a_blank_is_named_as_the_cause_of_a_refusal(self):
         self.start()
         saved = self.file("saved", USER_PIN + b" \r\n")
@@ -312,8 +357,10 @@ class Ambiguous(SavedFileTest):
         value = b"\xfb\xff" + os.urandom(30)
         text = f"{3 * PIN}\n"
         encodings = "utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"
-        for content in b"0f" * 16, *map(text.encode, encodings):
+        pages = f"{3 * PIN}\r\n".encode("latin-1"), f"{6 * 'пароль'}\n".encode("cp1251")
+        for content in b"0f" * 16, *map(text.encode, encodings), *pages:
             self.assert_fails(1, "--encoding", *self.importing("k", content, *MAC))
+        self.ok(*self.importing("could be random", b"\xe8" * 32, *MAC))
 
         cases = [
             ("hex", BOM + value.hex(":").upper().encode() + b"\r\n", value),
@@ -342,12 +389,17 @@ class Ambiguous(SavedFileTest):
         process = self.cluster.keymoot("status", config=self.file("long", lines.encode()))
         self.assertIn("more than 4096 settings", words(process))
 
+    def test_a_no_break_space_in_a_configuration_is_named(self):
+        self.start()
+        process = self.cluster.keymoot("status", config=self.file("saved", "\u00a0\n".encode()))
+        self.assertIn("a no-break space", words(process))
+
     def test_a_disk_image_is_not_read_to_its_end(self):
         self.start()
         image = self.file("disk.img", b"")
         os.truncate(image, 1 << 40)
         process = backup.verify(self.cluster, backup.Backup(image, ""))
-        self.assertIn("is not a keymoot backup", words(process))
+        self.assertIn("is not a keymoot backup; check the path", words(process))
 
         policy = self.file("policy", EXAMPLE.encode())
         for path in image, "/dev/zero":
@@ -367,7 +419,7 @@ class EarlierSecrets(SavedFileTest):
 
     def test_a_pin_keeps_its_bytes(self):
         self.start()
-        for pin in BOM + PIN.encode(), PIN.encode("utf-16"), f"{PIN} ".encode():
+        for pin in BOM + PIN.encode(), PIN.encode("utf-16"), f"{PIN} \u00a0".encode():
             require_ok(self.user.as_so().call(pin_init={"pin": pin}))
             succeeded(self.list_keys("pay", self.file("saved", pin + b"\r\n")))
             self.assertNotEqual(self.user.try_pin(PIN.encode()).rv, 0)
