@@ -12,6 +12,7 @@ import grpc
 from fixture import USER_PIN
 from fixture.agent import Agent, encode
 from fixture.child import MODULE, Child
+from fixture.enrollment import NOT_FOUND_STATUS
 from fixture.environment import BUILD, SOURCE, TIMEOUT_S
 from fixture.kmip_case import GCM
 from fixture.messages import load_messages
@@ -20,7 +21,6 @@ from fixture.ttlv import KmipClient, KmipError, date, enums
 from .module_calls import ModuleCalls
 
 TEXT = b"the text"
-NOT_FOUND_STATUS = 9
 
 # The answers to a request for a key by its name.
 FOUND, REFUSED, MISSING = "found", "refused", "missing"
