@@ -8,6 +8,8 @@
 #include "common/util/hex.h"
 #include "common/util/try.h"
 
+#include <string.h>
+
 #define OBJECT_ID_LEN 16 /* and that of a fingerprint */
 
 bool key_selects_version(const struct key_selector *selector)
@@ -283,11 +285,48 @@ static void drop_older_versions(struct key_list *list)
     list->n = 1;
 }
 
+/* Replaces the public key in `list` with the other half of its pair, if there is exactly one. Any
+ * client can store a copy of a public key, so the creator must be the same too. */
+static enum cli_exit complete_pair(const struct key_source *source,
+                                   const struct key_selector *selector, struct key_list *list,
+                                   struct km_error *error)
+{
+    const struct key_selector all = {.needs_private_keys = selector->needs_private_keys};
+    const Kmw__KeyInfo *half = list->keys[0];
+    KM_CLEANUP(key_list_free) struct key_list found = {0};
+    size_t n = 0;
+
+    KM_TRY(key_try_find_at(source, &all, &found, error));
+
+    for (size_t i = 0; i < found.n; i++)
+        if (found.keys[i]->class_ == CKO_PRIVATE_KEY && half->fingerprint.len > 0 &&
+            km_bytes_equal(found.keys[i]->fingerprint, half->fingerprint) &&
+            strcmp(found.keys[i]->creator, half->creator) == 0)
+            found.keys[n++] = found.keys[i];
+
+    if (n == 1) {
+        key_list_free(list);
+        *list = found;
+        list->n = 1;
+        found = (struct key_list){0};
+    }
+
+    return CLI_OK;
+}
+
 enum cli_exit key_resolve(struct login *login, struct key_selector *selector, struct key_list *ret,
                           struct km_error *error)
 {
-    selector->is_by_key = !selector->object;
-    KM_TRY(key_match(&(struct key_source){.login = login}, selector, ret, error));
+    const struct key_source source = {.login = login};
+    const bool is_exact = selector->object != NULL;
+
+    selector->is_by_key = !is_exact;
+    KM_TRY(key_match(&source, selector, ret, error));
+
+    /* The name was the object id of a public key, as the audit log has it for a verification. */
+    if (!is_exact && selector->object && !selector->skips_fingerprints && ret->n == 1 &&
+        ret->keys[0]->class_ == CKO_PUBLIC_KEY)
+        KM_TRY(complete_pair(&source, selector, ret, error));
 
     if (ret->n == 0) {
         km_fail_rv(error, CKR_OBJECT_HANDLE_INVALID,

@@ -7,6 +7,7 @@
 
 #include "common/audit/fields.h"
 #include "common/audit/page.h"
+#include "common/pkcs11/cryptoki.h"
 #include "common/util/hash_table.h"
 #include "common/util/try.h"
 
@@ -22,6 +23,9 @@
 #define OBJECTS_MAX 128 /* of a record */
 #define TOKEN_SIZE 64   /* for a label or an id */
 #define PROGRAM_SIZE 257
+
+/* A public key cannot do these. */
+#define SECRET_USES "use.sign,use.decrypt,key.unwrap,key.derive,key.decapsulate"
 
 static const struct cli_column columns[] = {
     {"IDENTITY", "identity"},
@@ -72,8 +76,9 @@ struct row {
  * equal label never joins two objects. It only prompts a lookup, because their rotation may not be
  * among the records. */
 struct known_keys {
-    json_t *parents; /* for an object's id, the id of an earlier object of its key */
+    json_t *parents; /* for an object's id, the id of another object of its key */
     json_t *owners;  /* for a token and a fingerprint, series or label, the first object's id */
+    json_t *secret;  /* the set of ids that are known not to be public keys */
     json_t *versions;
     unsigned n_lookups;
 };
@@ -117,8 +122,44 @@ static void join(struct known_keys *keys, const char *earlier, const char *later
 
     resolve_key(keys, strcpy(parent, earlier));
     resolve_key(keys, strcpy(child, later));
-    if (strcmp(parent, child) != 0)
+    if (strcmp(parent, child) == 0)
+        return;
+
+    if (json_object_get(keys->secret, child) && !json_object_get(keys->secret, parent))
+        json_object_set_new(keys->parents, parent, json_string(child));
+    else
         json_object_set_new(keys->parents, child, json_string(parent));
+}
+
+/* Makes `id` stand for its key, unless another object that is no public key does. */
+static void prefer_secret(struct known_keys *keys, const char *id)
+{
+    char root[AUDIT_ID_SIZE];
+
+    resolve_key(keys, strcpy(root, id));
+    if (json_object_get(keys->secret, root))
+        return;
+
+    json_object_set_new(keys->secret, id, json_true());
+    json_object_del(keys->parents, id);
+    join(keys, root, id);
+}
+
+/* True if `record` shows that its object number `i` is no public key. */
+static bool shows_secret(const json_t *record, size_t i)
+{
+    const json_t *objects = json_object_get(record, "objects");
+    const json_t *object = json_array_get(objects, i);
+    const json_t *attributes = json_object_get(object, "attributes");
+
+    if (km_audit_field_number(record, "rv") != 0)
+        return false;
+    if (strcmp(km_json_text(object, "role"), "new") != 0)
+        return i == 0 && audit_has_operation(record, SECRET_USES);
+
+    /* A new pair is recorded with its public key first. */
+    return i + 1 == json_array_size(objects) &&
+           km_audit_field_number(attributes, "CKA_CLASS") != CKO_PUBLIC_KEY;
 }
 
 /* Returns the first object that had this `value` of a `kind`. That is `id` itself if it is new. */
@@ -183,7 +224,9 @@ static void learn_keys(struct known_keys *keys, json_t *record)
     char token[AUDIT_ID_SIZE] = "";
     char first_id[AUDIT_ID_SIZE];
 
-    if (json_object_size(keys->parents) + json_object_size(keys->owners) >= ENTRIES_MAX)
+    if (json_object_size(keys->parents) + json_object_size(keys->owners) +
+            json_object_size(keys->secret) >=
+        ENTRIES_MAX)
         return;
 
     km_audit_field_text(record, "token", token, sizeof(token));
@@ -205,6 +248,8 @@ static void learn_keys(struct known_keys *keys, json_t *record)
         if (is_implied || is_one_key)
             join(keys, first_id, id);
         learn_object(keys, token, object, id);
+        if (shows_secret(record, i))
+            prefer_secret(keys, id);
         if (is_implied) {
             json_object_set(object, "label", json_object_get(first, "label"));
             json_object_set(object, "label_hex", json_object_get(first, "label_hex"));
@@ -452,8 +497,10 @@ json_t *audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
                         const struct audit_selection *selection, bool shows_others,
                         bool *ret_has_matches)
 {
-    struct known_keys known = {
-        .parents = json_object(), .owners = json_object(), .versions = selection->versions};
+    struct known_keys known = {.parents = json_object(),
+                               .owners = json_object(),
+                               .secret = json_object(),
+                               .versions = selection->versions};
     struct summary matches = {.keys = filter, .selection = *selection, .known = &known};
     struct summary others = {.keys = filter, .is_about_others = true, .known = &known};
 
@@ -486,5 +533,6 @@ json_t *audit_summarize(struct audit_cluster *cluster, Kmw__AuditFilter *filter,
     cli_table_free(second);
     json_decref(known.parents);
     json_decref(known.owners);
+    json_decref(known.secret);
     return result;
 }

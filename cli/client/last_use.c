@@ -116,6 +116,11 @@ struct last_use last_use_fetch_versions(struct login *login, const Kmw__KeyShowR
 {
     const struct key_source source = {.login = login};
 
+    if (show->key->class_ == CKO_PUBLIC_KEY)
+        return (struct last_use){
+            .time_ms = show->key->last_use_ms,
+            .doubt = "this is a public key, so the uses of its private key are not counted"};
+
     for (size_t i = 0; i < show->n_versions; i++)
         if (show->versions[i]->key_version == number)
             return last_use_fetch(&source, &show->versions[i], 1);

@@ -428,6 +428,11 @@ enum cli_exit cli_key_destroy(void)
     if (opt.cancels)
         KM_TRY(check_in_token(login, &opt));
 
+    /* This makes an object id as exact as --object, so a public key's never destroys its pair. */
+    KM_CLEANUP(key_list_free) struct key_list matches = {0};
+    opt.selector.is_by_key = !opt.selector.object;
+    KM_TRY(key_match_at(&(struct key_source){.login = login}, &opt.selector, &matches));
+
     struct target target = {.listed = key_require_one(login, &opt.selector)};
 
     target.show = key_require_versions(login, target.listed);

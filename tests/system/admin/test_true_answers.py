@@ -53,6 +53,30 @@ class Answers(Case):
         self.assertEqual(self.as_officer(f"{line} export")["rule"], "key-state")
         self.assertEqual(self.as_officer(f"{line} destroy")["decision"], "allow")
 
+    def test_the_ids_of_a_pair_select_its_private_key(self):
+        self.start()
+        self.cli("key create pp --algorithm ec-p256")
+        ids = {row["class"]: row["object"] for row in self.cli("key list pp --json")["keys"]}
+        public, data = ids["public"], self.file("data", "text")
+        self.cli(f"sign {data} --key pp --out {data}.1")
+
+        def summary():
+            rows = self.as_officer("audit search --key pp --summary --json")["matches"]
+            return {row["operation"]: row["key_id"] for row in rows}
+
+        wait_until(lambda: "use.sign" in summary(), "the signature is recorded")
+        with self.subTest("summary"):
+            self.assertEqual(set(summary().values()), {ids["private"]})
+        with self.subTest("--object"):
+            shown = self.cli(f"key show --object {public}")
+            self.assertRegex(shown, r"(?s)Object class: +public.*Last use: +unknown")
+
+        self.assertRegex(self.cli(f"key show {public}"), r"(?s)class: +private.*Last use: +2")
+        self.cli(f"sign {data} --key {public} --out {data}.2")
+        self.cli(f"key csr {public} --subject /CN=pp")
+        self.cli(f"key destroy {public} --yes")
+        self.cli(f"sign {data} --key pp --out {data}.3")
+
     def test_an_identity_that_is_shut_out_is_listed_once(self):
         self.start()
         self.cluster.new_token("other", "client/other")
