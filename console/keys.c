@@ -19,7 +19,7 @@
 #define BYTES_MAX ((size_t)64 * 1024 * 1024) /* about 200,000 keys */
 #define VALUES_MAX 100                       /* that are counted separately in one field */
 #define PAGE_ROWS 50
-#define SHORT_ID_LEN 8 /* the fewest digits of an id that a command prints */
+#define SHORT_ID_LEN 8 /* the fewest digits that find an id by its beginning */
 #define MAY_PROCESS ", may process"
 #define DAY_MS (24 * 3600 * 1000ULL)
 

@@ -300,15 +300,13 @@ static void add_names(struct search *search)
 /* These could be the names of other keys by chance, so they count only if nothing else matches. */
 static void add_last_resorts(struct search *search)
 {
-    char name[sizeof(KM_AUDIT_TAG_CKA_ID KM_AUDIT_TAG_SHORT_ID) + HEX_SIZE];
+    char name[sizeof(KM_AUDIT_TAG_CKA_ID) + HEX_SIZE];
 
     search->accepts_namesakes = true;
     if (search->hex[0] == '\0')
         return;
 
     snprintf(name, sizeof(name), KM_AUDIT_TAG_CKA_ID "%s", search->hex);
-    add(search->names, name);
-    snprintf(name, sizeof(name), KM_AUDIT_TAG_SHORT_ID "%s", search->hex);
     add(search->names, name);
 }
 

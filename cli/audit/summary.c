@@ -458,8 +458,7 @@ static void add_row(struct cli_table *table, const struct row *row)
     cli_table_number(table, key->is_event ? (json_int_t)MAX(row->count, row->proposed) : 0);
     cli_table_time(table, row->first_ms);
     cli_table_time(table, row->last_ms);
-    cli_table_cell(table, "%.*s", cli_options.is_json ? AUDIT_ID_SIZE : KM_AUDIT_SHORT_ID_DIGITS,
-                   key->id);
+    cli_table_cell(table, "%s", key->id);
     cli_table_cell(table, "%s", key->serial);
 }
 
@@ -468,7 +467,8 @@ static struct cli_table *take_table(struct summary *summary)
 {
     struct cli_table *table = cli_table_new("", columns, cli_options.is_json);
 
-    cli_table_set_optional(table, "FIRST,EVENTS,PROPOSED,FAILED,LAST,ADDRESS,OBJECT");
+    cli_table_set_optional(
+        table, "FIRST,EVENTS,PROPOSED,OBJECT,FAILED,LAST,ADDRESS,PROGRAM,TOKEN,VERSION");
 
     /* A later record may have shown that two rows are about one key. */
     for (struct row *row = summary->rows; row; row = row->hh.next)

@@ -37,12 +37,12 @@ static bool has_value(const json_t *object, const char *name, char *const *value
     return is_one_of(km_audit_field_text(object, name, text, sizeof(text)), values, n);
 }
 
-/* True if the filter has `tag` followed by the first `len_max` bytes of a member. */
-static bool has_tagged_value(const json_t *object, const char *name, size_t len_max,
-                             const char *tag, const Kmw__AuditFilter *filter)
+static bool has_cka_id(const json_t *object, const Kmw__AuditFilter *filter)
 {
-    const char *value = json_string_value(json_object_get(object, name));
-    size_t len = value ? strnlen(value, len_max) : 0;
+    const json_t *attributes = json_object_get(object, "attributes");
+    const char *value = json_string_value(json_object_get(attributes, "CKA_ID"));
+    size_t len = value ? strnlen(value, KM_AUDIT_TEXT_MAX) : 0;
+    const char *tag = KM_AUDIT_TAG_CKA_ID;
     size_t tag_len = strlen(tag);
 
     for (char *const *key = filter->keys; len > 0 && key < filter->keys + filter->n_keys; key++)
@@ -59,11 +59,7 @@ bool km_audit_has_key(const json_t *object, const Kmw__AuditFilter *filter)
 
     return has_value(object, "id", filter->keys, filter->n_keys) ||
            has_value(object, "fingerprint", filter->keys, filter->n_keys) ||
-           has_value(object, label, filter->keys, filter->n_keys) ||
-           has_tagged_value(object, "id", KM_AUDIT_SHORT_ID_DIGITS, KM_AUDIT_TAG_SHORT_ID,
-                            filter) ||
-           has_tagged_value(json_object_get(object, "attributes"), "CKA_ID", KM_AUDIT_TEXT_MAX,
-                            KM_AUDIT_TAG_CKA_ID, filter);
+           has_value(object, label, filter->keys, filter->n_keys) || has_cka_id(object, filter);
 }
 
 bool km_audit_erases_key(const json_t *record, const Kmw__AuditFilter *filter)

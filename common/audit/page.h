@@ -13,11 +13,9 @@
 #define KM_AUDIT_PAGE_MAX (1024u * 1024) /* bytes of lines */
 #define KM_AUDIT_FILTER_VALUES_MAX 256   /* identities, and keys, in a filter */
 
-/* A filter's key is an object id, a fingerprint, a label, the SHA-256 of a shortened label, or one
- * of these tags followed by hexadecimal digits. */
-#define KM_AUDIT_TAG_CKA_ID "CKA_ID="   /* the CKA_ID that a request gave to the object */
-#define KM_AUDIT_TAG_SHORT_ID "object=" /* the beginning of an object id, as summaries print it */
-#define KM_AUDIT_SHORT_ID_DIGITS 8
+/* A filter's key is an object id, a fingerprint, a label, the SHA-256 of a shortened label, or this
+ * tag followed by hexadecimal digits. */
+#define KM_AUDIT_TAG_CKA_ID "CKA_ID=" /* the CKA_ID that a request gave to the object */
 
 /* Consecutive valid records. */
 struct km_audit_page {

@@ -169,7 +169,7 @@ class Names(SearchTest):
         rows = json.loads(self.officer("key", "list", "--json"))["keys"]
         fingerprint = next(row["fingerprint"] for row in rows if row["object"] == key.id.hex())
         uri = "pkcs11:token=shared;id=" + "".join(f"%{byte:02X}" for byte in cka_id)
-        names = [cka_id.hex(), key.id.hex(), key.id.hex().upper(), key.id.hex()[:8], fingerprint]
+        names = [cka_id.hex(), key.id.hex(), key.id.hex().upper(), fingerprint]
         expected = dict.fromkeys([*names, "alias", f"{uri};type=private"], 2)
         expected |= {"07": 1, "pkcs11:token=shared;object=a%20b%3B%C3%A9?pin-source=file:/x": 1}
 

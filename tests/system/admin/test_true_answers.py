@@ -67,6 +67,9 @@ class Answers(Case):
         wait_until(lambda: "use.sign" in summary(), "the signature is recorded")
         with self.subTest("summary"):
             self.assertEqual(set(summary().values()), {ids["private"]})
+        with self.subTest("table"):
+            table = self.as_officer("audit search --key pp --operation sign --summary")
+            self.assertEqual(table.splitlines()[1].split()[-1], ids["private"])
         with self.subTest("--object"):
             shown = self.cli(f"key show --object {public}")
             self.assertRegex(shown, r"(?s)Object class: +public.*Last use: +unknown")
