@@ -134,9 +134,15 @@ export function rotationCell(key) {
 /** The list has only current versions, so the cluster is asked for any other name of a key. */
 function namedKeys(query, search) {
   const result = query("named", { label: search });
-  const keys = result.data?.keys ?? [];
+  const objects = result.data?.keys ?? [];
+  const isPublic = (key) => key.class === "public";
+  const pairOf = (key) => `${key.token} ${key.fingerprint}`;
+  const pairs = new Set(objects.filter((key) => key.class === "private").map(pairOf));
+  const keys = objects.filter((key) => !isPublic(key) || !pairs.has(pairOf(key)));
+  const { label: [heading, cell, kind], ...others } = LISTS.keys[1];
+  const label = [heading, (key) => [cell(key), isPublic(key) && muted(" public key")], kind];
 
-  if (keys.length > 0) return table("Keys with this name", Object.values(LISTS.keys[1]), keys);
+  if (keys.length > 0) return table("Keys with this name", [label, ...Object.values(others)], keys);
   return result.state === "missing" ? empty("No key matches.")
     : sourceNotice(result, "the other names of keys");
 }

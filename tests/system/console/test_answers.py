@@ -239,6 +239,7 @@ class Answers(Steps, ApprovalTest):
             self.page.wait_for("No key matches")
             self.page.submit("key-search", search=name)
             self.page.wait_for("Émile", within="#key-page")
+            self.assertEqual(self.page.count("#key-page tbody tr"), 1, name)
 
     def what_expires_next_comes_first(self):
         pem = self.create_key()
