@@ -39,8 +39,8 @@ struct arguments {
 
 struct explanation {
     struct km_verdict verdict;
-    const char *hidden_by; /* the rule for which the servers do not find the token or key */
-    const char *key_state; /* NULL without --key */
+    const char *hidden_by;   /* the rule for which the servers do not find the token or key */
+    const Kmw__KeyInfo *key; /* NULL without --key */
     bool depends_on_source;
     json_t *near;    /* the rules that do not decide, although one might expect them to */
     json_t *further; /* the effects of some such requests that change the decision */
@@ -334,7 +334,7 @@ static bool state_allows(const Kmw__KeyInfo *key, enum km_action action)
 static void apply_key_state(const Kmw__KeyInfo *key, enum km_action action,
                             struct explanation *explanation)
 {
-    explanation->key_state = key_state_name(key->state);
+    explanation->key = key;
     if (state_allows(key, action))
         return;
 
@@ -353,6 +353,17 @@ static void apply_key_state(const Kmw__KeyInfo *key, enum km_action action,
 }
 
 /* --- output; the parser has refused all text that is not printable --- */
+
+/* A table of one cell formats the state as in the lists. */
+static void print_key_state(const Kmw__KeyInfo *key)
+{
+    static const struct cli_column columns[] = {{NULL, "state"}, {0}};
+    struct cli_table *table = cli_table_new("", columns, true /* is_json */);
+
+    key_state_cell(table, key);
+    printf("Key state: %s\n", km_json_text(json_array_get(cli_table_get_json(table), 0), "state"));
+    cli_table_free(table);
+}
 
 static void print_approval(const struct km_policy *policy, const struct km_approval_rule *rule)
 {
@@ -388,8 +399,8 @@ static void print_text(const struct km_policy *policy, const char *source,
     char actions[KM_ACTIONS_TEXT_SIZE];
 
     printf("Policy:    %s\n", source);
-    if (explanation->key_state)
-        printf("Key state: %s\n", explanation->key_state);
+    if (explanation->key)
+        print_key_state(explanation->key);
     if (strchr(km_actions_text(verdict->actions, actions), ' '))
         printf("Counts as: %s\n", actions);
     printf("Decision:  %s%s\n",
@@ -428,15 +439,17 @@ static void print_text(const struct km_policy *policy, const char *source,
 static void print_json(const struct explanation *explanation)
 {
     const struct km_verdict *verdict = &explanation->verdict;
+    const Kmw__KeyInfo *key = explanation->key;
 
     /* clang-format off */
-    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:s?, s:O, s:O}",
+    cli_json_print(json_pack("{s:s, s:b, s:s, s:s?, s:s?, s:s?, s:o?, s:s?, s:O, s:O}",
         "decision", km_verdict_names[verdict->outcome],
         "depends_on_source", explanation->depends_on_source,
         "rule", verdict->rule_id,
         "cause", verdict->cause,
         "hidden_by", explanation->hidden_by,
-        "key_state", explanation->key_state,
+        "key_state", key ? key_state_name(key->state) : NULL,
+        "may_process", key ? json_boolean(key->may_process) : NULL,
         "approval", verdict->approval ? verdict->approval->id : NULL,
         "near_rules", explanation->near,
         "further_actions", explanation->further));

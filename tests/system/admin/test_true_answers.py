@@ -31,7 +31,9 @@ class Answers(Case):
         for change, state, allowed in (
             ("suspend k", "suspended", []),
             ("resume k", "active", ["encrypt", "decrypt"]),
-            ("revoke k --yes --deactivated --process", "deactivated", ["decrypt"]),
+            ("suspend k --process", "suspended, may process", ["decrypt"]),
+            ("resume k", "active", ["encrypt", "decrypt"]),
+            ("revoke k --yes --deactivated --process", "deactivated, may process", ["decrypt"]),
             ("revoke k --yes", "compromised", []),
         ):
             self.as_officer(f"key {change} --token web")
@@ -45,9 +47,10 @@ class Answers(Case):
                 answer = self.as_officer(f"{line} --json")
                 self.assertEqual(is_ok(reply), action in allowed)
                 self.assertEqual(answer["decision"], "allow" if is_ok(reply) else "deny")
-                self.assertEqual(answer["key_state"], state)
+                self.assertEqual(answer["key_state"], state.split(",")[0])
+                self.assertIs(answer["may_process"], "may process" in state)
                 self.assertEqual(answer["rule"] == "key-state", reply.rule == "key-state")
-                self.assertIn(f"Key state: {state}", self.as_officer(line))
+                self.assertIn(f"Key state: {state}\n", self.as_officer(line))
 
         line = "policy explain client/app --key k --token web --json --action"
         self.assertEqual(self.as_officer(f"{line} export")["rule"], "key-state")
