@@ -65,6 +65,7 @@ static const struct source_row {
     {"secrets", {"secret", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
     {"certificates", {"certificate", "list", "--json-lines"}, 300, 10, 900, SCAN | KEYS | IF_SHOWN},
     {"identities", {"identity", "list", "--json"}, 60, 10, 900, SCAN | IDENTITIES | IF_SHOWN},
+    {"expiring", {"certificate", "list", "--expiring", "--json"}, 300, 10, 900, SCAN | IF_SHOWN},
 };
 #define N_SOURCES KM_COUNT(rows)
 

@@ -27,7 +27,7 @@ const OLD_MS = 60000; // a view whose data is this old has a notice
 const QUERY_MS = 60000;
 const RETRY_MS = 5000; // of a failed query; it doubles each time
 const LISTS = ["keys", "secrets", "certificates", "identities"];
-const SCANS = new Set([...LISTS, "violations", "verification"]);
+const SCANS = new Set([...LISTS, "expiring", "violations", "verification"]);
 const AUDIT_QUERIES = new Set(["audit", "tail", "summary"]);
 const SYMBOLS = { good: "✓", warning: "!", critical: "!", neutral: "?" };
 
@@ -40,7 +40,7 @@ const VIEWS = new Map(Object.entries({
   secrets: { title: "Secrets", show: showList, sources: ["secrets"] },
   certificates: { title: "Certificates", show: showList, sources: ["certificates"] },
   identities: { title: "Identities", show: showList, sources: ["identities"] },
-  expiry: { title: "Expiry", show: showExpiry, sources: ["certificates", "identities"] },
+  expiry: { title: "Expiry", show: showExpiry, sources: ["expiring"] },
   policy: {
     title: "Policy",
     show: showPolicy,

@@ -10,8 +10,6 @@ import {
 } from "./dom.js";
 import { pagedTable, table } from "./table.js";
 
-const EXPIRY_ROWS = 15;
-
 const GROUPS = {
   policy_class: "Class",
   state: "State",
@@ -105,12 +103,12 @@ function filterLinks(parameters) {
     }, `${GROUPS[group]}: ${nameOf(group, parameters[group])} ×`));
 }
 
-/** Links to the list's rows of each period. `parameters` is null outside that list. */
+/** Links to the list's rows of each period. */
 function expiryTabs(view, { counts, total }, parameters) {
   const tab = (expiry, text, n) => [
     `${text} (${number(n)})`,
     link(view, { ...parameters, expiry, offset: null }),
-    parameters !== null && (parameters.expiry ?? null) === expiry,
+    (parameters.expiry ?? null) === expiry,
   ];
 
   return tabs([
@@ -213,26 +211,26 @@ export function showList(context) {
   update("tokens", source.data?.total > 0 && footnote(scanNote(source)));
 }
 
-function expiryCard({ sources, pageOf }, view, title) {
-  const source = sources[view];
-  if (!source.data) return card(title, sourceNotice(source, `the ${view}`));
-
-  // By default, a list begins with what expires next.
-  const rows = pageOf(view, {})?.rows.filter(({ expiry }) => expiry && expiry !== "due");
-
-  return card([title, expiryTabs(view, source.data, null)],
-    sourceNotice(source, `all ${view}`),
-    !rows && empty("Loading…"),
-    rows?.length === 0 && source.state === "ok" && empty("None is going to expire."),
-    rows?.length > 0 && table(title, Object.values(LISTS[view][1]), rows.slice(0, EXPIRY_ROWS)),
-    rows?.length > EXPIRY_ROWS && element("p", { class: "footnote" },
-      `These ${EXPIRY_ROWS} expire next. `, anchor(`#${view}`, `Show all ${view}`)));
+function expiringName({ kind, name }) {
+  if (kind === "identity") return identityLink(name);
+  return kind === "certificate" ? anchor(link("certificates", { search: name }), name) : name;
 }
 
-export function showExpiry(context) {
-  update("expiry",
-    expiryCard(context, "certificates", "Certificates in tokens"),
-    expiryCard(context, "identities", "Identities"));
+export function showExpiry({ sources: { expiring: source } }) {
+  update("expiry", card("Certificates, identities, servers and CAs",
+    sourceNotice(source, "all that expires"),
+    source.data && [
+      table("Expiry", [
+        ["Expires (UTC)", (row) => time(row.expires)],
+        ["Status", (row) => stateBadge(row.status)],
+        ["Kind", (row) => row.kind],
+        ["Token", (row) => row.token],
+        ["Name", expiringName, "text"],
+        ["Detail", (row) => row.detail, "text wide"],
+      ], source.data.expiring),
+      omissionNote(source, "expiring", "certificate list --expiring"),
+      source.data.not_covered.map((gap) => footnote(`Not covered: ${gap}.`)),
+    ]));
 }
 
 export function showKeys(context) {

@@ -257,10 +257,9 @@ class Answers(Steps, ApprovalTest):
         page.follow("Within 7 days (1)", "1–1 of 1", "urgent")
         page.check_layout("certificates-by-expiry")
 
-        page.open("expiry", "urgent", "client/zed", "Expired (1)")
-        labels = page.column("Certificates in tokens", "Label")
-        self.assertEqual(labels, ["urgent", "soon", "later"])
-        self.assertEqual(page.column("Identities", "Identity")[0], "client/zed")
+        page.open("expiry", "urgent", "client/zed", "Not covered: certificates of the offline CA")
+        self.assertEqual(page.column("Expiry", "Name")[:3], ["over", "urgent", "client/zed"])
+        self.assertLessEqual({"server", "ca"}, set(page.column("Expiry", "Kind")))
         page.check_layout("expiry")
 
     def lists_can_be_sorted(self):
