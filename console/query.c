@@ -6,7 +6,10 @@
 #include "console/console.h"
 
 #include "common/audit/fields.h"
+#include "common/program/times.h"
 #include "common/util/array.h"
+#include "common/util/clock.h"
+#include "common/util/sanitize.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -148,6 +151,20 @@ static json_t *fetch_groups(const struct console *console, const char *const *ar
 
 /* --- queries --- */
 
+/* The command's error would name an option, which the form does not have. */
+static bool check_time(const char *field, const char *value, struct km_error *error)
+{
+    struct km_error cause = {0};
+    uint64_t time_ms;
+
+    if (km_time_parse(value, km_utc_ms(), &time_ms, &cause) == KM_OK)
+        return true;
+
+    km_error_set(error, "%s: %s", field, cause.reason);
+    km_sanitize_text(error->reason);
+    return false;
+}
+
 static json_t *run(const struct console *console, const struct console_query *query,
                    struct MHD_Connection *request)
 {
@@ -168,7 +185,9 @@ static json_t *run(const struct console *console, const struct console_query *qu
         const char *value = console_parameter(request, name);
         if (!value)
             continue;
-        if (strlen(value) > VALUE_MAX)
+
+        bool is_time = strcmp(name, "since") == 0 || strcmp(name, "until") == 0;
+        if (strlen(value) > VALUE_MAX || (is_time && !check_time(name, value, &outcome.error)))
             return console_result(&outcome, NULL);
 
         snprintf(options[i], sizeof(options[i]), "--%s%s", option,

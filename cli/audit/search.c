@@ -197,10 +197,11 @@ enum cli_exit cli_audit_search(void)
         return CLI_USAGE;
     if (identity && strcmp(identity, "system") != 0 && strcmp(identity, KM_ANONYMOUS) != 0 &&
         !km_parse_who(identity, &role))
-        return KM_LOG_FAILURE(CLI_USAGE, "--identity must be ROLE/NAME, such as client/app");
+        return KM_LOG_FAILURE(CLI_USAGE, "the identity must be ROLE/NAME, such as client/app");
     if (filter->request[0] != '\0' && !is_request_id(filter->request))
-        return KM_LOG_FAILURE(CLI_USAGE, "--request must be 16 lowercase hexadecimal digits, as in "
-                                         "\"(request 5be1c0de7a3f9104)\"");
+        return KM_LOG_FAILURE(CLI_USAGE,
+                              "the request id must be 16 lowercase hexadecimal digits, as in "
+                              "\"(request 5be1c0de7a3f9104)\"");
 
     filter->is_denied = is_denied;
     filter->would_deny = would_deny;

@@ -92,7 +92,7 @@ static bool fail_operation(const char *typed)
 
     return KM_LOG_FAILURE(false,
                           "unknown operation '%s'; give a name such as key.rotate, key or sign, "
-                          "or use --summary to see the recorded ones",
+                          "as the records have it",
                           typed);
 }
 

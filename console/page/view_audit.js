@@ -12,18 +12,6 @@ import { table } from "./table.js";
 
 const FAILURES = new Set(["changed", "missing", "misplaced", "damaged"]);
 
-// The options of `keymoot audit search`, and the fields of the form that set them.
-const FIELDS = new Map(Object.entries({
-  "--identity": "Identity",
-  "--role": "Role",
-  "--operation": "Operation",
-  "--key": "Key",
-  "--token": "Token",
-  "--request": "Request id",
-  "--since": "Since",
-  "--until": "Until",
-}));
-
 let shown = {}; // {result, hash}
 
 /** Returns the sentences with which `keymoot audit verify` qualifies its result. */
@@ -201,7 +189,6 @@ export function showAudit({ sources: { verification }, parameters, query }) {
   // The table is too large to build again for each poll.
   if (result === shown.result && location.hash === shown.hash) return;
 
-  const message = result.message?.replace(/(?<![\w'-])--[a-z]+\b/g, (o) => FIELDS.get(o) ?? o);
-  update("audit-records", recordTable({ ...result, message }));
+  update("audit-records", recordTable(result));
   shown = { result, hash: location.hash };
 }

@@ -204,7 +204,16 @@ class Answers(Steps, ApprovalTest):
         page.submit("audit-search", since="soon")
         page.wait_for("The search is not valid", "Since: this is not a time")
         self.assertNotIn("--", page.text("#audit-records"))
-        page.submit("audit-search", since="1h", key="misspelled")
+        for fields, error in [
+            ({"since": "1h", "until": "2h"}, "must be later"),
+            ({"until": "now", "operation": "nonsense"}, "Unknown operation"),
+            ({"operation": "sign", "identity": "app"}, "The identity must be ROLE/NAME"),
+        ]:
+            page.submit("audit-search", **fields)
+            page.wait_for(error)
+            self.assertNotIn("--", page.text("#audit-records"))
+
+        page.submit("audit-search", identity="client/app", key="misspelled")
         page.wait_for("The name was not found", "misspelled")
         page.check_layout("unknown-name")
 

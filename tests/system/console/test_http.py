@@ -116,7 +116,7 @@ class Http(ClusterTest):
 
         self.assertFalse(marker.exists())
         self.assertIn("too long", search(key="x" * 5000)["message"])
-        self.assertRegex(search(since=b"\xff")["message"], "^--since: ")
+        self.assertRegex(search(since=b"\xff")["message"], "^since: ")
         self.assertIn("ROLE/NAME", search(identity="nobody")["message"])
         for query in "identity?name=--help", "approval?id=--config=/none", "approval":
             self.assertIn("invalid", console.get(query)["message"])
