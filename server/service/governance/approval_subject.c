@@ -291,8 +291,14 @@ const char *km_subject_object_alias(const Kml__Metadata *object, char ret[KM_SUB
     char hex[KM_SUBJECT_LABEL_MAX + 1];
     bool is_text = true;
 
-    if ((label && label->len > 0) || !id || id->len == 0)
+    if (label && label->len > 0)
         return name_with(object, label, ret);
+
+    if (!id || id->len == 0) {
+        snprintf(ret, KM_SUBJECT_NAME_SIZE, "%s %s", kind_of(object),
+                 km_hex_encode(object->id.data, object->id.len, hex, sizeof(hex)));
+        return ret;
+    }
 
     for (size_t i = 0; i < id->len; i++)
         is_text &= id->data[i] >= ' ' && id->data[i] <= '~';

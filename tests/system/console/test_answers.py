@@ -174,6 +174,12 @@ class Answers(Steps, ApprovalTest):
         self.page.open("overview", "1 change is approved, but not made yet")
         self.assertNotIn("for approval", self.page.text())
 
+    def an_approval_names_a_key_without_a_label(self):
+        key = self.user.generate_aes(TOKEN=True).id.hex()
+        self.demand(entry("destroy"))
+        self.cli(f"key destroy {key} --yes", OFFICER, status=13)
+        self.page.go("approvals", f"destroy secret key {key} in token 'web'")
+
     def a_stopped_identity_is_listed_once_and_named_in_the_log(self):
         for name in "gone", "paused":
             self.cluster.connect(f"client/{name}").list_tokens()
@@ -229,6 +235,7 @@ class Answers(Steps, ApprovalTest):
             self.an_approval_names_its_key_and_the_next_step,
             self.a_stopped_identity_is_listed_once_and_named_in_the_log,
             self.the_audit_form_accepts_its_own_examples,
+            self.an_approval_names_a_key_without_a_label,
         )
 
     # --- finding and sharing ---

@@ -5,6 +5,7 @@
  * server/jobs/destruction.c erases them later. Otherwise they go to the trash. Runs on a thread
  * that may block.
  */
+#include "common/util/sanitize.h"
 #include "common/util/duration.h"
 #include "common/wire/message.h"
 #include "server/object/metadata.h"
@@ -477,9 +478,20 @@ static void describe_objects(struct km_subject *subject, const char *verb)
     else if (has_versions)
         snprintf(scope, sizeof(scope), "version %" PRIu32 " of ", named->version.number);
 
-    subject->is_commenting = call->identity->role != KM_ROLE_CLIENT;
+    /* A client's digest has this line with the label, even an empty one, in all releases. */
+    if (call->identity->role == KM_ROLE_CLIENT) {
+        char line[KM_SUBJECT_LINE_SIZE];
+
+        snprintf(line, sizeof(line), "%s %s%s in token '%s'", verb, scope,
+                 km_subject_object_name(named->metadata, name), call->resolved.token.label);
+        km_sanitize_text(line);
+        km_subject_bind(subject, line, strlen(line));
+    }
+
+    subject->is_commenting = true;
     km_subject_say(subject, "%s %s%s in token '%s'", verb, scope,
-                   km_subject_object_name(named->metadata, name), call->resolved.token.label);
+                   km_subject_object_alias(named->metadata, name), call->resolved.token.label);
+    subject->is_commenting = call->identity->role != KM_ROLE_CLIENT;
 
     for (size_t i = 0; i < plan->n_objects; i++) {
         const struct km_resolved_object *object = &plan->objects[i];

@@ -136,7 +136,7 @@ static void describe_revocation(struct km_subject *subject)
     subject->is_commenting = true;
     km_subject_say(subject, "permanently %s version %u of %s in token '%s'",
                    is_replaced ? "revoke" : "retire", key->policy_object.version.number,
-                   km_subject_object_name(metadata, name), subject->call->resolved.token.label);
+                   km_subject_object_alias(metadata, name), subject->call->resolved.token.label);
     km_subject_say_object(subject, "", metadata, key->stored->fingerprint);
     km_subject_list_copies(subject, key->stored->fingerprint, key->stored->id);
     km_subject_end_list(subject, "copies");
