@@ -110,6 +110,13 @@ static void check_zones(json_t *results, const struct cluster_report *report)
     const size_t n_before = json_array_size(results);
     struct survivors now = count_survivors(report, NULL);
 
+    if (now.n_voters == 0) {
+        add(results, "zones", "error",
+            json_string("the voters are unknown, because no server that answers has a lease"),
+            "wait if the servers have just started; otherwise start those that are down");
+        return;
+    }
+
     if (now.n_voters_up < quorum_of(&now)) {
         add(results, "zones", "error",
             json_sprintf("the quorum is lost: %zu of %zu voters are up", now.n_voters_up,

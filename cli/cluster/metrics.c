@@ -96,6 +96,11 @@ static enum cli_exit print_all(struct metrics_listing *listing,
 {
     enum cli_exit result = CLI_OK;
 
+    if (status->n_servers == 0)
+        return KM_LOG_FAILURE(CLI_UNREACHABLE,
+                              "the servers are unknown, because the one that "
+                              "answered has no lease; see `keymoot cluster status`");
+
     listing->table = cli_table_new("", columns, false /* is_json */);
     listing->servers = json_array();
     listing->found = json_object();

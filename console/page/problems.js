@@ -248,7 +248,8 @@ function verdictOf(problems, sources) {
   ].join(" ");
 
   if (serving === 0) {
-    const cause = up < needed ? `${up} of ${voters.length} voters are in contact.` : "";
+    const cause = voters.length > 0 && up < needed
+      ? `${up} of ${voters.length} voters are in contact.` : "";
     return {
       tone: "critical",
       title: "Outage: no server is serving keys",

@@ -139,7 +139,8 @@ export function showApprovals({ sources: { approvals } }) {
     ]));
 }
 
-export function showAlerts({ sources: { alerts } }) {
+export function showAlerts({ sources: { alerts, status } }) {
+  const { lease_valid: hasLease } = status.data;
   const rows = alerts.data?.alerts;
   const identityCell = ({ identity, first, blocked }) => [
     anchor(link("identity", { name: identity, since: first }), identity),
@@ -148,7 +149,9 @@ export function showAlerts({ sources: { alerts } }) {
 
   update("alerts", card("Open alerts",
     sourceNotice(alerts, "the alerts"),
-    rows?.length === 0 && empty("No alert is open. The policy's `alerts` section has the rules."),
+    !hasLease && !rows?.length && empty("Unknown: no server that answers has a lease."),
+    hasLease && rows?.length === 0 &&
+      empty("No alert is open. The policy's `alerts` section has the rules."),
     rows?.length > 0 && [
       table("Alerts", [
         ["Id", (alert) => alert.id],

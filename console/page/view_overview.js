@@ -155,6 +155,7 @@ export function showCluster({ sources }) {
         label: "Voters in contact",
         value: `${voters.filter((server) => server.up).length} of ${voters.length}`,
         note: `${Math.floor(voters.length / 2) + 1} needed`,
+        ...(voters.length === 0 && UNKNOWN),
       }),
       settings && tile({
         label: "Election timeout",

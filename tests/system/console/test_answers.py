@@ -114,6 +114,7 @@ class Answers(Steps, ApprovalTest):
 
         page.wait_for("Outage", "This may be out of date", "Server a has no lease")
         self.assertRegex(page.text(), r"Alerts\s+Unknown")
+        page.open("alerts", "Unknown: no server that answers has a lease")
         page.open("cluster", "This may be out of date")
         self.assertRegex(page.text(), r"Last backup\s+Unknown")
         self.assertNotRegex(page.text(), r"None|\b0 (keys|entries|bytes)|term 0")
