@@ -11,6 +11,7 @@
 #include "common/pkcs11/cryptoki.h"
 #include "common/util/log.h"
 #include "common/util/sha256.h"
+#include "common/util/try.h"
 #include "libclient/key_name.h"
 
 #include <string.h>
@@ -372,11 +373,18 @@ static json_t *select_all(const struct search *search)
 static enum cli_exit fill_filter(struct search *search, Kmw__AuditFilter *filter)
 {
     bool is_whole = find_objects(search);
+    const bool lacks_version = search->version != 0 && !search->has_version;
+
+    /* The cause may be a wrong token, or a restore that has lost the key and its records. */
+    if (count_found(search) == 0 || lacks_version) {
+        audit_check_coverage(search->cluster, 0 /* since_ms */, 0 /* until_ms */);
+        KM_TRY(audit_check_names(search->cluster, filter));
+    }
 
     if (count_found(search) == 0)
         return audit_fail_unknown(search->cluster, "key or secret", search->name, "key list");
 
-    if (search->version != 0 && !search->has_version)
+    if (lacks_version)
         return KM_LOG_FAILURE(CLI_NOT_FOUND,
                               "no version %u of '%s' is known, and no stored record names one; see "
                               "`keymoot key list --versions`",

@@ -206,6 +206,9 @@ class Names(SearchTest):
                 self.assertEqual(self.auditor.run("search", *options.split(), status=9).stdout, "")
                 self.assertEqual(list(self.summary(*options.split(), status=9)), ["error"])
 
+        process = self.auditor.run("search", "--key=www", "--token=nosuch", status=9)
+        self.assertIn("no token that you can see", process.stderr)
+
         for option in "--key=www", "--identity=client/idle", "--token=shared":
             process = self.auditor.run("search", "--summary", "--operation=sign", option)
             self.assertEqual((process.stdout, process.stderr), ("no records match\n", ""))
@@ -308,6 +311,7 @@ class Periods(SearchTest):
         process = self.auditor.run("search", "--key=www", "--since=7d", "--summary")
         self.assertIn("may not cover the whole period", process.stdout)
         self.assertIn("was restored", self.auditor.run("search", "--key=www").stderr)
+        self.assertIn("was restored", self.auditor.run("search", "--key=newer", status=9).stderr)
         self.assertEqual(self.summary("--key=www", "--since=now")["coverage_gaps"], [])
 
         self.auditor.wait_for_copies()
