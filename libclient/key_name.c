@@ -236,7 +236,7 @@ const char *key_explain_no_match(const struct key_selector *selector, const char
     if (key_uri_parse(name, &uri) && !key_uri_fits_token(&uri, token))
         return "the URI names another token, so give that as --token";
     if (key_read_hex(name, id, sizeof(id), &len))
-        return "give a short id with --id or in a URI such as pkcs11:id=%01, or see `keymoot key "
+        return "give a short id in a URI such as pkcs11:id=%01, or see `keymoot key "
                "list`";
     return "see `keymoot key list`";
 }

@@ -509,7 +509,7 @@ enum cli_exit cli_policy_explain(void)
         {"class", KM_OPT_TEXT, &query->class, "CLASS", .help = "the key's class (default: none)"},
         {"source", KM_OPT_TEXT, &arguments.from, "ADDRESS", .help = "the source address"},
         {"at", KM_OPT_TEXT, &arguments.at, "TIME",
-         .help = "a UTC time such as 2027-01-15T18:00:00Z (default: now)"},
+         .help = "a time such as 2027-01-15T18:00:00Z or 2027-01-15T19:00+01:00 (default: now)"},
         {"file", KM_OPT_TEXT, &arguments.file, "FILE",
          .help = "use this policy file instead of the cluster's policy"},
         {0},

@@ -357,7 +357,7 @@ class PrintedNames(Case):
             self.keymoot("encrypt pin --force --out file --key {}", name)
             (header,) = self.keymoot("inspect file --json")["files"]
             self.assertEqual(header["object"], key.id.hex())
-        self.assertIn("--id", self.keymoot("key show 02", status=NOT_FOUND))
+        self.assertIn("pkcs11:id=", self.keymoot("key show 02", status=NOT_FOUND))
 
     def test_a_filter_that_matches_nothing_is_an_error(self):
         self.keymoot("secret put db/password --generate hex")

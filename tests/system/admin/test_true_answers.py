@@ -53,6 +53,8 @@ class Answers(Case):
                 self.assertIn(f"Key state: {state}\n", self.as_officer(line))
 
         line = "policy explain client/app --key k --token web --json --action"
+        error = self.as_officer("policy explain client/app --action sign --key 01 --token web", 9)
+        self.assertNotIn("--id", error)
         self.assertEqual(self.as_officer(f"{line} export")["rule"], "key-state")
         self.assertEqual(self.as_officer(f"{line} destroy")["decision"], "allow")
 
