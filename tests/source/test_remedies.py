@@ -16,6 +16,7 @@ READ_ONLY = re.compile(
 
 # Commands that messages name without advising them.
 EXEMPT = {
+    "audit export": "a message names it as the source of a file",
     "hsm rotate": "messages name it as a cause",
     "rewrap": "a message warns that it is not enough",
 }
