@@ -28,23 +28,12 @@
 #define SECRET_USES "use.sign,use.decrypt,key.unwrap,key.derive,key.decapsulate"
 
 static const struct cli_column columns[] = {
-    {"IDENTITY", "identity"},
-    {"PROGRAM", "program"},
-    {"ADDRESS", "address"},
-    {"TOKEN", "token"},
-    {"KEY", "key"},
-    {"VERSION", "version"},
-    {"OPERATION", "operation"},
-    {"COUNT", "count"},
-    {"DENIED", "denied"},
-    {"FAILED", "failed"},
-    {"PROPOSED", "proposed"},
-    {"EVENTS", "events"},
-    {"FIRST", "first"},
-    {"LAST", "last"},
-    {"OBJECT", "key_id"},
-    {NULL, "serial"},
-    {0},
+    {"IDENTITY", "identity"},   {"PROGRAM", "program"},   {"ADDRESS", "address"},
+    {"TOKEN", "token"},         {"KEY", "key"},           {"VERSION", "version"},
+    {"OPERATION", "operation"}, {"COUNT", "count"},       {"DENIED", "denied"},
+    {"FAILED", "failed"},       {"PROPOSED", "proposed"}, {"EVENTS", "events"},
+    {"FIRST", "first"},         {"LAST", "last"},         {"OBJECT", "object"},
+    {NULL, "key_id"},           {NULL, "serial"},         {0},
 };
 
 /* Padded with zeros, so that rows are compared and sorted as bytes. */
@@ -63,6 +52,7 @@ struct [[gnu::packed]] row_key {
 
 struct row {
     struct row_key key;
+    char object[AUDIT_ID_SIZE]; /* one that its records name, unlike key.id */
     uint64_t count;
     uint64_t denied;
     uint64_t failed;
@@ -262,9 +252,10 @@ static void learn_keys(struct known_keys *keys, json_t *record)
 
 /* A key that a record is counted for. */
 struct subject {
-    const json_t *object;   /* the first of its objects; NULL if the record has none */
-    char id[AUDIT_ID_SIZE]; /* stands for the key */
-    uint32_t version;       /* 0: unknown, or several */
+    const json_t *object;       /* the first of its objects; NULL if the record has none */
+    char id[AUDIT_ID_SIZE];     /* stands for the key */
+    char own_id[AUDIT_ID_SIZE]; /* of `object` or, if that is a public key, of its other half */
+    uint32_t version;           /* 0: unknown, or several */
 };
 
 static struct row *row_of(struct summary *summary, const json_t *record,
@@ -308,6 +299,7 @@ static struct row *row_of(struct summary *summary, const json_t *record,
 
     row = km_calloc(1, sizeof(*row));
     row->key = key;
+    strcpy(row->object, key.id[0] != '\0' ? subject->own_id : "");
     row->first_ms = UINT64_MAX;
     HASH_ADD(hh, summary->rows, key, sizeof(key), row);
     km_check_allocation(KM_HASH_WAS_ADDED(row));
@@ -359,16 +351,23 @@ static void add_subject(const struct known_keys *known, const json_t *record, co
     subject->object = object;
     km_audit_field_text(object, "id", subject->id, sizeof(subject->id));
     subject->version = audit_version_of(known->versions, record, object);
+    strcpy(subject->own_id, subject->id);
     resolve_key(known, subject->id);
 
     struct subject *first = subjects;
     while (strcmp(first->id, subject->id) != 0)
         first++;
 
-    if (first == subject)
+    if (first == subject) {
         ++*n;
-    else if (first->version != subject->version)
+        return;
+    }
+
+    if (first->version != subject->version)
         first->version = 0;
+    if (!json_object_get(known->secret, first->own_id) &&
+        json_object_get(known->secret, subject->own_id))
+        strcpy(first->own_id, subject->own_id);
 }
 
 static void count_record(struct summary *summary, const struct audit_record *record)
@@ -377,6 +376,10 @@ static void count_record(struct summary *summary, const struct audit_record *rec
     const json_t *objects = json_object_get(members, "objects");
     struct subject subjects[OBJECTS_MAX];
     size_t n = 0;
+
+    /* It has done nothing, but would look like the real request. */
+    if (strcmp(km_json_text(members, "outcome"), "dry_run") == 0 && !km_audit_is_denial(members))
+        return;
 
     audit_versions_learn(summary->known->versions, members);
     learn_keys(summary->known, members);
@@ -440,7 +443,7 @@ static void merge_rows(struct row *sum, const struct row *row)
 static void add_row(struct cli_table *table, const struct row *row)
 {
     const struct row_key *key = &row->key;
-    const char *label = key->label[0] != '\0' || cli_options.is_json ? key->label : key->id;
+    const char *label = key->label[0] != '\0' || cli_options.is_json ? key->label : row->object;
 
     cli_table_cell(table, "%s", key->who);
     cli_table_cell(table, "%s", key->program);
@@ -458,6 +461,7 @@ static void add_row(struct cli_table *table, const struct row *row)
     cli_table_number(table, key->is_event ? (json_int_t)MAX(row->count, row->proposed) : 0);
     cli_table_time(table, row->first_ms);
     cli_table_time(table, row->last_ms);
+    cli_table_cell(table, "%s", row->object);
     cli_table_cell(table, "%s", key->id);
     cli_table_cell(table, "%s", key->serial);
 }

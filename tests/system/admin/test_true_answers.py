@@ -85,6 +85,29 @@ class Answers(Case):
         self.cli(f"key destroy {public} --yes")
         self.cli(f"sign {data} --key pp --out {data}.3")
 
+    def test_a_row_of_the_summary_names_its_own_version_and_no_dry_run(self):
+        self.start()
+        data = self.file("data", "text")
+        self.cli("key create pp --algorithm ec-p256")
+        self.cli(f"sign {data} --key pp --out {data}.1")
+        self.cli("key destroy pp --dry-run")
+        self.cli("key rotate pp --promote --yes")
+        self.cli(f"sign {data} --key pp --out {data}.2")
+
+        def summary():
+            return self.as_officer("audit search --key pp --summary --json")["matches"]
+
+        def signers():
+            rows = [row for row in summary() if row["operation"] == "use.sign"]
+            return {row["version"]: row["object"] for row in rows}
+
+        wait_until(lambda: len(signers()) == 2, "both signatures are recorded")
+        self.assertNotIn("key.destroy", [row["operation"] for row in summary()])
+
+        keys = self.cli("key list pp --versions --json")["keys"]
+        private = {row["version"]: row["object"] for row in keys if row["class"] == "private"}
+        self.assertEqual(signers(), private)
+
     def test_an_identity_that_is_shut_out_is_listed_once(self):
         self.start()
         self.cluster.new_token("other", "client/other")
