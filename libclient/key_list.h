@@ -20,6 +20,7 @@ struct key_selector {
     bool needs_private_keys; /* as in kmw.Request */
     bool prefers_waiting;    /* key_resolve prefers a key that waits to be erased */
     bool skips_fingerprints; /* and cut labels, for which key_match lists the whole token */
+    bool keeps_public_key;   /* key_resolve does not take a public key's object id for its pair */
     bool has_id_in_uri;      /* set by key_match */
 
     ProtobufCBinaryData series;      /* as in kmw.KeyList */

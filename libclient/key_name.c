@@ -324,8 +324,8 @@ enum cli_exit key_resolve(struct login *login, struct key_selector *selector, st
     KM_TRY(key_match(&source, selector, ret, error));
 
     /* The name was the object id of a public key, as the audit log has it for a verification. */
-    if (!is_exact && selector->object && !selector->skips_fingerprints && ret->n == 1 &&
-        ret->keys[0]->class_ == CKO_PUBLIC_KEY)
+    if (!is_exact && selector->object && !selector->keeps_public_key &&
+        !selector->skips_fingerprints && ret->n == 1 && ret->keys[0]->class_ == CKO_PUBLIC_KEY)
         KM_TRY(complete_pair(&source, selector, ret, error));
 
     if (ret->n == 0) {

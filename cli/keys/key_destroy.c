@@ -408,6 +408,7 @@ enum cli_exit cli_key_destroy(void)
         "A client needs the token's user PIN. An officer needs none.",
         "card-2019 --token pay --dry-run");
     opt.selector.prefers_waiting = opt.cancels;
+    opt.selector.keeps_public_key = true;
 
     if (opt.cancels && opt.erases)
         return KM_LOG_FAILURE(CLI_USAGE, TRASH_OPTIONS_CONFLICT);
@@ -427,11 +428,6 @@ enum cli_exit cli_key_destroy(void)
     struct login *login = login_connect();
     if (opt.cancels)
         KM_TRY(check_in_token(login, &opt));
-
-    /* This makes an object id as exact as --object, so a public key's never destroys its pair. */
-    KM_CLEANUP(key_list_free) struct key_list matches = {0};
-    opt.selector.is_by_key = !opt.selector.object;
-    KM_TRY(key_match_at(&(struct key_source){.login = login}, &opt.selector, &matches));
 
     struct target target = {.listed = key_require_one(login, &opt.selector)};
 
