@@ -115,6 +115,8 @@ common_libkmtools_la_SOURCES = \
 	common/policy/workload.h \
 	common/policy/yaml_tree.c \
 	common/policy/yaml_tree.h \
+	common/program/invisible.c \
+	common/program/invisible.h \
 	common/program/process.c \
 	common/program/process.h \
 	common/program/times.c \

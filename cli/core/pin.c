@@ -8,7 +8,7 @@
 
 #include "cli/core/pin.h"
 
-#include "common/policy/spelling.h"
+#include "common/program/invisible.h"
 #include "common/util/conf.h"
 #include "common/util/file.h"
 #include "common/util/hex.h"

@@ -24,10 +24,6 @@ struct km_near_match {
  * processors and web pages add those. */
 bool km_has_typographic_character(const char *text);
 
-/* Returns the first character outside ASCII in `text` that is invisible, a blank or a control
- * character; or 0. It stops at bytes that are not UTF-8. */
-unsigned km_find_invisible_character(const uint8_t *text, size_t len);
-
 /* Searches every list of tokens in `policy` for a pattern that nearly matches one of the tokens'
  * `labels` which the list does not match. The exact name of another token is no such pattern.
  * Errors: KM_ERR_CONF if there is one, which is then in `ret`; KM_ERR_NOMEM. */
