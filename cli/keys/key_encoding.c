@@ -40,7 +40,7 @@ static bool is_line_in_code_page(const struct km_secret *content)
     size_t len = content->len;
     double chance = 1;
 
-    for (const char *end = "\n\r"; *end && len > 0 && data[len - 1] == *end; end++, len--)
+    for (const char *end = "\n\r"; *end && len > 0 && data[len - 1] == (uint8_t)*end; end++, len--)
         chance /= 256;
 
     for (size_t i = 0; i < len; i++) {

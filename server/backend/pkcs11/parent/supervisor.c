@@ -51,6 +51,7 @@ static void read_progress(struct km_supervisor *supervisor)
     int fd = supervisor->progress.fd;
 
     /* The limit keeps a faulty library from occupying this thread. */
+    /* NOLINTNEXTLINE(clang-analyzer-unix.BlockInCriticalSection): it does not wait */
     for (int i = 0; i < KM_HSM_SESSIONS_MAX && recv(fd, &(char){}, 1, MSG_DONTWAIT) > 0; i++)
         supervisor->progress_ms = km_now_ms();
 }
