@@ -212,7 +212,7 @@ static bool log_in(struct km_ipc_channel *control, struct km_p11 *p11)
 
 /* Serves the control channel on this thread and each request channel on its own, until the parent
  * closes them. If a worker hangs in the library, the parent kills the process. */
-static bool run_channels(struct km_p11 *p11, struct km_ipc_channel *control, unsigned n_channels)
+static bool run_workers(struct km_p11 *p11, struct km_ipc_channel *control, unsigned n_channels)
 {
     struct unused_channels unused = {.p11 = p11};
     pthread_t first;
@@ -235,7 +235,7 @@ static bool serve_backend(struct km_ipc_channel *control, const struct km_hsm_co
     enum km_err err = km_p11_open(conf, functions, &p11, &error);
 
     bool is_ok = reply_opened(control, err, &error) && !err && log_in(control, p11) &&
-                 run_channels(p11, control, n_channels);
+                 run_workers(p11, control, n_channels);
 
     km_p11_close(p11);
     return is_ok;
