@@ -177,7 +177,7 @@ enum cli_exit cli_hsm_adopt(void)
         CLI_DEFAULT_SERVER_CONFIG_OPTION(&config),
         {"token", KM_OPT_TEXT, &token, "LABEL", .help = "keymoot token to add the objects to",
          .is_required = true},
-        {NULL, KM_OPT_TEXT, &adoption.label, "LABEL", .alias = "label",
+        {NULL, KM_OPT_TEXT, &adoption.label, "LABEL",
          .help = "adopt the objects with this CKA_LABEL"},
         {"id", KM_OPT_TEXT, &adoption.id_text, "HEX", .help = "adopt the objects with this CKA_ID"},
         {"all", KM_OPT_FLAG, &adoption.is_all, NULL,

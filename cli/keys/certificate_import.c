@@ -267,7 +267,7 @@ enum cli_exit cli_certificate_import(void)
     const struct km_option options[] = {
         {NULL, KM_OPT_TEXT, &job.file, "FILE", .is_required = true,
          .help = "the certificate and its issuers, in any order; - is standard input"},
-        {"key", KM_OPT_TEXT, &job.selector.label, "LABEL", .alias = "label",
+        {"key", KM_OPT_TEXT, &job.selector.label, "LABEL",
          .help = "the key's label (default: the key that the certificate is for)"},
         {"id", KM_OPT_TEXT, &job.selector.id, "HEX", .help = "select the key by CKA_ID"},
         {"object", KM_OPT_TEXT, &job.selector.object, "HEX",

@@ -206,8 +206,7 @@ enum cli_exit cli_key_create(void)
 {
     struct new_key_options opt = {.algorithm = DEFAULT_ALGORITHM};
     const struct km_option options[] = {
-        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .alias = "label", .help = "the key's label",
-         .is_required = true},
+        {NULL, KM_OPT_TEXT, &opt.label, "LABEL", .help = "the key's label", .is_required = true},
         {"algorithm", KM_OPT_TEXT, &opt.algorithm, "NAME",
          .help = "as in the policy, such as ec-p256 or rsa-3072 (default: " DEFAULT_ALGORITHM ")"},
         NEW_KEY_OPTIONS(&opt),

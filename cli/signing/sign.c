@@ -43,7 +43,7 @@ struct command {
     {NULL, KM_OPT_TEXT, &(command)->files.input, "FILE", \
      .help = "the input (default: standard input)"}, \
     {"key", KM_OPT_TEXT, &(command)->selector.label, "LABEL", .help = KEY_NAME_HELP, \
-     .alias = "label", .alternatives = "@(id|object)"}, \
+     .alternatives = "@(id|object)"}, \
     {"id", KM_OPT_TEXT, &(command)->selector.id, "HEX", .help = "select by CKA_ID"}, \
     {"object", KM_OPT_TEXT, &(command)->selector.object, "HEX", \
      .help = "select one object by CKA_UNIQUE_ID"}, \

@@ -120,13 +120,13 @@ class Adopt(ClusterTest):
         hsm.create_ec(openssl("pkey", "-in", pem, "-outform", "DER")[-32:], LABEL=b"ed", **ED25519)
         hsm.create_ec(value(1), LABEL=b"other", **ED25519)
 
-        self.assert_not_adopted(cluster, "--public-key", "--label", "ed")
-        self.assert_not_adopted(cluster, "public key", "--label", "other", "--public-key", public)
-        adopt(cluster, "--label", "ed", "--public-key", public, "--dry-run")
+        self.assert_not_adopted(cluster, "--public-key", "ed")
+        self.assert_not_adopted(cluster, "public key", "other", "--public-key", public)
+        adopt(cluster, "ed", "--public-key", public, "--dry-run")
 
         der = openssl("req", "-x509", "-key", pem, "-subj", "/CN=ed", "-outform", "DER")
         hsm.create(CLASS=ck.CKO_CERTIFICATE, CERTIFICATE_TYPE=ck.CKC_X_509, SUBJECT=b"", VALUE=der)
-        adopt(cluster, "--label", "ed")
+        adopt(cluster, "ed")
         self.assert_signs(user, private_key(user, b"ed"), mechanism("EDDSA"))
 
     def test_restrictions_are_kept(self):
@@ -165,14 +165,14 @@ class Adopt(ClusterTest):
 
         # The same secret under other restrictions is recognized.
         hsm.create_secret(value(3), LABEL=b"any mode")
-        self.assertEqual(adopt(cluster, "--label", "any mode")[0]["result"], "already adopted")
+        self.assertEqual(adopt(cluster, "any mode")[0]["result"], "already adopted")
 
         hsm.create_ec(value(6), LABEL=b"pin", ALWAYS_AUTHENTICATE=True)
-        self.assert_not_adopted(cluster, "CKA_ALWAYS_AUTHENTICATE", "--label", "pin")
+        self.assert_not_adopted(cluster, "CKA_ALWAYS_AUTHENTICATE", "pin")
         hsm.create_secret(value(7), LABEL=b"two purposes")
         cluster.apply_policy(TEST_POLICY)
         cluster.new_token("strict")
-        self.assert_not_adopted(cluster, "one purpose", "--label", "two purposes", token="strict")
+        self.assert_not_adopted(cluster, "one purpose", "two purposes", token="strict")
 
     def test_keys_of_keymoot_are_refused(self):
         cluster, user, hsm = self.start(mode="native")
@@ -210,7 +210,7 @@ class Adopt(ClusterTest):
 
         def assert_both_refused(reason, token):
             for label in "ec", "aes":
-                self.assert_not_adopted(cluster, reason, "--label", label, token=token)
+                self.assert_not_adopted(cluster, reason, label, token=token)
 
         assert_both_refused("belongs to token 'shared'", "other")
         for key in keys:
@@ -232,7 +232,7 @@ class Adopt(ClusterTest):
         backup = take_backup(cluster)
 
         self.assert_ok(user.destroy_key(private_key(user, b"single")))
-        names = ["--token", "shared", "--label", "single"]
+        names = ["--token", "shared", "single"]
         command = ["key", "restore", "--from", backup.path, "--yes", *names]
         message = cluster.keymoot(*command, stdin=backup.shares, **officer).stderr
         cluster.run(*advised(message, "hsm adopt"), *names, **server)
@@ -251,10 +251,10 @@ class Adopt(ClusterTest):
         self.assert_ok(user.sign(second))  # waits for the HSM
 
         for label in "rotated", "single":
-            message = try_adopt(cluster, "--label", label.upper()).stderr
-            names = ["--token", "shared", "--label", label]
+            message = try_adopt(cluster, label.upper()).stderr
+            names = ["--token", "shared", label]
             cluster.run(*advised(message, "key destroy"), *names, "--yes", **officer)
-            adopt(cluster, "--label", label.upper())
+            adopt(cluster, label.upper())
             self.assert_signs(user, private_key(user, label.upper().encode()))
         self.assert_signs(user, second)
 
@@ -311,7 +311,7 @@ class Adopt(ClusterTest):
         # Server b then gives no answer either, until it has restarted the library.
         c.stop()
         wait_until(
-            lambda: adopt(cluster, "--label", "ec")[0]["no_answer"] == "c", "only c gives no answer"
+            lambda: adopt(cluster, "ec")[0]["no_answer"] == "c", "only c gives no answer"
         )
 
     def check_rotation_and_restore(self, size, mode="wrap"):

@@ -135,7 +135,7 @@ class Clients(AgentTest):
         self.assertEqual(agent.status("GET", "db/data/dc/mongo?version=3"), 404)
 
     def check_transit(self, mode):
-        self.keymoot("key", "create", "--label", mode, "--algorithm", "aes-256")
+        self.keymoot("key", "create", mode, "--algorithm", "aes-256")
         texts = [os.urandom(length) for length in (0, 32, 50000)]
         ciphertexts = []
 
@@ -177,7 +177,7 @@ class Clients(AgentTest):
 
     def test_each_byte_of_a_ciphertext_is_authenticated(self):
         self.set_up().start()
-        self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
+        self.keymoot("key", "create", "key", "--algorithm", "aes-256")
         genuine = base64.b64decode(self.encrypt("key", b"text").removeprefix("vault:v1:"))
 
         def status(data):
@@ -210,7 +210,7 @@ class Clients(AgentTest):
 
     def test_the_documented_permissions_suffice(self):
         agent = self.set_up().start()
-        self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
+        self.keymoot("key", "create", "key", "--algorithm", "aes-256")
 
         def allow(actions):
             rule = f"  - {{id: machine, who: client/app, allow: [{actions}], token: db}}"
@@ -260,7 +260,7 @@ class Failures(AgentTest):
 
     def test_a_refusal_has_a_status_except_for_mariadb(self):
         agent = self.set_up_secrets()
-        self.keymoot("key", "create", "--label", "key", "--algorithm", "aes-256")
+        self.keymoot("key", "create", "key", "--algorithm", "aes-256")
         self.cluster.apply_policy(POLICY + "  - {id: write-only, who: anyone, forbid: [decrypt]}")
         self.encrypt("key", b"text")
 

@@ -271,7 +271,7 @@ class Certificates(Steps, ClusterTest):
         self.assertIn("several certificates", self.cli("key csr www", status=4))
         self.cli(" ".join(advised(self.cli("certificate show www"), "certificate list")))
 
-        refusal = self.store(self.certify(), "--label www", status=4)
+        refusal = self.store(self.certify(), "--key www", status=4)
         self.assertIn("--new-version", advised(refusal, "key csr"))
         second = self.certify("--new-version")
         self.store(second, "--promote")

@@ -73,7 +73,7 @@ class KeyTest(ClusterTest):
 
     def create(self, label, *arguments, **options):
         """Returns the new secret or private key."""
-        self.ok("create", "--label", label, *arguments, **options)
+        self.ok("create", label, *arguments, **options)
         return made(self.user.find(LABEL=label.encode(), PRIVATE=True))
 
     def show(self, label, **options):
@@ -100,7 +100,7 @@ class Create(KeyTest):
         self.assertEqual(attribute(key, "NEVER_EXTRACTABLE"), b"\1")
         self.assert_ok(self.user.encrypt(key, GCM))
         self.assert_refused(self.user.encrypt(key), "MECHANISM_INVALID")
-        self.assertIn("Kept the existing key", self.ok("create", "--label", "card-1"))
+        self.assertIn("Kept the existing key", self.ok("create", "card-1"))
 
         shown = self.show("card-1", who="auditor/auditor")
         expected = {
@@ -179,21 +179,21 @@ class Create(KeyTest):
             ("'ecdsa' is not a mechanism for", ["--mechanisms", "aes-gcm,ecdsa"]),
             ("only for secret keys", ["--algorithm", "ec-p256", "--readable"]),
         ):
-            self.assert_fails(EXIT_USAGE, reason, "create", "--label", "new", *options)
+            self.assert_fails(EXIT_USAGE, reason, "create", "new", *options)
 
-        legacy = ["create", "--label", "new", "--algorithm", "rsa-1024"]
+        legacy = ["create", "new", "--algorithm", "rsa-1024"]
         self.assert_fails(EXIT_DENIED, "does not allow the algorithm", *legacy)
-        self.assert_fails(EXIT_DENIED, "role", "create", "--label", "new", who="operator/ops")
+        self.assert_fails(EXIT_DENIED, "role", "create", "new", who="operator/ops")
 
     def test_an_id_that_is_in_use_is_refused(self):
         self.start()
         self.create("first", "--id", "01")
-        self.assert_fails(EXIT_CONFLICT, "this CKA_ID", "create", "--label", "new", "--id", "01")
+        self.assert_fails(EXIT_CONFLICT, "this CKA_ID", "create", "new", "--id", "01")
 
     def test_concurrent_commands_create_one_key(self):
         self.start(3)
         config = self.cluster.config("officer/officer")
-        arguments = ["key", "create", "--token", "pay", "--label", "tls", "--algorithm", "rsa-2048"]
+        arguments = ["key", "create", "--token", "pay", "tls", "--algorithm", "rsa-2048"]
         arguments.append("--json")
 
         with ThreadPoolExecutor(4) as pool:
@@ -525,7 +525,7 @@ class Versions(KeyTest):
         (row,) = self.rows()
         self.assertEqual(row["state"], f"suspended, to be erased at {row['erase_at']}")
         self.assertIsNotNone(self.show("old")["versions"][0]["erase_at"])
-        self.assert_fails(EXIT_CONFLICT, "already has a key", "create", "--label", "old")
+        self.assert_fails(EXIT_CONFLICT, "already has a key", "create", "old")
 
 
 class LastUse(KeyTest):

@@ -44,7 +44,7 @@ class OperatorMistakes(ClusterTest):
             statuses = [run(f"{command} {to}") for to in (">&-", ">/dev/full", ">/dev/null")]
             self.assertEqual(statuses, [1, 1, 0], command)
 
-        run(f"keymoot key create {login} --label key --algorithm aes-256")
+        run(f"keymoot key create {login} key --algorithm aes-256")
         run(f"keymoot encrypt {login} --key key --out file pin")
         run(f"keymoot secret put name {login} --in pin")
         check(f"keymoot encrypt {login} --key key pin")

@@ -293,11 +293,11 @@ class OneServer(RemedyTest):
     def a_key_that_cannot_decrypt(self):
         self.keys.login(self.a).generate_aes(LABEL=b"half", DECRYPT=False)
         message = self.refusal(APP, "encrypt", *LOGIN, "--key", "half", "user.pin")
-        names = ["--label", "files", "--algorithm", "aes-256"]
+        names = ["files", "--algorithm", "aes-256"]
         self.follow(message, "key create", *LOGIN, *names, who=APP)
 
     def a_staged_rotation(self):
-        tls = [*LOGIN, "--label", "tls"]
+        tls = [*LOGIN, "tls"]
         self.output(APP, "key", "create", *tls, "--algorithm", "ec-p256")
         message = self.refusal(APP, "key", "promote", *tls)
         self.follow(self.follow(message, "key rotate", *tls, who=APP), "key promote", *tls, who=APP)

@@ -264,7 +264,7 @@ class Deletion(TokenTest):
         value = os.urandom(32)
         native = user.import_secret(value)
         hsm.create_secret(os.urandom(32), LABEL=b"old")
-        adopt(self.cluster, "--label", "old")
+        adopt(self.cluster, "old")
         officer = self.cluster.officer(user.token)
         self.assert_ok(officer.set_state("KEY_COMPROMISED", made(user.find(LABEL=b"old"))))
         self.assertTrue(hsm.read("ID", ID=native.id))
@@ -276,7 +276,7 @@ class Deletion(TokenTest):
 
         restore(self.cluster, take_backup(self.cluster))
         self.create("other")
-        refusal = try_adopt(self.cluster, "--label", "old", token="other").stderr
+        refusal = try_adopt(self.cluster, "old", token="other").stderr
         self.assertIn("revoked in token 'shared'", refusal)
 
 

@@ -104,7 +104,7 @@ class CompletionTest(ClusterTest):
 
     def test_a_label_cannot_inject_a_command_or_an_option(self):
         for label in "$(reboot)", "a;reboot", "--yes", "a --yes", "*":
-            self.officer("key", "create", "--token", "web", "--label", label)
+            self.officer("key", "create", "--token", "web", label)
 
         self.assertEqual(self.complete(f"keymoot key destroy {self.options} --token web "), ["www"])
 

@@ -97,12 +97,12 @@ def add_keys(cluster, user):
     officer = cluster.officer(user.token)
 
     for algorithm in ("rsa-2048", "ec-p256", "ed25519"):
-        cluster.run_as_owner(token, "key", "create", "--label", algorithm, "--algorithm", algorithm)
+        cluster.run_as_owner(token, "key", "create", algorithm, "--algorithm", algorithm)
     cluster.run_as_owner(token, "key", "rotate", "--label", "ec-p256")
     cluster.run_as_owner(token, "key", "promote", "--label", "ec-p256")
 
     # The encrypted file needs a version that is no longer the current one.
-    cluster.run_as_owner(token, "key", "create", "--label", "files")
+    cluster.run_as_owner(token, "key", "create", "files")
     cluster.run_as_owner(token, "key", "rotate", "--label", "files")
     if token == sample.PARTS[0]:
         options = ["--key", "files", "--associated-data", sample.CONTEXT]
@@ -321,7 +321,7 @@ def add_part(cluster, part):
 
     in_hsm = f"{part}-hsm"
     cluster.new_token(in_hsm).generate_aes(LABEL=b"aes")
-    cluster.run_as_owner(in_hsm, "key", "create", "--label", "ec-p256", "--algorithm", "ec-p256")
+    cluster.run_as_owner(in_hsm, "key", "create", "ec-p256", "--algorithm", "ec-p256")
     cluster.run_as("officer/officer", "token", "set", "--token", in_hsm, "--consistency", "strict")
 
     stranger = cluster.connect("client/other", user.token)
@@ -344,7 +344,7 @@ def write_json(path, value):
 
 def write_texts(cluster, out):
     """What applications store after they have used the agent."""
-    cluster.run_as_owner("apps", "key", "create", "--label", "etcd")
+    cluster.run_as_owner("apps", "key", "create", "etcd")
     agent = sample.start_agent(cluster)
     text = encode(sample.SHORT_TEXT)
 
@@ -399,7 +399,7 @@ def write_key_export(cluster, out, user):
     recipient, so_pin = cluster.directory / "recipient.pem", cluster.directory / "so.pin"
     exported = cluster.directory / "key.wrapped"
 
-    pair = ["--label", "kek", "--algorithm", "rsa-2048", "--usage", "wrap"]
+    pair = ["kek", "--algorithm", "rsa-2048", "--usage", "wrap"]
     cluster.run_as_owner("apps", "key", "create", *pair)
     public = made(user.get(made(user.find(LABEL=b"kek", CLASS=ck.CKO_PUBLIC_KEY))))
     digits = base64.encodebytes(attribute(public, "PUBLIC_KEY_INFO")).decode()
@@ -409,7 +409,7 @@ def write_key_export(cluster, out, user):
     trusted = ["--token", "apps", "--label", "recipient", "--so-pin-file", so_pin]
     cluster.run_as("client/app", "key", "trust", recipient, *trusted)
 
-    cluster.run_as_owner("apps", "key", "create", "--label", "exported", "--extractable")
+    cluster.run_as_owner("apps", "key", "create", "exported", "--extractable")
     encrypt_to(cluster, "exported", out / "exported.enc")
     options = ["--wrapping-key", "recipient", "--out", exported]
     cluster.run_as_owner("apps", "key", "export", "exported", *options)
@@ -428,11 +428,11 @@ def write_applications(cluster, out):
     write_kmip(cluster, out)
     write_key_export(cluster, out, user)
 
-    cluster.run_as_owner("apps", "key", "create", "--label", "waiting")
+    cluster.run_as_owner("apps", "key", "create", "waiting")
     user.generate_aes(LABEL=b"unkept-kmip", KEYMOOT_KMIP=b"\0")
 
     # This key will be only in the backups.
-    cluster.run_as_owner("apps", "key", "create", "--label", "lost")
+    cluster.run_as_owner("apps", "key", "create", "lost")
     encrypt_to(cluster, "lost", out / "lost.enc")
     cluster.run_as_owner("apps", "key", "rotate", "--label", "lost")
 

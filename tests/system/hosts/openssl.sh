@@ -42,7 +42,7 @@ openssl_finds_keys_and_pins_by_their_uris() {
     mkdir "$dir"
     cp "$scratch/etc/pin" "$dir/pin"
     grep -v token-pin "$scratch/etc/openssl-provider.cnf" >"$dir/openssl.cnf"
-    set -- --token shared --label "$label"
+    set -- --token shared "$label"
     as_officer key create "$@" --algorithm ec-p256 >/dev/null
     "$bin/keymoot" key public "$@" --pin-file "$dir/pin" --out "$dir/public"
     "$bin/keymoot" key uri "$@" --pin-source "$dir/pin" --pem --out "$dir/key.pem"

@@ -97,7 +97,7 @@ class Requests(VendorTest):
     def assert_creation_fails(self, pattern):
         pin = self.cluster.directory / "pin"
         write_private(pin, USER_PIN)
-        options = ["--token", "shared", "--pin-file", pin, "--label", "k", "--algorithm", "aes-256"]
+        options = ["--token", "shared", "--pin-file", pin, "k", "--algorithm", "aes-256"]
         config = self.cluster.config("client/app")
 
         process = self.cluster.keymoot("key", "create", *options, config=config)

@@ -118,7 +118,7 @@ class WholeProductTest(VendorTest):
 
         owner = self.cluster.new_token("db")
         write_private(self.cluster.directory / "pin", USER_PIN)
-        self.keymoot("key", "create", "--label", "files", "--algorithm", "aes-256")
+        self.keymoot("key", "create", "files", "--algorithm", "aes-256")
         self.assertEqual(made(owner.find(LABEL=b"files")).needs_hsm, is_gcm_in_hsm)
 
     def assert_keys_work(self, file):

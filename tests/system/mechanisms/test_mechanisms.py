@@ -116,7 +116,7 @@ def adopt_edwards_keys(cluster, child):
     for template in child.call("edwards_objects"):
         Hsm(cluster.servers[0]).create(**template)
     for name in EDWARDS_CURVES:
-        adopt(cluster, "--label", name)
+        adopt(cluster, name)
     child.call("use_adopted_keys")
 
 

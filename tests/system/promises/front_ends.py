@@ -69,7 +69,7 @@ class FrontEnd:
     @property
     def selector(self):
         """The options with which an officer names the key."""
-        return ["--token", self.token, "--label", self.label]
+        return ["--token", self.token, self.label]
 
     def destruction(self):
         """The command with which an officer destroys the key."""

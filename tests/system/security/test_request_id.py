@@ -47,7 +47,7 @@ class RequestId(ClusterTest):
         pin.touch(0o600)
         pin.write_bytes(USER_PIN)
 
-        command = ["key", "create", "--token", "shared", "--label", "k", "--algorithm", "aes-256"]
+        command = ["key", "create", "--token", "shared", "k", "--algorithm", "aes-256"]
         config = self.cluster.directory / "client.conf"
         process = self.cluster.keymoot(*command, "--pin-file", pin, config=config)
         self.assert_refusal_is_linked(r"\(request %s, rule frozen\)\n", process.stderr)
