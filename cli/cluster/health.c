@@ -122,7 +122,7 @@ static void check_zones(json_t *results, const struct cluster_report *report)
             json_sprintf("the quorum is lost: %zu of %zu voters are up", now.n_voters_up,
                          now.n_voters),
             "start the voters that are down; if they are lost for good, see "
-            "`keymoot recover` in docs/guides/recover.md");
+            "`keymoot recover` in docs/guides/restore.md");
         return;
     }
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# An Alertmanager configuration that calls webhooks; see docs/guides/get-notified.md.
+# An Alertmanager configuration that calls webhooks; see docs/guides/prometheus.md.
 # Change the two URLs.
 route:
   receiver: operators

@@ -209,7 +209,7 @@ groups:
           runbook_url: docs/reference/runbooks.md#keymootapprovalpending
 
       - alert: KeymootPolicyDrift
-        # You record keymoot:policy_expected; see docs/guides/get-notified.md.
+        # You record keymoot:policy_expected; see docs/guides/prometheus.md.
         expr: |
           group by (job) (topk by (job) (1, keymoot_policy_version)
             unless on (job, sha256) keymoot:policy_expected)

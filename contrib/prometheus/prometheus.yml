@@ -8,7 +8,7 @@ global:
 
 rule_files:
   - keymoot.rules.yml
-  # The hash of the reviewed policy, if there is one; see docs/guides/get-notified.md.
+  # The hash of the reviewed policy, if there is one; see docs/guides/prometheus.md.
   - keymoot.policy*.yml
 
 alerting:

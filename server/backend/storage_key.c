@@ -457,7 +457,7 @@ enum km_err km_storage_unseal(const char *path, struct km_secret *content, struc
     if (err == KM_ERR_CORRUPT)
         return km_fail(error, KM_ERR_CONF,
                        "%s is damaged; put a copy of this server's file back, or write it anew "
-                       "(docs/guides/replace-an-hsm.md)",
+                       "(docs/guides/hsm-upkeep.md)",
                        path);
     if (err)
         return km_fail(error, KM_ERR_NOMEM, "%s: " KM_NO_LOCKED_MEMORY, path);

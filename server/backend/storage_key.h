@@ -34,7 +34,7 @@
     "restart no server; repair the TPM or see \"Lost hardware\" in docs/reference/master-key.md"
 #define KM_LOST_TLS_KEY_ADVICE                                       \
     "if that device is lost, install a new TLS key and certificate " \
-    "(docs/guides/replace-an-hsm.md)"
+    "(docs/guides/hsm-upkeep.md)"
 
 enum km_protection { KM_PROTECTION_NONE, KM_PROTECTION_HSM, KM_PROTECTION_TPM, KM_PROTECTIONS };
 

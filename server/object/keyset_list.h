@@ -19,7 +19,7 @@
 /* The remedy if no spare HSM is known to have a key set. */
 #define KM_SPARE_REMEDY                                                                   \
     "pass the set to a spare HSM and run `keymoot backup verify` there, which names the " \
-    "next step (docs/guides/keep-a-spare-hsm.md)"
+    "next step (docs/guides/hsm-upkeep.md)"
 
 enum km_hsm_mode { KM_HSM_WRAP, KM_HSM_NATIVE };
 

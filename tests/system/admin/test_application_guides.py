@@ -29,7 +29,7 @@ class ApplicationGuides(GuideTest):
         self.cluster = self.start_cluster(1, policy=STARTER_POLICY)
         self.run_guide("docs/guides/connect-an-application.md", self.change_machines)
         self.run_guide("docs/guides/manage-keys.md")
-        self.run_guide("docs/guides/sign.md")
+        self.run_guide("docs/guides/sign.md#files-and-jwts")
         self.run_guide("docs/guides/encrypt-files.md", lambda _: take_backup(self.cluster))
         self.run_guide("docs/guides/store-secrets.md")
         self.run_guide("docs/guides/rotate-a-key.md")
@@ -86,4 +86,4 @@ class GitGuide(GuideTest):
             "SSH_ASKPASS": str(home / "askpass"),
             "SSH_ASKPASS_REQUIRE": "force",
         }
-        self.run_guide("docs/guides/sign-git-commits.md", self.enter_a_repository)
+        self.run_guide("docs/guides/sign.md#git-commits", self.enter_a_repository)

@@ -16,9 +16,9 @@ from fixture.guide import GuideTest
 from fixture.production_case import ProductionCase
 
 GUIDES = [
-    "docs/guides/search-the-audit-log.md",
-    "docs/guides/keep-audit-evidence.md",
-    "docs/guides/report-to-an-auditor.md",
+    "docs/guides/audit-log.md#search-the-log",
+    "docs/guides/audit-log.md#keep-evidence",
+    "docs/guides/audit-log.md#report-to-an-auditor",
 ]
 HIDING_POLICY = """\
 format: 1

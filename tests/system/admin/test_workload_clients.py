@@ -27,6 +27,7 @@ from fixture.bootstrap import contents
 from fixture.child import MODULE, tool_environment
 from fixture.enrollment import revoke, succeeded
 from fixture.environment import SOURCE, TIMEOUT_S
+from fixture.guide import text_of
 from fixture.issuer import Issuer, fetching_from, pod
 from fixture.kms import STARTER_POLICY, merge
 from fixture.pod import PodTest
@@ -510,11 +511,12 @@ class Sidecar(ClientTest):
             wait_until(started.result().serves, "the agent serves")
 
 
-PODS, GITHUB, GITLAB = "guides/pods.md", "guides/github-actions.md", "guides/gitlab.md"
+PODS, CI = "guides/pods.md", "guides/ci-jobs.md"
+GITHUB, GITLAB = f"{CI}#github-actions", f"{CI}#gitlab-ci"
 
 
 def examples(guide, language):
-    return re.findall(rf"(?s)```{language}\n(.*?)```", (SOURCE / "docs" / guide).read_text())
+    return re.findall(rf"(?s)```{language}\n(.*?)```", text_of(f"docs/{guide}"))
 
 
 class Guide(ClusterTest):
@@ -548,7 +550,7 @@ class Guide(ClusterTest):
 
     def job(self, guide):
         """Fills in the repository's client.conf, and returns the guide's job."""
-        (text,) = examples(GITHUB, "ini")
+        (text,) = examples(CI, "ini")
         real = self.cluster.config("client/app").read_text()
         for pattern in r"cluster = .*", r"(?s)\[servers].*":
             text = re.sub(pattern, re.search(pattern, real)[0], text)
@@ -568,7 +570,7 @@ class Guide(ClusterTest):
         self.assertRegex(output, r"\n[0-9A-Za-z]{32}$")
 
     def test_github_actions(self):
-        body = json.dumps({"value": self.admit(GITHUB, examples(GITHUB, "sh"))}).encode()
+        body = json.dumps({"value": self.admit(GITHUB, examples(CI, "sh"))}).encode()
 
         class TokenService(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
@@ -589,7 +591,7 @@ class Guide(ClusterTest):
         self.assertTrue((self.directory / "release.sig").read_bytes())
 
     def test_gitlab(self):
-        jwt = self.admit(GITLAB, examples(GITHUB, "sh")[:1] + examples(GITLAB, "sh"))
+        jwt = self.admit(GITLAB, examples(CI, "sh"))
         deploy = self.directory / "deploy"
         deploy.write_text('#!/bin/sh\ncat "$PASSWORD"; echo ", ${JWT:-no JWT}"')
         deploy.chmod(0o755)

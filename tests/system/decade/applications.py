@@ -132,7 +132,7 @@ class Nginx(Application):
         self.web.follow("guides/restore.md", "systemctl restart nginx")
 
     def switch(self, old):
-        guide, recipe, key = "guides/renew-a-tls-key.md", "rotation.md", ("www", "web")
+        guide, recipe, key = "guides/nginx.md", "rotation.md", ("www", "web")
         request = "keymoot key csr {} --token {} --new-version --out {}"
         self.job.follow(guide, request, *key, "new.csr")
         self.certify(self.job, "new.csr", "new.crt")
@@ -228,7 +228,7 @@ class Agent(Application):
         self.ciphertexts = {}
         self.invite(self.machine, "db-1")
         self.create_token("db", self.machine)
-        site.officer.follow("guides/sops.md", "keymoot key create sops --token db")
+        site.officer.follow("guides/vault-clients.md", "keymoot key create sops --token db")
         self.key = ScheduledKey(site, "db", "sops")
         site.extend_policy(
             classes="sops: {token: db, label: sops, "

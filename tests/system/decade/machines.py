@@ -14,6 +14,7 @@ import subprocess
 from pathlib import Path
 
 from fixture.environment import BUILD, SOURCE, TIMEOUT_S
+from fixture.guide import text_of
 
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 CLONE_NEWNET = 0x40000000
@@ -85,7 +86,7 @@ def _in_one_line(text):
 @functools.cache
 def page(name):
     """Returns a page below docs/. A name without a directory is that of a reference page."""
-    return (SOURCE / ("docs" if "/" in name else "docs/reference") / name).read_text()
+    return text_of(f"docs/{name}" if "/" in name else f"docs/reference/{name}")
 
 
 @functools.cache

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """keymoot-siem.service, set up as its guide says, and a SIEM that appends to /root/siem.jsonl."""
 
-GUIDE = "guides/ship-the-audit-log.md"
+GUIDE = "guides/audit-log.md#ship-the-log-to-a-siem"
 DIRECTORY = "/etc/keymoot-siem"
 PORT = 8088
 

@@ -18,10 +18,10 @@ from .machines import Machines
 from .siem import Siem
 
 GUIDE = "guides/deploy.md"
-EVIDENCE = "guides/keep-audit-evidence.md"
+EVIDENCE = "guides/audit-log.md#keep-evidence"
 HSMS = "guides/use-hsms.md"
 REPLACE = "guides/replace-a-server.md"
-REPORT = "guides/report-to-an-auditor.md"
+REPORT = "guides/audit-log.md#report-to-an-auditor"
 RESTORE = "guides/restore.md"
 
 ADMIN = "/etc/keymoot/admin"
@@ -304,7 +304,7 @@ class Site:
         for custodian in self.custodians[:2]:
             custodian.shell(f"scp a:{path} monday.kmb")
             key = f"{ADMIN}/{custodian.name}"
-            shares += custodian.follow("guides/restore-a-key.md", command, key).stdout
+            shares += custodian.follow("guides/restore.md#restore-a-key", command, key).stdout
         return path, shares
 
     def verify_backup(self):
@@ -332,7 +332,7 @@ class Site:
 
         self.officer.shell(f"scp a:{path} monday.kmb")
         restore = "keymoot key restore {} --from monday.kmb --token {}"
-        command = (self.officer, "guides/restore-a-key.md", restore, label, token)
+        command = (self.officer, "guides/restore.md#restore-a-key", restore, label, token)
         done = self.with_approval(*command, options="--yes", stdin=shares)
         assert "Restored 1 of 1" in done.stdout
 

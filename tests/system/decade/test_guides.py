@@ -22,6 +22,8 @@ pytestmark = [
 ENDS_A_CA_STEP = re.compile(r"new-ca.crt >*/etc/keymoot/ca.crt|pki install new-pki")
 RENUMBER = r"sed -i 's/2\.\([123]:\)/2.2\1/g'"
 NEW_ADDRESSES = [f"192.0.2.{n}:7000" for n in (21, 22, 23)]
+RESTORE_KEY = "guides/restore.md#restore-a-key"
+RESTORE_CLUSTER = "guides/restore.md#restore-the-cluster"
 LOSE_STORAGE_KEY = """
 SOFTHSM2_CONF=/etc/keymoot/softhsm2.conf runuser --user=keymoot -- \\
     pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --delete-object --type privkey \\
@@ -143,16 +145,16 @@ class Guides(unittest.TestCase):
 
         destroy = "keymoot key destroy {} --token {}"
         site.machines["dora"].follow("keys.md", destroy, "first", "web", options="--yes")
-        self.follow("guides/restore-a-key.md")
+        self.follow(RESTORE_KEY)
         self.check_that_the_key_signs()
 
         export = "keymoot audit export --out audit.jsonl --cursor cursor"
-        site.a.follow("guides/keep-audit-evidence.md", export, options="--context prod-auditor")
-        self.follow("guides/restore.md")
+        site.a.follow("guides/audit-log.md#keep-evidence", export, options="--context prod-auditor")
+        self.follow(RESTORE_CLUSTER)
         self.check_that_the_key_signs()
 
-        self.follow("guides/recover.md")
-        self.follow("guides/restore.md", start="mv /var/lib/keymoot/* /etc/keymoot/server")
+        self.follow("guides/restore.md#recover-from-one-server")
+        self.follow(RESTORE_CLUSTER, start="mv /var/lib/keymoot/* /etc/keymoot/server")
         self.check_that_the_key_signs()
 
         self.follow("guides/rotate-master-key.md")
@@ -178,19 +180,19 @@ class Guides(unittest.TestCase):
         self.hand_out_the_backup()
         for name in ("alice", "bob"):
             share = ("keymoot backup share monday.kmb --key-file {}.key --ca ca.crt", name)
-            self.shares += site.machines[name].follow("guides/restore-a-key.md", *share).stdout
+            self.shares += site.machines[name].follow(RESTORE_KEY, *share).stdout
 
         web = site.machines["web"]
         web.follow("guides/deploy.md", "keymoot key create {} --algorithm ec-p256", "new")
 
-        self.follow("guides/change-an-hsm-pin.md")
+        self.follow("guides/hsm-upkeep.md#change-an-hsms-pin")
         self.assertEqual(len(site.a.shell(f"ls {BACKUPS}/*.kmb").split()), 2)
 
         # The key sets stay in the HSMs, which saves a ceremony with a spare.
         for server in site.servers:
             server.shell("systemctl stop keymootd; scp a:monday.kmb copy; mv copy monday.kmb")
             server.shell(LOSE_STORAGE_KEY)
-        self.follow("guides/replace-an-hsm.md")
+        self.follow("guides/hsm-upkeep.md#replace-a-lost-hsm-or-tpm")
         site.wait_until_serving()
 
         # Without the guide's lists of members, the servers say what they lack.

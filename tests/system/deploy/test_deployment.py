@@ -21,7 +21,7 @@ STEPS = host_steps(
     "guides/nginx.md",
     "guides/prometheus.md",
     "guides/back-up.md",
-    "guides/keep-a-spare-hsm.md",
+    "guides/hsm-upkeep.md#keep-a-spare-hsm",
     "guides/troubleshoot.md",
     "guides/run-a-drill.md",
     "guides/replace-a-server.md",

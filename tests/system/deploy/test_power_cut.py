@@ -28,7 +28,7 @@ PAGES = [
     "guides/kubernetes-secrets.md",
     "guides/mariadb.md",
     "guides/postgresql-volume.md",
-    "guides/unseal-vault.md",
+    "guides/vault-clients.md",
     "reference/databases.md",
     "reference/kmip.md",
 ]
@@ -202,7 +202,7 @@ def policy():
     parts = [
         (SOURCE / "conf/policy/kmip.yaml").read_text(),
         snippet("policy.yaml"),
-        snippet("seal-class.yaml", "guides/unseal-vault.md"),
+        snippet("seal-class.yaml", "guides/vault-clients.md"),
         subprocess.check_output([*barbican, "CLIENT_NAME=barbican"]),
         "rules: [{id: agents, who: client/db-*, token: db, allow: [encrypt, decrypt, export]}]",
     ]

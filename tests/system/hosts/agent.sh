@@ -6,7 +6,7 @@ agent_dir=$scratch/agent
 agent_address=127.0.0.1:$((web + 8))
 
 agent_snip() {
-    SNIPPET_PAGE=$(page_with "$1" guides/vault-clients.md guides/mariadb.md guides/sops.md) \
+    SNIPPET_PAGE=$(page_with "$1" guides/vault-clients.md guides/mariadb.md) \
         snip "$@" | sed -E "s/127.0.0.1:8200?/$agent_address/; s|client/shop-1|client/app|"
 }
 

@@ -24,7 +24,7 @@ site_configure() {
 rotation_step() {
     local page commands d=$scratch/nginx
 
-    page=$(page_with "$1" guides/renew-a-tls-key.md reference/rotation.md)
+    page=$(page_with "$1" guides/nginx.md reference/rotation.md)
     commands=$(SNIPPET_PAGE=$page snip "$@")
     commands=${commands// web/ shared}
     commands=${commands//www/$site_key}

@@ -257,7 +257,7 @@ class Devices(KeysTest):
         self.assert_signs(self.user, ECDSA, *pair)
 
     def test_a_lost_device_can_be_replaced_from_the_backups(self):
-        """Follows docs/guides/replace-an-hsm.md."""
+        """Follows docs/guides/hsm-upkeep.md."""
         hsm = self.create_alone()
         self.user = self.cluster.new_token()
         pair = self.user.generate_ec(SIGN=True)

@@ -224,7 +224,7 @@ class Prometheus(MonitoringTest, ApprovalTest, GuideTest):
 
             return wait_until(find, f"the webhook hears that {name} is {status}")["annotations"]
 
-        self.run_guide("docs/guides/get-notified.md")
+        self.run_guide("docs/guides/prometheus.md")
         notified("/operators", "Test")
         self.wait_for_data("keymoot_policy_version and on (job, sha256) keymoot:policy_expected")
 

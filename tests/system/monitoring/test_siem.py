@@ -55,7 +55,7 @@ class Siem(GuideTest):
         self.cluster = self.start_cluster()
         self.siem = Receiver(self)
         user = self.cluster.new_token()
-        self.run_guide("docs/guides/ship-the-audit-log.md")
+        self.run_guide("docs/guides/audit-log.md#ship-the-log-to-a-siem")
         self.assertEqual(self.siem.accepted[0].headers["Authorization"], "Bearer SECRET")
 
         def kill_unit():
