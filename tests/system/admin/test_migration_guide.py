@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the commands in docs/guides/migrate.md and docs/reference/migration.md on SoftHSMv2 tokens
-that are older than the cluster."""
+"""Runs the commands in docs/guides/migrate.md on SoftHSMv2 tokens older than the cluster."""
 
 import contextlib
 import os
@@ -138,7 +137,8 @@ class FromSoftHsm(GuideTest):
         self.assertEqual(result.status, 0, result.output)
         self.certificate = (self.cluster.directory / "www.der").read_bytes()
 
-        self.run_guide("docs/guides/migrate.md", self.on_event)
+        self.run_guide("docs/guides/migrate.md#from-softhsmv2", self.on_event)
+        self.run_guide("docs/guides/migrate.md#from-files")
         self.assertEqual(list(old.tokens.iterdir()), [])
 
         restore(self.cluster, self.backup)
@@ -162,4 +162,4 @@ class FromAnHsm(GuideTest):
         self.assertEqual(result.status, 0, result.output)
 
         self.cluster.start()
-        self.run_guide("docs/reference/migration.md")
+        self.run_guide("docs/guides/migrate.md#from-an-hsm")

@@ -20,6 +20,7 @@ from .siem import Siem
 GUIDE = "guides/deploy.md"
 EVIDENCE = "guides/audit-log.md#keep-evidence"
 HSMS = "guides/use-hsms.md"
+HSM_UPKEEP = "guides/hsm-upkeep.md"
 REPLACE = "guides/replace-a-server.md"
 REPORT = "guides/audit-log.md#report-to-an-auditor"
 RESTORE = "guides/restore.md"
@@ -318,11 +319,11 @@ class Site:
         self.a.shell(CLONE_HSM)
         path = self.a.shell(f"ls {BACKUPS}/*.kmb | tail -n 1").strip()
         verify = "keymoot backup verify {} --server-config {} --header-only"
-        output = self.a.follow("hsm.md", verify, path, f"{SPARE}/spare.conf").stdout
+        output = self.a.follow(HSM_UPKEEP, verify, path, f"{SPARE}/spare.conf").stdout
 
         key_set = re.search(r"hsm confirm-spare (\w+)", output)[1]
         confirm = "keymoot hsm confirm-spare {}"
-        self.a.follow("hsm.md", confirm, key_set, options=f"--config {OPERATOR}")
+        self.a.follow(HSM_UPKEEP, confirm, key_set, options=f"--config {OPERATOR}")
 
     def destroy_and_restore(self, token, label, version):
         path, shares = self.last_backup()
